@@ -12,11 +12,11 @@ const LOG_LINES_DROPPED: &str = " Log lines lost because standard error was not 
 
 /// A counter.
 #[derive(Debug, Default)]
-pub(crate) struct Count(AtomicU64);
+pub(crate) struct AtomicCounter(AtomicU64);
 
-impl Count {
+impl AtomicCounter {
     /// Adds one.
-    pub(crate) fn bump(&self) {
+    pub(crate) fn increment(&self) {
         self.add(1);
     }
 
@@ -26,7 +26,7 @@ impl Count {
     }
 
     /// Subtracts one, for things that are currently open.
-    pub(crate) fn lower(&self) {
+    pub(crate) fn decrement(&self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -40,7 +40,7 @@ macro_rules! counters {
         /// The counters of a node.
         #[derive(Debug, Default)]
         pub(crate) struct Counters {
-            $(#[doc = $help] pub(crate) $name: Count),+
+            $(#[doc = $help] pub(crate) $name: AtomicCounter),+
         }
 
         impl Counters {
@@ -179,8 +179,8 @@ mod tests {
     fn counts_are_told_by_name() {
         let counters = Counters::default();
         counters.requests.add(3);
-        counters.clients_open.bump();
-        counters.clients_open.lower();
+        counters.clients_open.increment();
+        counters.clients_open.decrement();
         let value = |name: &str| counters.all().iter().find(|counter| counter.name == name).unwrap().value;
         assert_eq!((value("requests"), value("clients_open")), (3, 0));
     }

@@ -11,7 +11,7 @@ use crate::group_view::{GroupView, has_leader};
 use crate::storage::LogAge;
 
 /// The log takes one step a second, so it cannot keep a shorter deadline.
-const LEAST_GRACE: Span = Span::from_millis(10_000);
+const MIN_GRACE: Span = Span::from_millis(10_000);
 
 /// The `key_change_seconds` of a node: its `own` setting, or else that of its groups' leaders.
 pub(crate) fn period(own: Option<Span>, views: &BTreeMap<GroupId, GroupView>) -> Option<Span> {
@@ -19,7 +19,7 @@ pub(crate) fn period(own: Option<Span>, views: &BTreeMap<GroupId, GroupView>) ->
 }
 
 /// Whether the groups should take snapshots now, even if the log has no old entry: the period may be new or shorter.
-pub(crate) fn hurries(status: &ErasureStatus, now: Date, period: Span) -> bool {
+pub(crate) fn is_urgent(status: &ErasureStatus, now: Date, period: Span) -> bool {
     is_due(status.before + period, now, period)
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn progress(
     }
     // Among equal bounds, the first names the cause.
     let (before, cause) = bounds.into_iter().min_by_key(|(date, _)| *date).unwrap_or_default();
-    ErasureStatus { before, is_late: now.since(before + period) > grace(period).max(LEAST_GRACE), cause }
+    ErasureStatus { before, is_late: now.since(before + period) > grace(period).max(MIN_GRACE), cause }
 }
 
 #[cfg(test)]
@@ -78,7 +78,7 @@ mod tests {
         let last = ErasureStatus { before: Date(80 * DAY), ..ErasureStatus::default() };
         let found = |log: LogAge, views: &BTreeMap<GroupId, GroupView>| {
             let status = progress((now, WEEK), log, views, Some(&last));
-            (status.before.0 / DAY, status.is_late, hurries(&status, now, WEEK), status.cause)
+            (status.before.0 / DAY, status.is_late, is_urgent(&status, now, WEEK), status.cause)
         };
         let log = |day: u64| LogAge { since: Date(day * DAY), has_aside: false };
         let idle = views(|_, _| {});

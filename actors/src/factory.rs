@@ -15,7 +15,7 @@ use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::placer::Placer;
 use drachma_protocol::role::Role;
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wal::record::RecoveredLog;
 
 /// The data from which a group's roles are created.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct RoleInit {
     /// The node's cluster map, which has the group.
     pub map: Arc<ClusterMap>,
     /// The recovered state of the group.
-    pub recovered: Recovered,
+    pub recovered: RecoveredLog,
     /// The state at which the log begins; `None` if that is the initial one.
     pub ledger: Option<Box<Ledger>>,
 }
@@ -40,14 +40,14 @@ pub trait RoleFactory: Send + Sync {
 }
 
 /// Creates the real roles of a node, whose groups get these limits while it leads them.
-pub(crate) struct RealRoles(pub(crate) NodeConfig, pub(crate) Capacity);
+pub(crate) struct NodeRoleFactory(pub(crate) NodeConfig, pub(crate) Capacity);
 
 // Random per process, because clients choose the ids and must not be able to predict their positions in hash tables.
 pub(crate) fn seed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-impl RoleFactory for RealRoles {
+impl RoleFactory for NodeRoleFactory {
     fn build(&self, init: RoleInit) -> Roles {
         let RoleInit { group, map, recovered, ledger } = init;
         let config = &self.0;
@@ -59,7 +59,7 @@ impl RoleFactory for RealRoles {
         let shards = genesis.map.clone();
         let me = Address { node, group, role: RoleKind::Coordinator };
         let txn = || TxnConfig::new(me, Routes::new(groups.clone()), shards.clone(), seed());
-        let known_version = config.storage.known_level;
+        let known_version = config.storage.supported_format;
         let first = config.first_groups.iter().find(|first| first.group == group);
         let start_wait = config.timers.start_wait.unwrap_or(drachma_config::Timers::START_WAIT);
 
@@ -74,8 +74,8 @@ impl RoleFactory for RealRoles {
             restart_wait: start_wait.max(LeaderConfig::restart_wait(config.timers.leader_timeout)),
             promise: recovered.promise,
             capacity: self.1,
-            known_level: known_version,
-            first_level: fact.level,
+            supported_format: known_version,
+            initial_format: fact.format_version,
             seed: seed(),
         });
 
@@ -91,7 +91,7 @@ impl RoleFactory for RealRoles {
             genesis,
             snapshot_every,
             parts,
-            known_level: known_version,
+            supported_format: known_version,
             seed,
         };
         let replica = match ledger {

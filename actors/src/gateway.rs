@@ -14,26 +14,26 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler};
 use drachma_protocol::message::moves::OrderResult;
-use drachma_protocol::placement::guests::{Directory, Hosts};
+use drachma_protocol::placement::account_locations::{AccountDirectory, AccountLocator};
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, Origin};
 use drachma_protocol::message::Message;
 use drachma_protocol::message::activity::Activity;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::changes::ChangesCall;
-use drachma_protocol::message::client::{Call, MapDone, PingCall, PingDone, Request, Response, Why};
+use drachma_protocol::message::client::{Call, MapDone, PingCall, PingDone, RefusalReason, Request, Response};
 use drachma_protocol::message::erasure::ErasureStatus;
 use drachma_protocol::message::faults::FaultsDone;
 use drachma_protocol::message::health::ProblemsPage;
 use drachma_protocol::message::members::{ClusterDone, ClusterPage};
 use drachma_protocol::message::operator::{
-    Counter, Founding, LeaderTransferCall, MoveDone, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
+    BootstrapInfo, Counter, LeaderTransferCall, MoveDone, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
 };
 use drachma_protocol::message::placer::{EventsCall, PlacementCall};
 use drachma_protocol::model::Grant;
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult};
-use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::placement::map_sync::MapMessage;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::{Span, Timestamp};
 use tokio::sync::oneshot;
@@ -43,19 +43,19 @@ use crate::counters::Counters;
 use crate::disk::DiskWatch;
 use crate::erasure;
 use crate::group_view::GroupView;
-use crate::keeper::MapKeeper;
-use crate::mailbox::{EndOfTurn, Gauge, Halt, Learned, MailboxRegistry, Replies};
+use crate::mailbox::{EndOfTurn, Halt, MailboxGauge, MailboxRegistry, MapDiscovery, Replies};
+use crate::map_sync::MapSyncDriver;
 use crate::memory::MemoryWatch;
-use crate::metrics::http::{Page, Scrape};
-use crate::metrics::{self, Snapshot};
-use crate::outcomes::Outcomes;
-use crate::performance::Recorder;
-use crate::problems::{CHECK_EVERY, Problems, Recent, Vitals};
-use crate::reports::Reporter;
-use crate::security::{Audit, Security};
-use crate::shell::{Log, blocking};
-use crate::transport::{Bells, Client, Faults, InboundHandler, Links, admission};
-use crate::view::View;
+use crate::metrics::http::{MonitoringPage, Scrape};
+use crate::metrics::{self, MetricsSnapshot};
+use crate::outcomes::OutcomeCounters;
+use crate::performance::LatencyRecorder;
+use crate::problems::{CHECK_EVERY, NodeHealth, ProblemTracker, RecentGrowth};
+use crate::reports::LoadReporter;
+use crate::role_driver::{NodeStorage, blocking};
+use crate::security::{AuditLog, Security};
+use crate::transport::{ConnectedClient, Faults, InboundHandler, Links, ReconnectSignal, admission};
+use crate::view::MapView;
 
 mod access;
 mod placer;
@@ -66,13 +66,13 @@ use responder::Responder;
 /// The clients, by the number of their connection, which is never reused.
 #[derive(Clone, Default)]
 pub(crate) struct Clients {
-    connected: Rc<RefCell<HashMap<u64, Rc<Client>>>>,
-    // Closed connections that still have unanswered requests; see [`Client::orphan`].
-    orphans: Rc<RefCell<HashMap<u64, Client>>>,
+    connected: Rc<RefCell<HashMap<u64, Rc<ConnectedClient>>>>,
+    // Closed connections that still have unanswered requests; see [`ConnectedClient::orphan`].
+    orphans: Rc<RefCell<HashMap<u64, ConnectedClient>>>,
 }
 
 impl Clients {
-    fn get(&self, connection: u64) -> Option<Rc<Client>> {
+    fn get(&self, connection: u64) -> Option<Rc<ConnectedClient>> {
         self.connected.borrow().get(&connection).cloned()
     }
 
@@ -93,19 +93,19 @@ impl Clients {
         let mut orphans = self.orphans.borrow_mut();
         let Some(orphan) = orphans.get(&origin.connection) else { return };
         orphan.answer(origin.correlation, response);
-        if !orphan.waits() {
+        if !orphan.has_pending() {
             orphans.remove(&origin.connection);
         }
     }
 }
 
 /// Interval between searches for requests of ended connections that never got a response.
-const ORPHAN_SWEEP: Duration = Duration::from_secs(60);
+const ORPHAN_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The requests from one read of a socket, and the grant of its user.
-pub(crate) struct Requests(Vec<(Origin, Request)>, Grant);
+pub(crate) struct RequestBatch(Vec<(Origin, Request)>, Grant);
 
-impl actix::Message for Requests {
+impl actix::Message for RequestBatch {
     type Result = ();
 }
 
@@ -118,40 +118,40 @@ impl actix::Message for TransferAllLeaders {
 }
 
 /// A group has stopped on this node, so its roles respond to nothing more.
-pub(crate) struct GroupGone(pub(crate) GroupId);
+pub(crate) struct GroupStopped(pub(crate) GroupId);
 
-impl actix::Message for GroupGone {
+impl actix::Message for GroupStopped {
     type Result = ();
 }
 
 /// Timeout for the roles' status. After that, the responses received so far are used.
-const STATUS_POLL: Duration = Duration::from_millis(500);
+const STATUS_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of scrapes, and of requests for a load report, that wait for the same poll.
-const SCRAPES: usize = 16;
+const MAX_POLL_WAITERS: usize = 16;
 
 /// A request of the node to its own roles.
 #[derive(Clone, Copy, Debug)]
-enum Question {
+enum InternalRequest {
     /// Transfer leadership to another node.
     TransferAllLeaders,
     /// The same for a node that keeps running, and does not need the result.
     HandOver,
     /// Return the status of a group, for the poll with this number.
-    View(GroupId, u64),
+    GroupStatus(GroupId, u64),
 }
 
 /// A poll of the roles' status.
 struct StatusPoll {
     number: u64,
     // The number of missing responses.
-    open: usize,
+    outstanding: usize,
     views: BTreeMap<GroupId, GroupView>,
     // The requests for a load report that it answers.
     reports: Vec<Origin>,
 }
 
 /// The connection number of the node's own requests. Clients are numbered from 1.
-const OWN: u64 = 0;
+const INTERNAL_CONNECTION: u64 = 0;
 
 /// The node's interface for the transport.
 pub(crate) struct Ingress {
@@ -160,26 +160,26 @@ pub(crate) struct Ingress {
     /// The table of clients, shared with the gateway.
     pub(crate) clients: Clients,
     pub(crate) gateway: Addr<GatewayActor>,
-    pub(crate) gauge: Arc<Gauge>,
+    pub(crate) gauge: Arc<MailboxGauge>,
     /// Makes the links to a peer reconnect at once.
-    pub(crate) bells: Bells,
-    pub(crate) keeper: Rc<MapKeeper>,
+    pub(crate) reconnect: ReconnectSignal,
+    pub(crate) map_sync: Rc<MapSyncDriver>,
     pub(crate) counters: Arc<Counters>,
 }
 
 impl InboundHandler for Ingress {
     fn on_peer(&self, node: NodeId) {
-        self.bells.ring(node);
+        self.reconnect.notify(node);
     }
 
     fn on_map(&self, from: Option<NodeId>, message: &MapMessage) {
-        self.keeper.on_message(from, message);
+        self.map_sync.on_message(from, message);
     }
 
     fn on_messages(&self, to: Address, mut inputs: Vec<Input>, bytes: usize) {
         if to.role == RoleKind::Placer {
             if !self.registry.gateway().divert_calls(to.group, &mut inputs, bytes) {
-                self.counters.peer_messages_dropped.bump();
+                self.counters.peer_messages_dropped.increment();
             }
             if inputs.is_empty() {
                 return;
@@ -187,7 +187,7 @@ impl InboundHandler for Ingress {
         }
         if self.registry.has(to.group) {
             // Check against the draft map, so that a slow disk does not lock out a new member.
-            let map = self.keeper.draft();
+            let map = self.map_sync.draft();
             let is_from_non_member = |input: &mut Input| match input {
                 Input::Message { from, message: Message::Paxos(_) } => !map.is_member(to.group, from.node),
                 _ => false,
@@ -205,14 +205,14 @@ impl InboundHandler for Ingress {
         });
     }
 
-    fn on_client(&self, client: Rc<Client>) {
+    fn on_client(&self, client: Rc<ConnectedClient>) {
         self.clients.connected.borrow_mut().insert(client.connection(), client);
     }
 
     fn on_requests(&self, requests: Vec<(Origin, Request)>) {
         let Some(client) = requests.first().and_then(|(origin, _)| self.clients.get(origin.connection)) else { return };
         self.gauge.sent(0);
-        self.gateway.do_send(Requests(requests, client.grant()));
+        self.gateway.do_send(RequestBatch(requests, client.grant()));
     }
 
     fn on_client_gone(&self, connection: u64) {
@@ -224,18 +224,18 @@ impl InboundHandler for Ingress {
 }
 
 /// Information about the node that the gateway returns on request.
-pub(crate) struct About {
+pub(crate) struct NodeContext {
     pub(crate) node: NodeId,
     /// The highest format version that the node supports.
-    pub(crate) known_level: u8,
+    pub(crate) supported_format: u8,
     /// The cluster's name.
     pub(crate) name: String,
     /// The owners of the shards. Only a hint for clients, so it learns of a move before the cluster map is on disk.
     pub(crate) shards: ShardMap,
     /// The locations of moved accounts, as far as the node's coordinators know them.
-    pub(crate) guests: Directory,
-    pub(crate) view: View,
-    pub(crate) keeper: Rc<MapKeeper>,
+    pub(crate) account_locations: AccountDirectory,
+    pub(crate) view: MapView,
+    pub(crate) map_sync: Rc<MapSyncDriver>,
     pub(crate) disk: Rc<DiskWatch>,
     pub(crate) memory: Arc<MemoryWatch>,
     /// Set while the node reaches no group's majority.
@@ -243,7 +243,7 @@ pub(crate) struct About {
     /// The links of the main thread.
     pub(crate) links: Rc<Links>,
     /// The settings that were fixed at bootstrap.
-    pub(crate) founding: Founding,
+    pub(crate) bootstrap: BootstrapInfo,
     pub(crate) clock: Clock,
     pub(crate) counters: Arc<Counters>,
     /// The injected faults; `None` if fault injection is not allowed.
@@ -254,79 +254,79 @@ pub(crate) struct About {
 
 /// The actor of the gateway.
 pub(crate) struct GatewayActor {
-    about: About,
+    context: NodeContext,
     registry: MailboxRegistry,
     clients: Clients,
-    gauge: Arc<Gauge>,
-    own: Addr<GatewayActor>,
-    recorder: Recorder,
+    gauge: Arc<MailboxGauge>,
+    address: Addr<GatewayActor>,
+    recorder: LatencyRecorder,
     // Collected during this turn: the requests for each role, and the clients with responses to write.
     routed: Vec<(GroupId, RoleKind, Vec<Input>)>,
     answered: Vec<u64>,
-    turning: bool,
+    is_in_turn: bool,
     // The node's own unanswered requests, by correlation id.
-    questions: BTreeMap<u64, Question>,
-    last_question: u64,
+    internal_requests: BTreeMap<u64, InternalRequest>,
+    last_internal_request: u64,
     // The number of leadership transfers in progress, and the channel that waits for them.
-    leaving: Option<(usize, oneshot::Sender<()>)>,
+    leader_transfers: Option<(usize, oneshot::Sender<()>)>,
     // Whether the node is shutting down.
     stopping: bool,
-    poll_status: Option<StatusPoll>,
+    status_poll: Option<StatusPoll>,
     // The scrapes, and the operators' requests for problems, that wait for the end of a poll.
     scrapes: Vec<Scrape>,
-    operators: Vec<Origin>,
-    problems: Problems,
-    reporter: Reporter,
-    duplicates: Recent,
-    oversized: Recent,
-    lost_lines: Recent,
-    kept: Recent,
+    problem_requests: Vec<Origin>,
+    problems: ProblemTracker,
+    reporter: LoadReporter,
+    duplicates: RecentGrowth,
+    oversized: RecentGrowth,
+    lost_lines: RecentGrowth,
+    kept_replicas: RecentGrowth,
     // The first row of the change stream that a reader has reported as unreadable.
     unreadable: Option<Timestamp>,
     // As of the last poll.
     erasure: Option<ErasureStatus>,
-    outcomes: Outcomes,
+    outcomes: OutcomeCounters,
     activity: Activity,
-    log: Arc<dyn Log>,
+    log: Arc<dyn NodeStorage>,
 }
 
 impl GatewayActor {
     /// A gateway without clients.
     pub(crate) fn new(
-        context: About,
+        context: NodeContext,
         registry: MailboxRegistry,
         clients: Clients,
-        gauge: Arc<Gauge>,
+        gauge: Arc<MailboxGauge>,
         own: Addr<GatewayActor>,
-        log: Arc<dyn Log>,
+        log: Arc<dyn NodeStorage>,
     ) -> GatewayActor {
-        let recorder = Recorder::new(context.clock.now());
+        let recorder = LatencyRecorder::new(context.clock.now());
         GatewayActor {
-            about: context,
+            context,
             registry,
             clients,
             gauge,
-            own,
+            address: own,
             recorder,
             routed: Vec::new(),
             answered: Vec::new(),
-            turning: false,
-            questions: BTreeMap::new(),
-            last_question: 0,
-            leaving: None,
+            is_in_turn: false,
+            internal_requests: BTreeMap::new(),
+            last_internal_request: 0,
+            leader_transfers: None,
             stopping: false,
-            poll_status: None,
+            status_poll: None,
             scrapes: Vec::new(),
-            operators: Vec::new(),
-            problems: Problems::default(),
-            reporter: Reporter::default(),
-            duplicates: Recent::default(),
-            oversized: Recent::default(),
-            lost_lines: Recent::default(),
-            kept: Recent::default(),
+            problem_requests: Vec::new(),
+            problems: ProblemTracker::default(),
+            reporter: LoadReporter::default(),
+            duplicates: RecentGrowth::default(),
+            oversized: RecentGrowth::default(),
+            lost_lines: RecentGrowth::default(),
+            kept_replicas: RecentGrowth::default(),
             unreadable: None,
             erasure: None,
-            outcomes: Outcomes::default(),
+            outcomes: OutcomeCounters::default(),
             activity: Activity::default(),
             log,
         }
@@ -334,14 +334,14 @@ impl GatewayActor {
 
     fn begin_turn(&mut self) {
         self.gauge.handled(0);
-        if !self.turning {
-            self.turning = true;
-            self.own.do_send(EndOfTurn);
+        if !self.is_in_turn {
+            self.is_in_turn = true;
+            self.address.do_send(EndOfTurn);
         }
     }
 
     /// Begins a turn without a counted message.
-    fn begin_own_turn(&mut self) {
+    fn begin_internal_turn(&mut self) {
         self.gauge.sent(0);
         self.begin_turn();
     }
@@ -350,14 +350,14 @@ impl GatewayActor {
     fn route(&mut self, origin: Origin, request: Request, by: &Grant) {
         let Responder::Role(role) = Responder::of(&request.call) else {
             let response = match request.call {
-                Call::Operator(OperatorCall::ChangeCluster(call)) => return self.order(origin, call.order),
+                Call::Operator(OperatorCall::ChangeCluster(call)) => return self.change_cluster(origin, call.order),
                 Call::Operator(OperatorCall::Resume(_)) => return self.resume(origin, request.group),
-                Call::Operator(OperatorCall::Problems(_)) => return self.operators.push(origin),
-                Call::Operator(OperatorCall::Load(_)) if self.reporter.waiting.len() < SCRAPES => {
+                Call::Operator(OperatorCall::Problems(_)) => return self.problem_requests.push(origin),
+                Call::Operator(OperatorCall::Load(_)) if self.reporter.waiting.len() < MAX_POLL_WAITERS => {
                     return self.reporter.waiting.push(origin);
                 }
-                Call::Operator(OperatorCall::Load(_)) => Response::refused(Why::Overloaded),
-                call => self.own_answer(origin, &call, by),
+                Call::Operator(OperatorCall::Load(_)) => Response::refused(RefusalReason::Overloaded),
+                call => self.local_response(origin, &call, by),
             };
             return self.answer(origin, &response);
         };
@@ -365,12 +365,12 @@ impl GatewayActor {
         // The roles lack the maps for these two checks.
         let group = request.group;
         if let Call::Operator(OperatorCall::ChangeMembers(call)) = &request.call
-            && !call.fits(group, &self.about.view.map())
+            && !call.fits(group, &self.context.view.map())
         {
-            return self.answer(origin, &Response::refused(Why::Malformed));
+            return self.answer(origin, &Response::refused(RefusalReason::Malformed));
         }
         if let Call::Operator(OperatorCall::MoveAccounts(call)) = &request.call
-            && !call.order.fits(&self.about.shards)
+            && !call.order.fits(&self.context.shards)
         {
             let done = MoveDone { result: OrderResult::TooManyGuests };
             return self.answer(origin, &Response::Operator(OperatorAnswer::MoveAccounts(done)));
@@ -380,35 +380,35 @@ impl GatewayActor {
         let input = Input::Request { origin, request, by: by.clone() };
         match self.routed.iter_mut().find(|(g, r, _)| (*g, *r) == (group, role)) {
             Some((.., inputs)) => inputs.push(input),
-            None if self.registry.has_role(group, role) && !self.about.keeper.draft().is_placement(group) => {
+            None if self.registry.has_role(group, role) && !self.context.map_sync.draft().is_placement(group) => {
                 self.routed.push((group, role, vec![input]));
             }
             // The placement group serves only operators. Their requests are delivered one by one, because a queued
             // batch would let a client's request through the first arm.
             None => {
                 if !is_of_operator || self.registry.deliver(group, role, vec![input]).is_err() {
-                    self.about.counters.requests_misrouted.bump();
-                    self.answer(origin, &Response::refused(Why::WrongNode));
+                    self.context.counters.requests_misrouted.increment();
+                    self.answer(origin, &Response::refused(RefusalReason::WrongNode));
                 }
             }
         }
     }
 
-    fn order(&mut self, origin: Origin, order: ClusterOrder) {
+    fn change_cluster(&mut self, origin: Origin, order: ClusterOrder) {
         match order {
             // The cluster map only has the owners of shards that have moved.
-            ClusterOrder::AbandonGroup(group) if self.about.shards.owners.contains(&group) => {
+            ClusterOrder::AbandonGroup(group) if self.context.shards.owners.contains(&group) => {
                 let done = ClusterDone { result: ClusterResult::InUse(group) };
                 self.answer(origin, &Response::Operator(OperatorAnswer::ChangeCluster(done)));
             }
-            order => self.about.keeper.order(origin, order),
+            order => self.context.map_sync.order(origin, order),
         }
     }
 
     /// Ends the quarantine of a replica, on disk first.
     fn resume(&mut self, origin: Origin, group: GroupId) {
         if !self.registry.has(group) {
-            return self.answer(origin, &Response::refused(Why::WrongNode));
+            return self.answer(origin, &Response::refused(RefusalReason::WrongNode));
         }
         let log = self.log.clone();
         let registry = self.registry.clone();
@@ -421,11 +421,12 @@ impl GatewayActor {
     }
 
     /// Whether the caller is a node that may not make this call. No user has the name of a node.
-    fn is_closed_to_node(&self, origin: Origin, call: &Call, by: &Grant) -> bool {
+    fn is_forbidden_to_node(&self, origin: Origin, call: &Call, by: &Grant) -> bool {
         let Call::Operator(call) = call else { return false };
         let Some(node) = by.user().and_then(|user| user.as_str().parse().ok()) else { return false };
         // The node's deadline to join may have passed since it connected.
-        let is_late = |client: Rc<Client>| admission::has_missed_joining(&self.about.view, &client.place, node);
+        let is_late =
+            |client: Rc<ConnectedClient>| admission::has_missed_joining(&self.context.view, &client.slot, node);
         !call.is_open_to(node) || self.clients.get(origin.connection).is_none_or(is_late)
     }
 
@@ -433,9 +434,9 @@ impl GatewayActor {
     /// only counts from a reader of everything, or from the HTTP API of a node.
     fn note_unreadable(&mut self, origin: Origin, call: &Call, by: &Grant) {
         let Call::Changes(ChangesCall::Rows(request)) = call else { return };
-        let Some(timestamp) = request.reported() else { return };
-        let is_node = |client: Rc<Client>| {
-            let caller = self.about.security.as_ref().zip(client.place.proof.as_ref());
+        let Some(timestamp) = request.reported_unreadable() else { return };
+        let is_node = |client: Rc<ConnectedClient>| {
+            let caller = self.context.security.as_ref().zip(client.slot.proof.as_ref());
             caller.is_some_and(|(security, proof)| security.node_of(proof).is_some())
         };
         if by.reads_everything() || self.clients.get(origin.connection).is_some_and(is_node) {
@@ -443,7 +444,7 @@ impl GatewayActor {
         }
     }
 
-    fn own_answer(&mut self, origin: Origin, call: &Call, by: &Grant) -> Response {
+    fn local_response(&mut self, origin: Origin, call: &Call, by: &Grant) -> Response {
         match call {
             Call::Grant(_) => Response::Grant(by.clone()),
             Call::Map(call) => self.map(&call.accounts),
@@ -453,25 +454,25 @@ impl GatewayActor {
                 Response::Ping(PingDone { request: *request, waiting })
             }
             Call::Operator(OperatorCall::Performance(_)) => {
-                let performance = self.recorder.take(self.about.clock.now());
+                let performance = self.recorder.take(self.context.clock.now());
                 Response::Operator(OperatorAnswer::Performance(performance))
             }
             Call::Operator(OperatorCall::Activity(call)) => {
-                let now = self.about.clock.steady_date(self.about.clock.now());
+                let now = self.context.clock.steady_date(self.context.clock.now());
                 Response::Operator(OperatorAnswer::Activity(self.activity.page(now, *call)))
             }
             Call::Operator(OperatorCall::Faults(call)) => {
-                let faults = self.about.faults.as_ref();
+                let faults = self.context.faults.as_ref();
                 if let Some(faults) = faults {
                     faults.set(call.clone());
                 }
                 Response::Operator(OperatorAnswer::Faults(FaultsDone { allowed: faults.is_some() }))
             }
-            Call::Operator(OperatorCall::Founding(_)) => {
-                Response::Operator(OperatorAnswer::Founding(self.founding(origin)))
+            Call::Operator(OperatorCall::Bootstrap(_)) => {
+                Response::Operator(OperatorAnswer::Bootstrap(self.bootstrap(origin)))
             }
             Call::Operator(OperatorCall::Cluster(_)) => {
-                let map = (*self.about.view.map()).clone();
+                let map = (*self.context.view.map()).clone();
                 Response::Operator(OperatorAnswer::Cluster(ClusterPage { map }))
             }
             _ => Response::Operator(OperatorAnswer::NodeStatus(self.status())),
@@ -480,50 +481,52 @@ impl GatewayActor {
 
     /// The map for clients, with the locations of those `accounts` that have moved.
     fn map(&self, accounts: &[AccountId]) -> Response {
-        let About { shards, guests: locations, view, name, .. } = &self.about;
+        let NodeContext { shards, account_locations: locations, view, name, .. } = &self.context;
         let has_coordinator = |group| self.registry.with(group, RoleKind::Coordinator, |mailbox| mailbox.is_some());
-        if !accounts.is_empty() && shards.guest_count() > 0 && !self.registry.groups().into_iter().any(has_coordinator)
+        if !accounts.is_empty()
+            && shards.moved_account_count() > 0
+            && !self.registry.groups().into_iter().any(has_coordinator)
         {
-            return Response::refused(Why::WrongNode);
+            return Response::refused(RefusalReason::WrongNode);
         }
         Response::Map(MapDone { located: locations.locate(accounts), ..view.for_clients(shards, name) }.into())
     }
 
-    fn founding(&self, origin: Origin) -> Founding {
+    fn bootstrap(&self, origin: Origin) -> BootstrapInfo {
         let client = self.clients.get(origin.connection);
-        let caller = self.about.security.as_ref().zip(client.as_ref().and_then(|client| client.place.proof.as_ref()));
+        let caller = self.context.security.as_ref().zip(client.as_ref().and_then(|client| client.slot.proof.as_ref()));
         let access = caller
             .and_then(|(security, proof)| security.node_of(proof).and(security.rules().list))
             .map(|list| list.text().to_owned());
-        Founding { access: access.unwrap_or_default(), ..self.about.founding.clone() }
+        BootstrapInfo { access: access.unwrap_or_default(), ..self.context.bootstrap.clone() }
     }
 
     fn status(&self) -> NodeStatus {
         let log = self.log.counters().into_iter().map(|(name, value)| Counter { name: name.to_owned(), value });
         NodeStatus {
-            node: self.about.node,
+            node: self.context.node,
             process: std::process::id(),
-            uptime: self.about.clock.now().0,
+            uptime: self.context.clock.now().0,
             actors: self.registry.status(),
-            counters: self.about.counters.all().into_iter().chain(log).collect(),
+            counters: self.context.counters.all().into_iter().chain(log).collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            known_level: self.about.known_level,
-            memory: self.about.memory.status().into(),
+            supported_format: self.context.supported_format,
+            memory: self.context.memory.status().into(),
             erasure: self.erasure.clone().map(Box::new),
         }
     }
 
     /// The node is shutting down: transfers each leadership to the most up-to-date follower.
-    fn leave(&mut self, done: oneshot::Sender<()>) {
+    fn transfer_all_leaders(&mut self, done: oneshot::Sender<()>) {
         self.stopping = true;
         let groups = self.registry.groups();
         if groups.is_empty() {
             return; // Dropping the channel informs the caller.
         }
-        self.leaving = Some((groups.len(), done));
+        self.leader_transfers = Some((groups.len(), done));
         for group in groups {
-            self.ask(
-                Question::TransferAllLeaders,
+            self.send_internal(
+                InternalRequest::TransferAllLeaders,
                 group,
                 OperatorCall::LeaderTransfer(LeaderTransferCall { target: None }),
             );
@@ -531,42 +534,42 @@ impl GatewayActor {
     }
 
     /// Sends a request to a role of this node. The response arrives like those for clients.
-    fn ask(&mut self, request: Question, group: GroupId, call: OperatorCall) {
-        self.last_question += 1;
-        self.questions.insert(self.last_question, request);
-        let origin = Origin { connection: OWN, correlation: self.last_question };
+    fn send_internal(&mut self, request: InternalRequest, group: GroupId, call: OperatorCall) {
+        self.last_internal_request += 1;
+        self.internal_requests.insert(self.last_internal_request, request);
+        let origin = Origin { connection: INTERNAL_CONNECTION, correlation: self.last_internal_request };
         self.route(origin, Request { group, call: Call::Operator(call) }, &Grant::UNRESTRICTED);
     }
 
-    fn on_own_answer(&mut self, correlation: u64, response: &Response) {
-        match self.questions.remove(&correlation) {
-            Some(Question::TransferAllLeaders) => self.left(response),
-            Some(Question::View(group, poll_status)) => self.viewed(group, poll_status, response),
-            Some(Question::HandOver) | None => {}
+    fn on_internal_response(&mut self, correlation: u64, response: &Response) {
+        match self.internal_requests.remove(&correlation) {
+            Some(InternalRequest::TransferAllLeaders) => self.on_leader_transferred(response),
+            Some(InternalRequest::GroupStatus(group, poll_status)) => self.on_role_status(group, poll_status, response),
+            Some(InternalRequest::HandOver) | None => {}
         }
     }
 
-    fn show(&mut self, scrape: Scrape, ctx: &mut Context<Self>) {
+    fn on_scrape(&mut self, scrape: Scrape, ctx: &mut Context<Self>) {
         match scrape.0 {
             // The caller may be gone.
-            Page::Health | Page::Ready if self.stopping => {
+            MonitoringPage::Health | MonitoringPage::Ready if self.stopping => {
                 drop(scrape.1.send(Err("the node is stopping\n".to_owned())))
             }
-            Page::Health => drop(scrape.1.send(Ok("healthy\n".to_owned()))),
-            Page::Metrics | Page::Ready if self.scrapes.len() < SCRAPES => {
+            MonitoringPage::Health => drop(scrape.1.send(Ok("healthy\n".to_owned()))),
+            MonitoringPage::Metrics | MonitoringPage::Ready if self.scrapes.len() < MAX_POLL_WAITERS => {
                 self.scrapes.push(scrape);
                 self.poll_status(ctx);
             }
-            Page::Metrics | Page::Ready => {}
+            MonitoringPage::Metrics | MonitoringPage::Ready => {}
         }
     }
 
     /// Requests the status of the roles, and their load if a report is wanted, unless a poll is in progress.
     fn poll_status(&mut self, ctx: &mut Context<Self>) {
-        if self.poll_status.is_some() {
+        if self.status_poll.is_some() {
             return;
         }
-        let number = self.last_question;
+        let number = self.last_internal_request;
         use OperatorCall::{InDoubt, LeaderStatus, Moves, ReplicaStatus, Shards};
         let mut calls = [LeaderStatus, ReplicaStatus, InDoubt, Shards, Moves].map(|call| call(NoArguments {})).to_vec();
         // There is no configuration 0, so none is copied.
@@ -582,58 +585,58 @@ impl GatewayActor {
             Responder::Gateway => false,
         });
 
-        self.poll_status = Some(StatusPoll { number, open: requests.len(), views: BTreeMap::new(), reports });
+        self.status_poll = Some(StatusPoll { number, outstanding: requests.len(), views: BTreeMap::new(), reports });
         if requests.is_empty() {
             return self.end_status_poll();
         }
         for (group, call) in requests {
-            self.ask(Question::View(group, number), group, call);
+            self.send_internal(InternalRequest::GroupStatus(group, number), group, call);
         }
 
         // A role that hangs must not block the poll: its silence is reported as a problem.
-        ctx.run_later(STATUS_POLL, move |gateway, _| {
-            if gateway.poll_status.as_ref().is_some_and(|poll_status| poll_status.number == number) {
-                gateway.questions.retain(|_, request| !matches!(request, Question::View(..)));
-                gateway.begin_own_turn();
+        ctx.run_later(STATUS_POLL_TIMEOUT, move |gateway, _| {
+            if gateway.status_poll.as_ref().is_some_and(|poll_status| poll_status.number == number) {
+                gateway.internal_requests.retain(|_, request| !matches!(request, InternalRequest::GroupStatus(..)));
+                gateway.begin_internal_turn();
                 gateway.end_status_poll();
             }
         });
     }
 
-    fn viewed(&mut self, group: GroupId, number: u64, response: &Response) {
-        let Some(poll) = self.poll_status.as_mut().filter(|poll| poll.number == number) else {
+    fn on_role_status(&mut self, group: GroupId, number: u64, response: &Response) {
+        let Some(poll) = self.status_poll.as_mut().filter(|poll| poll.number == number) else {
             return;
         };
         let view = poll.views.entry(group).or_default();
         match response {
             Response::Operator(OperatorAnswer::LeaderStatus(status)) => view.leader = Some(status.clone()),
             Response::Operator(OperatorAnswer::ReplicaStatus(status)) => view.replica = Some(status.clone()),
-            Response::Operator(OperatorAnswer::InDoubt(page)) => view.pending = Some(page.clone()),
+            Response::Operator(OperatorAnswer::InDoubt(page)) => view.in_doubt = Some(page.clone()),
             Response::Operator(OperatorAnswer::Shards(page)) => view.shards.clone_from(&page.shards),
             Response::Operator(OperatorAnswer::Moves(page)) => {
                 view.moves = page.moves.clone();
-                view.orders = page.accounts.clone();
+                view.account_moves = page.accounts.clone();
             }
             Response::Operator(OperatorAnswer::Measure(load)) => view.load = Some(load.clone()),
             Response::Operator(OperatorAnswer::Placement(page)) => view.placement = Some(page.clone()),
             Response::Operator(OperatorAnswer::Events(page)) => view.events = Some(page.clone()),
             _ => {}
         }
-        poll.open -= 1;
-        if poll.open == 0 {
+        poll.outstanding -= 1;
+        if poll.outstanding == 0 {
             self.end_status_poll();
         }
     }
 
-    fn vitals(&mut self) -> Vitals {
-        let About { disk, links, security, counters, clock, .. } = &self.about;
+    fn health(&mut self) -> NodeHealth {
+        let NodeContext { disk, links, security, counters, clock, .. } = &self.context;
         let now = clock.now();
         let duplicates = counters.twins_refused.get() + counters.map_conflicts.get();
         let oversized = counters.link_oversized_dropped.get() + counters.responses_oversized.get();
-        Vitals {
+        NodeHealth {
             space: disk.space(),
-            memory: Some(self.about.memory.status()),
-            settings: self.about.memory.settings(),
+            memory: Some(self.context.memory.status()),
+            settings: self.context.memory.settings(),
             stalled: disk.stalled_for(now),
             damage: self.log.damage(),
             links: links.states(),
@@ -645,42 +648,43 @@ impl GatewayActor {
             has_oversized: self.oversized.has_grown(oversized, now),
             unreadable: self.unreadable,
             erasure: self.erasure.clone(),
-            access_lag: self.about.keeper.access_lag().filter(|_| security.is_some()),
+            access_lag: self.context.map_sync.access_lag().filter(|_| security.is_some()),
             rescuers: security.iter().flat_map(|security| security.rules().rescuers()).collect(),
-            unverified: self.about.keeper.unverified(),
-            has_kept_replica: self.kept.has_grown(counters.replicas_kept_aside.get(), now),
+            unverified: self.context.map_sync.unverified(),
+            has_kept_replica: self.kept_replicas.has_grown(counters.replicas_kept_aside.get(), now),
         }
     }
 
     /// Lets the log take its next step of erasure, and notes how far the node is.
     fn erase(&mut self, views: &BTreeMap<GroupId, GroupView>) {
-        let now = self.about.clock.date();
+        let now = self.context.clock.date();
         let last = self.erasure.take();
-        let own = self.about.memory.settings().retention();
+        let own = self.context.memory.settings().retention();
         let Some(period) = erasure::period(own, views) else { return };
-        let age = self.log.erase(now, period, last.as_ref().is_some_and(|last| erasure::hurries(last, now, period)));
+        let age = self.log.erase(now, period, last.as_ref().is_some_and(|last| erasure::is_urgent(last, now, period)));
         self.erasure = age.map(|age| erasure::progress((now, period), age, views, last.as_ref()));
     }
 
     /// Updates the node's problems from the roles' responses, and answers all requests that wait for this poll.
     fn end_status_poll(&mut self) {
-        let Some(mut poll) = self.poll_status.take() else { return };
+        let Some(mut poll) = self.status_poll.take() else { return };
         self.erase(&poll.views);
-        self.about.memory.refresh();
-        let node = self.about.node;
-        let map = self.about.view.map();
-        let health = self.vitals();
-        let now = self.about.clock.now();
+        self.context.memory.refresh();
+        let node = self.context.node;
+        let map = self.context.view.map();
+        let health = self.health();
+        let now = self.context.clock.now();
         self.problems.update(now, (node, &map), &health, &poll.views);
         if self.problems.take_new_damage() {
-            self.log.hurry_scrubber();
+            self.log.scrub_now();
         }
 
         // The placer's requests for a load report.
         if !poll.reports.is_empty() {
-            let own = (Span(now.0), health.space, self.about.known_level, self.problems.is_disk_failing(now));
-            let report =
-                self.reporter.report(own, &mut poll.views, &self.registry, |account| self.about.guests.host(account));
+            let own = (Span(now.0), health.space, self.context.supported_format, self.problems.is_disk_failing(now));
+            let report = self
+                .reporter
+                .report(own, &mut poll.views, &self.registry, |account| self.context.account_locations.host(account));
             let response = Response::Operator(OperatorAnswer::Load(report));
             for origin in poll.reports.iter() {
                 self.answer(*origin, &response);
@@ -690,16 +694,17 @@ impl GatewayActor {
         // The operators' requests for problems.
         let problems = self.problems.current();
         let is_cut_off = metrics::is_cut_off(node, &map, &health.links, &self.problems.lasting());
-        let is_closed =
-            self.about.security.as_ref().is_some_and(|security| !security.admits_users()) || self.is_access_outdated();
-        self.about.is_cut_off.store(is_cut_off || is_closed && health.access_lag.is_some(), Ordering::Relaxed);
-        for origin in std::mem::take(&mut self.operators) {
+        let is_closed = self.context.security.as_ref().is_some_and(|security| !security.admits_users())
+            || self.is_access_outdated();
+        self.context.is_cut_off.store(is_cut_off || is_closed && health.access_lag.is_some(), Ordering::Relaxed);
+        for origin in std::mem::take(&mut self.problem_requests) {
             let page = ProblemsPage { problems: problems.clone() };
             self.answer(origin, &Response::Operator(OperatorAnswer::Problems(page)));
         }
 
         // Readiness probes and metric scrapes.
-        let (metrics, ready): (Vec<_>, Vec<_>) = self.scrapes.drain(..).partition(|scrape| scrape.0 == Page::Metrics);
+        let (metrics, ready): (Vec<_>, Vec<_>) =
+            self.scrapes.drain(..).partition(|scrape| scrape.0 == MonitoringPage::Metrics);
         if !ready.is_empty() {
             let readiness = match metrics::readiness(node, &map, &poll.views, &problems) {
                 Ok(()) if is_closed => Err("not ready: waiting for the access list\n".to_owned()),
@@ -714,19 +719,19 @@ impl GatewayActor {
         if metrics.is_empty() {
             return;
         }
-        let snapshot = Snapshot {
-            uptime: self.about.clock.now().0,
-            counters: self.about.counters.described(),
+        let snapshot = MetricsSnapshot {
+            uptime: self.context.clock.now().0,
+            counters: self.context.counters.described(),
             log: self.log.counters().into_iter().collect(),
             syncs: self.log.sync_times(),
             log_credit: self.log.credit(),
             snapshots: self.log.snapshots(),
             scrub: self.log.scrub_status(),
             actors: self.registry.status(),
-            requests: self.recorder.totals(&metrics::BOUNDS),
+            requests: self.recorder.totals(&metrics::LATENCY_BOUNDS),
             groups: poll.views,
             map,
-            vitals: health,
+            health,
             problems: self.problems.lasting(),
             outcomes: self.outcomes.clone(),
         };
@@ -737,10 +742,10 @@ impl GatewayActor {
     }
 
     /// Handles the response of a leader to a transfer request, whatever its result.
-    fn left(&mut self, response: &Response) {
-        tracing::debug!(node = %self.about.node, ?response, "leader transfer at shutdown");
-        match self.leaving.take() {
-            Some((open, done)) if open > 1 => self.leaving = Some((open - 1, done)),
+    fn on_leader_transferred(&mut self, response: &Response) {
+        tracing::debug!(node = %self.context.node, ?response, "leader transfer at shutdown");
+        match self.leader_transfers.take() {
+            Some((open, done)) if open > 1 => self.leader_transfers = Some((open - 1, done)),
             // The caller may have timed out.
             Some((_, done)) => drop(done.send(())),
             None => {}
@@ -749,8 +754,8 @@ impl GatewayActor {
 
     /// Sends a response to its origin: the node itself, a placer or a client. Only clients' requests are measured.
     fn answer(&mut self, origin: Origin, response: &Response) {
-        if origin.connection == OWN {
-            return self.on_own_answer(origin.correlation, response);
+        if origin.connection == INTERNAL_CONNECTION {
+            return self.on_internal_response(origin.correlation, response);
         }
         if self.answer_placer(origin, response) {
             return;
@@ -761,21 +766,21 @@ impl GatewayActor {
             Some((client, waiting))
         }) else {
             self.clients.answer_orphan(origin, response);
-            return self.about.counters.responses_unwanted.bump();
+            return self.context.counters.responses_unwanted.increment();
         };
-        let now = self.about.clock.now();
-        client.note(now);
+        let now = self.context.clock.now();
+        client.touch(now);
         if response.has_denial() {
-            self.about.counters.requests_denied.bump();
-            if let Some(security) = &self.about.security {
-                security.audit.denied(client.place.address, client.place.audited().as_ref(), waiting.kind);
+            self.context.counters.requests_denied.increment();
+            if let Some(security) = &self.context.security {
+                security.audit.denied(client.slot.address, client.slot.audited().as_ref(), waiting.kind);
             }
         }
         let latency = now.since(waiting.since);
         self.recorder.record(waiting.kind, latency, response);
         let (committed, rejected) = self.outcomes.record(waiting.count, response);
         if committed + rejected > 0 {
-            self.activity.record(self.about.clock.steady_date(now), latency, committed, rejected);
+            self.activity.record(self.context.clock.steady_date(now), latency, committed, rejected);
         }
         self.answered.push(client.connection());
     }
@@ -786,38 +791,38 @@ impl Actor for GatewayActor {
 
     fn started(&mut self, context: &mut Context<Self>) {
         context.run_interval(CHECK_EVERY, |gateway, context| {
-            gateway.begin_own_turn();
+            gateway.begin_internal_turn();
             gateway.hand_over_if_outdated();
             gateway.poll_status(context);
         });
-        context.run_interval(ORPHAN_SWEEP, |gateway, _| {
+        context.run_interval(ORPHAN_EXPIRY_INTERVAL, |gateway, _| {
             gateway.clients.orphans.borrow_mut().retain(|_, orphan| {
-                orphan.sweep(gateway.about.clock.now());
-                orphan.waits()
+                orphan.expire_requests(gateway.context.clock.now());
+                orphan.has_pending()
             });
         });
     }
 }
 
-impl Handler<Requests> for GatewayActor {
+impl Handler<RequestBatch> for GatewayActor {
     type Result = ();
 
-    fn handle(&mut self, Requests(requests, by): Requests, ctx: &mut Context<Self>) {
+    fn handle(&mut self, RequestBatch(requests, by): RequestBatch, ctx: &mut Context<Self>) {
         self.begin_turn();
         for (origin, request) in requests {
             if request.call.role().is_some_and(|role| !by.has(role))
-                || self.is_closed_to_node(origin, &request.call, &by)
+                || self.is_forbidden_to_node(origin, &request.call, &by)
             {
-                self.answer(origin, &Response::refused(Why::Denied));
+                self.answer(origin, &Response::refused(RefusalReason::Denied));
             } else {
-                Audit::admitted(&by, &request);
+                AuditLog::admitted(&by, &request);
                 self.note_unreadable(origin, &request.call, &by);
                 if let Some(request) = self.intercept_access((origin, request), &by, ctx) {
                     self.route(origin, request, &by);
                 }
             }
         }
-        if !self.operators.is_empty() {
+        if !self.problem_requests.is_empty() {
             self.poll_status(ctx);
         }
     }
@@ -834,35 +839,37 @@ impl Handler<Replies> for GatewayActor {
     }
 }
 
-impl Handler<Learned> for GatewayActor {
+impl Handler<MapDiscovery> for GatewayActor {
     type Result = ();
 
-    fn handle(&mut self, learned: Learned, _: &mut Context<Self>) {
+    fn handle(&mut self, learned: MapDiscovery, _: &mut Context<Self>) {
         match learned {
-            Learned::Owners(owners) => {
-                self.about.shards.learn(owners.iter().copied());
-                self.about.guests.follow(&self.about.shards);
-                self.about.keeper.with(|map_sync, _| map_sync.on_own_owners(owners));
+            MapDiscovery::Owners(owners) => {
+                self.context.shards.learn(owners.iter().copied());
+                self.context.account_locations.sync_with(&self.context.shards);
+                self.context.map_sync.with(|map_sync, _| map_sync.on_own_owners(owners));
             }
-            Learned::Guests(list) => {
-                self.about.guests.learn(&self.about.shards, list);
-                self.about.guests.follow(&self.about.shards);
+            MapDiscovery::AccountLocations(list) => {
+                self.context.account_locations.learn(&self.context.shards, list);
+                self.context.account_locations.sync_with(&self.context.shards);
             }
-            Learned::Access(list) => self.about.keeper.with(|map_sync, _| map_sync.on_own_access(list)),
-            Learned::Group(fact) => self.about.keeper.with(|map_sync, hosted| map_sync.on_own_report(hosted, &fact)),
+            MapDiscovery::Access(list) => self.context.map_sync.with(|map_sync, _| map_sync.on_own_access(list)),
+            MapDiscovery::Group(fact) => {
+                self.context.map_sync.with(|map_sync, hosted| map_sync.on_own_report(hosted, &fact))
+            }
         }
     }
 }
 
-impl Handler<GroupGone> for GatewayActor {
+impl Handler<GroupStopped> for GatewayActor {
     type Result = ();
 
-    fn handle(&mut self, GroupGone(group): GroupGone, _: &mut Context<Self>) {
-        self.begin_own_turn();
+    fn handle(&mut self, GroupStopped(group): GroupStopped, _: &mut Context<Self>) {
+        self.begin_internal_turn();
         self.routed.retain(|(of, ..)| *of != group);
         // A refusal says nothing about the outcome, so it also fits a command that was proposed.
         for origin in self.clients.waiting_for(group) {
-            self.answer(origin, &Response::refused(Why::WrongNode));
+            self.answer(origin, &Response::refused(RefusalReason::WrongNode));
         }
     }
 }
@@ -871,8 +878,8 @@ impl Handler<TransferAllLeaders> for GatewayActor {
     type Result = ();
 
     fn handle(&mut self, TransferAllLeaders(done): TransferAllLeaders, _: &mut Context<Self>) {
-        self.begin_own_turn();
-        self.leave(done);
+        self.begin_internal_turn();
+        self.transfer_all_leaders(done);
     }
 }
 
@@ -880,8 +887,8 @@ impl Handler<Scrape> for GatewayActor {
     type Result = ();
 
     fn handle(&mut self, scrape: Scrape, ctx: &mut Context<Self>) {
-        self.begin_own_turn();
-        self.show(scrape, ctx);
+        self.begin_internal_turn();
+        self.on_scrape(scrape, ctx);
     }
 }
 
@@ -892,9 +899,9 @@ impl Handler<EndOfTurn> for GatewayActor {
         if !self.reporter.waiting.is_empty() {
             self.poll_status(ctx);
         }
-        self.turning = false;
+        self.is_in_turn = false;
         for (group, role, inputs) in self.routed.drain(..) {
-            // If the group has stopped in this turn, `GroupGone` follows.
+            // If the group has stopped in this turn, `GroupStopped` follows.
             let _ = self.registry.deliver(group, role, inputs);
         }
         self.answered.sort_unstable();

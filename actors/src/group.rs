@@ -18,31 +18,31 @@ use tokio::sync::oneshot;
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::factory::{RoleFactory, RoleInit};
-use crate::mailbox::{Gauge, GroupMailboxes, Halt, Mailbox, MailboxRegistry};
+use crate::mailbox::{GroupMailboxes, Halt, Mailbox, MailboxGauge, MailboxRegistry};
 use crate::memory::MemoryWatch;
 use crate::role_actor::{ActorRole, RoleActor};
+use crate::role_driver::{NodeStorage, RoleDriver, RoleWiring};
 use crate::security::Security;
-use crate::shell::{Log, Shell, Wiring};
 use crate::tasks::Tasks;
-use crate::transport::{Bells, Faults, Identity, LinkObserver, Links};
+use crate::transport::{Faults, LinkObserver, Links, LocalIdentity, ReconnectSignal};
 
 /// Everything that the groups of a node share. Can be sent to another thread.
 #[derive(Clone)]
-pub(crate) struct Environment {
+pub(crate) struct GroupEnvironment {
     /// Creates the roles.
     pub(crate) factory: Arc<dyn RoleFactory>,
     /// The node's identity.
-    pub(crate) identity: Identity,
+    pub(crate) identity: LocalIdentity,
     /// Maximum number of bytes that wait for one peer, per group.
     pub(crate) link_bytes: usize,
     pub(crate) mailbox_bytes: usize,
     pub(crate) memory: Arc<MemoryWatch>,
     /// Time after which an unused link may be closed.
     pub(crate) link_idle: Duration,
-    pub(crate) bells: Bells,
+    pub(crate) reconnect: ReconnectSignal,
     pub(crate) clock: Clock,
     pub(crate) registry: MailboxRegistry,
-    pub(crate) log: Arc<dyn Log>,
+    pub(crate) log: Arc<dyn NodeStorage>,
     pub(crate) counters: Arc<Counters>,
     /// The injected faults; `None` if fault injection is not allowed.
     pub(crate) faults: Option<Arc<Faults>>,
@@ -51,7 +51,7 @@ pub(crate) struct Environment {
     pub(crate) tasks: Tasks,
 }
 
-impl Environment {
+impl GroupEnvironment {
     /// A seed for the links' reconnection jitter. It differs for each node and group, because a directory's id is
     /// random.
     pub(crate) fn seed(&self, group: GroupId) -> u64 {
@@ -61,7 +61,7 @@ impl Environment {
 
     /// New links for the thread of a group, or with [`GroupId::NONE`] for the main thread.
     pub(crate) fn links(&self, group: GroupId) -> Rc<Links> {
-        let links = Links::new(self.link_bytes, self.bells.clone(), self.counters.clone());
+        let links = Links::new(self.link_bytes, self.reconnect.clone(), self.counters.clone());
         Rc::new(links.with_faults(self.faults.clone(), self.seed(group)).with_security(self.security.clone()))
     }
 }
@@ -84,21 +84,21 @@ impl LinkObserver for GroupObserver {
         self.0.deliver_to_all(self.1, &[Input::Link { node, up }]);
     }
 
-    fn kept(&self, map: &ClusterMap, _: NodeId) -> BTreeSet<NodeId> {
+    fn permanent_peers(&self, map: &ClusterMap, _: NodeId) -> BTreeSet<NodeId> {
         map.group(self.1).into_iter().flat_map(GroupFact::nodes).collect()
     }
 }
 
 /// Creates a group on the current thread. It waits for `begin`, which must not be sent before the registry has its
 /// mailboxes. Without `shared` links it gets its own, which end with the thread.
-pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc<Links>>) -> StartedGroup {
-    let Environment { identity, clock, registry, log, counters, tasks, memory, .. } = environment.clone();
+pub(crate) fn start(environment: &GroupEnvironment, init: RoleInit, shared: Option<Rc<Links>>) -> StartedGroup {
+    let GroupEnvironment { identity, clock, registry, log, counters, tasks, memory, .. } = environment.clone();
     let node = identity.node;
     let group = init.group;
     let has_own_links = shared.is_none();
     let links = shared.unwrap_or_else(|| environment.links(group));
-    let wiring = Wiring { clock, registry: registry.clone(), links: links.clone(), log, counters, memory };
-    let driver = |role, pure| Shell::new(Address { node, group, role }, pure, wiring.clone());
+    let wiring = RoleWiring { clock, registry: registry.clone(), links: links.clone(), log, counters, memory };
+    let driver = |role, pure| RoleDriver::new(Address { node, group, role }, pure, wiring.clone());
     let mut mailboxes = GroupMailboxes::default();
     let mut halts = Vec::new();
     for (kind, role) in environment.factory.build(init) {
@@ -134,12 +134,12 @@ pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc
 
 fn start_role<R: ActorRole>(
     role: Box<dyn Role>,
-    driver: &impl Fn(RoleKind, Box<dyn Role>) -> Shell,
+    driver: &impl Fn(RoleKind, Box<dyn Role>) -> RoleDriver,
     mailbox_bytes: usize,
 ) -> (Mailbox, Recipient<Halt>) {
     let context = Context::<RoleActor<R>>::new();
     let address = context.address();
-    let gauge = Arc::new(Gauge::new(mailbox_bytes));
+    let gauge = Arc::new(MailboxGauge::new(mailbox_bytes));
     context.run(RoleActor::new(driver(R::KIND, role), gauge.clone(), address.clone()));
     (Mailbox::new(address.clone().recipient(), gauge), address.recipient())
 }

@@ -9,7 +9,7 @@ use drachma_protocol::time::Span;
 
 /// Maximum number of entries by which a ready replica may lag behind its leader. Under load, some entries are always in
 /// transit.
-pub(crate) const LAG: u64 = 1_000;
+pub(crate) const MAX_READY_LAG: u64 = 1_000;
 
 /// The status of a group's roles; `None` for those that did not respond in time.
 #[derive(Debug, Default)]
@@ -17,12 +17,12 @@ pub(crate) struct GroupView {
     pub(crate) leader: Option<LeaderStatus>,
     pub(crate) replica: Option<ReplicaStatus>,
     /// The transactions in doubt.
-    pub(crate) pending: Option<InDoubtPage>,
+    pub(crate) in_doubt: Option<InDoubtPage>,
     pub(crate) shards: Vec<ShardStatus>,
     /// Its shard moves, if this node leads.
     pub(crate) moves: Vec<MoveStatus>,
     /// Its moves of accounts, if this node leads.
-    pub(crate) orders: Vec<AccountMoveStatus>,
+    pub(crate) account_moves: Vec<AccountMoveStatus>,
     /// Only on the leader, in a poll for a load report.
     pub(crate) load: Option<Measurement>,
     /// This and `events` exist only on the placement group's leader.
@@ -38,7 +38,7 @@ pub(crate) fn has_leader(leader: &LeaderStatus) -> bool {
 /// The age of the oldest transaction in doubt. If the leader's date is known, it is more accurate than the one of the
 /// last entry, which may be old.
 pub(crate) fn oldest_in_doubt(view: &GroupView) -> Span {
-    let Some(page) = &view.pending else { return Span(0) };
+    let Some(page) = &view.in_doubt else { return Span(0) };
     let clocks = view.leader.as_ref().and_then(|leader| leader.clocks.as_ref());
     let now = clocks.map_or(page.date, |clocks| clocks.date.max(page.date));
     page.rows.iter().map(|row| now.since(row.since)).max().unwrap_or_default()

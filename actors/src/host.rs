@@ -18,39 +18,39 @@ use actix_rt::Arbiter;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact, GroupStage};
-use drachma_protocol::placement::keeper::kept_peers;
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage, ReconcileAction};
+use drachma_protocol::placement::map_sync::persistent_peers;
 use drachma_protocol::role::{Input, LastState};
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wal::record::RecoveredLog;
 use tokio::sync::oneshot;
 
 use crate::factory::RoleInit;
-use crate::gateway::{GatewayActor, GroupGone};
-use crate::group::{self, Environment, StartedGroup};
-use crate::keeper::MapKeeper;
+use crate::gateway::{GatewayActor, GroupStopped};
+use crate::group::{self, GroupEnvironment, StartedGroup};
 use crate::mailbox::{Halt, MailboxRegistry};
-use crate::shell::blocking;
-use crate::storage::Closed;
+use crate::map_sync::MapSyncDriver;
+use crate::role_driver::blocking;
+use crate::storage::LogClosed;
 use crate::transport::{LinkObserver, Links};
 
 /// Time for which the files of a replica stay aside after its confirmed removal. Short, because the space may be
 /// needed.
-const ASIDE: Duration = Duration::from_secs(5);
+const DELETION_DELAY: Duration = Duration::from_secs(5);
 
 /// The groups of a node.
-pub(crate) struct Host {
-    environment: Environment,
+pub(crate) struct GroupHost {
+    environment: GroupEnvironment,
     gateway: Addr<GatewayActor>,
     links: Rc<Links>,
     observer: Rc<MainObserver>,
-    keeper: Rc<MapKeeper>,
-    running: BTreeMap<GroupId, Running>,
+    map_sync: Rc<MapSyncDriver>,
+    running: BTreeMap<GroupId, RunningGroup>,
     /// The groups as they were last announced to the roles.
     announced: Vec<GroupFact>,
     has_thread_per_group: bool,
 }
 
-struct Running {
+struct RunningGroup {
     halts: Vec<Recipient<Halt>>,
     /// `None` on the main thread.
     thread: Option<Arbiter>,
@@ -58,7 +58,7 @@ struct Running {
 
 /// Receives the events of the main thread's links.
 struct MainObserver {
-    keeper: Rc<MapKeeper>,
+    map_sync: Rc<MapSyncDriver>,
     registry: MailboxRegistry,
     /// The groups on the main thread.
     groups: RefCell<BTreeSet<GroupId>>,
@@ -67,19 +67,19 @@ struct MainObserver {
 impl LinkObserver for MainObserver {
     fn on_link(&self, node: NodeId, up: bool) {
         if up {
-            self.keeper.with(|map_sync, _| map_sync.on_link_up(node));
+            self.map_sync.with(|map_sync, _| map_sync.on_link_up(node));
         }
         for group in self.groups.borrow().iter() {
             self.registry.deliver_to_all(*group, &[Input::Link { node, up }]);
         }
     }
 
-    fn kept(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId> {
-        kept_peers(map, own)
+    fn permanent_peers(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId> {
+        persistent_peers(map, own)
     }
 
     fn on_removed(&self, peer: NodeId) {
-        self.keeper.with(|map_sync, _| map_sync.on_removal(peer));
+        self.map_sync.with(|map_sync, _| map_sync.on_removal(peer));
     }
 
     fn introduces(&self) -> bool {
@@ -88,32 +88,36 @@ impl LinkObserver for MainObserver {
 }
 
 /// The groups that `map` takes away from a node with these replicas.
-pub(crate) fn leaving(map: &ClusterMap, node: NodeId, replicas: &BTreeMap<GroupId, Recovered>) -> Vec<GroupId> {
-    let actions = map.duties(node, replicas.iter().map(|(group, recovered)| (*group, recovered.incarnation)));
-    actions.into_iter().filter_map(|action| if let Duty::Leave(group) = action { Some(group) } else { None }).collect()
+pub(crate) fn leaving(map: &ClusterMap, node: NodeId, replicas: &BTreeMap<GroupId, RecoveredLog>) -> Vec<GroupId> {
+    let actions =
+        map.reconcile_actions(node, replicas.iter().map(|(group, recovered)| (*group, recovered.incarnation)));
+    actions
+        .into_iter()
+        .filter_map(|action| if let ReconcileAction::DeleteReplica(group) = action { Some(group) } else { None })
+        .collect()
 }
 
-impl Host {
+impl GroupHost {
     /// A host without groups. `links` are those of the main thread.
     pub(crate) fn new(
-        environment: Environment,
+        environment: GroupEnvironment,
         gateway: Addr<GatewayActor>,
         links: Rc<Links>,
-        map_sync: Rc<MapKeeper>,
+        map_sync: Rc<MapSyncDriver>,
         has_thread_per_group: bool,
-    ) -> Host {
+    ) -> GroupHost {
         let observer = Rc::new(MainObserver {
-            keeper: map_sync.clone(),
+            map_sync: map_sync.clone(),
             registry: environment.registry.clone(),
             groups: RefCell::default(),
         });
         let announced = environment.identity.view.map().groups.clone();
-        Host {
+        GroupHost {
             environment,
             gateway,
             links,
             observer,
-            keeper: map_sync,
+            map_sync,
             running: BTreeMap::new(),
             announced,
             has_thread_per_group,
@@ -124,12 +128,12 @@ impl Host {
     /// with the map.
     pub(crate) async fn begin(
         &mut self,
-        mut replicas: BTreeMap<GroupId, Recovered>,
+        mut replicas: BTreeMap<GroupId, RecoveredLog>,
         mut ledgers: BTreeMap<GroupId, Box<Ledger>>,
     ) {
-        let Environment { identity, tasks, .. } = self.environment.clone();
+        let GroupEnvironment { identity, tasks, .. } = self.environment.clone();
         let map = identity.view.map();
-        *self.keeper.hosted.borrow_mut() =
+        *self.map_sync.hosted.borrow_mut() =
             replicas.iter().map(|(group, recovered)| (*group, recovered.incarnation)).collect();
         for group in leaving(&map, identity.node, &replicas) {
             replicas.remove(&group);
@@ -145,14 +149,14 @@ impl Host {
         let idle = self.environment.link_idle;
         self.links.start(&identity, (seed, idle), self.observer.clone(), &tasks);
         // The log is only closed after the host has stopped.
-        let _ = self.follow_map().await;
+        let _ = self.reconcile().await;
     }
 
     /// Follows the map until the node stops, and then stops all groups. Returns their threads.
     pub(crate) async fn run(mut self) -> Vec<Arbiter> {
         let mut view = self.environment.identity.view.clone();
         let stopping = self.environment.tasks.stopping.clone();
-        while stopping.run_until_cancelled(view.changed()).await.is_some() && self.follow_map().await.is_ok() {}
+        while stopping.run_until_cancelled(view.changed()).await.is_some() && self.reconcile().await.is_ok() {}
         let mut threads = Vec::new();
         for running in self.running.into_values() {
             halt(running.halts).await;
@@ -161,7 +165,7 @@ impl Host {
         threads
     }
 
-    async fn follow_map(&mut self) -> Result<(), Closed> {
+    async fn reconcile(&mut self) -> Result<(), LogClosed> {
         let node = self.environment.identity.node;
         let map = self.environment.identity.view.map();
         if map.groups != self.announced {
@@ -175,11 +179,12 @@ impl Host {
             let _ = self.environment.registry.deliver(*group, RoleKind::Placer, vec![Input::Map(map.clone())]);
         }
 
-        let actions = map.duties(node, self.keeper.hosted.borrow().clone());
+        let actions = map.reconcile_actions(node, self.map_sync.hosted.borrow().clone());
         for action in actions {
             match action {
-                Duty::Enter { group, is_witness } => {
-                    let recovered = blocking(&self.environment.log, move |log| log.enter(group, is_witness)).await?;
+                ReconcileAction::CreateReplica { group, is_witness } => {
+                    let recovered =
+                        blocking(&self.environment.log, move |log| log.create_replica(group, is_witness)).await?;
                     tracing::info!(
                         %node,
                         %group,
@@ -187,31 +192,32 @@ impl Host {
                         incarnation = %recovered.incarnation,
                         "created a replica"
                     );
-                    self.environment.counters.replicas_created.bump();
-                    self.keeper.hosted.borrow_mut().insert(group, recovered.incarnation);
+                    self.environment.counters.replicas_created.increment();
+                    self.map_sync.hosted.borrow_mut().insert(group, recovered.incarnation);
                     self.start(vec![RoleInit { group, map: map.clone(), recovered, ledger: None }]).await;
                 }
-                Duty::Leave(group) => {
-                    self.leave(group, map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed)).await?;
+                ReconcileAction::DeleteReplica(group) => {
+                    self.remove_replica(group, map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed))
+                        .await?;
                 }
             }
         }
         Ok(())
     }
 
-    async fn leave(&mut self, group: GroupId, is_closed: bool) -> Result<(), Closed> {
-        let Environment { identity, log, counters, tasks, .. } = self.environment.clone();
+    async fn remove_replica(&mut self, group: GroupId, is_closed: bool) -> Result<(), LogClosed> {
+        let GroupEnvironment { identity, log, counters, tasks, .. } = self.environment.clone();
         let node = identity.node;
         let LastState { owns_shards, is_forked, .. } = self.stop(group).await;
         // A forked replica, or one that still owns shards of a closed group, may hold the only copy of some writes.
-        let is_confirmed = self.keeper.with(|map_sync, _| map_sync.take_confirmation(group))
+        let is_confirmed = self.map_sync.with(|map_sync, _| map_sync.take_confirmation(group))
             && !(is_forked || is_closed && owns_shards);
         let kept = blocking(&log, move |log| log.move_aside(group, is_confirmed)).await?;
-        blocking(&log, move |log| log.leave(group)).await?;
-        self.keeper.hosted.borrow_mut().remove(&group);
+        blocking(&log, move |log| log.delete_replica(group)).await?;
+        self.map_sync.hosted.borrow_mut().remove(&group);
 
         if let Some(path) = kept {
-            counters.replicas_kept_aside.bump();
+            counters.replicas_kept_aside.increment();
             if is_forked {
                 let text = "stopped a replica that ran on an old copy of its disk. It may have acknowledged writes that its \
                             group lacks, so its files are kept";
@@ -228,10 +234,10 @@ impl Host {
             return Ok(());
         }
 
-        counters.replicas_deleted.bump();
+        counters.replicas_deleted.increment();
         tracing::info!(%node, %group, "deleted a replica that its group no longer needs");
         tasks.spawn(async move {
-            tokio::time::sleep(ASIDE).await;
+            tokio::time::sleep(DELETION_DELAY).await;
             // If the node stops first, its next start does this.
             let _ = blocking(&log, |log| log.delete_confirmed()).await;
         });
@@ -243,7 +249,7 @@ impl Host {
             // No group runs every role.
             let _ = self.environment.registry.deliver(group, role, vec![Input::Groups(self.announced.clone())]);
         }
-        self.keeper.tell_owners(group, &self.keeper.draft().owners);
+        self.map_sync.send_owners(group, &self.map_sync.draft().owners);
     }
 
     // All groups get their mailboxes before any begins, so that no message between them is lost.
@@ -258,7 +264,7 @@ impl Host {
             let (parts, thread) = if alone || !self.has_thread_per_group || map.is_placement(group) {
                 (group::start(&self.environment, init, Some(self.links.clone())), None)
             } else {
-                start_apart(self.environment.clone(), init).await
+                start_on_own_thread(self.environment.clone(), init).await
             };
             let quarantine = blocking(&self.environment.log, move |log| Ok(log.quarantined(group))).await;
             quarantines.extend(quarantine.ok().flatten().map(|slot| (group, slot)));
@@ -269,7 +275,7 @@ impl Host {
         for (group, StartedGroup { mailboxes, halts, begin }, thread) in started {
             self.environment.registry.insert(group, mailboxes);
             begins.push((group, thread.is_none(), begin));
-            self.running.insert(group, Running { halts, thread });
+            self.running.insert(group, RunningGroup { halts, thread });
         }
         self.share_links();
         for (group, slot) in quarantines {
@@ -289,11 +295,11 @@ impl Host {
     }
 
     async fn stop(&mut self, group: GroupId) -> LastState {
-        let Some(Running { halts, thread }) = self.running.remove(&group) else { return UNKNOWN_STATE };
+        let Some(RunningGroup { halts, thread }) = self.running.remove(&group) else { return UNKNOWN_STATE };
         self.environment.registry.remove(group);
         let last = halt(halts).await;
         // This arrives after the roles' last responses. It fails if the node stops.
-        let _ = self.gateway.send(GroupGone(group)).await;
+        let _ = self.gateway.send(GroupStopped(group)).await;
         match thread {
             Some(thread) => {
                 thread.stop();
@@ -311,7 +317,7 @@ impl Host {
         let map = self.environment.identity.view.map();
         let here =
             self.running.iter().filter(|(group, running)| running.thread.is_none() && !map.is_placement(**group));
-        self.links.share(here.count());
+        self.links.set_group_count(here.count());
     }
 }
 
@@ -329,7 +335,7 @@ async fn halt(roles: Vec<Recipient<Halt>>) -> LastState {
     all
 }
 
-async fn start_apart(environment: Environment, init: RoleInit) -> (StartedGroup, Option<Arbiter>) {
+async fn start_on_own_thread(environment: GroupEnvironment, init: RoleInit) -> (StartedGroup, Option<Arbiter>) {
     let arbiter = Arbiter::new();
     let (done, parts) = oneshot::channel();
     arbiter.spawn_fn(move || {

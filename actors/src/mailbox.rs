@@ -1,6 +1,6 @@
 //! Mailboxes, through which all messages on this node reach a role.
 //!
-//! Actix mailboxes are unbounded and have no metrics, so each is wrapped with a [`Gauge`]. It counts the waiting
+//! Actix mailboxes are unbounded and have no metrics, so each is wrapped with a [`MailboxGauge`]. It counts the waiting
 //! messages, their size in bytes if they came from outside, and the handled messages. Messages from outside are only
 //! delivered after checking [`Mailbox::is_full`]. A message is a batch: all inputs from one read of a socket, or from
 //! one handler run of another actor.
@@ -19,8 +19,8 @@ use drachma_protocol::message::client::Response;
 use drachma_protocol::message::operator::ActorStatus;
 use drachma_protocol::message::placer::PlacerCall;
 use drachma_protocol::placement::access::AccessList;
+use drachma_protocol::placement::account_locations::MovedAccountList;
 use drachma_protocol::placement::cluster::GroupFact;
-use drachma_protocol::placement::guests::GuestList;
 use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::Span;
@@ -74,24 +74,24 @@ impl Message for PlacerCalls {
 }
 
 /// A fact for the node's maps, from a role or from the cluster map sync.
-pub(crate) enum Learned {
+pub(crate) enum MapDiscovery {
     /// The owners of shards that have moved.
     Owners(Vec<Ownership>),
     /// The members of its group.
     Group(GroupFact),
     /// The moved accounts that a shard hosts.
-    Guests(GuestList),
+    AccountLocations(MovedAccountList),
     /// The access list in the placement group's log.
     Access(Arc<AccessList>),
 }
 
-impl Message for Learned {
+impl Message for MapDiscovery {
     type Result = ();
 }
 
 /// Counts the messages that wait in a mailbox, and those that were handled.
 #[derive(Debug)]
-pub(crate) struct Gauge {
+pub(crate) struct MailboxGauge {
     /// The bytes from outside beyond which messages from peers are dropped.
     limit: u64,
     depth: AtomicU64,
@@ -100,16 +100,16 @@ pub(crate) struct Gauge {
 }
 
 #[cfg(test)]
-impl Default for Gauge {
-    fn default() -> Gauge {
-        Gauge::new(drachma_config::NodeLimits::default().mailbox_bytes)
+impl Default for MailboxGauge {
+    fn default() -> MailboxGauge {
+        MailboxGauge::new(drachma_config::NodeLimits::default().mailbox_bytes)
     }
 }
 
-impl Gauge {
+impl MailboxGauge {
     /// The gauge of an empty mailbox that takes `limit` bytes from outside.
-    pub(crate) fn new(limit: usize) -> Gauge {
-        Gauge { limit: limit as u64, depth: 0.into(), bytes: 0.into(), handled: 0.into() }
+    pub(crate) fn new(limit: usize) -> MailboxGauge {
+        MailboxGauge { limit: limit as u64, depth: 0.into(), bytes: 0.into(), handled: 0.into() }
     }
 
     /// Counts a message that was sent.
@@ -140,14 +140,14 @@ impl Gauge {
 #[derive(Clone)]
 pub(crate) struct Mailbox {
     recipient: Recipient<Inbound>,
-    gauge: Arc<Gauge>,
+    gauge: Arc<MailboxGauge>,
     /// The event loop of the role's thread.
     thread: Handle,
 }
 
 impl Mailbox {
     /// A mailbox for an actor of the current thread that reports handled messages to `gauge`.
-    pub(crate) fn new(recipient: Recipient<Inbound>, gauge: Arc<Gauge>) -> Mailbox {
+    pub(crate) fn new(recipient: Recipient<Inbound>, gauge: Arc<MailboxGauge>) -> Mailbox {
         Mailbox { recipient, gauge, thread: Handle::current() }
     }
 
@@ -170,16 +170,16 @@ pub(crate) type GroupMailboxes = [Option<Mailbox>; RoleKind::ALL.len()];
 #[derive(Clone)]
 pub(crate) struct GatewayMailbox {
     recipient: Recipient<Replies>,
-    learned: Recipient<Learned>,
+    learned: Recipient<MapDiscovery>,
     calls: Recipient<PlacerCalls>,
-    gauge: Arc<Gauge>,
+    gauge: Arc<MailboxGauge>,
 }
 
 impl GatewayMailbox {
     /// A mailbox for an actor that reports handled messages to `gauge`.
-    pub(crate) fn new<A>(address: Addr<A>, gauge: Arc<Gauge>) -> GatewayMailbox
+    pub(crate) fn new<A>(address: Addr<A>, gauge: Arc<MailboxGauge>) -> GatewayMailbox
     where
-        A: Actor<Context = Context<A>> + Handler<Replies> + Handler<Learned> + Handler<PlacerCalls>,
+        A: Actor<Context = Context<A>> + Handler<Replies> + Handler<MapDiscovery> + Handler<PlacerCalls>,
     {
         let learned = address.clone().recipient();
         let calls = address.clone().recipient();
@@ -206,7 +206,7 @@ impl GatewayMailbox {
     }
 
     /// Delivers a fact for the cluster map.
-    pub(crate) fn learn(&self, learned: Learned) {
+    pub(crate) fn learn(&self, learned: MapDiscovery) {
         self.learned.do_send(learned);
     }
 
@@ -296,7 +296,7 @@ impl MailboxRegistry {
     }
 
     /// The total busy time of each group's thread, as the runtime counts it.
-    pub(crate) fn worked(&self) -> BTreeMap<GroupId, Span> {
+    pub(crate) fn busy_times(&self) -> BTreeMap<GroupId, Span> {
         let busy_time =
             |mailbox: &Mailbox| Span(mailbox.thread.metrics().worker_total_busy_duration(0).as_micros() as u64);
         let of_group =

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
 use drachma_config::MemorySettings;
-use drachma_protocol::message::memory::{MemoryStatus, is_near};
+use drachma_protocol::message::memory::{MemoryStatus, is_near_limit};
 use drachma_protocol::role::MemoryState;
 
 /// The memory that a small node reserves for the work in progress when its groups begin to refuse writes.
@@ -38,20 +38,20 @@ impl MemoryWatch {
     /// The memory state for the roles.
     pub(crate) fn state(&self) -> MemoryState {
         let resident = anonymous();
-        let is_low = is_near(resident, self.settings().bytes());
-        let is_full = self.judge(resident);
+        let is_low = is_near_limit(resident, self.settings().bytes());
+        let is_full = self.update_is_full(resident);
         MemoryState { is_low, is_full, backlog: self.settings().backlog(self.groups) }
     }
 
     /// The memory status for operators.
     pub(crate) fn status(&self) -> MemoryStatus {
         let resident = anonymous();
-        MemoryStatus { budget: self.settings().bytes(), resident, is_full: self.judge(resident) }
+        MemoryStatus { budget: self.settings().bytes(), resident, is_full: self.update_is_full(resident) }
     }
 
     /// The node is full at 95 % of its budget, a small one from 85 % on. It stays full until it has 3 % less, so that
     /// writes do not stop and start with every measurement.
-    fn judge(&self, resident: u64) -> bool {
+    fn update_is_full(&self, resident: u64) -> bool {
         let budget = self.settings().bytes();
         let percent = budget / 100;
         let full = budget - HEADROOM.clamp(5 * percent, 15 * percent);
@@ -74,7 +74,7 @@ pub(crate) fn resident() -> Option<(u64, u64)> {
 ///
 /// `mi_collect` would need unsafe code. But mimalloc also collects before it fails an allocation, so this requests one
 /// that cannot succeed. With any other allocator, it does nothing.
-pub(crate) fn give_back() {
+pub(crate) fn release_free() {
     let mut never = Vec::<u8>::new();
     let is_reserved = never.try_reserve_exact(usize::MAX / 4).is_ok();
     std::hint::black_box((is_reserved, never));
@@ -95,7 +95,8 @@ mod tests {
             let mut settings = MemorySettings::default();
             settings.budget = Some(budget << 20);
             let watch = MemoryWatch::new(settings, 1);
-            let results = [full - 1, full, free + 2, free, full - 1].map(|mebibytes: u64| watch.judge(mebibytes << 20));
+            let results =
+                [full - 1, full, free + 2, free, full - 1].map(|mebibytes: u64| watch.update_is_full(mebibytes << 20));
             assert_eq!(results, [false, true, true, false, false], "{budget} MiB");
         }
         assert!(anonymous() > 0);

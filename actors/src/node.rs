@@ -26,10 +26,10 @@ use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ProcessId, Slot};
 use drachma_protocol::ledger::snapshot::file::SnapshotName;
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::operator::Founding;
+use drachma_protocol::message::operator::BootstrapInfo;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::role::Input;
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wal::record::RecoveredLog;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -37,34 +37,34 @@ use tokio::task::JoinHandle;
 
 use crate::clock::{Clock, duration};
 use crate::disk;
-use crate::doors::{self, Doors};
-use crate::factory::{self, RealRoles, RoleFactory};
-use crate::gateway::{About, Clients, GatewayActor, Ingress, TransferAllLeaders};
-use crate::group::Environment;
-use crate::host::{self, Host};
-use crate::keeper::MapKeeper;
+use crate::factory::{self, NodeRoleFactory, RoleFactory};
+use crate::gateway::{Clients, GatewayActor, Ingress, NodeContext, TransferAllLeaders};
+use crate::group::GroupEnvironment;
+use crate::host::{self, GroupHost};
+use crate::listeners::{self, Listeners};
 use crate::logging;
-use crate::mailbox::{GatewayMailbox, Gauge, Halt, MailboxRegistry};
+use crate::mailbox::{GatewayMailbox, Halt, MailboxGauge, MailboxRegistry};
+use crate::map_sync::MapSyncDriver;
 use crate::memory::MemoryWatch;
 use crate::metrics::http;
 use crate::panics;
+use crate::role_driver::NodeStorage;
 use crate::security::Security;
-use crate::security::reload::Reloader;
-use crate::shell::Log;
-use crate::signals::Stop;
-use crate::storage::{self, LogEvent, Opened, StorageError};
+use crate::security::reload::TlsReloader;
+use crate::signals::ShutdownSignal;
+use crate::storage::{self, LogEvent, RecoveredDirectory, StorageError};
 use crate::tasks::Tasks;
-use crate::transport::seeds::{self, Seeker};
-use crate::transport::{Bells, Faults, Identity, Links, ServerState, admission, listener};
-use crate::view::{self, View};
+use crate::transport::seeds::{self, PeerDiscovery};
+use crate::transport::{Faults, Links, LocalIdentity, ReconnectSignal, ServerState, admission, listener};
+use crate::view::{self, MapView};
 
-pub use crate::doors::{Api, Tokens};
+pub use crate::listeners::{HttpApiFactory, TokenAuthenticator};
 
 /// Maximum time for transferring this node's leaderships when it stops.
-const LEAVE: Duration = Duration::from_secs(3);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum time for notifying clients that the node stops.
-const FAREWELL: Duration = Duration::from_millis(700);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The reason why a node did not start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -106,7 +106,12 @@ pub enum NodeError {
 ///
 /// # Errors
 /// If the node cannot start, or is removed from its cluster. A later disk error ends the process.
-pub fn run(config: &NodeConfig, stop: &Stop, api: Api, ready: impl FnOnce(SocketAddr)) -> Result<(), NodeError> {
+pub fn run(
+    config: &NodeConfig,
+    stop: &ShutdownSignal,
+    api: HttpApiFactory,
+    ready: impl FnOnce(SocketAddr),
+) -> Result<(), NodeError> {
     abort_on_panic();
     // If there is no map, opening the directory reports why.
     let map = storage::cluster_map(&config.data, config.cluster, config.node).unwrap_or_default();
@@ -114,21 +119,25 @@ pub fn run(config: &NodeConfig, stop: &Stop, api: Api, ready: impl FnOnce(Socket
         return Err(NodeError::Removed(config.node));
     }
     let peers = view::peer_connections(&map, config.node);
-    let limits =
-        NodeLimits::default().within_memory(config.memory).within(raise_file_limit(), peers, config.http.is_some());
-    let roles = RealRoles(config.clone(), config.memory.capacity(sharing_groups(&map, Some(config.node))));
+    let limits = NodeLimits::default().within_memory(config.memory).within_file_limit(
+        raise_file_limit(),
+        peers,
+        config.http.is_some(),
+    );
+    let roles = NodeRoleFactory(config.clone(), config.memory.capacity(sharing_groups(&map, Some(config.node))));
 
     let disk = || {
-        let Opened { directory, map, groups, log } =
+        let RecoveredDirectory { directory, map, groups, log } =
             storage::open(&config.data, config.cluster, config.node, config.storage)?;
         if let Some(group) = groups.keys().find(|group| map.group(**group).is_none()) {
             return Err(StorageError::UnknownGroup { path: config.data.clone(), group: *group });
         }
-        let ledgers = load(config, &map, &groups)?;
+        let ledgers = load_snapshots(config, &map, &groups)?;
         let every = config.storage.scrub_every;
-        let start =
-            Box::new(move |sink: Sink| Arc::new(log.start(sink.clone()).with_scrubber(every, sink)) as Arc<dyn Log>);
-        Ok(Disk { directory, map, groups, ledgers, start })
+        let start = Box::new(move |sink: LogEventSink| {
+            Arc::new(log.start(sink.clone()).with_scrubber(every, sink)) as Arc<dyn NodeStorage>
+        });
+        Ok(RecoveredDisk { directory, map, groups, ledgers, start })
     };
     let ready = |address| {
         stop.make_graceful();
@@ -139,10 +148,10 @@ pub fn run(config: &NodeConfig, stop: &Stop, api: Api, ready: impl FnOnce(Socket
 
 // Loads the snapshots at which the logs begin, of all groups concurrently, because the node serves nothing before the
 // last one is loaded. Omits damaged ones if other replicas have the state. A witness has none.
-fn load(
+fn load_snapshots(
     config: &NodeConfig,
     map: &ClusterMap,
-    groups: &BTreeMap<GroupId, Recovered>,
+    groups: &BTreeMap<GroupId, RecoveredLog>,
 ) -> Result<BTreeMap<GroupId, Box<Ledger>>, StorageError> {
     let begun = std::time::Instant::now();
     let leaving = host::leaving(map, config.node, groups);
@@ -158,7 +167,7 @@ fn load(
             &config.data,
             name,
             (factory::seed(), genesis, config.table_parts),
-            config.storage.known_level,
+            config.storage.supported_format,
         ) {
             Ok(ledger) => {
                 tracing::info!(%group, %slot, millis = begun.elapsed().as_millis() as u64, "snapshot loaded");
@@ -181,34 +190,34 @@ fn load(
 }
 
 /// The recovered contents of a data directory, from which a node starts.
-pub(crate) struct Disk {
+pub(crate) struct RecoveredDisk {
     pub(crate) directory: DirectoryId,
     pub(crate) map: ClusterMap,
     /// The recovered state of each group.
-    pub(crate) groups: BTreeMap<GroupId, Recovered>,
+    pub(crate) groups: BTreeMap<GroupId, RecoveredLog>,
     /// The state at which a group's log begins, unless that is the initial one.
     pub(crate) ledgers: BTreeMap<GroupId, Box<Ledger>>,
     /// Starts the log thread.
-    pub(crate) start: Box<dyn FnOnce(Sink) -> Arc<dyn Log>>,
+    pub(crate) start: Box<dyn FnOnce(LogEventSink) -> Arc<dyn NodeStorage>>,
 }
 
 /// Receives the events of the log thread.
-pub(crate) type Sink = Arc<dyn Fn(LogEvent) + Send + Sync>;
+pub(crate) type LogEventSink = Arc<dyn Fn(LogEvent) + Send + Sync>;
 
 /// Runs a node on the data directory that `open` returns, until `stop` resolves.
 pub(crate) fn serve(
     config: &NodeConfig,
     limits: NodeLimits,
     factory: Arc<dyn RoleFactory>,
-    api: Option<Api>,
-    open: impl FnOnce() -> Result<Disk, StorageError>,
+    api: Option<HttpApiFactory>,
+    open: impl FnOnce() -> Result<RecoveredDisk, StorageError>,
     ready: impl FnOnce(SocketAddr),
     stop: impl Future<Output = ()> + 'static,
 ) -> Result<(), NodeError> {
     let cannot_listen = |error| NodeError::Listen { address: config.listen.clone(), error };
     let clock = Clock::start().ahead(config.clock_ahead);
     let https = config.http.as_ref().and_then(|http| http.certificate.clone());
-    let reloader = config.tls.as_ref().map(|tls| Reloader::load(tls, config.node, https)).transpose()?;
+    let reloader = config.tls.as_ref().map(|tls| TlsReloader::load(tls, config.node, https)).transpose()?;
     let security = reloader.as_ref().map(|reloader| reloader.security.clone());
     let limits = if security.is_some() { limits.with_tls() } else { limits };
     let system = System::new();
@@ -225,8 +234,12 @@ pub(crate) fn serve(
         let listener = socket.listen(listener::BACKLOG).map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
         let metrics = metrics.map(|listen| listen()).transpose()?;
-        let listeners =
-            Doors { main: listener, server: node.server.clone(), metrics, scrape: node.gateway.clone().recipient() };
+        let listeners = Listeners {
+            main: listener,
+            server: node.server.clone(),
+            metrics,
+            scrape: node.gateway.clone().recipient(),
+        };
         match reloader {
             Some(reloader) => arbiters.push(listeners.open_tls(reloader).map_err(cannot_listen)?),
             None => listeners.open_plain(),
@@ -236,13 +249,13 @@ pub(crate) fn serve(
         {
             let threads = http.threads(cores(), config.memory.bytes());
             arbiters.push(
-                doors::open_api(listen()?, threads, api, &node.server, security, node.is_cut_off.clone())
+                listeners::open_api(listen()?, threads, api, &node.server, security, node.is_cut_off.clone())
                     .map_err(cannot_listen)?,
             );
         }
 
         if let Some(security) = &node.server.security {
-            node.keeper.wait_for_access().await;
+            node.map_sync.wait_for_access().await;
             security.start();
         }
         tracing::info!(node = %config.node, %address, groups = node.groups, "serves");
@@ -251,7 +264,7 @@ pub(crate) fn serve(
         // In a separate task, because the main future is polled whenever anything happens.
         let ended = actix_rt::spawn(until_end(config.node, node.server.identity.view.clone(), stop)).await;
         tracing::info!(node = %config.node, "stops");
-        node.leave(patience(config)).await;
+        node.transfer_leaderships(leader_transfer_timeout(config)).await;
         arbiters.extend(node.stop().await);
         ended.unwrap_or(Ok(()))
     });
@@ -268,7 +281,7 @@ fn cores() -> usize {
 }
 
 // Waits until the node is asked to stop, or learns that it was removed.
-async fn until_end(node: NodeId, mut view: View, stop: impl Future<Output = ()>) -> Result<(), NodeError> {
+async fn until_end(node: NodeId, mut view: MapView, stop: impl Future<Output = ()>) -> Result<(), NodeError> {
     let removed = async {
         while !view.is_removed(node) {
             view.changed().await;
@@ -282,13 +295,13 @@ async fn until_end(node: NodeId, mut view: View, stop: impl Future<Output = ()>)
 
 struct Node {
     server: Rc<ServerState>,
-    keeper: Rc<MapKeeper>,
+    map_sync: Rc<MapSyncDriver>,
     // The number of data groups at the start.
     groups: usize,
     gateway: Addr<GatewayActor>,
     is_cut_off: Arc<AtomicBool>,
     host: JoinHandle<Vec<Arbiter>>,
-    log: Arc<dyn Log>,
+    log: Arc<dyn NodeStorage>,
 }
 
 /// Creates the node's components, connects them, and starts its groups.
@@ -296,20 +309,20 @@ async fn assemble(
     config: &NodeConfig,
     limits: NodeLimits,
     factory: Arc<dyn RoleFactory>,
-    disk: Disk,
+    disk: RecoveredDisk,
     clock: Clock,
     security: Option<Arc<Security>>,
 ) -> Node {
     let context = Context::<GatewayActor>::new();
-    let gauge = Arc::new(Gauge::new(limits.mailbox_bytes));
+    let gauge = Arc::new(MailboxGauge::new(limits.mailbox_bytes));
     let gateway = context.address();
     let registry = MailboxRegistry::new(GatewayMailbox::new(gateway.clone(), gauge.clone()));
-    let seeds = seeds::of(config, &disk.map);
+    let seeds = seeds::for_node(config, &disk.map);
     let memory = Arc::new(MemoryWatch::new(config.memory, sharing_groups(&disk.map, Some(config.node))));
-    let (view, saved) = View::new(disk.map, &config.nodes);
-    let environment = Environment {
+    let (view, saved) = MapView::new(disk.map, &config.nodes);
+    let environment = GroupEnvironment {
         factory,
-        identity: Identity {
+        identity: LocalIdentity {
             cluster: config.cluster,
             node: config.node,
             directory: disk.directory,
@@ -320,7 +333,7 @@ async fn assemble(
         mailbox_bytes: limits.mailbox_bytes,
         link_bytes: limits.link_bytes,
         link_idle: duration(limits.link_idle),
-        bells: Bells::default(),
+        reconnect: ReconnectSignal::default(),
         clock,
         log: (disk.start)(sink(registry.clone())),
         registry,
@@ -329,12 +342,12 @@ async fn assemble(
         security,
         tasks: Tasks::default(),
     };
-    let Environment { identity, bells: reconnect, registry, log, counters, faults, security, tasks, .. } =
+    let GroupEnvironment { identity, reconnect, registry, log, counters, faults, security, tasks, .. } =
         environment.clone();
 
     // The cluster map and the access list.
     let links = environment.links(GroupId::NONE);
-    let map_sync = Rc::new(MapKeeper::new(
+    let map_sync = Rc::new(MapSyncDriver::new(
         (config.node, factory::seed()),
         saved,
         links.clone(),
@@ -349,7 +362,7 @@ async fn assemble(
     tasks.spawn(map_sync.clone().store_access(log.clone(), security.clone()));
 
     // The gateway.
-    let about = about(config, &environment, map_sync.clone(), links.clone());
+    let about = node_context(config, &environment, map_sync.clone(), links.clone());
     let clients = Clients::default();
     let is_cut_off = about.is_cut_off.clone();
     tasks.spawn(disk::watch(log.clone(), clock, about.disk.clone()));
@@ -363,8 +376,13 @@ async fn assemble(
     ));
 
     // The groups.
-    let mut host =
-        Host::new(environment, gateway.clone(), links.clone(), map_sync.clone(), config.has_thread_per_group(cores()));
+    let mut host = GroupHost::new(
+        environment,
+        gateway.clone(),
+        links.clone(),
+        map_sync.clone(),
+        config.has_thread_per_group(cores()),
+    );
     host.begin(disk.groups, disk.ledgers).await;
     // Only now may the map change: the snapshots were loaded for the one on disk.
     tasks.spawn(map_sync.clone().run(log.clone()));
@@ -375,7 +393,7 @@ async fn assemble(
     }
 
     // The transport.
-    let discovery = Seeker { identity: identity.clone(), links, security: security.clone() };
+    let discovery = PeerDiscovery { identity: identity.clone(), links, security: security.clone() };
     for seed in seeds {
         tasks.spawn(discovery.clone().run(seed));
     }
@@ -385,35 +403,40 @@ async fn assemble(
         clients,
         gateway: gateway.clone(),
         gauge,
-        bells: reconnect,
-        keeper: map_sync.clone(),
+        reconnect,
+        map_sync: map_sync.clone(),
         counters: counters.clone(),
     };
     let server = ServerState::new(identity, limits, counters, clock, Box::new(ingress), tasks.clone());
     let server = Rc::new(ServerState { faults, security, ..server });
-    tasks.spawn(admission::dismiss_removed(server.clone()));
-    Node { server, keeper: map_sync, groups, gateway, is_cut_off, host: actix_rt::spawn(host.run()), log }
+    tasks.spawn(admission::disconnect_removed(server.clone()));
+    Node { server, map_sync, groups, gateway, is_cut_off, host: actix_rt::spawn(host.run()), log }
 }
 
-fn about(config: &NodeConfig, environment: &Environment, map_sync: Rc<MapKeeper>, links: Rc<Links>) -> About {
-    let Environment { identity, clock, counters, faults, security, .. } = environment.clone();
-    let configuration = config.founding.clone();
+fn node_context(
+    config: &NodeConfig,
+    environment: &GroupEnvironment,
+    map_sync: Rc<MapSyncDriver>,
+    links: Rc<Links>,
+) -> NodeContext {
+    let GroupEnvironment { identity, clock, counters, faults, security, .. } = environment.clone();
+    let configuration = config.bootstrap.clone();
     let settings = config.settings.clone();
     let mut shards = config.genesis.map.clone();
     shards.learn(map_sync.draft().owners.iter().copied());
-    About {
+    NodeContext {
         node: config.node,
-        known_level: config.storage.known_level,
+        supported_format: config.storage.supported_format,
         name: config.name.clone(),
         shards,
-        guests: Default::default(),
+        account_locations: Default::default(),
         view: identity.view,
-        keeper: map_sync,
+        map_sync,
         disk: Rc::default(),
         memory: environment.memory.clone(),
         is_cut_off: Arc::default(),
         links,
-        founding: Founding { configuration, settings, access: String::new() },
+        bootstrap: BootstrapInfo { configuration, settings, access: String::new() },
         clock,
         counters,
         faults,
@@ -423,7 +446,7 @@ fn about(config: &NodeConfig, environment: &Environment, map_sync: Rc<MapKeeper>
 
 impl Node {
     // Transfers this node's leaderships, so that clients need not wait for elections.
-    async fn leave(&self, timeout: Duration) {
+    async fn transfer_leaderships(&self, timeout: Duration) {
         let (done, transferred) = oneshot::channel();
         self.gateway.do_send(TransferAllLeaders(done));
         if tokio::time::timeout(timeout, transferred).await.is_err() {
@@ -440,7 +463,7 @@ impl Node {
         tasks.stopping.cancel();
         let threads = self.host.await.unwrap_or_default();
         tasks.running.close();
-        if tokio::time::timeout(FAREWELL, tasks.running.wait()).await.is_err() {
+        if tokio::time::timeout(CLOSE_TIMEOUT, tasks.running.wait()).await.is_err() {
             tracing::debug!(open = tasks.running.len(), "connections still open at the end of the shutdown");
         }
         self.log.close();
@@ -461,7 +484,7 @@ fn allow_faults() -> Arc<Faults> {
 }
 
 // Passes events of the log's threads to the replicas that they concern.
-fn sink(registry: MailboxRegistry) -> Sink {
+fn sink(registry: MailboxRegistry) -> LogEventSink {
     Arc::new(move |event| {
         let (group, input) = match event {
             LogEvent::Persisted(group, token) => (group, Input::Persisted(token)),
@@ -495,8 +518,8 @@ pub(crate) fn bind(
 }
 
 // Each of the two steps of a leadership transfer takes at most an election timeout.
-fn patience(config: &NodeConfig) -> Duration {
-    (duration(config.timers.leader_timeout) * 2 + Duration::from_millis(100)).min(LEAVE)
+fn leader_transfer_timeout(config: &NodeConfig) -> Duration {
+    (duration(config.timers.leader_timeout) * 2 + Duration::from_millis(100)).min(LEADER_TRANSFER_TIMEOUT)
 }
 
 /// Ends the process after a panic on any thread. Otherwise, after a role panicked, the process would still answer

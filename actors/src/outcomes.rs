@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::message::client::{Response, Why};
+use drachma_protocol::message::client::{RefusalReason, Response};
 use drachma_protocol::message::level::{WriteDone, WriteResult};
 use drachma_protocol::model::{Outcome, Reason, TransferResult};
 
 /// The results of transfers and transactions, and the refusals of requests, since the node started.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Outcomes {
+pub(crate) struct OutcomeCounters {
     committed: u64,
     rejections: u64,
     rejected: BTreeMap<Reason, u64>,
     others: BTreeMap<&'static str, u64>,
-    refused: BTreeMap<Why, u64>,
+    refused: BTreeMap<RefusalReason, u64>,
 }
 
-impl Outcomes {
+impl OutcomeCounters {
     /// Counts a response to a request with `count` transfers or transactions. Returns how many committed, and how many
     /// were rejected.
     pub(crate) fn record(&mut self, count: u32, response: &Response) -> (u64, u64) {
@@ -24,16 +24,16 @@ impl Outcomes {
         let rejections = self.rejections;
         match response {
             Response::Transfers(done) | Response::Written(WriteDone { result: WriteResult::Transfers(done), .. }) => {
-                self.batch(count, done.items.iter().map(|item| (item.result, item.replayed)));
+                self.record_batch(count, done.items.iter().map(|item| (item.result, item.replayed)));
             }
             Response::Transactions(done) => {
-                self.batch(count, done.items.iter().map(|item| (item.done.result, item.done.replayed)));
+                self.record_batch(count, done.items.iter().map(|item| (item.done.result, item.done.replayed)));
             }
             Response::Transaction(done)
             | Response::Written(WriteDone { result: WriteResult::Transaction(done), .. }) => {
-                self.one(done.result, done.replayed);
+                self.record_one(done.result, done.replayed);
             }
-            Response::Late(item) => self.one(item.done.result, item.done.replayed),
+            Response::Late(item) => self.record_one(item.done.result, item.done.replayed),
             Response::Refused(refused) => *self.refused.entry(refused.why).or_default() += 1,
             _ => {}
         }
@@ -41,14 +41,14 @@ impl Outcomes {
     }
 
     // A response omits those that have simply committed.
-    fn batch(&mut self, count: u32, items: impl ExactSizeIterator<Item = (TransferResult, bool)>) {
+    fn record_batch(&mut self, count: u32, items: impl ExactSizeIterator<Item = (TransferResult, bool)>) {
         self.committed += u64::from(count).saturating_sub(items.len() as u64);
         for (result, replayed) in items {
-            self.one(result, replayed);
+            self.record_one(result, replayed);
         }
     }
 
-    fn one(&mut self, result: TransferResult, replayed: bool) {
+    fn record_one(&mut self, result: TransferResult, replayed: bool) {
         let name = match result {
             _ if replayed => "replayed",
             TransferResult::Done(Outcome::Committed) => return self.committed += 1,
@@ -107,11 +107,11 @@ mod tests {
             (TransferResult::Waiting, false),
         ];
         let items = (0..).zip(results).map(|(index, (result, replayed))| ItemResult { index, result, replayed });
-        let mut outcomes = Outcomes::default();
+        let mut outcomes = OutcomeCounters::default();
         assert_eq!(outcomes.record(10, &Response::Transfers(TransfersDone { items: items.collect() })), (7, 1));
         outcomes
             .record(10, &Response::Late(TransactionItem { index: 2, done: TransferResult::Done(committed).into() }));
-        outcomes.record(10, &Response::refused(Why::NotLeader));
+        outcomes.record(10, &Response::refused(RefusalReason::NotLeader));
         let rejected = ("rejected", Some("exceeds_credits".to_owned()), 1);
         assert_eq!(outcomes.results(), [("committed", None, 8), rejected, ("replayed", None, 1)]);
         assert_eq!(outcomes.refusals(), [("not_leader".to_owned(), 1)]);

@@ -18,22 +18,22 @@ thread_local! {
     static IS_CAUGHT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs a role's step, and returns false if it has panicked. The caller must then call [`end`], unless the work has
+/// Runs a role's step, and returns false if it has panicked. The caller must then call [`abort`], unless the work has
 /// changed nothing, and a role repeats it.
-pub(crate) fn survives(step: impl FnOnce()) -> bool {
+pub(crate) fn run_catching(step: impl FnOnce()) -> bool {
     IS_CAUGHT.set(true);
     let result = catch_unwind(AssertUnwindSafe(step));
     IS_CAUGHT.set(false);
     result.is_ok()
 }
 
-/// Whether a panic on this thread will reach [`survives`].
+/// Whether a panic on this thread will reach [`run_catching`].
 pub(crate) fn is_caught() -> bool {
     IS_CAUGHT.get()
 }
 
 /// Ends the process. `entry` is the slot that the role was applying, with the result of noting it.
-pub(crate) fn end(Address { node, group, role }: Address, entry: Option<(Slot, Result<bool, impl Display>)>) -> ! {
+pub(crate) fn abort(Address { node, group, role }: Address, entry: Option<(Slot, Result<bool, impl Display>)>) -> ! {
     let detail = entry.map_or_else(String::new, |(slot, noted)| {
         let next = match noted {
             Ok(false) => "Start the node again; a second panic there quarantines this replica".to_owned(),

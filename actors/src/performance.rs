@@ -11,7 +11,7 @@ use drachma_protocol::time::{Span, Time};
 use hdrhistogram::Histogram;
 
 /// The longest distinguishable latency: an hour.
-const LONGEST: u64 = 3_600_000_000;
+const MAX_LATENCY: u64 = 3_600_000_000;
 
 /// The kinds of requests with separate figures.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -101,7 +101,7 @@ struct Record {
 
 impl Record {
     fn new() -> Record {
-        let latencies = Histogram::new_with_bounds(1, LONGEST, 2).expect("these bounds are valid constants");
+        let latencies = Histogram::new_with_bounds(1, MAX_LATENCY, 2).expect("these bounds are valid constants");
         Record { latencies, sum: 0, refused: 0 }
     }
 
@@ -130,17 +130,17 @@ pub(crate) struct KindTotals {
 }
 
 /// Records latencies.
-pub(crate) struct Recorder {
+pub(crate) struct LatencyRecorder {
     kinds: [Option<Box<Record>>; KINDS.len()],
     // The time of the last query, and a copy of the records from then.
     since: Time,
-    told: [Option<Box<Record>>; KINDS.len()],
+    reported: [Option<Box<Record>>; KINDS.len()],
 }
 
-impl Recorder {
+impl LatencyRecorder {
     /// Begins at `now`.
-    pub(crate) fn new(now: Time) -> Recorder {
-        Recorder { kinds: Default::default(), since: now, told: Default::default() }
+    pub(crate) fn new(now: Time) -> LatencyRecorder {
+        LatencyRecorder { kinds: Default::default(), since: now, reported: Default::default() }
     }
 
     /// Records the latency of a request that was answered or refused.
@@ -157,7 +157,7 @@ impl Recorder {
     /// The figures since the last call.
     pub(crate) fn take(&mut self, now: Time) -> Performance {
         let row = |(index, (_, name)): (usize, (RequestKind, &str))| {
-            let record = self.kinds[index].as_ref()?.since(self.told[index].as_deref());
+            let record = self.kinds[index].as_ref()?.since(self.reported[index].as_deref());
             let quantile = |q| record.latencies.value_at_quantile(q);
             let any = !record.latencies.is_empty() || record.refused > 0;
             any.then(|| KindPerformance {
@@ -172,7 +172,7 @@ impl Recorder {
         let kinds = KINDS.into_iter().enumerate().filter_map(row).collect();
         let window = now.since(self.since).0;
         self.since = now;
-        self.told = self.kinds.clone();
+        self.reported = self.kinds.clone();
         Performance { window, kinds }
     }
 
@@ -198,7 +198,7 @@ impl Recorder {
 mod tests {
     use super::*;
     use drachma_protocol::ids::Slot;
-    use drachma_protocol::message::client::{ReadDone, Why};
+    use drachma_protocol::message::client::{ReadDone, RefusalReason};
 
     #[test]
     fn kinds_stand_at_their_numbers() {
@@ -209,12 +209,12 @@ mod tests {
 
     #[test]
     fn quantiles_are_those_since_the_last_question() {
-        let mut recorder = Recorder::new(Time(0));
+        let mut recorder = LatencyRecorder::new(Time(0));
         let good = Response::Read(ReadDone { account: None, slot: Slot(0) });
         for latency in 1..=100 {
             recorder.record(RequestKind::Balance, Span(latency * 1000), &good);
         }
-        recorder.record(RequestKind::Balance, Span(1), &Response::refused(Why::NotLeader));
+        recorder.record(RequestKind::Balance, Span(1), &Response::refused(RefusalReason::NotLeader));
         let performance = recorder.take(Time(5_000_000));
         let [row] = &performance.kinds[..] else { panic!("{performance:?}") };
         assert_eq!((performance.window, row.kind.as_str(), row.count, row.refused), (5_000_000, "balance", 100, 1));
@@ -229,13 +229,13 @@ mod tests {
 
     #[test]
     fn totals_are_those_since_the_start_whoever_asked_meanwhile() {
-        let mut recorder = Recorder::new(Time(0));
+        let mut recorder = LatencyRecorder::new(Time(0));
         let good = Response::Read(ReadDone { account: None, slot: Slot(0) });
         for latency in [1, 100, 101, 10_000, 2_000_000] {
             recorder.record(RequestKind::Balance, Span(latency), &good);
             recorder.take(Time(latency));
         }
-        recorder.record(RequestKind::Balance, Span(1), &Response::refused(Why::NotLeader));
+        recorder.record(RequestKind::Balance, Span(1), &Response::refused(RefusalReason::NotLeader));
         let totals = recorder.totals(&[Span(100), Span(1_000), Span(1_000_000)]);
         let [row] = &totals[..] else { panic!("one kind was asked for") };
         assert_eq!(row.buckets, [(Span(100), 2), (Span(1_000), 1), (Span(1_000_000), 1)]);

@@ -23,30 +23,30 @@ use drachma_protocol::time::{Span, Time};
 use tracing::field::display;
 
 use crate::group_view::GroupView;
-use damage::Damage;
-use elections::Elections;
-use find::Finding;
-pub(crate) use find::Vitals;
+use damage::DamageTracker;
+use elections::ElectionTracker;
+use find::DetectedProblem;
+pub(crate) use find::NodeHealth;
 
 /// Interval between two checks.
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A problem that lasts is logged again after this long.
-const REPEAT: Span = Span::from_millis(600_000);
+const LOG_AGAIN_AFTER: Span = Span::from_millis(600_000);
 /// How long a single event counts as a problem: long enough for several scrapes.
 const RECENT: Span = Span::from_millis(120_000);
 
 /// The problems of a node over time.
 #[derive(Debug, Default)]
-pub(crate) struct Problems {
-    open: BTreeMap<Key, Open>,
-    elections: BTreeMap<GroupId, Elections>,
-    damage: Damage,
+pub(crate) struct ProblemTracker {
+    open: BTreeMap<Key, OpenProblem>,
+    elections: BTreeMap<GroupId, ElectionTracker>,
+    damage: DamageTracker,
 }
 
 type Key = (Option<GroupId>, &'static str, Option<NodeId>);
 
 #[derive(Debug)]
-struct Open {
+struct OpenProblem {
     problem: Problem,
     is_routine: bool,
     since: Time,
@@ -54,13 +54,13 @@ struct Open {
     logged: Option<Time>,
 }
 
-impl Problems {
+impl ProblemTracker {
     /// Replaces the problems by those of the node's present state, and logs the differences.
     pub(crate) fn update(
         &mut self,
         now: Time,
         (node, map): (NodeId, &ClusterMap),
-        health: &Vitals,
+        health: &NodeHealth,
         views: &BTreeMap<GroupId, GroupView>,
     ) {
         let mut ended = std::mem::take(&mut self.open);
@@ -71,17 +71,18 @@ impl Problems {
             let kind = finding.kind;
             let key = (finding.group, finding.kind.name, finding.peer);
             // A problem is logged again when its impact changes.
-            let is_same = |open: &Open| (open.problem.impact, open.problem.is_past) == (kind.impact, kind.is_past);
+            let is_same =
+                |open: &OpenProblem| (open.problem.impact, open.problem.is_past) == (kind.impact, kind.is_past);
             let before = ended.remove(&key).filter(is_same);
             let (since, mut logged) = before.map_or((now, None), |open| (open.since, open.logged));
             let problem = describe(node, finding);
-            if logged.map_or(now.since(since) >= kind.delay, |at| now.since(at) >= REPEAT) {
+            if logged.map_or(now.since(since) >= kind.delay, |at| now.since(at) >= LOG_AGAIN_AFTER) {
                 logged = Some(now);
                 log(node, &problem);
             }
-            self.open.insert(key, Open { problem, is_routine: kind.is_routine, since, logged });
+            self.open.insert(key, OpenProblem { problem, is_routine: kind.is_routine, since, logged });
         }
-        for Open { problem, since, .. } in ended.into_values().filter(|open| open.logged.is_some()) {
+        for OpenProblem { problem, since, .. } in ended.into_values().filter(|open| open.logged.is_some()) {
             let group = problem.group.map(display);
             let seconds = now.since(since).0 / 1_000_000;
             tracing::info!(%node, group, problem = problem.kind, seconds, "resolved: {}", problem.text);
@@ -98,12 +99,17 @@ impl Problems {
         std::mem::take(&mut self.damage.is_new)
     }
 
-    fn repeated_elections(&mut self, now: Time, views: &BTreeMap<GroupId, GroupView>) -> Vec<Finding> {
+    fn repeated_elections(&mut self, now: Time, views: &BTreeMap<GroupId, GroupView>) -> Vec<DetectedProblem> {
         let check = |(group, view): (&GroupId, &GroupView)| {
             let text = self.elections.entry(*group).or_default().check(now, view.leader.as_ref()?)?;
             // The elections of a stopped group are meant to fail.
             let is_stopped = view.replica.as_ref().is_some_and(|replica| !replica.claims.stopped_by().is_empty());
-            (!is_stopped).then_some(Finding { kind: &kinds::REPEATED_ELECTIONS, group: Some(*group), peer: None, text })
+            (!is_stopped).then_some(DetectedProblem {
+                kind: &kinds::REPEATED_ELECTIONS,
+                group: Some(*group),
+                peer: None,
+                text,
+            })
         };
         views.iter().filter_map(check).collect()
     }
@@ -118,12 +124,12 @@ impl Problems {
         self.select(|open| open.logged.is_some())
     }
 
-    fn select(&self, is_wanted: fn(&Open) -> bool) -> Vec<Problem> {
+    fn select(&self, is_wanted: fn(&OpenProblem) -> bool) -> Vec<Problem> {
         self.open.values().filter(|open| is_wanted(open)).map(|open| open.problem.clone()).collect()
     }
 }
 
-fn describe(node: NodeId, Finding { kind, group, peer, text }: Finding) -> Problem {
+fn describe(node: NodeId, DetectedProblem { kind, group, peer, text }: DetectedProblem) -> Problem {
     let advice = (kind.advice.replace("NODE", &node.to_string()))
         .replace("GROUP", &group.unwrap_or(GroupId::NONE).to_string())
         .replace("PEER", &peer.unwrap_or(node).to_string());
@@ -140,12 +146,12 @@ fn log(node: NodeId, Problem { kind, impact, group, text, advice, .. }: &Problem
 
 /// Turns a counter of events into a condition.
 #[derive(Debug, Default)]
-pub(crate) struct Recent {
+pub(crate) struct RecentGrowth {
     count: u64,
     grew: Option<Time>,
 }
 
-impl Recent {
+impl RecentGrowth {
     /// Whether the counter, now at `count`, has grown recently.
     pub(crate) fn has_grown(&mut self, count: u64, now: Time) -> bool {
         if std::mem::replace(&mut self.count, count) != count {

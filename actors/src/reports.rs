@@ -8,40 +8,40 @@ use drachma_protocol::time::Span;
 
 use crate::group_view::GroupView;
 use crate::mailbox::MailboxRegistry;
-use crate::storage::Space;
+use crate::storage::DiskSpace;
 
 /// The requests for a report, and the readings of the previous one.
 #[derive(Debug, Default)]
-pub(crate) struct Reporter {
+pub(crate) struct LoadReporter {
     /// The requests that wait for the next poll.
     pub(crate) waiting: Vec<Origin>,
     /// The busy time of each group's thread at the previous report.
-    worked: BTreeMap<GroupId, Span>,
+    busy_times: BTreeMap<GroupId, Span>,
     /// The disk space of each replica when it last responded.
     bytes: BTreeMap<GroupId, u64>,
 }
 
-impl Reporter {
+impl LoadReporter {
     /// The report from a poll that has asked for the groups' load. `host` locates accounts that have moved.
     pub(crate) fn report(
         &mut self,
-        (uptime, space, known_version, is_disk_failing): (Span, Option<Space>, u8, bool),
+        (uptime, space, known_version, is_disk_failing): (Span, Option<DiskSpace>, u8, bool),
         views: &mut BTreeMap<GroupId, GroupView>,
         registry: &MailboxRegistry,
         host: impl Fn(AccountId) -> Option<ShardId>,
     ) -> NodeReport {
-        let before = std::mem::replace(&mut self.worked, registry.worked());
+        let before = std::mem::replace(&mut self.busy_times, registry.busy_times());
         let of_group = |(group, view): (&GroupId, &mut GroupView)| {
-            let busy = self.worked.get(group)?.0.saturating_sub(before.get(group).map_or(0, |span| span.0));
+            let busy = self.busy_times.get(group)?.0.saturating_sub(before.get(group).map_or(0, |span| span.0));
             GroupReport::of(*group, view.leader.as_ref()?, view.load.take()?, Span(busy), &host)
         };
         let groups = views.iter_mut().filter_map(of_group).collect();
-        self.bytes.retain(|group, _| self.worked.contains_key(group));
+        self.bytes.retain(|group, _| self.busy_times.contains_key(group));
         self.bytes
             .extend(views.iter().filter_map(|(group, view)| Some((*group, view.replica.as_ref()?.history.disk_bytes))));
         // The replicas count their entries, but not the rest of the log's segments.
         let own = |log: u64| self.bytes.values().copied().fold(0, u64::saturating_add).max(log);
-        let disk = space.map(|Space { free, log, .. }| DiskUse { free, total: free.saturating_add(own(log)) });
-        NodeReport { uptime, disk, groups, known_level: known_version, is_disk_failing }
+        let disk = space.map(|DiskSpace { free, log, .. }| DiskUse { free, total: free.saturating_add(own(log)) });
+        NodeReport { uptime, disk, groups, supported_format: known_version, is_disk_failing }
     }
 }

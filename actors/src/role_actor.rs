@@ -1,5 +1,5 @@
-//! The actor around a [`Shell`], with a separate type for each role of a group. It determines when turns end, and owns
-//! the timer.
+//! The actor around a [`RoleDriver`], with a separate type for each role of a group. It determines when turns end, and
+//! owns the timer.
 //!
 //! | actor | receives | from |
 //! |---|---|---|
@@ -15,7 +15,7 @@
 //! | `RoleActor<Placer>` | events and settings | the gateway |
 //! | | responses to its calls | the gateways of all nodes |
 //!
-//! Only the replica persists anything, so only it depends on the log's credit (see [`crate::shell`]).
+//! Only the replica persists anything, so only it depends on the log's credit (see [`crate::driver`]).
 //!
 //! **Turns.** After the first message of a turn, the actor sends itself [`EndOfTurn`], which arrives after everything
 //! that is already waiting. This creates batches without timers. If a role requests another turn
@@ -40,8 +40,8 @@ use drachma_protocol::time::{Span, Time};
 use drachma_protocol::txn::{Coordinator, Mover, Participant};
 
 use crate::clock::duration;
-use crate::mailbox::{EndOfTurn, Gauge, Halt, Inbound};
-use crate::shell::Shell;
+use crate::mailbox::{EndOfTurn, Halt, Inbound, MailboxGauge};
+use crate::role_driver::RoleDriver;
 
 /// Minimum duration of the timer: the resolution of the runtime's timers.
 const RESOLUTION: Span = Span::from_millis(1);
@@ -78,57 +78,57 @@ impl ActorRole for Placer {
 
 /// The actor of one role of a group. Tests replace the role `R`.
 pub(crate) struct RoleActor<R: ActorRole> {
-    shell: Shell,
-    gauge: Arc<Gauge>,
+    driver: RoleDriver,
+    gauge: Arc<MailboxGauge>,
     // Its own address. Stored, because each clone costs two allocations.
-    own: Addr<RoleActor<R>>,
+    address: Addr<RoleActor<R>>,
     // Whether an `EndOfTurn` is waiting.
-    turning: bool,
+    is_in_turn: bool,
     timer: Option<(SpawnHandle, Time)>,
     role: PhantomData<fn() -> R>,
 }
 
 impl<R: ActorRole> RoleActor<R> {
     /// An actor that is idle until its first message.
-    pub(crate) fn new(driver: Shell, gauge: Arc<Gauge>, address: Addr<RoleActor<R>>) -> RoleActor<R> {
+    pub(crate) fn new(driver: RoleDriver, gauge: Arc<MailboxGauge>, address: Addr<RoleActor<R>>) -> RoleActor<R> {
         assert_eq!(driver.me().role, R::KIND, "each role has its own type of actor");
-        RoleActor { shell: driver, gauge, own: address, turning: false, timer: None, role: PhantomData }
+        RoleActor { driver, gauge, address, is_in_turn: false, timer: None, role: PhantomData }
     }
 
-    fn end_turn_behind_mailbox(&mut self) {
-        if !self.turning {
-            self.turning = true;
-            self.own.do_send(EndOfTurn);
+    fn schedule_end_of_turn(&mut self) {
+        if !self.is_in_turn {
+            self.is_in_turn = true;
+            self.address.do_send(EndOfTurn);
         }
     }
 
     fn finish(&mut self, ctx: &mut Context<Self>) {
-        if self.shell.finish() && !self.turning {
-            self.turning = true;
-            let address = self.own.clone();
-            // `turning` ensures that there is at most one such task.
+        if self.driver.finish() && !self.is_in_turn {
+            self.is_in_turn = true;
+            let address = self.address.clone();
+            // `is_in_turn` ensures that there is at most one such task.
             actix_rt::spawn(async move {
                 tokio::task::yield_now().await;
                 address.do_send(EndOfTurn);
             });
         }
-        self.arm(ctx);
+        self.arm_timer(ctx);
     }
 
-    fn arm(&mut self, ctx: &mut Context<Self>) {
-        let Some(deadline) = self.shell.deadline() else { return };
+    fn arm_timer(&mut self, ctx: &mut Context<Self>) {
+        let Some(deadline) = self.driver.deadline() else { return };
         if let Some((handle, at)) = self.timer {
             if at <= deadline {
                 return; // The timer fires early enough, and is then reset for the rest.
             }
             ctx.cancel_future(handle);
         }
-        let wait = deadline.since(self.shell.now()).max(RESOLUTION);
+        let wait = deadline.since(self.driver.now()).max(RESOLUTION);
         let handle = ctx.run_later(duration(wait), |actor, ctx| {
             actor.timer = None;
-            if actor.shell.timer() {
+            if actor.driver.timer() {
                 // The role may have commands to propose after its timer.
-                actor.end_turn_behind_mailbox();
+                actor.schedule_end_of_turn();
             }
             actor.finish(ctx);
         });
@@ -145,8 +145,8 @@ impl<R: ActorRole> Handler<Inbound> for RoleActor<R> {
 
     fn handle(&mut self, Inbound { inputs, bytes }: Inbound, ctx: &mut Context<Self>) {
         self.gauge.handled(bytes);
-        self.end_turn_behind_mailbox();
-        self.shell.take(inputs);
+        self.schedule_end_of_turn();
+        self.driver.on_inputs(inputs);
         self.finish(ctx);
     }
 }
@@ -155,8 +155,8 @@ impl<R: ActorRole> Handler<EndOfTurn> for RoleActor<R> {
     type Result = ();
 
     fn handle(&mut self, _: EndOfTurn, ctx: &mut Context<Self>) {
-        self.turning = false;
-        self.shell.turn();
+        self.is_in_turn = false;
+        self.driver.turn();
         self.finish(ctx);
     }
 }
@@ -167,7 +167,7 @@ impl<R: ActorRole> Handler<Halt> for RoleActor<R> {
     fn handle(&mut self, _: Halt, ctx: &mut Context<Self>) -> Self::Result {
         // Nothing is persisted here: a stop only differs from a crash in that recovery is faster.
         ctx.stop();
-        Some(self.shell.last_state())
+        Some(self.driver.last_state())
     }
 }
 

@@ -47,22 +47,22 @@ fn is_ignored(kind: SignalKind) -> bool {
 
 /// The request to stop this process.
 #[derive(Clone, Debug, Default)]
-pub struct Stop {
+pub struct ShutdownSignal {
     is_serving: Arc<AtomicBool>,
     requested: CancellationToken,
 }
 
-impl Stop {
+impl ShutdownSignal {
     /// Handles the [`StopSignals`]. Until the node serves, they end the process at once, with exit status `status`.
     /// That is as safe as a crash, and the node has neither clients nor leaderships yet.
     ///
     /// # Errors
     /// If the handlers cannot be installed, or their thread cannot be started.
-    pub fn on_signals(status: i32) -> io::Result<Stop> {
+    pub fn on_signals(status: i32) -> io::Result<ShutdownSignal> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let mut signals = runtime.block_on(async { StopSignals::new() })?;
-        let stop = Stop::default();
-        let Stop { is_serving, requested } = stop.clone();
+        let stop = ShutdownSignal::default();
+        let ShutdownSignal { is_serving, requested } = stop.clone();
         std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
             runtime.block_on(signals.wait());
             if !is_serving.load(Ordering::SeqCst) {
@@ -74,7 +74,7 @@ impl Stop {
         Ok(stop)
     }
 
-    /// From now on a signal only resolves [`Stop::requested`].
+    /// From now on a signal only resolves [`ShutdownSignal::requested`].
     pub(crate) fn make_graceful(&self) {
         self.is_serving.store(true, Ordering::SeqCst);
     }

@@ -17,12 +17,12 @@ use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, ClusterId, DirectoryId, Epoch, GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::ids::{Ballot, ReplicaId};
 use drachma_protocol::ledger::snapshot::Snapshot;
-use drachma_protocol::ledger::{Genesis, Limits};
+use drachma_protocol::ledger::{Genesis, LedgerLimits};
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, ReadCall, Request, Response};
 use drachma_protocol::message::command::Capacity;
-use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Goodbye, Hello, Welcome};
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
 use drachma_protocol::message::operator::{LogPage, NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupKind};
@@ -30,18 +30,18 @@ use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::record::{RecoveredLog, WalRecord};
 use drachma_protocol::wire::codec::Encode;
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_PEER};
+use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_PEER};
 use tokio::sync::oneshot;
 
 use crate::factory::{RoleFactory, RoleInit, Roles};
-use crate::node::{Disk, Sink, serve};
-use crate::shell::Log;
-use crate::storage::{Closed, Full};
+use crate::node::{LogEventSink, RecoveredDisk, serve};
+use crate::role_driver::NodeStorage;
+use crate::storage::{LogClosed, LogFull};
 
 /// Ends a test that hangs. It is no bound on speed: on a busy machine, threads of low priority hardly run.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A log that records its requests, and confirms them on command.
 pub(crate) struct TestLog {
@@ -68,11 +68,11 @@ impl TestLog {
     }
 }
 
-impl Log for TestLog {
-    fn append(&self, group: GroupId, token: PersistToken, _: Vec<Record>) -> Result<(), Full> {
+impl NodeStorage for TestLog {
+    fn append(&self, group: GroupId, token: PersistToken, _: Vec<WalRecord>) -> Result<(), LogFull> {
         let less = |left: usize| left.checked_sub(1);
         if self.refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, less).is_ok() {
-            return Err(Full);
+            return Err(LogFull);
         }
         self.appended.lock().unwrap().push((group, token));
         Ok(())
@@ -94,15 +94,15 @@ impl Log for TestLog {
         self.credit.load(Ordering::SeqCst)
     }
 
-    fn save_map(&self, _: &ClusterMap) -> Result<(), Closed> {
+    fn save_map(&self, _: &ClusterMap) -> Result<(), LogClosed> {
         Ok(())
     }
 
-    fn enter(&self, _: GroupId, is_witness: bool) -> Result<Recovered, Closed> {
-        Ok(Recovered { incarnation: Incarnation::new(1, is_witness), ..Recovered::default() })
+    fn create_replica(&self, _: GroupId, is_witness: bool) -> Result<RecoveredLog, LogClosed> {
+        Ok(RecoveredLog { incarnation: Incarnation::new(1, is_witness), ..RecoveredLog::default() })
     }
 
-    fn leave(&self, _: GroupId) -> Result<(), Closed> {
+    fn delete_replica(&self, _: GroupId) -> Result<(), LogClosed> {
         Ok(())
     }
 
@@ -110,12 +110,12 @@ impl Log for TestLog {
 }
 
 /// A role defined by a closure. Ignores the wall clock.
-pub(crate) struct Acts<F> {
+pub(crate) struct ClosureRole<F> {
     pub(crate) act: F,
     pub(crate) deadline: Option<Time>,
 }
 
-impl<F: FnMut(Time, Input, &mut Effects, &mut Option<Time>)> Role for Acts<F> {
+impl<F: FnMut(Time, Input, &mut Effects, &mut Option<Time>)> Role for ClosureRole<F> {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
         if !matches!(input, Input::Clock(_) | Input::Space(_) | Input::Memory(_)) {
             (self.act)(now, input, effects, &mut self.deadline);
@@ -128,19 +128,19 @@ impl<F: FnMut(Time, Input, &mut Effects, &mut Option<Time>)> Role for Acts<F> {
 }
 
 /// Creates a role from a closure.
-pub(crate) fn acts(act: impl FnMut(Time, Input, &mut Effects, &mut Option<Time>) + 'static) -> Box<dyn Role> {
-    Box::new(Acts { act, deadline: None })
+pub(crate) fn closure_role(act: impl FnMut(Time, Input, &mut Effects, &mut Option<Time>) + 'static) -> Box<dyn Role> {
+    Box::new(ClosureRole { act, deadline: None })
 }
 
 /// A role that does nothing.
 pub(crate) fn idle() -> Box<dyn Role> {
-    acts(|_, _, _, _| {})
+    closure_role(|_, _, _, _| {})
 }
 
 /// Creates roles with a closure.
-pub(crate) struct Builds<F>(pub(crate) F);
+pub(crate) struct ClosureFactory<F>(pub(crate) F);
 
-impl<F: Fn(GroupId) -> Roles + Send + Sync> RoleFactory for Builds<F> {
+impl<F: Fn(GroupId) -> Roles + Send + Sync> RoleFactory for ClosureFactory<F> {
     fn build(&self, init: RoleInit) -> Roles {
         let kinds = RoleKind::of(init.map.group(init.group).map_or(GroupKind::Data, |fact| fact.kind));
         (self.0)(init.group).into_iter().filter(|(kind, _)| kinds.contains(kind)).collect()
@@ -148,8 +148,8 @@ impl<F: Fn(GroupId) -> Roles + Send + Sync> RoleFactory for Builds<F> {
 }
 
 /// A leader that responds to a read of account n with n bytes, and ignores account 0. The other roles do nothing.
-pub(crate) fn parrot() -> Arc<dyn RoleFactory> {
-    Arc::new(Builds(|_| at(RoleKind::Leader, acts(answer_by_size))))
+pub(crate) fn echo_roles() -> Arc<dyn RoleFactory> {
+    Arc::new(ClosureFactory(|_| roles_with(RoleKind::Leader, closure_role(answer_by_size))))
 }
 
 fn answer_by_size(_: Time, input: Input, effects: &mut Effects, _: &mut Option<Time>) {
@@ -179,8 +179,8 @@ pub(crate) fn directory(node: u16) -> DirectoryId {
 /// The map of a new cluster, in which each group has all nodes.
 pub(crate) fn map(nodes: &[(u16, String)], groups: &[u16]) -> ClusterMap {
     let ids: Vec<NodeId> = nodes.iter().map(|(node, _)| NodeId(*node)).collect();
-    let groups = groups.iter().map(|group| GroupFact::founding(GroupId(*group), ids.clone(), Vec::new()));
-    ClusterMap::founding(nodes.iter().map(|(node, address)| (NodeId(*node), address.clone())), groups)
+    let groups = groups.iter().map(|group| GroupFact::bootstrap(GroupId(*group), ids.clone(), Vec::new()));
+    ClusterMap::bootstrap(nodes.iter().map(|(node, address)| (NodeId(*node), address.clone())), groups)
 }
 
 /// The configuration of node `id` among `nodes`.
@@ -191,14 +191,14 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         map,
         accounts: 0,
         initial_balance: 0,
-        limits: Limits::default(),
+        limits: LedgerLimits::default(),
         ancestors: Vec::new(),
     };
     NodeConfig {
         node: NodeId(id),
         cluster: CLUSTER,
         name: "test".to_owned(),
-        founding: String::new(),
+        bootstrap: String::new(),
         first_groups: Vec::new(),
         settings: String::new(),
         data: std::path::PathBuf::new(),
@@ -218,7 +218,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
             segment_bytes: 1 << 20,
             snapshot_every_bytes: u64::MAX,
             scrub_every: Span::from_millis(3_600_000),
-            known_level: FORMAT,
+            supported_format: FORMAT,
         },
         memory: drachma_config::MemorySettings::default(),
         thread_per_group: Some(true),
@@ -267,24 +267,24 @@ impl TestNode {
         let (sender, receiver) = mpsc::channel();
         let thread = std::thread::spawn(move || {
             let hosted = map.open_groups().filter(|fact| fact.voters.contains(&config.node));
-            let groups = hosted.map(|fact| (fact.group, Recovered::default())).collect();
+            let groups = hosted.map(|fact| (fact.group, RecoveredLog::default())).collect();
             let directory = directory(config.node.0);
             let open = || {
-                let start = Box::new(|_: Sink| TestLog::new() as Arc<dyn Log>);
-                Ok(Disk { directory, map, groups, ledgers: BTreeMap::new(), start })
+                let start = Box::new(|_: LogEventSink| TestLog::new() as Arc<dyn NodeStorage>);
+                Ok(RecoveredDisk { directory, map, groups, ledgers: BTreeMap::new(), start })
             };
             let stop = async {
                 let _ = stopped.await;
             };
             serve(&config, limits, factory, None, open, |address| sender.send(address).unwrap(), stop).unwrap();
         });
-        let address = receiver.recv_timeout(PATIENCE).expect("the node starts");
+        let address = receiver.recv_timeout(TIMEOUT).expect("the node starts");
         TestNode { address, stop: Some(stop), thread: Some(thread) }
     }
 
     /// A node with the roles of [`parrot`].
-    pub(crate) fn parrot(limits: NodeLimits) -> TestNode {
-        TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, parrot())
+    pub(crate) fn echo(limits: NodeLimits) -> TestNode {
+        TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, echo_roles())
     }
 
     /// Stops the node, and waits until it has ended.
@@ -296,20 +296,20 @@ impl TestNode {
     }
 
     /// A connected client, after the handshake.
-    pub(crate) fn client(&self) -> Line {
+    pub(crate) fn client(&self) -> RawConnection {
         let mut caller = self.caller();
         caller.hello(&client_hello());
-        assert!(matches!(caller.hear(), Heard::Welcome));
+        assert!(matches!(caller.receive(), ConnectionEvent::Welcome));
         caller
     }
 
     /// A connection without a Hello.
-    pub(crate) fn caller(&self) -> Line {
+    pub(crate) fn caller(&self) -> RawConnection {
         self.caller_from([127, 0, 0, 1])
     }
 
     /// The same, from another address of this machine.
-    pub(crate) fn caller_from(&self, address: [u8; 4]) -> Line {
+    pub(crate) fn caller_from(&self, address: [u8; 4]) -> RawConnection {
         use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
         let socket = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
         bind(&socket, &SocketAddr::from((address, 0))).unwrap();
@@ -317,7 +317,7 @@ impl TestNode {
         let stream = TcpStream::from(socket);
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         stream.set_nodelay(true).unwrap();
-        Line { stream, received: BytesMut::new() }
+        RawConnection { stream, received: BytesMut::new() }
     }
 
     /// The node's status, requested by a separate client.
@@ -377,14 +377,14 @@ pub(crate) fn peer_hello(node: u16) -> Hello {
 }
 
 /// The other end of a connection, for sending arbitrary bytes.
-pub(crate) struct Line {
+pub(crate) struct RawConnection {
     pub(crate) stream: TcpStream,
     received: BytesMut,
 }
 
 /// The next event on a connection.
 #[derive(Debug)]
-pub(crate) enum Heard {
+pub(crate) enum ConnectionEvent {
     Welcome,
     Goodbye(Goodbye),
     Response(u64, Response),
@@ -393,12 +393,12 @@ pub(crate) enum Heard {
     End,
 }
 
-impl Line {
+impl RawConnection {
     pub(crate) fn hello(&mut self, hello: &Hello) {
-        self.say(Kind::Hello, 0, hello);
+        self.send_frame(FrameKind::Hello, 0, hello);
     }
 
-    pub(crate) fn say<T: Encode>(&mut self, kind: Kind, correlation: u64, body: &T) {
+    pub(crate) fn send_frame<T: Encode>(&mut self, kind: FrameKind, correlation: u64, body: &T) {
         let mut out = Vec::new();
         frame::encode(&mut out, frame::NEWEST, kind, correlation, body);
         self.send(&out);
@@ -410,7 +410,7 @@ impl Line {
     }
 
     pub(crate) fn request(&mut self, correlation: u64, group: u16, call: Call) {
-        self.say(Kind::Request, correlation, &Request { group: GroupId(group), call });
+        self.send_frame(FrameKind::Request, correlation, &Request { group: GroupId(group), call });
     }
 
     /// Reads account `size` of group 1, so that the response has that many bytes.
@@ -418,30 +418,30 @@ impl Line {
         self.request(correlation, 1, read(size));
     }
 
-    pub(crate) fn hear(&mut self) -> Heard {
+    pub(crate) fn receive(&mut self) -> ConnectionEvent {
         let frame = match read_blocking(&mut self.stream, &mut FrameCodec::new(LIMIT_PEER), &mut self.received) {
             Ok(frame) => frame,
             Err(ReadError::Io(error)) if error.kind() == ErrorKind::WouldBlock => panic!("nothing was heard for 20 s"),
-            Err(ReadError::Io(_) | ReadError::Closed) => return Heard::End,
+            Err(ReadError::Io(_) | ReadError::Closed) => return ConnectionEvent::End,
             Err(error) => panic!("a node sends good frames: {error}"),
         };
         match frame.kind {
-            Kind::Welcome => {
+            FrameKind::Welcome => {
                 frame.value::<Welcome>().unwrap();
-                Heard::Welcome
+                ConnectionEvent::Welcome
             }
-            Kind::Goodbye => Heard::Goodbye(frame.value().unwrap()),
-            Kind::Response => Heard::Response(frame.correlation, frame.value().unwrap()),
-            _ => Heard::Other,
+            FrameKind::Goodbye => ConnectionEvent::Goodbye(frame.value().unwrap()),
+            FrameKind::Response => ConnectionEvent::Response(frame.correlation, frame.value().unwrap()),
+            _ => ConnectionEvent::Other,
         }
     }
 
     /// The refusal with which the connection ends. Ignores everything before it.
-    pub(crate) fn refusal(&mut self) -> Refusal {
+    pub(crate) fn refusal(&mut self) -> ConnectionRefusal {
         loop {
-            match self.hear() {
-                Heard::Goodbye(goodbye) => return goodbye.refusal,
-                Heard::End => panic!("the connection was closed without a Goodbye"),
+            match self.receive() {
+                ConnectionEvent::Goodbye(goodbye) => return goodbye.refusal,
+                ConnectionEvent::End => panic!("the connection was closed without a Goodbye"),
                 _ => {}
             }
         }
@@ -449,12 +449,12 @@ impl Line {
 
     /// Reads until the connection ends.
     pub(crate) fn end(&mut self) {
-        while !matches!(self.hear(), Heard::End) {}
+        while !matches!(self.receive(), ConnectionEvent::End) {}
     }
 
     pub(crate) fn response(&mut self) -> (u64, Response) {
-        match self.hear() {
-            Heard::Response(correlation, response) => (correlation, response),
+        match self.receive() {
+            ConnectionEvent::Response(correlation, response) => (correlation, response),
             other => panic!("{other:?}"),
         }
     }
@@ -473,7 +473,7 @@ pub(crate) fn read(size: usize) -> Call {
 }
 
 /// The roles of a group, with `played` in place of one of them.
-pub(crate) fn at(role: RoleKind, played: Box<dyn Role>) -> Roles {
+pub(crate) fn roles_with(role: RoleKind, played: Box<dyn Role>) -> Roles {
     let mut roles = Vec::from(RoleKind::ALL.map(|kind| (kind, idle())));
     roles[role as usize].1 = played;
     roles
@@ -518,8 +518,8 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         lineage: Box::default(),
         quarantined: None,
         history: Default::default(),
-        known_level: FORMAT,
-        stored_level: FORMAT,
+        supported_format: FORMAT,
+        snapshot_format: FORMAT,
         damage: Default::default(),
         is_restoring: false,
         retention: Box::default(),

@@ -11,16 +11,16 @@ use tokio::sync::watch;
 
 /// The current map, and the configured addresses, which count for nodes that have never published one.
 #[derive(Clone, Debug)]
-pub(crate) struct View {
+pub(crate) struct MapView {
     map: watch::Receiver<Arc<ClusterMap>>,
     configured: Arc<BTreeMap<NodeId, String>>,
 }
 
-impl View {
+impl MapView {
     /// A view that begins with `map`, and the channel that replaces it.
-    pub(crate) fn new(map: ClusterMap, configured: &[(NodeId, String)]) -> (View, watch::Sender<Arc<ClusterMap>>) {
+    pub(crate) fn new(map: ClusterMap, configured: &[(NodeId, String)]) -> (MapView, watch::Sender<Arc<ClusterMap>>) {
         let (publish, map) = watch::channel(Arc::new(map));
-        (View { map, configured: Arc::new(configured.iter().cloned().collect()) }, publish)
+        (MapView { map, configured: Arc::new(configured.iter().cloned().collect()) }, publish)
     }
 
     /// The current map.
@@ -69,7 +69,7 @@ pub(crate) fn links_of(map: &ClusterMap, node: NodeId) -> usize {
 }
 
 /// Maximum number of connections from a node: as many as it needs, and as many again while they are being replaced.
-pub(crate) fn places_of(map: &ClusterMap, node: NodeId) -> usize {
+pub(crate) fn slots_of(map: &ClusterMap, node: NodeId) -> usize {
     2 * links_of(map, node)
 }
 
@@ -77,5 +77,5 @@ pub(crate) fn places_of(map: &ClusterMap, node: NodeId) -> usize {
 pub(crate) fn peer_connections(map: &ClusterMap, own: NodeId) -> usize {
     let others = map.present_nodes().filter(|fact| fact.node != own);
     let links = links_of(map, own);
-    others.map(|fact| places_of(map, fact.node) + links).sum()
+    others.map(|fact| slots_of(map, fact.node) + links).sum()
 }

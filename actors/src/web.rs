@@ -35,13 +35,13 @@ use tokio_util::sync::CancellationToken;
 use crate::counters::Counters;
 use crate::security::Security;
 use crate::tasks::Tasks;
-use crate::transport::listener::{AT_ONCE, next_connection};
+use crate::transport::listener::{ACCEPT_BATCH, next_connection};
 
 /// Timeout for the TLS handshake and the first request's headers.
-const FIRST_REQUEST: Duration = Duration::from_secs(10);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reading a response and sending the next request's headers. Longer than the 60 s for which most load
 /// balancers keep an idle connection, so that they close it first.
-const NEXT_REQUEST: Duration = Duration::from_secs(75);
+const NEXT_REQUEST_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long input is discarded after the last response.
 const LINGER: Duration = Duration::from_secs(2);
 /// Maximum number of connections of [`serve_locally`].
@@ -51,7 +51,7 @@ const NOT_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\nTh
 
 /// What a server is for.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(crate) enum Kind {
+pub(crate) enum ServerKind {
     /// Many requests per connection, with tokens. Uses HTTPS if the node has a certificate for that.
     Api,
     /// One request per connection. Callers may use TLS with a certificate of the cluster.
@@ -60,21 +60,21 @@ pub(crate) enum Kind {
 
 /// An extension of each request: whether its connection has the certificate of a user or node.
 #[derive(Clone, Copy)]
-pub(crate) struct Certified(pub(crate) bool);
+pub(crate) struct HasCertificate(pub(crate) bool);
 
 /// Answers requests.
-pub type Service = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response> + Send + Sync>;
+pub type HttpService = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// The service with these routes.
-pub(crate) fn service_of(router: Router) -> Service {
+pub(crate) fn service_of(router: Router) -> HttpService {
     let router = TowerToHyperService::new(router);
     Arc::new(move |request: Request<Body>| router.call(request).map(IntoResponse::into_response).boxed())
 }
 
 /// An HTTP server.
-pub(crate) struct Server {
-    pub(crate) kind: Kind,
-    pub(crate) service: Service,
+pub(crate) struct HttpListener {
+    pub(crate) kind: ServerKind,
+    pub(crate) service: HttpService,
     /// Maximum number of open connections.
     pub(crate) limit: usize,
     pub(crate) security: Option<Arc<Security>>,
@@ -83,10 +83,12 @@ pub(crate) struct Server {
 }
 
 /// Serves plain HTTP outside a node, until it is dropped.
-pub async fn serve_locally(listener: TcpListener, service: Service) {
+pub async fn serve_locally(listener: TcpListener, service: HttpService) {
     let counters = Arc::default();
     let tasks = Tasks::default();
-    Server { kind: Kind::Api, service, limit: LOCAL_CONNECTIONS, security: None, counters, tasks }.run(listener).await;
+    HttpListener { kind: ServerKind::Api, service, limit: LOCAL_CONNECTIONS, security: None, counters, tasks }
+        .run(listener)
+        .await;
 }
 
 /// Serves `/metrics` outside a node, until it is dropped. `page` returns Prometheus's text format.
@@ -95,7 +97,7 @@ pub async fn serve_metrics(listener: TcpListener, page: impl Fn() -> String + Cl
     serve_locally(listener, service_of(router)).await;
 }
 
-impl Server {
+impl HttpListener {
     /// Accepts connections until it is dropped. Open ones continue until the node stops, and then finish their
     /// requests.
     pub(crate) async fn run(self, listener: TcpListener) {
@@ -103,20 +105,20 @@ impl Server {
         let callers = Arc::new(Mutex::new(Callers::default()));
         // Other threads may serve the connections, so accepting must not run ahead of them: a new one would be
         // displaced before it is read, and displaced ones would use up the node's files.
-        let files = Arc::new(Semaphore::new(server.limit + AT_ONCE));
-        let unread = Arc::new(Semaphore::new(AT_ONCE));
+        let files = Arc::new(Semaphore::new(server.limit + ACCEPT_BATCH));
+        let unread = Arc::new(Semaphore::new(ACCEPT_BATCH));
         // The node's own counters are about its main port.
         let uncounted = Counters::default();
         while let (Ok(file), Ok(turn)) = (files.clone().acquire_owned().await, unread.clone().acquire_owned().await) {
             let (stream, from) = next_connection(&listener, &uncounted).await;
             let (displaced, caller) = Caller::enter(&callers, server.limit, from.ip());
             server.counters.http_connections_closed.add(displaced.into());
-            tokio::spawn(server.tasks.running.track_future(server.clone().attend(stream, caller, file, turn)));
+            tokio::spawn(server.tasks.running.track_future(server.clone().serve(stream, caller, file, turn)));
         }
     }
 
     /// Serves a connection. Holds `turn` until it begins, and `file` until the connection is closed.
-    async fn attend(
+    async fn serve(
         self: Arc<Self>,
         stream: TcpStream,
         caller: Caller,
@@ -124,15 +126,15 @@ impl Server {
         turn: OwnedSemaphorePermit,
     ) {
         drop(turn);
-        self.counters.http_connections_open.bump();
+        self.counters.http_connections_open.increment();
         // Count it before the connection closes, so that the metric is up to date when the client notices.
         let silence = async {
-            caller.silence().await;
-            self.counters.http_connections_closed.bump();
+            caller.timed_out().await;
+            self.counters.http_connections_closed.increment();
         };
         tokio::select! {
             biased;
-            ended = self.open(stream, &caller) => {
+            ended = self.negotiate(stream, &caller) => {
                 if let Err(error) = ended {
                     tracing::debug!(from = %caller.from, %error, "an HTTP connection failed");
                 }
@@ -140,21 +142,21 @@ impl Server {
             () = caller.displaced.cancelled() => {}
             () = silence => {}
         }
-        self.counters.http_connections_open.lower();
+        self.counters.http_connections_open.decrement();
         drop(file);
     }
 
-    async fn open(&self, mut stream: TcpStream, caller: &Caller) -> io::Result<()> {
+    async fn negotiate(&self, mut stream: TcpStream, caller: &Caller) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let mut first = [0];
         self.tasks.stopping.run_until_cancelled(stream.peek(&mut first)).await.transpose()?;
         let security = self.security.as_ref();
-        let https = security.and_then(|security| security.https()).filter(|_| self.kind == Kind::Api);
-        match (first == [FIRST_BYTE], https, security.filter(|_| self.kind == Kind::Metrics)) {
+        let https = security.and_then(|security| security.https()).filter(|_| self.kind == ServerKind::Api);
+        match (first == [FIRST_BYTE], https, security.filter(|_| self.kind == ServerKind::Metrics)) {
             (true, Some(https), _) => {
                 let incoming = Incoming::read(stream).await?;
-                caller.reach(Progress::Handshake);
-                self.converse(incoming.accept_https(&https).await?, caller, false).await
+                caller.advance_to(ConnectionStage::Handshake);
+                self.serve_requests(incoming.accept_https(&https).await?, caller, false).await
             }
             (false, Some(_), _) => {
                 stream.write_all(NOT_TLS).await?;
@@ -163,44 +165,44 @@ impl Server {
             }
             (true, None, Some(security)) => {
                 let incoming = Incoming::read(stream).await?;
-                caller.reach(Progress::Handshake);
+                caller.advance_to(ConnectionStage::Handshake);
                 let refused = |proof, why: &str| security.audit.refused(caller.from, proof, why);
                 let accepted = incoming.accept(&security.credentials()).await;
                 let (stream, proof) = accepted.inspect_err(|error| refused(None, &error.to_string()))?;
                 let is_known = security.identify(&proof).inspect_err(|why| refused(Some(&proof), why)).is_ok();
                 if is_known {
-                    caller.reach(Progress::Identified(None));
+                    caller.advance_to(ConnectionStage::Identified(None));
                 }
-                self.converse(stream, caller, is_known).await
+                self.serve_requests(stream, caller, is_known).await
             }
-            _ => self.converse(stream, caller, false).await,
+            _ => self.serve_requests(stream, caller, false).await,
         }
     }
 
-    async fn converse(
+    async fn serve_requests(
         &self,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
         caller: &Caller,
         is_certified: bool,
     ) -> io::Result<()> {
-        let is_api = self.kind == Kind::Api;
+        let is_api = self.kind == ServerKind::Api;
         let service = service_fn(|mut request: Request<hyper::body::Incoming>| {
-            let is_anonymous = caller.ask();
+            let is_anonymous = caller.on_request();
             let has_token = is_api && request.headers().contains_key(AUTHORIZATION);
             // The pages that need no token accept any, so they prove nothing.
             if has_token
                 && is_anonymous
                 && let Some(user) = self.user_of(&request)
             {
-                caller.reach(Progress::Identified(Some(user)));
+                caller.advance_to(ConnectionStage::Identified(Some(user)));
             }
             if !is_api {
-                request.extensions_mut().insert(Certified(is_certified));
+                request.extensions_mut().insert(HasCertificate(is_certified));
             }
             let response = (self.service)(request.map(Body::new));
             async move {
                 let response = response.await;
-                caller.expect_within(Some(NEXT_REQUEST));
+                caller.expect_within(Some(NEXT_REQUEST_TIMEOUT));
                 if is_api {
                     self.count(response.status(), has_token, caller.from);
                 }
@@ -233,11 +235,11 @@ impl Server {
     }
 
     fn count(&self, status: StatusCode, has_token: bool, from: IpAddr) {
-        self.counters.http_requests.bump();
+        self.counters.http_requests.increment();
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-            self.counters.http_unavailable.bump();
+            self.counters.http_unavailable.increment();
         } else if status == StatusCode::UNAUTHORIZED {
-            self.counters.http_unauthorized.bump();
+            self.counters.http_unauthorized.increment();
             if let Some(security) = self.security.as_ref().filter(|_| has_token) {
                 security.audit.refused(from, None, "the bearer token is not in the access list");
             }
@@ -247,23 +249,23 @@ impl Server {
 
 /// How far a connection has progressed. Connections in the same stage, or of the same user, are one *party*.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
-enum Progress {
+enum ConnectionStage {
     Silent,
     Handshake,
-    Asked,
+    Requested,
     /// By a user's token; `None` for a certificate.
     Identified(Option<UserName>),
 }
 
-impl Progress {
-    fn is_stranger(&self) -> bool {
-        !matches!(self, Progress::Identified(_))
+impl ConnectionStage {
+    fn is_anonymous(&self) -> bool {
+        !matches!(self, ConnectionStage::Identified(_))
     }
 }
 
 /// The state of an open connection.
-struct Place {
-    progress: Progress,
+struct HttpConnection {
+    stage: ConnectionStage,
     /// When it is closed unless a request arrives; `None` while one is being answered.
     deadline: Option<Instant>,
     displaced: CancellationToken,
@@ -272,7 +274,7 @@ struct Place {
 /// The open connections, in the order in which they were accepted.
 #[derive(Default)]
 struct Callers {
-    places: BTreeMap<u64, Place>,
+    connections: BTreeMap<u64, HttpConnection>,
     last: u64,
 }
 
@@ -280,16 +282,16 @@ impl Callers {
     /// The connection to close for a new one. Every user is anonymous at first, so anonymous callers may keep a quarter
     /// of the connections. Beyond that, they lose their oldest one in the fullest stage. Otherwise the user with the
     /// most connections loses its longest idle one, or else its newest.
-    fn least_needed(&self) -> Option<u64> {
-        let mut parties = BTreeMap::<&Progress, usize>::new();
-        for state in self.places.values() {
-            *parties.entry(&state.progress).or_default() += 1;
+    fn victim(&self) -> Option<u64> {
+        let mut parties = BTreeMap::<&ConnectionStage, usize>::new();
+        for state in self.connections.values() {
+            *parties.entry(&state.stage).or_default() += 1;
         }
-        let anonymous = self.places.values().filter(|state| state.progress.is_stranger()).count();
-        let is_crowded = anonymous * 4 >= self.places.len();
-        let parties = parties.into_iter().filter(|(party, _)| party.is_stranger() == is_crowded);
+        let anonymous = self.connections.values().filter(|state| state.stage.is_anonymous()).count();
+        let is_crowded = anonymous * 4 >= self.connections.len();
+        let parties = parties.into_iter().filter(|(party, _)| party.is_anonymous() == is_crowded);
         let (largest, _) = parties.min_by_key(|(_, count)| Reverse(*count))?;
-        let mut own = self.places.iter().filter(|(_, state)| state.progress == *largest);
+        let mut own = self.connections.iter().filter(|(_, state)| state.stage == *largest);
         let found = if is_crowded {
             own.next()
         } else {
@@ -315,38 +317,39 @@ impl Caller {
     /// Adds a connection. Also returns whether another one was closed for it.
     fn enter(callers: &Arc<Mutex<Callers>>, limit: usize, from: IpAddr) -> (bool, Caller) {
         let mut all = lock(callers);
-        let is_full = all.places.len() >= limit;
-        if is_full && let Some(state) = all.least_needed().and_then(|number| all.places.remove(&number)) {
+        let is_full = all.connections.len() >= limit;
+        if is_full && let Some(state) = all.victim().and_then(|number| all.connections.remove(&number)) {
             state.displaced.cancel();
         }
         all.last += 1;
         let number = all.last;
         let displaced = CancellationToken::new();
-        let deadline = Some(Instant::now() + FIRST_REQUEST);
-        all.places.insert(number, Place { progress: Progress::Silent, deadline, displaced: displaced.clone() });
+        let deadline = Some(Instant::now() + FIRST_REQUEST_TIMEOUT);
+        all.connections
+            .insert(number, HttpConnection { stage: ConnectionStage::Silent, deadline, displaced: displaced.clone() });
         (is_full, Caller { callers: callers.clone(), number, from, displaced })
     }
 
-    fn with<T>(&self, action: impl FnOnce(&mut Place) -> T) -> Option<T> {
-        lock(&self.callers).places.get_mut(&self.number).map(action)
+    fn with<T>(&self, action: impl FnOnce(&mut HttpConnection) -> T) -> Option<T> {
+        lock(&self.callers).connections.get_mut(&self.number).map(action)
     }
 
-    fn reach(&self, stage: Progress) {
+    fn advance_to(&self, stage: ConnectionStage) {
         self.with(|state| {
-            if stage > state.progress {
-                state.progress = stage;
+            if stage > state.stage {
+                state.stage = stage;
             }
         });
     }
 
     /// Records that a request has arrived. Returns whether its caller is still anonymous.
-    fn ask(&self) -> bool {
-        let update = |state: &mut Place| {
+    fn on_request(&self) -> bool {
+        let update = |state: &mut HttpConnection| {
             state.deadline = None;
-            if state.progress.is_stranger() {
-                state.progress = Progress::Asked;
+            if state.stage.is_anonymous() {
+                state.stage = ConnectionStage::Requested;
             }
-            state.progress.is_stranger()
+            state.stage.is_anonymous()
         };
         self.with(update) != Some(false)
     }
@@ -356,21 +359,21 @@ impl Caller {
     }
 
     /// Waits until the deadline has passed. Requests move it without touching the timer.
-    async fn silence(&self) {
+    async fn timed_out(&self) {
         loop {
             let deadline = self.with(|state| state.deadline).flatten();
             let now = Instant::now();
             if deadline.is_some_and(|deadline| deadline <= now) {
                 return;
             }
-            sleep_until(deadline.unwrap_or(now + NEXT_REQUEST)).await;
+            sleep_until(deadline.unwrap_or(now + NEXT_REQUEST_TIMEOUT)).await;
         }
     }
 }
 
 impl Drop for Caller {
     fn drop(&mut self) {
-        lock(&self.callers).places.remove(&self.number);
+        lock(&self.callers).connections.remove(&self.number);
     }
 }
 
@@ -381,18 +384,23 @@ mod tests {
     const LIMIT: usize = 16;
 
     /// Opens connections that come this far, and then are idle or have a request in progress.
-    fn open(callers: &Arc<Mutex<Callers>>, count: usize, progress: fn() -> Progress, is_idle: bool) -> Vec<Caller> {
+    fn open(
+        callers: &Arc<Mutex<Callers>>,
+        count: usize,
+        progress: fn() -> ConnectionStage,
+        is_idle: bool,
+    ) -> Vec<Caller> {
         let open = |_| {
             let (_, caller) = Caller::enter(callers, LIMIT, [127, 0, 0, 1].into());
-            caller.reach(progress());
-            caller.expect_within(is_idle.then_some(NEXT_REQUEST));
+            caller.advance_to(progress());
+            caller.expect_within(is_idle.then_some(NEXT_REQUEST_TIMEOUT));
             caller
         };
         (0..count).map(open).collect()
     }
 
-    fn user(name: &str) -> Progress {
-        Progress::Identified(Some(name.parse().unwrap()))
+    fn user(name: &str) -> ConnectionStage {
+        ConnectionStage::Identified(Some(name.parse().unwrap()))
     }
 
     fn left(callers: &[Caller]) -> usize {
@@ -404,9 +412,9 @@ mod tests {
         for is_idle in [true, false] {
             let callers = Arc::default();
             let users = open(&callers, 8, || user("shop"), is_idle);
-            let _early = open(&callers, 8, || Progress::Asked, is_idle);
-            let newcomers = open(&callers, 2, || Progress::Handshake, true);
-            let late = open(&callers, 100, || Progress::Asked, is_idle);
+            let _early = open(&callers, 8, || ConnectionStage::Requested, is_idle);
+            let newcomers = open(&callers, 2, || ConnectionStage::Handshake, true);
+            let late = open(&callers, 100, || ConnectionStage::Requested, is_idle);
             assert_eq!((left(&users), left(&newcomers), left(&late)), (8, 2, 6));
         }
     }
@@ -416,7 +424,7 @@ mod tests {
         let callers = Arc::default();
         let idle = open(&callers, 8, || user("shop"), true);
         let busy = open(&callers, 8, || user("shop"), false);
-        let newcomers = open(&callers, 6, || Progress::Silent, true);
+        let newcomers = open(&callers, 6, || ConnectionStage::Silent, true);
         assert_eq!((left(&idle), left(&busy), left(&newcomers[2..])), (4, 8, 4));
     }
 

@@ -4,35 +4,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use drachma_bench::play::Stage;
+use drachma_bench::driver::WorkloadDriver;
 use drachma_client::Client;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::rng::Rng;
-use drachma_workload::play::{Name, Play, Player};
+use drachma_workload::spec::{ClientWorkload, WorkloadName, WorkloadSpec};
 use drachma_workload::transfer::{Amounts, Distribution, Ids, Transfers};
-use drachma_workload::{Observed, Operation, Workload, cycle, smallbank, tpcb, transfer, ycsb};
+use drachma_workload::{Observation, Operation, Workload, cycle, smallbank, tpcb, transfer, ycsb};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use crate::options::{Draw, IdKind, Mix, Options};
+use crate::options::{AccountDistribution, IdKind, Mix, Options};
 use crate::stats::Stats;
 
 /// How long a client waits if its next operation depends on another client's.
-const PAUSE: Duration = Duration::from_millis(1);
+const IDLE_DELAY: Duration = Duration::from_millis(1);
 /// The first account of customers, beyond those of any data set.
-const CUSTOMERS: u128 = 1 << 40;
+const FIRST_CUSTOMER: u128 = 1 << 40;
 
 /// The workload selected by these options.
-pub(crate) fn play(options: &Options) -> Play {
+pub(crate) fn select_workload(options: &Options) -> WorkloadSpec {
     let hot = options.hot.unwrap_or(0);
     let hot_percent = options.hot_share.unwrap_or(90);
     match options.workload {
-        Name::Transfer => Play::Transfer(transfer::Settings {
+        WorkloadName::Transfer => WorkloadSpec::Transfer(transfer::Settings {
             accounts: options.accounts,
-            distribution: match options.draw.unwrap_or(Draw::Uniform) {
-                Draw::Uniform => Distribution::Uniform,
-                Draw::Zipfian => Distribution::Zipfian,
-                Draw::Scrambled => Distribution::ScrambledZipfian,
+            distribution: match options.draw.unwrap_or(AccountDistribution::Uniform) {
+                AccountDistribution::Uniform => Distribution::Uniform,
+                AccountDistribution::Zipfian => Distribution::Zipfian,
+                AccountDistribution::Scrambled => Distribution::ScrambledZipfian,
             },
             amounts: match options.amount() {
                 1 => Amounts::Uniform,
@@ -51,7 +51,7 @@ pub(crate) fn play(options: &Options) -> Play {
             pending_percent: options.pending.unwrap_or(0),
             ..transfer::Settings::default()
         }),
-        Name::Ycsb => Play::Ycsb(ycsb::Settings {
+        WorkloadName::Ycsb => WorkloadSpec::Ycsb(ycsb::Settings {
             mix: match options.mix.unwrap_or(Mix::A) {
                 Mix::A => ycsb::Mix::A,
                 Mix::B => ycsb::Mix::B,
@@ -66,22 +66,22 @@ pub(crate) fn play(options: &Options) -> Play {
             client: 0,
             prefix: "ycsb".to_owned(),
         }),
-        Name::Cycle => {
-            Play::Cycle(cycle::Settings { length: options.records.unwrap_or(1000), prefix: "ring".to_owned() })
+        WorkloadName::Cycle => {
+            WorkloadSpec::Cycle(cycle::Settings { length: options.records.unwrap_or(1000), prefix: "ring".to_owned() })
         }
-        Name::Tpcb => Play::Tpcb(tpcb::Settings::new(options.scale.unwrap_or(10), 15)),
-        Name::Smallbank => {
+        WorkloadName::Tpcb => WorkloadSpec::Tpcb(tpcb::Settings::new(options.scale.unwrap_or(10), 15)),
+        WorkloadName::Smallbank => {
             let customers = options.customers.unwrap_or(1_000_000);
-            let uniform = smallbank::Settings::uniform(AccountId(CUSTOMERS));
-            Play::Smallbank(smallbank::Settings { customers, hot, hot_percent, ..uniform })
+            let uniform = smallbank::Settings::uniform(AccountId(FIRST_CUSTOMER));
+            WorkloadSpec::Smallbank(smallbank::Settings { customers, hot, hot_percent, ..uniform })
         }
-        name @ (Name::Bank | Name::Ledger) => Play::new(name, options.accounts),
+        name @ (WorkloadName::Bank | WorkloadName::Ledger) => WorkloadSpec::new(name, options.accounts),
     }
 }
 
 /// Creates the stream of each client.
 struct Streams {
-    stage: Arc<Stage>,
+    driver: Arc<WorkloadDriver>,
     /// The part that all streams of transfers share.
     transfers: Option<Transfers>,
     rng: Rng,
@@ -90,59 +90,59 @@ struct Streams {
 }
 
 impl Streams {
-    fn new(driver: Arc<Stage>, seed: u64) -> Streams {
-        let transfers = match driver.play() {
-            Play::Transfer(settings) => Some(Transfers::new(settings.clone(), driver.map().clone(), seed)),
+    fn new(driver: Arc<WorkloadDriver>, seed: u64) -> Streams {
+        let transfers = match driver.workload() {
+            WorkloadSpec::Transfer(settings) => Some(Transfers::new(settings.clone(), driver.map().clone(), seed)),
             _ => None,
         };
-        Streams { stage: driver, transfers, rng: Rng::new(seed), seed, next: 0 }
+        Streams { driver, transfers, rng: Rng::new(seed), seed, next: 0 }
     }
 
-    fn next(&mut self) -> Player {
+    fn next(&mut self) -> ClientWorkload {
         let client = self.next;
         let seed = self.rng.next_u64();
         self.next += 1;
-        match (self.stage.play(), &self.transfers) {
+        match (self.driver.workload(), &self.transfers) {
             (_, Some(common)) => {
                 let first_id = u128::from(self.seed) << 96 | u128::from(client) << 64 | 1;
-                Player::Accounts(Box::new(Timed(common.another(seed, first_id))))
+                ClientWorkload::Accounts(Box::new(TimedTransfers(common.for_other_client(seed, first_id))))
             }
-            (Play::Ycsb(settings), None) => {
-                Player::Keys(Box::new(ycsb::Ycsb::new(ycsb::Settings { client, ..settings.clone() }, seed)))
+            (WorkloadSpec::Ycsb(settings), None) => {
+                ClientWorkload::Keys(Box::new(ycsb::Ycsb::new(ycsb::Settings { client, ..settings.clone() }, seed)))
             }
-            (play, None) => play.player(self.stage.map(), seed),
+            (play, None) => play.for_client(self.driver.map(), seed),
         }
     }
 }
 
 /// Transfers with the current time, for ids by time.
-struct Timed(Transfers);
+struct TimedTransfers(Transfers);
 
-impl Workload for Timed {
+impl Workload for TimedTransfers {
     fn next(&mut self) -> Option<Operation> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         self.0.set_time(now.as_millis() as u64);
         self.0.next()
     }
 
-    fn ended(&mut self, observed: &Observed) {
-        self.0.ended(observed);
+    fn on_result(&mut self, observed: &Observation) {
+        self.0.on_result(observed);
     }
 }
 
 /// Running clients.
 pub(crate) struct Clients {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     clients: JoinSet<()>,
 }
 
-struct Shared {
-    stage: Arc<Stage>,
+struct LoadState {
+    driver: Arc<WorkloadDriver>,
     stats: Mutex<Stats>,
     stop: AtomicBool,
 }
 
-impl Shared {
+impl LoadState {
     fn stats(&self) -> MutexGuard<'_, Stats> {
         self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -150,11 +150,11 @@ impl Shared {
 
 impl Clients {
     /// Starts the clients one after the other within the ramp-up. They use the `connections` in turn.
-    pub(crate) fn start(options: &Options, seed: u64, driver: &Arc<Stage>, connections: &[Client]) -> Clients {
-        let keeps_transfers = options.workload == Name::Ledger;
+    pub(crate) fn start(options: &Options, seed: u64, driver: &Arc<WorkloadDriver>, connections: &[Client]) -> Clients {
+        let keeps_transfers = options.workload == WorkloadName::Ledger;
         let stats = Mutex::new(Stats::new(keeps_transfers));
         let stop = AtomicBool::new(false);
-        let shared = Arc::new(Shared { stage: driver.clone(), stats, stop });
+        let shared = Arc::new(LoadState { driver: driver.clone(), stats, stop });
         let mut streams = Streams::new(driver.clone(), seed);
         // A client with several requests in flight is simulated by several clients with one each.
         let lanes = options.clients * options.in_flight;
@@ -165,7 +165,7 @@ impl Clients {
             let start_delay = options.ramp_up.mul_f64(lane as f64 / lanes as f64);
             let arrivals =
                 mean.map(|mean| Arrivals { mean, next: Instant::now() + start_delay, rng: streams.rng.fork() });
-            let lane = Lane { shared: shared.clone(), client: client.clone(), player: streams.next(), arrivals };
+            let lane = Lane { shared: shared.clone(), client: client.clone(), generator: streams.next(), arrivals };
             clients.spawn(async move {
                 sleep(start_delay).await;
                 lane.run().await;
@@ -221,9 +221,9 @@ impl Arrivals {
 
 /// A client with one request at a time.
 struct Lane {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     client: Client,
-    player: Player,
+    generator: ClientWorkload,
     arrivals: Option<Arrivals>,
 }
 
@@ -234,10 +234,10 @@ impl Lane {
                 Some(arrivals) => Some(arrivals.arrival().await),
                 None => None,
             };
-            match self.shared.stage.next(&mut self.player, &self.client, None).await {
-                None => sleep(PAUSE).await,
+            match self.shared.driver.next(&mut self.generator, &self.client, None).await {
+                None => sleep(IDLE_DELAY).await,
                 Some(done) => {
-                    let took = due.map_or(done.took, |due| due.elapsed());
+                    let took = due.map_or(done.latency, |due| due.elapsed());
                     self.shared.stats().add(done, took);
                 }
             }

@@ -10,28 +10,28 @@ use drachma::cli;
 use drachma::cli::exit::Failure;
 use drachma::cli::globals::Globals;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
-use drachma_admin::audit::Opening;
-use drachma_bench::http::Site;
+use drachma_admin::audit::OpeningBalances;
+use drachma_bench::http::HttpEndpoints;
 use drachma_client::{Client, ClientError, Identity, Options as ClientOptions};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{AccountId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, Totals};
 use drachma_protocol::model::{CreateResult, Flags, NewAccount, UserRole};
-use drachma_tls::{Keys, NewUser, USER_DAYS};
+use drachma_tls::{AllowedKeys, NewUser, USER_DAYS};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 use crate::options::{FIRST_RUN, Options};
-use crate::result::Stored;
+use crate::result::StoredCounts;
 
 /// How long nodes may take to start and to elect leaders.
-const START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node may take to apply its log again.
-const CATCH_UP: Duration = Duration::from_secs(600);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// The default timeout of a request.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// How long a node may take to report its state.
-const ANSWER: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The initial balance of an account in a new cluster: more than any run spends.
 const BALANCE: u64 = 1_000_000_000_000_000;
 
@@ -72,7 +72,7 @@ impl Cluster {
         }
         let globals =
             Globals { config: options.config.clone(), identity: options.identity.clone(), ..Globals::default() };
-        let settings = cli::present(&globals, &cli::settings(&globals)?);
+        let settings = cli::current_settings(&globals, &cli::settings(&globals)?);
         Ok(Cluster {
             local: None,
             endpoints: if options.endpoints.is_empty() { settings.seeds(None) } else { options.endpoints.clone() },
@@ -114,7 +114,7 @@ impl Cluster {
         replicas: u64,
         accounts: u64,
         data: Option<PathBuf>,
-    ) -> Result<(Cluster, Site), Failure> {
+    ) -> Result<(Cluster, HttpEndpoints), Failure> {
         Cluster::with_http_as(embedded(), (groups, replicas, accounts), data).await
     }
 
@@ -126,10 +126,10 @@ impl Cluster {
         options: LocalOptions,
         (groups, replicas, accounts): (u64, u64, u64),
         data: Option<PathBuf>,
-    ) -> Result<(Cluster, Site), Failure> {
+    ) -> Result<(Cluster, HttpEndpoints), Failure> {
         let configuration = configuration(groups, replicas, accounts, "mode = \"hash\"");
         let mut cluster = Cluster::launch(&configuration, data, (TlsMode::Required, true), options).await?;
-        let site = Site::of(cluster.local()?)?;
+        let site = HttpEndpoints::of(cluster.local()?)?;
         site.open_accounts(accounts, BALANCE).await.map_err(Failure::failed)?;
         Ok((cluster, site))
     }
@@ -150,7 +150,7 @@ impl Cluster {
         if http {
             local.enable_http()?;
         }
-        if lies_in_memory(local.data()) {
+        if is_on_tmpfs(local.data()) {
             let path = local.data().display();
             eprintln!(
                 "warning: {path} is in memory, where syncs cost nothing; choose a directory on a disk with --data"
@@ -158,7 +158,7 @@ impl Cluster {
         }
         // Flushes what other programs have written, so that the nodes' syncs need not wait for it.
         rustix::fs::syncfs(File::open(local.data())?).map_err(std::io::Error::from)?;
-        local.start_anew(START).await?;
+        local.start_fresh(START_TIMEOUT).await?;
         Ok(Cluster {
             endpoints: local.endpoints(),
             identity: local.identity(),
@@ -206,7 +206,7 @@ impl Cluster {
         let local = self.local()?;
         let roles = vec![UserRole::Poster];
         let max_amount = None;
-        let user = NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount };
+        let user = NewUser { name, roles, ledgers: None, keys: AllowedKeys::All, names: None, max_amount };
         let file = cli::users::change_local(local, |users| local.tls().add_user(users, &user, USER_DAYS)).await?;
         Ok(local.client_options(Some(DEADLINE)).with_identity(file))
     }
@@ -233,8 +233,8 @@ impl Cluster {
     /// If it does not start, or takes too long.
     pub(crate) async fn wait_caught_up(&mut self, node: NodeId) -> Result<(), Failure> {
         let local = self.local()?;
-        local.wait_ready(node, CATCH_UP).await?;
-        if !local.wait_caught_up(node, CATCH_UP).await {
+        local.wait_ready(node, CATCH_UP_TIMEOUT).await?;
+        if !local.wait_caught_up(node, CATCH_UP_TIMEOUT).await {
             return Err(Failure::unavailable(format!("{node} has not caught up")));
         }
         Ok(())
@@ -267,9 +267,9 @@ impl Cluster {
     }
 
     /// The initial balances of its accounts, if known.
-    pub(crate) fn opening(&self) -> Option<Opening> {
+    pub(crate) fn opening(&self) -> Option<OpeningBalances> {
         let settings = self.local.as_ref()?.settings();
-        Some(Opening { accounts: settings.accounts(), balance: settings.initial_balance() })
+        Some(OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() })
     }
 }
 
@@ -311,7 +311,7 @@ pub(crate) fn configuration(groups: u64, replicas: u64, accounts: u64, placement
 
 /// Whether the path is on a file system in memory, where a sync costs nothing, so that the results mean nothing for a
 /// real cluster.
-fn lies_in_memory(path: &Path) -> bool {
+fn is_on_tmpfs(path: &Path) -> bool {
     const TMPFS: u64 = 0x0102_1994;
     rustix::fs::statfs(path).is_ok_and(|found| found.f_type as u64 == TMPFS)
 }
@@ -321,13 +321,13 @@ fn lies_in_memory(path: &Path) -> bool {
 /// # Errors
 /// If they cannot be created.
 pub(crate) async fn ensure_accounts(client: &Client, count: u64) -> Result<(), Failure> {
-    const PART: u64 = 8000;
+    const BATCH_SIZE: u64 = 8000;
     let last = client.read(AccountId(u128::from(count)), None).await;
     if matches!(last.account, Ok(Some(_))) {
         return Ok(());
     }
-    for from in (1..=count).step_by(PART as usize) {
-        let ids = from..=(from + PART - 1).min(count);
+    for from in (1..=count).step_by(BATCH_SIZE as usize) {
+        let ids = from..=(from + BATCH_SIZE - 1).min(count);
         let account = |id| NewAccount {
             id: AccountId(u128::from(id)),
             ledger: 1,
@@ -356,15 +356,15 @@ pub(crate) async fn ensure_accounts(client: &Client, count: u64) -> Result<(), F
 }
 
 /// The numbers of ids, accounts and keys stored before a measurement, over all groups.
-pub(crate) async fn stored(client: &Client) -> Stored {
-    let mut sums = Stored::default();
+pub(crate) async fn stored(client: &Client) -> StoredCounts {
+    let mut sums = StoredCounts::default();
     for group in client.map().groups {
         for node in group.nodes {
             let call = OperatorCall::Totals(NoArguments {});
             if let Ok(OperatorAnswer::Totals(Totals { ids, accounts, keys, .. })) =
-                client.operator(node, group.group, call, ANSWER).await
+                client.operator(node, group.group, call, RESPONSE_TIMEOUT).await
             {
-                sums = Stored { ids: sums.ids + ids, accounts: sums.accounts + accounts, keys: sums.keys + keys };
+                sums = StoredCounts { ids: sums.ids + ids, accounts: sums.accounts + accounts, keys: sums.keys + keys };
                 break;
             }
         }

@@ -10,13 +10,13 @@ use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorC
 use serde::{Deserialize, Serialize};
 
 /// How long a node may take to report its counts.
-const ANSWER: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of the load generator among the processes.
 const CLIENT: &str = "client";
 
 /// The resources used by a process since its start.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Used {
+pub(crate) struct ProcessUsage {
     /// Microseconds of CPU time.
     pub(crate) user: u64,
     pub(crate) system: u64,
@@ -27,10 +27,10 @@ pub(crate) struct Used {
 
 /// The counts of a node since its start.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-struct Node {
+struct NodeUsage {
     /// Nothing if it is on another machine.
     process: Option<u32>,
-    used: Option<Used>,
+    used: Option<ProcessUsage>,
     syncs: u64,
     /// Known chosen entries, over all its groups.
     slots: u64,
@@ -71,19 +71,20 @@ pub(crate) struct ProcessCost {
 
 /// The resources used by all processes at one moment.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Spent {
-    nodes: BTreeMap<NodeId, Node>,
-    own: Used,
+pub(crate) struct UsageSnapshot {
+    nodes: BTreeMap<NodeId, NodeUsage>,
+    own: ProcessUsage,
 }
 
-impl Spent {
+impl UsageSnapshot {
     /// The current state. Nodes that do not respond are omitted.
-    pub(crate) async fn now(client: &Client) -> Spent {
-        let mut spent = Spent { nodes: BTreeMap::new(), own: used("self").unwrap_or_default() };
+    pub(crate) async fn now(client: &Client) -> UsageSnapshot {
+        let mut spent = UsageSnapshot { nodes: BTreeMap::new(), own: process_usage("self").unwrap_or_default() };
         let map = client.map();
         for node in map.nodes.iter().map(|known| known.node) {
             let call = OperatorCall::NodeStatus(NoArguments {});
-            let Ok(OperatorAnswer::NodeStatus(status)) = client.operator(node, GroupId::NONE, call, ANSWER).await
+            let Ok(OperatorAnswer::NodeStatus(status)) =
+                client.operator(node, GroupId::NONE, call, RESPONSE_TIMEOUT).await
             else {
                 continue;
             };
@@ -92,14 +93,16 @@ impl Spent {
             for group in map.groups.iter().filter(|group| group.nodes.contains(&node)) {
                 let call = OperatorCall::ReplicaStatus(NoArguments {});
                 if let Ok(OperatorAnswer::ReplicaStatus(replica)) =
-                    client.operator(node, group.group, call, ANSWER).await
+                    client.operator(node, group.group, call, RESPONSE_TIMEOUT).await
                 {
                     slots += replica.chosen.0;
                 }
             }
             let process = Some(status.process).filter(|process| is_node(*process, node));
-            let used = process.and_then(|process| used(&process.to_string()));
-            spent.nodes.insert(node, Node { process, used, syncs: syncs.map_or(0, |counter| counter.value), slots });
+            let used = process.and_then(|process| process_usage(&process.to_string()));
+            spent
+                .nodes
+                .insert(node, NodeUsage { process, used, syncs: syncs.map_or(0, |counter| counter.value), slots });
         }
         spent
     }
@@ -120,7 +123,7 @@ impl Spent {
     }
 
     /// The resources used since `before`, per operation. `calls` are the system calls, if they were counted.
-    pub(crate) fn since(&self, before: &Spent, calls: Option<u64>, operations: u64) -> Cost {
+    pub(crate) fn since(&self, before: &UsageSnapshot, calls: Option<u64>, operations: u64) -> Cost {
         let per = |count: u64| (count as f64 / operations.max(1) as f64 * 1e6).round() / 1e6;
         let mut all = self.own.since(&before.own);
         let mut syncs = 0;
@@ -150,9 +153,9 @@ impl Spent {
     }
 }
 
-impl Used {
-    fn since(&self, before: &Used) -> Used {
-        Used {
+impl ProcessUsage {
+    fn since(&self, before: &ProcessUsage) -> ProcessUsage {
+        ProcessUsage {
             user: self.user.saturating_sub(before.user),
             system: self.system.saturating_sub(before.system),
             switches: self.switches.saturating_sub(before.switches),
@@ -160,8 +163,8 @@ impl Used {
         }
     }
 
-    fn and(&self, other: &Used) -> Used {
-        Used {
+    fn and(&self, other: &ProcessUsage) -> ProcessUsage {
+        ProcessUsage {
             user: self.user + other.user,
             system: self.system + other.system,
             switches: self.switches + other.switches,
@@ -188,19 +191,20 @@ fn is_node(process: u32, node: NodeId) -> bool {
 }
 
 /// Reads the usage of a process from `/proc`; `None` if it does not exist.
-pub(crate) fn used(process: &str) -> Option<Used> {
+pub(crate) fn process_usage(process: &str) -> Option<ProcessUsage> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The name before it may have any characters, including brackets, but the last bracket ends it.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     let tick = 1_000_000 / rustix::param::clock_ticks_per_second();
     let time = |field: usize| fields.get(field)?.parse::<u64>().ok().map(|ticks| ticks * tick);
     // These are `utime` and `stime` of proc_pid_stat(5), counted from the field after the name.
-    let mut used = Used { user: time(11)?, system: time(12)?, ..Used::default() };
+    let mut used = ProcessUsage { user: time(11)?, system: time(12)?, ..ProcessUsage::default() };
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-    used.memory = line(&status, "VmHWM:") * 1024;
+    used.memory = labelled_number(&status, "VmHWM:") * 1024;
     for thread in std::fs::read_dir(format!("/proc/{process}/task")).ok()?.flatten() {
         let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
-        used.switches += line(&status, "voluntary_ctxt_switches:") + line(&status, "nonvoluntary_ctxt_switches:");
+        used.switches += labelled_number(&status, "voluntary_ctxt_switches:")
+            + labelled_number(&status, "nonvoluntary_ctxt_switches:");
     }
     Some(used)
 }
@@ -220,14 +224,14 @@ pub(crate) fn threads(process: u32) -> impl Iterator<Item = Thread> {
         Some(Thread {
             id: entry.file_name().to_str()?.parse().ok()?,
             name: read("comm")?.trim_end().to_owned(),
-            cpu: Duration::from_nanos(line(&read("schedstat").unwrap_or_default(), "")),
+            cpu: Duration::from_nanos(labelled_number(&read("schedstat").unwrap_or_default(), "")),
         })
     };
     std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten().filter_map(thread)
 }
 
 /// The number after a name at the beginning of a line.
-pub(crate) fn line(text: &str, name: &str) -> u64 {
+pub(crate) fn labelled_number(text: &str, name: &str) -> u64 {
     let found = text.lines().find_map(|line| line.strip_prefix(name));
     found.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
@@ -238,23 +242,29 @@ mod tests {
 
     #[test]
     fn this_process_has_used_something_and_is_no_node() {
-        let before = used("self").expect("it runs");
+        let before = process_usage("self").expect("it runs");
         let begun = std::time::Instant::now();
         let mut after = before;
         while after.since(&before).user + after.since(&before).system == 0 {
             assert!(begun.elapsed() < Duration::from_secs(60), "no processor time is counted: {after:?}");
-            after = used("self").expect("it runs");
+            after = process_usage("self").expect("it runs");
         }
         assert!(after.memory > 1 << 20);
-        assert!(!is_node(std::process::id(), NodeId(1)) && used("nobody").is_none());
+        assert!(!is_node(std::process::id(), NodeId(1)) && process_usage("nobody").is_none());
     }
 
     #[test]
     fn costs_are_told_for_one_operation() {
-        let node =
-            |user, syncs, slots| Node { process: None, used: Some(Used { user, ..Used::default() }), syncs, slots };
-        let before = Spent { nodes: BTreeMap::from([(NodeId(1), node(1000, 10, 100))]), own: Used::default() };
-        let after = Spent { nodes: BTreeMap::from([(NodeId(1), node(5000, 30, 160))]), own: Used::default() };
+        let node = |user, syncs, slots| NodeUsage {
+            process: None,
+            used: Some(ProcessUsage { user, ..ProcessUsage::default() }),
+            syncs,
+            slots,
+        };
+        let before =
+            UsageSnapshot { nodes: BTreeMap::from([(NodeId(1), node(1000, 10, 100))]), own: ProcessUsage::default() };
+        let after =
+            UsageSnapshot { nodes: BTreeMap::from([(NodeId(1), node(5000, 30, 160))]), own: ProcessUsage::default() };
         let cost = after.since(&before, Some(7000), 1000);
         assert_eq!((cost.cpu_us, cost.system_calls, cost.syncs, cost.slots_per_sync), (4.0, Some(7.0), 0.02, 3.0));
         assert_eq!(cost.processes["n1"].user_us, 4.0);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-/// The ledger that [`Site::open_accounts`] defines. It has two digits after the point.
+/// The ledger that [`HttpEndpoints::open_accounts`] defines. It has two digits after the point.
 pub const LEDGER: &str = "EUR";
 /// Its number.
 pub const LEDGER_NUMBER: u32 = 978;
@@ -18,7 +18,7 @@ const REPORT_SECONDS: u64 = 900;
 
 /// The HTTP ports of a cluster, and a token.
 #[derive(Clone, Debug)]
-pub struct Site {
+pub struct HttpEndpoints {
     addresses: Vec<String>,
     token: Token,
 }
@@ -51,15 +51,15 @@ pub fn amount(cents: u64) -> String {
     format!("{}.{:02}", cents / 100, cents % 100)
 }
 
-impl Site {
+impl HttpEndpoints {
     /// The ports of a running local cluster, with the owner's token.
     ///
     /// # Errors
     /// If it serves no HTTP.
-    pub fn of(local: &LocalCluster) -> Result<Site, Failure> {
+    pub fn of(local: &LocalCluster) -> Result<HttpEndpoints, Failure> {
         let addresses =
             local.http_urls().iter().filter_map(|url| Some(url.strip_prefix("http://")?.to_owned())).collect();
-        Ok(Site { addresses, token: local.owner_token()? })
+        Ok(HttpEndpoints { addresses, token: local.owner_token()? })
     }
 
     /// Connects to a node. `turn` may be any number, and selects the nodes in rotation.
@@ -83,15 +83,17 @@ impl Site {
     pub async fn open_accounts(&self, count: u64, cents: u64) -> io::Result<()> {
         let mut connection = self.connect(0).await?;
         let definition = json!({ "number": LEDGER_NUMBER, "scale": 2 }).to_string();
-        connection.succeed("PUT", &format!("/v1/ledgers/{LEDGER}"), None, &definition).await?;
-        connection.succeed("PUT", &format!("/v1/ledgers/{LEDGER}/accounts/bank"), None, r#"{"rule":"none"}"#).await?;
+        connection.send_with_retries("PUT", &format!("/v1/ledgers/{LEDGER}"), None, &definition).await?;
+        connection
+            .send_with_retries("PUT", &format!("/v1/ledgers/{LEDGER}/accounts/bank"), None, r#"{"rule":"none"}"#)
+            .await?;
         for first in (0..count).step_by(100) {
             let names = || (first..count.min(first + 100)).map(account);
             let create: Vec<Value> = names().map(|name| json!({ "ledger": LEDGER, "name": name })).collect();
             let deposit = |name| json!({ "ledger": LEDGER, "from": "bank", "to": name, "amount": amount(cents) });
             let body = json!({ "create": create, "transfers": names().map(deposit).collect::<Vec<_>>() });
             connection
-                .succeed("POST", "/v1/transactions", Some(&format!("opening-{first}")), &body.to_string())
+                .send_with_retries("POST", "/v1/transactions", Some(&format!("opening-{first}")), &body.to_string())
                 .await?;
         }
         Ok(())
@@ -134,7 +136,13 @@ impl Connection {
     ///
     /// # Errors
     /// Also if the status is not 200 or 201.
-    async fn succeed(&mut self, method: &str, path: &str, key: Option<&str>, body: &str) -> io::Result<String> {
+    async fn send_with_retries(
+        &mut self,
+        method: &str,
+        path: &str,
+        key: Option<&str>,
+        body: &str,
+    ) -> io::Result<String> {
         let mut repeats = 0..5;
         loop {
             match self.send(method, path, key, body).await? {
@@ -161,6 +169,6 @@ impl Connection {
             account(to),
             amount(cents)
         );
-        self.succeed("POST", "/v1/transactions", Some(key), &body).await.map(drop)
+        self.send_with_retries("POST", "/v1/transactions", Some(key), &body).await.map(drop)
     }
 }

@@ -8,7 +8,6 @@
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
 //! node`, and so are the commands that experiments run.
 
-mod calls;
 mod clients;
 mod cluster;
 mod cost;
@@ -18,6 +17,7 @@ mod page;
 mod result;
 mod run;
 mod stats;
+mod syscalls;
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};

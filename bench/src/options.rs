@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use drachma_formats::units;
 use drachma_protocol::model::BATCH_LIMIT;
-use drachma_workload::play::Name;
+use drachma_workload::spec::WorkloadName;
 use serde::{Serialize, Serializer};
 
 use crate::experiments;
@@ -69,7 +69,7 @@ pub(crate) struct Options {
     /// The workload: transfer, bank, ledger, cycle, ycsb, tpcb or smallbank
     #[arg(value_parser = workload)]
     #[serde(serialize_with = "word")]
-    pub(crate) workload: Name,
+    pub(crate) workload: WorkloadName,
 
     /// Start a temporary cluster on this machine, on free ports
     #[arg(long)]
@@ -153,7 +153,7 @@ pub(crate) struct Options {
     pub(crate) amount: Option<u64>,
     /// transfer: distribution of accounts [default: uniform]
     #[arg(long, value_name = "HOW")]
-    pub(crate) draw: Option<Draw>,
+    pub(crate) draw: Option<AccountDistribution>,
     /// transfer: kind of ids [default: random]
     #[arg(long, value_name = "HOW")]
     pub(crate) ids: Option<IdKind>,
@@ -207,7 +207,7 @@ pub(crate) struct Options {
 /// How accounts are drawn.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Draw {
+pub(crate) enum AccountDistribution {
     /// All accounts with the same probability
     Uniform,
     /// Zipfian: of 1,000 accounts, the first is chosen in 12.9 % of cases
@@ -269,7 +269,7 @@ impl FromStr for Sweep {
 impl Options {
     /// Transfers per request.
     pub(crate) fn batch(&self) -> u64 {
-        if self.workload == Name::Transfer { self.batch.unwrap_or(8189) } else { 1 }
+        if self.workload == WorkloadName::Transfer { self.batch.unwrap_or(8189) } else { 1 }
     }
 
     /// The mean amount of a transfer.
@@ -286,10 +286,10 @@ impl Options {
     ///
     /// # Errors
     /// If an option is invalid: which one, and the allowed values.
-    pub(crate) fn each(&self) -> Result<Vec<(String, Options)>, String> {
+    pub(crate) fn measurements(&self) -> Result<Vec<(String, Options)>, String> {
         let Some(sweep) = &self.sweep else {
             self.check()?;
-            return Ok(vec![(self.workload.word().to_owned(), self.clone())]);
+            return Ok(vec![(self.workload.as_str().to_owned(), self.clone())]);
         };
         let with = |value: &u64| {
             let mut options = self.clone();
@@ -314,7 +314,8 @@ impl Options {
     }
 
     fn check(&self) -> Result<(), String> {
-        let drawn = if self.workload == Name::Smallbank { self.customers.unwrap_or(1_000_000) } else { self.accounts };
+        let drawn =
+            if self.workload == WorkloadName::Smallbank { self.customers.unwrap_or(1_000_000) } else { self.accounts };
         let most_connections = self.clients.min(10_000);
         let numbers = [
             ("groups", Some(self.groups), 1, 64),
@@ -345,13 +346,13 @@ impl Options {
         if self.duration.is_zero() {
             return Err("--duration must be more than 0".to_owned());
         }
-        self.check_own()
+        self.check_workload_options()
     }
 
     /// Refuses options of other workloads, which would have no effect.
-    fn check_own(&self) -> Result<(), String> {
-        use Name::{Cycle, Smallbank, Tpcb, Transfer, Ycsb};
-        let own: [(&str, bool, &[Name]); 13] = [
+    fn check_workload_options(&self) -> Result<(), String> {
+        use WorkloadName::{Cycle, Smallbank, Tpcb, Transfer, Ycsb};
+        let own: [(&str, bool, &[WorkloadName]); 13] = [
             ("batch", self.batch.is_some(), &[Transfer]),
             ("amount", self.amount.is_some(), &[Transfer]),
             ("draw", self.draw.is_some(), &[Transfer]),
@@ -369,20 +370,20 @@ impl Options {
         match own.into_iter().find(|(_, is_there, of)| *is_there && !of.contains(&self.workload)) {
             None => Ok(()),
             Some((name, _, of)) => {
-                let names: Vec<&str> = of.iter().map(|name| name.word()).collect();
-                Err(format!("--{name} works with {}, not with {}", names.join(" and "), self.workload.word()))
+                let names: Vec<&str> = of.iter().map(|name| name.as_str()).collect();
+                Err(format!("--{name} works with {}, not with {}", names.join(" and "), self.workload.as_str()))
             }
         }
     }
 }
 
-fn workload(text: &str) -> Result<Name, String> {
-    let words = Name::ALL.map(Name::word).join(", ");
-    Name::ALL.into_iter().find(|name| name.word() == text).ok_or_else(|| format!("expected one of {words}"))
+fn workload(text: &str) -> Result<WorkloadName, String> {
+    let words = WorkloadName::ALL.map(WorkloadName::as_str).join(", ");
+    WorkloadName::ALL.into_iter().find(|name| name.as_str() == text).ok_or_else(|| format!("expected one of {words}"))
 }
 
-fn word<S: Serializer>(name: &Name, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(name.word())
+fn word<S: Serializer>(name: &WorkloadName, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(name.as_str())
 }
 
 fn seconds<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
@@ -398,7 +399,7 @@ mod tests {
     fn options(line: &str) -> Result<Vec<(String, Options)>, String> {
         let words = ["drachma-bench", "run"].into_iter().chain(line.split(' '));
         match Cli::try_parse_from(words).map_err(|error| error.to_string())?.command {
-            Command::Run(options) => options.each(),
+            Command::Run(options) => options.measurements(),
             _ => Err("another command".to_owned()),
         }
     }

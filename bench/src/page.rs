@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::ops::Range;
 
 use drachma::cli::exit::{Exit, Failure, Outcome};
-use drachma_admin::audit::Verdict;
+use drachma_admin::audit::AuditVerdict;
 use drachma_trace::escaped;
 use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
 use plotters::prelude::{
@@ -121,9 +121,9 @@ fn table(text: &mut String, runs: &[RunResult]) {
     for run in runs {
         let cost = run.per_operation.clone().unwrap_or_default();
         let (is_good, verdict) = match run.audit.verdict {
-            Verdict::Clean => (run.workload_holds, "clean"),
-            Verdict::Incomplete => (false, "incomplete"),
-            Verdict::Violated => (false, "violated"),
+            AuditVerdict::Clean => (run.workload_holds, "clean"),
+            AuditVerdict::Incomplete => (false, "incomplete"),
+            AuditVerdict::Violated => (false, "violated"),
         };
         for (kind, latencies) in &run.latency_us {
             // Writing to a string cannot fail.

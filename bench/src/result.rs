@@ -5,9 +5,9 @@ use std::fmt::Write;
 
 use drachma::cli::exit::Exit;
 use drachma::cli::output::{self, Cell};
-use drachma_admin::audit::{AuditReport, Verdict};
+use drachma_admin::audit::{AuditReport, AuditVerdict};
 use drachma_admin::count;
-use drachma_bench::play::Kind;
+use drachma_bench::driver::OperationKind;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -58,7 +58,7 @@ pub(crate) struct RunResult {
     pub(crate) batch: u64,
     pub(crate) connections: u64,
     pub(crate) host: Host,
-    pub(crate) stored_before: Stored,
+    pub(crate) stored_before: StoredCounts,
     pub(crate) outcomes: Outcomes,
     pub(crate) retried: u64,
     pub(crate) wall_s: f64,
@@ -90,7 +90,7 @@ pub(crate) struct Host {
 
 /// What the cluster had stored before the measurement.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Stored {
+pub(crate) struct StoredCounts {
     pub(crate) ids: u64,
     pub(crate) accounts: u64,
     pub(crate) keys: u64,
@@ -137,12 +137,12 @@ pub(crate) struct ResultPoint {
 }
 
 /// One measurement.
-pub(crate) struct Measured {
+pub(crate) struct RunMeasurement {
     /// Its name, to distinguish it from others of a sweep.
     pub(crate) name: String,
     pub(crate) options: Options,
     pub(crate) seed: u64,
-    pub(crate) stored: Stored,
+    pub(crate) stored: StoredCounts,
     pub(crate) stats: Stats,
     /// The resources used per operation; nothing if it was interrupted.
     pub(crate) cost: Option<Cost>,
@@ -154,14 +154,14 @@ pub(crate) struct Measured {
     pub(crate) interrupted: bool,
 }
 
-impl Measured {
+impl RunMeasurement {
     /// The exit status of the command.
     pub(crate) fn exit(&self) -> Exit {
-        if self.audit.verdict == Verdict::Violated || self.workload.is_err() {
+        if self.audit.verdict == AuditVerdict::Violated || self.workload.is_err() {
             Exit::Failed
         } else if self.interrupted {
             Exit::Interrupted
-        } else if self.audit.verdict == Verdict::Incomplete || self.stats.counts.unknown > 0 || self.silent > 0 {
+        } else if self.audit.verdict == AuditVerdict::Incomplete || self.stats.counts.unknown > 0 || self.silent > 0 {
             Exit::Unavailable
         } else {
             Exit::Done
@@ -201,7 +201,7 @@ impl Measured {
                 ok: counts.read,
                 unknown: counts.unknown,
             },
-            retried: counts.again,
+            retried: counts.retries,
             wall_s: rounded(wall, 1e6),
             offered_per_s: self.options.rate.map_or_else(|| per_second(counts.all()), |rate| rate as f64),
             committed_per_s: per_second(counts.committed),
@@ -218,7 +218,7 @@ impl Measured {
         }
     }
 
-    fn latencies(&self, kind: Kind) -> Latencies {
+    fn latencies(&self, kind: OperationKind) -> Latencies {
         let by_groups = self.stats.latencies.iter().filter(|((of, _), _)| *of == kind);
         let mut by_groups: BTreeMap<String, Latencies> =
             by_groups.map(|((_, groups), latencies)| (groups.to_string(), latencies.into())).collect();
@@ -228,8 +228,8 @@ impl Measured {
         Latencies { by_groups, ..Latencies::from(&self.stats.of_kind(kind)) }
     }
 
-    fn kinds(&self) -> Vec<Kind> {
-        let mut kinds: Vec<Kind> = self.stats.latencies.keys().map(|(kind, _)| *kind).collect();
+    fn kinds(&self) -> Vec<OperationKind> {
+        let mut kinds: Vec<OperationKind> = self.stats.latencies.keys().map(|(kind, _)| *kind).collect();
         kinds.dedup();
         kinds
     }
@@ -262,7 +262,7 @@ impl Measured {
             count(counts.conflicts, "id conflict"),
             counts.read,
             counts.unknown,
-            counts.again
+            counts.retries
         );
         let headers = ["request", "count", "p1_us", "p50_us", "p90_us", "p99_us", "p99.9_us", "max_us"];
         let row = |name: String, of: &Latencies| {
@@ -299,15 +299,15 @@ impl Measured {
     fn verdict(&self) -> String {
         let AuditReport { verdict, acknowledged, replicas, findings, .. } = &self.audit;
         let mut text = match verdict {
-            Verdict::Clean => {
+            AuditVerdict::Clean => {
                 format!(
                     "clean, {} checked on {}",
                     count(acknowledged, "acknowledged transfer"),
                     count(replicas, "replica")
                 )
             }
-            Verdict::Incomplete => "incomplete".to_owned(),
-            Verdict::Violated => "VIOLATED".to_owned(),
+            AuditVerdict::Incomplete => "incomplete".to_owned(),
+            AuditVerdict::Violated => "VIOLATED".to_owned(),
         };
         if let Err(violation) = &self.workload {
             let _ = write!(text, "\nthe workload's invariants are violated: {violation}");

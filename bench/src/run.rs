@@ -7,37 +7,37 @@ use std::time::{Duration, Instant};
 use drachma::cli::exit::{Exit, Failure, Outcome};
 use drachma::cli::progress::Progress;
 use drachma::id;
-use drachma_admin::audit::{self, SETTLE};
-use drachma_bench::play::Stage;
+use drachma_admin::audit::{self, SETTLE_TIMEOUT};
+use drachma_bench::driver::WorkloadDriver;
 use drachma_client::{Client, Recorder};
 use drachma_protocol::model::{BATCH_LIMIT, Outcome as Settled, Transfer};
 use drachma_protocol::rng::Rng;
-use drachma_workload::play::{Closing, Name, Play};
+use drachma_workload::spec::{FinalData, WorkloadName, WorkloadSpec};
 use drachma_workload::transfer::{Settings, Transfers};
 
-use crate::calls::Calls;
-use crate::clients::{Clients, play};
+use crate::clients::{Clients, select_workload};
 use crate::cluster::{Cluster, ensure_accounts, stored};
-use crate::cost::{Cost, Spent};
+use crate::cost::{Cost, UsageSnapshot};
 use crate::options::Options;
 use crate::page;
-use crate::result::{Measured, ResultFile, RunResult};
+use crate::result::{ResultFile, RunMeasurement, RunResult};
+use crate::syscalls::SyscallCounter;
 
 /// Interval at which a measurement is checked, and at which it gets a point for its curves.
-const LOOK: Duration = Duration::from_millis(5);
-const POINT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Concurrent batches of a preload.
-const PRELOADING: usize = 4;
+const PRELOAD_CONCURRENCY: usize = 4;
 
 /// `drachma-bench run`.
 ///
 /// # Errors
 /// If the options are invalid, or there is no cluster.
 pub(crate) fn main(options: &Options) -> Outcome {
-    let each = options.each().map_err(Failure::usage)?;
+    let each = options.measurements().map_err(Failure::usage)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let results = runtime.block_on(all(options, each))?;
-    let runs: Vec<RunResult> = results.iter().map(Measured::result).collect();
+    let results = runtime.block_on(measure_all(options, each))?;
+    let runs: Vec<RunResult> = results.iter().map(RunMeasurement::result).collect();
     if let Some(path) = &options.html {
         write(path, &page::page(&runs).map_err(Failure::failed)?)?;
     }
@@ -45,7 +45,7 @@ pub(crate) fn main(options: &Options) -> Outcome {
         let object = serde_json::to_string(&ResultFile::new(&runs)).map_err(Failure::failed)?;
         write(path, &format!("{object}\n"))?;
     }
-    let worst = results.iter().map(Measured::exit).max_by_key(|exit| match exit {
+    let worst = results.iter().map(RunMeasurement::exit).max_by_key(|exit| match exit {
         Exit::Done => 0,
         Exit::Unavailable => 1,
         Exit::Interrupted => 2,
@@ -59,30 +59,30 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), Failure> {
     std::fs::write(path, text).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
 }
 
-async fn all(options: &Options, each: Vec<(String, Options)>) -> Result<Vec<Measured>, Failure> {
+async fn measure_all(options: &Options, each: Vec<(String, Options)>) -> Result<Vec<RunMeasurement>, Failure> {
     let cluster = Cluster::open(options).await?;
     let client = cluster.connect().await?;
     let seed = options.seed.map_or_else(|| id::random().map(|random| u64::from(random as u32)), Ok);
     let seed = seed.map_err(|error| Failure::failed(format!("no seed: {error}")))?;
     let history = options.history.as_deref().map(Recorder::create).transpose()?;
-    if options.workload == Name::Transfer {
+    if options.workload == WorkloadName::Transfer {
         ensure_accounts(&client, options.accounts).await?;
         preload(&client, options, seed).await?;
     }
     let client = history.as_ref().map_or_else(|| client.clone(), |history| client.recorded(history));
     let mut rng = Rng::new(seed);
-    let driver = Stage::new(play(options), &client);
-    if driver.play().is_homeless(driver.map()) {
+    let driver = WorkloadDriver::new(select_workload(options), &client);
+    if driver.workload().has_unplaced_accounts(driver.map()) {
         let reason = "creates its own accounts, which placement by ranges does not allow";
-        return Err(Failure::usage(format!("{} {reason}; use --embedded", options.workload.word())));
+        return Err(Failure::usage(format!("{} {reason}; use --embedded", options.workload.as_str())));
     }
-    driver.open(&client, &mut rng).await.map_err(Failure::failed)?;
+    driver.set_up(&client, &mut rng).await.map_err(Failure::failed)?;
 
     let mut results = Vec::new();
     for (number, (name, options)) in each.into_iter().enumerate() {
         // The first measurement uses the seed itself, so that it can be repeated alone.
         let seed = seed + number as u64;
-        let runner = Measuring { cluster: &cluster, client: &client, history: history.as_ref(), seed };
+        let runner = MeasurementRunner { cluster: &cluster, client: &client, history: history.as_ref(), seed };
         let measured = runner.run(name, options).await?;
         drachma::cli::output::line(measured.text())?;
         if measured.stats.counts.unknown > 0 {
@@ -116,7 +116,7 @@ pub(crate) async fn preload(client: &Client, options: &Options, seed: u64) -> Re
     let mut running = tokio::task::JoinSet::new();
     let mut left = options.preload;
     while left > 0 || !running.is_empty() {
-        while left > 0 && running.len() < PRELOADING {
+        while left > 0 && running.len() < PRELOAD_CONCURRENCY {
             let batch = transfers.batch(left.min(BATCH_LIMIT as u64));
             left -= batch.len() as u64;
             let client = client.clone();
@@ -133,27 +133,27 @@ pub(crate) async fn preload(client: &Client, options: &Options, seed: u64) -> Re
             format!("{done} of {} ids stored, {rate:.0}/s", options.preload)
         });
     }
-    progress.end();
+    progress.finish();
     Ok(())
 }
 
 /// A measurement of a cluster.
-struct Measuring<'a> {
+struct MeasurementRunner<'a> {
     cluster: &'a Cluster,
     client: &'a Client,
     history: Option<&'a Recorder>,
     seed: u64,
 }
 
-impl Measuring<'_> {
-    async fn run(&self, name: String, options: Options) -> Result<Measured, Failure> {
+impl MeasurementRunner<'_> {
+    async fn run(&self, name: String, options: Options) -> Result<RunMeasurement, Failure> {
         let stored = stored(self.client).await;
         let mut connections = Vec::new();
         for _ in 0..options.connections() {
             let client = self.cluster.connect().await?;
             connections.push(self.history.map_or_else(|| client.clone(), |history| client.recorded(history)));
         }
-        let driver = Arc::new(Stage::new(play(&options), self.client));
+        let driver = Arc::new(WorkloadDriver::new(select_workload(&options), self.client));
         let mut clients = Clients::start(&options, self.seed, &driver, &connections);
         let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
         let cost = tokio::select! {
@@ -168,21 +168,21 @@ impl Measuring<'_> {
         let interrupted = cost.is_none();
         // If the cluster has gone away, clients give up after their deadline. After an interrupt the user does not want
         // to wait that long.
-        let grace_period = if interrupted { Duration::from_secs(1) } else { options.deadline + SETTLE };
+        let grace_period = if interrupted { Duration::from_secs(1) } else { options.deadline + SETTLE_TIMEOUT };
         let silent = clients.stop(grace_period).await;
         let (acknowledged, workload) = {
             let mut stats = clients.stats();
             let transfers = stats.transfers.take().unwrap_or_default();
-            let violation = stats.flaws.first().cloned().map_or(Ok(()), Err);
+            let violation = stats.violations.first().cloned().map_or(Ok(()), Err);
             (stats.acknowledged().to_vec(), violation.map(|()| transfers))
         };
         let workload = match workload {
             Ok(transfers) => self.check_end(&driver, transfers).await,
             Err(violation) => Err(violation),
         };
-        let audit = audit::audit(self.client, self.cluster.opening(), acknowledged.into_iter(), SETTLE).await;
+        let audit = audit::audit(self.client, self.cluster.opening(), acknowledged.into_iter(), SETTLE_TIMEOUT).await;
         let stats = clients.into_stats().await;
-        Ok(Measured { name, options, seed: self.seed, stored, stats, cost, audit, workload, silent, interrupted })
+        Ok(RunMeasurement { name, options, seed: self.seed, stored, stats, cost, audit, workload, silent, interrupted })
     }
 
     /// Runs ramp-up, warm-up and the measurement; returns the resources used.
@@ -196,20 +196,20 @@ impl Measuring<'_> {
             recent = point;
             progress.draw(warmup_start.elapsed(), |_| line(&recent, warmup_start.elapsed() < ready));
         };
-        let mut next = Instant::now() + POINT;
+        let mut next = Instant::now() + SAMPLE_INTERVAL;
         while warmup_start.elapsed() < ready {
-            tokio::time::sleep(LOOK.min(ready.saturating_sub(warmup_start.elapsed()))).await;
+            tokio::time::sleep(POLL_INTERVAL.min(ready.saturating_sub(warmup_start.elapsed()))).await;
             if Instant::now() >= next {
-                next += POINT;
+                next += SAMPLE_INTERVAL;
                 draw(clients.stats().point());
             }
         }
 
-        let before = Spent::now(self.client).await;
-        let calls = Calls::begin(&before.processes());
+        let before = UsageSnapshot::now(self.client).await;
+        let calls = SyscallCounter::begin(&before.processes());
         clients.stats().begin();
         let measurement_start = Instant::now();
-        let mut next = measurement_start + POINT;
+        let mut next = measurement_start + SAMPLE_INTERVAL;
         loop {
             let is_over = match options.count {
                 Some(count) => clients.stats().counts.all() >= count,
@@ -219,10 +219,10 @@ impl Measuring<'_> {
                 break;
             }
             if Instant::now() >= next {
-                next += POINT;
+                next += SAMPLE_INTERVAL;
                 draw(clients.stats().point());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
 
         let operations = {
@@ -230,19 +230,23 @@ impl Measuring<'_> {
             stats.end();
             stats.counts.all()
         };
-        let calls = calls.and_then(Calls::end);
-        let spent = Spent::now(self.client).await.since(&before, calls, operations);
-        progress.end();
+        let calls = calls.and_then(SyscallCounter::end);
+        let spent = UsageSnapshot::now(self.client).await.since(&before, calls, operations);
+        progress.finish();
         spent
     }
 
     /// Checks the invariant of the workload after all writes have ended.
-    async fn check_end(&self, driver: &Stage, transfers: Vec<(Transfer, Option<Settled>)>) -> Result<(), String> {
-        if matches!(driver.play(), Play::Transfer(_)) {
+    async fn check_end(
+        &self,
+        driver: &WorkloadDriver,
+        transfers: Vec<(Transfer, Option<Settled>)>,
+    ) -> Result<(), String> {
+        if matches!(driver.workload(), WorkloadSpec::Transfer(_)) {
             return Ok(()); // Covered by the audit.
         }
-        let left = driver.close(self.client).await?;
-        driver.play().check_end(&Closing { transfers, ..left })
+        let left = driver.read_final_state(self.client).await?;
+        driver.workload().check_end(&FinalData { transfers, ..left })
     }
 }
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use drachma_bench::play::{Done, Kind, OutcomeCounts};
+use drachma_bench::driver::{CompletedOperation, OperationKind, OutcomeCounts};
 use drachma_protocol::model::{Outcome, Transfer};
 use hdrhistogram::Histogram;
 
 /// The maximum latency recorded: one hour, in microseconds.
 const LATENCY_LIMIT: u64 = 3_600_000_000;
 /// Maximum number of acknowledged transfers kept for the audit.
-const KEPT: usize = 100_000;
+const SAMPLE_SIZE: usize = 100_000;
 
 /// The results of a short period.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct Stats {
     began: Option<Instant>,
     ended: Option<Instant>,
     /// Of requests, by kind and number of groups involved.
-    pub(crate) latencies: BTreeMap<(Kind, usize), Histogram<u64>>,
+    pub(crate) latencies: BTreeMap<(OperationKind, usize), Histogram<u64>>,
     pub(crate) counts: OutcomeCounts,
     pub(crate) points: Vec<Point>,
     /// The longest time without a commit or read.
@@ -40,7 +40,7 @@ pub(crate) struct Stats {
     /// Since the last point.
     recent: (Instant, OutcomeCounts, Histogram<u64>),
     /// Responses that cannot be correct.
-    pub(crate) flaws: Vec<String>,
+    pub(crate) violations: Vec<String>,
     acknowledged: Sample,
     /// All transfers, if the final check of the workload needs them.
     pub(crate) transfers: Option<Vec<(Transfer, Option<Outcome>)>>,
@@ -56,7 +56,7 @@ struct Sample {
 
 impl Sample {
     fn add(&mut self, transfer: &Transfer) {
-        if self.kept.len() == KEPT {
+        if self.kept.len() == SAMPLE_SIZE {
             let mut number = 0;
             self.kept.retain(|_| {
                 number += 1;
@@ -85,7 +85,7 @@ impl Stats {
             longest_gap: Duration::ZERO,
             last_answer: now,
             recent: (now, OutcomeCounts::default(), histogram()),
-            flaws: Vec::new(),
+            violations: Vec::new(),
             acknowledged: Sample::default(),
             transfers: keeps_transfers.then(Vec::new),
         }
@@ -113,9 +113,9 @@ impl Stats {
     }
 
     /// Adds a request that has ended; `took` is the time that the client waited.
-    pub(crate) fn add(&mut self, done: Done, took: Duration) {
+    pub(crate) fn add(&mut self, done: CompletedOperation, took: Duration) {
         // Errors and final results matter even outside the measurement.
-        self.flaws.extend(done.flaw);
+        self.violations.extend(done.violation);
         if let Some(observed) = &done.observed {
             for (transfer, outcome) in observed.transfers() {
                 if outcome == Some(Outcome::Committed) {
@@ -166,7 +166,7 @@ impl Stats {
     }
 
     /// The latencies of a kind, for any number of groups.
-    pub(crate) fn of_kind(&self, kind: Kind) -> Histogram<u64> {
+    pub(crate) fn of_kind(&self, kind: OperationKind) -> Histogram<u64> {
         let mut all = histogram();
         for (_, latencies) in self.latencies.iter().filter(|((own, _), _)| *own == kind) {
             all += latencies;
@@ -193,9 +193,16 @@ mod tests {
 
     use super::*;
 
-    fn done(committed: u64) -> Done {
+    fn done(committed: u64) -> CompletedOperation {
         let counts = OutcomeCounts { committed, ..OutcomeCounts::default() };
-        Done { kind: Kind::Transfer, groups: 1, took: Duration::ZERO, counts, observed: None, flaw: None }
+        CompletedOperation {
+            kind: OperationKind::Transfer,
+            groups: 1,
+            latency: Duration::ZERO,
+            counts,
+            observed: None,
+            violation: None,
+        }
     }
 
     #[test]
@@ -206,7 +213,7 @@ mod tests {
         stats.add(done(7), Duration::from_millis(2));
         stats.end();
         stats.add(done(9), Duration::from_secs(9));
-        let latencies = stats.of_kind(Kind::Transfer);
+        let latencies = stats.of_kind(OperationKind::Transfer);
         assert_eq!((stats.counts.committed, latencies.len(), latencies.max() / 100), (7, 1, 20));
         assert_eq!(stats.points.iter().map(|point| point.counts.committed).sum::<u64>(), 7);
     }
@@ -214,11 +221,11 @@ mod tests {
     #[test]
     fn a_sample_of_many_is_even_and_bounded() {
         let mut sample = Sample::default();
-        let all = 7 * KEPT as u128;
+        let all = 7 * SAMPLE_SIZE as u128;
         for id in 0..all {
             sample.add(&Transfer { id: TransferId(id), ..Transfer::default() });
         }
-        assert!((KEPT / 2..=KEPT).contains(&sample.kept.len()));
+        assert!((SAMPLE_SIZE / 2..=SAMPLE_SIZE).contains(&sample.kept.len()));
         let steps: Vec<u128> = sample.kept.windows(2).map(|pair| pair[1].id.0 - pair[0].id.0).collect();
         assert!(steps.iter().all(|step| *step == 8), "{:?}", &steps[..5]);
     }

@@ -48,7 +48,7 @@ fn without_a_workload_or_a_cluster_it_says_what_to_type() {
         assert_eq!(suggestion(&bench(scratch.path(), incomplete), 2), first_run);
     }
 
-    let reserved = ports::take(1, 0).unwrap();
+    let reserved = ports::reserve(1, 0).unwrap();
     let address = format!("127.0.0.1:{}", reserved.ports[0]);
     let config = format!("[[node]]\nid = 'n1'\naddress = '{address}'\n[[group]]\nid = 'g1'\nnodes = ['n1']");
     for (file, option) in [("other.toml", "--config other.toml"), ("cluster.toml", "")] {

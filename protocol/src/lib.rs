@@ -10,7 +10,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | tables | [`collections`] |
-//! | storage | [`lsm`]: rows that never change; [`wal`]: the write-ahead log; [`twin`]: small files that are stored twice |
+//! | storage | [`lsm`]: rows that never change; [`wal`]: the write-ahead log; [`mirror`]: small files that are stored twice |
 //! | replicated state machine; policies | [`ledger`]; [`balancer`]: when to move shards and leaders, and to replace nodes |
 //! | new clusters | [`bootstrap`]: `cluster init`, and nodes without data |
 //! | interface of the roles | [`role`] |
@@ -25,12 +25,12 @@ pub mod collections;
 mod golden;
 pub mod ledger;
 pub mod lsm;
+pub mod mirror;
 pub mod paxos;
 pub mod placer;
 pub mod recover;
 pub mod role;
 pub mod scrub;
-pub mod twin;
 pub mod txn;
 pub mod wal;
 

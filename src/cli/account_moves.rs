@@ -1,8 +1,8 @@
 //! Moves the accounts of a plan, and reports those that were skipped.
 
-use drachma_admin::event::{Event, EventState, Goal};
-use drachma_admin::reshard::{Review, Stay};
-use drachma_protocol::message::moves::Skip;
+use drachma_admin::event::{ClusterEvent, EventState, Goal};
+use drachma_admin::reshard::{PlanReview, StayReason};
+use drachma_protocol::message::moves::AccountSkipReason;
 use drachma_protocol::placement::event::SkipCause;
 use drachma_protocol::placement::plan::reshard::PlannedMove;
 
@@ -12,12 +12,12 @@ use super::moves::{self, MoveOptions};
 use super::output::{self, Cell, Format};
 
 /// Maximum number of skipped accounts in a table. JSON output has all of them.
-const STAYS_SHOWN: usize = 20;
+const MAX_SKIPPED_SHOWN: usize = 20;
 
 /// Submits one placement event after another, until every account of the plan has moved or was skipped.
 pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove], options: &MoveOptions) -> Outcome {
     let admin = &context.admin();
-    let mut review = Review::take(admin, plan).await?;
+    let mut review = PlanReview::take(admin, plan).await?;
     let in_place = review.arrived;
     if options.dry_run {
         report(context.format, ("would_move", review.movable()), in_place, &review.stays)?;
@@ -27,7 +27,7 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
         let id = request.id;
         let arrived = review.arrived;
         let mut last = None;
-        let remember_event = |event: &Event| {
+        let remember_event = |event: &ClusterEvent| {
             last = Some(event.clone());
             Ok(())
         };
@@ -39,7 +39,7 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
             }
             return outcome;
         }
-        review = match Review::take(admin, plan).await {
+        review = match PlanReview::take(admin, plan).await {
             Ok(review) => review,
             // If a group is down now, the event's own error says more.
             Err(error) => return outcome.and(Err(error.into())),
@@ -54,7 +54,7 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
         }
     }
     report(context.format, ("moved", review.arrived.saturating_sub(in_place)), in_place, &review.stays)?;
-    if review.stays.iter().any(|(_, stay)| *stay == Stay::Skipped(Skip::Moving)) {
+    if review.stays.iter().any(|(_, stay)| *stay == StayReason::Skipped(AccountSkipReason::Moving)) {
         output::remark(
             "hint: repeat the command when the other moves have ended. `drachma reshard cancel` ends all moves of \
              accounts, also those that --direct or a lost placement group has left behind",
@@ -63,7 +63,7 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
     Ok(if review.stays.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
-fn report_start(format: Format, event: &Event, in_place: usize, review: &Review) -> std::io::Result<()> {
+fn report_start(format: Format, event: &ClusterEvent, in_place: usize, review: &PlanReview) -> std::io::Result<()> {
     let size = |goal: &Goal| if let Goal::Accounts(goal) = goal { goal.accounts.len() } else { 0 };
     let count = event.request.goals.iter().map(size).sum::<usize>().min(review.movable());
     if count < review.movable() {
@@ -77,13 +77,13 @@ fn report(
     format: Format,
     (verb, count): (&str, usize),
     in_place: usize,
-    stays: &[(PlannedMove, Stay)],
+    stays: &[(PlannedMove, StayReason)],
 ) -> std::io::Result<()> {
     let is_json = format == Format::Json;
-    let row = |(PlannedMove { account, from, to, .. }, stay): &(PlannedMove, Stay)| {
+    let row = |(PlannedMove { account, from, to, .. }, stay): &(PlannedMove, StayReason)| {
         vec![Cell::wide(account), Cell::text(from), Cell::text(to), Cell::text(stay.name()), Cell::text(stay)]
     };
-    let rows: Vec<_> = stays.iter().take(if is_json { usize::MAX } else { STAYS_SHOWN }).map(row).collect();
+    let rows: Vec<_> = stays.iter().take(if is_json { usize::MAX } else { MAX_SKIPPED_SHOWN }).map(row).collect();
     if !rows.is_empty() {
         output::print(format, &["account", "from", "to", "skipped", "reason"], &rows)?;
     }

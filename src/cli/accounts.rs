@@ -21,7 +21,7 @@ pub(crate) struct LedgerArg {
 
 /// An account in a command.
 #[derive(Clone, Debug)]
-pub(crate) enum Target {
+pub(crate) enum AccountTarget {
     /// A number, which is unique in the cluster.
     Numbered(AccountId),
     Named(LedgerRef, AccountRef),
@@ -29,10 +29,10 @@ pub(crate) enum Target {
 
 impl LedgerArg {
     /// Parses an argument as an account: a name with `--ledger`, and a number without it.
-    pub(crate) fn target(&self, word: &str) -> Result<Target, String> {
+    pub(crate) fn target(&self, word: &str) -> Result<AccountTarget, String> {
         match &self.ledger {
-            Some(ledger) => Ok(Target::Named(ledger.clone(), account_name(word)?)),
-            None => account_number(word).map(Target::Numbered),
+            Some(ledger) => Ok(AccountTarget::Named(ledger.clone(), account_name(word)?)),
+            None => account_number(word).map(AccountTarget::Numbered),
         }
     }
 

@@ -19,7 +19,7 @@ impl Action {
         Action::Standalone(Box::new(run))
     }
 
-    pub(crate) fn connected(needs: Needs, run: impl AsyncFnOnce(&Context, &Globals) -> Outcome + 'static) -> Action {
+    pub(crate) fn connected(needs: Requires, run: impl AsyncFnOnce(&Context, &Globals) -> Outcome + 'static) -> Action {
         let body: Body = Box::new(move |context, globals| Box::pin(async move { run(context, globals).await }));
         Action::Connected(ConnectedAction { needs, body })
     }
@@ -27,7 +27,7 @@ impl Action {
 
 /// The preconditions of a command. They are checked first, because it would otherwise fail as if the cluster were down.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Needs {
+pub(crate) enum Requires {
     Nothing,
     /// Accounts or keys, which a cluster lacks until its restore has finished.
     Data,
@@ -40,22 +40,22 @@ type Body = Box<dyn for<'a> FnOnce(&'a Context, &'a Globals) -> Pin<Box<dyn Futu
 
 /// A command that waits for its connection.
 pub(crate) struct ConnectedAction {
-    needs: Needs,
+    needs: Requires,
     body: Body,
 }
 
 impl ConnectedAction {
     /// Checks what the command needs, and runs it.
     pub(crate) async fn run(self, context: &Context, globals: &Globals) -> Outcome {
-        if matches!(self.needs, Needs::Operator | Needs::OperatorAndData) {
+        if matches!(self.needs, Requires::Operator | Requires::OperatorAndData) {
             // A shell's connection may be older than the last change of members.
             let refresh = context.client.refresh_map(context.timeout);
             tokio::join!(rights::require_operator(context), refresh).0?;
         }
         let command = (self.body)(context, globals);
         match self.needs {
-            Needs::Data | Needs::OperatorAndData => context.with_data(command).await,
-            Needs::Nothing | Needs::Operator => context.explaining_refusal(command).await,
+            Requires::Data | Requires::OperatorAndData => context.with_data(command).await,
+            Requires::Nothing | Requires::Operator => context.explaining_refusal(command).await,
         }
     }
 }

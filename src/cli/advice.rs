@@ -7,13 +7,13 @@ use drachma_client::Status;
 use drachma_client::books::{self, Code};
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::members::MembersResult;
-use drachma_protocol::message::operator::{LeaderTransferEnd, ReplaceDiskEnd};
+use drachma_protocol::message::operator::{LeaderTransferResult, ReplaceDiskResult};
 
 use super::exit::Failure;
 use super::{output, tables};
 
 /// The hint after a denial.
-pub(crate) const RIGHTS: &str = "`drachma access whoami` shows your rights; they are set in the access list";
+pub(crate) const RIGHTS_HINT: &str = "`drachma access whoami` shows your rights; they are set in the access list";
 
 impl From<books::Error> for Failure {
     fn from(error: books::Error) -> Failure {
@@ -25,14 +25,14 @@ impl From<books::Error> for Failure {
             }
             books::Error::Rejected(_) | books::Error::Conflict(_) => return Failure::failed(error),
         };
-        let part = refusal.field.as_deref().and_then(tables::part);
+        let part = refusal.field.as_deref().and_then(tables::describe_pointer);
         let message = part.map_or_else(String::new, |part| part + ": ") + &refusal.detail;
         match refusal.code {
             Code::Invalid | Code::InvalidAmount => Failure::usage(message),
             Code::NoSuchLedger => Failure::usage(message)
                 .hint("`drachma ledger list` shows the ledgers; `drachma ledger define` adds one"),
             Code::NoSuchChart => Failure::usage(message).hint("`drachma ledger chart LEDGER --set FILE` sets a chart"),
-            Code::Denied => Failure::failed(format!("denied: {message}")).hint(RIGHTS),
+            Code::Denied => Failure::failed(format!("denied: {message}")).hint(RIGHTS_HINT),
             Code::CursorExpired => Failure::unavailable(message),
             _ => Failure::failed(message),
         }
@@ -52,7 +52,7 @@ impl From<Error> for Failure {
 }
 
 /// Converts the error of a request to a group's leader whose retries are exhausted.
-pub(crate) fn of_repeated_order(error: Error) -> Failure {
+pub(crate) fn failure_after_retries(error: Error) -> Failure {
     match error {
         Error::NoLeader(_) => {
             Failure::unavailable(format!("{error}; `drachma status` shows its replicas")).hint(RUNBOOK)
@@ -67,18 +67,18 @@ fn message(error: &Error) -> String {
     let advice = match error {
         Error::NoGroupLeft => return "--without leaves no group for the shards".to_owned(),
         Error::DiskNeeded { .. } => ". First bring back the other replicas; `drachma status` shows them",
-        Error::DiskNotAdmitted { node, end: ReplaceDiskEnd::Down, .. } => {
+        Error::DiskNotAdmitted { node, end: ReplaceDiskResult::Down, .. } => {
             &format!(". On its machine, start `drachma node --id {node}` with an empty directory; then try again")
         }
-        Error::DiskNotAdmitted { end: ReplaceDiskEnd::NoQuorum, .. } => "; `drachma status` shows them",
-        Error::DiskNotAdmitted { end: ReplaceDiskEnd::Busy, .. } => {
+        Error::DiskNotAdmitted { end: ReplaceDiskResult::NoQuorum, .. } => "; `drachma status` shows them",
+        Error::DiskNotAdmitted { end: ReplaceDiskResult::Busy, .. } => {
             "; try again when `drachma group member list` shows no change"
         }
         Error::LeaderNotTransferred { end, .. } => match end {
-            LeaderTransferEnd::Down => ". `drachma status` shows its state",
-            LeaderTransferEnd::Lagging => ". Try again when `drachma status` shows that it has caught up",
-            LeaderTransferEnd::NotTaken | LeaderTransferEnd::Busy => ". Try again",
-            LeaderTransferEnd::Moved | LeaderTransferEnd::Already | LeaderTransferEnd::NotMember => "",
+            LeaderTransferResult::Down => ". `drachma status` shows its state",
+            LeaderTransferResult::Lagging => ". Try again when `drachma status` shows that it has caught up",
+            LeaderTransferResult::NotTaken | LeaderTransferResult::Busy => ". Try again",
+            LeaderTransferResult::Moved | LeaderTransferResult::Already | LeaderTransferResult::NotMember => "",
         },
         Error::LeaderNotServing { .. } => "; `drachma leader` shows when it does",
         _ => "",
@@ -147,7 +147,7 @@ fn hint(error: &Error) -> Option<String> {
         Error::NoPlacementGroup => {
             "`drachma cluster placement reset` founds one; until then, add --direct to make a change"
         }
-        Error::NotAdmin => RIGHTS,
+        Error::NotAdmin => RIGHTS_HINT,
         Error::AccessListsDiffer(_) => {
             "a node can claim any number, so read the list first: `drachma access export --from NODE > FILE`. Then name that file \
              in `drachma cluster placement reset --access FILE`, or in `drachma access apply FILE`"
@@ -169,8 +169,8 @@ fn hint(error: &Error) -> Option<String> {
         Error::UpgradeNeedsNode(_) => {
             "start it with the new version, or replace and remove it; then repeat the command"
         }
-        Error::RaiseBusy(_) => "repeat the command when `drachma group member list` shows no change",
-        Error::NoSnapshotSinceRaise { .. } => "repeat the command; `drachma status` shows whether that replica lags",
+        Error::FinalizeBusy(_) => "repeat the command when `drachma group member list` shows no change",
+        Error::NoSnapshotSinceUpgrade { .. } => "repeat the command; `drachma status` shows whether that replica lags",
         Error::MovesLost { .. } => {
             "put its newer data directories back, or run `drachma backup recover`; if the stop has only interrupted \
              these moves, add --during-move"
@@ -210,7 +210,7 @@ fn other_id(free: Option<GroupId>) -> String {
 }
 
 /// The failure of a read without a response.
-pub(crate) fn not_read(ids: &[AccountId], status: Status) -> Failure {
+pub(crate) fn read_failure(ids: &[AccountId], status: Status) -> Failure {
     let named = match ids {
         [id] => format!("account {id}"),
         ids => format!("one of the accounts {}", output::list(ids)),
@@ -241,7 +241,7 @@ pub(crate) fn print_hints<'a>(advice: impl Iterator<Item = &'a str>) {
     let mut seen = BTreeSet::new();
     for hint in advice {
         if seen.insert(hint) {
-            output::remark(format!("hint: {}", output::visible(hint)));
+            output::remark(format!("hint: {}", output::printable(hint)));
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use drachma_admin::shard::describe;
-use drachma_admin::{Admin, Standing, replicas};
+use drachma_admin::{Admin, MemberState, replicas};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::MoveStatus;
 
@@ -11,7 +11,7 @@ use super::Context;
 
 /// The moves in progress, as each replica reports them.
 pub(crate) async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<String>> {
-    let remarks = |moves: Vec<MoveStatus>| moves.iter().filter_map(describe::remark).collect();
+    let remarks = |moves: Vec<MoveStatus>| moves.iter().filter_map(describe::summary).collect();
     drachma_admin::shard::moves(admin).await.into_iter().map(|(at, moves)| (at, remarks(moves))).collect()
 }
 
@@ -23,7 +23,7 @@ pub(crate) async fn background_work(context: &Context) -> Vec<String> {
         .into_iter()
         .flat_map(|((_, group), moves)| moves.into_iter().map(move |description| format!("{group}: {description}")));
     let learners = groups.iter().flat_map(|group| {
-        let joining = group.replicas.iter().filter(|replica| matches!(replica.standing, Standing::Joining(_)));
+        let joining = group.replicas.iter().filter(|replica| matches!(replica.state, MemberState::Joining(_)));
         joining.map(|replica| match group.lag(replica.node) {
             Some(lag) => format!("{}: {} is a learner, {lag} entries behind", group.id, replica.node),
             None => format!("{}: {} is a learner, and does not respond", group.id, replica.node),

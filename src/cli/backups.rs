@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use drachma_admin::count;
-use drachma_backup::{Activity, Error, moment};
+use drachma_backup::{BackupActivity, Error, moment};
 use drachma_client::ChangesError;
 use drachma_protocol::stream::LatePostings;
-use drachma_protocol::stream::chain::{FIRST, Flaw};
+use drachma_protocol::stream::chain::{BackupCorruption, FIRST_TIMESTAMP};
 use tokio::sync::watch::Receiver;
 
 use super::exit::{Exit, Failure};
@@ -14,8 +14,8 @@ use super::output;
 use super::progress::Progress;
 
 /// Shows the progress of work on a backup until it ends or the user interrupts it.
-pub(crate) async fn shown<T>(
-    activity: Receiver<Activity>,
+pub(crate) async fn with_interruptible_progress<T>(
+    activity: Receiver<BackupActivity>,
     verb: &str,
     work: impl Future<Output = Result<T, impl Into<Failure>>>,
 ) -> Result<T, Failure> {
@@ -25,30 +25,38 @@ pub(crate) async fn shown<T>(
             ended = work => ended.map_err(Into::into),
         }
     };
-    progress(activity, verb, work).await
+    with_progress(activity, verb, work).await
 }
 
 /// Shows the progress of work on a backup until it ends.
-pub(crate) async fn progress<T>(activity: Receiver<Activity>, verb: &str, work: impl Future<Output = T>) -> T {
-    let mut progress = Progress::in_parts();
+pub(crate) async fn with_progress<T>(
+    activity: Receiver<BackupActivity>,
+    verb: &str,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut progress = Progress::fractional();
     let began = Instant::now();
     let mut reported = [None, None];
     let show = async {
         loop {
             tokio::time::sleep(Duration::from_millis(200)).await;
-            let Activity { changes, bytes, position, done, waiting, alarm, .. } = activity.borrow().clone();
+            let BackupActivity { changes, bytes, position, done, waiting, alarm, .. } = activity.borrow().clone();
             for (reported, (current, resolved_message)) in
                 reported.iter_mut().zip([(&waiting, "continuing"), (&alarm, "the objects are there again")])
             {
                 if current != reported {
-                    progress.tell(began.elapsed(), current.as_deref().unwrap_or(resolved_message));
+                    progress.print_event(began.elapsed(), current.as_deref().unwrap_or(resolved_message));
                     reported.clone_from(current);
                 }
             }
-            progress.reach(done);
+            progress.set_fraction(done);
             progress.draw(began.elapsed(), |_| {
                 // The position is unknown until something has been read.
-                let at = if position > FIRST { format!(", reading at {}", moment(position)) } else { String::new() };
+                let at = if position > FIRST_TIMESTAMP {
+                    format!(", reading at {}", moment(position))
+                } else {
+                    String::new()
+                };
                 let alarm = alarm.map(|alarm| format!("{alarm}; ")).unwrap_or_default();
                 let size = if bytes > 0 { format!(" ({})", output::bytes(bytes)) } else { String::new() };
                 format!("{alarm}{verb} {}{size}{at}", count(changes, "change"))
@@ -59,13 +67,13 @@ pub(crate) async fn progress<T>(activity: Receiver<Activity>, verb: &str, work: 
         ended = work => ended,
         never = show => never,
     };
-    progress.end();
+    progress.finish();
     ended
 }
 
 /// Warns of postings in closed periods. They do not fail the command: they cannot be undone, so every later backup
 /// would fail, too.
-pub(crate) fn warn_of_late(late: Option<LatePostings>) {
+pub(crate) fn warn_of_late_postings(late: Option<LatePostings>) {
     if let Some(LatePostings { transactions, first }) = late {
         output::remark(format!(
             "warning: closed periods have changed, by {}; the first is {first}. A closing was recorded that not all groups \
@@ -86,7 +94,7 @@ impl From<Error> for Failure {
                 Failure::failed("denied: a backup needs a user who may read everything")
                     .hint("`drachma access whoami` shows your rights")
             }
-            Error::Object { flaw: Flaw::Level(_), .. } => Failure::usage(error),
+            Error::Object { flaw: BackupCorruption::FormatVersion(_), .. } => Failure::usage(error),
             Error::Missing(_) | Error::Object { .. } | Error::Books { .. } | Error::Changes(_) => {
                 Failure::failed(error)
             }

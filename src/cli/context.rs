@@ -19,13 +19,13 @@ use super::globals::Globals;
 use super::level::LevelArgs;
 use super::output::{self, Format};
 use super::target::Topology;
-use crate::local::{Variant, data, tls};
+use crate::local::{ConfigOverrides, data, tls};
 
 /// How long a command waits to learn whether a restore is unfinished.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a running command checks whether the nodes still accept its identity.
-const IDENTITY_CHECK: Duration = Duration::from_secs(1);
+const IDENTITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection to a running cluster, and the output format.
 pub struct Context {
@@ -42,9 +42,9 @@ pub struct Context {
     /// The timeout of a response.
     pub timeout: Duration,
     /// The consistency level of commands that do not set one.
-    pub usual: LevelArgs,
+    pub default_consistency: LevelArgs,
     /// Set once no unfinished restore is suspected, so that a shell does not check before every command.
-    pub is_filled: AtomicBool,
+    pub has_data: AtomicBool,
 }
 
 impl Context {
@@ -52,7 +52,16 @@ impl Context {
     pub fn new(client: Client, settings: Settings, format: Format, timeout: Duration) -> Context {
         let books = Books::new(client.clone());
         let is_filled = AtomicBool::new(!settings.is_restored());
-        Context { client, books, settings, verified: true, format, timeout, usual: LevelArgs::default(), is_filled }
+        Context {
+            client,
+            books,
+            settings,
+            verified: true,
+            format,
+            timeout,
+            default_consistency: LevelArgs::default(),
+            has_data: is_filled,
+        }
     }
 
     /// Connects as specified by the global options.
@@ -66,7 +75,7 @@ impl Context {
         if verified {
             // If the nodes' directories are on this machine, they have the cluster's id.
             let is_plain = !settings.is_restored() && settings.known_id().is_none();
-            settings = present(globals, &settings);
+            settings = current_settings(globals, &settings);
             if is_plain && settings.is_restored() {
                 let data = data_dir(globals, &settings);
                 let message =
@@ -105,9 +114,9 @@ impl Context {
     /// # Errors
     /// Those of the command; exit status 3 if a restore is unfinished.
     pub async fn with_data(&self, command: impl Future<Output = Outcome>) -> Outcome {
-        if !self.is_filled.load(Ordering::Relaxed) {
+        if !self.has_data.load(Ordering::Relaxed) {
             self.require_restored().await?;
-            self.is_filled.store(true, Ordering::Relaxed);
+            self.has_data.store(true, Ordering::Relaxed);
         }
         let outcome = self.explaining_refusal(command).await;
         // Without the cluster's configuration, nothing suggests a restore beforehand. Check only after a failure.
@@ -128,7 +137,7 @@ impl Context {
         let mut command = Box::pin(command);
         let mut has_explained = false;
         loop {
-            let ended = tokio::time::timeout(IDENTITY_CHECK, &mut command).await.ok();
+            let ended = tokio::time::timeout(IDENTITY_CHECK_INTERVAL, &mut command).await.ok();
             let exit = ended.as_ref().map(|outcome| outcome.as_ref().map_or_else(|failure| failure.exit, |exit| *exit));
             if !has_explained
                 && matches!(exit, None | Some(Exit::Unavailable))
@@ -170,12 +179,12 @@ impl Context {
     ///
     /// # Errors
     /// If it does not respond in time, with the reason.
-    pub async fn ask(&self, node: NodeId, group: GroupId, call: OperatorCall) -> Result<OperatorAnswer, ClientError> {
+    pub async fn call(&self, node: NodeId, group: GroupId, call: OperatorCall) -> Result<OperatorAnswer, ClientError> {
         self.client.operator(node, group, call, self.timeout).await
     }
 
     /// Sends the request to several nodes in parallel; returns one response each, in their order.
-    pub async fn ask_all(
+    pub async fn call_all(
         &self,
         calls: Vec<(NodeId, GroupId, OperatorCall)>,
     ) -> Vec<Result<OperatorAnswer, ClientError>> {
@@ -246,21 +255,21 @@ pub(crate) fn unexpected(answer: &OperatorAnswer) -> Failure {
 ///
 /// # Errors
 /// Exit status 2 if it is invalid.
-pub fn configured(globals: &Globals) -> Result<Settings, Failure> {
+pub fn settings_without_warnings(globals: &Globals) -> Result<Settings, Failure> {
     let settings = Settings::load(globals.config.as_deref())?;
-    Ok(Variant::load(&settings, &data_dir(globals, &settings))?.apply(settings)?)
+    Ok(ConfigOverrides::load(&settings, &data_dir(globals, &settings))?.apply(settings)?)
 }
 
-/// Loads the configuration like `configured`, and prints its warnings to standard error.
+/// Loads the configuration like `settings_without_warnings`, and prints its warnings to standard error.
 ///
 /// # Errors
 /// Exit status 2 if it is invalid.
 pub fn settings(globals: &Globals) -> Result<Settings, Failure> {
-    configured(globals).inspect(warn)
+    settings_without_warnings(globals).inspect(print_config_warnings)
 }
 
 /// Prints the warnings of a configuration; each once, although a command may read it several times.
-pub(crate) fn warn(settings: &Settings) {
+pub(crate) fn print_config_warnings(settings: &Settings) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     for warning in settings.warnings() {
         let line = format!("warning: {}: {warning}", settings.origin());
@@ -272,13 +281,13 @@ pub(crate) fn warn(settings: &Settings) {
 
 /// Updates the settings with the nodes and groups that are recorded in the intact data directories on this machine, if
 /// there are any.
-pub fn present(globals: &Globals, settings: &Settings) -> Settings {
+pub fn current_settings(globals: &Globals, settings: &Settings) -> Settings {
     // Configurations of different clusters may have the same name and `data_dir`, as they do by default.
     let is_certain = globals.config.is_none() || globals.data.is_some() || settings.known_id().is_some();
     let shares_address = |joined: &Settings| {
         joined.cluster_map().nodes.iter().any(|fact| settings.listed_address(fact.node) == Some(fact.address.as_str()))
     };
-    match data::joined_by_intact(settings, &data_dir(globals, settings)) {
+    match data::settings_from_intact(settings, &data_dir(globals, settings)) {
         Ok(joined) if is_certain || shares_address(&joined) => joined,
         _ => settings.clone(),
     }
@@ -311,7 +320,7 @@ pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T
 ///
 /// # Errors
 /// Those of the command, and of [`Context::connect`].
-pub fn ask(globals: &Globals, command: impl AsyncFnOnce(&Context) -> Outcome) -> Outcome {
+pub fn run_connected(globals: &Globals, command: impl AsyncFnOnce(&Context) -> Outcome) -> Outcome {
     block_on(async {
         let context = Context::connect(globals).await?;
         command(&context).await

@@ -3,15 +3,17 @@
 use std::io;
 
 use clap::Args;
-use drachma_admin::event::{Event, EventRequest, EventState, Following, Goal, Stage, StepWait, Until};
+use drachma_admin::event::{
+    ClusterEvent, EventRequest, EventState, EventWatcher, FollowUntil, Goal, StepStage, StepWait,
+};
 use drachma_admin::shard::describe;
-use drachma_protocol::placement::event::{MoveGoal, SkipCause, Step, TEXT_LIMIT};
+use drachma_protocol::placement::event::{EventStep, MoveGoal, SkipCause, TEXT_LIMIT};
 use drachma_protocol::placer::detail;
 
 use super::Context;
 use super::exit::{Exit, Outcome};
 use super::output::{self, Cell};
-use super::watch::Watch;
+use super::watch::StatusLine;
 
 /// Maximum number of steps in the status line.
 const SHOWN_STEPS: usize = 4;
@@ -41,23 +43,23 @@ pub(crate) async fn run(
     context: &Context,
     request: EventRequest,
     (options, detach): (&EventOptions, bool),
-    report: impl FnOnce(&Event) -> io::Result<()>,
+    report: impl FnOnce(&ClusterEvent) -> io::Result<()>,
 ) -> Outcome {
     let request = EventRequest { reason: options.reason.clone().unwrap_or_default(), force: options.force, ..request };
     let admin = &context.admin();
     let mut submitted = None;
-    let outcome = Watch::new(1).run(async |watch| {
+    let outcome = StatusLine::new(1).run(async |watch| {
         let following = submitted.insert(if options.direct {
-            Following::direct(admin, request).await?
+            EventWatcher::direct(admin, request).await?
         } else {
-            Following::submit(admin, request).await?
+            EventWatcher::submit(admin, request).await?
         });
         if following.is_repeated() {
             output::remark(format!("Following event {}, which is already open", following.event().number));
         }
         let mut reported: Vec<_> = following.event().steps.iter().map(|step| step.stage.has_ended()).collect();
         following
-            .follow(admin, if detach { Until::Started } else { Until::Ended }, |current| {
+            .follow(admin, if detach { FollowUntil::Started } else { FollowUntil::Ended }, |current| {
                 show(current, &mut reported, watch)
             })
             .await
@@ -91,11 +93,11 @@ pub(crate) async fn run(
 }
 
 /// Prints the moves that have ended since the last call, and updates the status line.
-fn show(following: &Following, reported: &mut [bool], watch: &mut Watch) {
+fn show(following: &EventWatcher, reported: &mut [bool], watch: &mut StatusLine) {
     let event = following.event();
     let several = event.steps.len() > 1;
     for ((goal, step), is_reported) in event.goals().zip(reported) {
-        if let (Goal::Move(MoveGoal { shard, from, to }), Stage::Done(_)) = (goal, &step.stage)
+        if let (Goal::Move(MoveGoal { shard, from, to }), StepStage::Done(_)) = (goal, &step.stage)
             && !std::mem::replace(is_reported, true)
             && several
         {
@@ -112,16 +114,16 @@ fn show(following: &Following, reported: &mut [bool], watch: &mut Watch) {
     if following.is_stale() {
         parts.push("the placement group has no leader, so new steps wait".to_owned())
     } else {
-        parts.extend(following.waits().iter().take(SHOWN_STEPS).map(waiting))
+        parts.extend(following.waits().iter().take(SHOWN_STEPS).map(describe_wait))
     }
     parts.dedup();
     let name = following.number().map_or_else(String::new, |number| format!("event {number}: "));
-    watch.status(format!("{name}{}", output::visible(&parts.join("; "))));
+    watch.status(format!("{name}{}", output::printable(&parts.join("; "))));
 }
 
 /// What a step waits for, with the progress of a move.
-pub(crate) fn waiting(wait: &StepWait) -> String {
-    wait.status.as_ref().and_then(describe::remark).unwrap_or_else(|| wait.text.clone())
+pub(crate) fn describe_wait(wait: &StepWait) -> String {
+    wait.status.as_ref().and_then(describe::summary).unwrap_or_else(|| wait.text.clone())
 }
 
 pub(crate) fn progress(done: usize, steps: usize) -> String {
@@ -129,7 +131,7 @@ pub(crate) fn progress(done: usize, steps: usize) -> String {
 }
 
 /// Whether an event's steps are worth a table. If they were only refused, the error says it all.
-pub(crate) fn has_begun(event: &Event) -> bool {
+pub(crate) fn has_begun(event: &ClusterEvent) -> bool {
     event.steps.iter().any(|step| ![NOT_STARTED, REFUSED].contains(&result(step, ["", ""])))
 }
 
@@ -138,18 +140,18 @@ const NOT_STARTED: &str = "not_started";
 const REFUSED: &str = "refused";
 
 /// A step's column `result`, given the words for a step that is running and for one that is done.
-pub(crate) fn result(step: &Step, [running, done]: [&'static str; 2]) -> &'static str {
+pub(crate) fn result(step: &EventStep, [running, done]: [&'static str; 2]) -> &'static str {
     match &step.stage {
-        Stage::Planned(_) => NOT_STARTED,
-        Stage::Skipped(skip) if skip.cause == SkipCause::NotStarted => NOT_STARTED,
-        Stage::Skipped(skip) if skip.cause == SkipCause::Refused => REFUSED,
-        Stage::Skipped(_) => "cancelled",
-        Stage::Sending(_) | Stage::Running(_) | Stage::Cancelling(_) => running,
-        Stage::Done(_) => done,
+        StepStage::Planned(_) => NOT_STARTED,
+        StepStage::Skipped(skip) if skip.cause == SkipCause::NotStarted => NOT_STARTED,
+        StepStage::Skipped(skip) if skip.cause == SkipCause::Refused => REFUSED,
+        StepStage::Skipped(_) => "cancelled",
+        StepStage::Sending(_) | StepStage::Running(_) | StepStage::Cancelling(_) => running,
+        StepStage::Done(_) => done,
     }
 }
 
 /// A step's column `ms`.
-pub(crate) fn took(step: &Step) -> Cell {
-    if matches!(step.stage, Stage::Done(_)) { Cell::number(step.took.as_millis()) } else { Cell::None }
+pub(crate) fn duration_cell(step: &EventStep) -> Cell {
+    if matches!(step.stage, StepStage::Done(_)) { Cell::number(step.took.as_millis()) } else { Cell::None }
 }

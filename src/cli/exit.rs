@@ -62,14 +62,14 @@ pub struct Failure {
     /// The error message. It is empty if the error was reported already.
     pub message: String,
     /// The location in the input: a file, perhaps with line and column.
-    pub at: Option<String>,
+    pub location: Option<String>,
     /// What to do.
     pub hint: Option<String>,
 }
 
 /// A failure in the format of `--output json`, on standard error.
 #[derive(Serialize)]
-struct Object<'a> {
+struct JsonFailure<'a> {
     error: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     at: Option<&'a str>,
@@ -83,7 +83,7 @@ struct Object<'a> {
 
 impl Failure {
     fn new(exit: Exit, message: impl fmt::Display) -> Failure {
-        Failure { exit, message: message.to_string(), at: None, hint: None }
+        Failure { exit, message: message.to_string(), location: None, hint: None }
     }
 
     /// Wrong usage or configuration: exit status 2.
@@ -123,14 +123,14 @@ impl Failure {
         }
         match format {
             Format::Json => {
-                let at = self.at.as_deref();
+                let at = self.location.as_deref();
                 let hint = self.hint.as_deref();
-                let object = Object { error: &self.message, at, line, exit_status: self.exit.status(), hint };
+                let object = JsonFailure { error: &self.message, at, line, exit_status: self.exit.status(), hint };
                 output::remark(output::json(&object).unwrap_or_default());
             }
             Format::Table => {
                 let place = line.map_or_else(String::new, |line| format!("line {line}: "));
-                let at = self.at.as_ref().map_or_else(String::new, |at| format!("{at}: "));
+                let at = self.location.as_ref().map_or_else(String::new, |at| format!("{at}: "));
                 let hint = self.hint.as_ref().map_or_else(String::new, |hint| format!("\nhint: {hint}"));
                 output::remark(format!("{place}error: {at}{}{hint}", self.message));
             }
@@ -141,7 +141,7 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(at) = &self.at {
+        if let Some(at) = &self.location {
             write!(f, "{at}: ")?;
         }
         f.write_str(&self.message)?;
@@ -173,7 +173,7 @@ impl From<std::io::Error> for Failure {
 /// Exit status 2.
 impl From<SettingsError> for Failure {
     fn from(error: SettingsError) -> Failure {
-        Failure { at: Some(error.place()), ..Failure::usage(error.message) }
+        Failure { location: Some(error.location()), ..Failure::usage(error.message) }
     }
 }
 
@@ -181,14 +181,14 @@ impl From<SettingsError> for Failure {
 impl From<TextError> for Failure {
     fn from(TextError { file, at, message }: TextError) -> Failure {
         let at = at.map_or_else(String::new, |(line, column)| format!(":{line}:{column}"));
-        Failure { at: Some(file + &at), ..Failure::usage(message) }
+        Failure { location: Some(file + &at), ..Failure::usage(message) }
     }
 }
 
 /// Exit status 2.
 impl From<drachma_tls::FileError> for Failure {
     fn from(error: drachma_tls::FileError) -> Failure {
-        Failure { at: Some(error.place), ..Failure::usage(error.message) }
+        Failure { location: Some(error.place), ..Failure::usage(error.message) }
     }
 }
 

@@ -5,11 +5,11 @@ use clap::Args;
 use drachma_client::books::LedgerRef;
 use drachma_config::TlsMode;
 use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, UserName, UserRole};
-use drachma_tls::{AccessText, Directory, Keys, MaxAmount, NewUser};
+use drachma_tls::{AccessText, AllowedKeys, Directory, MaxAmount, NewUser};
 
 use super::exit::Failure;
 use super::globals::Globals;
-use super::{configured, output, users};
+use super::{output, settings_without_warnings, users};
 
 /// The rights of a new user.
 #[derive(Args, Clone, Debug)]
@@ -48,7 +48,7 @@ impl RightsArgs {
             )));
         }
         // No error, because a cluster gets its users before it changes over to TLS.
-        let settings = configured(globals)?;
+        let settings = settings_without_warnings(globals)?;
         if !roles.is_empty() && settings.tls_mode() != TlsMode::Required {
             output::remark(format!(
                 "warning: {} does not require TLS, so a caller without a certificate still has every right",
@@ -58,11 +58,11 @@ impl RightsArgs {
         let names = names.filter(|names| *names != ["all"]);
         let ledgers = match ledgers {
             Some(ledgers) if ledgers.iter().all(|ledger| ledger.to_string() == "none") => Some(Vec::new()),
-            Some(ledgers) => Some(numbers(&ledgers, directory, globals).await?),
+            Some(ledgers) => Some(resolve_ledgers(&ledgers, directory, globals).await?),
             None => None,
         };
         let needs_all_keys = keys.is_empty() && roles == [UserRole::Backup];
-        let keys = if keys == ["all"] || needs_all_keys { Keys::All } else { Keys::Parts(keys) };
+        let keys = if keys == ["all"] || needs_all_keys { AllowedKeys::All } else { AllowedKeys::Parts(keys) };
         let posts = roles
             .iter()
             .any(|role| matches!(role, UserRole::Poster | UserRole::Manager | UserRole::Importer | UserRole::Forcer));
@@ -72,7 +72,7 @@ impl RightsArgs {
 }
 
 /// The numbers of ledgers, with the names that were given. Only names are looked up in the cluster.
-async fn numbers(
+async fn resolve_ledgers(
     ledgers: &[LedgerRef],
     directory: &Directory,
     globals: &Globals,

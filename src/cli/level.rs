@@ -33,8 +33,8 @@ pub struct LevelArgs {
 impl LevelArgs {
     /// Rejects a session or a level other than linearizable, which the named API does not support.
     pub(crate) fn require_linearizable(&self, context: &Context) -> Result<(), Failure> {
-        let level = self.level.or(context.usual.level).unwrap_or_default();
-        if level == Level::Linearizable && self.session.is_none() && context.usual.session.is_none() {
+        let level = self.level.or(context.default_consistency.level).unwrap_or_default();
+        if level == Level::Linearizable && self.session.is_none() && context.default_consistency.session.is_none() {
             return Ok(());
         }
         Err(Failure::usage(
@@ -52,11 +52,11 @@ pub struct WriteArgs {
     pub id: Option<TransferId>,
     /// The consistency level and the session
     #[command(flatten)]
-    pub at: LevelArgs,
+    pub consistency: LevelArgs,
 }
 
 /// Sends the requests of one command at its consistency level, and keeps its session file up to date.
-pub(crate) struct Requests<'a> {
+pub(crate) struct RequestSender<'a> {
     pub(crate) context: &'a Context,
     level: Level,
     /// `None` at the linearizable level without `--session`, which saves a request.
@@ -65,27 +65,27 @@ pub(crate) struct Requests<'a> {
 }
 
 /// Why a read has no result.
-pub(crate) enum Unread {
+pub(crate) enum ReadFailure {
     /// The caller chooses the message.
     Status(drachma_client::Status),
     /// A failure to report unchanged.
     Failure(Failure),
 }
 
-impl<'a> Requests<'a> {
+impl<'a> RequestSender<'a> {
     /// Reads the session token, if there is one.
     ///
     /// # Errors
     /// Exit status 2 if it is invalid or belongs to another cluster.
-    pub(crate) fn open(context: &'a Context, args: &'a LevelArgs) -> Result<Requests<'a>, Failure> {
-        let file = args.session.as_deref().or(context.usual.session.as_deref());
+    pub(crate) fn open(context: &'a Context, args: &'a LevelArgs) -> Result<RequestSender<'a>, Failure> {
+        let file = args.session.as_deref().or(context.default_consistency.session.as_deref());
         let default_level = if file.is_some() { Level::Session } else { Level::Linearizable };
-        let level = args.level.or(context.usual.level).unwrap_or(default_level);
+        let level = args.level.or(context.default_consistency.level).unwrap_or(default_level);
         let session = match file {
             Some(file) => Some(resume(context, file)?),
             None => (level != Level::Linearizable).then(|| context.client.session()),
         };
-        Ok(Requests { context, level, session, file })
+        Ok(RequestSender { context, level, session, file })
     }
 
     /// Sends a transfer.
@@ -115,20 +115,20 @@ impl<'a> Requests<'a> {
     }
 
     /// Sends a read.
-    pub(crate) async fn query(&self, operations: &[Operation]) -> Result<ReadAtLevel, Unread> {
+    pub(crate) async fn query(&self, operations: &[Operation]) -> Result<ReadAtLevel, ReadFailure> {
         let client = &self.context.client;
         let timeout = Some(self.context.timeout);
         let Some(session) = &self.session else {
-            let replies = client.query(operations, timeout).await.map_err(Unread::Status)?;
+            let replies = client.query(operations, timeout).await.map_err(ReadFailure::Status)?;
             return Ok(ReadAtLevel { replies, slots: Default::default(), age: None, level_met: true });
         };
         let read = session.query(operations, self.level, timeout).await.map_err(|error| match error {
-            ReadError::Status(status) => Unread::Status(status),
-            ReadError::Differ(group) => Unread::Failure(Failure::failed(format!(
+            ReadError::Status(status) => ReadFailure::Status(status),
+            ReadError::Differ(group) => ReadFailure::Failure(Failure::failed(format!(
                 "replicas of {group} have different values at the same version; `drachma cluster audit` shows which"
             ))),
         })?;
-        self.save().map_err(Unread::Failure)?;
+        self.save().map_err(ReadFailure::Failure)?;
         Ok(read)
     }
 
@@ -145,7 +145,7 @@ impl<'a> Requests<'a> {
     }
 
     /// The output field `level_met`. It is present at level `all`, and whenever the level was not met.
-    pub(crate) fn met(&self, met: bool) -> Optional<bool> {
+    pub(crate) fn level_met(&self, met: bool) -> Optional<bool> {
         Optional((self.level == Level::All || !met).then_some(met))
     }
 
@@ -163,7 +163,7 @@ impl<'a> Requests<'a> {
 
     /// How current a read is. For a table, this prints the age as a remark instead of returning it.
     pub(crate) fn freshness(&self, read: &ReadAtLevel) -> Freshness {
-        Freshness { age_us: Optional(self.age(read)), level_met: self.met(read.level_met) }
+        Freshness { age_us: Optional(self.age(read)), level_met: self.level_met(read.level_met) }
     }
 
     fn age(&self, read: &ReadAtLevel) -> Option<Age> {

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use drachma_admin::event::Goal;
-use drachma_admin::member::Plan;
+use drachma_admin::member::MembershipPlan;
 use drachma_admin::{Error, Role};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::event::MembersGoal;
@@ -27,7 +27,7 @@ pub(crate) struct ChangeOptions {
 }
 
 /// Executes a plan and prints a row for each group, or only shows the plan.
-pub(crate) async fn execute(context: &Context, plan: Plan, options: &ChangeOptions) -> Outcome {
+pub(crate) async fn execute(context: &Context, plan: MembershipPlan, options: &ChangeOptions) -> Outcome {
     match plan.omitted() {
         Some(group) if options.event.direct => output::remark(format!(
             "warning: the placement group {group} has no leader, so its members stay; repeat the command when it has one"
@@ -46,10 +46,10 @@ pub(crate) async fn execute(context: &Context, plan: Plan, options: &ChangeOptio
     let mut rows = Vec::new();
     for step in plan.steps() {
         let copy = step.estimate(admin).await?;
-        let is_refused = step.crowding.is_some() && !options.event.force;
+        let is_refused = step.zone_risk.is_some() && !options.event.force;
         if !options.dry_run && !is_refused && !copy.nodes.is_empty() {
             let size = output::bytes(copy.bytes);
-            let time = watch::time(copy.seconds);
+            let time = watch::format_estimate(copy.seconds);
             output::remark(format!(
                 "Copying {} to {}: about {size}, {time}",
                 step.goal.group,
@@ -60,7 +60,7 @@ pub(crate) async fn execute(context: &Context, plan: Plan, options: &ChangeOptio
     }
     if options.dry_run {
         output::print(context.format, &["group", "add", "remove", "bytes", "seconds"], &rows)?;
-        let crowded = plan.steps().iter().filter_map(|step| step.crowding.as_ref());
+        let crowded = plan.steps().iter().filter_map(|step| step.zone_risk.as_ref());
         for reason in crowded {
             output::remark(format!("warning: {reason}; that needs --force"));
         }
@@ -71,7 +71,7 @@ pub(crate) async fn execute(context: &Context, plan: Plan, options: &ChangeOptio
         let row = |(goal, step): (&Goal, _)| {
             let Goal::Members(goal) = goal else { return None };
             let result = events::result(step, ["changing", "changed"]);
-            Some(change(goal).chain([Cell::text(result), events::took(step)]).collect())
+            Some(change(goal).chain([Cell::text(result), events::duration_cell(step)]).collect())
         };
         let rows: Vec<_> = event.goals().filter_map(row).into_iter().collect();
         if events::has_begun(event) {

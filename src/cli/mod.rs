@@ -6,11 +6,11 @@ pub(crate) mod action;
 pub(crate) mod advice;
 pub(crate) mod background;
 pub(crate) mod backups;
-pub(crate) mod beside;
 pub(crate) mod confirm;
 pub(crate) mod context;
 pub(crate) mod events;
 pub mod exit;
+pub(crate) mod external;
 pub(crate) mod files;
 pub mod globals;
 pub(crate) mod grants;
@@ -19,11 +19,11 @@ pub(crate) mod logging;
 pub(crate) mod members;
 pub(crate) mod metrics;
 pub(crate) mod moves;
-pub(crate) mod outlook;
 pub mod output;
 pub(crate) mod paging;
 pub mod parsing;
 pub(crate) mod payment;
+pub(crate) mod placement_status;
 pub mod progress;
 pub(crate) mod raw;
 pub mod rights;
@@ -37,4 +37,7 @@ pub(crate) mod verdict;
 pub mod version;
 pub(crate) mod watch;
 
-pub use context::{Context, ask, block_on, configured, connect, data_dir, identity, present, settings, timeout};
+pub use context::{
+    Context, block_on, connect, current_settings, data_dir, identity, run_connected, settings,
+    settings_without_warnings, timeout,
+};

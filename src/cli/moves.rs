@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use clap::Args;
-use drachma_admin::event::{Event, EventRequest, Goal, Stage};
+use drachma_admin::event::{ClusterEvent, EventRequest, Goal, StepStage};
 use drachma_admin::shard;
 use drachma_formats::units;
 use drachma_protocol::placement::event::MoveGoal;
@@ -16,13 +16,13 @@ use super::output::{self, Cell};
 
 /// How fast shards are moved.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct Pace {
+pub struct RateLimitArgs {
     /// Maximum copy rate of each source group per second, such as `500KiB` or `64MiB` [default: 4MiB]
-    #[arg(long, value_name = "BYTES", value_parser = rate)]
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     pub rate: Option<u64>,
     /// Time limit for each of the two steps of a handover, during which writes wait; the first attempt gets 45ms
     /// [default: 2s]
-    #[arg(long, value_name = "DURATION", value_parser = pause)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_pause)]
     pub longest_pause: Option<Duration>,
 }
 
@@ -31,7 +31,7 @@ pub struct Pace {
 pub(crate) struct MoveOptions {
     /// How fast
     #[command(flatten)]
-    pub pace: Pace,
+    pub pace: RateLimitArgs,
     /// Start the moves, and return without waiting for them
     #[arg(long, conflicts_with = "direct")]
     pub detach: bool,
@@ -43,33 +43,33 @@ pub(crate) struct MoveOptions {
     pub event: EventOptions,
 }
 
-impl From<Pace> for shard::Pace {
-    fn from(pace: Pace) -> shard::Pace {
-        shard::Pace { bytes_per_second: pace.rate, longest_pause: pace.longest_pause.map(units::span) }
+impl From<RateLimitArgs> for shard::MovePace {
+    fn from(pace: RateLimitArgs) -> shard::MovePace {
+        shard::MovePace { bytes_per_second: pace.rate, longest_pause: pace.longest_pause.map(units::span) }
     }
 }
 
 /// Parses a rate such as `16MiB` into bytes per second.
-fn rate(text: &str) -> Result<u64, String> {
+fn parse_rate(text: &str) -> Result<u64, String> {
     let text = text.strip_suffix("/s").unwrap_or(text);
     let read = |(unit, shift): (&str, u32)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << shift);
     let rate = [("KiB", 10), ("MiB", 20), ("GiB", 30)].into_iter().find_map(read).filter(|rate| *rate > 0);
     rate.ok_or_else(|| "expected a whole number above 0 with the unit KiB, MiB or GiB, such as `16MiB`".to_owned())
 }
 
-fn pause(text: &str) -> Result<Duration, String> {
+fn parse_pause(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(1)..=Duration::from_secs(60);
     Some(units::parse(text)?).filter(|pause| allowed.contains(pause)).ok_or_else(|| "expected 1ms to 1m".to_owned())
 }
 
-const MOVES: [&str; 8] = ["shard", "from", "to", "result", "ms", "bytes", "attempts", "pause_us"];
+const MOVE_COLUMNS: [&str; 8] = ["shard", "from", "to", "result", "ms", "bytes", "attempts", "pause_us"];
 
 /// Runs an event with moves; see [`events::run`].
 pub(crate) async fn run(
     context: &Context,
     request: EventRequest,
     options: &MoveOptions,
-    report: impl FnOnce(&Event) -> io::Result<()>,
+    report: impl FnOnce(&ClusterEvent) -> io::Result<()>,
 ) -> Outcome {
     events::run(
         context,
@@ -81,14 +81,15 @@ pub(crate) async fn run(
 }
 
 /// Prints a row for each move of an event, if it has begun.
-pub(crate) fn report(context: &Context, event: &Event, options: &MoveOptions) -> io::Result<()> {
-    let columns = if options.detach { 4 } else { MOVES.len() };
+pub(crate) fn report(context: &Context, event: &ClusterEvent, options: &MoveOptions) -> io::Result<()> {
+    let columns = if options.detach { 4 } else { MOVE_COLUMNS.len() };
     let mut rows = Vec::new();
     for (goal, step) in event.goals() {
         let Goal::Move(MoveGoal { shard, from, to }) = goal else { continue };
         let result = events::result(step, ["moving", "moved"]);
-        let mut row = vec![Cell::text(shard), Cell::text(from), Cell::text(to), Cell::text(result), events::took(step)];
-        if let Stage::Done(figures) = &step.stage
+        let mut row =
+            vec![Cell::text(shard), Cell::text(from), Cell::text(to), Cell::text(result), events::duration_cell(step)];
+        if let StepStage::Done(figures) = &step.stage
             && figures.attempts > 0
         {
             row.extend([figures.bytes, figures.attempts, figures.pause.0].map(Cell::number));
@@ -99,6 +100,6 @@ pub(crate) fn report(context: &Context, event: &Event, options: &MoveOptions) ->
     if rows.is_empty() || !events::has_begun(event) {
         Ok(())
     } else {
-        output::print(context.format, &MOVES[..columns], &rows)
+        output::print(context.format, &MOVE_COLUMNS[..columns], &rows)
     }
 }

@@ -1,7 +1,7 @@
 //! Command output: a table, or one JSON object per line, never with colours.
 //!
-//! Keys, values, names and texts of nodes are untrusted data. JSON has them unchanged; tables have them [`visible`], so
-//! that they cannot control the terminal.
+//! Keys, values, names and texts of nodes are untrusted data. JSON has them unchanged; tables have them [`printable`],
+//! so that they cannot control the terminal.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -30,15 +30,15 @@ pub enum Format {
 }
 
 /// A cell's text in a table.
-fn shown(cell: &Cell) -> String {
+fn cell_text(cell: &Cell) -> String {
     match cell {
-        Cell::Text(text) => visible(text).into_owned(),
-        Cell::Bytes(bytes) => visible_bytes(bytes),
+        Cell::Text(text) => printable(text).into_owned(),
+        Cell::Bytes(bytes) => printable_bytes(bytes),
         Cell::Number(digits) | Cell::Wide(digits) => digits.clone(),
         Cell::Moment(micros) => date::show(*micros),
         Cell::Bool(value) => if *value { "yes" } else { "no" }.to_owned(),
-        Cell::List(items) => visible(&items.join(" ")).into_owned(),
-        Cell::Pairs(pairs) => visible(&list(pairs.iter().map(|(name, text)| format!("{name}={text}")))).into_owned(),
+        Cell::List(items) => printable(&items.join(" ")).into_owned(),
+        Cell::Pairs(pairs) => printable(&list(pairs.iter().map(|(name, text)| format!("{name}={text}")))).into_owned(),
         Cell::Absent => ABSENT.to_owned(),
         Cell::None => String::new(),
     }
@@ -46,13 +46,13 @@ fn shown(cell: &Cell) -> String {
 
 /// Makes text safe for a terminal by escaping control and format characters, as in `\n` and `\u{202e}`. They could
 /// control the terminal, hide text or reverse its direction.
-pub fn visible(text: &str) -> Cow<'_, str> {
-    if text.chars().all(is_visible) {
+pub fn printable(text: &str) -> Cow<'_, str> {
+    if text.chars().all(is_printable) {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len() + 8);
     for character in text.chars() {
-        if is_visible(character) {
+        if is_printable(character) {
             shown.push(character);
         } else {
             shown.extend(character.escape_debug());
@@ -61,18 +61,18 @@ pub fn visible(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// Bytes for a terminal: like [`visible`], with `\xff` for bytes that are not UTF-8.
-pub fn visible_bytes(bytes: &[u8]) -> String {
+/// Bytes for a terminal: like [`printable`], with `\xff` for bytes that are not UTF-8.
+pub fn printable_bytes(bytes: &[u8]) -> String {
     let parts = bytes.utf8_chunks();
-    parts.map(|part| format!("{}{}", visible(part.valid()), part.invalid().escape_ascii())).collect()
+    parts.map(|part| format!("{}{}", printable(part.valid()), part.invalid().escape_ascii())).collect()
 }
 
-/// Like [`visible`], but keeps line breaks.
-fn visible_lines(text: &str) -> String {
-    text.split('\n').map(visible).collect::<Vec<_>>().join("\n")
+/// Like [`printable`], but keeps line breaks.
+fn printable_lines(text: &str) -> String {
+    text.split('\n').map(printable).collect::<Vec<_>>().join("\n")
 }
 
-pub(crate) fn is_visible(character: char) -> bool {
+pub(crate) fn is_printable(character: char) -> bool {
     match character {
         ' '..='~' => true,
         _ if character.is_control() => false,
@@ -86,17 +86,17 @@ pub(crate) fn is_visible(character: char) -> bool {
 /// # Errors
 /// If it cannot be represented in JSON.
 pub fn json(value: &impl Serialize) -> serde_json::Result<String> {
-    serde_json::to_string(value).map(escaped)
+    serde_json::to_string(value).map(escape_unprintable)
 }
 
 /// Replaces unprintable characters by `\u` escapes. That needs no parsing, because they only occur inside strings.
-fn escaped(json: String) -> String {
-    if json.chars().all(is_visible) {
+fn escape_unprintable(json: String) -> String {
+    if json.chars().all(is_printable) {
         return json;
     }
     let mut text = String::with_capacity(json.len() + 8);
     for character in json.chars() {
-        if is_visible(character) {
+        if is_printable(character) {
             text.push(character);
         } else {
             for unit in character.encode_utf16(&mut [0; 2]).iter() {
@@ -128,7 +128,7 @@ pub fn table(headers: &[&str], rows: &[Vec<Cell>]) -> String {
     let mut table = comfy_table::Table::new();
     table.load_style(TableStyle::new()).set_header(headers.iter().map(|header| header.replace('_', " ")));
     for row in rows {
-        table.add_row(row.iter().map(shown));
+        table.add_row(row.iter().map(cell_text));
     }
     for (index, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, 2));
@@ -144,7 +144,7 @@ pub fn table(headers: &[&str], rows: &[Vec<Cell>]) -> String {
 /// # Errors
 /// If writing to standard output fails otherwise.
 pub fn print(format: Format, headers: &[&str], cells: &[Vec<Cell>]) -> io::Result<()> {
-    closed_is_fine(rows(&mut io::stdout().lock(), format, headers, cells))
+    ignore_broken_pipe(rows(&mut io::stdout().lock(), format, headers, cells))
 }
 
 /// Prints typed rows, like [`print()`].
@@ -163,12 +163,12 @@ pub fn print_table(format: Format, table: Table) -> io::Result<()> {
     print(format, &table.headers, &table.rows)
 }
 
-/// Prints text and a line break to standard output, like [`print()`]. Its lines are shown [`visible`].
+/// Prints text and a line break to standard output, like [`print()`]. Its lines are shown [`printable`].
 ///
 /// # Errors
 /// See [`print()`].
 pub fn line(text: impl Display) -> io::Result<()> {
-    closed_is_fine(writeln!(io::stdout().lock(), "{}", visible_lines(&text.to_string())))
+    ignore_broken_pipe(writeln!(io::stdout().lock(), "{}", printable_lines(&text.to_string())))
 }
 
 /// Prints a value as [`json`] to standard output, like [`print()`].
@@ -180,22 +180,22 @@ pub fn json_line(value: &impl Serialize) -> io::Result<()> {
 }
 
 /// Prints a value to standard output: its bytes unchanged, followed by a line break. On a terminal its lines are shown
-/// [`visible`].
+/// [`printable`].
 ///
 /// # Errors
 /// See [`print()`].
 pub fn value(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     if out.is_terminal() {
-        let lines: Vec<String> = bytes.split(|byte| *byte == b'\n').map(visible_bytes).collect();
-        return closed_is_fine(writeln!(out, "{}", lines.join("\n")));
+        let lines: Vec<String> = bytes.split(|byte| *byte == b'\n').map(printable_bytes).collect();
+        return ignore_broken_pipe(writeln!(out, "{}", lines.join("\n")));
     }
-    closed_is_fine(out.write_all(bytes).and_then(|()| out.write_all(b"\n")))
+    ignore_broken_pipe(out.write_all(bytes).and_then(|()| out.write_all(b"\n")))
 }
 
 /// Prints a remark for the user to standard error. Write errors are ignored.
 pub fn remark(text: impl Display) {
-    let _ = drachma_actors::logging::Stderr.write_all(format!("{}\n", visible_lines(&text.to_string())).as_bytes());
+    let _ = drachma_actors::logging::Stderr.write_all(format!("{}\n", printable_lines(&text.to_string())).as_bytes());
 }
 
 /// Prints the outcome of a change, like [`print()`]. If the reader of standard output has gone away, it goes to
@@ -203,7 +203,7 @@ pub fn remark(text: impl Display) {
 ///
 /// # Errors
 /// See [`print()`].
-pub fn outcome(format: Format, outcomes: impl IntoIterator<Item = impl Row>) -> io::Result<()> {
+pub fn print_outcome(format: Format, outcomes: impl IntoIterator<Item = impl Row>) -> io::Result<()> {
     let Table { headers, rows: cells } = &Table::of(outcomes);
     print(format, headers, cells)?;
     if is_closed() {
@@ -220,7 +220,7 @@ pub fn is_closed() -> bool {
     CLOSED.load(Ordering::Relaxed)
 }
 
-fn closed_is_fine(result: io::Result<()>) -> io::Result<()> {
+fn ignore_broken_pipe(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
             CLOSED.store(true, Ordering::Relaxed);
@@ -303,7 +303,7 @@ mod tests {
         ];
         for value in values {
             let json = json(&Cell::Bytes(value.to_vec())).unwrap();
-            assert!(json.chars().all(is_visible), "{json:?}");
+            assert!(json.chars().all(is_printable), "{json:?}");
             let read: serde_json::Value = serde_json::from_str(&json).unwrap();
             match std::str::from_utf8(value) {
                 Ok(text) => assert_eq!(read, text),
@@ -321,13 +321,13 @@ mod tests {
             ("abc\u{202e}fdp", "abc\\u{202e}fdp"),
             ("\u{9b}31m \u{200b}\u{feff}\u{2028}", "\\u{9b}31m \\u{200b}\\u{feff}\\u{2028}"),
         ] {
-            assert_eq!(visible(text), shown);
+            assert_eq!(printable(text), shown);
             for cell in [Cell::text(text), Cell::Bytes(text.into()), Cell::List(vec![text.to_owned()])] {
                 assert_eq!(table(&["x"], &[vec![cell]]).lines().nth(1).map(str::trim_end), Some(shown));
             }
         }
-        assert_eq!(visible_bytes(b"a\n\xc3\xab\xff\xe2\x80"), "a\\n\u{eb}\\xff\\xe2\\x80");
-        assert_eq!(visible_lines("one\n\u{1b}two"), "one\n\\u{1b}two");
+        assert_eq!(printable_bytes(b"a\n\xc3\xab\xff\xe2\x80"), "a\\n\u{eb}\\xff\\xe2\\x80");
+        assert_eq!(printable_lines("one\n\u{1b}two"), "one\n\\u{1b}two");
     }
 
     #[test]

@@ -36,7 +36,7 @@ impl PageArgs {
         let after: Option<K> = cursor(&self.from)?;
         let mut rows: Vec<_> = rows.filter(|(key, _)| after.as_ref().is_none_or(|after| key > after)).collect();
         rows.sort_by(|one, other| one.0.cmp(&other.0));
-        let (rows, next) = first(rows, self.limit.unwrap_or(u32::MAX));
+        let (rows, next) = first_page(rows, self.limit.unwrap_or(u32::MAX));
         print(context, columns, rows, next)
     }
 }
@@ -75,16 +75,16 @@ impl FromStr for TransferKey {
 
 /// Reads the value of `--from`.
 pub(crate) fn cursor<C: FromStr>(from: &Option<String>) -> Result<Option<C>, Failure> {
-    from.as_deref().map(|from| from.parse().map_err(|_| wrong_cursor())).transpose()
+    from.as_deref().map(|from| from.parse().map_err(|_| invalid_cursor())).transpose()
 }
 
-fn wrong_cursor() -> Failure {
+fn invalid_cursor() -> Failure {
     Failure::usage("--from is not a cursor of this list")
         .hint("pass the cursor that was printed with the previous page, and keep the other options")
 }
 
 /// The first rows. If there are more, the key of the last one is the cursor.
-fn first<K, T>(rows: Vec<(K, T)>, limit: u32) -> (Vec<T>, Option<K>) {
+fn first_page<K, T>(rows: Vec<(K, T)>, limit: u32) -> (Vec<T>, Option<K>) {
     let has_more = rows.len() > limit as usize;
     let (mut keys, rows): (Vec<K>, Vec<T>) = rows.into_iter().take(limit as usize).unzip();
     (rows, keys.pop().filter(|_| has_more))

@@ -60,7 +60,7 @@ pub fn command_line<P: Parser>(example: Option<String>) -> Result<P, ExitCode> {
         }
         // The parser would echo them unescaped, and a script may pass on a customer's text.
         if error.use_stderr()
-            && !std::env::args_os().all(|argument| argument.to_string_lossy().chars().all(output::is_visible))
+            && !std::env::args_os().all(|argument| argument.to_string_lossy().chars().all(output::is_printable))
         {
             return Failure::from(error).report(Format::Table).into();
         }

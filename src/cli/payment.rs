@@ -11,7 +11,7 @@ use drachma_http::json::responses::Transaction;
 use drachma_protocol::model::Reason;
 use serde::Serialize;
 
-use super::action::{Action, Needs};
+use super::action::{Action, Requires};
 use super::exit::{Failure, Outcome};
 use super::level::LevelArgs;
 use super::verdict::exit;
@@ -47,7 +47,7 @@ impl RecordArgs {
 
 /// The command that sends a named transaction.
 pub(crate) fn action(name: TxnName, payment: Payment) -> Action {
-    Action::connected(Needs::Data, async move |context, _| pay(context, &name, &payment).await)
+    Action::connected(Requires::Data, async move |context, _| pay(context, &name, &payment).await)
 }
 
 /// Reads the values of `--metadata`.
@@ -66,7 +66,7 @@ pub(crate) fn metadata(pairs: &[String]) -> Result<BTreeMap<String, String>, Fai
 
 /// The body with which the HTTP API answers a payment.
 #[derive(Serialize)]
-pub(crate) struct Answer {
+pub(crate) struct PaymentResponse {
     #[serde(flatten)]
     transaction: Option<Transaction>,
     #[serde(flatten)]
@@ -76,12 +76,14 @@ pub(crate) struct Answer {
     replayed: bool,
 }
 
-impl Answer {
-    pub(crate) fn new(name: &TxnName, result: Result<Receipt, Error>) -> Answer {
+impl PaymentResponse {
+    pub(crate) fn new(name: &TxnName, result: Result<Receipt, Error>) -> PaymentResponse {
         let replayed = matches!(status(&result), Ok((_, Some(receipt))) if receipt.replayed);
         match result {
-            Ok(receipt) => Answer { transaction: Some(receipt.into()), problem: None, replayed },
-            Err(error) => Answer { transaction: None, problem: Some(Problem::from(error).about(name)), replayed },
+            Ok(receipt) => PaymentResponse { transaction: Some(receipt.into()), problem: None, replayed },
+            Err(error) => {
+                PaymentResponse { transaction: None, problem: Some(Problem::from(error).about(name)), replayed }
+            }
         }
     }
 }
@@ -107,7 +109,7 @@ pub(crate) async fn pay(context: &Context, name: &TxnName, payment: &Payment) ->
     let result = context.books.pay(name, payment, Some(context.timeout)).await;
     let (status, receipt) = status(&result).map_err(|refusal| Error::Refused(refusal.clone()))?;
     let culprit = receipt.and_then(|receipt| receipt.culprit.account.as_ref()).map(ToString::to_string);
-    tables::outcome(context.format, tables::PAYMENT, [Answer::new(name, result)])?;
+    tables::print_outcome(context.format, tables::PAYMENT, [PaymentResponse::new(name, result)])?;
     let word = text::quoted(name.as_str());
     match status {
         Status::Committed => {}

@@ -8,36 +8,36 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use super::output;
 
 /// Update interval on a terminal.
-const DRAWN: Duration = Duration::from_millis(200);
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Update interval if standard error is a file or a pipe.
-const WRITTEN: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of steps of a bar that shows a fraction instead of time.
-const PARTS: u64 = 1000;
+const BAR_STEPS: u64 = 1000;
 
 /// The status line.
 pub struct Progress {
     bar: ProgressBar,
-    next: Instant,
-    reached: Option<u64>,
+    next_draw: Instant,
+    position: Option<u64>,
 }
 
 impl Progress {
     /// For an operation of this length.
     pub fn new(length: Duration) -> Progress {
-        Progress::with("{bar:30} {msg}", Some(length.as_millis() as u64))
+        Progress::from_template("{bar:30} {msg}", Some(length.as_millis() as u64))
     }
 
-    /// For an operation that reports the completed fraction through `reach`.
-    pub fn in_parts() -> Progress {
-        Progress::with("{elapsed:>4} {bar:30} {wide_msg}", Some(PARTS))
+    /// For an operation that reports the completed fraction through `set_fraction`.
+    pub fn fractional() -> Progress {
+        Progress::from_template("{elapsed:>4} {bar:30} {wide_msg}", Some(BAR_STEPS))
     }
 
     /// For an operation whose length is unknown.
-    pub fn without_end() -> Progress {
-        Progress::with("{elapsed:>4} {wide_msg}", None)
+    pub fn indeterminate() -> Progress {
+        Progress::from_template("{elapsed:>4} {wide_msg}", None)
     }
 
-    fn with(template: &str, length: Option<u64>) -> Progress {
+    fn from_template(template: &str, length: Option<u64>) -> Progress {
         let bar = if std::io::stderr().is_terminal() {
             let style = ProgressStyle::with_template(template);
             ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr())
@@ -45,44 +45,44 @@ impl Progress {
         } else {
             ProgressBar::hidden()
         };
-        Progress { bar, next: Instant::now(), reached: None }
+        Progress { bar, next_draw: Instant::now(), position: None }
     }
 
     /// Sets the completed fraction, from 0 to 1.
-    pub fn reach(&mut self, fraction: f64) {
-        self.reached = Some((fraction * PARTS as f64) as u64);
+    pub fn set_fraction(&mut self, fraction: f64) {
+        self.position = Some((fraction * BAR_STEPS as f64) as u64);
     }
 
     /// Prints an event.
-    pub fn tell(&self, at: Duration, text: &str) {
+    pub fn print_event(&self, at: Duration, text: &str) {
         self.bar.suspend(|| output::remark(format!("{:>7.2} s  {text}", at.as_secs_f64())));
     }
 
     /// Updates the status line if it is time. `line` gets the length of the period that it should cover: a second, or
     /// the time since the last line.
     pub fn draw(&mut self, at: Duration, line: impl FnOnce(Duration) -> String) {
-        if Instant::now() < self.next {
+        if Instant::now() < self.next_draw {
             return;
         }
-        let interval = if self.bar.is_hidden() { WRITTEN } else { DRAWN };
-        self.next = Instant::now() + interval;
+        let interval = if self.bar.is_hidden() { LOG_INTERVAL } else { TERMINAL_INTERVAL };
+        self.next_draw = Instant::now() + interval;
         let line = line(Duration::from_secs(1).max(interval));
         if self.bar.is_hidden() {
             output::remark(format!("{:>7.2} s  {line}", at.as_secs_f64()));
         } else {
-            self.bar.set_position(self.reached.unwrap_or(at.as_millis() as u64));
-            self.bar.set_message(output::visible(&line).into_owned());
+            self.bar.set_position(self.position.unwrap_or(at.as_millis() as u64));
+            self.bar.set_message(output::printable(&line).into_owned());
         }
     }
 
     /// Like `draw`, but the bar shows this completed fraction, from 0 to 1.
-    pub fn draw_share(&mut self, at: Duration, fraction: f64, line: impl FnOnce() -> String) {
+    pub fn draw_fraction(&mut self, at: Duration, fraction: f64, line: impl FnOnce() -> String) {
         self.draw(at, |_| line());
         self.bar.set_position((fraction * self.bar.length().unwrap_or(0) as f64) as u64);
     }
 
     /// Removes the status line.
-    pub fn end(&self) {
+    pub fn finish(&self) {
         self.bar.finish_and_clear();
     }
 }

@@ -6,16 +6,24 @@ use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::model::{OPERATIONS_LIMIT, Outcome as Settled, Reply, Subject, Transaction};
 
 use super::exit::{Exit, Failure, Outcome};
-use super::level::Requests;
+use super::level::RequestSender;
 use super::verdict::{blame, exit, verdict};
 use super::{Context, output, text};
 
 /// Reports the outcome, and how to get a final answer if it is unknown.
-pub(crate) async fn told(context: &Context, requests: &Requests<'_>, txn: TxnId, done: &WithLevel<Answer>) -> Outcome {
+pub(crate) async fn report_transfer(
+    context: &Context,
+    requests: &RequestSender<'_>,
+    txn: TxnId,
+    done: &WithLevel<Answer>,
+) -> Outcome {
     let TxnId { id, first } = txn;
     let exit = exit(done.answer.status);
     let blame = blame(context, txn, done.answer.status).await;
-    output::outcome(context.format, [json::Outcome { blame, ..row(id, &done.answer, requests.met(done.level_met)) }])?;
+    output::print_outcome(
+        context.format,
+        [json::Outcome { blame, ..row(id, &done.answer, requests.level_met(done.level_met)) }],
+    )?;
     explain_conflict(id, done.answer.status);
     if exit == Exit::Unavailable {
         output::remark("No final answer; `drachma cluster health` may show why.");
@@ -57,20 +65,20 @@ pub(crate) fn id(given: Option<TransferId>) -> TransferId {
 }
 
 /// A problem of a transaction that can be found without the cluster.
-pub(crate) fn fault(transaction: &Transaction) -> Option<String> {
+pub(crate) fn validation_error(transaction: &Transaction) -> Option<String> {
     let count = transaction.conditions.len() + transaction.operations.len();
     if count > OPERATIONS_LIMIT {
         return Some(format!("{count} conditions and operations; a transaction can have at most {OPERATIONS_LIMIT}"));
     }
-    transaction.fault().map(|fault| format!("expected {fault}"))
+    transaction.validation_error().map(|fault| format!("expected {fault}"))
 }
 
 /// Runs a transaction created by a command; the error says what is wrong with it.
-pub(crate) async fn carry_out(
-    requests: &Requests<'_>,
+pub(crate) async fn execute(
+    requests: &RequestSender<'_>,
     transaction: &Transaction,
 ) -> Result<WithLevel<TransactionAnswer>, Failure> {
-    if let Some(fault) = fault(transaction) {
+    if let Some(fault) = validation_error(transaction) {
         return Err(Failure::usage(fault));
     }
     let done = requests.transact(transaction).await?;
@@ -79,9 +87,9 @@ pub(crate) async fn carry_out(
 }
 
 /// Prints the outcome of a transaction, and the reply of its only operation if given; returns the exit status.
-pub(crate) async fn outcome(
+pub(crate) async fn report_transaction(
     context: &Context,
-    requests: &Requests<'_>,
+    requests: &RequestSender<'_>,
     (transaction, response): (&Transaction, &WithLevel<TransactionAnswer>),
     reply: Option<&Reply>,
 ) -> Result<Exit, Failure> {
@@ -89,29 +97,29 @@ pub(crate) async fn outcome(
     let id = transaction.id;
     let exit = exit(done.status);
     let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
-    let mut row = row(id, &answer, requests.met(response.level_met));
+    let mut row = row(id, &answer, requests.level_met(response.level_met));
     if matches!(done.status, Status::Rejected(_)) {
         row.blame = blame(context, transaction.txn(&context.client.map().map), done.status).await;
     }
     if let Some(reply) = reply {
         row.add_reply(reply);
     }
-    output::outcome(context.format, [row])?;
+    output::print_outcome(context.format, [row])?;
     explain_conflict(id, done.status);
     if exit == Exit::Unavailable {
         output::remark("No final answer; `drachma cluster health` may show why.");
         output::remark("Outcome unknown. To get a final answer (cancels the transaction if it has not committed):");
-        output::remark(format!("  drachma txn cancel --id {id} {}", at(context, transaction)));
+        output::remark(format!("  drachma txn cancel --id {id} {}", subject_option(context, transaction)));
     }
     if exit == Exit::Done && done.status == Status::Accepted {
         output::remark("Accepted, not final yet. To see the outcome:");
-        output::remark(format!("  drachma txn show --id {id} {}", at(context, transaction)));
+        output::remark(format!("  drachma txn show --id {id} {}", subject_option(context, transaction)));
     }
     Ok(requests.exit(exit, response.level_met || response.answer.status == Status::Denied))
 }
 
 /// The account or key that the id of a transaction belongs to, as an option for `txn show` and `txn cancel`.
-pub(crate) fn at(context: &Context, transaction: &Transaction) -> String {
+pub(crate) fn subject_option(context: &Context, transaction: &Transaction) -> String {
     let key = match transaction.subjects().next() {
         Some(Subject::Key(key)) => text::word(key.as_bytes()),
         _ => None,
@@ -123,7 +131,7 @@ pub(crate) fn at(context: &Context, transaction: &Transaction) -> String {
 }
 
 /// The failure for keys that could not be read.
-pub(crate) fn not_read(status: Status) -> Failure {
+pub(crate) fn read_failure(status: Status) -> Failure {
     match status {
         Status::Rejected(reason) => Failure::failed(format!("rejected: {reason}")),
         Status::Denied => super::rights::denied("read these keys"),

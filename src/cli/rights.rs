@@ -6,9 +6,9 @@ use drachma_client::{Client, Status};
 use drachma_protocol::model::{Grant, Operation, Subject, UserRole};
 
 use super::Context;
-use super::advice::RIGHTS as HINT;
+use super::advice::RIGHTS_HINT as HINT;
 use super::exit::Failure;
-use super::output::{self, visible_bytes};
+use super::output::{self, printable_bytes};
 
 /// Checks for the role `operator` before a command asks the nodes, whose refusals would look like outages.
 ///
@@ -40,12 +40,12 @@ pub(crate) async fn explain(context: &Context, status: Status, operations: &[Ope
     {
         let unknown = || match operations {
             [Operation::Create(new)] => format!("create account {}: that number is taken in another ledger", new.id),
-            [Operation::Post(post)] if post.amount.is_none() && grant.max_amount().is_some() => {
+            [Operation::Capture(post)] if post.amount.is_none() && grant.max_amount().is_some() => {
                 "use one of these accounts, or post more than its max_amount".to_owned()
             }
             _ => "use one of these accounts or keys, or debit an account that does not exist".to_owned(),
         };
-        let action = operations.iter().find_map(|operation| lacking(&grant, operation)).unwrap_or_else(unknown);
+        let action = operations.iter().find_map(|operation| missing_right(&grant, operation)).unwrap_or_else(unknown);
         output::remark(format!("{} may not {action}\nhint: {HINT}", name(&grant)));
     }
 }
@@ -55,7 +55,7 @@ fn name(grant: &Grant) -> &str {
 }
 
 /// The right that the user lacks for an operation, as far as that is known without the accounts.
-fn lacking(grant: &Grant, operation: &Operation) -> Option<String> {
+fn missing_right(grant: &Grant, operation: &Operation) -> Option<String> {
     let role = operation.missing_role(grant).unwrap_or_else(|| operation.role());
     let verb = match role {
         UserRole::Manager => "create, update, close or open accounts",
@@ -76,7 +76,7 @@ fn lacking(grant: &Grant, operation: &Operation) -> Option<String> {
     }
     operation.subjects().into_iter().flatten().find_map(|subject| match subject {
         Subject::Key(key) if !grant.has_for_key(role, key) => {
-            Some(format!("{verb} keys of `{}`", visible_bytes(key.part())))
+            Some(format!("{verb} keys of `{}`", printable_bytes(key.part())))
         }
         _ => None,
     })

@@ -10,7 +10,7 @@ use super::{output, rights};
 use crate::local::LocalCluster;
 
 /// The longest time for the nodes to recover their logs and for the groups to elect leaders.
-pub(crate) const READY: Duration = Duration::from_secs(60);
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts all nodes, and waits until they are ready and every group has a leader.
 pub(crate) async fn bring_up(cluster: &mut LocalCluster, timeout: Duration) -> Result<(), Failure> {

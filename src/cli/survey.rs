@@ -5,29 +5,29 @@ use std::time::Duration;
 use drachma_client::Client;
 use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{Founding, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::{BootstrapInfo, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::ClusterMap;
 
 use super::context::unexpected;
 use super::exit::Failure;
 
 /// How error messages name the source of these settings.
-const PLACE: &str = "the running cluster";
+const ORIGIN: &str = "the running cluster";
 
 /// What a running cluster says about itself.
-pub(crate) struct Survey {
+pub(crate) struct ClusterSurvey {
     /// The merged maps of the nodes that have responded.
     pub(crate) map: ClusterMap,
-    pub(crate) founding: Founding,
+    pub(crate) bootstrap: BootstrapInfo,
     pub(crate) responded: Vec<NodeId>,
     /// The responding node with the lowest id. If two nodes join under the same id at once, both ask this node, so only
     /// one of them gets the id.
     pub(crate) first: NodeId,
 }
 
-impl Survey {
+impl ClusterSurvey {
     /// Asks all nodes.
-    pub(crate) async fn take(client: &Client, timeout: Duration) -> Result<Survey, Failure> {
+    pub(crate) async fn take(client: &Client, timeout: Duration) -> Result<ClusterSurvey, Failure> {
         let mut nodes: Vec<NodeId> = client.map().nodes.iter().map(|known| known.node).collect();
         nodes.sort_unstable();
         let calls = nodes.iter().map(|node| (*node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}))).collect();
@@ -44,20 +44,20 @@ impl Survey {
         let first = *responded
             .first()
             .ok_or_else(|| Failure::unavailable(format!("no node has sent its cluster map: {last_error}")))?;
-        match ask(client, first, OperatorCall::Founding(NoArguments {}), timeout).await? {
-            OperatorAnswer::Founding(founding) => Ok(Survey { map, founding, responded, first }),
+        match call_node(client, first, OperatorCall::Bootstrap(NoArguments {}), timeout).await? {
+            OperatorAnswer::Bootstrap(founding) => Ok(ClusterSurvey { map, bootstrap: founding, responded, first }),
             other => Err(unexpected(&other)),
         }
     }
 
     /// The settings for this cluster; without a configuration, those of the node that was asked.
     pub(crate) fn settings(&self, own: Option<Settings>, client: &Client) -> Result<Settings, Failure> {
-        let own = own.map_or_else(|| Settings::adopted(&self.founding.settings, PLACE), Ok)?;
-        Ok(own.joined(client.cluster(), &self.founding.configuration, self.map.clone(), PLACE)?)
+        let own = own.map_or_else(|| Settings::adopted(&self.bootstrap.settings, ORIGIN), Ok)?;
+        Ok(own.for_existing_cluster(client.cluster(), &self.bootstrap.configuration, self.map.clone(), ORIGIN)?)
     }
 }
 
-pub(crate) async fn ask(
+pub(crate) async fn call_node(
     client: &Client,
     node: NodeId,
     call: OperatorCall,

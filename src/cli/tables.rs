@@ -45,7 +45,7 @@ impl Column {
 
 /// The part of a request that has caused its rejection.
 pub(crate) const CAUSE: Column =
-    Column { header: "cause", pointer: "/pointer", cell: |pointer| Cell::maybe(part(pointer)) };
+    Column { header: "cause", pointer: "/pointer", cell: |pointer| Cell::maybe(describe_pointer(pointer)) };
 
 /// The answer to a payment.
 pub(crate) const PAYMENT: &[Column] = &[
@@ -73,7 +73,7 @@ impl<T> Created<T> {
 }
 
 /// The part of a payment that a JSON pointer leads into, counted from 1: `transfer 2` for `/transfers/1/amount`.
-pub(crate) fn part(pointer: &str) -> Option<String> {
+pub(crate) fn describe_pointer(pointer: &str) -> Option<String> {
     let mut segments = pointer.split('/').skip(1);
     let list = segments.next().filter(|list| *list != "metadata")?;
     let index: u64 = segments.next()?.parse().ok()?;
@@ -94,7 +94,7 @@ pub(crate) fn print(
 
 /// Prints the outcomes of changes. If the reader of standard output has gone away, they go to standard error, because
 /// money may have moved and the user must know.
-pub(crate) fn outcome(
+pub(crate) fn print_outcome(
     format: Format,
     columns: &[Column],
     objects: impl IntoIterator<Item = impl Serialize>,
@@ -160,7 +160,7 @@ mod tests {
             ("/reference", None),
             ("/0", None),
         ] {
-            assert_eq!(part(pointer).as_deref(), expected, "{pointer}");
+            assert_eq!(describe_pointer(pointer).as_deref(), expected, "{pointer}");
         }
     }
 }

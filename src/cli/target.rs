@@ -1,7 +1,7 @@
 //! Resolves a command's TARGET argument: a node, a group, a list of either, or `all`.
 
 use drachma_admin::FullReplicas;
-use drachma_config::{Group, Node, Settings};
+use drachma_config::{GroupSettings, NodeSettings, Settings};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::MapDone;
 
@@ -18,10 +18,10 @@ pub struct Topology {
     /// The source, for messages.
     pub origin: String,
     /// Every node, by id.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<NodeSettings>,
     /// Every group, by id. Those of a running cluster have the nodes with their state: read-only members, but no
     /// witnesses or learners.
-    pub groups: Vec<Group>,
+    pub groups: Vec<GroupSettings>,
 }
 
 impl From<&Settings> for Topology {
@@ -36,9 +36,10 @@ impl From<&Settings> for Topology {
 
 impl From<&MapDone> for Topology {
     fn from(map: &MapDone) -> Topology {
-        let mut nodes: Vec<Node> =
-            map.nodes.iter().map(|node| Node { id: node.node, address: node.address.clone() }).collect();
-        let groups = FullReplicas::of(map).into_iter().map(|FullReplicas { id, nodes }| Group { id, nodes }).collect();
+        let mut nodes: Vec<NodeSettings> =
+            map.nodes.iter().map(|node| NodeSettings { id: node.node, address: node.address.clone() }).collect();
+        let groups =
+            FullReplicas::of(map).into_iter().map(|FullReplicas { id, nodes }| GroupSettings { id, nodes }).collect();
         nodes.sort_by_key(|node| node.id);
         Topology { origin: "the cluster".to_owned(), nodes, groups }
     }

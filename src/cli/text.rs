@@ -2,15 +2,15 @@
 
 pub use super::output::ABSENT;
 
-use super::output::{is_visible, visible_bytes};
+use super::output::{is_printable, printable_bytes};
 
 /// Maximum number of characters of a value shown in a line of text.
-const BRIEF: usize = 64;
+const BRIEF_LENGTH: usize = 64;
 
 /// The text of a value, truncated if it is long.
 pub fn brief(bytes: &[u8]) -> String {
-    let text = visible_bytes(bytes);
-    match text.char_indices().nth(BRIEF) {
+    let text = printable_bytes(bytes);
+    match text.char_indices().nth(BRIEF_LENGTH) {
         Some((end, _)) => format!("{}... ({} bytes)", &text[..end], bytes.len()),
         None => text,
     }
@@ -24,7 +24,7 @@ pub fn quoted(word: &str) -> String {
 /// Bytes as a [`quoted`] word of a command line; nothing unless they are visible text, which can be copied from a
 /// terminal.
 pub fn word(bytes: &[u8]) -> Option<String> {
-    std::str::from_utf8(bytes).ok().filter(|text| text.chars().all(is_visible)).map(quoted)
+    std::str::from_utf8(bytes).ok().filter(|text| text.chars().all(is_printable)).map(quoted)
 }
 
 #[cfg(test)]

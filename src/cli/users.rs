@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use drachma_admin::access::{self, AccessList, AccessVersion, Coverage, Survey};
+use drachma_admin::access::{self, AccessList, AccessSurvey, AccessVersion, Coverage};
 use drachma_admin::{Admin, Error};
 use drachma_client::Client;
 use drachma_config::{Settings, TlsMode};
@@ -14,19 +14,19 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::advice::RIGHTS;
-use super::context::present;
+use super::advice::RIGHTS_HINT;
+use super::context::current_settings;
 use super::exit::{Exit, Failure, Outcome};
 use super::globals::Globals;
 use super::output::{self, Format};
-use super::startup::READY;
-use super::{Context, configured, data_dir, settings};
+use super::startup::READY_TIMEOUT;
+use super::{Context, data_dir, settings, settings_without_warnings};
 use crate::local::{LocalCluster, tls};
 
 /// How long a command that needs no running cluster looks for one.
-const PROBE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause before a change is tried again.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The first line of an exported list, before its version.
 const HEADER: &str = "# Access list ";
 
@@ -42,7 +42,8 @@ pub(crate) fn directory(dir: Option<PathBuf>, globals: &Globals) -> Result<(Sett
 
 /// Connects to the cluster. With `--dir`, the owner's file is not where the configuration says.
 pub(crate) async fn connect(directory: &Directory, globals: &Globals) -> Result<Context, Failure> {
-    let identity = tls::identity(&configured(globals)?, globals.identity.as_deref(), directory.owner()).file();
+    let identity =
+        tls::identity(&settings_without_warnings(globals)?, globals.identity.as_deref(), directory.owner()).file();
     Context::connect(&Globals { identity, ..globals.clone() }).await
 }
 
@@ -88,7 +89,7 @@ pub(crate) fn warn_of_direct_revocations(list: &str, denials: impl IntoIterator<
 }
 
 /// Warns if a new cluster's initial users will not be those of `access.toml`.
-pub(crate) fn remark_on_first_users(settings: &Settings, directory: &Directory) {
+pub(crate) fn warn_of_inherited_users(settings: &Settings, directory: &Directory) {
     let file = directory.access();
     let list = directory.last_list();
     let is_used = settings.tls_mode() != TlsMode::Off && !settings.is_restored() && list.exists();
@@ -109,10 +110,10 @@ pub async fn change_local<T>(
     cluster: &LocalCluster,
     mut edit: impl FnMut(&mut AccessText) -> Result<T, FileError>,
 ) -> Result<T, Failure> {
-    let client = Client::connect(cluster.client_options(Some(READY))).await?;
-    let admin = Admin::new(client, READY);
+    let client = Client::connect(cluster.client_options(Some(READY_TIMEOUT))).await?;
+    let admin = Admin::new(client, READY_TIMEOUT);
     let directory = cluster.tls();
-    let changed = Users::of(&directory, admin.clone(), Format::Table).change(|users, _| edit(users)).await?;
+    let changed = UserStore::of(&directory, admin.clone(), Format::Table).change(|users, _| edit(users)).await?;
     if let Some(version) = changed.version {
         access::wait_in_force(&admin, version).await;
     }
@@ -123,7 +124,7 @@ pub async fn change_local<T>(
 ///
 /// # Errors
 /// If the list has no owner, or cannot be changed.
-pub async fn complete_owner_token(cluster: &LocalCluster) -> Result<(), Failure> {
+pub async fn ensure_owner_token(cluster: &LocalCluster) -> Result<(), Failure> {
     let directory = cluster.tls();
     let is_owner = cluster.identity().file() == Some(directory.owner());
     if !is_owner || cluster.http_urls().is_empty() || directory.owner_token().exists() {
@@ -136,7 +137,7 @@ pub async fn complete_owner_token(cluster: &LocalCluster) -> Result<(), Failure>
 }
 
 /// Where a cluster's users are stored: in its replicated access list, or in `access.toml` before it is bootstrapped.
-pub(crate) struct Users<'a> {
+pub(crate) struct UserStore<'a> {
     pub(crate) directory: &'a Directory,
     /// `None` while there is only `access.toml`.
     cluster: Option<Admin>,
@@ -144,40 +145,40 @@ pub(crate) struct Users<'a> {
 }
 
 /// The result of a successful change, with the users after it.
-pub(crate) struct Changed<T> {
+pub(crate) struct AccessChange<T> {
     pub(crate) result: T,
     pub(crate) users: AccessText,
     /// `None` for `access.toml`.
     version: Option<AccessVersion>,
 }
 
-impl<'a> Users<'a> {
+impl<'a> UserStore<'a> {
     /// The cluster's list, or `access.toml` if nothing shows that there is one yet. Only for additions: if that guess
     /// is wrong, a revocation would seem to work.
     ///
     /// # Errors
     /// If the cluster seems to exist, and cannot be asked.
-    pub(crate) async fn find(directory: &'a Directory, globals: &Globals) -> Result<Users<'a>, Failure> {
-        let written = configured(globals)?;
-        let settings = present(globals, &written);
+    pub(crate) async fn find(directory: &'a Directory, globals: &Globals) -> Result<UserStore<'a>, Failure> {
+        let written = settings_without_warnings(globals)?;
+        let settings = current_settings(globals, &written);
         let has_list = directory.last_list().exists() || written.restored_users().is_some();
         let has_tls = settings.tls_mode() != TlsMode::Off || !globals.endpoints.is_empty();
         if has_list || has_tls && is_listening(&settings, globals).await {
-            return Ok(Users::of(directory, connect_for_list(directory, globals).await?, globals.output));
+            return Ok(UserStore::of(directory, connect_for_list(directory, globals).await?, globals.output));
         }
-        Ok(Users { directory, cluster: None, format: globals.output })
+        Ok(UserStore { directory, cluster: None, format: globals.output })
     }
 
     /// The list of a running cluster.
-    pub(crate) fn of(directory: &'a Directory, admin: Admin, format: Format) -> Users<'a> {
-        Users { directory, cluster: Some(admin), format }
+    pub(crate) fn of(directory: &'a Directory, admin: Admin, format: Format) -> UserStore<'a> {
+        UserStore { directory, cluster: Some(admin), format }
     }
 
     /// The present users.
     pub(crate) async fn read(&self) -> Result<AccessText, Failure> {
         let Some(admin) = &self.cluster else { return Ok(self.directory.read_access()?) };
         let list = current(admin).await?;
-        self.directory.remember(&list.text);
+        self.directory.save_last_list(&list.text);
         self.parse(list)
     }
 
@@ -190,11 +191,11 @@ impl<'a> Users<'a> {
     pub(crate) async fn change<T>(
         &self,
         mut edit: impl FnMut(&mut AccessText, Option<AccessVersion>) -> Result<T, FileError>,
-    ) -> Result<Changed<T>, Failure> {
+    ) -> Result<AccessChange<T>, Failure> {
         let Some(admin) = &self.cluster else {
             let changed = |users: &mut AccessText| Ok((edit(users, None)?, users.clone()));
             let (result, users) = self.directory.edit(changed)?;
-            return Ok(Changed { result, users, version: None });
+            return Ok(AccessChange { result, users, version: None });
         };
         let deadline = Instant::now() + 2 * admin.timeout();
         let mut list = current(admin).await?;
@@ -205,16 +206,16 @@ impl<'a> Users<'a> {
             let result = edit(&mut users, Some(read_version))?;
             let newly_revoked = users.access().revoked() - before.access().revoked();
             require_majorities(admin, self.directory, &newly_revoked).await?;
-            list = match access::submit(admin, read_version.number, users.text()).await.map_err(advised)? {
+            list = match access::submit(admin, read_version.number, users.text()).await.map_err(change_failure)? {
                 Some(version) => AccessList { version, text: users.text().to_owned() },
                 None => {
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                     current(admin).await?
                 }
             };
             if list.text == users.text() {
-                self.directory.remember(&list.text);
-                return Ok(Changed { result, users, version: Some(list.version) });
+                self.directory.save_last_list(&list.text);
+                return Ok(AccessChange { result, users, version: Some(list.version) });
             }
             if Instant::now() >= deadline {
                 return Err(Failure::unavailable("the access list keeps changing").hint("repeat the command"));
@@ -223,7 +224,7 @@ impl<'a> Users<'a> {
     }
 
     /// Reports where a change is in force. `summary` is the start of the sentence, such as `Added shop to`.
-    pub(crate) async fn conclude<T>(&self, summary: &str, changed: &Changed<T>) -> Outcome {
+    pub(crate) async fn report_change<T>(&self, summary: &str, changed: &AccessChange<T>) -> Outcome {
         if let Some((admin, version)) = self.cluster.as_ref().zip(changed.version) {
             return Ok(report(
                 &format!("{summary} access list {version}"),
@@ -246,7 +247,7 @@ impl<'a> Users<'a> {
 async fn is_listening(settings: &Settings, globals: &Globals) -> bool {
     let endpoints = if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() };
     let mut calls: JoinSet<_> =
-        endpoints.into_iter().map(|address| timeout(PROBE, TcpStream::connect(address))).collect();
+        endpoints.into_iter().map(|address| timeout(PROBE_TIMEOUT, TcpStream::connect(address))).collect();
     while let Some(call) = calls.join_next().await {
         if matches!(call, Ok(Ok(Ok(_)))) {
             return true;
@@ -259,11 +260,11 @@ async fn is_listening(settings: &Settings, globals: &Globals) -> bool {
 ///
 /// # Errors
 /// Exit status 1 if the user may not read them.
-pub(crate) async fn survey(admin: &Admin) -> Result<Survey, Failure> {
-    let (grant, survey) = tokio::join!(admin.client().grant(admin.timeout()), Survey::take(admin, true));
+pub(crate) async fn survey(admin: &Admin) -> Result<AccessSurvey, Failure> {
+    let (grant, survey) = tokio::join!(admin.client().grant(admin.timeout()), AccessSurvey::take(admin, true));
     match grant? {
         grant if grant.reads_access_list() => Ok(survey),
-        _ => Err(Failure::failed("reading the access list needs the role admin, operator or backup").hint(RIGHTS)),
+        _ => Err(Failure::failed("reading the access list needs the role admin, operator or backup").hint(RIGHTS_HINT)),
     }
 }
 
@@ -271,11 +272,11 @@ async fn current(admin: &Admin) -> Result<AccessList, Failure> {
     let orphaned = || {
         Failure::failed("the placement group has no access list").hint("give it one with `drachma access apply FILE`")
     };
-    survey(admin).await?.current().map_err(advised)?.ok_or_else(orphaned)
+    survey(admin).await?.current().map_err(change_failure)?.ok_or_else(orphaned)
 }
 
 /// The failure of a change, with advice that fits the access list.
-pub(crate) fn advised(error: Error) -> Failure {
+pub(crate) fn change_failure(error: Error) -> Failure {
     match error {
         Error::PlacementDown(_) | Error::NoPlacementGroup => Failure::from(error)
             .hint("users keep their rights meanwhile, but `access token revoke` and `access cert revoke` still work"),
@@ -284,7 +285,7 @@ pub(crate) fn advised(error: Error) -> Failure {
 }
 
 /// The lists of all nodes that have sent one.
-pub(crate) fn lists(survey: &Survey, directory: &Directory) -> impl Iterator<Item = Access> {
+pub(crate) fn lists(survey: &AccessSurvey, directory: &Directory) -> impl Iterator<Item = Access> {
     let texts: BTreeSet<&str> = survey.pages().map(|(_, page)| page.text.as_str()).collect();
     texts.into_iter().filter_map(move |text| Access::parse(text, Path::new(LIST), directory.domain()).ok())
 }
@@ -333,7 +334,7 @@ pub(crate) async fn revoke(
     denial: &Denial,
     mut edit: impl FnMut(&mut AccessText) -> Result<(), FileError>,
 ) -> Outcome {
-    let users = Users::of(directory, admin.clone(), Format::Table);
+    let users = UserStore::of(directory, admin.clone(), Format::Table);
     let version = match users.change(|users, _| edit(users)).await {
         Ok(changed) => changed.version.expect("a cluster's list has a version"),
         Err(failure) => {
@@ -398,19 +399,19 @@ pub(crate) async fn seed(admin: &Admin, directory: &Directory, text: String) -> 
     require_majorities(admin, directory, users.revoked()).await?;
     let deadline = Instant::now() + 2 * admin.timeout();
     let list = loop {
-        if let Some(version) = access::submit(admin, 0, &text).await.map_err(advised)? {
+        if let Some(version) = access::submit(admin, 0, &text).await.map_err(change_failure)? {
             break AccessList { version, text };
         }
-        match survey(admin).await?.current().map_err(advised)? {
+        match survey(admin).await?.current().map_err(change_failure)? {
             Some(list) if list.text == text => break list,
-            None if Instant::now() < deadline => sleep(PAUSE).await,
+            None if Instant::now() < deadline => sleep(RETRY_DELAY).await,
             _ => {
                 return Err(Failure::failed("the placement group has not taken the list")
                     .hint("`drachma access status` shows whether another admin was faster"));
             }
         }
     };
-    directory.remember(&list.text);
+    directory.save_last_list(&list.text);
     let coverage = access::wait_in_force(admin, list.version).await;
     Ok(report(&format!("Stored access list {}", list.version), &coverage))
 }

@@ -2,21 +2,21 @@
 
 use clap::Args;
 use drachma_client::Status;
-use drachma_client::books::{self, Found, LedgerRef, Read};
+use drachma_client::books::{self, LedgerRef, Read, ReadValue};
 use drachma_formats::date;
 use drachma_formats::json::Freshness;
 use drachma_http::json::responses;
 use drachma_http::json::text::DateTime;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Account, Operation, Reply};
-use drachma_protocol::time::{Date, Dated};
+use drachma_protocol::time::{Date, DateBasis};
 use serde::Serialize;
 
-use crate::cli::accounts::{LedgerArg, Target, account_name, account_number, in_whole_units};
-use crate::cli::action::{Action, Needs};
-use crate::cli::advice::{no_account, not_read};
+use crate::cli::accounts::{AccountTarget, LedgerArg, account_name, account_number, in_whole_units};
+use crate::cli::action::{Action, Requires};
+use crate::cli::advice::{no_account, read_failure};
 use crate::cli::exit::{Exit, Failure, Outcome};
-use crate::cli::level::{LevelArgs, Requests, Unread};
+use crate::cli::level::{LevelArgs, ReadFailure, RequestSender};
 use crate::cli::output::{self, Format};
 use crate::cli::tables::{self, Column};
 use crate::cli::{Context, text};
@@ -39,7 +39,7 @@ pub(crate) struct BalanceArgs {
 impl BalanceArgs {
     pub(crate) fn action(self) -> Result<Action, Failure> {
         self.ledger.check(&self.accounts).map_err(Failure::usage)?;
-        Ok(Action::connected(Needs::Data, async move |context, _| balance(context, &self).await))
+        Ok(Action::connected(Requires::Data, async move |context, _| balance(context, &self).await))
     }
 }
 
@@ -71,11 +71,11 @@ async fn balance(context: &Context, args: &BalanceArgs) -> Outcome {
 async fn by_number(context: &Context, args: &BalanceArgs) -> Outcome {
     let ids: Vec<AccountId> =
         args.accounts.iter().map(|word| account_number(word)).collect::<Result<_, _>>().map_err(Failure::usage)?;
-    let requests = Requests::open(context, &args.level)?;
+    let requests = RequestSender::open(context, &args.level)?;
     let reads: Vec<Operation> = ids.iter().map(|id| Operation::Read(*id)).collect();
     let read = requests.query(&reads).await.map_err(|unread| match unread {
-        Unread::Status(status) => not_read(&ids, status),
-        Unread::Failure(failure) => failure,
+        ReadFailure::Status(status) => read_failure(&ids, status),
+        ReadFailure::Failure(failure) => failure,
     })?;
     let freshness = requests.freshness(&read);
     let mut readings = Vec::new();
@@ -96,7 +96,7 @@ async fn by_name(context: &Context, args: &BalanceArgs, ledger: &LedgerRef) -> R
     }
     let found = context.books.read(&reads, Some(context.timeout)).await?;
     let existing = |(word, found)| match found {
-        Found::Account(Some(account)) => Ok(*account),
+        ReadValue::Account(Some(account)) => Ok(*account),
         _ => Err(Failure::failed(format!("ledger {ledger} has no account {word}"))),
     };
     args.accounts.iter().zip(found).map(existing).collect()
@@ -108,12 +108,13 @@ async fn in_the_past(context: &Context, args: &BalanceArgs, date: Date) -> Resul
     let mut accounts = Vec::new();
     for word in &args.accounts {
         accounts.push(match args.ledger.target(word).map_err(Failure::usage)? {
-            Target::Named(ledger, name) => context.books.account_at(&ledger, &name, date, timeout).await?,
-            Target::Numbered(id) => {
-                let failure = |status: Status| not_read(&[id], status);
+            AccountTarget::Named(ledger, name) => context.books.account_at(&ledger, &name, date, timeout).await?,
+            AccountTarget::Numbered(id) => {
+                let failure = |status: Status| read_failure(&[id], status);
                 let now = context.client.read(id, timeout).await.account.map_err(failure)?;
                 let now = now.ok_or_else(|| no_account(id))?;
-                let then = context.client.balance_at(id, Some(date), Dated::Posted, timeout).await.map_err(failure)?;
+                let then =
+                    context.client.balance_at(id, Some(date), DateBasis::Posted, timeout).await.map_err(failure)?;
                 in_whole_units(Account {
                     debits_posted: then.debits_posted,
                     credits_posted: then.credits_posted,

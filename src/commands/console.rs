@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use clap::Args;
 use drachma_actors::signals::StopSignals;
 use drachma_client::{Identity, Options};
-use drachma_http::{Access, Front};
+use drachma_http::{Access, ServiceConfig};
 use tokio::net::TcpListener;
 
 use tempfile::TempDir;
@@ -50,7 +50,7 @@ pub(crate) async fn console(args: &ConsoleArgs, context: &Context, globals: &Glo
         identity: client.identity().map_or(Identity::None, |file| Identity::File(file.to_owned())),
         ..Options::from(globals.endpoints.iter().cloned().chain(known).collect::<Vec<_>>())
     };
-    let service = drachma_http::service(Front {
+    let service = drachma_http::service(ServiceConfig {
         options,
         access: Access::Console { code },
         is_loopback: true,

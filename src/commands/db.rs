@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use drachma_formats::json::Data;
+use drachma_formats::json::ByteString;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId};
 use drachma_protocol::message::operator::{AccountsCall, KeysCall, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{Balance, Key, Value};
@@ -26,9 +26,9 @@ const PAGE: u32 = 1000;
 
 /// The state of an account or key on a replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Held<V> {
+pub(crate) enum ReplicaValue<V> {
     /// The value, which has changed since the cluster was created.
-    Now(V),
+    Current(V),
     /// The value is still the initial one. For a key, that means that it does not exist.
     Opening,
     /// The node does not respond.
@@ -36,15 +36,15 @@ pub(crate) enum Held<V> {
 }
 
 /// Everything on a replica that differs from the opening state; nothing if its node does not respond.
-type Found<K, V> = Option<BTreeMap<K, V>>;
+type ReplicaChanges<K, V> = Option<BTreeMap<K, V>>;
 
 /// An account or key that differs from its opening state on some replica, with its state on each replica of its group.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Changed<K, V> {
+pub(crate) struct ComparisonRow<K, V> {
     /// The account or key.
-    pub what: K,
+    pub subject: K,
     /// By node.
-    pub replicas: BTreeMap<NodeId, Held<V>>,
+    pub replicas: BTreeMap<NodeId, ReplicaValue<V>>,
 }
 
 /// Shows the changed accounts and then the keys, on each replica of a target.
@@ -83,36 +83,36 @@ pub(crate) async fn db(context: &Context, target: &str) -> Outcome {
 }
 
 /// The findings on each replica of a group.
-type Replicas<K, V> = Vec<(NodeId, Found<K, V>)>;
+type Replicas<K, V> = Vec<(NodeId, ReplicaChanges<K, V>)>;
 
 /// Everything that differs from its opening state on one of these replicas, in order.
-fn changed<K: Clone + Ord, V: Clone>(groups: &BTreeMap<GroupId, Replicas<K, V>>) -> Vec<Changed<K, V>> {
-    let mut changed: Vec<Changed<K, V>> = groups.values().flat_map(|replicas| side_by_side(replicas)).collect();
-    changed.sort_by(|one, other| one.what.cmp(&other.what));
+fn changed<K: Clone + Ord, V: Clone>(groups: &BTreeMap<GroupId, Replicas<K, V>>) -> Vec<ComparisonRow<K, V>> {
+    let mut changed: Vec<ComparisonRow<K, V>> = groups.values().flat_map(|replicas| side_by_side(replicas)).collect();
+    changed.sort_by(|one, other| one.subject.cmp(&other.subject));
     changed
 }
 
-fn side_by_side<K: Clone + Ord, V: Clone>(replicas: &[(NodeId, Found<K, V>)]) -> Vec<Changed<K, V>> {
+fn side_by_side<K: Clone + Ord, V: Clone>(replicas: &[(NodeId, ReplicaChanges<K, V>)]) -> Vec<ComparisonRow<K, V>> {
     let mut all: Vec<&K> = replicas.iter().filter_map(|(_, found)| found.as_ref()).flat_map(BTreeMap::keys).collect();
     all.sort_unstable();
     all.dedup();
-    let held = |subject: &K, found: &Found<K, V>| match found {
-        None => Held::Down,
-        Some(found) => found.get(subject).map_or(Held::Opening, |value| Held::Now(value.clone())),
+    let held = |subject: &K, found: &ReplicaChanges<K, V>| match found {
+        None => ReplicaValue::Down,
+        Some(found) => found.get(subject).map_or(ReplicaValue::Opening, |value| ReplicaValue::Current(value.clone())),
     };
-    let row = |subject: &K| Changed {
-        what: subject.clone(),
+    let row = |subject: &K| ComparisonRow {
+        subject: subject.clone(),
         replicas: replicas.iter().map(|(node, found)| (*node, held(subject, found))).collect(),
     };
     all.into_iter().map(row).collect()
 }
 
-async fn accounts_on(context: &Context, group: GroupId, node: NodeId) -> Found<AccountId, Balance> {
+async fn accounts_on(context: &Context, group: GroupId, node: NodeId) -> ReplicaChanges<AccountId, Balance> {
     let mut found = BTreeMap::new();
     let mut from = Some(0);
     while let Some(position) = from {
         let call = AccountsCall { from: position, limit: PAGE, changed: true, reserved: false };
-        match context.ask(node, group, OperatorCall::Accounts(call)).await {
+        match context.call(node, group, OperatorCall::Accounts(call)).await {
             Ok(OperatorAnswer::Accounts(page)) => {
                 found.extend(page.accounts.iter().map(|account| (account.id, account.balance())));
                 from = page.next;
@@ -123,12 +123,12 @@ async fn accounts_on(context: &Context, group: GroupId, node: NodeId) -> Found<A
     Some(found)
 }
 
-async fn keys_on(context: &Context, group: GroupId, node: NodeId) -> Found<Key, Value> {
+async fn keys_on(context: &Context, group: GroupId, node: NodeId) -> ReplicaChanges<Key, Value> {
     let mut found = BTreeMap::new();
     let mut next = Some((ShardId(0), None));
     while let Some((shard, from)) = next {
         let call = KeysCall { shard, from, limit: PAGE };
-        match context.ask(node, group, OperatorCall::Keys(call)).await {
+        match context.call(node, group, OperatorCall::Keys(call)).await {
             Ok(OperatorAnswer::Keys(page)) => {
                 found.extend(page.rows);
                 next = page.next.map(|(shard, key)| (shard, Some(key)));
@@ -139,12 +139,12 @@ async fn keys_on(context: &Context, group: GroupId, node: NodeId) -> Found<Key, 
     Some(found)
 }
 
-fn account_cell(context: &Context, account: AccountId, held: &Held<Balance>) -> Cell {
+fn account_cell(context: &Context, account: AccountId, held: &ReplicaValue<Balance>) -> Cell {
     match held {
-        Held::Now(balance) => Cell::number(balance),
-        Held::Down => Cell::text("down"),
-        Held::Opening if !context.verified => Cell::text("opening"),
-        Held::Opening => Cell::number(opening(context, account)),
+        ReplicaValue::Current(balance) => Cell::number(balance),
+        ReplicaValue::Down => Cell::text("down"),
+        ReplicaValue::Opening if !context.verified => Cell::text("opening"),
+        ReplicaValue::Opening => Cell::number(opening(context, account)),
     }
 }
 
@@ -153,11 +153,11 @@ fn opening(context: &Context, account: AccountId) -> u128 {
     if made { context.settings.initial_balance() } else { 0 }
 }
 
-fn key_cell(held: &Held<Value>) -> Cell {
+fn key_cell(held: &ReplicaValue<Value>) -> Cell {
     match held {
-        Held::Now(value) => Cell::Text(text::brief(value.as_bytes())),
-        Held::Opening => Cell::Absent,
-        Held::Down => Cell::text("(down)"),
+        ReplicaValue::Current(value) => Cell::Text(text::brief(value.as_bytes())),
+        ReplicaValue::Opening => Cell::Absent,
+        ReplicaValue::Down => Cell::text("(down)"),
     }
 }
 
@@ -179,39 +179,39 @@ struct Values {
     down: Vec<String>,
 }
 
-fn balances(context: &Context, row: &Changed<AccountId, Balance>) -> Balances {
-    let replicas = by_node(row, |held| account_cell(context, row.what, held));
-    Balances { kind: "balances", account: Cell::number(row.what), replicas }
+fn balances(context: &Context, row: &ComparisonRow<AccountId, Balance>) -> Balances {
+    let replicas = by_node(row, |held| account_cell(context, row.subject, held));
+    Balances { kind: "balances", account: Cell::number(row.subject), replicas }
 }
 
-fn values(row: &Changed<Key, Value>) -> Values {
+fn values(row: &ComparisonRow<Key, Value>) -> Values {
     let replicas = by_node(row, |held| match held {
-        Held::Now(value) => Cell::Bytes(value.as_bytes().to_vec()),
-        Held::Opening | Held::Down => Cell::None,
+        ReplicaValue::Current(value) => Cell::Bytes(value.as_bytes().to_vec()),
+        ReplicaValue::Opening | ReplicaValue::Down => Cell::None,
     });
-    let down = row.replicas.iter().filter(|(_, held)| **held == Held::Down).map(|(node, _)| node.to_string());
-    Values { kind: "values", replicas, key: row.what.name(), down: down.collect() }
+    let down = row.replicas.iter().filter(|(_, held)| **held == ReplicaValue::Down).map(|(node, _)| node.to_string());
+    Values { kind: "values", replicas, key: row.subject.name(), down: down.collect() }
 }
 
-fn by_node<K, V>(row: &Changed<K, V>, cell: impl Fn(&Held<V>) -> Cell) -> Object<NodeId, Cell> {
+fn by_node<K, V>(row: &ComparisonRow<K, V>, cell: impl Fn(&ReplicaValue<V>) -> Cell) -> Object<NodeId, Cell> {
     Object(row.replicas.iter().map(|(node, held)| (*node, cell(held))).collect())
 }
 
-fn print_table<K: Name, V>(
+fn print_table<K: RowLabel, V>(
     replicas: &[(GroupId, NodeId)],
     kind: &str,
-    changed: &[Changed<K, V>],
-    cell: impl Fn(&K, &Held<V>) -> Cell,
+    changed: &[ComparisonRow<K, V>],
+    cell: impl Fn(&K, &ReplicaValue<V>) -> Cell,
 ) -> Result<(), Failure> {
     let mut nodes: Vec<NodeId> = replicas.iter().map(|(_, node)| *node).collect();
     nodes.sort_unstable();
     nodes.dedup();
     let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let headers: Vec<&str> = std::iter::once(kind).chain(names.iter().map(String::as_str)).collect();
-    let row = |row: &Changed<K, V>| {
+    let row = |row: &ComparisonRow<K, V>| {
         let held = nodes.iter().map(|node| row.replicas.get(node));
-        let cells = held.map(|held| held.map_or(Cell::None, |held| cell(&row.what, held)));
-        std::iter::once(row.what.name()).chain(cells).collect()
+        let cells = held.map(|held| held.map_or(Cell::None, |held| cell(&row.subject, held)));
+        std::iter::once(row.subject.name()).chain(cells).collect()
     };
     let rows: Vec<Vec<Cell>> = changed.iter().map(row).collect();
     output::print(Format::Table, &headers, &rows)?;
@@ -219,19 +219,19 @@ fn print_table<K: Name, V>(
 }
 
 /// The text in the first column.
-trait Name {
+trait RowLabel {
     fn name(&self) -> Cell;
 }
 
-impl Name for AccountId {
+impl RowLabel for AccountId {
     fn name(&self) -> Cell {
         Cell::number(self)
     }
 }
 
-impl Name for Key {
+impl RowLabel for Key {
     fn name(&self) -> Cell {
-        Data::key(self).into()
+        ByteString::key(self).into()
     }
 }
 
@@ -247,9 +247,12 @@ mod tests {
             (NodeId(2), Some(BTreeMap::new())),
             (NodeId(3), None),
         ]);
-        let expected =
-            BTreeMap::from([(NodeId(1), Held::Now(ten)), (NodeId(2), Held::Opening), (NodeId(3), Held::Down)]);
-        assert_eq!(changed, [Changed { what: AccountId(5), replicas: expected }]);
+        let expected = BTreeMap::from([
+            (NodeId(1), ReplicaValue::Current(ten)),
+            (NodeId(2), ReplicaValue::Opening),
+            (NodeId(3), ReplicaValue::Down),
+        ]);
+        assert_eq!(changed, [ComparisonRow { subject: AccountId(5), replicas: expected }]);
     }
 
     #[test]

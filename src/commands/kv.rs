@@ -3,15 +3,15 @@
 use clap::{Args, Subcommand};
 use drachma_client::ReadAtLevel;
 use drachma_formats::bytes::{self, to_hex};
-use drachma_formats::json::{Data, Entry, Freshness, Table};
+use drachma_formats::json::{ByteString, Entry, Freshness, Table};
 use drachma_http::json::responses;
 use drachma_protocol::model::{
-    Add, Condition, Key, KeyIs, Operation, Put, Reply, SCAN_LIMIT, Scan, Swap, Transaction, Value,
+    Add, Condition, Key, KeyCondition, Operation, Put, Reply, SCAN_LIMIT, Scan, Swap, Transaction, Value,
 };
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
-use crate::cli::level::{LevelArgs, Requests, Unread, WriteArgs};
+use crate::cli::level::{LevelArgs, ReadFailure, RequestSender, WriteArgs};
 use crate::cli::output::{self, Format};
 use crate::cli::{Context, raw, text};
 
@@ -133,7 +133,7 @@ pub(crate) struct ReadArgs {
     #[arg(long)]
     hex: bool,
     #[command(flatten)]
-    at: LevelArgs,
+    consistency: LevelArgs,
 }
 
 /// `drachma kv cas`.
@@ -229,7 +229,7 @@ impl CasArgs {
         match (new, expected, self.absent) {
             (Some(new), expected, absent) if expected.is_none() == absent => {
                 let expected = expected.map(|expected| value(&expected, hex)).transpose()?;
-                let condition = Condition::Is(KeyIs { key: key.clone(), value: expected });
+                let condition = Condition::Is(KeyCondition { key: key.clone(), value: expected });
                 Ok((condition, Operation::Put(Put { key, value: value(&new, hex)? })))
             }
             (_, _, true) => Err("with --absent, `kv cas` takes KEY VALUE".to_owned()),
@@ -254,9 +254,9 @@ impl MputArgs {
     fn conditions(&self) -> Result<Vec<Condition>, String> {
         let mut expected = Vec::new();
         for pair in self.expected.chunks_exact(2) {
-            expected.push(KeyIs { key: bytes::key(&pair[0])?, value: Some(value(&pair[1], self.hex)?) });
+            expected.push(KeyCondition { key: bytes::key(&pair[0])?, value: Some(value(&pair[1], self.hex)?) });
         }
-        expected.extend(self.if_absent.iter().map(|key| KeyIs { key: key.clone(), value: None }));
+        expected.extend(self.if_absent.iter().map(|key| KeyCondition { key: key.clone(), value: None }));
         Ok(expected.into_iter().map(Condition::Is).collect())
     }
 
@@ -294,11 +294,11 @@ pub(crate) async fn keys(context: &Context, command: &KeyCommand) -> Outcome {
 
 /// Exit status 1 if the key does not exist.
 async fn get(context: &Context, key: &Key, request: &ReadArgs) -> Outcome {
-    let requests = Requests::open(context, &request.at)?;
+    let requests = RequestSender::open(context, &request.consistency)?;
     let read = query(&requests, vec![Operation::Get(key.clone())]).await?;
     let value = match &read.replies[..] {
         [Reply::Value(Some(value))] => value,
-        _ => return Err(Failure::failed(format!("key {} does not exist", output::visible_bytes(key.as_bytes())))),
+        _ => return Err(Failure::failed(format!("key {} does not exist", output::printable_bytes(key.as_bytes())))),
     };
     if context.format == Format::Json {
         Page::of(vec![(key, Some(value))], request).print(context.format, requests.freshness(&read))?;
@@ -338,8 +338,8 @@ impl<'a> Page<'a> {
     fn print(&self, format: Format, freshness: Freshness) -> std::io::Result<()> {
         if format == Format::Table {
             let entries = self.entries.iter().map(|&(key, value)| Entry {
-                key: Data::key(key).hex_if(self.hex_keys),
-                value: Data::value(value).hex_if(self.hex_values),
+                key: ByteString::key(key).hex_if(self.hex_keys),
+                value: ByteString::value(value).hex_if(self.hex_values),
             });
             return output::print_table(format, Table::of(entries).with(freshness));
         }
@@ -357,7 +357,7 @@ impl<'a> Page<'a> {
 
 /// Exit status 1 if the values are too large together.
 async fn mget(context: &Context, keys: &[Key], request: &ReadArgs) -> Outcome {
-    let requests = Requests::open(context, &request.at)?;
+    let requests = RequestSender::open(context, &request.consistency)?;
     let read = query(&requests, keys.iter().map(|key| Operation::Get(key.clone())).collect()).await?;
     let values = read.replies.iter().map(|reply| if let Reply::Value(value) = reply { value.as_ref() } else { None });
     Page::of(keys.iter().zip(values).collect(), request).print(context.format, requests.freshness(&read))?;
@@ -366,7 +366,7 @@ async fn mget(context: &Context, keys: &[Key], request: &ReadArgs) -> Outcome {
 
 async fn scan(context: &Context, args: &ScanArgs, request: &ReadArgs) -> Outcome {
     let scan = args.scan().map_err(Failure::usage)?;
-    let requests = Requests::open(context, &request.at)?;
+    let requests = RequestSender::open(context, &request.consistency)?;
     let read = query(&requests, vec![Operation::Scan(scan)]).await?;
     let Some(Reply::Rows(found)) = read.replies.first() else {
         return Err(Failure::unavailable("unexpected response from a node; does it run another version?"));
@@ -384,14 +384,14 @@ async fn scan(context: &Context, args: &ScanArgs, request: &ReadArgs) -> Outcome
     Ok(requests.exit(Exit::Done, read.level_met))
 }
 
-async fn query(requests: &Requests<'_>, operations: Vec<Operation>) -> Result<ReadAtLevel, Failure> {
+async fn query(requests: &RequestSender<'_>, operations: Vec<Operation>) -> Result<ReadAtLevel, Failure> {
     let transaction = Transaction { operations, ..Transaction::default() };
-    if let Some(fault) = raw::fault(&transaction) {
+    if let Some(fault) = raw::validation_error(&transaction) {
         return Err(Failure::usage(fault));
     }
     let read = requests.query(&transaction.operations).await.map_err(|unread| match unread {
-        Unread::Status(status) => raw::not_read(status),
-        Unread::Failure(failure) => failure,
+        ReadFailure::Status(status) => raw::read_failure(status),
+        ReadFailure::Failure(failure) => failure,
     })?;
     if read.replies.len() == transaction.operations.len() {
         Ok(read)
@@ -403,8 +403,8 @@ async fn query(requests: &Requests<'_>, operations: Vec<Operation>) -> Result<Re
 async fn write(context: &Context, command: &KeyCommand, request: &WriteArgs) -> Outcome {
     let mut transaction = Transaction { id: raw::id(request.id), ..Transaction::default() };
     command.clone().add_to(&mut transaction).map_err(Failure::usage)?;
-    let requests = Requests::open(context, &request.at)?;
-    let done = raw::carry_out(&requests, &transaction).await?;
+    let requests = RequestSender::open(context, &request.consistency)?;
+    let done = raw::execute(&requests, &transaction).await?;
     let reply = done.answer.replies.as_deref().and_then(<[Reply]>::first);
-    raw::outcome(context, &requests, (&transaction, &done), reply).await
+    raw::report_transaction(context, &requests, (&transaction, &done), reply).await
 }

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use drachma_admin::{Error, leader, placement};
 use drachma_protocol::ids::{GroupId, NodeId};
 
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell};
 use crate::cli::{Context, advice};
@@ -33,7 +33,7 @@ pub(crate) enum LeaderCommand {
 
 impl LeaderArgs {
     pub(crate) fn action(self) -> Action {
-        Action::connected(Needs::Operator, async move |context, _| match self.command {
+        Action::connected(Requires::Operator, async move |context, _| match self.command {
             None => leader(context).await,
             Some(LeaderCommand::Move { group, node }) => move_to(context, group, node).await,
         })
@@ -77,7 +77,7 @@ pub(crate) async fn move_to(context: &Context, group: GroupId, node: NodeId) -> 
     let done = leader::transfer(&context.admin(), group, node).await.map_err(|error| match error {
         Error::NoSuchGroup { .. } => Failure::usage(format!("there is no group {group} in the cluster")),
         Error::NoSuchNode(_) => Failure::usage(error),
-        error => advice::of_repeated_order(error),
+        error => advice::failure_after_retries(error),
     })?;
     if done.from == node {
         output::remark(format!("{node} already leads {group}"));

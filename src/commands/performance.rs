@@ -1,6 +1,6 @@
 //! `drachma performance`: shows request rates and latencies.
 
-use drachma_config::Node;
+use drachma_config::NodeSettings;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 
@@ -19,8 +19,8 @@ pub(crate) async fn performance(context: &Context) -> Outcome {
     let mut rows = Vec::new();
     let mut exit = Exit::Done;
     let nodes = &context.topology().nodes;
-    let call = |node: &Node| (node.id, GroupId::NONE, OperatorCall::Performance(NoArguments {}));
-    let answers = context.ask_all(nodes.iter().map(call).collect());
+    let call = |node: &NodeSettings| (node.id, GroupId::NONE, OperatorCall::Performance(NoArguments {}));
+    let answers = context.call_all(nodes.iter().map(call).collect());
     let (answers, work) = tokio::join!(answers, crate::cli::background::background_work(context));
     for (node, answer) in nodes.iter().zip(answers) {
         let Ok(OperatorAnswer::Performance(performance)) = answer else {

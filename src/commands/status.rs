@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
-use drachma_admin::health::{Health, Reports};
-use drachma_admin::placement::Overview;
-use drachma_admin::replicas::{self, Absence, Group, Replica};
-use drachma_admin::{Role, Standing, node};
+use drachma_admin::health::{Health, ProblemReports};
+use drachma_admin::placement::PlacementOverview;
+use drachma_admin::replicas::{self, Absence, SurveyedGroup, SurveyedReplica};
+use drachma_admin::{MemberState, Role, node};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderPhase, NodeStatus};
 use drachma_protocol::model::Members;
@@ -15,7 +15,7 @@ use drachma_protocol::model::Members;
 use crate::cli::background::moves;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::{Context, advice, outlook};
+use crate::cli::{Context, advice, placement_status};
 
 /// `drachma status`.
 #[derive(Args, Clone, Copy, Debug)]
@@ -25,8 +25,9 @@ pub(crate) struct StatusArgs {
     pub actors: bool,
 }
 
-const REPLICAS: [&str; 9] = ["group", "node", "state", "ballot", "length", "chosen", "applied", "waiting", "remark"];
-const ACTORS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
+const REPLICA_COLUMNS: [&str; 9] =
+    ["group", "node", "state", "ballot", "length", "chosen", "applied", "waiting", "remark"];
+const ACTOR_COLUMNS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
 /// Maximum wait for the zones, which only improve a hint.
 const ZONES_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -39,14 +40,14 @@ pub(crate) async fn status(context: &Context, actors: bool) -> Outcome {
     let exit = if actors {
         let admin = &context.admin();
         let (rows, health) = tokio::join!(actor_rows(context), Health::take(admin));
-        output::print(context.format, &ACTORS, &rows)?;
+        output::print(context.format, &ACTOR_COLUMNS, &rows)?;
         report_outages(&health.groups, &health.reports, context.format)
     } else {
         show_replicas(context).await?
     };
     if let Some(file) = context.client.identity()
         && let Ok(own) = drachma_tls::Credentials::load(file)
-        && let Some(expires) = own.due().map(drachma_tls::expiry)
+        && let Some(expires) = own.due().map(drachma_tls::expiry_warning)
     {
         output::remark(format!(
             "warning: {}: a certificate {expires}; see `drachma access cert --help`",
@@ -60,7 +61,7 @@ pub(crate) async fn status(context: &Context, actors: bool) -> Outcome {
 async fn show_replicas(context: &Context) -> Outcome {
     let admin = &context.admin();
     let (health, moves, nodes, overview) =
-        tokio::join!(Health::take(admin), moves(admin), node::statuses(admin), Overview::take(admin));
+        tokio::join!(Health::take(admin), moves(admin), node::statuses(admin), PlacementOverview::take(admin));
     let placement_outage = health.placement_outage();
     let Health { groups, placement, reports, .. } = health;
 
@@ -76,7 +77,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     }
     let all = context.topology().nodes.iter().map(|node| (node.id, nodes.get(&node.id))).collect::<Vec<_>>();
     let erased = erasure(&all);
-    let mut headers = REPLICAS.to_vec();
+    let mut headers = REPLICA_COLUMNS.to_vec();
     // Like the cursor of a page, this is in the last row, so that every line stays a replica.
     if let (Format::Json, Some((date, except)), Some(last)) = (context.format, &erased, rows.last_mut()) {
         headers.extend(["erased_before", "erased_except"]);
@@ -84,7 +85,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     }
     output::print(context.format, &headers, &rows)?;
     if context.format == Format::Table {
-        for line in overview.iter().flat_map(outlook::summary).chain(erased.map(erasure_line)) {
+        for line in overview.iter().flat_map(placement_status::summary).chain(erased.map(erasure_line)) {
             output::remark(line);
         }
     }
@@ -94,13 +95,13 @@ async fn show_replicas(context: &Context) -> Outcome {
     {
         output::remark(format!("hint: {unfinished}"));
     }
-    let versions = groups.iter().chain(&placement).filter_map(|group| Some(group.members.as_ref()?.level));
-    if let Some((lowest, known)) = versions.min().zip(nodes.values().map(|status| status.known_level).max())
+    let versions = groups.iter().chain(&placement).filter_map(|group| Some(group.members.as_ref()?.format_version));
+    if let Some((lowest, known)) = versions.min().zip(nodes.values().map(|status| status.supported_format).max())
         && lowest < known
     {
         output::remark(advice::unfinished_upgrade(known));
     }
-    for hint in hints(context, &groups, &nodes).await {
+    for hint in replacement_hints(context, &groups, &nodes).await {
         output::remark(hint);
     }
     if let Some(hint) = placement.and_then(|group| growth_hint(&group, nodes.keys().copied())) {
@@ -110,7 +111,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     if let Some(outage) = placement_outage {
         output::remark(format!(
             "warning: the placement group is down ({}); {}",
-            output::visible(&outage.detail),
+            output::printable(&outage.detail),
             outage.advice
         ));
     }
@@ -132,10 +133,10 @@ fn erasure_line((date, others): (u64, Vec<NodeId>)) -> String {
 }
 
 /// Prints an error for each data group that does not serve.
-fn report_outages(groups: &[Group], reports: &Reports, format: Format) -> Exit {
+fn report_outages(groups: &[SurveyedGroup], reports: &ProblemReports, format: Format) -> Exit {
     let mut exit = Exit::Done;
     for (group, reason) in groups.iter().filter_map(|group| Some((group.id, reports.outage(group)?))) {
-        let failure = Failure::unavailable(format!("{group} does not serve: {}", output::visible(&reason)));
+        let failure = Failure::unavailable(format!("{group} does not serve: {}", output::printable(&reason)));
         exit = failure.hint(advice::RUNBOOK).report(format);
     }
     exit
@@ -143,10 +144,14 @@ fn report_outages(groups: &[Group], reports: &Reports, format: Format) -> Exit {
 
 /// The command that replaces a node that is down, if possible by one of its zone. A group without a leader cannot
 /// replace any.
-async fn hints(context: &Context, groups: &[Group], up: &BTreeMap<NodeId, NodeStatus>) -> Vec<String> {
-    let has = |group: &Group, node: NodeId| group.replicas.iter().any(|replica| replica.node == node);
+async fn replacement_hints(
+    context: &Context,
+    groups: &[SurveyedGroup],
+    up: &BTreeMap<NodeId, NodeStatus>,
+) -> Vec<String> {
+    let has = |group: &SurveyedGroup, node: NodeId| group.replicas.iter().any(|replica| replica.node == node);
     let is_dead =
-        |replica: &&Replica| matches!(replica.standing, Standing::Member(_)) && !up.contains_key(&replica.node);
+        |replica: &&SurveyedReplica| matches!(replica.state, MemberState::Member(_)) && !up.contains_key(&replica.node);
     let mut dead: BTreeSet<NodeId> =
         groups.iter().flat_map(|group| &group.replicas).filter(is_dead).map(|replica| replica.node).collect();
     let is_replaceable = |node: NodeId| groups.iter().all(|group| !has(group, node) || group.leader().is_some());
@@ -171,7 +176,7 @@ async fn hints(context: &Context, groups: &[Group], up: &BTreeMap<NodeId, NodeSt
 
 /// The command that gives the placement group three voters, if it has fewer and enough nodes are `up`. It never grows
 /// by itself.
-fn growth_hint(placement: &Group, up: impl Iterator<Item = NodeId>) -> Option<String> {
+fn growth_hint(placement: &SurveyedGroup, up: impl Iterator<Item = NodeId>) -> Option<String> {
     let members = placement.members.as_ref().filter(|members| members.is_settled())?;
     let missing = 3_usize.saturating_sub(members.voters.len());
     let new: Vec<String> = up.filter(|node| members.voter(*node).is_none()).map(|node| node.to_string()).collect();
@@ -183,13 +188,13 @@ fn growth_hint(placement: &Group, up: impl Iterator<Item = NodeId>) -> Option<St
 }
 
 /// A replica's part in a change of members, its lag if it does not vote, and what a witness has to keep.
-fn member_remarks(group: &Group, replica: &Replica) -> Vec<String> {
-    let mut remarks: Vec<_> = replica.standing.change().into_iter().collect();
-    if matches!(replica.standing, Standing::Joining(_) | Standing::Member(Role::ReadOnly)) {
+fn member_remarks(group: &SurveyedGroup, replica: &SurveyedReplica) -> Vec<String> {
+    let mut remarks: Vec<_> = replica.state.describe_change().into_iter().collect();
+    if matches!(replica.state, MemberState::Joining(_) | MemberState::Member(Role::ReadOnly)) {
         remarks.extend(group.lag(replica.node).filter(|lag| *lag > 0).map(|lag| format!("{lag} entries behind")));
     }
     if group.leader().is_some_and(|(leader, _)| leader == replica.node) {
-        remarks.extend(group.members.as_ref().and_then(Members::in_progress));
+        remarks.extend(group.members.as_ref().and_then(Members::describe_change));
     }
     let Some(status) = replica.status.as_ref().filter(|status| status.witness) else { return remarks };
     let is_down = |node: &NodeId| group.replicas.iter().any(|other| other.node == *node && other.status.is_none());
@@ -203,20 +208,20 @@ fn member_remarks(group: &Group, replica: &Replica) -> Vec<String> {
 
 fn replica_row(
     group: GroupId,
-    Replica { node, standing: member_state, status, leader }: &Replica,
+    SurveyedReplica { node, state: member_state, status, leader }: &SurveyedReplica,
     absence: Absence,
     remarks: Vec<String>,
 ) -> Vec<Cell> {
     let Some(replica) = status else {
         let mut row = vec![Cell::text(group), Cell::text(node), Cell::text(absence)];
-        row.resize(REPLICAS.len() - 1, Cell::None);
-        let role = (*member_state != Standing::Member(Role::Voter)).then(|| member_state.role());
+        row.resize(REPLICA_COLUMNS.len() - 1, Cell::None);
+        let role = (*member_state != MemberState::Member(Role::Voter)).then(|| member_state.role());
         let remarks: Vec<String> = role.into_iter().chain(remarks).collect();
         row.push(if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) });
         return row;
     };
     let leader = leader.as_ref();
-    let may_lead = matches!(member_state, Standing::Member(Role::Voter) | Standing::Leaving(Role::Voter));
+    let may_lead = matches!(member_state, MemberState::Member(Role::Voter) | MemberState::Leaving(Role::Voter));
     let remark = if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) };
     let state = if may_lead {
         Cell::text(leader.map_or("unknown", |leader| phase(leader.phase)))
@@ -280,15 +285,25 @@ mod tests {
 
     fn node_status(node: NodeId, counters: Vec<Counter>) -> NodeStatus {
         let (actors, version, memory) = Default::default();
-        NodeStatus { node, process: 0, uptime: 0, actors, counters, version, known_level: 1, memory, erasure: None }
+        NodeStatus {
+            node,
+            process: 0,
+            uptime: 0,
+            actors,
+            counters,
+            version,
+            supported_format: 1,
+            memory,
+            erasure: None,
+        }
     }
 
     #[test]
     fn a_small_placement_group_is_told_to_grow_once_there_are_three_nodes() {
         let hint = |voters: u16, nodes: u16| {
             let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(1) };
-            let members = Some(Members::first((1..=voters).map(member).collect()));
-            let group = Group { id: GroupId(0), is_placement: true, members, replicas: Vec::new() };
+            let members = Some(Members::initial((1..=voters).map(member).collect()));
+            let group = SurveyedGroup { id: GroupId(0), is_placement: true, members, replicas: Vec::new() };
             growth_hint(&group, (1..=nodes).map(NodeId))
         };
         assert_eq!([hint(1, 2), hint(3, 9)], [None, None]);

@@ -6,9 +6,9 @@ use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{Operation, Transfer};
 
 use crate::cli::accounts::NUMBERED_LEDGER;
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Failure, Outcome};
-use crate::cli::level::{LevelArgs, Requests};
+use crate::cli::level::{LevelArgs, RequestSender};
 use crate::cli::{Context, raw, rights};
 
 /// `drachma transfer`.
@@ -40,7 +40,7 @@ fn whole_number<T: Literal>(word: &str) -> Result<T, String> {
 
 impl TransferArgs {
     pub(crate) fn action(self) -> Result<Action, Failure> {
-        Ok(Action::connected(Needs::Data, async move |context, _| transfer(context, self).await))
+        Ok(Action::connected(Requires::Data, async move |context, _| transfer(context, self).await))
     }
 }
 
@@ -50,8 +50,8 @@ async fn transfer(context: &Context, args: TransferArgs) -> Outcome {
     let TransferArgs { debit, credit, amount: Amount(amount), id, code, level } = args;
     let id = id.unwrap_or_else(drachma_client::new_id);
     let transfer = Transfer { id, debit, credit, amount, ledger: NUMBERED_LEDGER, code, ..Transfer::default() };
-    let requests = Requests::open(context, &level)?;
+    let requests = RequestSender::open(context, &level)?;
     let done = requests.transfer(transfer).await?;
     rights::explain(context, done.answer.status, &[Operation::Transfer(transfer)]).await;
-    raw::told(context, &requests, TxnId { id, first: debit }, &done).await
+    raw::report_transfer(context, &requests, TxnId { id, first: debit }, &done).await
 }

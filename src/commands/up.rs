@@ -13,19 +13,19 @@ use drachma_client::Client;
 use drachma_client::books::Books;
 use drachma_config::address::split;
 use drachma_config::{Settings, TlsMode};
-use drachma_protocol::bootstrap::Refusal;
+use drachma_protocol::bootstrap::InitRefusal;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::LedgerDefinition;
 
 use crate::cli::confirm::confirm;
-use crate::cli::context::warn;
+use crate::cli::context::print_config_warnings;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::startup::{READY, bring_up};
+use crate::cli::startup::{READY_TIMEOUT, bring_up};
 use crate::cli::{block_on, data_dir, settings, users};
-use crate::local::bootstrap::{Record, explain};
-use crate::local::{DirectoryLock, LocalCluster, LocalOptions, Variant, data, http_port, ports};
+use crate::local::bootstrap::{ClusterIdFile, explain};
+use crate::local::{ConfigOverrides, DirectoryLock, LocalCluster, LocalOptions, data, http_port, ports};
 
 /// `drachma up`.
 #[derive(Args, Clone, Debug)]
@@ -69,13 +69,13 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
     let written = Settings::load(globals.config.as_deref())?;
     let data = data_dir(globals, &written);
     let lock = DirectoryLock::create(&data)?;
-    let variant = variant(&written, &data, &args)?;
-    let settings = variant.apply(written.clone()).inspect(warn)?;
+    let variant = config_overrides(&written, &data, &args)?;
+    let settings = variant.apply(written.clone()).inspect(print_config_warnings)?;
     // With --port the user expects HTTP at that port. Otherwise the cluster can do without.
     let needs_http = variant.port.is_some();
     let mut cluster =
         LocalCluster::create(settings, data, LocalOptions::detached())?.with_identity(globals.identity.clone());
-    ports_are_free(cluster.settings(), needs_http)?;
+    check_ports_free(cluster.settings(), needs_http)?;
     let old = prepare(&mut cluster, &args)?;
     variant.save(&written, cluster.data())?;
     if args.port.is_some() {
@@ -86,7 +86,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         for warning in cluster.settings().missing_read_only() {
             output::remark(format!("warning: {warning}"));
         }
-        users::remark_on_first_users(cluster.settings(), &cluster.tls());
+        users::warn_of_inherited_users(cluster.settings(), &cluster.tls());
     }
     if let Some(warning) = cluster.settings().unused_http(true) {
         output::remark(format!("warning: {warning}"));
@@ -105,7 +105,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         let mut stop = StopSignals::new()?;
         let began = Instant::now();
         let started = tokio::select! {
-            started = bring_up(&mut cluster, globals.timeout.unwrap_or(READY)) => started.map(|()| true),
+            started = bring_up(&mut cluster, globals.timeout.unwrap_or(READY_TIMEOUT)) => started.map(|()| true),
             () = stop.wait() => Ok(false),
         };
         match started {
@@ -120,7 +120,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
             }
         }
 
-        if let Err(failure) = users::complete_owner_token(&cluster).await {
+        if let Err(failure) = users::ensure_owner_token(&cluster).await {
             output::remark(format!("warning: cannot create a token for the owner: {}", failure.message));
         }
         let took = began.elapsed();
@@ -143,7 +143,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
 fn join(mut cluster: LocalCluster, args: &UpArgs, globals: &Globals) -> Outcome {
     let nodes = &args.join;
     let zone = args.zone.as_deref();
-    block_on(async { Ok(cluster.add_nodes_in(zone, nodes, globals.timeout.unwrap_or(READY)).await?) })?;
+    block_on(async { Ok(cluster.add_nodes_in(zone, nodes, globals.timeout.unwrap_or(READY_TIMEOUT)).await?) })?;
     let row = |node: &NodeId| {
         vec![Cell::text(node), Cell::maybe(cluster.settings().node_address(*node)), Cell::text("joined")]
     };
@@ -152,11 +152,12 @@ fn join(mut cluster: LocalCluster, args: &UpArgs, globals: &Globals) -> Outcome 
 }
 
 /// The options of this start, together with those that the data directory keeps.
-fn variant(written: &Settings, data: &Path, args: &UpArgs) -> Result<Variant, Failure> {
-    let kept = if args.fresh { Variant::default() } else { Variant::load(written, data)? };
+fn config_overrides(written: &Settings, data: &Path, args: &UpArgs) -> Result<ConfigOverrides, Failure> {
+    let kept = if args.fresh { ConfigOverrides::default() } else { ConfigOverrides::load(written, data)? };
     // A host of a larger cluster has only one directory, so the map in it decides.
     let has_several = || -> Result<bool, Failure> {
-        Ok(!data::inspect(written, data)?.filled.is_empty() && data::joined_by_all(written, data)?.nodes().len() > 1)
+        Ok(!data::inspect(written, data)?.non_empty.is_empty()
+            && data::settings_from_all(written, data)?.nodes().len() > 1)
     };
     if args.single && !args.fresh && !kept.single && has_several()? {
         return Err(Failure::usage(format!(
@@ -165,17 +166,17 @@ fn variant(written: &Settings, data: &Path, args: &UpArgs) -> Result<Variant, Fa
         ))
         .hint("start it without --single; or add --fresh to delete it, or --data DIR to keep both"));
     }
-    let overrides = Variant { single: args.single || kept.single, port: args.port.or(kept.port) };
+    let overrides = ConfigOverrides { single: args.single || kept.single, port: args.port.or(kept.port) };
     if overrides.port != Some(0) {
         return Ok(overrides);
     }
-    let unmoved = Variant { port: None, ..overrides }.apply(written.clone())?;
+    let unmoved = ConfigOverrides { port: None, ..overrides }.apply(written.clone())?;
     let needed = |port| {
         let all = listeners(&unmoved.clone().at_port(port).ok()?, true).ok()?;
         Some(all.iter().map(|(address, _)| split(address).1).collect())
     };
     let port = ports::find(crate::id::random()? as u64, needed);
-    Ok(Variant {
+    Ok(ConfigOverrides {
         port: Some(port.ok_or_else(|| Failure::usage("found no free ports; name one with --port"))?),
         ..overrides
     })
@@ -204,7 +205,7 @@ fn listeners(settings: &Settings, with_http: bool) -> Result<Vec<(String, String
 }
 
 /// Usually nodes cannot start because another cluster, started in a different directory, uses the same ports.
-fn ports_are_free(settings: &Settings, with_http: bool) -> Result<(), Failure> {
+fn check_ports_free(settings: &Settings, with_http: bool) -> Result<(), Failure> {
     let taken = |address: &str| TcpListener::bind(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
     let Some((address, consequence)) = listeners(settings, with_http)?.into_iter().find(|(address, _)| taken(address))
     else {
@@ -222,9 +223,9 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
     if !args.fresh && cluster.is_half_created() {
         return Ok(OldData::None);
     }
-    if found.filled.is_empty() {
+    if found.non_empty.is_empty() {
         if !args.fresh {
-            refuse_recorded(cluster)?;
+            refuse_if_recorded(cluster)?;
         }
         cluster.erase()?;
         return Ok(OldData::None);
@@ -233,36 +234,36 @@ fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure
         if !args.yes {
             confirm(&format!(
                 "this deletes the data of {} in {}",
-                output::list(&found.filled),
+                output::list(&found.non_empty),
                 cluster.data().display()
             ))?;
         }
         cluster.erase()?;
         return Ok(OldData::Deleted);
     }
-    for node in &found.filled {
+    for node in &found.non_empty {
         storage::refuse_collected(&data::directory(cluster.data(), *node)).map_err(Failure::usage)?;
     }
-    cluster.join()?;
-    warn(cluster.settings());
+    cluster.adopt_stored_settings()?;
+    print_config_warnings(cluster.settings());
     // New nodes in the configuration do not belong to the cluster, so they have not lost anything.
     let mut found = data::inspect(cluster.settings(), cluster.data())?;
     found.empty.retain(|node| data::is_local(cluster.settings(), cluster.data(), *node));
     if !found.empty.is_empty() {
-        return Err(partly(cluster.data(), &found));
+        return Err(missing_disks(cluster.data(), &found));
     }
     Ok(OldData::Kept)
 }
 
 /// Volumes that are not mounted must not lead to a new, empty ledger.
-fn refuse_recorded(cluster: &LocalCluster) -> Result<(), Failure> {
+fn refuse_if_recorded(cluster: &LocalCluster) -> Result<(), Failure> {
     let settings = cluster.settings();
     let mut recorded = settings.known_id().map(|id| (id, settings.origin().into()));
-    for record in [cluster.record(), Record::beside(settings.origin())] {
+    for record in [cluster.id_file(), ClusterIdFile::beside(settings.origin())] {
         recorded = recorded.or(record.read(settings)?.map(|id| (id, record.0)));
     }
     let Some((id, file)) = recorded else { return Ok(()) };
-    Err(Failure::usage(explain(&Refusal::Recorded(id), settings, &file)).hint(format!(
+    Err(Failure::usage(explain(&InitRefusal::Recorded(id), settings, &file)).hint(format!(
         "mount the nodes' volumes in {}. Only for a new, empty ledger, use `drachma up --fresh`",
         cluster.data().display()
     )))
@@ -270,11 +271,11 @@ fn refuse_recorded(cluster: &LocalCluster) -> Result<(), Failure> {
 
 /// The failure if only some nodes have data. The others are not formatted, because a node that has lost its disk must
 /// not vote as if it had promised nothing.
-fn partly(root: &Path, found: &data::Inventory) -> Failure {
+fn missing_disks(root: &Path, found: &data::Inventory) -> Failure {
     Failure::usage(format!(
         "{}: found data of {}, but none of {}; a disk was lost, or is not mounted",
         root.display(),
-        output::list(&found.filled),
+        output::list(&found.non_empty),
         output::list(&found.empty)
     ))
     .hint(
@@ -292,7 +293,7 @@ async fn define_demo(cluster: &LocalCluster) -> bool {
     // A restored cluster has the ledgers of its backup, and does not serve before it is filled.
     let is_sample = settings.name() == "sample" && !settings.is_restored();
     let (true, Ok(name)) = (is_sample && has_accounts, "demo".parse()) else { return false };
-    let Ok(client) = Client::connect(cluster.client_options(Some(READY))).await else { return false };
+    let Ok(client) = Client::connect(cluster.client_options(Some(READY_TIMEOUT))).await else { return false };
     Books::new(client).define(&LedgerDefinition { name, number: 1, scale: 0 }, None).await.is_ok()
 }
 
@@ -334,7 +335,7 @@ impl OldData {
         }
     }
 
-    fn told(self, data: &Path) -> String {
+    fn describe(self, data: &Path) -> String {
         let data = data.display();
         match self {
             OldData::None => format!("Created a new cluster in {data}"),
@@ -373,7 +374,7 @@ fn announce(
     for warning in settings.layout_warnings().iter().filter(|_| !matches!(old, OldData::Kept)) {
         output::remark(format!("warning: {}: {warning}", settings.origin()));
     }
-    output::line(old.told(cluster.data()))?;
+    output::line(old.describe(cluster.data()))?;
     output::line(format!("up: {nodes}, {groups}, every group has a leader ({} ms)", took.as_millis()))?;
     if let Some(first) = settings.nodes().first() {
         output::line(format!("Endpoint: {} ({}; for --endpoints and the Rust client)", first.address, first.id))?;

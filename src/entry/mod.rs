@@ -5,15 +5,15 @@ mod init;
 use std::process::ExitCode;
 
 use crate::cli::action::Action;
-use crate::cli::{ask, parsing};
+use crate::cli::{parsing, run_connected};
 use crate::commands::node::NodeArgs;
-use crate::program::{Cli, Command, Task, moved};
+use crate::program::{Cli, Command, Task, renamed};
 use crate::{run, shell};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let words: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
-    if let Err(failure) = moved::check(&words) {
+    if let Err(failure) = renamed::check(&words) {
         return failure.report(parsing::error_format()).into();
     }
     let Cli { globals, command } = match parsing::command_line(None) {
@@ -32,7 +32,9 @@ pub fn main() -> ExitCode {
         Task::Run(args) => run::run(&args, &globals),
         Task::Shell(args) => shell::shell(&args, &globals),
         Task::Action(Action::Standalone(run)) => run(&globals),
-        Task::Action(Action::Connected(action)) => ask(&globals, async |context| action.run(context, &globals).await),
+        Task::Action(Action::Connected(action)) => {
+            run_connected(&globals, async |context| action.run(context, &globals).await)
+        }
     });
     let exit = outcome.unwrap_or_else(|failure| failure.report(globals.output));
     drachma_actors::logging::flush();

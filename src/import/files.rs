@@ -21,13 +21,13 @@ pub(crate) struct RowPosition<'a> {
 
 impl RowPosition<'_> {
     /// Attributes a failure to this row.
-    pub(crate) fn blame(self, failure: impl Into<Failure>) -> Failure {
-        Failure { at: Some(format!("{}:{}", self.file, self.line)), ..failure.into() }
+    pub(crate) fn locate(self, failure: impl Into<Failure>) -> Failure {
+        Failure { location: Some(format!("{}:{}", self.file, self.line)), ..failure.into() }
     }
 
     /// The failure for an invalid row.
     pub(crate) fn invalid(self, message: impl Display) -> Failure {
-        self.blame(Failure::usage(message))
+        self.locate(Failure::usage(message))
     }
 }
 

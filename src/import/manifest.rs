@@ -23,7 +23,7 @@ use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::model::{Condition, Naming, Outcome, Reason, RecordReply, Transaction};
 
 use super::markers::Markers;
-use super::{GENERATED, LOOKUP_ROWS};
+use super::{GENERATED_SUFFIX, LOOKUP_ROWS};
 use crate::cli::exit::Failure;
 
 const PAGE_HEADER: &str = "drachma manifest 1\n";
@@ -34,28 +34,28 @@ const PAGE_BYTES: usize = 64 * 1024;
 /// The number of rows that a refusal names.
 const ROWS_SHOWN: usize = 20;
 /// A run may give its rows a very short deadline, but cannot start without its manifest.
-const SHORTEST_TIMEOUT: Duration = Duration::from_secs(5);
+const MIN_TIMEOUT: Duration = Duration::from_secs(5);
 const NEEDED_RIGHTS: &str = "the user needs the role poster and a prefix of names; see `drachma access whoami`";
 /// The delay after a concurrent run has taken the name of a page.
-const RACE_PAUSE: Duration = Duration::from_millis(20);
+const CONFLICT_BACKOFF: Duration = Duration::from_millis(20);
 
 /// A row as the manifest has it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ManifestEntry {
-    /// Its [`row_id`](super::row_id), or its [`own_fingerprint`](super::own_fingerprint).
+    /// Its [`row_id`](super::row_id), or its [`explicit_fingerprint`](super::explicit_fingerprint).
     pub(crate) fingerprint: u128,
     /// Its line when it was added. Only messages use it.
     pub(crate) line: usize,
     /// False for the transfers of a scenario, which have ids.
     pub(crate) is_named: bool,
     /// Its name or id, if that is from the file.
-    pub(crate) own: Option<Box<str>>,
+    pub(crate) explicit_id: Option<Box<str>>,
 }
 
 impl ManifestEntry {
     /// The name or id under which it is sent.
     pub(crate) fn name(&self, run_id: &str) -> String {
-        match &self.own {
+        match &self.explicit_id {
             Some(own) => own.to_string(),
             None if self.is_named => format!("{run_id}:{:032x}", self.fingerprint),
             None => TransferId(self.fingerprint).to_string(),
@@ -64,7 +64,7 @@ impl ManifestEntry {
 
     pub(super) fn encode(&self) -> String {
         let kind = if self.is_named { "name" } else { "id" };
-        format!("{:032x} {} {kind} {}\n", self.fingerprint, self.line, self.own.as_deref().unwrap_or_default())
+        format!("{:032x} {} {kind} {}\n", self.fingerprint, self.line, self.explicit_id.as_deref().unwrap_or_default())
     }
 
     fn decode(text: &str) -> Option<ManifestEntry> {
@@ -74,7 +74,7 @@ impl ManifestEntry {
             fingerprint: u128::from_str_radix(fingerprint, 16).ok()?,
             line: line.parse().ok()?,
             is_named: kind == "name",
-            own: (!own.is_empty()).then(|| own.into()),
+            explicit_id: (!own.is_empty()).then(|| own.into()),
         })
     }
 }
@@ -119,7 +119,7 @@ enum Gap {
 /// Exit status 2 if a row has changed or is missing, 1 if the user lacks a right, 3 if a request takes longer than
 /// `timeout`.
 pub(crate) async fn register(books: &Books, run: &PlannedRun<'_>, timeout: Duration) -> Result<(), Failure> {
-    let timeout = timeout.max(SHORTEST_TIMEOUT);
+    let timeout = timeout.max(MIN_TIMEOUT);
     let mut manifest = Manifest {
         books,
         run,
@@ -300,7 +300,7 @@ impl<'a> Manifest<'a> {
                 self.count_page(is_last);
                 rest = rows.as_slice();
             } else {
-                tokio::time::sleep(RACE_PAUSE).await;
+                tokio::time::sleep(CONFLICT_BACKOFF).await;
                 self.check_new_pages().await?;
             }
             if self.next_page > page {
@@ -331,7 +331,7 @@ impl<'a> Manifest<'a> {
 
     /// Looks for evidence that rows were sent which the manifest does not list.
     async fn find_gap(&self) -> Result<Option<Gap>, Status> {
-        if self.revisions == 0 && self.run.id.ends_with(GENERATED) {
+        if self.revisions == 0 && self.run.id.ends_with(GENERATED_SUFFIX) {
             return Ok(Some(Gap::MissingPages));
         }
         let origin = self.books.client().origin(Some(self.timeout)).await.map_err(|error| match error {
@@ -421,7 +421,7 @@ impl<'a> Manifest<'a> {
 
     /// Describes the outcome and the first transfer of a named row, if they can be read.
     async fn details(&self, name: &str) -> Option<String> {
-        let receipt = match self.books.get(&name.parse().ok()?, Some(SHORTEST_TIMEOUT)).await {
+        let receipt = match self.books.get(&name.parse().ok()?, Some(MIN_TIMEOUT)).await {
             Ok(details) => details.receipt,
             Err(error) => {
                 return (error.code() == Some(Code::NoSuchTransaction)).then(|| ", no outcome yet".to_owned());

@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 const RUN_ID_LIMIT: usize = 64;
 /// Ends a generated run id. A user who passes such an id repeats a run, even if the cluster has no manifest of it.
-pub(crate) const GENERATED: &str = ".auto";
+pub(crate) const GENERATED_SUFFIX: &str = ".auto";
 /// The number of outcomes that are read at once.
 const LOOKUP_ROWS: usize = 1000;
 /// Maximum number of rows in flight.
@@ -44,7 +44,7 @@ pub(crate) fn row_id(run_id: &str, content: &str, equal_before: u32) -> u128 {
 }
 
 /// The fingerprint of a row that has a name or an id of its own.
-pub(crate) fn own_fingerprint(own: &str, content: &str) -> u128 {
+pub(crate) fn explicit_fingerprint(own: &str, content: &str) -> u128 {
     xxh3_128(&[b"\0", own.as_bytes(), b"\0", content.as_bytes()].concat())
 }
 

@@ -79,8 +79,8 @@ fn an_invalid_row_is_named_with_its_line() {
 #[test]
 fn a_page_has_its_stored_form_and_other_notes_are_not_pages() {
     let entries = vec![
-        ManifestEntry { fingerprint: 0xab, line: 2, is_named: true, own: Some("order-1".into()) },
-        ManifestEntry { fingerprint: 0xcd, line: 3, is_named: false, own: None },
+        ManifestEntry { fingerprint: 0xab, line: 2, is_named: true, explicit_id: Some("order-1".into()) },
+        ManifestEntry { fingerprint: 0xcd, line: 3, is_named: false, explicit_id: None },
     ];
     let rows = "000000000000000000000000000000ab 2 name order-1\n000000000000000000000000000000cd 3 id \n";
     assert_eq!(entries.iter().map(ManifestEntry::encode).collect::<String>(), rows);

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::storage::{self, Vacant};
+use drachma_actors::storage::{self, VacantDirectory};
 use drachma_config::Settings;
-use drachma_protocol::bootstrap::{Action, Answer, Binding, Charter, EmptyNode, Init, Order, Refusal, Step};
+use drachma_protocol::bootstrap::{
+    ClusterSpec, DiskBinding, EmptyNode, FounderAction, FounderState, Init, InitOrder, InitRefusal, InitStep,
+};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_tls::files::{self, Protection};
 
@@ -19,12 +21,12 @@ pub(crate) const CONFIGURED_ID: &str = "the id of the existing cluster ";
 /// The file with the cluster's id. It is outside the nodes' directories, so that a cluster which has lost all its disks
 /// is not mistaken for a new one.
 #[derive(Clone, Debug)]
-pub(crate) struct Record(pub(crate) PathBuf);
+pub(crate) struct ClusterIdFile(pub(crate) PathBuf);
 
-impl Record {
+impl ClusterIdFile {
     /// The record that belongs to a configuration file.
-    pub(crate) fn beside(configuration: impl AsRef<Path>) -> Record {
-        Record(configuration.as_ref().with_extension("id"))
+    pub(crate) fn beside(configuration: impl AsRef<Path>) -> ClusterIdFile {
+        ClusterIdFile(configuration.as_ref().with_extension("id"))
     }
 
     /// The recorded id, unless `settings` restore that cluster, and so are meant to replace it.
@@ -50,15 +52,17 @@ impl Record {
 }
 
 /// Says why no cluster is created. `record` is where the id is recorded.
-pub(crate) fn explain(refusal: &Refusal, settings: &Settings, record: &Path) -> String {
+pub(crate) fn explain(refusal: &InitRefusal, settings: &Settings, record: &Path) -> String {
     let record = record.display();
     match refusal {
-        Refusal::Recorded(id) => format!("{record} records cluster {id}, but none of its nodes has data"),
-        Refusal::NotEmpty(node, id) => format!("{node} still has the data of cluster {id}, so that is not replaced"),
-        Refusal::OtherCluster { node, found, expected } => {
+        InitRefusal::Recorded(id) => format!("{record} records cluster {id}, but none of its nodes has data"),
+        InitRefusal::NotEmpty(node, id) => {
+            format!("{node} still has the data of cluster {id}, so that is not replaced")
+        }
+        InitRefusal::OtherCluster { node, found, expected } => {
             format!("{node} belongs to cluster {found}, but {record} or another node has cluster {expected}")
         }
-        Refusal::OtherShape(node, shape) => {
+        InitRefusal::OtherShape(node, shape) => {
             let difference = drachma_config::difference(&settings.shape(), shape);
             format!("{node} has another configuration than {} (- here, + there):\n{difference}", settings.origin())
         }
@@ -71,7 +75,7 @@ pub(crate) struct Founder<'a> {
     settings: &'a Settings,
     root: &'a Path,
     shape: String,
-    unbound: Binding,
+    unbound: DiskBinding,
 }
 
 impl<'a> Founder<'a> {
@@ -97,45 +101,45 @@ impl<'a> Founder<'a> {
     }
 
     /// Carries out an order, unless it is outdated.
-    pub(crate) fn obey(&mut self, order: Order) -> Result<(), LocalError> {
+    pub(crate) fn execute(&mut self, order: InitOrder) -> Result<(), LocalError> {
         let node = self.unbound.node;
         let directory = data::lock_vacant(self.root, node)?;
         match self.state()?.and_then(|state| state.on_order(order)) {
-            Some(Action::Store(binding)) => {
+            Some(FounderAction::Store(binding)) => {
                 self.unbound = unbound(node)?;
                 directory.bind(binding).map_err(LocalError::data)
             }
-            Some(Action::Create(charter)) => self.create(directory, charter),
+            Some(FounderAction::Create(charter)) => self.create(directory, charter),
             None => Ok(()),
         }
     }
 
-    fn create(&self, directory: Vacant, charter: Charter) -> Result<(), LocalError> {
-        let settings = self.settings.clone().founded_again(charter.cluster);
+    fn create(&self, directory: VacantDirectory, charter: ClusterSpec) -> Result<(), LocalError> {
+        let settings = self.settings.clone().rebootstrapped(charter.cluster);
         let identity = data::identity(&settings, self.unbound.node);
         directory.format(&identity, settings.cluster_map(), charter.users, None).map_err(LocalError::data)
     }
 
-    fn answer(&self) -> Result<(NodeId, Answer), LocalError> {
+    fn answer(&self) -> Result<(NodeId, FounderState), LocalError> {
         let node = self.unbound.node;
         if let Some(state) = self.state()? {
-            return Ok((node, Answer::Empty(state)));
+            return Ok((node, FounderState::Empty(state)));
         }
         let path = data::directory(self.root, node);
         let identity = storage::identity(&path).map_err(LocalError::data)?;
-        let identity = identity.ok_or_else(|| LocalError::data(storage::StorageError::Stranger { path }))?;
-        Ok((node, Answer::Member(identity.cluster)))
+        let identity = identity.ok_or_else(|| LocalError::data(storage::StorageError::ForeignFiles { path }))?;
+        Ok((node, FounderState::Member(identity.cluster)))
     }
 }
 
-fn unbound(node: NodeId) -> Result<Binding, LocalError> {
+fn unbound(node: NodeId) -> Result<DiskBinding, LocalError> {
     let random = crate::id::random().map_err(|error| LocalError::io("cannot draw a random id".to_owned(), error))?;
-    Ok(Binding::unbound(node, random))
+    Ok(DiskBinding::unbound(node, random))
 }
 
 impl LocalCluster {
-    pub(crate) fn record(&self) -> Record {
-        Record::beside(&self.config)
+    pub(crate) fn id_file(&self) -> ClusterIdFile {
+        ClusterIdFile::beside(&self.config)
     }
 
     /// Whether the cluster's creation has begun in these directories, and was interrupted.
@@ -150,8 +154,8 @@ impl LocalCluster {
     /// If a cluster is recorded and all of its data is missing, or a file operation fails.
     pub fn initialize(&mut self) -> Result<(), LocalError> {
         let nodes: Vec<NodeId> = self.settings.nodes().iter().map(|node| node.id).collect();
-        self.complete_tls_of(&nodes)?;
-        self.complete_tls()?;
+        self.ensure_certificates(&nodes)?;
+        self.ensure_credentials()?;
         if !self.http.is_empty() {
             // A founder without a group has no directory yet, so it has not counted as local. Like a node that joins,
             // it does without HTTP if its port is taken.
@@ -159,46 +163,46 @@ impl LocalCluster {
                 let _ = self.assign_http(*node);
             }
         }
-        let users = tls::first_users(&self.settings, &self.tls()).map_err(LocalError::data)?;
-        let record = self.record();
+        let users = tls::initial_users(&self.settings, &self.tls()).map_err(LocalError::data)?;
+        let record = self.id_file();
         let founders = nodes.iter().map(|node| Founder::new(&self.settings, &self.data, *node));
         let mut founders = founders.collect::<Result<Vec<_>, _>>()?;
         let mut init = Init::new(nodes, self.settings.shape(), users).with_record(record.read(&self.settings)?, None);
         let id = loop {
             match init.step(founders.iter().map(Founder::answer).collect::<Result<BTreeMap<_, _>, _>>()?) {
-                Step::Send(orders) => obey_all(&mut founders, orders)?,
-                Step::Create(charter, orders) => {
+                InitStep::Send(orders) => execute_all(&mut founders, orders)?,
+                InitStep::Create(charter, orders) => {
                     // Record the id before any directory is formatted, so that no cluster exists without its record.
                     record.write(charter.cluster)?;
                     if let Some(users) = &charter.users {
-                        self.tls().remember_first(users);
+                        self.tls().save_first_list(users);
                     }
-                    obey_all(&mut founders, orders)?;
+                    execute_all(&mut founders, orders)?;
                 }
-                Step::Done(id) => break id,
-                Step::Refuse(refusal) => {
+                InitStep::Done(id) => break id,
+                InitStep::Refuse(refusal) => {
                     let reason = explain(&refusal, &self.settings, &record.0);
                     return Err(LocalError::Data(format!("{reason}; `drachma up --fresh` starts over")));
                 }
-                Step::Wait(_) => unreachable!("a configuration has nodes, and each directory has answered"),
+                InitStep::Wait(_) => unreachable!("a configuration has nodes, and each directory has answered"),
             }
         };
-        self.settings = self.settings.clone().founded_again(id);
-        self.noted = false;
+        self.settings = self.settings.clone().rebootstrapped(id);
+        self.is_saved = false;
         self.client = None;
         Ok(())
     }
 }
 
 /// Uses a thread for each founder, because they mostly wait for the disk.
-fn obey_all(founders: &mut [Founder<'_>], orders: Vec<Order>) -> Result<(), LocalError> {
-    let mut orders: BTreeMap<NodeId, Order> =
+fn execute_all(founders: &mut [Founder<'_>], orders: Vec<InitOrder>) -> Result<(), LocalError> {
+    let mut orders: BTreeMap<NodeId, InitOrder> =
         orders.into_iter().map(|order| (order.seen.binding.node, order)).collect();
     std::thread::scope(|scope| {
         let mut threads = Vec::new();
         for founder in founders {
             if let Some(order) = orders.remove(&founder.unbound.node) {
-                threads.push(scope.spawn(move || founder.obey(order)));
+                threads.push(scope.spawn(move || founder.execute(order)));
             }
         }
         for thread in threads {

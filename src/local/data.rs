@@ -4,15 +4,15 @@ use std::fs::{File, TryLockError};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::storage::{self, Identity, Vacant, private};
+use drachma_actors::storage::{self, DirectoryIdentity, VacantDirectory, private};
 use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::cluster::ClusterMap;
 
 use super::LocalError;
 
-/// The suffix of a [`joined_mark`].
-pub(super) const JOINED: &str = ".joined";
+/// The suffix of a [`joined_marker`].
+pub(super) const JOINED_SUFFIX: &str = ".joined";
 
 /// The state of the data directories of a configuration.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -20,7 +20,7 @@ pub struct Inventory {
     /// Nodes whose directory is missing or empty.
     pub empty: Vec<NodeId>,
     /// Nodes whose directory is not empty.
-    pub filled: Vec<NodeId>,
+    pub non_empty: Vec<NodeId>,
 }
 
 /// The directory of a node.
@@ -46,18 +46,18 @@ pub fn inspect(settings: &Settings, data: &Path) -> Result<Inventory, LocalError
     let mut inventory = Inventory::default();
     for node in settings.nodes() {
         let empty = is_empty(&directory(data, node.id))?;
-        if empty { &mut inventory.empty } else { &mut inventory.filled }.push(node.id);
+        if empty { &mut inventory.empty } else { &mut inventory.non_empty }.push(node.id);
     }
     let is_other = |node: &NodeId| {
         settings.node_address(*node).is_none()
             && ["identity", "twins/identity"].iter().any(|file| directory(data, *node).join(file).exists())
     };
-    inventory.filled.extend(named(data, "").into_iter().filter(is_other));
+    inventory.non_empty.extend(nodes_with_suffix(data, "").into_iter().filter(is_other));
     Ok(inventory)
 }
 
 /// The nodes for which `data` has an entry named `{node}{suffix}`, in order.
-pub(crate) fn named(data: &Path, suffix: &str) -> Vec<NodeId> {
+pub(crate) fn nodes_with_suffix(data: &Path, suffix: &str) -> Vec<NodeId> {
     let entries = std::fs::read_dir(data).into_iter().flatten().flatten();
     let mut nodes: Vec<NodeId> =
         entries.filter_map(|entry| entry.file_name().to_str()?.strip_suffix(suffix)?.parse().ok()).collect();
@@ -66,13 +66,13 @@ pub(crate) fn named(data: &Path, suffix: &str) -> Vec<NodeId> {
 }
 
 /// The empty file which says that a node has joined on this machine. It outlasts the loss of the node's directory.
-pub(super) fn joined_mark(data: &Path, node: NodeId) -> PathBuf {
-    data.join(format!("{node}{JOINED}"))
+pub(super) fn joined_marker(data: &Path, node: NodeId) -> PathBuf {
+    data.join(format!("{node}{JOINED_SUFFIX}"))
 }
 
 /// Whether a node has joined on another machine, so that nothing here may format or start it.
-pub fn is_elsewhere(settings: &Settings, data: &Path, node: NodeId) -> bool {
-    let is_expected = settings.listed_address(node).is_some() || joined_mark(data, node).exists();
+pub fn is_remote(settings: &Settings, data: &Path, node: NodeId) -> bool {
+    let is_expected = settings.listed_address(node).is_some() || joined_marker(data, node).exists();
     !is_expected && matches!(read(&directory(data, node)), Ok(None))
 }
 
@@ -83,7 +83,7 @@ pub fn is_local(settings: &Settings, data: &Path, node: NodeId) -> bool {
     match read(&directory) {
         Ok(Some((_, map))) => map.node(node).is_some(),
         Ok(None) => {
-            !is_elsewhere(settings, data, node)
+            !is_remote(settings, data, node)
                 && settings.cluster_map().open_groups().any(|group| group.voters.contains(&node))
         }
         // Count a damaged directory as local, so that starting the node reports the error.
@@ -112,7 +112,7 @@ pub fn format(settings: &Settings, data: &Path, node: NodeId) -> Result<(), Loca
 pub fn newest_map(settings: &Settings, data: &Path) -> ClusterMap {
     let mut map = settings.cluster_map().clone();
     let cluster = settings.cluster_id();
-    for node in named(data, "") {
+    for node in nodes_with_suffix(data, "") {
         if let Ok(other) = storage::cluster_map(&directory(data, node), cluster, node) {
             map.merge(&other);
             // Keep the access list's version. Without it, a node formatted with this map would trust its access.toml,
@@ -132,14 +132,14 @@ pub fn format_with(settings: &Settings, map: &ClusterMap, data: &Path, node: Nod
 }
 
 /// Locks the directory of a node that has no data, and creates it if necessary.
-pub(crate) fn lock_vacant(data: &Path, node: NodeId) -> Result<Vacant, LocalError> {
+pub(crate) fn lock_vacant(data: &Path, node: NodeId) -> Result<VacantDirectory, LocalError> {
     private::make_directory(data).map_err(|error| LocalError::io(format!("cannot use {}", data.display()), error))?;
-    Vacant::lock(&directory(data, node)).map_err(LocalError::data)
+    VacantDirectory::lock(&directory(data, node)).map_err(LocalError::data)
 }
 
 /// The identity of a node's directory in the cluster of these settings.
-pub(crate) fn identity(settings: &Settings, node: NodeId) -> Identity {
-    Identity { cluster: settings.cluster_id(), node, founding: settings.founding() }
+pub(crate) fn identity(settings: &Settings, node: NodeId) -> DirectoryIdentity {
+    DirectoryIdentity { cluster: settings.cluster_id(), node, bootstrap: settings.bootstrap_toml() }
 }
 
 /// Deletes the directory of one node with everything in it. If a disk is mounted there, only its files are deleted.
@@ -202,11 +202,11 @@ pub fn set_aside(data: &Path, node: NodeId) -> Result<Option<PathBuf>, LocalErro
     Ok(Some(place))
 }
 
-/// The settings for the cluster to which a node's directory belongs; see [`Settings::joined`].
+/// The settings for the cluster to which a node's directory belongs; see [`Settings::for_existing_cluster`].
 ///
 /// # Errors
 /// If the directory is not formatted or is damaged, or the settings are those of another cluster.
-pub fn joined(settings: &Settings, data: &Path, node: NodeId) -> Result<Settings, LocalError> {
+pub fn settings_from_node(settings: &Settings, data: &Path, node: NodeId) -> Result<Settings, LocalError> {
     let directory = directory(data, node);
     if is_empty(&directory)? {
         return Err(LocalError::Data(format!("{} is missing or empty", directory.display())));
@@ -218,26 +218,32 @@ pub fn joined(settings: &Settings, data: &Path, node: NodeId) -> Result<Settings
 /// The settings for the cluster to which the directories of the nodes belong; unchanged if none is formatted.
 ///
 /// # Errors
-/// As for [`joined`], or if they belong to different clusters.
-pub fn joined_by_all(settings: &Settings, data: &Path) -> Result<Settings, LocalError> {
-    let directories = inspect(settings, data)?.filled.into_iter().map(|node| directory(data, node));
+/// As for [`settings_from_node`], or if they belong to different clusters.
+pub fn settings_from_all(settings: &Settings, data: &Path) -> Result<Settings, LocalError> {
+    let directories = inspect(settings, data)?.non_empty.into_iter().map(|node| directory(data, node));
     let found = directories.map(|directory| Ok((read(&directory)?, directory)));
-    joined_by(settings, found.collect::<Result<_, LocalError>>()?)
+    settings_from_directories(settings, found.collect::<Result<_, LocalError>>()?)
 }
 
-/// As [`joined_by_all`], without the directories that cannot be read: the other nodes work without them.
+/// As [`settings_from_all`], without the directories that cannot be read: the other nodes work without them.
 ///
 /// # Errors
-/// As for [`joined`], or if they belong to different clusters.
-pub fn joined_by_intact(settings: &Settings, data: &Path) -> Result<Settings, LocalError> {
-    let directories = inspect(settings, data)?.filled.into_iter().map(|node| directory(data, node));
-    joined_by(settings, directories.filter_map(|directory| Some((read(&directory).ok()?, directory))).collect())
+/// As for [`settings_from_node`], or if they belong to different clusters.
+pub fn settings_from_intact(settings: &Settings, data: &Path) -> Result<Settings, LocalError> {
+    let directories = inspect(settings, data)?.non_empty.into_iter().map(|node| directory(data, node));
+    settings_from_directories(
+        settings,
+        directories.filter_map(|directory| Some((read(&directory).ok()?, directory))).collect(),
+    )
 }
 
 /// What a formatted directory says about its cluster.
-type Found = (Identity, ClusterMap);
+type DirectoryInfo = (DirectoryIdentity, ClusterMap);
 
-fn joined_by(settings: &Settings, found: Vec<(Option<Found>, PathBuf)>) -> Result<Settings, LocalError> {
+fn settings_from_directories(
+    settings: &Settings,
+    found: Vec<(Option<DirectoryInfo>, PathBuf)>,
+) -> Result<Settings, LocalError> {
     let mut found = found.into_iter().filter_map(|(found, directory)| Some((found?, directory)));
     let Some(((first, mut map), place)) = found.next() else { return Ok(settings.clone()) };
     for ((identity, newer), other) in found {
@@ -252,19 +258,24 @@ fn joined_by(settings: &Settings, found: Vec<(Option<Found>, PathBuf)>) -> Resul
     join(settings, &place, (first, map))
 }
 
-fn read(directory: &Path) -> Result<Option<Found>, LocalError> {
+fn read(directory: &Path) -> Result<Option<DirectoryInfo>, LocalError> {
     if is_empty(directory)? {
         return Ok(None);
     }
-    let with_map = |identity: Identity| {
+    let with_map = |identity: DirectoryIdentity| {
         storage::cluster_map(directory, identity.cluster, identity.node).map(|map| (identity, map))
     };
     let found = storage::identity(directory).and_then(|identity| identity.map(with_map).transpose());
     found.map_err(|error| LocalError::Data(error.to_string()))
 }
 
-fn join(settings: &Settings, directory: &Path, (identity, map): Found) -> Result<Settings, LocalError> {
-    let joined = settings.clone().joined(identity.cluster, &identity.founding, map, &directory.display().to_string());
+fn join(settings: &Settings, directory: &Path, (identity, map): DirectoryInfo) -> Result<Settings, LocalError> {
+    let joined = settings.clone().for_existing_cluster(
+        identity.cluster,
+        &identity.bootstrap,
+        map,
+        &directory.display().to_string(),
+    );
     joined.map_err(|error| LocalError::Data(error.to_string()))
 }
 
@@ -284,10 +295,10 @@ mod tests {
         std::fs::create_dir_all(directory(&data, NodeId(2))).unwrap();
         std::fs::create_dir_all(directory(&data, NodeId(3)).join("something")).unwrap();
         let inventory = inspect(&settings, &data).unwrap();
-        assert_eq!((inventory.empty.len(), inventory.filled), (8, vec![NodeId(3)]));
+        assert_eq!((inventory.empty.len(), inventory.non_empty), (8, vec![NodeId(3)]));
         wipe(&data, NodeId(3)).unwrap();
         wipe(&data, NodeId(3)).unwrap();
-        assert_eq!(inspect(&settings, &data).unwrap().filled, []);
+        assert_eq!(inspect(&settings, &data).unwrap().non_empty, []);
     }
 
     #[test]
@@ -304,24 +315,24 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let data = scratch.path().join("data");
         let settings = Settings::sample().with_id(ClusterId(7));
-        let missing = joined(&settings, &data, NodeId(1)).unwrap_err().to_string();
+        let missing = settings_from_node(&settings, &data, NodeId(1)).unwrap_err().to_string();
         assert!(missing.contains("is missing or empty"), "{missing}");
         for node in [1, 2].map(NodeId) {
             format(&settings, &data, node).unwrap();
         }
 
         let edited = |from: &str, to: &str| Settings::parse(&SAMPLE.replace(from, to), "edited.toml").unwrap();
-        assert_eq!(joined(&edited("", ""), &data, NodeId(1)).unwrap().warnings(), [""; 0]);
+        assert_eq!(settings_from_node(&edited("", ""), &data, NodeId(1)).unwrap().warnings(), [""; 0]);
         let changed = edited("shards = 64", "shards = 128");
         assert_ne!(changed.shape(), Settings::sample().shape());
-        let joined_again = joined(&changed, &data, NodeId(1)).unwrap();
+        let joined_again = settings_from_node(&changed, &data, NodeId(1)).unwrap();
         assert_eq!(joined_again.cluster_id(), ClusterId(7));
         assert_eq!(joined_again.shard_map(), settings.shard_map());
         let warning = joined_again.warnings().join("");
         assert!(warning.contains("  - placement by hash, 64 shards") && warning.contains("  + placement by hash, 128"));
-        assert_eq!(joined_by_all(&changed, &data).unwrap().cluster_id(), ClusterId(7));
+        assert_eq!(settings_from_all(&changed, &data).unwrap().cluster_id(), ClusterId(7));
 
-        let moved = joined(&edited("base_port = 7101", "base_port = 9101"), &data, NodeId(1)).unwrap();
+        let moved = settings_from_node(&edited("base_port = 7101", "base_port = 9101"), &data, NodeId(1)).unwrap();
         assert_eq!(moved.node_address(NodeId(2)), Some("127.0.0.1:9102"));
     }
 
@@ -331,17 +342,17 @@ mod tests {
         let data = scratch.path().join("data");
         let settings = Settings::sample().with_id(ClusterId(7));
         format(&settings, &data, NodeId(1)).unwrap();
-        let refused = |settings: &Settings| joined(settings, &data, NodeId(1)).unwrap_err().to_string();
+        let refused = |settings: &Settings| settings_from_node(settings, &data, NodeId(1)).unwrap_err().to_string();
         let named = Settings::parse(&SAMPLE.replace("name = \"sample\"", "name = \"other\""), "a.toml").unwrap();
         assert!(refused(&named).contains("configuration of cluster `other`, but"), "{}", refused(&named));
         let numbered = Settings::sample().with_id(ClusterId(8));
         assert!(refused(&numbered).contains("belongs to cluster 00000000000000000000000000000007"));
         let lacking = Settings::parse(&SAMPLE.replace("\"n9\"", "\"n10\""), "a.toml").unwrap();
-        let lacking = joined(&lacking, &data, NodeId(1)).unwrap();
+        let lacking = settings_from_node(&lacking, &data, NodeId(1)).unwrap();
         assert_eq!((lacking.nodes(), lacking.warnings().len()), (settings.nodes(), 1), "the map has the address");
 
         format(&numbered, &data, NodeId(2)).unwrap();
-        let mixed = joined_by_all(&Settings::sample(), &data).unwrap_err().to_string();
+        let mixed = settings_from_all(&Settings::sample(), &data).unwrap_err().to_string();
         assert!(mixed.contains("belong to different clusters"), "{mixed}");
     }
 }

@@ -35,15 +35,15 @@ impl LocalCluster {
         if self.http_address(node).is_some() {
             return Ok(());
         }
-        let port = if self.ports.is_empty() { self.counted_port(node)? } else { self.free_port()? };
+        let port = if self.ports.is_empty() { self.default_http_port(node)? } else { self.free_port()? };
         self.http.insert(node.0, format!("127.0.0.1:{port}"));
         Ok(())
     }
 
-    fn counted_port(&self, node: NodeId) -> Result<u16, LocalError> {
+    fn default_http_port(&self, node: NodeId) -> Result<u16, LocalError> {
         let port = http_port(&self.settings, node).unwrap_or(0);
         let is_free = || TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-        if port == 0 || self.settings.user_of(&format!("127.0.0.1:{port}")).is_some() || !is_free() {
+        if port == 0 || self.settings.node_listening_at(&format!("127.0.0.1:{port}")).is_some() || !is_free() {
             return Err(LocalError::State(format!(
                 "{node} cannot use port {port}; choose others with --port or [http] address"
             )));
@@ -53,7 +53,7 @@ impl LocalCluster {
 
     /// A port that stays reserved while this cluster exists.
     pub(super) fn free_port(&mut self) -> Result<u16, LocalError> {
-        let taken = ports::take(1, crate::id::random().unwrap_or(0) as u64);
+        let taken = ports::reserve(1, crate::id::random().unwrap_or(0) as u64);
         let taken = taken.map_err(|error| LocalError::io("cannot find a free port".to_owned(), error))?;
         let port = taken.ports[0];
         self.ports.push(taken);

@@ -9,7 +9,7 @@ use drachma_protocol::ids::NodeId;
 use super::{LocalCluster, LocalError, data, state};
 
 /// Polling interval.
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl LocalCluster {
     /// Updates the nodes and groups of the [settings](LocalCluster::settings) from the maps in the data directories.
@@ -56,7 +56,7 @@ impl LocalCluster {
         }
         let seeds = seeds.join(",");
         for node in nodes.iter().copied() {
-            self.complete_tls_of(&[node])?;
+            self.ensure_certificates(&[node])?;
             // A node whose port is taken serves no HTTP; the others do.
             if !self.http.is_empty() && self.assign_http(node).is_ok() && !self.owned {
                 state::save_http(&self.data, &self.http)?;
@@ -68,14 +68,14 @@ impl LocalCluster {
             self.start_with(node, &words.map(str::to_owned).collect::<Vec<_>>())?;
             // One at a time, so that each knows those before it.
             self.wait_ready(node, deadline.saturating_duration_since(Instant::now())).await?;
-            state::write(&data::joined_mark(&self.data, node), "")?;
+            state::write(&data::joined_marker(&self.data, node), "")?;
             self.reload();
         }
         while let Some(late) = self.running().into_iter().find(|other| !self.knows(*other, nodes)) {
             if Instant::now() >= deadline {
                 return Err(LocalError::State(format!("{late} has not heard of the new nodes; see its log")));
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -93,7 +93,7 @@ impl LocalCluster {
         for node in self.local_nodes() {
             if self.settings.listed_address(node).is_none() {
                 let address = self.new_address(node)?;
-                self.moved.insert(node, address);
+                self.moved_addresses.insert(node, address);
             }
         }
         Ok(())

@@ -9,6 +9,7 @@ pub mod data;
 mod http;
 mod join;
 mod lock;
+mod overrides;
 pub mod ports;
 mod process;
 mod state;
@@ -16,7 +17,6 @@ mod temporary;
 #[cfg(test)]
 mod tests;
 pub mod tls;
-mod variant;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -31,19 +31,19 @@ use drachma_protocol::ids::NodeId;
 use rustix::process::Signal;
 
 use ports::Ports;
-use process::{Process, Progress, Start};
+use process::{Process, SpawnOptions, StartupState};
 
 pub use http::http_port;
 pub use lock::DirectoryLock;
+pub use overrides::ConfigOverrides;
 pub use temporary::temporary_directory;
-pub use variant::Variant;
 
 /// Tells a node that its cluster is local, and how many nodes share its machine's memory.
 /// It is an environment variable because an older node would reject an unknown argument.
 pub const NODES_VARIABLE: &str = "DRACHMA_LOCAL_NODES";
 
 /// How long a node may take to shut down before it is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How to run the processes of a local cluster.
 #[derive(Clone, Debug)]
@@ -114,7 +114,7 @@ pub struct LocalCluster {
     owned: bool,
     // Whether the configuration and the state were written to their files. That happens when the first node starts, so
     // that a refused start does not overwrite the files of the previous one.
-    noted: bool,
+    is_saved: bool,
     processes: BTreeMap<NodeId, Process>,
     // The length of each node's log file when the node was started.
     log_starts: BTreeMap<NodeId, u64>,
@@ -125,7 +125,7 @@ pub struct LocalCluster {
     // The HTTP addresses that the configuration lacks, by the number of the node.
     http: BTreeMap<u16, String>,
     // The new addresses of nodes that have joined, and so have none in the configuration.
-    moved: BTreeMap<NodeId, String>,
+    moved_addresses: BTreeMap<NodeId, String>,
 }
 
 impl LocalCluster {
@@ -150,7 +150,7 @@ impl LocalCluster {
         }
         if options.free_ports {
             let seed = crate::id::random().unwrap_or(0) as u64;
-            let ports = ports::take(cluster.settings.nodes().len(), seed)
+            let ports = ports::reserve(cluster.settings.nodes().len(), seed)
                 .map_err(|error| LocalError::io("cannot find free ports".to_owned(), error))?;
             let ids = cluster.settings.nodes().iter().map(|node| node.id);
             let addresses = ids.zip(&ports.ports).map(|(id, port)| (id, format!("127.0.0.1:{port}"))).collect();
@@ -162,18 +162,18 @@ impl LocalCluster {
     }
 
     /// Writes the certificates, the effective configuration and the state file, unless they are up to date.
-    fn note(&mut self) -> Result<(), LocalError> {
-        if self.noted {
+    fn save_state(&mut self) -> Result<(), LocalError> {
+        if self.is_saved {
             return Ok(());
         }
-        self.complete_tls()?;
+        self.ensure_credentials()?;
         // With the full path, commands that use this file find the certificates from any directory.
         let tls = std::path::absolute(self.tls().path()).ok();
         state::write(&self.config, &self.settings.clone().with_tls_dir(tls).to_toml())?;
         if !self.owned {
             state::save(&self.data, &self.settings, &self.http)?;
         }
-        self.noted = true;
+        self.is_saved = true;
         Ok(())
     }
 
@@ -194,14 +194,14 @@ impl LocalCluster {
                 "start it with `drachma up`. A node that was started by hand stops on Ctrl-C or SIGTERM",
             );
         };
-        match data::joined_by_intact(&settings, &data)? {
+        match data::settings_from_intact(&settings, &data)? {
             settings if !state.is_from(&settings) => mismatch(
                 "the cluster was started from another configuration",
                 "use that one, or apply this one with `drachma down` and `drachma up`",
             ),
             settings => {
                 let mut cluster = LocalCluster::open(settings, data, &LocalOptions::detached())?;
-                cluster.noted = true;
+                cluster.is_saved = true;
                 cluster.http = state.http;
                 Ok(cluster)
             }
@@ -224,7 +224,7 @@ impl LocalCluster {
         let config = data.join("cluster.toml");
         let settings = Settings::load(Some(&config)).map_err(|error| LocalError::State(error.to_string()))?;
         let mut cluster = LocalCluster::open(settings, data, &LocalOptions::detached())?;
-        cluster.noted = true;
+        cluster.is_saved = true;
         Ok(cluster)
     }
 
@@ -244,14 +244,14 @@ impl LocalCluster {
             config,
             executable,
             owned: options.owned,
-            noted: false,
+            is_saved: false,
             processes: BTreeMap::new(),
             log_starts: BTreeMap::new(),
             client: None,
             identity: None,
             ports: Vec::new(),
             http: BTreeMap::new(),
-            moved: BTreeMap::new(),
+            moved_addresses: BTreeMap::new(),
         };
         cluster.refresh();
         Ok(cluster)
@@ -259,7 +259,7 @@ impl LocalCluster {
 
     /// Checks for nodes that other commands have started or stopped since.
     fn refresh(&mut self) {
-        for node in data::named(&self.data, ".pid") {
+        for node in data::nodes_with_suffix(&self.data, ".pid") {
             let Some(pid) = state::load_pid(&self.data, node) else { continue };
             if self.processes.get(&node).is_some_and(|process| process.pid() == pid) {
                 continue;
@@ -316,27 +316,29 @@ impl LocalCluster {
             return Err(LocalError::State(format!("{node} is running: stop it before formatting")));
         }
         self.keep_revocations().map_err(LocalError::data)?;
-        self.settings = self.settings.clone().with_map(self.settings.first_map().clone());
-        for node in data::inspect(&self.settings, &self.data)?.filled {
+        self.settings = self.settings.clone().with_map(self.settings.initial_map().clone());
+        for node in data::inspect(&self.settings, &self.data)?.non_empty {
             data::wipe(&self.data, node)?;
         }
         for node in self.settings.nodes() {
             data::wipe(&self.data, node.id)?;
         }
-        let markers = data::named(&self.data, data::JOINED).into_iter().map(|node| data::joined_mark(&self.data, node));
-        for file in markers.chain([self.record().0]).filter(|file| file.exists()) {
+        let markers = data::nodes_with_suffix(&self.data, data::JOINED_SUFFIX)
+            .into_iter()
+            .map(|node| data::joined_marker(&self.data, node));
+        for file in markers.chain([self.id_file().0]).filter(|file| file.exists()) {
             std::fs::remove_file(&file)
                 .map_err(|error| LocalError::io(format!("cannot delete {}", file.display()), error))?;
         }
         Ok(())
     }
 
-    /// Adopts what the nodes' directories say about the cluster; see [`Settings::joined`].
+    /// Adopts what the nodes' directories say about the cluster; see [`Settings::for_existing_cluster`].
     ///
     /// # Errors
     /// If they belong to another cluster, or a directory is unusable.
-    pub fn join(&mut self) -> Result<(), LocalError> {
-        self.settings = data::joined_by_all(&self.settings, &self.data)?;
+    pub fn adopt_stored_settings(&mut self) -> Result<(), LocalError> {
+        self.settings = data::settings_from_all(&self.settings, &self.data)?;
         Ok(())
     }
 
@@ -350,7 +352,7 @@ impl LocalCluster {
             return Err(LocalError::State(format!("there is no node {node} in {}", self.settings.origin())));
         }
         // The configuration of a local cluster decides where its nodes run, even if it has changed.
-        let address = self.settings.listed_address(node).or(self.moved.get(&node).map(String::as_str));
+        let address = self.settings.listed_address(node).or(self.moved_addresses.get(&node).map(String::as_str));
         let address = address.map(|address| ["--address", address].map(str::to_owned));
         self.start_with(node, address.as_ref().map_or(&[], |words| words))
     }
@@ -359,18 +361,18 @@ impl LocalCluster {
         if self.is_running(node) {
             return Ok(());
         }
-        self.note()?;
+        self.save_state()?;
         let log_start = std::fs::metadata(process::log_file(&self.data, node)).map_or(0, |metadata| metadata.len());
         let http = self.http.get(&node.0).into_iter().flat_map(|address| ["--http".to_owned(), address.clone()]);
         let extra_args = &extra_args.iter().cloned().chain(http).collect::<Vec<_>>();
-        let start = Start {
+        let start = SpawnOptions {
             executable: &self.executable,
             node,
             config: &self.config,
             data: &self.data,
             owned: self.owned,
             nodes: self.settings.nodes().len(),
-            more: extra_args,
+            extra_args,
         };
         let process = Process::start(&start)?;
         if !self.owned {
@@ -397,21 +399,21 @@ impl LocalCluster {
     pub async fn wait_ready(&mut self, node: NodeId, timeout: Duration) -> Result<(), LocalError> {
         let failed = |message: String| Err(LocalError::NotStarted { node, message });
         let Some(process) = self.processes.get_mut(&node) else { return failed("it was not started".to_owned()) };
-        let mut progress = process.progress.clone();
-        let changed = progress.wait_for(|progress| *progress != Progress::Starting);
+        let mut progress = process.startup.clone();
+        let changed = progress.wait_for(|progress| *progress != StartupState::Starting);
         // A closed channel means that the process was found and not started here, so it was ready before.
         let reached =
-            tokio::time::timeout(timeout, changed).await.map(|seen| seen.map_or(Progress::Ready, |seen| *seen));
+            tokio::time::timeout(timeout, changed).await.map(|seen| seen.map_or(StartupState::Ready, |seen| *seen));
         let from = self.log_starts.get(&node).copied().unwrap_or(0);
         match reached {
-            Ok(Progress::Ready) => Ok(()),
+            Ok(StartupState::Ready) => Ok(()),
             Ok(_) => {
                 process.wait(Duration::from_secs(1));
-                failed(process::last_words(&self.data, node, from))
+                failed(process::log_tail(&self.data, node, from))
             }
             Err(_) => {
                 let seconds = timeout.as_secs_f64();
-                let log_tail = process::last_words(&self.data, node, from);
+                let log_tail = process::log_tail(&self.data, node, from);
                 failed(format!("not ready after {seconds:.1} s\n{log_tail}"))
             }
         }
@@ -479,12 +481,12 @@ impl LocalCluster {
 
     /// Whether a started node has reported that it serves requests.
     pub fn is_ready(&self, node: NodeId) -> bool {
-        self.processes.get(&node).is_some_and(|process| *process.progress.borrow() == Progress::Ready)
+        self.processes.get(&node).is_some_and(|process| *process.startup.borrow() == StartupState::Ready)
     }
 
     /// The last output of a node since its start.
-    pub fn last_words(&self, node: NodeId) -> String {
-        process::last_words(&self.data, node, self.log_starts.get(&node).copied().unwrap_or(0))
+    pub fn log_tail(&self, node: NodeId) -> String {
+        process::log_tail(&self.data, node, self.log_starts.get(&node).copied().unwrap_or(0))
     }
 
     /// Shuts nodes down gracefully (SIGTERM), and kills those that take too long. Nodes that are not running are
@@ -499,7 +501,7 @@ impl LocalCluster {
                 result = result.and(process.signal(Signal::TERM));
             }
         }
-        let deadline = Instant::now() + STOP_PATIENCE;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         for node in nodes {
             if let Some(process) = self.processes.get_mut(node) {
                 if !process.wait(deadline.saturating_duration_since(Instant::now())) {

@@ -16,7 +16,7 @@ use super::LocalError;
 
 /// The progress of a started process.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Progress {
+pub(super) enum StartupState {
     Starting,
     Ready,
     /// It has closed its standard output without reporting that it serves requests.
@@ -31,12 +31,12 @@ pub(super) struct Process {
     pid: u32,
     // Only the parent of a process is notified of its end.
     child: Option<Child>,
-    pub(super) progress: watch::Receiver<Progress>,
+    pub(super) startup: watch::Receiver<StartupState>,
 }
 
 /// How to start a node.
 #[derive(Debug)]
-pub(super) struct Start<'a> {
+pub(super) struct SpawnOptions<'a> {
     pub(super) executable: &'a Path,
     pub(super) node: NodeId,
     pub(super) config: &'a Path,
@@ -45,7 +45,7 @@ pub(super) struct Start<'a> {
     /// The number of nodes that share this machine.
     pub(super) nodes: usize,
     /// Further arguments.
-    pub(super) more: &'a [String],
+    pub(super) extra_args: &'a [String],
 }
 
 /// The file with a node's standard error.
@@ -55,12 +55,12 @@ pub(super) fn log_file(data: &Path, node: NodeId) -> PathBuf {
 
 impl Process {
     /// Starts a node.
-    pub(super) fn start(start: &Start<'_>) -> Result<Process, LocalError> {
+    pub(super) fn start(start: &SpawnOptions<'_>) -> Result<Process, LocalError> {
         let path = log_file(start.data, start.node);
         let log = private::options().create(true).append(true).open(&path);
         let log = log.map_err(|error| LocalError::io(format!("cannot write {}", path.display()), error))?;
         let mut command = Command::new(start.executable);
-        command.args(arguments(start.node, start.data)).arg("--config").arg(start.config).args(start.more);
+        command.args(arguments(start.node, start.data)).arg("--config").arg(start.config).args(start.extra_args);
         if start.owned {
             command.arg("--die-with-parent").arg(std::process::id().to_string());
         }
@@ -73,18 +73,18 @@ impl Process {
         let mut child = command.spawn().map_err(|error| {
             LocalError::io(format!("cannot start {} as {}", start.node, start.executable.display()), error)
         })?;
-        let (sender, progress) = watch::channel(Progress::Starting);
+        let (sender, progress) = watch::channel(StartupState::Starting);
         if let Some(output) = child.stdout.take() {
-            std::thread::spawn(move || watch_output(output, start_word, &sender));
+            std::thread::spawn(move || watch_output(output, is_ready_line, &sender));
         }
         let pid = child.id();
-        Ok(Process { node: start.node, data: start.data.to_owned(), pid, child: Some(child), progress })
+        Ok(Process { node: start.node, data: start.data.to_owned(), pid, child: Some(child), startup: progress })
     }
 
     /// The process named by a state file, if it is still that node.
     pub(super) fn find(node: NodeId, data: &Path, pid: u32) -> Option<Process> {
-        let (_, progress) = watch::channel(Progress::Ready);
-        let process = Process { node, data: data.to_owned(), pid, child: None, progress };
+        let (_, progress) = watch::channel(StartupState::Ready);
+        let process = Process { node, data: data.to_owned(), pid, child: None, startup: progress };
         process.is_the_node().then_some(process)
     }
 
@@ -171,9 +171,9 @@ impl Process {
 
     /// Kills it (SIGKILL) and waits for its end.
     pub(super) fn kill(&mut self) -> Result<(), LocalError> {
-        const PATIENCE: Duration = Duration::from_secs(30);
+        const TIMEOUT: Duration = Duration::from_secs(30);
         self.signal(Signal::KILL)?;
-        if self.wait(PATIENCE) {
+        if self.wait(TIMEOUT) {
             return Ok(());
         }
         Err(LocalError::State(format!("{} (process {}) has not exited after SIGKILL", self.node, self.pid)))
@@ -185,18 +185,18 @@ fn arguments(node: NodeId, data: &Path) -> Vec<String> {
     ["node", "--id", &node.to_string(), "--data", &data.display().to_string()].map(str::to_owned).into()
 }
 
-fn start_word(line: &str) -> bool {
+fn is_ready_line(line: &str) -> bool {
     line.starts_with("ready ")
 }
 
-fn watch_output(output: ChildStdout, is_ready: fn(&str) -> bool, sender: &watch::Sender<Progress>) {
+fn watch_output(output: ChildStdout, is_ready: fn(&str) -> bool, sender: &watch::Sender<StartupState>) {
     let ready = BufReader::new(output).lines().map_while(Result::ok).any(|line| is_ready(&line));
     // The receiver may have been dropped.
-    let _ = sender.send(if ready { Progress::Ready } else { Progress::Ended });
+    let _ = sender.send(if ready { StartupState::Ready } else { StartupState::Ended });
 }
 
 /// The end of a node's log since `from`, for an error message.
-pub(super) fn last_words(data: &Path, node: NodeId, from: u64) -> String {
+pub(super) fn log_tail(data: &Path, node: NodeId, from: u64) -> String {
     const LINES: usize = 5;
     const BYTES: u64 = 64 * 1024;
     let path = log_file(data, node);

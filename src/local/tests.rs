@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::{LocalCluster, LocalError, LocalOptions, temporary_directory};
 
 const N1: NodeId = NodeId(1);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An executable that behaves as the script says. It finds `sleep` and the like, whatever the test's PATH is.
 fn script(scratch: &TempDir, body: &str) -> PathBuf {
@@ -41,28 +41,28 @@ fn pid(cluster: &LocalCluster) -> u32 {
     cluster.processes[&N1].pid()
 }
 
-fn lives(pid: u32) -> bool {
+fn is_alive(pid: u32) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
 }
 
-const SERVES: &str = "echo ready n1 127.0.0.1:1; exec sleep 1000";
+const SERVING_SCRIPT: &str = "echo ready n1 127.0.0.1:1; exec sleep 1000";
 
 #[test]
 fn a_node_is_ready_when_it_says_so_and_gone_when_kill_returns() {
     let scratch = temporary_directory().unwrap();
-    let mut cluster = scripted(&scratch, SERVES);
+    let mut cluster = scripted(&scratch, SERVING_SCRIPT);
     assert_eq!(cluster.running(), []);
     cluster.start(N1).unwrap();
-    wait_ready(&mut cluster, PATIENCE).unwrap();
+    wait_ready(&mut cluster, TIMEOUT).unwrap();
     assert_eq!(cluster.running(), [N1]);
     let first = pid(&cluster);
     cluster.start(N1).unwrap();
     assert_eq!(pid(&cluster), first, "a running node is not started twice");
     cluster.kill(N1).unwrap();
-    assert!(!lives(first) && !cluster.is_running(N1));
+    assert!(!is_alive(first) && !cluster.is_running(N1));
     cluster.kill(N1).unwrap();
     cluster.start(N1).unwrap();
-    wait_ready(&mut cluster, PATIENCE).unwrap();
+    wait_ready(&mut cluster, TIMEOUT).unwrap();
     assert_ne!(pid(&cluster), first);
 }
 
@@ -71,10 +71,10 @@ fn a_node_that_does_not_start_tells_why() {
     let scratch = temporary_directory().unwrap();
     let mut cluster = scripted(&scratch, "echo old words >&2; exit 2");
     cluster.start(N1).unwrap();
-    assert!(wait_ready(&mut cluster, PATIENCE).unwrap_err().to_string().contains("old words"));
+    assert!(wait_ready(&mut cluster, TIMEOUT).unwrap_err().to_string().contains("old words"));
     script(&scratch, "echo error: the address is in use >&2; exit 2");
     cluster.start(N1).unwrap();
-    let error = wait_ready(&mut cluster, PATIENCE).unwrap_err().to_string();
+    let error = wait_ready(&mut cluster, TIMEOUT).unwrap_err().to_string();
     assert_eq!(error, "n1 did not start: error: the address is in use");
 }
 
@@ -86,7 +86,7 @@ fn a_node_that_is_never_ready_is_waited_for_no_longer_than_told() {
     let error = wait_ready(&mut cluster, Duration::from_millis(50)).unwrap_err().to_string();
     assert!(error.contains("not ready after 0.1 s"), "{error}");
     let mut other = scripted(&scratch, "exec sleep 1000");
-    assert!(wait_ready(&mut other, PATIENCE).unwrap_err().to_string().contains("it was not started"));
+    assert!(wait_ready(&mut other, TIMEOUT).unwrap_err().to_string().contains("it was not started"));
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn stopping_lets_a_node_finish() {
     );
     let mut cluster = scripted(&scratch, &body);
     cluster.start(N1).unwrap();
-    wait_ready(&mut cluster, PATIENCE).unwrap();
+    wait_ready(&mut cluster, TIMEOUT).unwrap();
     cluster.stop_all().unwrap();
     assert_eq!(cluster.running(), []);
     assert!(done.exists());
@@ -108,13 +108,13 @@ fn stopping_lets_a_node_finish() {
 #[test]
 fn owned_nodes_end_with_their_cluster() {
     let scratch = temporary_directory().unwrap();
-    let mut cluster = scripted(&scratch, SERVES);
+    let mut cluster = scripted(&scratch, SERVING_SCRIPT);
     cluster.start(N1).unwrap();
-    wait_ready(&mut cluster, PATIENCE).unwrap();
+    wait_ready(&mut cluster, TIMEOUT).unwrap();
     let pid = pid(&cluster);
-    assert!(lives(pid));
+    assert!(is_alive(pid));
     drop(cluster);
-    assert!(!lives(pid));
+    assert!(!is_alive(pid));
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_process_that_only_has_the_id_of_a_node_is_let_alone() {
     let data = scratch.path().join("data");
     let options = LocalOptions { free_ports: true, ..LocalOptions::detached() };
     let mut cluster = LocalCluster::create(Settings::sample(), data.clone(), options).unwrap();
-    cluster.note().unwrap();
+    cluster.save_state().unwrap();
     let settings = cluster.settings().clone();
     // This process plays another one that got the process id of an ended node.
     super::state::save_pid(&data, N1, std::process::id()).unwrap();
@@ -142,7 +142,7 @@ fn only_the_cluster_that_was_started_is_attached_to() {
     assert!(refused(&sample).contains("has not started this cluster"), "{}", refused(&sample));
     let mut cluster = LocalCluster::create(sample.clone(), data.clone(), LocalOptions::detached()).unwrap();
     assert!(refused(&sample).contains("has not started this cluster"), "no node was started yet: {}", refused(&sample));
-    cluster.note().unwrap();
+    cluster.save_state().unwrap();
     drop(cluster);
     LocalCluster::attach(sample.clone(), data.clone()).unwrap();
     let other = sample.clone().with_ports(vec![(N1, "127.0.0.1:1".to_owned())]);
@@ -162,7 +162,7 @@ fn only_the_cluster_that_was_started_is_attached_to() {
 #[test]
 fn embedded_clusters_have_ports_of_their_own_and_write_their_configuration() {
     let scratch = temporary_directory().unwrap();
-    let mut cluster = scripted(&scratch, SERVES);
+    let mut cluster = scripted(&scratch, SERVING_SCRIPT);
     cluster.start(N1).unwrap();
     let text = std::fs::read_to_string(scratch.path().join("data/cluster.toml")).unwrap();
     let again = Settings::parse(&text, "again").unwrap();
@@ -184,7 +184,7 @@ fn links_in_a_data_directory_lead_nowhere_and_one_that_is_open_to_all_is_refused
     for name in ["cluster.new", "n1.log"] {
         std::os::unix::fs::symlink(&victim, data.join(name)).unwrap();
     }
-    let error = scripted(&scratch, SERVES).start(N1).unwrap_err().to_string();
+    let error = scripted(&scratch, SERVING_SCRIPT).start(N1).unwrap_err().to_string();
     assert!(error.contains("n1.log"), "{error}");
     assert_eq!(std::fs::read_to_string(&victim).unwrap(), "precious");
     std::fs::set_permissions(&data, std::fs::Permissions::from_mode(0o777)).unwrap();

@@ -26,7 +26,7 @@ pub fn identity(settings: &Settings, named: Option<&Path>, fallback: PathBuf) ->
 ///
 /// # Errors
 /// If the list is missing or unusable.
-pub fn first_users(settings: &Settings, directory: &Directory) -> Result<Option<String>, FileError> {
+pub fn initial_users(settings: &Settings, directory: &Directory) -> Result<Option<String>, FileError> {
     let place = PathBuf::from(format!("[restore] users in {}", settings.origin()));
     let users = match settings.restored_users() {
         Some(users) => AccessText::parse(users.text.clone(), &place, directory.domain())?,
@@ -60,7 +60,7 @@ impl LocalCluster {
     /// Sets the TLS mode of the nodes that are started from now on.
     pub fn set_tls(&mut self, mode: TlsMode) {
         self.settings = self.settings.clone().with_tls(mode);
-        self.noted = false;
+        self.is_saved = false;
     }
 
     /// The identity with which this process reaches the cluster.
@@ -80,7 +80,7 @@ impl LocalCluster {
         let directory = self.tls();
         let file = directory.last_list();
         let read = |node| storage::stored_access(&data::directory(&self.data, node)).ok();
-        let stored: Vec<StoredAccess> = data::named(&self.data, "").into_iter().filter_map(read).collect();
+        let stored: Vec<StoredAccess> = data::nodes_with_suffix(&self.data, "").into_iter().filter_map(read).collect();
         let newest = stored.iter().filter_map(|node| node.list.as_ref()).max_by_key(|list| list.version.rank());
         let Some(newest) = newest.filter(|_| file.exists()) else { return Ok(()) };
         let denials = stored.iter().flat_map(|node| &node.denials).filter_map(|denial| denial.parse().ok());
@@ -95,20 +95,20 @@ impl LocalCluster {
     }
 
     /// Creates the certificates that the cluster lacks, and the owner's token if it serves HTTP.
-    pub(super) fn complete_tls(&self) -> Result<(), LocalError> {
-        self.complete_tls_of(&self.local_nodes())?;
+    pub(super) fn ensure_credentials(&self) -> Result<(), LocalError> {
+        self.ensure_certificates(&self.local_nodes())?;
         if self.http_urls().is_empty() || self.settings.is_restored() {
             return Ok(());
         }
-        self.tls().complete_token().map_err(|error| LocalError::Data(error.to_string()))
+        self.tls().create_owner_token().map_err(|error| LocalError::Data(error.to_string()))
     }
 
     /// Creates the certificates that these nodes lack, if the cluster uses TLS.
-    pub(super) fn complete_tls_of(&self, nodes: &[NodeId]) -> Result<(), LocalError> {
+    pub(super) fn ensure_certificates(&self, nodes: &[NodeId]) -> Result<(), LocalError> {
         if self.settings.tls_mode() == TlsMode::Off {
             return Ok(());
         }
         let users = self.settings.restored_users().map(|users| users.text.as_str());
-        self.tls().complete(nodes, users).map(drop).map_err(|error| LocalError::Data(error.to_string()))
+        self.tls().create_missing(nodes, users).map(drop).map_err(|error| LocalError::Data(error.to_string()))
     }
 }

@@ -12,19 +12,19 @@ use drachma_protocol::quorum::Quorum;
 use super::{LocalCluster, LocalError};
 
 /// Polling interval.
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout of a response, so that a paused node (SIGSTOP) does not hold up the others for longer.
-const ANSWER: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The longest wait for the placement group, which no request needs.
-const PLACEMENT: Duration = Duration::from_secs(5);
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl LocalCluster {
     /// Formats and starts every node, and waits until all of them serve requests and every group has a leader.
     ///
     /// # Errors
     /// If a node does not start, or this takes too long.
-    pub async fn start_anew(&mut self, timeout: Duration) -> Result<(), LocalError> {
+    pub async fn start_fresh(&mut self, timeout: Duration) -> Result<(), LocalError> {
         self.format_all()?;
         self.start_all()?;
         let nodes: Vec<NodeId> = self.settings().nodes().iter().map(|node| node.id).collect();
@@ -47,7 +47,7 @@ impl LocalCluster {
                 if Instant::now() >= deadline {
                     return false;
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         true
@@ -56,7 +56,7 @@ impl LocalCluster {
     /// Waits briefly until the placement group's running voters, or `only` one of them, have caught up with its leader.
     /// Returns false as [`LocalCluster::wait_caught_up`] does.
     pub async fn wait_placement(&mut self, only: Option<NodeId>, timeout: Duration) -> bool {
-        let deadline = Instant::now() + timeout.min(PLACEMENT);
+        let deadline = Instant::now() + timeout.min(PLACEMENT_TIMEOUT);
         let Some(fact) = self.settings().cluster_map().placement_group().cloned() else { return false };
         let mut all_caught_up = self.has_majority(fact.group);
         for node in fact.voters.into_iter().filter(|node| only.is_none_or(|only| only == *node)) {
@@ -94,14 +94,14 @@ impl LocalCluster {
                 (Some(target), Some(status)) if status.witness && status.length >= target => return true,
                 (Some(target), Some(status)) if status.applied >= target => return true,
                 _ if Instant::now() >= deadline => return false,
-                _ => tokio::time::sleep(PAUSE).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 
     /// The node that leads the group and serves requests, if any.
     pub async fn leader_of(&mut self, group: GroupId) -> Option<NodeId> {
-        self.client().await?.leader(group, ANSWER).await.map(|(node, _)| node)
+        self.client().await?.leader(group, RESPONSE_TIMEOUT).await.map(|(node, _)| node)
     }
 
     /// Whether a majority of the group's nodes is running.
@@ -119,15 +119,15 @@ impl LocalCluster {
     }
 
     async fn replica_status(&mut self, node: NodeId, group: GroupId) -> Option<ReplicaStatus> {
-        match self.ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})).await? {
+        match self.call(node, group, OperatorCall::ReplicaStatus(NoArguments {})).await? {
             OperatorAnswer::ReplicaStatus(status) => Some(status),
             _ => None,
         }
     }
 
-    async fn ask(&mut self, node: NodeId, group: GroupId, call: OperatorCall) -> Option<OperatorAnswer> {
+    async fn call(&mut self, node: NodeId, group: GroupId, call: OperatorCall) -> Option<OperatorAnswer> {
         let client = self.client().await?;
-        client.operator(node, group, call, ANSWER).await.ok()
+        client.operator(node, group, call, RESPONSE_TIMEOUT).await.ok()
     }
 
     async fn client(&mut self) -> Option<Client> {
@@ -139,7 +139,7 @@ impl LocalCluster {
             let running = self.running();
             let endpoints: Vec<String> =
                 running.iter().filter_map(|node| self.settings().node_address(*node)).map(str::to_owned).collect();
-            let options = Options { endpoints, ..self.client_options(Some(ANSWER)) };
+            let options = Options { endpoints, ..self.client_options(Some(RESPONSE_TIMEOUT)) };
             self.client = Client::connect(options).await.ok();
         }
         self.client.clone()

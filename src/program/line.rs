@@ -12,9 +12,9 @@ use crate::cli::globals::Globals;
 
 /// The meaning of a shell line.
 #[derive(Debug)]
-pub(crate) enum Parsed {
+pub(crate) enum ParsedLine {
     /// A built-in command of the shell.
-    Own(String),
+    Builtin(String),
     /// A command, with the global options for this line.
     Command(Box<(Globals, Command)>),
 }
@@ -45,11 +45,15 @@ pub(crate) fn grammar(builtins: &[clap::Command]) -> clap::Command {
 ///
 /// # Errors
 /// The text to print, which may also be help.
-pub(crate) fn parse_line(grammar: &clap::Command, words: &[String], defaults: &Globals) -> Result<Parsed, clap::Error> {
+pub(crate) fn parse_line(
+    grammar: &clap::Command,
+    words: &[String],
+    defaults: &Globals,
+) -> Result<ParsedLine, clap::Error> {
     let matches = grammar.clone().try_get_matches_from(words)?;
     let name = matches.subcommand_name().ok_or_else(|| clap::Error::new(ErrorKind::MissingSubcommand))?;
     if !Command::has_subcommand(name) {
-        return Ok(Parsed::Own(name.to_owned()));
+        return Ok(ParsedLine::Builtin(name.to_owned()));
     }
     let Cli { globals: line, command } = Cli::from_arg_matches(&matches)?;
     let is_given = |option: &str| matches.value_source(option) == Some(ValueSource::CommandLine);
@@ -72,7 +76,7 @@ pub(crate) fn parse_line(grammar: &clap::Command, words: &[String], defaults: &G
     if is_given("output") {
         globals.output = line.output;
     }
-    Ok(Parsed::Command(Box::new((globals, command))))
+    Ok(ParsedLine::Command(Box::new((globals, command))))
 }
 
 impl Globals {
@@ -93,15 +97,15 @@ mod tests {
         vec![clap::Command::new("exit")]
     }
 
-    fn parse(line: &str, usual: &Globals) -> Result<Parsed, clap::Error> {
+    fn parse(line: &str, usual: &Globals) -> Result<ParsedLine, clap::Error> {
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         parse_line(&grammar(&own()), &words, usual)
     }
 
     fn globals_of(line: &str, usual: &Globals) -> Globals {
         match parse(line, usual).unwrap() {
-            Parsed::Command(parsed) => parsed.0,
-            Parsed::Own(_) => panic!("a word of the shell's own"),
+            ParsedLine::Command(parsed) => parsed.0,
+            ParsedLine::Builtin(_) => panic!("a word of the shell's own"),
         }
     }
 
@@ -128,8 +132,8 @@ mod tests {
     #[test]
     fn every_command_is_known_and_some_words_more() {
         let usual = Globals::default();
-        assert!(matches!(parse("exit", &usual), Ok(Parsed::Own(_))));
-        assert!(matches!(parse("node ping", &usual), Ok(Parsed::Command(_))));
+        assert!(matches!(parse("exit", &usual), Ok(ParsedLine::Builtin(_))));
+        assert!(matches!(parse("node ping", &usual), Ok(ParsedLine::Command(_))));
         assert_eq!(parse("frobnicate", &usual).unwrap_err().kind(), ErrorKind::InvalidSubcommand);
         assert_eq!(parse("help transfer", &usual).unwrap_err().kind(), ErrorKind::DisplayHelp);
         assert_eq!(parse("drachma status", &usual).unwrap_err().exit_code(), 2);

@@ -2,7 +2,7 @@
 
 mod help;
 mod line;
-pub mod moved;
+pub mod renamed;
 pub(crate) mod scripts;
 #[cfg(test)]
 mod tests;
@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-pub(crate) use line::{Parsed, grammar, parse_line};
+pub(crate) use line::{ParsedLine, grammar, parse_line};
 
 use self::help::GroupedHelp;
 use self::scripts::{RunArgs, ShellArgs};
-use crate::cli::action::{Action, Needs};
-use crate::cli::beside::become_program;
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::external::exec_program;
 use crate::cli::globals::Globals;
-use crate::cli::{ask, output, version};
+use crate::cli::{output, run_connected, version};
 use crate::commands::{
     access, account, backup, balance, changes, cluster, console, db, down, group, kv, leader, ledger, log, node, pay,
     performance, reshard, shard, status, transfer, txn, up,
@@ -56,7 +56,7 @@ pub(crate) enum Command {
     /// Stop all nodes that `up` started
     Down,
     /// Run a scenario file: sets of transfers, reads and node failures
-    #[command(after_help = scripts::RUN_EXIT)]
+    #[command(after_help = scripts::RUN_EXIT_HELP)]
     Run(RunArgs),
     /// Run commands over one connection, interactively or from a script
     Shell(ShellArgs),
@@ -112,9 +112,9 @@ pub(crate) enum Command {
     /// Write, verify or restore a backup; recover from a lost majority
     Backup(backup::BackupArgs),
     /// Run a load test against a cluster
-    Bench(Elsewhere),
+    Bench(ExternalArgs),
     /// Run a fault-injection script on a throwaway or simulated cluster
-    Chaos(Elsewhere),
+    Chaos(ExternalArgs),
     /// Search for bugs in simulated clusters, models or recorded histories
     Sim(SimArgs),
     /// Print shell completions
@@ -135,7 +135,7 @@ pub(crate) enum Command {
 /// The arguments of a command that a separate executable runs.
 #[derive(Args, Debug)]
 #[command(disable_help_flag = true, after_help = "Run it with --help to list its arguments.")]
-pub(crate) struct Elsewhere {
+pub(crate) struct ExternalArgs {
     /// Its arguments
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) arguments: Vec<OsString>,
@@ -147,15 +147,15 @@ pub(crate) struct SimArgs {
     #[command(subcommand)]
     command: Option<SimCommand>,
     #[command(flatten)]
-    rest: Elsewhere,
+    rest: ExternalArgs,
 }
 
 #[derive(Debug, Subcommand)]
 enum SimCommand {
     /// Model-check a protocol exhaustively within bounds
-    Check(Elsewhere),
+    Check(ExternalArgs),
     /// Check a recorded history for linearizability
-    Verify(Elsewhere),
+    Verify(ExternalArgs),
 }
 
 /// What a command does. `run` and `shell` execute further commands and so depend on this module, which therefore only
@@ -175,7 +175,7 @@ impl Command {
             Command::Run(args) => return Ok(Task::Run(args)),
             Command::Shell(args) => return Ok(Task::Shell(args)),
             Command::Console(args) => Action::standalone(move |globals| {
-                ask(globals, async |context| console::console(&args, context, globals).await)
+                run_connected(globals, async |context| console::console(&args, context, globals).await)
             }),
             Command::Pay(args) => args.action()?,
             Command::Transfer(args) => args.action()?,
@@ -185,35 +185,35 @@ impl Command {
             Command::Ledger(command) => command.action()?,
             Command::Changes(args) => args.action()?,
             Command::Kv(command) => {
-                Action::connected(Needs::Data, async move |context, _| kv::keys(context, &command).await)
+                Action::connected(Requires::Data, async move |context, _| kv::keys(context, &command).await)
             }
-            Command::Status(args) => {
-                Action::connected(Needs::Operator, async move |context, _| status::status(context, args.actors).await)
-            }
+            Command::Status(args) => Action::connected(Requires::Operator, async move |context, _| {
+                status::status(context, args.actors).await
+            }),
             Command::Leader(args) => args.action(),
-            Command::Db(args) => {
-                Action::connected(Needs::OperatorAndData, async move |context, _| db::db(context, &args.target).await)
-            }
+            Command::Db(args) => Action::connected(Requires::OperatorAndData, async move |context, _| {
+                db::db(context, &args.target).await
+            }),
             Command::Log(args) => args.action(),
             Command::Performance => {
-                Action::connected(Needs::Operator, async |context, _| performance::performance(context).await)
+                Action::connected(Requires::Operator, async |context, _| performance::performance(context).await)
             }
             Command::Cluster(command) => command.action(),
             Command::Node(args) => args.action()?,
-            Command::Group(command) => Action::connected(Needs::Operator, async move |context, globals| {
+            Command::Group(command) => Action::connected(Requires::Operator, async move |context, globals| {
                 group::group(context, &command, globals).await
             }),
             Command::Shard(command) => {
-                Action::connected(Needs::Operator, async move |context, _| shard::shard(context, &command).await)
+                Action::connected(Requires::Operator, async move |context, _| shard::shard(context, &command).await)
             }
-            Command::Reshard(args) => Action::connected(Needs::OperatorAndData, async move |context, _| {
+            Command::Reshard(args) => Action::connected(Requires::OperatorAndData, async move |context, _| {
                 reshard::reshard(context, &args).await
             }),
             Command::Access(args) => args.action()?,
             Command::Backup(args) => Action::standalone(move |globals| backup::backup(args, globals)),
             Command::Bench(args) => Action::standalone(move |_| bench(args.arguments)),
             Command::Chaos(_) | Command::Sim(_) => {
-                Action::standalone(|_| become_program("drachma-verification", std::env::args_os().skip(1)))
+                Action::standalone(|_| exec_program("drachma-verification", std::env::args_os().skip(1)))
             }
             Command::Completions { shell } => Action::standalone(move |_| completions(shell)),
             Command::Man { directory } => Action::standalone(move |_| man(&directory)),
@@ -232,7 +232,7 @@ fn bench(arguments: Vec<OsString>) -> Outcome {
         return Err(Failure::usage("the options of `bench` belong at the end")
             .hint("for example: `drachma bench run transfer --config cluster.toml`"));
     }
-    become_program("drachma-bench", arguments)
+    exec_program("drachma-bench", arguments)
 }
 
 fn completions(shell: clap_complete::Shell) -> Outcome {

@@ -10,7 +10,7 @@ use drachma_formats::units;
 use crate::cli::level::LevelArgs;
 
 /// The meaning of the exit status.
-pub(crate) const RUN_EXIT: &str = "Exit status: 0 all payments committed; 1 one was rejected; 3 the outcome of one is unknown; 6 the id of \
+pub(crate) const RUN_EXIT_HELP: &str = "Exit status: 0 all payments committed; 1 one was rejected; 3 the outcome of one is unknown; 6 the id of \
                         one belongs to another payment. With --embedded or --expect, rejections are part of the scenario: 1 \
                         only if the audit or the comparison failed.";
 
@@ -76,5 +76,5 @@ pub(crate) struct ShellArgs {
     pub(crate) keep_going: bool,
     /// The default consistency level and session of the shell's commands
     #[command(flatten)]
-    pub(crate) at: LevelArgs,
+    pub(crate) consistency: LevelArgs,
 }

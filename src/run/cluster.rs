@@ -9,54 +9,54 @@ use drachma_protocol::quorum::Quorum;
 
 use tempfile::TempDir;
 
-use super::plan::Plan;
+use super::plan::RunPlan;
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
 use crate::cli::{connect, identity, output};
 use crate::local::{LocalCluster, LocalOptions, data, temporary_directory};
 
 /// The longest time for a node to start or to catch up, and for a group to elect a leader.
-const START: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The cluster that a scenario runs on: how to reach it, and its processes if this run can control them.
-pub(super) struct Cluster {
+pub(super) struct RunCluster {
     // Declared before the directory, so that the nodes end before their files are deleted.
     local: Option<LocalCluster>,
     settings: Settings,
     endpoints: Vec<String>,
     // For nodes that this process does not control.
     identity: Identity,
-    keep: bool,
+    keeps_data: bool,
     _directory: Option<TempDir>,
 }
 
-impl Cluster {
+impl RunCluster {
     /// The cluster that a plan needs. No node is started yet.
     ///
     /// # Errors
     /// If the plan stops nodes but this process cannot stop those of the cluster, or if a new cluster cannot be
     /// created.
-    pub(super) fn open(plan: &Plan) -> Result<Cluster, Failure> {
-        if plan.embedded { Cluster::own(plan) } else { Cluster::running_one(plan) }
+    pub(super) fn open(plan: &RunPlan) -> Result<RunCluster, Failure> {
+        if plan.embedded { RunCluster::embedded(plan) } else { RunCluster::attach(plan) }
     }
 
-    fn own(plan: &Plan) -> Result<Cluster, Failure> {
+    fn embedded(plan: &RunPlan) -> Result<RunCluster, Failure> {
         let directory = if plan.data().is_none() { Some(temporary_directory()?) } else { None };
         let path = directory.as_ref().map(|directory| directory.path().to_owned()).or(plan.data()).unwrap_or_default();
         let local = LocalCluster::create(plan.settings.clone(), path, LocalOptions::embedded())?;
         let settings = local.settings().clone();
         let endpoints = local.endpoints();
-        Ok(Cluster {
+        Ok(RunCluster {
             local: Some(local),
             settings,
             endpoints,
             identity: Identity::None,
-            keep: directory.is_none(),
+            keeps_data: directory.is_none(),
             _directory: directory,
         })
     }
 
-    fn running_one(plan: &Plan) -> Result<Cluster, Failure> {
+    fn attach(plan: &RunPlan) -> Result<RunCluster, Failure> {
         let settings = plan.settings.clone();
         let data = plan.data().unwrap_or_else(|| settings.data_dir().to_owned());
         let has_endpoints = !plan.globals.endpoints.is_empty();
@@ -80,7 +80,7 @@ impl Cluster {
         };
         let settings = local.as_ref().map_or(settings, |local| local.settings().clone());
         let identity = identity(&plan.globals, &settings);
-        Ok(Cluster { local, settings, endpoints, identity, keep: true, _directory: None })
+        Ok(RunCluster { local, settings, endpoints, identity, keeps_data: true, _directory: None })
     }
 
     /// The effective settings.
@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     /// The global options for commands on this cluster.
-    pub(super) fn globals(&self, plan: &Plan) -> Globals {
+    pub(super) fn globals(&self, plan: &RunPlan) -> Globals {
         match &self.local {
             Some(local) if plan.embedded => Globals {
                 config: Some(local.data().join("cluster.toml")),
@@ -145,9 +145,9 @@ impl Cluster {
         let Some(local) = &mut self.local else { return Ok(()) };
         let mut inventory = data::inspect(&self.settings, local.data())?;
         inventory.empty.retain(|node| data::is_local(&self.settings, local.data(), *node));
-        match (inventory.empty.as_slice(), inventory.filled.is_empty()) {
+        match (inventory.empty.as_slice(), inventory.non_empty.is_empty()) {
             (_, true) => local.initialize()?,
-            ([], false) => local.join()?,
+            ([], false) => local.adopt_stored_settings()?,
             ([node, ..], false) => {
                 let directory = local.data().display();
                 return Err(Failure::usage(format!(
@@ -160,7 +160,7 @@ impl Cluster {
     }
 
     /// Kills every node, deletes its data, and starts a new cluster with only the initial accounts.
-    pub(super) async fn renew(&mut self) -> Result<(), Failure> {
+    pub(super) async fn recreate(&mut self) -> Result<(), Failure> {
         if let Some(local) = &mut self.local {
             for node in local.running() {
                 local.kill(node)?;
@@ -187,30 +187,30 @@ impl Cluster {
         let missing: Vec<NodeId> = nodes.iter().copied().filter(|node| !local.is_running(*node)).collect();
         missing.iter().try_for_each(|node| local.start(*node))?;
         for node in missing {
-            local.wait_ready(node, START).await?;
+            local.wait_ready(node, START_TIMEOUT).await?;
         }
         Ok(())
     }
 
     async fn wait_leaders(&mut self, groups: &[GroupId]) -> Result<(), Failure> {
         let Some(local) = &mut self.local else { return Ok(()) };
-        if local.wait_leaders(groups, START).await {
+        if local.wait_leaders(groups, START_TIMEOUT).await {
             return Ok(());
         }
-        let seconds = START.as_secs();
+        let seconds = START_TIMEOUT.as_secs();
         Err(Failure::unavailable(format!(
             "a group with a majority of running nodes has elected no leader within {seconds} s"
         )))
     }
 
     /// Makes exactly these nodes run, and waits until every group with a majority among them has a leader.
-    pub(super) async fn arrange(&mut self, live: &[NodeId]) -> Result<(), Failure> {
+    pub(super) async fn set_live_nodes(&mut self, live: &[NodeId]) -> Result<(), Failure> {
         let Some(local) = &mut self.local else { return Ok(()) };
         for node in local.running().into_iter().filter(|node| !live.contains(node)) {
             local.kill(node)?;
         }
         self.start_nodes(live).await?;
-        let groups = able_groups(&self.settings, live);
+        let groups = groups_with_majority(&self.settings, live);
         self.wait_leaders(&groups).await
     }
 
@@ -222,7 +222,7 @@ impl Cluster {
     /// Kills the leader of the first group, if it has one or may elect one soon.
     pub(super) async fn fail_leader(&mut self) -> Result<Option<NodeId>, Failure> {
         let (Some(local), Some(first)) = (&mut self.local, self.settings.groups().first()) else { return Ok(None) };
-        let deadline = Instant::now() + START;
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
             if let Some(leader) = local.leader_of(first.id).await {
                 local.kill(leader)?;
@@ -239,17 +239,17 @@ impl Cluster {
     pub(super) async fn recover(&mut self, node: NodeId) -> Result<(), Failure> {
         self.start_nodes(&[node]).await?;
         if let Some(local) = &mut self.local {
-            local.wait_caught_up(node, START).await;
+            local.wait_caught_up(node, START_TIMEOUT).await;
         }
         Ok(())
     }
 
     /// Starts all nodes and waits until they have caught up. The audit reports those that take too long.
-    pub(super) async fn restore(&mut self) -> Result<(), Failure> {
+    pub(super) async fn recover_all(&mut self) -> Result<(), Failure> {
         self.start_all().await?;
         let Some(local) = &mut self.local else { return Ok(()) };
         for node in self.settings.nodes() {
-            local.wait_caught_up(node.id, START).await;
+            local.wait_caught_up(node.id, START_TIMEOUT).await;
         }
         Ok(())
     }
@@ -260,8 +260,8 @@ impl Cluster {
     }
 
     /// Stops an embedded cluster: gracefully if its data is kept, and otherwise by dropping it.
-    pub(super) fn end(mut self, embedded: bool) {
-        if let Some(local) = self.local.as_mut().filter(|_| embedded && self.keep)
+    pub(super) fn shut_down(mut self, embedded: bool) {
+        if let Some(local) = self.local.as_mut().filter(|_| embedded && self.keeps_data)
             && let Err(error) = local.stop_all()
         {
             output::remark(format!("warning: {error}"));
@@ -270,7 +270,7 @@ impl Cluster {
 }
 
 /// The groups that have a majority among these nodes.
-fn able_groups(settings: &Settings, live: &[NodeId]) -> Vec<GroupId> {
+fn groups_with_majority(settings: &Settings, live: &[NodeId]) -> Vec<GroupId> {
     let has_majority =
         |nodes: &[NodeId]| Quorum::new(nodes.len()).is_quorum(nodes.iter().filter(|node| live.contains(node)).count());
     settings.groups().iter().filter(|group| has_majority(&group.nodes)).map(|group| group.id).collect()
@@ -284,7 +284,7 @@ mod tests {
     fn groups_with_a_listed_majority_can_find_a_leader() {
         let settings = Settings::sample();
         let live = [1, 2, 4, 5, 7].map(NodeId);
-        assert_eq!(able_groups(&settings, &live), [GroupId(1), GroupId(2)]);
-        assert_eq!(able_groups(&settings, &[]), []);
+        assert_eq!(groups_with_majority(&settings, &live), [GroupId(1), GroupId(2)]);
+        assert_eq!(groups_with_majority(&settings, &[]), []);
     }
 }

@@ -6,19 +6,19 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use drachma_admin::audit::{AuditReport, Verdict};
+use drachma_admin::audit::{AuditReport, AuditVerdict};
 use drachma_client::{Client, Level, Session, Status};
 use drachma_formats::run_file::{Action, Row, Set};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
-use super::ask::{Answered, Asked, Outcome, Reply};
-use super::cluster::Cluster;
+use super::cluster::RunCluster;
 use super::expect::ActualRow;
-use super::plan::Plan;
+use super::plan::RunPlan;
 use super::register::{check_ledgers, choose_id_and_register, register};
-use super::report::{Report, RowLine};
+use super::report::{RowLine, RunReport};
+use super::request::{CompletedRow, RowOutcome, RowReply, RowRequest};
 use super::step::Choice;
 use super::summary::Stats;
 use crate::cli::exit::{self, Exit, Failure};
@@ -34,22 +34,22 @@ const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// If it cannot be started.
-pub(super) async fn run(mut plan: Plan) -> exit::Outcome {
-    let cluster = Cluster::open(&plan)?;
+pub(super) async fn run(mut plan: RunPlan) -> exit::Outcome {
+    let cluster = RunCluster::open(&plan)?;
     let connection = if plan.embedded {
         None
     } else {
         let client = cluster.connect().await?;
         check_ledgers(&client, &plan).await?;
         choose_id_and_register(&client, &mut plan).await?;
-        Some(Link::new(client, &plan))
+        Some(RunConnection::new(client, &plan))
     };
     let mut engine = Engine::new(&plan, cluster, connection);
     let shell_has_ctrl_c = Cell::new(false);
     let ended = tokio::select! {
         biased;
         () = interruption(&shell_has_ctrl_c) => None,
-        ended = engine.carry_out(&shell_has_ctrl_c) => Some(ended),
+        ended = engine.run_sets(&shell_has_ctrl_c) => Some(ended),
     };
     engine.finish(ended)
 }
@@ -73,28 +73,28 @@ async fn interruption(shell_has_ctrl_c: &Cell<bool>) {
 }
 
 /// The client through which rows are sent.
-pub(super) struct Link {
+pub(super) struct RunConnection {
     pub(super) client: Client,
     // Only if rows have levels: all rows belong to one session.
     session: Option<Session>,
 }
 
-impl Link {
-    fn new(client: Client, plan: &Plan) -> Link {
+impl RunConnection {
+    fn new(client: Client, plan: &RunPlan) -> RunConnection {
         let client = plan.recorder.as_ref().map(|recorder| client.recorded(recorder)).unwrap_or(client);
         let session = plan.scenario.has_levels().then(|| client.session());
-        Link { client, session }
+        RunConnection { client, session }
     }
 }
 
 /// A run in progress.
 pub(super) struct Engine<'a> {
-    pub(super) plan: &'a Plan,
-    pub(super) cluster: Cluster,
-    link: Option<Link>,
-    pub(super) report: Report,
+    pub(super) plan: &'a RunPlan,
+    pub(super) cluster: RunCluster,
+    connection: Option<RunConnection>,
+    pub(super) report: RunReport,
     stats: Stats,
-    began: Instant,
+    started_at: Instant,
     // Sent, but without a response.
     in_flight: BTreeSet<usize>,
     /// Committed since the last audit.
@@ -106,7 +106,7 @@ pub(super) struct Engine<'a> {
     /// False for a user without the role `operator`, who may not look at replicas.
     pub(super) is_audited: bool,
     /// The exit status that reports whether all payments were made.
-    paid: Exit,
+    payment_exit: Exit,
     actual: Vec<ActualRow>,
     /// Whether the user has ended the run before its last set.
     skipped_sets: bool,
@@ -114,29 +114,29 @@ pub(super) struct Engine<'a> {
 
 impl<'a> Engine<'a> {
     /// Starts the report. An embedded cluster has no connection yet.
-    fn new(plan: &'a Plan, cluster: Cluster, connection: Option<Link>) -> Engine<'a> {
-        let report = Report::new(plan);
+    fn new(plan: &'a RunPlan, cluster: RunCluster, connection: Option<RunConnection>) -> Engine<'a> {
+        let report = RunReport::new(plan);
         Engine {
             plan,
             cluster,
-            link: connection,
+            connection,
             report,
             stats: Stats::new(),
-            began: Instant::now(),
+            started_at: Instant::now(),
             in_flight: BTreeSet::new(),
             committed: Vec::new(),
             open: Vec::new(),
             audit: None,
             is_audited: true,
-            paid: Exit::Done,
+            payment_exit: Exit::Done,
             actual: Vec::new(),
             skipped_sets: false,
         }
     }
 
     /// The connection.
-    pub(super) fn link(&self) -> &Link {
-        self.link.as_ref().expect("connected before the first row")
+    pub(super) fn connection(&self) -> &RunConnection {
+        self.connection.as_ref().expect("connected before the first row")
     }
 
     /// The deadline of a request, given the nodes that are running now. An outage counts for all groups, because a
@@ -146,27 +146,27 @@ impl<'a> Engine<'a> {
     }
 
     /// Runs the sets in order. The audit follows the last one, or each one with `--isolate-sets`.
-    async fn carry_out(&mut self, shell_has_ctrl_c: &Cell<bool>) -> Result<(), Failure> {
+    async fn run_sets(&mut self, shell_has_ctrl_c: &Cell<bool>) -> Result<(), Failure> {
         let plan = self.plan;
         if plan.embedded && !plan.isolate {
             self.cluster.start().await?;
-            self.link = Some(connect_embedded(&self.cluster, plan).await?);
+            self.connection = Some(connect_embedded(&self.cluster, plan).await?);
         }
         let sets = plan.scenario.sets();
         let mut shell = None;
         for (position, set) in sets.iter().enumerate() {
             if plan.isolate {
-                self.cluster.renew().await?;
-                self.link = Some(connect_embedded(&self.cluster, plan).await?);
+                self.cluster.recreate().await?;
+                self.connection = Some(connect_embedded(&self.cluster, plan).await?);
             }
             if let Some(live) = self.live_nodes(set) {
-                self.cluster.arrange(&live).await?;
+                self.cluster.set_live_nodes(&live).await?;
             }
 
             // A request need not find out where its credit account is, but the report names the groups.
             let accounts = set.rows.clone().flat_map(|index| plan.scenario.row(index).action.accounts());
-            self.link().client.locate(accounts, Some(LOCATE_TIMEOUT)).await;
-            self.rows(set.rows.clone()).await?;
+            self.connection().client.locate(accounts, Some(LOCATE_TIMEOUT)).await;
+            self.run_rows(set.rows.clone()).await?;
 
             let next = sets.get(position + 1);
             if plan.step {
@@ -175,7 +175,7 @@ impl<'a> Engine<'a> {
                 let choice = self.prompt(shell, set, next, shell_has_ctrl_c).await?;
                 self.skipped_sets = choice == Choice::Stop && next.is_some();
                 // The user may have moved something.
-                self.link().client.refresh_map(LOCATE_TIMEOUT).await;
+                self.connection().client.refresh_map(LOCATE_TIMEOUT).await;
             }
 
             if plan.isolate {
@@ -200,53 +200,53 @@ impl<'a> Engine<'a> {
         }
     }
 
-    async fn rows(&mut self, range: Range<usize>) -> Result<(), Failure> {
+    async fn run_rows(&mut self, range: Range<usize>) -> Result<(), Failure> {
         let mut next = range.start;
         while next < range.end {
             let row = self.plan.scenario.row(next);
             if row.action.is_control() {
-                self.control(&row).await?;
+                self.run_control_row(&row).await?;
                 next += 1;
             } else {
-                next = self.stretch(next..range.end).await?;
+                next = self.run_until_barrier(next..range.end).await?;
             }
         }
         Ok(())
     }
 
-    async fn control(&mut self, row: &Row<'_>) -> Result<(), Failure> {
+    async fn run_control_row(&mut self, row: &Row<'_>) -> Result<(), Failure> {
         let node = match row.action {
             Action::Fail(node) => self.cluster.fail(node).map(|()| Some(node))?,
             Action::Recover(node) => self.cluster.recover(node).await.map(|()| Some(node))?,
             _ => self.cluster.fail_leader().await?,
         };
-        self.stats.control();
+        self.stats.record_control_row();
         self.print(row, RowLine { node: node.map(|node| node.to_string()), ..line(row) });
         self.report.flush();
         Ok(())
     }
 
     /// Sends rows until the next barrier, waits for all of them, and returns where it stopped.
-    async fn stretch(&mut self, range: Range<usize>) -> Result<usize, Failure> {
+    async fn run_until_barrier(&mut self, range: Range<usize>) -> Result<usize, Failure> {
         let mut tasks = JoinSet::new();
         let mut next = range.start;
         let mut barrier = range.end;
         let default_deadline = self.deadline();
         let level_all_deadline =
             if self.cluster.down().is_empty() { default_deadline } else { self.plan.outage_deadline };
-        self.stats.start(self.began.elapsed());
+        self.stats.start(self.started_at.elapsed());
         loop {
             while tasks.len() < self.plan.clients && next < barrier {
                 let row = self.plan.scenario.row(next);
-                let Some(work) = self.plan.identities.work(&row) else {
+                let Some(work) = self.plan.row_ids.operation(&row) else {
                     barrier = next;
                     break;
                 };
                 self.in_flight.insert(next);
-                let Link { client, session } = self.link();
+                let RunConnection { client, session } = self.connection();
                 let deadline = if row.level == Level::All { level_all_deadline } else { default_deadline };
-                let request = Asked { index: row.index, level: row.level, work, deadline };
-                tasks.spawn(request.ask(client.clone(), session.clone()));
+                let request = RowRequest { index: row.index, level: row.level, operation: work, deadline };
+                tasks.spawn(request.send(client.clone(), session.clone()));
                 next += 1;
             }
             let completed = match tasks.try_join_next() {
@@ -259,35 +259,35 @@ impl<'a> Engine<'a> {
                     }
                 }
             };
-            self.answered(completed.map_err(|error| Failure::failed(format!("a row failed: {error}")))?);
+            self.on_response(completed.map_err(|error| Failure::failed(format!("a row failed: {error}")))?);
         }
         self.stats.stop();
         Ok(next)
     }
 
-    fn answered(&mut self, answered: Answered) {
-        let Answered { index, reply, latency } = answered;
+    fn on_response(&mut self, answered: CompletedRow) {
+        let CompletedRow { index, reply, latency } = answered;
         let row = self.plan.scenario.row(index);
-        let outcome = Outcome::from(&reply);
+        let outcome = RowOutcome::from(&reply);
         self.in_flight.remove(&index);
-        self.stats.answered(self.began.elapsed(), outcome.name, reply.is_write(), latency);
+        self.stats.record_response(self.started_at.elapsed(), outcome.name, reply.is_write(), latency);
         // A write without a final outcome is counted as open, and not also as having missed its level.
-        let is_open = matches!(&reply, Reply::LeveledWrite(answer, _) if !answer.status.is_final());
+        let is_open = matches!(&reply, RowReply::SessionWrite(answer, _) if !answer.status.is_final());
         if outcome.level_met == Some(false) && !is_open {
-            self.stats.level_missed();
+            self.stats.record_level_missed();
         }
         match reply {
-            Reply::Write(answer) | Reply::LeveledWrite(answer, _) => match answer.status {
+            RowReply::Write(answer) | RowReply::SessionWrite(answer, _) => match answer.status {
                 Status::Committed => self.committed.push(index),
-                Status::Rejected(_) | Status::Denied => self.not_paid(Exit::Failed),
-                Status::IdConflict(_) => self.not_paid(Exit::IdConflict),
+                Status::Rejected(_) | Status::Denied => self.record_failed_payment(Exit::Failed),
+                Status::IdConflict(_) => self.record_failed_payment(Exit::IdConflict),
                 // A write that was only accepted gets its final outcome at the end, like one of unknown outcome.
                 Status::Accepted | Status::Unavailable | Status::Unknown => self.open.push(index),
             },
-            Reply::Refused(_) => self.not_paid(Exit::Failed),
-            Reply::Read(_) | Reply::LeveledRead(_) => {}
+            RowReply::Refused(_) => self.record_failed_payment(Exit::Failed),
+            RowReply::Read(_) | RowReply::SessionRead(_) => {}
         }
-        let may_repeat = self.plan.repeats || row.id().is_some();
+        let may_repeat = self.plan.may_be_rerun || row.id().is_some();
         self.print(
             &row,
             RowLine {
@@ -298,23 +298,23 @@ impl<'a> Engine<'a> {
                 value: outcome.value,
                 attempts: outcome.attempts,
                 latency_us: Some(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX)),
-                ..self.asked(&row, outcome.name)
+                ..self.request_line(&row, outcome.name)
             },
         );
     }
 
     /// A payment was rejected. An id conflict takes precedence in the exit status, because money may have moved.
-    pub(super) fn not_paid(&mut self, exit: Exit) {
-        if self.paid != Exit::IdConflict {
-            self.paid = exit;
+    pub(super) fn record_failed_payment(&mut self, exit: Exit) {
+        if self.payment_exit != Exit::IdConflict {
+            self.payment_exit = exit;
         }
     }
 
     /// The report line of a row that was sent.
-    fn asked<'r>(&self, row: &Row<'r>, outcome: &'static str) -> RowLine<'r> {
+    fn request_line<'r>(&self, row: &Row<'r>, outcome: &'static str) -> RowLine<'r> {
         RowLine {
-            id: self.plan.identities.transfer(row).map(|transfer| transfer.id.to_string()),
-            groups: Some(groups(|account| self.link().client.group_of(account), &row.action.accounts())),
+            id: self.plan.row_ids.transfer(row).map(|transfer| transfer.id.to_string()),
+            groups: Some(groups(|account| self.connection().client.group_of(account), &row.action.accounts())),
             level: Some(row.level.to_string()),
             outcome: Some(outcome),
             is_final: Some(matches!(outcome, "committed" | "rejected" | "id_conflict" | "ok")),
@@ -342,9 +342,9 @@ impl<'a> Engine<'a> {
     fn finish(mut self, ended: Option<Result<(), Failure>>) -> exit::Outcome {
         let interrupted = ended.is_none() || self.skipped_sets;
         for index in std::mem::take(&mut self.in_flight) {
-            self.stats.given_up("unknown");
+            self.stats.record_abandoned("unknown");
             let row = self.plan.scenario.row(index);
-            let line = self.asked(&row, "unknown");
+            let line = self.request_line(&row, "unknown");
             self.print(&row, line);
         }
 
@@ -357,7 +357,7 @@ impl<'a> Engine<'a> {
             audit.incomplete("the input has no rows, so nothing was run or audited".to_owned());
         }
 
-        let summary = self.stats.summary(&self.plan.identities.run_id, interrupted, self.is_audited.then_some(&audit));
+        let summary = self.stats.summary(&self.plan.row_ids.run_id, interrupted, self.is_audited.then_some(&audit));
         let written = self.report.summary(&summary);
         let written = written.map_err(|error| Failure::failed(format!("cannot write the results: {error}")));
         let flushed = self.plan.recorder.as_ref().map_or(Ok(()), drachma_client::Recorder::flush);
@@ -365,7 +365,7 @@ impl<'a> Engine<'a> {
             written.and(flushed.map_err(|error| Failure::failed(format!("cannot write the history: {error}"))));
 
         let differences = if is_complete && !self.skipped_sets { self.compare() } else { 0 };
-        self.cluster.end(self.plan.embedded);
+        self.cluster.shut_down(self.plan.embedded);
         let failed = match ended {
             None => return Ok(Exit::Interrupted),
             Some(ended) => ended.and(written).map_err(|failure| failure.report(self.plan.format)).err(),
@@ -373,11 +373,11 @@ impl<'a> Engine<'a> {
         // A failed check outranks any other failure. Rejected payments count only in a real run, because in a test they
         // are part of the scenario.
         Ok(match failed {
-            _ if audit.verdict == Verdict::Violated || differences > 0 => Exit::Failed,
+            _ if audit.verdict == AuditVerdict::Violated || differences > 0 => Exit::Failed,
             Some(exit) => exit,
             None if self.skipped_sets => Exit::Interrupted,
-            None if audit.verdict == Verdict::Clean && !self.plan.embedded && self.plan.expectation.is_none() => {
-                self.paid
+            None if audit.verdict == AuditVerdict::Clean && !self.plan.embedded && self.plan.expectation.is_none() => {
+                self.payment_exit
             }
             None => audit.verdict.into(),
         })
@@ -397,14 +397,14 @@ impl<'a> Engine<'a> {
     }
 }
 
-async fn connect_embedded(cluster: &Cluster, plan: &Plan) -> Result<Link, Failure> {
+async fn connect_embedded(cluster: &RunCluster, plan: &RunPlan) -> Result<RunConnection, Failure> {
     let client = cluster.connect().await?;
     // A run cannot be repeated on data that is deleted.
     if !plan.is_temporary() && !plan.isolate {
         check_ledgers(&client, plan).await?;
         register(&client, plan).await?;
     }
-    Ok(Link::new(client, plan))
+    Ok(RunConnection::new(client, plan))
 }
 
 fn line<'r>(row: &Row<'r>) -> RowLine<'r> {

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use drachma_client::books::Amount;
-use drachma_formats::documents::{BadDocument, documents};
-use drachma_formats::literals::{Literal, Written};
+use drachma_formats::documents::{DocumentError, documents};
+use drachma_formats::literals::{Literal, SerdeLiteral};
 use drachma_formats::text_file;
 use serde::Deserialize;
 
@@ -23,7 +23,7 @@ pub(super) struct ExpectedRow {
     kind: Option<String>,
     groups: Option<Vec<u16>>,
     outcome: Option<String>,
-    value: Option<Written<Balance>>,
+    value: Option<SerdeLiteral<Balance>>,
 }
 
 /// A balance as the run shows it.
@@ -64,7 +64,7 @@ impl Expectation {
     }
 
     /// Rows in an array, or one after the other as printed by a run.
-    fn parse(text: &str) -> Result<Expectation, BadDocument> {
+    fn parse(text: &str) -> Result<Expectation, DocumentError> {
         let mut rows: Vec<ExpectedRow> = documents(text)?;
         rows.retain(|row| row.kind.as_deref().is_none_or(|kind| !OTHER_KINDS.contains(&kind)));
         // Rows without an index are numbered by position.

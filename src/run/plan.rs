@@ -13,14 +13,14 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::Transfer;
 
 use super::expect::Expectation;
-use super::identity::Identities;
+use super::row_ids::RowIds;
 use crate::cli::accounts::NUMBERED_LEDGER;
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
 use crate::cli::output::Format;
 use crate::cli::text::quoted;
-use crate::cli::{configured, present};
-use crate::import::{CLIENTS_LIMIT, GENERATED, content};
+use crate::cli::{current_settings, settings_without_warnings};
+use crate::import::{CLIENTS_LIMIT, GENERATED_SUFFIX, content};
 use crate::program::scripts::{Deadline, RunArgs};
 
 pub(super) const ONLY_SCENARIOS: &str = "`drachma run` takes scenarios, with numbered accounts and whole amounts. To \
@@ -34,7 +34,7 @@ const EMBEDDED_DEADLINE: Duration = Duration::from_secs(60);
 const OUTAGE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// A run that is ready to start.
-pub(super) struct Plan {
+pub(super) struct RunPlan {
     pub(super) scenario: Scenario,
     pub(super) reshard_options: String,
     pub(super) settings: Settings,
@@ -44,10 +44,10 @@ pub(super) struct Plan {
     pub(super) deadline: Option<Duration>,
     /// Replaces `deadline` while too few nodes are running.
     pub(super) outage_deadline: Option<Duration>,
-    pub(super) identities: Identities,
+    pub(super) row_ids: RowIds,
     /// Whether the user gave the run id, so that rows may have been executed before. Otherwise a replayed response is
     /// only due to a retry within this run.
-    pub(super) repeats: bool,
+    pub(super) may_be_rerun: bool,
     pub(super) adopt: bool,
     pub(super) expectation: Option<Expectation>,
     pub(super) step: bool,
@@ -56,7 +56,7 @@ pub(super) struct Plan {
     pub(super) globals: Globals,
 }
 
-impl Plan {
+impl RunPlan {
     /// Whether the run rehearses failures, on a cluster of its own or with a file that stops nodes. Only then does it
     /// start nodes and cancel open rows at its end: real payments must stay repeatable, and nodes may be down for a
     /// reason.
@@ -73,7 +73,7 @@ impl Plan {
     ///
     /// # Errors
     /// Exit status 2 if something is invalid.
-    pub(super) fn new(args: &RunArgs, globals: &Globals) -> Result<Plan, Failure> {
+    pub(super) fn new(args: &RunArgs, globals: &Globals) -> Result<RunPlan, Failure> {
         check(args)?;
         let scenario = read(args, globals)?;
         let expectation = args.expect.as_deref().map(Expectation::read).transpose().map_err(Failure::usage)?;
@@ -81,9 +81,9 @@ impl Plan {
             // A configuration in the working directory belongs to another cluster.
             None if args.embedded => Settings::by_range().with_tls(TlsMode::Required),
             Some(config) if args.embedded => Settings::load(Some(config))?,
-            _ => configured(globals)?,
+            _ => settings_without_warnings(globals)?,
         };
-        let present = if args.embedded { settings.clone() } else { present(globals, &settings) };
+        let present = if args.embedded { settings.clone() } else { current_settings(globals, &settings) };
         let nodes: Vec<NodeId> = present.nodes().iter().map(|node| node.id).collect();
         scenario.check_nodes(&nodes).map_err(Failure::usage)?;
         if args.deadline == Some(Deadline(None)) && scenario.needs_control() {
@@ -104,11 +104,11 @@ impl Plan {
             Some(id) => id.clone(),
             None => {
                 let random = crate::id::random().map_err(|error| Failure::failed(format!("no run id: {error}")))?;
-                format!("{random:032x}{GENERATED}")
+                format!("{random:032x}{GENERATED_SUFFIX}")
             }
         };
-        let identities = Identities::new(&scenario, run_id).map_err(Failure::usage)?;
-        Ok(Plan {
+        let identities = RowIds::new(&scenario, run_id).map_err(Failure::usage)?;
+        Ok(RunPlan {
             scenario,
             reshard_options: reshard_options(args),
             settings,
@@ -117,8 +117,8 @@ impl Plan {
             clients: args.clients,
             deadline: deadline(args, EMBEDDED_DEADLINE),
             outage_deadline: deadline(args, OUTAGE_DEADLINE),
-            identities,
-            repeats: args.run_id.is_some(),
+            row_ids: identities,
+            may_be_rerun: args.run_id.is_some(),
             adopt: args.adopt,
             expectation,
             step: args.step,
@@ -130,7 +130,7 @@ impl Plan {
 
     /// The transfer of a row, if it has one.
     pub(super) fn transfer(&self, index: usize) -> Option<Transfer> {
-        self.identities.transfer(&self.scenario.row(index))
+        self.row_ids.transfer(&self.scenario.row(index))
     }
 
     /// The directory of the nodes' data, if the user specifies one.
@@ -184,8 +184,8 @@ fn read(args: &RunArgs, globals: &Globals) -> Result<Scenario, Failure> {
             if first < start {
                 let failure = Failure::usage(format!(
                     "nothing was paid, because {} and {} have the same transfer, so one file may be a copy",
-                    scenario.place(first),
-                    scenario.place(index)
+                    scenario.location(first),
+                    scenario.location(index)
                 ));
                 return Err(
                     failure.hint("leave out the copy. If both transfers are to be paid, put them into one file")
@@ -225,12 +225,12 @@ mod tests {
     #[test]
     fn embedded_runs_wait_longer_unless_a_deadline_is_given() {
         let embedded = RunArgs { embedded: true, ..args() };
-        let plan = Plan::new(&embedded, &Globals::default()).unwrap();
+        let plan = RunPlan::new(&embedded, &Globals::default()).unwrap();
         assert_eq!(plan.deadline, Some(EMBEDDED_DEADLINE));
         assert_eq!(plan.outage_deadline, Some(OUTAGE_DEADLINE));
         for given in [None, Some(Duration::from_secs(1)), Some(Duration::from_secs(100))] {
             let args = RunArgs { deadline: Some(Deadline(given)), ..embedded.clone() };
-            let plan = Plan::new(&args, &Globals::default()).unwrap();
+            let plan = RunPlan::new(&args, &Globals::default()).unwrap();
             assert_eq!([plan.deadline, plan.outage_deadline], [given; 2]);
         }
         assert_eq!(deadline(&args(), EMBEDDED_DEADLINE), Some(DEADLINE));

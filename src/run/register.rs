@@ -7,7 +7,7 @@ use drachma_client::Client;
 use drachma_client::books::{Books, Code, LedgerRef};
 use drachma_formats::run_file::Action;
 
-use super::plan::{ONLY_SCENARIOS, Plan};
+use super::plan::{ONLY_SCENARIOS, RunPlan};
 use crate::cli::accounts::NUMBERED_LEDGER;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output;
@@ -20,7 +20,7 @@ const MANIFEST_TIMEOUT: Duration = Duration::from_secs(600);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Refuses a column `ledger` that leads to a ledger with decimal amounts, where `20` would pay 0.20.
-pub(super) async fn check_ledgers(client: &Client, plan: &Plan) -> Result<(), Failure> {
+pub(super) async fn check_ledgers(client: &Client, plan: &RunPlan) -> Result<(), Failure> {
     let books = Books::new(client.clone());
     let mut checked = BTreeSet::from([NUMBERED_LEDGER]);
     for index in 0..plan.scenario.len() {
@@ -30,7 +30,7 @@ pub(super) async fn check_ledgers(client: &Client, plan: &Plan) -> Result<(), Fa
         }
         match books.ledger(&LedgerRef::Number(transfer.ledger), Some(LOOKUP_TIMEOUT)).await {
             Ok(ledger) if ledger.scale > 0 => {
-                let place = plan.scenario.place(index);
+                let place = plan.scenario.location(index);
                 let message = format!("{place}: ledger {} is {ledger}, whose amounts are decimal", ledger.number);
                 return Err(Failure::usage(message).hint(ONLY_SCENARIOS));
             }
@@ -43,26 +43,26 @@ pub(super) async fn check_ledgers(client: &Client, plan: &Plan) -> Result<(), Fa
 }
 
 /// Checks the transfers against the run's manifest, and adds them to it.
-pub(super) async fn register(client: &Client, plan: &Plan) -> Result<(), Failure> {
-    let rows = plan.identities.manifest_rows(&plan.scenario);
-    if rows.is_empty() && !plan.repeats {
+pub(super) async fn register(client: &Client, plan: &RunPlan) -> Result<(), Failure> {
+    let rows = plan.row_ids.manifest_rows(&plan.scenario);
+    if rows.is_empty() && !plan.may_be_rerun {
         return Ok(());
     }
-    let run = PlannedRun { id: &plan.identities.run_id, rows: &rows, is_new: !plan.repeats, adopt: plan.adopt };
+    let run = PlannedRun { id: &plan.row_ids.run_id, rows: &rows, is_new: !plan.may_be_rerun, adopt: plan.adopt };
     manifest::register(&Books::new(client.clone()), &run, plan.deadline.unwrap_or(MANIFEST_TIMEOUT)).await
 }
 
 /// Like [`register`], but may change a generated run id, which must not have been shown or used yet. The id gets a
 /// prefix that the user may use.
-pub(super) async fn choose_id_and_register(client: &Client, plan: &mut Plan) -> Result<(), Failure> {
-    if plan.repeats {
+pub(super) async fn choose_id_and_register(client: &Client, plan: &mut RunPlan) -> Result<(), Failure> {
+    if plan.may_be_rerun {
         return register(client, plan).await;
     }
     let grant = client.grant(LOOKUP_TIMEOUT).await?;
     let prefixes = grant.names().unwrap_or_default();
-    let mut ids = prefixes.iter().map(|prefix| format!("{prefix}:{}", plan.identities.run_id));
+    let mut ids = prefixes.iter().map(|prefix| format!("{prefix}:{}", plan.row_ids.run_id));
     if let Some(id) = ids.find(|id| import::run_id(id).is_ok()) {
-        plan.identities.run_id = id;
+        plan.row_ids.run_id = id;
     }
     match register(client, plan).await {
         // A new run id cannot pay twice yet, and a scenario may be meant to show an outage.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Stdout, Write};
 
-use drachma_admin::audit::Verdict;
+use drachma_admin::audit::AuditVerdict;
 use drachma_admin::count;
 use drachma_client::{Level, books};
 use drachma_formats::run_file::{Action, Row};
@@ -16,15 +16,15 @@ use serde::{Serialize, Serializer};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::plan::Plan;
+use super::plan::RunPlan;
 use super::summary::Summary;
 use crate::cli::output::{self, Format};
 
 /// Files with at least this many rows have a progress bar, and their table only shows rows that failed.
-const LONG: usize = 1000;
+const LONG_FILE_ROWS: usize = 1000;
 /// The table shows rates and latencies from this many rows on. With fewer, they mostly measure connecting and failing
 /// over.
-const TIMED: u64 = 100;
+const MIN_ROWS_FOR_RATES: u64 = 100;
 
 /// The line of an executed row. Fields without a value are omitted.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -68,7 +68,7 @@ pub(super) struct Amount(#[serde(serialize_with = "output::wide")] pub(super) bo
 /// The balance of an account on a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(untagged)]
-pub(super) enum Held {
+pub(super) enum ReplicaBalance {
     /// The balance that the replica has reported.
     Amount(Amount),
     /// Its node is stopped.
@@ -86,11 +86,11 @@ pub(super) struct BalancesLine {
     kind: &'static str,
     set: u64,
     account: String,
-    replicas: BTreeMap<String, Held>,
+    replicas: BTreeMap<String, ReplicaBalance>,
 }
 
 impl BalancesLine {
-    pub(super) fn new(set: u64, account: String, replicas: BTreeMap<String, Held>) -> BalancesLine {
+    pub(super) fn new(set: u64, account: String, replicas: BTreeMap<String, ReplicaBalance>) -> BalancesLine {
         BalancesLine { kind: "balances", set, account, replicas }
     }
 }
@@ -112,13 +112,13 @@ struct FinalLine {
 }
 
 /// Prints the progress and results of a run.
-pub(super) struct Report {
+pub(super) struct RunReport {
     format: Format,
     out: BufWriter<Stdout>,
     // The error after which nothing more is written.
-    lost: Option<io::Error>,
+    write_error: Option<io::Error>,
     bar: ProgressBar,
-    long: bool,
+    is_long: bool,
     has_sets: bool,
     // Whether the last line of the table is a balance.
     in_balances: bool,
@@ -126,13 +126,13 @@ pub(super) struct Report {
     needs_header: bool,
 }
 
-impl Report {
+impl RunReport {
     /// Prints the heading.
-    pub(super) fn new(plan: &Plan) -> Report {
+    pub(super) fn new(plan: &RunPlan) -> RunReport {
         let format = plan.format;
         let rows = plan.scenario.len();
-        let run_id = plan.identities.run_id.as_str();
-        let long = rows >= LONG;
+        let run_id = plan.row_ids.run_id.as_str();
+        let long = rows >= LONG_FILE_ROWS;
         let has_sets = plan.scenario.sets().len() > 1;
         let bar = if long && !plan.step && io::stderr().is_terminal() {
             let style = ProgressStyle::with_template("{bar:40} {pos}/{len} rows, {per_sec}, {eta} left");
@@ -142,8 +142,16 @@ impl Report {
             ProgressBar::hidden()
         };
         let out = BufWriter::new(io::stdout());
-        let mut report =
-            Report { format, out, lost: None, bar, long, has_sets, in_balances: false, needs_header: false };
+        let mut report = RunReport {
+            format,
+            out,
+            write_error: None,
+            bar,
+            is_long: long,
+            has_sets,
+            in_balances: false,
+            needs_header: false,
+        };
         report.write(|out| match format {
             Format::Json => json(out, &RunLine { kind: "run", run_id }),
             Format::Table => {
@@ -169,7 +177,7 @@ impl Report {
     pub(super) fn row(&mut self, row: &Row<'_>, line: &RowLine<'_>) {
         self.bar.inc(1);
         let format = self.format;
-        let long = self.long;
+        let long = self.is_long;
         let set = self.has_sets.then_some(line.set);
         self.end_balances();
         if std::mem::take(&mut self.needs_header) {
@@ -216,7 +224,9 @@ impl Report {
         let reason = reason.map(|reason| reason.to_string());
         self.write(|out| match format {
             Format::Json => json(out, &FinalLine { kind: "final", index, outcome, reason }),
-            Format::Table => writeln!(out, "final outcome of row {index}: {}", words(outcome, reason.as_deref())),
+            Format::Table => {
+                writeln!(out, "final outcome of row {index}: {}", describe_outcome(outcome, reason.as_deref()))
+            }
         });
     }
 
@@ -229,7 +239,7 @@ impl Report {
         let format = self.format;
         self.write(|out| summarise(out, format, summary));
         self.flush();
-        let Some(error) = self.lost.take() else { return Ok(()) };
+        let Some(error) = self.write_error.take() else { return Ok(()) };
         // If standard error is lost, too, nothing else can be done.
         let _ = summarise(&mut io::stderr().lock(), format, summary);
         if format == Format::Table {
@@ -254,16 +264,16 @@ impl Report {
     }
 
     fn write(&mut self, write: impl FnOnce(&mut BufWriter<Stdout>) -> io::Result<()>) {
-        if self.lost.is_none() {
-            self.lost = write(&mut self.out).err();
+        if self.write_error.is_none() {
+            self.write_error = write(&mut self.out).err();
         }
     }
 }
 
 /// The first line of the table. It has the run id, unless the cluster is temporary, so that the run cannot be repeated.
-fn heading(plan: &Plan) -> String {
+fn heading(plan: &RunPlan) -> String {
     if !plan.is_temporary() {
-        return format!("run {}", plan.identities.run_id);
+        return format!("run {}", plan.row_ids.run_id);
     }
     let settings = &plan.settings;
     let nodes = count(settings.nodes().len(), "node");
@@ -306,10 +316,10 @@ fn action(row: &Row<'_>) -> String {
 }
 
 /// The balance on which an account's running replicas agree, and their number. Otherwise the balance on each replica.
-fn agreement(replicas: &BTreeMap<String, Held>) -> (String, String) {
-    let amount = |held: &Held| match held {
-        Held::Amount(amount) => Some(amount.0.to_string()),
-        Held::Down => None,
+fn agreement(replicas: &BTreeMap<String, ReplicaBalance>) -> (String, String) {
+    let amount = |held: &ReplicaBalance| match held {
+        ReplicaBalance::Amount(amount) => Some(amount.0.to_string()),
+        ReplicaBalance::Down => None,
     };
     let up: Vec<String> = replicas.values().filter_map(amount).collect();
     let Some(agreed) = up.first().filter(|first| up.iter().all(|other| other == *first)) else {
@@ -338,7 +348,7 @@ fn summarise(out: &mut impl Write, format: Format, summary: &Summary<'_>) -> io:
     if summary.level_not_met > 0 {
         writeln!(out, "level not met: {} rows", summary.level_not_met)?;
     }
-    if summary.rows >= TIMED {
+    if summary.rows >= MIN_ROWS_FOR_RATES {
         let wall = summary.wall_s;
         let rate = summary.committed_per_s;
         let gap = summary.longest_gap_ms;
@@ -351,9 +361,9 @@ fn summarise(out: &mut impl Write, format: Format, summary: &Summary<'_>) -> io:
     }
     let Some(audit) = summary.audit else { return writeln!(out, "audit: skipped, it needs the role operator") };
     let verdict = match audit.verdict {
-        Verdict::Clean => "clean",
-        Verdict::Incomplete => "incomplete",
-        Verdict::Violated => "violated",
+        AuditVerdict::Clean => "clean",
+        AuditVerdict::Incomplete => "incomplete",
+        AuditVerdict::Violated => "violated",
     };
     let conserved = match audit.conserved {
         Some(true) => "conserved",
@@ -368,7 +378,7 @@ fn summarise(out: &mut impl Write, format: Format, summary: &Summary<'_>) -> io:
     audit.findings.iter().try_for_each(|finding| writeln!(out, "  {finding}"))
 }
 
-fn words(outcome: &str, reason: Option<&str>) -> String {
+fn describe_outcome(outcome: &str, reason: Option<&str>) -> String {
     reason.map_or_else(|| outcome.to_owned(), |reason| format!("{outcome}: {reason}"))
 }
 
@@ -379,7 +389,7 @@ fn result(line: &RowLine<'_>) -> String {
     };
     let mut text = match line.value {
         Some(value) => value.0.to_string(),
-        None => words(outcome, line.reason.as_deref()),
+        None => describe_outcome(outcome, line.reason.as_deref()),
     };
     if line.reason == Some(Reason::ExceedsCredits.to_string()) {
         text += " (lacks funds)";
@@ -404,7 +414,9 @@ mod tests {
     #[test]
     fn the_table_names_replicas_only_if_they_differ() {
         let shown = |amounts: [Option<u128>; 3]| {
-            let held = amounts.map(|amount| amount.map_or(Held::Down, |units| Held::Amount(balance(false, units))));
+            let held = amounts.map(|amount| {
+                amount.map_or(ReplicaBalance::Down, |units| ReplicaBalance::Amount(balance(false, units)))
+            });
             let (balance, replicas) = agreement(&["n1", "n2", "n3"].map(str::to_owned).into_iter().zip(held).collect());
             format!("{balance}: {replicas}")
         };
@@ -452,7 +464,8 @@ mod tests {
 
     #[test]
     fn balances_are_texts_of_digits_and_stopped_nodes_down() {
-        let replicas = [("n1".to_owned(), Held::Amount(balance(false, 9))), ("n2".to_owned(), Held::Down)];
+        let replicas =
+            [("n1".to_owned(), ReplicaBalance::Amount(balance(false, 9))), ("n2".to_owned(), ReplicaBalance::Down)];
         let line = BalancesLine::new(3, u128::MAX.to_string(), replicas.into());
         let text = concat!(
             r#"{"kind":"balances","set":3,"account":"340282366920938463463374607431768211455","#,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use drachma_admin::audit::{self, Fetch, Opening};
+use drachma_admin::audit::{self, OpeningBalances, ReplicaReader};
 use drachma_client::Status;
 use drachma_client::books;
 use drachma_formats::run_file::Set;
@@ -15,44 +15,44 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::engine::Engine;
-use super::report::{Amount, BalancesLine, Held};
+use super::report::{Amount, BalancesLine, ReplicaBalance};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output;
 
 /// Timeout of a replica's response.
-const ANSWER: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the running replicas may take to apply everything that was acknowledged before their balances are read.
-const QUIET: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(10);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout to get the final outcome of an open transfer.
-const CANCEL: Duration = Duration::from_secs(10);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Open transfers processed in parallel.
-const CANCELS: usize = 64;
+const MAX_CONCURRENT_CANCELS: usize = 64;
 
 impl Engine<'_> {
     /// Ends `set`; `rows` are those since the last call.
     pub(super) async fn settle(&mut self, set: &Set, rows: Range<usize>) -> Result<(), Failure> {
         // Only an operator may read single replicas, so other users get no audit.
-        if self.link().client.grant(ANSWER).await.is_ok_and(|grant| !grant.has(UserRole::Operator)) {
+        if self.connection().client.grant(RESPONSE_TIMEOUT).await.is_ok_and(|grant| !grant.has(UserRole::Operator)) {
             self.is_audited = false;
-            let open = self.conclude().await?.into_iter().next();
+            let open = self.resolve_open_rows().await?.into_iter().next();
             return open.map_or(Ok(()), |row| Err(Failure::unavailable(format!("row {row} has no final outcome"))));
         }
 
-        self.balances(set.number, rows).await;
+        self.print_balances(set.number, rows).await;
         if self.plan.is_rehearsal() {
-            self.cluster.restore().await?;
+            self.cluster.recover_all().await?;
         }
-        let unsettled = self.conclude().await?;
+        let unsettled = self.resolve_open_rows().await?;
 
         let settings = self.cluster.settings();
-        let opening = Opening { accounts: settings.accounts(), balance: settings.initial_balance() };
+        let opening = OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() };
         let answered = self.committed.len() as u64;
         let plan = self.plan;
         let committed = std::mem::take(&mut self.committed);
-        let client = self.link().client.clone();
+        let client = self.connection().client.clone();
         let acknowledged = committed.into_iter().filter_map(|index| plan.transfer(index));
-        let mut report = audit::audit(&client, Some(opening), acknowledged, audit::SETTLE).await;
+        let mut report = audit::audit(&client, Some(opening), acknowledged, audit::SETTLE_TIMEOUT).await;
         report.acknowledged = answered;
         for index in unsettled {
             report.incomplete(format!("row {index} has no final outcome"));
@@ -65,18 +65,18 @@ impl Engine<'_> {
     }
 
     /// Prints the accounts that these rows name and that have changed, on every replica.
-    async fn balances(&mut self, set: u64, rows: Range<usize>) {
-        self.quiet().await;
-        let fetch = Fetch::new(self.link().client.clone(), self.at_least(ANSWER));
-        let named = self.named(rows);
+    async fn print_balances(&mut self, set: u64, rows: Range<usize>) {
+        self.wait_for_convergence().await;
+        let fetch = ReplicaReader::new(self.connection().client.clone(), self.at_least(RESPONSE_TIMEOUT));
+        let named = self.written_accounts(rows);
         let settings = self.cluster.settings();
-        let opening = Opening { accounts: settings.accounts(), balance: settings.initial_balance() };
+        let opening = OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() };
         let mut lines = Vec::new();
         for group in &fetch.groups().await {
             let mut replicas: BTreeMap<NodeId, Option<Vec<Account>>> = BTreeMap::new();
             for node in &group.nodes {
                 let running = self.cluster.is_running(*node);
-                let accounts = if running { fetch.changed(*node, group.id).await.ok() } else { None };
+                let accounts = if running { fetch.changed_accounts(*node, group.id).await.ok() } else { None };
                 replicas.insert(*node, accounts);
             }
             let rows = side_by_side(opening, &replicas);
@@ -93,7 +93,7 @@ impl Engine<'_> {
     }
 
     /// Every account that a transfer names.
-    fn named(&self, rows: Range<usize>) -> BTreeSet<AccountId> {
+    fn written_accounts(&self, rows: Range<usize>) -> BTreeSet<AccountId> {
         let mut named = BTreeSet::new();
         for index in rows {
             let row = self.plan.scenario.row(index);
@@ -105,23 +105,23 @@ impl Engine<'_> {
     }
 
     /// Waits briefly until the running replicas of each group have applied the same entries, and hold nothing in doubt.
-    pub(super) async fn quiet(&mut self) {
-        let fetch = Fetch::new(self.link().client.clone(), self.at_least(ANSWER));
+    pub(super) async fn wait_for_convergence(&mut self) {
+        let fetch = ReplicaReader::new(self.connection().client.clone(), self.at_least(RESPONSE_TIMEOUT));
         let mut groups = fetch.groups().await;
         for group in &mut groups {
             group.nodes.retain(|node| self.cluster.is_running(*node));
         }
-        let end = Instant::now() + self.at_least(QUIET);
-        while !fetch.is_level(&groups).await && Instant::now() < end {
-            sleep(PAUSE).await;
+        let end = Instant::now() + self.at_least(CONVERGENCE_TIMEOUT);
+        while !fetch.is_converged(&groups).await && Instant::now() < end {
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// In a rehearsal, gets and prints the final outcome of every open transfer. Returns those without one.
-    async fn conclude(&mut self) -> Result<Vec<usize>, Failure> {
+    async fn resolve_open_rows(&mut self) -> Result<Vec<usize>, Failure> {
         let mut open = std::mem::take(&mut self.open).into_iter();
         if !self.plan.is_rehearsal() && open.len() > 0 {
-            let run_id = &self.plan.identities.run_id;
+            let run_id = &self.plan.row_ids.run_id;
             output::remark(format!(
                 "to pay the open rows, repeat the run with --run-id {run_id} and the same files; then nothing is paid \
                  twice"
@@ -131,12 +131,12 @@ impl Engine<'_> {
         let mut settled = BTreeMap::new();
         let mut tasks = JoinSet::new();
         loop {
-            while tasks.len() < CANCELS
+            while tasks.len() < MAX_CONCURRENT_CANCELS
                 && let Some(index) = open.next()
             {
-                let client = self.link().client.clone();
+                let client = self.connection().client.clone();
                 let txn = TxnId::from(&self.plan.transfer(index).expect("only transfers can be open"));
-                tasks.spawn(async move { (index, client.settle(txn, Some(CANCEL)).await.status) });
+                tasks.spawn(async move { (index, client.settle(txn, Some(CANCEL_TIMEOUT)).await.status) });
             }
             match tasks.join_next().await {
                 Some(Ok((index, status))) => drop(settled.insert(index, status)),
@@ -151,7 +151,7 @@ impl Engine<'_> {
             match status {
                 Status::Committed => self.report.settled(index, None),
                 Status::Rejected(reason) => {
-                    self.not_paid(Exit::Failed);
+                    self.record_failed_payment(Exit::Failed);
                     self.report.settled(index, Some(reason));
                 }
                 Status::IdConflict(_) | Status::Accepted | Status::Unavailable | Status::Unknown | Status::Denied => {
@@ -167,22 +167,22 @@ impl Engine<'_> {
 /// The balance, on each replica, of every account that has changed on one of them. A replica without a change has the
 /// opening balance; accounts created later that it does not have yet are omitted.
 fn side_by_side(
-    opening: Opening,
+    opening: OpeningBalances,
     replicas: &BTreeMap<NodeId, Option<Vec<Account>>>,
-) -> BTreeMap<AccountId, BTreeMap<String, Held>> {
-    let mut rows: BTreeMap<AccountId, BTreeMap<String, Held>> = BTreeMap::new();
+) -> BTreeMap<AccountId, BTreeMap<String, ReplicaBalance>> {
+    let mut rows: BTreeMap<AccountId, BTreeMap<String, ReplicaBalance>> = BTreeMap::new();
     for (node, accounts) in replicas {
         for account in accounts.iter().flatten() {
-            let held = Held::Amount(Amount(books::Amount::signed(account.balance(), 0)));
+            let held = ReplicaBalance::Amount(Amount(books::Amount::signed(account.balance(), 0)));
             rows.entry(account.id).or_default().insert(node.to_string(), held);
         }
     }
     for (account, row) in &mut rows {
-        let opened = Held::Amount(Amount(books::Amount::of(opening.balance, 0)));
+        let opened = ReplicaBalance::Amount(Amount(books::Amount::of(opening.balance, 0)));
         let from_the_beginning = (1..=u128::from(opening.accounts)).contains(&account.0);
         for (node, accounts) in replicas {
             match accounts {
-                None => drop(row.insert(node.to_string(), Held::Down)),
+                None => drop(row.insert(node.to_string(), ReplicaBalance::Down)),
                 Some(_) if from_the_beginning => drop(row.entry(node.to_string()).or_insert(opened)),
                 Some(_) => {}
             }
@@ -201,8 +201,8 @@ mod tests {
         Account { id: AccountId(id), debits_posted: debits, credits_posted: credits, ..Account::default() }
     }
 
-    fn held(negative: bool, magnitude: u128) -> Held {
-        Held::Amount(Amount(books::Amount::signed(Balance { negative, magnitude }, 0)))
+    fn held(negative: bool, magnitude: u128) -> ReplicaBalance {
+        ReplicaBalance::Amount(Amount(books::Amount::signed(Balance { negative, magnitude }, 0)))
     }
 
     #[test]
@@ -212,11 +212,12 @@ mod tests {
             (NodeId(2), Some(vec![])),
             (NodeId(3), None),
         ]);
-        let rows = side_by_side(Opening { accounts: 100, balance: 10 }, &replicas);
-        let row = |cells: &[(&str, Held)]| cells.iter().map(|(node, held)| ((*node).to_owned(), *held)).collect();
+        let rows = side_by_side(OpeningBalances { accounts: 100, balance: 10 }, &replicas);
+        let row =
+            |cells: &[(&str, ReplicaBalance)]| cells.iter().map(|(node, held)| ((*node).to_owned(), *held)).collect();
         let expected = BTreeMap::from([
-            (AccountId(1), row(&[("n1", held(false, 9)), ("n2", held(false, 10)), ("n3", Held::Down)])),
-            (AccountId(500), row(&[("n1", held(true, 7)), ("n3", Held::Down)])),
+            (AccountId(1), row(&[("n1", held(false, 9)), ("n2", held(false, 10)), ("n3", ReplicaBalance::Down)])),
+            (AccountId(500), row(&[("n1", held(true, 7)), ("n3", ReplicaBalance::Down)])),
         ]);
         assert_eq!(rows, expected);
     }

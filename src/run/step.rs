@@ -7,7 +7,7 @@ use drachma_formats::run_file::Set;
 use super::engine::Engine;
 use crate::cli::exit::Failure;
 use crate::cli::output;
-use crate::shell::{PausedRun, Shell, Step};
+use crate::shell::{LineOutcome, PausedRun, Shell};
 
 /// What the user wants after a set.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -29,7 +29,7 @@ impl Engine<'_> {
         self.report.pause();
         if self.plan.is_rehearsal() {
             // Otherwise `db` and `log` could miss the last row on followers.
-            self.quiet().await;
+            self.wait_for_convergence().await;
         }
         self.announce(done, next);
         // Nodes have restarted since the last prompt, and with --isolate-sets the whole cluster is new.
@@ -65,9 +65,9 @@ impl Engine<'_> {
                 embedded: self.cluster.local().filter(|_| plan.embedded),
             };
             match shell.step(Some(run)).await? {
-                Step::Done(_) => {}
-                Step::Next | Step::EndOfScript => return Ok(Choice::Continue),
-                Step::Exit => return Ok(Choice::Stop),
+                LineOutcome::Done(_) => {}
+                LineOutcome::Next | LineOutcome::EndOfScript => return Ok(Choice::Continue),
+                LineOutcome::Exit => return Ok(Choice::Stop),
             }
         }
     }

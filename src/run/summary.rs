@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 
 /// The maximum latency recorded: one hour, in microseconds.
 const LATENCY_LIMIT: u64 = 3_600_000_000;
-const DIGITS: u8 = 3;
+const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// The statistics of a run. Times are relative to its start.
 #[derive(Debug)]
@@ -59,7 +59,8 @@ impl ActiveClock {
 impl Stats {
     pub(super) fn new() -> Stats {
         let histogram = || {
-            Histogram::new_with_bounds(1, LATENCY_LIMIT, DIGITS).expect("the bounds are ordered and three digits fine")
+            Histogram::new_with_bounds(1, LATENCY_LIMIT, SIGNIFICANT_DIGITS)
+                .expect("the bounds are ordered and three digits fine")
         };
         Stats {
             rows: 0,
@@ -84,12 +85,18 @@ impl Stats {
     }
 
     /// Counts a row that stops or starts a node, which has no outcome.
-    pub(super) fn control(&mut self) {
+    pub(super) fn record_control_row(&mut self) {
         self.rows += 1;
     }
 
     /// A row has a response.
-    pub(super) fn answered(&mut self, at: Duration, outcome: &'static str, is_transfer: bool, latency: Duration) {
+    pub(super) fn record_response(
+        &mut self,
+        at: Duration,
+        outcome: &'static str,
+        is_transfer: bool,
+        latency: Duration,
+    ) {
         self.rows += 1;
         *self.outcomes.entry(outcome).or_default() += 1;
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
@@ -104,12 +111,12 @@ impl Stats {
     }
 
     /// The response to a row does not satisfy its level.
-    pub(super) fn level_missed(&mut self) {
+    pub(super) fn record_level_missed(&mut self) {
         self.level_not_met += 1;
     }
 
     /// A row was sent, but its response is not awaited.
-    pub(super) fn given_up(&mut self, outcome: &'static str) {
+    pub(super) fn record_abandoned(&mut self, outcome: &'static str) {
         self.rows += 1;
         *self.outcomes.entry(outcome).or_default() += 1;
     }
@@ -199,14 +206,14 @@ mod tests {
         let mut stats = Stats::new();
         let audit = AuditReport::default();
         stats.start(ms(1000));
-        stats.answered(ms(1100), "committed", true, ms(100));
-        stats.answered(ms(1400), "committed", true, ms(300));
-        stats.answered(ms(1500), "unavailable", true, ms(400));
+        stats.record_response(ms(1100), "committed", true, ms(100));
+        stats.record_response(ms(1400), "committed", true, ms(300));
+        stats.record_response(ms(1500), "unavailable", true, ms(400));
         stats.stop();
-        stats.control(); // A node takes five seconds to start.
+        stats.record_control_row(); // A node takes five seconds to start.
         stats.start(ms(6500));
-        stats.answered(ms(6700), "committed", true, ms(200));
-        stats.answered(ms(6800), "ok", false, ms(50));
+        stats.record_response(ms(6700), "committed", true, ms(200));
+        stats.record_response(ms(6800), "ok", false, ms(50));
         stats.stop();
         let summary = stats.summary("r", false, Some(&audit));
         assert_eq!((summary.rows, summary.wall_s, summary.committed_per_s), (6, 0.8, 3.8));
@@ -235,8 +242,8 @@ mod tests {
         let mut stats = Stats::new();
         let audit = AuditReport::default();
         stats.start(ms(10));
-        stats.answered(ms(30), "committed", true, ms(20));
-        stats.given_up("unknown");
+        stats.record_response(ms(30), "committed", true, ms(20));
+        stats.record_abandoned("unknown");
         let summary = stats.summary("r", true, Some(&audit));
         assert_eq!((summary.rows, summary.wall_s, summary.longest_gap_ms), (2, 0.02, 0.0));
     }
@@ -246,7 +253,7 @@ mod tests {
         let mut stats = Stats::new();
         stats.start(ms(0));
         for micros in 1..=10_000u64 {
-            stats.answered(ms(1), "committed", true, Duration::from_micros(micros));
+            stats.record_response(ms(1), "committed", true, Duration::from_micros(micros));
         }
         let audit = AuditReport::default();
         let quantiles = stats.summary("r", false, Some(&audit)).latency_us.transfer.expect("fine");

@@ -15,16 +15,16 @@ const LEVELS: [&str; 7] = ["linearizable", "quorum", "all", "session", "ryw", "a
 
 /// The nodes and groups of a cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Names {
+pub(super) struct ClusterNames {
     nodes: Vec<String>,
     groups: Vec<String>,
 }
 
-impl From<&Settings> for Names {
-    fn from(settings: &Settings) -> Names {
+impl From<&Settings> for ClusterNames {
+    fn from(settings: &Settings) -> ClusterNames {
         let nodes = settings.nodes().iter().map(|node| node.id.to_string()).collect();
         let groups = settings.groups().iter().map(|group| group.id.to_string()).collect();
-        Names { nodes, groups }
+        ClusterNames { nodes, groups }
     }
 }
 
@@ -44,12 +44,12 @@ impl Candidates {
 /// Completes the words of a line according to the grammar of the commands.
 pub(super) struct Completion {
     grammar: Command,
-    names: Names,
+    names: ClusterNames,
     files: FilenameCompleter,
 }
 
 impl Completion {
-    pub(super) fn new(grammar: Command, names: Names) -> Completion {
+    pub(super) fn new(grammar: Command, names: ClusterNames) -> Completion {
         Completion { grammar, names, files: FilenameCompleter::new() }
     }
 
@@ -92,7 +92,7 @@ impl Completion {
 
     /// The possible values of an argument.
     fn values(&self, arg: &Arg) -> Candidates {
-        let Names { nodes, groups } = &self.names;
+        let ClusterNames { nodes, groups } = &self.names;
         let possible = arg.get_possible_values();
         match arg.get_id().as_str() {
             _ if !possible.is_empty() => Candidates::of(possible.iter().map(|value| value.get_name())),

@@ -11,19 +11,19 @@ use crate::cli::action::Action;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::level::LevelArgs;
-use crate::cli::{Context, configured, identity, output, present, timeout};
+use crate::cli::{Context, current_settings, identity, output, settings_without_warnings, timeout};
 use crate::commands::cluster::ClusterCommand;
 use crate::commands::node::{NodeArgs, NodeCommand, processes};
 use crate::commands::reshard;
 use crate::local::LocalCluster;
-use crate::program::{Command, Parsed, Task, moved, parse_line};
+use crate::program::{Command, ParsedLine, Task, parse_line, renamed};
 
 /// How to execute lines.
 pub(super) struct Dispatcher {
     grammar: clap::Command,
     /// The global options of the session.
     pub(super) globals: Globals,
-    at: LevelArgs,
+    consistency: LevelArgs,
     /// Commands that send requests to a cluster share a connection, opened by the first of them.
     pub(super) connection: Option<Box<Context>>,
     // The user can answer questions.
@@ -31,11 +31,11 @@ pub(super) struct Dispatcher {
 }
 
 /// What the caller still has to do after a line.
-pub(super) enum Said {
+pub(super) enum DispatchResult {
     /// Nothing: it was executed.
     Done(Exit),
     /// Run this built-in command of the shell.
-    Own(String),
+    Builtin(String),
 }
 
 impl Dispatcher {
@@ -46,22 +46,26 @@ impl Dispatcher {
         consistency: LevelArgs,
         interactive: bool,
     ) -> Dispatcher {
-        Dispatcher { grammar, globals, at: consistency, connection: None, interactive }
+        Dispatcher { grammar, globals, consistency, connection: None, interactive }
     }
 
     /// Executes the words of a line.
     ///
     /// # Errors
     /// Exit status 2 if they are not a command, else that of the command.
-    pub(super) async fn carry_out(&mut self, words: &[String], run: Option<PausedRun<'_>>) -> Result<Said, Failure> {
-        moved::check(words)?;
+    pub(super) async fn execute(
+        &mut self,
+        words: &[String],
+        run: Option<PausedRun<'_>>,
+    ) -> Result<DispatchResult, Failure> {
+        renamed::check(words)?;
         let (globals, command) = match parse_line(&self.grammar, words, &self.globals) {
-            Ok(Parsed::Command(parsed)) => *parsed,
-            Ok(Parsed::Own(word)) => return Ok(Said::Own(word)),
+            Ok(ParsedLine::Command(parsed)) => *parsed,
+            Ok(ParsedLine::Builtin(word)) => return Ok(DispatchResult::Builtin(word)),
             Err(error) if error.use_stderr() => return Err(error.into()),
             Err(help) => {
                 output::line(help.render().to_string().trim_end())?;
-                return Ok(Said::Done(Exit::Done));
+                return Ok(DispatchResult::Done(Exit::Done));
             }
         };
         let run = run.filter(|_| globals.same_cluster(&self.globals));
@@ -69,12 +73,15 @@ impl Dispatcher {
             (Command::Shell(_), _) => Err(Failure::usage("this is already a shell")),
             (Command::Reshard(args), Some(run)) if args.command.is_none() => {
                 let options = run.reshard_options;
-                self.ask(&globals, async |context| reshard::preview_run(context, run.scenario, options).await).await
+                self.run_interruptibly(&globals, async |context| {
+                    reshard::preview_run(context, run.scenario, options).await
+                })
+                .await
             }
             (Command::Bench(args), run) if args.arguments.is_empty() => {
-                self.ask(&globals, async |context| bench(context, run.as_ref()).await).await
+                self.run_interruptibly(&globals, async |context| bench(context, run.as_ref()).await).await
             }
-            (Command::Bench(args), _) => self.process(&mut load_generator(&globals, &args.arguments)?).await,
+            (Command::Bench(args), _) => self.run_process(&mut load_generator(&globals, &args.arguments)?).await,
             (command, Some(PausedRun { embedded: Some(cluster), .. })) if controls_nodes(&command) => {
                 // The old connection would retry a restarted node only after a pause.
                 self.connection = None;
@@ -82,21 +89,25 @@ impl Dispatcher {
             }
             (command, _) => match command.task()? {
                 Task::Action(Action::Connected(action)) => {
-                    self.ask(&globals, async |context| action.run(context, &globals).await).await
+                    self.run_interruptibly(&globals, async |context| action.run(context, &globals).await).await
                 }
-                _ => self.process(this_program()?.args(globals.arguments()).args(words)).await,
+                _ => self.run_process(this_program()?.args(globals.arguments()).args(words)).await,
             },
         };
-        outcome.map(Said::Done)
+        outcome.map(DispatchResult::Done)
     }
 
     /// Uses the session's connection unless the line names another cluster. The user can interrupt it.
-    async fn ask(&mut self, globals: &Globals, command: impl AsyncFnOnce(&Context) -> Outcome) -> Outcome {
+    async fn run_interruptibly(
+        &mut self,
+        globals: &Globals,
+        command: impl AsyncFnOnce(&Context) -> Outcome,
+    ) -> Outcome {
         if !self.interactive {
-            return self.asked(globals, command).await;
+            return self.with_connection(globals, command).await;
         }
         tokio::select! {
-            outcome = self.asked(globals, command) => outcome,
+            outcome = self.with_connection(globals, command) => outcome,
             _ = tokio::signal::ctrl_c() => {
                 output::remark("interrupted: the request may still take effect");
                 Ok(Exit::Interrupted)
@@ -104,7 +115,7 @@ impl Dispatcher {
         }
     }
 
-    async fn asked(&mut self, globals: &Globals, command: impl AsyncFnOnce(&Context) -> Outcome) -> Outcome {
+    async fn with_connection(&mut self, globals: &Globals, command: impl AsyncFnOnce(&Context) -> Outcome) -> Outcome {
         let connection = &mut self.connection;
         if !globals.same_cluster(&self.globals) {
             let context = Context::connect(globals).await?;
@@ -112,7 +123,7 @@ impl Dispatcher {
         }
         if connection.is_none() {
             let context = Context::connect(globals).await?;
-            *connection = Some(Box::new(Context { usual: self.at.clone(), ..context }));
+            *connection = Some(Box::new(Context { default_consistency: self.consistency.clone(), ..context }));
         }
         let Some(context) = connection else { return Err(Failure::unavailable("not connected")) };
         context.format = globals.output;
@@ -127,7 +138,7 @@ impl Dispatcher {
     }
 
     /// Runs a command as a separate process.
-    async fn process(&self, command: &mut process::Command) -> Outcome {
+    async fn run_process(&self, command: &mut process::Command) -> Outcome {
         // If the input is a file or program, its lines belong to this shell and not to the command.
         let input = if self.interactive { Stdio::inherit() } else { Stdio::null() };
         let mut child = command.stdin(input).kill_on_drop(true).spawn()?;
@@ -156,7 +167,7 @@ fn load_generator(globals: &Globals, arguments: &[OsString]) -> Result<process::
     if arguments.iter().any(|argument| argument.to_string_lossy().starts_with("--config")) {
         return Ok(command);
     }
-    let settings = present(globals, &configured(globals)?);
+    let settings = current_settings(globals, &settings_without_warnings(globals)?);
     let endpoints = if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() };
     command.env("DRACHMA_ENDPOINTS", endpoints.join(","));
     if let Some(file) = identity(globals, &settings).file() {

@@ -19,7 +19,7 @@ pub(super) struct History {
 
 /// The path of the history: `drachma/history` in `$XDG_STATE_HOME`, else in `~/.local/state`; nothing without a home
 /// directory.
-pub(super) fn place() -> Option<PathBuf> {
+pub(super) fn default_path() -> Option<PathBuf> {
     let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = absolute("XDG_STATE_HOME").or_else(|| absolute("HOME").map(|home| home.join(".local/state")))?;
     Some(state.join("drachma/history"))

@@ -10,7 +10,7 @@ use rustyline::error::ReadlineError;
 use rustyline::history::MemHistory;
 use rustyline::{Config, Editor};
 
-use super::complete::{Completion, Names};
+use super::complete::{ClusterNames, Completion};
 use super::history::{self, History};
 use super::words::{Continuation, unfinished};
 use crate::cli::output;
@@ -36,7 +36,7 @@ pub(super) enum Line {
 }
 
 /// Reads lines on request.
-pub(super) struct Lines {
+pub(super) struct LineReader {
     // Both channels have a capacity of one: there is never more than one request.
     prompts: mpsc::Sender<String>,
     lines: mpsc::Receiver<io::Result<Line>>,
@@ -44,12 +44,12 @@ pub(super) struct Lines {
     /// The number of lines read so far.
     count: u64,
     /// The terminal's settings at the start, which are restored on drop.
-    usual: Option<Termios>,
+    original_termios: Option<Termios>,
 }
 
-impl Lines {
+impl LineReader {
     /// Lines of standard input, read by a separate thread because a read from a terminal cannot be cancelled.
-    pub(super) fn open(grammar: clap::Command, names: Names) -> Lines {
+    pub(super) fn open(grammar: clap::Command, names: ClusterNames) -> LineReader {
         let (prompts, mut requests) = mpsc::channel::<String>(1);
         let (sender, lines) = mpsc::channel(1);
         let interactive = io::stdin().is_terminal();
@@ -63,7 +63,7 @@ impl Lines {
                 }
             }
         });
-        Lines { prompts, lines, interactive, count: 0, usual: original_termios }
+        LineReader { prompts, lines, interactive, count: 0, original_termios }
     }
 
     /// Whether they are typed at a terminal.
@@ -114,10 +114,10 @@ impl Lines {
     }
 }
 
-impl Drop for Lines {
+impl Drop for LineReader {
     /// Restores the terminal if the program ends while a line is being edited.
     fn drop(&mut self) {
-        if let Some(termios) = &self.usual {
+        if let Some(termios) = &self.original_termios {
             let _ = tcsetattr(io::stdin(), OptionalActions::Now, termios);
         }
     }
@@ -136,7 +136,7 @@ struct Terminal {
 
 impl Source {
     /// Lines with editing, or plain ones if the terminal does not support it.
-    fn terminal(grammar: clap::Command, names: Names) -> Source {
+    fn terminal(grammar: clap::Command, names: ClusterNames) -> Source {
         match Terminal::open(grammar, names) {
             Ok(terminal) => Source::Terminal(Box::new(terminal)),
             Err(error) => {
@@ -149,13 +149,13 @@ impl Source {
     fn read(&mut self, prompt: &str) -> io::Result<Line> {
         match self {
             Source::Terminal(terminal) => terminal.read(prompt),
-            Source::Stream => bounded(&mut io::stdin().lock()),
+            Source::Stream => read_bounded_line(&mut io::stdin().lock()),
         }
     }
 }
 
 impl Terminal {
-    fn open(grammar: clap::Command, names: Names) -> rustyline::Result<Terminal> {
+    fn open(grammar: clap::Command, names: ClusterNames) -> rustyline::Result<Terminal> {
         let config = Config::builder()
             .max_history_size(history::LINES_LIMIT)?
             .history_ignore_space(true)
@@ -168,7 +168,7 @@ impl Terminal {
         let memory = MemHistory::with_config(&config);
         let mut editor = Editor::with_history(config, memory)?;
         editor.set_helper(Some(Completion::new(grammar, names)));
-        let opened = history::place().map(|path| (History::open(&path), path));
+        let opened = history::default_path().map(|path| (History::open(&path), path));
         let history = match opened {
             Some((Ok((history, lines)), _)) => {
                 for line in lines {
@@ -210,7 +210,7 @@ impl Terminal {
 }
 
 /// A line of any length from a stream, in bounded memory.
-fn bounded(stream: &mut impl BufRead) -> io::Result<Line> {
+fn read_bounded_line(stream: &mut impl BufRead) -> io::Result<Line> {
     let mut bytes = Vec::new();
     // One more byte for the line feed.
     stream.by_ref().take(LINE_LIMIT as u64 + 1).read_until(b'\n', &mut bytes)?;
@@ -238,7 +238,7 @@ mod tests {
     fn all(mut bytes: &[u8]) -> Vec<Line> {
         let mut lines = Vec::new();
         loop {
-            match bounded(&mut bytes).unwrap() {
+            match read_bounded_line(&mut bytes).unwrap() {
                 Line::End => return lines,
                 line => lines.push(line),
             }

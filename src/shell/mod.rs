@@ -20,13 +20,13 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::level::LevelArgs;
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::{block_on, configured, present};
+use crate::cli::{block_on, current_settings, settings_without_warnings};
 use crate::local::LocalCluster;
 use crate::program::grammar;
 use crate::program::scripts::ShellArgs;
-use complete::Names;
-use dispatch::{Dispatcher, Said};
-use lines::{LINE_LIMIT, Line, Lines};
+use complete::ClusterNames;
+use dispatch::{DispatchResult, Dispatcher};
+use lines::{LINE_LIMIT, Line, LineReader};
 use words::split;
 
 const PROMPT: &str = "drachma> ";
@@ -38,9 +38,10 @@ const NEXT: &str = "next";
 /// If standard input fails. The exit status is that of the first line that failed, or 0 at a terminal.
 pub(crate) fn shell(args: &ShellArgs, globals: &Globals) -> Outcome {
     // An invalid configuration is reported at once, before the first line.
-    let settings = configured(globals)?;
+    let settings = settings_without_warnings(globals)?;
     let exit = exit_word().about("End the session, like Ctrl-D");
-    let mut shell = Shell::open(&[exit], globals.clone(), args.at.clone(), &present(globals, &settings));
+    let mut shell =
+        Shell::open(&[exit], globals.clone(), args.consistency.clone(), &current_settings(globals, &settings));
     block_on(shell.run(args.keep_going))
 }
 
@@ -50,10 +51,10 @@ fn exit_word() -> clap::Command {
 
 /// A running shell.
 pub(crate) struct Shell {
-    lines: Lines,
+    lines: LineReader,
     dispatcher: Dispatcher,
     /// The number of the line where the last command began, from 1.
-    number: u64,
+    line_number: u64,
     format: Format,
 }
 
@@ -69,7 +70,7 @@ pub(crate) struct PausedRun<'a> {
 }
 
 /// The result of a line.
-pub(crate) enum Step {
+pub(crate) enum LineOutcome {
     /// It was executed, or its error was reported.
     Done(Exit),
     /// `next` or an empty line, in a run.
@@ -91,9 +92,9 @@ impl Shell {
     fn open(builtins: &[clap::Command], globals: Globals, consistency: LevelArgs, settings: &Settings) -> Shell {
         let grammar = grammar(builtins);
         let format = globals.output;
-        let lines = Lines::open(grammar.clone(), Names::from(settings));
+        let lines = LineReader::open(grammar.clone(), ClusterNames::from(settings));
         let dispatcher = Dispatcher::new(grammar, globals, consistency, lines.interactive());
-        Shell { lines, dispatcher, number: 0, format }
+        Shell { lines, dispatcher, line_number: 0, format }
     }
 
     /// Whether the lines are typed at a terminal.
@@ -116,7 +117,7 @@ impl Shell {
             output::remark("`help` lists the commands, `help COMMAND` explains one; Ctrl-D exits");
         }
         let mut first_failure = None;
-        while let Step::Done(exit) = self.step(None).await? {
+        while let LineOutcome::Done(exit) = self.step(None).await? {
             if exit == Exit::Done || self.is_interactive() {
                 continue;
             }
@@ -132,63 +133,65 @@ impl Shell {
     ///
     /// # Errors
     /// If standard input or output fails.
-    pub(crate) async fn step(&mut self, run: Option<PausedRun<'_>>) -> Result<Step, Failure> {
-        self.number = self.lines.count() + 1;
+    pub(crate) async fn step(&mut self, run: Option<PausedRun<'_>>) -> Result<LineOutcome, Failure> {
+        self.line_number = self.lines.count() + 1;
         let line = self.lines.next(PROMPT).await;
         let line = line.map_err(|error| Failure::usage(format!("cannot read standard input: {error}")))?;
-        let step =
-            self.execute(line, run).await.unwrap_or_else(|failure| Step::Done(self.report(&failure, self.number)));
+        let step = self
+            .execute(line, run)
+            .await
+            .unwrap_or_else(|failure| LineOutcome::Done(self.report(&failure, self.line_number)));
         match step {
-            Step::Done(exit) => self.answered(exit)?,
-            Step::Next => self.answered(Exit::Done)?,
-            Step::Exit | Step::EndOfScript => {}
+            LineOutcome::Done(exit) => self.print_line_status(exit)?,
+            LineOutcome::Next => self.print_line_status(Exit::Done)?,
+            LineOutcome::Exit | LineOutcome::EndOfScript => {}
         }
         Ok(step)
     }
 
-    async fn execute(&mut self, line: Line, run: Option<PausedRun<'_>>) -> Result<Step, Failure> {
+    async fn execute(&mut self, line: Line, run: Option<PausedRun<'_>>) -> Result<LineOutcome, Failure> {
         let outcome = match line {
-            Line::End if self.is_interactive() => return Ok(Step::Exit),
-            Line::End => return Ok(Step::EndOfScript),
+            Line::End if self.is_interactive() => return Ok(LineOutcome::Exit),
+            Line::End => return Ok(LineOutcome::EndOfScript),
             Line::Interrupted => {
                 output::remark("the line was discarded; to leave, type `exit` or Ctrl-D");
-                return Ok(Step::Done(Exit::Done));
+                return Ok(LineOutcome::Done(Exit::Done));
             }
-            Line::Text(text) => self.line(&text, run).await,
+            Line::Text(text) => self.execute_text(&text, run).await,
             Line::TooLong => Err(Failure::usage(format!("the line has more than {LINE_LIMIT} bytes"))),
             Line::NotText => Err(Failure::usage("the line is not UTF-8; pass bytes with --hex")),
         };
-        if let Ok(Step::Done(exit)) = outcome
+        if let Ok(LineOutcome::Done(exit)) = outcome
             && exit != Exit::Done
             && !self.lines.interactive()
         {
             let failure = Failure { exit, ..Failure::failed(format!("ended with exit status {}", exit.status())) };
-            failure.report_line(self.format, Some(self.number));
+            failure.report_line(self.format, Some(self.line_number));
         }
         outcome
     }
 
     /// Reports to a program that a line is complete, with its number: everything printed before belongs to it.
-    fn answered(&self, exit: Exit) -> Result<(), Failure> {
+    fn print_line_status(&self, exit: Exit) -> Result<(), Failure> {
         if self.format == Format::Json && !self.lines.interactive() {
-            let row = vec![Cell::number(self.number), Cell::number(exit.status())];
+            let row = vec![Cell::number(self.line_number), Cell::number(exit.status())];
             output::print(self.format, &["line", "exit_status"], &[row])?;
         }
         Ok(())
     }
 
-    async fn line(&mut self, text: &str, run: Option<PausedRun<'_>>) -> Result<Step, Failure> {
+    async fn execute_text(&mut self, text: &str, run: Option<PausedRun<'_>>) -> Result<LineOutcome, Failure> {
         if run.is_some() && text.trim().is_empty() {
-            return Ok(Step::Next);
+            return Ok(LineOutcome::Next);
         }
         let words = split(text).map_err(Failure::usage)?;
         if words.is_empty() {
-            return Ok(Step::Done(Exit::Done));
+            return Ok(LineOutcome::Done(Exit::Done));
         }
-        Ok(match self.dispatcher.carry_out(&words, run).await? {
-            Said::Done(exit) => Step::Done(exit),
-            Said::Own(word) if word == NEXT => Step::Next,
-            Said::Own(_) => Step::Exit,
+        Ok(match self.dispatcher.execute(&words, run).await? {
+            DispatchResult::Done(exit) => LineOutcome::Done(exit),
+            DispatchResult::Builtin(word) if word == NEXT => LineOutcome::Next,
+            DispatchResult::Builtin(_) => LineOutcome::Exit,
         })
     }
 

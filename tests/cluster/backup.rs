@@ -14,23 +14,23 @@ use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorC
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::disks::{Mounted, mount};
+use super::disks::{Tmpfs, mount};
 use super::supervised::has_namespaces;
-use crate::support::company::Company;
+use crate::support::company_ca::CompanyCa;
 use crate::support::raw::hold;
-use crate::support::{PATIENCE, Rig, Running, configuration, skip, text, transfer, until};
+use crate::support::{KillOnDrop, TIMEOUT, TestCluster, configuration, skip, text, transfer, wait_until};
 
-impl Rig {
+impl TestCluster {
     /// Pays 1 from each of these accounts of g1 to one of g2.
     fn pay_across(&self, accounts: std::ops::Range<u128>) {
         let transfers: Vec<_> =
             accounts.map(|account| transfer(account, account, account + 1000, 1)).into_iter().collect();
-        let answers = self.block_on(self.client.transfers(&transfers, Some(PATIENCE)));
+        let answers = self.block_on(self.client.transfers(&transfers, Some(TIMEOUT)));
         assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
     }
 
     fn backup_json(&self, arguments: &str) -> Value {
-        let output = self.says(0, &format!("backup {arguments} --output json"));
+        let output = self.run_cli(0, &format!("backup {arguments} --output json"));
         serde_json::from_str(output.lines().next().unwrap()).unwrap()
     }
 }
@@ -55,7 +55,7 @@ fn metric(port: u16, name: &str) -> f64 {
 }
 
 /// A command of the test cluster, run by another program.
-fn under(cluster: &Rig, program: &[&str], line: &str) -> Command {
+fn wrapped_command(cluster: &TestCluster, program: &[&str], line: &str) -> Command {
     let inner = cluster.command(&line.split(' ').collect::<Vec<_>>());
     let mut command = Command::new(program[0]);
     command.args(&program[1..]).arg(inner.get_program()).args(inner.get_args()).args(["--timeout", "30s"]);
@@ -65,14 +65,16 @@ fn under(cluster: &Rig, program: &[&str], line: &str) -> Command {
 
 #[test]
 fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stopped() {
-    let cluster = Rig::start("backup-follow", &configuration(1, &[&[1], &[1]]));
-    let taken = ports::take(1, drachma::id::random().unwrap() as u64).unwrap();
+    let cluster = TestCluster::start("backup-follow", &configuration(1, &[&[1], &[1]]));
+    let taken = ports::reserve(1, drachma::id::random().unwrap() as u64).unwrap();
     let port = taken.ports[0];
     let [log, first, aside] = ["log", "b/changes/000000000001", "aside"].map(|name| cluster.scratch.0.join(name));
     let logged = || fs::read_to_string(&log).unwrap();
     let start = |program: &[&str], line: &str| {
         let file = File::create(&log).unwrap();
-        Running(under(&cluster, program, line).stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap())
+        KillOnDrop(
+            wrapped_command(&cluster, program, line).stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap(),
+        )
     };
     let mut paid = 0;
     let follow = format!("backup b --follow --metrics 127.0.0.1:{port}");
@@ -81,7 +83,7 @@ fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stoppe
         cluster.pay_across(paid..paid + 1);
         paid as u64
     };
-    let mut stop = |mut follower: Running, process: Pid, signal| {
+    let mut stop = |mut follower: KillOnDrop, process: Pid, signal| {
         let paid = pay();
         kill_process(process, signal).unwrap();
         assert_eq!(follower.status(), Some(0), "{}", logged());
@@ -89,23 +91,23 @@ fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stoppe
         assert_eq!(verified["transactions"], paid);
         assert!(logged().contains(verified["hash"].as_str().unwrap()), "{}", logged());
     };
-    let has_stored = || until("the backup has stored its check", || metric(port, "bytes_total") > 0.0);
+    let has_stored = || wait_until("the backup has stored its check", || metric(port, "bytes_total") > 0.0);
 
     let follower = start(&["env"], &follow);
     has_stored();
     fs::rename(&first, &aside).unwrap();
     // The cluster is idle, so no write notices it.
-    until("the object is missed", || logged().contains("000000000001 is missing"));
+    wait_until("the object is missed", || logged().contains("000000000001 is missing"));
     assert!(metric(port, "age_seconds") >= 5.0);
     fs::rename(&aside, &first).unwrap();
-    until("the backup is current again", || logged().contains("there again") && metric(port, "age_seconds") < 5.0);
+    wait_until("the backup is current again", || logged().contains("there again") && metric(port, "age_seconds") < 5.0);
     let process = Pid::from_child(&follower.0);
     stop(follower, process, Signal::INT);
 
     if has_namespaces() {
         // The tests may run under `nohup`.
         let unshare = ["env", "--default-signal=HUP", "unshare", "-pf", "--kill-child"];
-        let first_process = |unshare: &Running| crate::run::children(unshare.0.id())[0];
+        let first_process = |unshare: &KillOnDrop| crate::run::children(unshare.0.id())[0];
         let follower = start(&unshare, &follow);
         has_stored();
         let process = first_process(&follower);
@@ -117,7 +119,7 @@ fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stoppe
             ("log n1 --follow", Signal::INT, 130),
         ] {
             let mut command = start(&unshare, line);
-            until("the command prints", || !logged().is_empty());
+            wait_until("the command prints", || !logged().is_empty());
             kill_process(first_process(&command), signal).unwrap();
             assert_eq!(command.status(), Some(status), "{line}");
         }
@@ -125,7 +127,7 @@ fn a_continuous_backup_misses_an_object_and_stores_what_it_has_when_it_is_stoppe
     files_with_books_are_private(&cluster);
 }
 
-fn files_with_books_are_private(cluster: &Rig) {
+fn files_with_books_are_private(cluster: &TestCluster) {
     let permissive = ["sh", "-c", r#"umask 0 && exec "$@""#, "sh"];
     cluster.scratch.file("rows.csv", "from,to,amount\n1,2,1\n");
     cluster.scratch.file("page.html", "");
@@ -137,7 +139,7 @@ fn files_with_books_are_private(cluster: &Rig) {
         ("reshard export plan", &["plan"]),
         ("run rows.csv --run-id r --history history", &["history"]),
     ] {
-        let output = under(cluster, &permissive, line).output().unwrap();
+        let output = wrapped_command(cluster, &permissive, line).output().unwrap();
         assert!(output.status.success(), "{line}: {}", text(&output.stderr));
         for path in paths {
             assert_eq!(cluster.scratch.0.join(path).metadata().unwrap().permissions().mode() & 0o077, 0, "{path}");
@@ -147,19 +149,19 @@ fn files_with_books_are_private(cluster: &Rig) {
 
 #[test]
 fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
-    let mut cluster = Rig::small("backup");
+    let mut cluster = TestCluster::small("backup");
     cluster.scratch.file("key", &"0f".repeat(32));
     cluster.scratch.file("wrong", &"f0".repeat(32));
     cluster.pay_across(1..101);
-    cluster.says(0, "kv put greeting hello");
+    cluster.run_cli(0, "kv put greeting hello");
     cluster.must_commit(hold(transfer(1 << 100, 500, 1500, 3)));
-    cluster.says(1, "transfer 501 1501 11");
-    cluster.says(0, "ledger define EUR --number 978 --scale 2");
-    cluster.says(0, "account create a b --ledger EUR --rule none");
-    cluster.says(0, "pay a b 1.00 --ledger EUR --name order-1");
-    cluster.says(0, "backup b --key key");
+    cluster.run_cli(1, "transfer 501 1501 11");
+    cluster.run_cli(0, "ledger define EUR --number 978 --scale 2");
+    cluster.run_cli(0, "account create a b --ledger EUR --rule none");
+    cluster.run_cli(0, "pay a b 1.00 --ledger EUR --name order-1");
+    cluster.run_cli(0, "backup b --key key");
     let leader = cluster.await_leader(GroupId(1), None);
-    cluster.cluster.kill(leader).unwrap();
+    cluster.local.kill(leader).unwrap();
     cluster.pay_across(101..151);
     let last = cluster.backup_json("b --key key");
     let verified = cluster.backup_json("verify b --key key");
@@ -167,27 +169,27 @@ fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     let sums = verified["ledgers"].as_array().unwrap().iter().find(|sums| sums["ledger"] == "1").unwrap();
     assert_eq!((&sums["debits"], &sums["held"]), (&"20150".into(), &"3".into()));
 
-    cluster.expect(2, "backup verify b", "is encrypted");
-    cluster.expect(2, "backup verify b --key wrong", "another key");
-    cluster.expect(2, "backup b --key wrong", "another key");
-    cluster.expect(2, "backup verify nowhere", "there is no backup");
-    cluster.says(0, "backup other --key key");
+    cluster.assert_cli(2, "backup verify b", "is encrypted");
+    cluster.assert_cli(2, "backup verify b --key wrong", "another key");
+    cluster.assert_cli(2, "backup b --key wrong", "another key");
+    cluster.assert_cli(2, "backup verify nowhere", "there is no backup");
+    cluster.run_cli(0, "backup other --key key");
     let [first, foreign] = ["b", "other"].map(|name| cluster.scratch.0.join(name).join("changes/000000000001"));
     let mut bytes = fs::read(&first).unwrap();
     bytes[100] ^= 1;
     fs::write(&first, bytes).unwrap();
-    cluster.expect(1, "backup verify b --key key", "b/changes/000000000001 is damaged");
-    cluster.expect(1, "backup b --key key", "b/changes/000000000001 is damaged");
+    cluster.assert_cli(1, "backup verify b --key key", "b/changes/000000000001 is damaged");
+    cluster.assert_cli(1, "backup b --key key", "b/changes/000000000001 is damaged");
     fs::copy(foreign, &first).unwrap();
-    cluster.expect(1, "backup verify b --key key", "belongs to another backup");
+    cluster.assert_cli(1, "backup verify b --key key", "belongs to another backup");
     fs::remove_file(&first).unwrap();
-    cluster.expect(1, "backup verify b --key key", "b/changes/000000000001 is missing");
-    cluster.expect(1, "backup b --key key", "is missing");
+    cluster.assert_cli(1, "backup verify b --key key", "b/changes/000000000001 is missing");
+    cluster.assert_cli(1, "backup b --key key", "is missing");
 }
 
 #[test]
 fn two_writers_make_one_chain_and_another_cluster_is_refused() {
-    let cluster = Rig::small("backup-writers");
+    let cluster = TestCluster::small("backup-writers");
     cluster.pay_across(1..101);
     let writers = [(); 3].map(|()| cluster.spawn("backup b --timeout 30s"));
     cluster.pay_across(101..201);
@@ -195,17 +197,17 @@ fn two_writers_make_one_chain_and_another_cluster_is_refused() {
         let output = writer.wait_with_output().unwrap();
         assert!(output.status.success(), "{}", text(&output.stderr));
     }
-    cluster.says(0, "backup b");
+    cluster.run_cli(0, "backup b");
     let verified = cluster.backup_json("verify b");
     assert_eq!((&verified["transactions"], &verified["checks"]), (&200.into(), &4.into()));
 
-    let other = Rig::start("backup-other", &configuration(1, &[&[1], &[1]]));
-    other.expect(2, &format!("backup {}", cluster.scratch.path("b")), "has a backup of cluster");
+    let other = TestCluster::start("backup-other", &configuration(1, &[&[1], &[1]]));
+    other.assert_cli(2, &format!("backup {}", cluster.scratch.path("b")), "has a backup of cluster");
     every_object_and_its_name_are_synced(&other);
     a_full_store_keeps_what_it_has(&other);
 }
 
-fn every_object_and_its_name_are_synced(cluster: &Rig) {
+fn every_object_and_its_name_are_synced(cluster: &TestCluster) {
     let strace = || {
         let mut command = Command::new("strace");
         command
@@ -236,22 +238,23 @@ fn every_object_and_its_name_are_synced(cluster: &Rig) {
     // As on FAT, and on many SMB and FUSE mounts.
     for error in ["EPERM", "EOPNOTSUPP"] {
         let inject = format!("--inject=link,linkat:error={error}");
-        let output = under(cluster, &["strace", "-f", "-o", "calls", "--trace=link,linkat", &inject], "backup share")
-            .output()
-            .unwrap();
+        let output =
+            wrapped_command(cluster, &["strace", "-f", "-o", "calls", "--trace=link,linkat", &inject], "backup share")
+                .output()
+                .unwrap();
         assert!(output.status.success(), "{output:?}");
         assert!(fs::read_to_string(cluster.scratch.0.join("calls")).unwrap().contains("INJECTED"));
     }
     assert_eq!(cluster.backup_json("verify share")["checks"], 2);
 }
 
-fn a_full_store_keeps_what_it_has(cluster: &Rig) {
+fn a_full_store_keeps_what_it_has(cluster: &TestCluster) {
     let directory = cluster.scratch.0.join("small");
     fs::create_dir(&directory).unwrap();
     if !mount("size=256k", &directory) {
         return skip("mounting a small file system for a full store needs root");
     }
-    let _mounted = Mounted(directory.clone());
+    let _mounted = Tmpfs(directory.clone());
     let before = cluster.backup_json("small/b");
     assert!(fs::write(directory.join("filler"), vec![1; 1 << 20]).is_err());
     cluster.pay_across(1..11);
@@ -259,43 +262,44 @@ fn a_full_store_keeps_what_it_has(cluster: &Rig) {
     assert!(output.status.code() == Some(3) && text(&output.stderr).contains("No space left"), "{output:?}");
     assert_eq!(cluster.backup_json("verify small/b")["hash"], before["hash"]);
     fs::remove_file(directory.join("filler")).unwrap();
-    cluster.says(0, "backup small/b");
+    cluster.run_cli(0, "backup small/b");
     assert_eq!(cluster.backup_json("verify small/b")["transactions"], 10);
 }
 
 #[test]
 fn keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
-    let cluster = Rig::start("backup-keys", &(configuration(1, &[&[1], &[1]]) + "[limits]\nkey_change_bytes = 1\n"));
-    cluster.says(0, "kv mput a 1 b 2 c 3");
-    cluster.says(0, "backup b");
-    cluster.says(0, "kv del a");
-    cluster.says(0, "kv put b 4");
-    cluster.says(0, "backup b");
+    let cluster =
+        TestCluster::start("backup-keys", &(configuration(1, &[&[1], &[1]]) + "[limits]\nkey_change_bytes = 1\n"));
+    cluster.run_cli(0, "kv mput a 1 b 2 c 3");
+    cluster.run_cli(0, "backup b");
+    cluster.run_cli(0, "kv del a");
+    cluster.run_cli(0, "kv put b 4");
+    cluster.run_cli(0, "backup b");
     // The last check has compared the scanned keys with the cluster's.
     let verified = cluster.backup_json("verify b");
     let periods = verified["periods"].as_array().unwrap();
     assert!(periods.len() > 1, "{verified}");
     assert_eq!(periods.last().unwrap()["to"], verified["cursor"]);
-    cluster.expect(0, "backup verify b", "--without-keys");
+    cluster.assert_cli(0, "backup verify b", "--without-keys");
 
     let from: ChangeCursor = periods.last().unwrap()["from"].as_str().unwrap().parse().unwrap();
     let in_gap = ChangeCursor::before(from.cluster, Timestamp(from.timestamp.0 - 1));
-    cluster.expect(2, &format!("backup restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
-    cluster.says(0, &format!("backup restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
+    cluster.assert_cli(2, &format!("backup restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
+    cluster.run_cli(0, &format!("backup restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
     a_restore_outlasts_its_own_death_and_that_of_a_leader(&cluster);
 }
 
-fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
+fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &TestCluster) {
     old.pay_across(1..101);
-    old.says(0, "backup b");
+    old.run_cli(0, "backup b");
     old.scratch.file("shape.toml", &configuration(4, &[&[1, 2, 3], &[4]]));
     let words = ["--config", "shape.toml", "backup", "restore", "b", "--without-keys", "--prepare", "new.toml"];
     let output = crate::support::command(&old.scratch.0, &words).output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    let mut new = Rig::start("backup-restored", &fs::read_to_string(old.scratch.0.join("new.toml")).unwrap());
+    let mut new = TestCluster::start("backup-restored", &fs::read_to_string(old.scratch.0.join("new.toml")).unwrap());
 
     // Without g2, no run can finish.
-    new.cluster.kill(NodeId(4)).unwrap();
+    new.local.kill(NodeId(4)).unwrap();
     let leader = new.leader(1);
     let line = format!("backup restore {} --without-keys --timeout 30s", old.scratch.path("b"));
     let applied = || match new.ask(leader, 1, OperatorCall::Shards(NoArguments {})) {
@@ -304,13 +308,13 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
     };
     let begin = || {
         let before = applied();
-        let run = Running(new.spawn(&line));
-        until("the restore has reached g1", || applied() > before);
+        let run = KillOnDrop(new.spawn(&line));
+        wait_until("the restore has reached g1", || applied() > before);
         run
     };
     drop(begin());
     let mut run = begin();
-    new.cluster.kill(leader).unwrap();
+    new.local.kill(leader).unwrap();
     new.await_leader(GroupId(1), Some(leader));
     new.start_all();
     let mut printed = String::new();
@@ -318,20 +322,20 @@ fn a_restore_outlasts_its_own_death_and_that_of_a_leader(old: &Rig) {
     assert!(run.0.wait().unwrap().success(), "{printed}");
 
     for line in ["balance 1", "balance 1100"] {
-        assert_eq!(new.says(0, line), old.says(0, line));
+        assert_eq!(new.run_cli(0, line), old.run_cli(0, line));
     }
-    new.expect(1, "kv get b", "does not exist");
-    new.says(0, "cluster audit");
+    new.assert_cli(1, "kv get b", "does not exist");
+    new.run_cli(0, "cluster audit");
 }
 
 #[test]
 fn a_cluster_on_older_disks_does_not_continue_its_backup() {
-    let mut cluster = Rig::start("backup-fork", &configuration(1, &[&[1], &[1]]));
-    let disk = data::directory(cluster.cluster.data(), NodeId(1));
+    let mut cluster = TestCluster::start("backup-fork", &configuration(1, &[&[1], &[1]]));
+    let disk = data::directory(cluster.local.data(), NodeId(1));
     let copy = cluster.scratch.0.join("copy");
     cluster.pay_across(1..11);
-    cluster.says(0, "backup early");
-    cluster.cluster.stop_all().unwrap();
+    cluster.run_cli(0, "backup early");
+    cluster.local.stop_all().unwrap();
     assert!(Command::new("cp").arg("-a").args([&disk, &copy]).status().unwrap().success());
     cluster.start_all();
     cluster.pay_across(11..21);
@@ -339,33 +343,33 @@ fn a_cluster_on_older_disks_does_not_continue_its_backup() {
     let objects = cluster.scratch.0.join("b/changes");
     let log = cluster.scratch.0.join("backup.log");
     let mut follow = cluster.command(&["backup", "b", "--follow", "--timeout", "30s"]);
-    let mut follower = Running(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
-    until("the first object is stored", || objects.join("000000000001").exists());
+    let mut follower = KillOnDrop(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
+    wait_until("the first object is stored", || objects.join("000000000001").exists());
     let logged = || fs::read_to_string(&log).unwrap();
     let waits = logged().matches("waiting for").count();
-    cluster.cluster.stop_all().unwrap();
-    until("the backup waits", || logged().matches("waiting for").count() > waits);
+    cluster.local.stop_all().unwrap();
+    wait_until("the backup waits", || logged().matches("waiting for").count() > waits);
     fs::remove_dir_all(&disk).unwrap();
     fs::rename(&copy, &disk).unwrap();
-    cluster.cluster.start(NodeId(1)).unwrap();
+    cluster.local.start(NodeId(1)).unwrap();
 
-    until("the continuous backup ends", || follower.0.try_wait().unwrap().is_some());
+    wait_until("the continuous backup ends", || follower.0.try_wait().unwrap().is_some());
     assert!(logged().contains("old disks"), "{}", logged());
     for group in cluster.groups() {
-        until("the backup has stopped the group", || crate::disks::is_stopped(&cluster, NodeId(1), group));
-        cluster.says(0, &format!("group claims {group} --dismiss backup --reason intended --yes"));
+        wait_until("the backup has stopped the group", || crate::disks::is_stopped(&cluster, NodeId(1), group));
+        cluster.run_cli(0, &format!("group claims {group} --dismiss backup --reason intended --yes"));
     }
     // Now the cluster is beyond the end of the backup.
     cluster.pay_across(21..41);
-    cluster.expect(2, "backup b", "old disks");
+    cluster.assert_cli(2, "backup b", "old disks");
     assert_eq!(cluster.backup_json("verify b")["transactions"], 20);
     // This one has nothing that was lost.
-    cluster.says(0, "backup early");
+    cluster.run_cli(0, "backup early");
     assert_eq!(cluster.backup_json("verify early")["transactions"], 30);
 }
 
 /// Starts SeaweedFS on nine ports. The filer has the fifth, S3 the seventh, and S3 with TLS the ninth.
-fn seaweed(directory: &Path, ports: &[u16]) -> std::io::Result<Running> {
+fn seaweed(directory: &Path, ports: &[u16]) -> std::io::Result<KillOnDrop> {
     let options = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -s3.port.iceberg=0 -master.peers=none \
                    -master.telemetry=false -master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=0 \
                    -filer.localSocket=filer.sock -s3.localSocket=s3.sock -s3.cert.file=tls.pem -s3.key.file=tls.pem";
@@ -375,7 +379,7 @@ fn seaweed(directory: &Path, ports: &[u16]) -> std::io::Result<Running> {
     let ports = names.zip(ports).map(|(name, port)| format!("{name}={port}"));
     let mut command = Command::new("weed");
     command.args(options.split(' ')).args(ports).envs(S3_USER).current_dir(directory);
-    command.stdout(Stdio::null()).stderr(File::create(directory.join("log"))?).spawn().map(Running)
+    command.stdout(Stdio::null()).stderr(File::create(directory.join("log"))?).spawn().map(KillOnDrop)
 }
 
 const S3_USER: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "test")];
@@ -385,19 +389,19 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     if let Err(error) = Command::new("weed").arg("version").output() {
         return skip(&format!("cannot run weed, the S3 server of SeaweedFS: {error}"));
     }
-    let cluster = Rig::start("backup-s3", &configuration(1, &[&[1], &[1]]));
-    let taken = ports::take(10, drachma::id::random().unwrap() as u64).unwrap();
+    let cluster = TestCluster::start("backup-s3", &configuration(1, &[&[1], &[1]]));
+    let taken = ports::reserve(10, drachma::id::random().unwrap() as u64).unwrap();
     let directory = cluster.scratch.0.join("s3");
     let ports = &taken.ports;
     fs::create_dir(&directory).unwrap();
-    let company = Company::new();
+    let company = CompanyCa::new();
     fs::write(directory.join("tls.pem"), company.issue(&["127.0.0.1"])).unwrap();
     let server = seaweed(&directory, ports).unwrap();
-    until("the bucket exists", || {
+    wait_until("the bucket exists", || {
         let response = request(ports[4], "POST /buckets/bucket/");
         response.contains(" 201 ") || response.contains("already exists")
     });
-    until("S3 responds", || !request(ports[6], "GET /").is_empty());
+    wait_until("S3 responds", || !request(ports[6], "GET /").is_empty());
     let backup = |arguments: &[&str]| {
         let mut command = cluster.command(&["backup", "--output", "json", "--timeout", "30s"]);
         command.args(arguments).envs(S3_USER).env("AWS_ALLOW_HTTP", "true");
@@ -408,21 +412,21 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     cluster.pay_across(1..101);
     let log = cluster.scratch.0.join("backup.log");
     let mut follow = backup(&["s3://bucket/ledger", "--follow", "--metrics", &format!("127.0.0.1:{}", ports[9])]);
-    let mut follower = Running(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
+    let mut follower = KillOnDrop(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
     let mut logged = || {
         let logged = fs::read_to_string(&log).unwrap();
         assert_eq!(follower.0.try_wait().unwrap(), None, "{logged}");
         logged
     };
-    until("the first object is stored", || (logged(), metric("changes_total")).1 >= 100.0);
+    wait_until("the first object is stored", || (logged(), metric("changes_total")).1 >= 100.0);
 
     drop(server);
     let stored = metric("changes_total");
     cluster.pay_across(101..201);
-    until("the backup waits", || logged().contains("waiting for the store"));
+    wait_until("the backup waits", || logged().contains("waiting for the store"));
     assert!(metric("age_seconds") > 1.0);
     let _server = seaweed(&directory, ports).unwrap();
-    until("the backup continues", || (logged(), metric("changes_total")).1 >= stored + 100.0);
+    wait_until("the backup continues", || (logged(), metric("changes_total")).1 >= stored + 100.0);
 
     let mut profile = cluster.command(&["backup", "verify", "s3://bucket/ledger", "--output", "json"]);
     let settings = format!(
@@ -431,14 +435,14 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     );
     profile.env_clear().env("AWS_PROFILE", "books").env("AWS_CONFIG_FILE", cluster.scratch.file("aws", &settings));
     let output =
-        profile.env("AWS_CA_BUNDLE", cluster.scratch.file("other.pem", Company::new().root())).output().unwrap();
+        profile.env("AWS_CA_BUNDLE", cluster.scratch.file("other.pem", CompanyCa::new().root())).output().unwrap();
     assert!(text(&output.stderr).contains("certificate"), "{output:?}");
     let output = profile.env("AWS_CA_BUNDLE", cluster.scratch.file("ca.pem", company.root())).output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["transactions"], 200);
 
     request(ports[4], "DELETE /buckets/bucket/ledger/changes/000000000001");
-    until("the object is missed", || logged().contains("000000000001 is missing"));
+    wait_until("the object is missed", || logged().contains("000000000001 is missing"));
     drop(follower);
     for (name, port) in ["master", "volume", "filer", "s3"].iter().zip(ports.iter().skip(1).step_by(2)) {
         // No option moves these sockets.

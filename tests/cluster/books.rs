@@ -5,14 +5,15 @@ use std::fmt::Debug;
 use std::str::FromStr;
 
 use drachma_client::books::{
-    Account, Action, Amounts, Books, Bound, By, Cancellation, Check, Code, Create, Cursor, Date, Error, Found, Hold,
-    Kind, LedgerDefinition, Leg, Measure, Page, Paging, Payment, Period, Read, Receipt, ReportRequest, Rule, Write,
+    Account, Action, Amounts, Books, Bound, Cancellation, Check, Code, Create, Cursor, Date, Error, GroupBy, Hold,
+    LedgerDefinition, Leg, Measure, Page, Paging, Payment, Period, Read, ReadValue, Receipt, ReceiptKind,
+    ReportRequest, Rule, Write,
 };
 use drachma_client::{Key, Operation, Outcome, PendingState, Put, Reason, Status, Transaction, TransferId, Value};
-use drachma_protocol::message::command::{Command, Content};
+use drachma_protocol::message::command::{Command, EntryContent};
 use drachma_protocol::model::{Naming, RecordReply};
 
-use crate::support::{Rig, until};
+use crate::support::{TestCluster, wait_until};
 
 fn parse<T: FromStr<Err: Debug>>(text: &str) -> T {
     text.parse().unwrap()
@@ -50,7 +51,7 @@ fn texts<T: ToString>(values: impl IntoIterator<Item = T>) -> String {
 }
 
 /// A result as text: the amounts of a commit, or the kind of error and where it points.
-fn told(result: &Result<Receipt, Error>) -> String {
+fn describe(result: &Result<Receipt, Error>) -> String {
     match result {
         Ok(receipt) => texts(receipt.transfers.iter().map(|transfer| transfer.amount)),
         Err(Error::Rejected(receipt)) => {
@@ -69,12 +70,12 @@ fn code<T: Debug>(result: Result<T, Error>) -> Option<Code> {
 }
 
 /// One user's books, for a test that waits for each call.
-struct Desk<'a> {
-    cluster: &'a Rig,
+struct BlockingBooks<'a> {
+    cluster: &'a TestCluster,
     books: Books,
 }
 
-impl Desk<'_> {
+impl BlockingBooks<'_> {
     fn pay(&self, name: &str, payment: &Payment) -> Result<Receipt, Error> {
         // On a slow machine a request is copied to a second node, and then a denial is not certain.
         let mut tries = (0..10).map(|_| self.cluster.block_on(self.books.pay(&parse(name), payment, None)));
@@ -85,7 +86,7 @@ impl Desk<'_> {
     #[track_caller]
     fn expect(&self, name: &str, payment: &Payment, expected: &str) {
         let first = self.pay(name, payment);
-        assert_eq!(told(&first), expected, "{name}");
+        assert_eq!(describe(&first), expected, "{name}");
         let replayed = |receipt| Receipt { replayed: true, ..receipt };
         let again = first.map(replayed).map_err(|error| match error {
             Error::Rejected(rejection) => Error::Rejected(Box::new(replayed(*rejection))),
@@ -97,7 +98,7 @@ impl Desk<'_> {
     /// Sends payments at the same time.
     fn race(&self, payments: impl IntoIterator<Item = (String, Payment)>) -> Vec<String> {
         let payments: Vec<_> = payments.into_iter().map(|(name, payment)| (parse(&name), payment)).collect();
-        self.cluster.block_on(self.books.pay_all(&payments, None)).iter().map(told).collect()
+        self.cluster.block_on(self.books.pay_all(&payments, None)).iter().map(describe).collect()
     }
 
     /// Creates accounts, and pays 100.00 into the first.
@@ -130,8 +131,8 @@ impl Desk<'_> {
 #[test]
 fn payments_by_name() {
     let users = ["shop --role poster --ledgers 978 --names all", "yen --role poster --ledgers 392 --names all"];
-    let cluster = Rig::secure("payments_by_name", &users);
-    let caller = Desk { cluster: &cluster, books: Books::new(cluster.client.clone()) };
+    let cluster = TestCluster::secure("payments_by_name", &users);
+    let caller = BlockingBooks { cluster: &cluster, books: Books::new(cluster.client.clone()) };
     ledgers_and_accounts(&caller);
     a_name_has_one_outcome(&caller);
     sweeps(&caller);
@@ -144,20 +145,20 @@ fn payments_by_name() {
     let total = cluster.block_on(caller.books.trial_balance(&parse("EUR"), None)).unwrap().total;
     let accounts = caller.all(async |paging| caller.books.accounts(&parse("EUR"), None, paging, None).await);
     assert_eq!((&*total.balance.to_string(), total.accounts), ("0.00", accounts.len() as u64));
-    assert_eq!(total.debits.units.narrow(), Some(accounts.iter().map(|account| account.raw.debits_posted).sum()));
+    assert_eq!(total.debits.units.to_u128(), Some(accounts.iter().map(|account| account.raw.debits_posted).sum()));
     reports(&caller, &accounts);
-    cluster.says(0, "cluster audit");
+    cluster.run_cli(0, "cluster audit");
 }
 
 /// Reports and sorted lists agree with the accounts, after all shards have moved.
-fn reports(caller @ Desk { cluster, books }: &Desk<'_>, accounts: &[Account]) {
+fn reports(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>, accounts: &[Account]) {
     let ledger = parse("EUR");
     let mut expected: Vec<_> = accounts.iter().filter(|account| account.raw.id.is_named()).collect();
     expected.sort_by_key(|account| account.name.to_string());
     let sorted = caller.all(async |paging| books.accounts_by_name(&ledger, None, None, paging, None).await);
     assert_eq!(sorted.iter().collect::<Vec<_>>(), expected);
     let end = caller.pay("after-the-period", &pay("bank till 1.00")).unwrap().at;
-    let request = ReportRequest { until: Some(end), ..ReportRequest::new(By::Name(255)) };
+    let request = ReportRequest { until: Some(end), ..ReportRequest::new(GroupBy::Name(255)) };
     let report = cluster.block_on(books.report(&ledger, &request, None)).unwrap();
     let used = expected.iter().filter(|account| account.raw.debits_posted > 0 || account.raw.credits_posted > 0);
     let lines = report.lines.iter().filter(|line| !line.label.contains(' '));
@@ -171,8 +172,8 @@ fn reports(caller @ Desk { cluster, books }: &Desk<'_>, accounts: &[Account]) {
 #[test]
 fn concurrent_payments_and_holds_across_three_groups_travel_in_bundles() {
     const COUNT: u32 = 200;
-    let mut cluster = Rig::by_range("concurrent_payments_and_holds_across_three_groups_travel_in_bundles");
-    let caller = Desk { cluster: &cluster, books: Books::new(cluster.client.clone()) };
+    let mut cluster = TestCluster::by_range("concurrent_payments_and_holds_across_three_groups_travel_in_bundles");
+    let caller = BlockingBooks { cluster: &cluster, books: Books::new(cluster.client.clone()) };
     let demo = LedgerDefinition { name: parse("demo"), number: 1, scale: 0 };
     cluster.block_on(caller.books.define(&demo, None)).unwrap();
     let legs = |n: u32| {
@@ -194,12 +195,12 @@ fn concurrent_payments_and_holds_across_three_groups_travel_in_bundles() {
             assert_eq!(found.available.to_string(), expected, "{account}");
         }
     }
-    cluster.says(0, "cluster audit");
+    cluster.run_cli(0, "cluster audit");
     for group in cluster.groups() {
         let leader = cluster.await_leader(group, None);
         let mut bundled = BTreeSet::new();
         for entry in cluster.entries(leader, group) {
-            let Content::Commands(commands) = entry.content else { continue };
+            let EntryContent::Commands(commands) = entry.content else { continue };
             let bundles = commands.iter().filter(|command| matches!(command, Command::TxnBundle(_)));
             bundled.extend(bundles.flat_map(Command::steps).map(|step| step.kind()));
         }
@@ -207,7 +208,7 @@ fn concurrent_payments_and_holds_across_three_groups_travel_in_bundles() {
     }
 }
 
-fn ledgers_and_accounts(caller @ Desk { cluster, books }: &Desk<'_>) {
+fn ledgers_and_accounts(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     let define = |name, number, scale| {
         cluster.block_on(books.define(&LedgerDefinition { name: parse(name), number, scale }, None))
     };
@@ -248,7 +249,7 @@ fn ledgers_and_accounts(caller @ Desk { cluster, books }: &Desk<'_>) {
 }
 
 /// Reused, raced, rejected and cancelled names.
-fn a_name_has_one_outcome(caller @ Desk { cluster, books }: &Desk<'_>) {
+fn a_name_has_one_outcome(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     caller.open("alice bob fees");
     assert!(!caller.pay("order", &pay("alice bob 20.00, bob fees 0.20")).unwrap().replayed);
     caller.expect("order", &pay("alice bob 20.0, bob fees 0.2"), "20.00 0.20");
@@ -267,7 +268,7 @@ fn a_name_has_one_outcome(caller @ Desk { cluster, books }: &Desk<'_>) {
         [Cancellation::AlreadyCommitted, never(Reason::ExceedsCredits), never(Reason::Cancelled)]
     );
     caller.expect("late", &pay("alice bob 1.00"), "cancelled");
-    assert_eq!(cluster.block_on(books.get(&parse("late"), None)).unwrap().receipt.kind, Kind::Other);
+    assert_eq!(cluster.block_on(books.get(&parse("late"), None)).unwrap().receipt.kind, ReceiptKind::Other);
     assert_eq!(code(cluster.block_on(books.get(&parse("never-sent"), None))), Some(Code::NoSuchTransaction));
 
     let key = Key::new("order/7").unwrap();
@@ -293,7 +294,7 @@ fn a_name_has_one_outcome(caller @ Desk { cluster, books }: &Desk<'_>) {
     let found = cluster.block_on(books.read(&reads, None)).unwrap();
     assert!(matches!(
         &found[..],
-        [Found::Account(None), Found::Value(Some(_)), Found::Account(Some(alice))] if alice.balance == parse("79.00")
+        [ReadValue::Account(None), ReadValue::Value(Some(_)), ReadValue::Account(Some(alice))] if alice.balance == parse("79.00")
     ));
 
     for round in 0..5 {
@@ -306,7 +307,7 @@ fn a_name_has_one_outcome(caller @ Desk { cluster, books }: &Desk<'_>) {
 }
 
 /// A repeated sweep is a replay, and only an account with a balance rule can be swept.
-fn sweeps(caller: &Desk<'_>) {
+fn sweeps(caller: &BlockingBooks<'_>) {
     caller.open("seller till");
     caller.expect("reserve", &hold("seller till 30.00", 600), "30.00");
     caller.expect("payout", &pay("seller till 1.00, seller bank sweep"), "1.00 69.00");
@@ -320,12 +321,12 @@ fn sweeps(caller: &Desk<'_>) {
 }
 
 /// A capture covers all legs of a hold, and only posted transfers can be reversed.
-fn holds(caller @ Desk { cluster, books }: &Desk<'_>) {
+fn holds(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     caller.open("guest hotel tax");
     caller.expect("brief", &hold("guest hotel 1.00", 1), "1.00");
     caller.expect("auth", &hold("guest hotel 50.00, guest tax 5.00", 600), "50.00 5.00");
     let get = |name| cluster.block_on(books.get(&parse(name), None)).unwrap();
-    until("the hold expires", || get("brief").hold.unwrap().state == PendingState::Expired);
+    wait_until("the hold expires", || get("brief").hold.unwrap().state == PendingState::Expired);
     caller.expect("too-late", &capture("brief", ""), "pending_expired /amounts/0");
     let open = caller.all(async |paging| books.holds(&parse("EUR"), &parse("guest"), paging, None).await);
     assert_eq!(
@@ -350,7 +351,7 @@ fn holds(caller @ Desk { cluster, books }: &Desk<'_>) {
 }
 
 /// Racing or repeated refunds never exceed their payment.
-fn reversals(caller @ Desk { cluster, books }: &Desk<'_>) {
+fn reversals(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     caller.open("buyer escrow vendor");
     caller.expect("through", &pay("buyer escrow 10.00, escrow vendor 10.00"), "10.00 10.00");
     caller.expect("through-back", &reverse("through", ""), "10.00 10.00");
@@ -361,7 +362,7 @@ fn reversals(caller @ Desk { cluster, books }: &Desk<'_>) {
     caller.expect("refund-broke", &reverse("sale", "3.00"), "exceeds_credits /amounts/0 vendor");
     caller.expect("refill", &pay("bank vendor 500.00"), "500.00");
     // The rejected reversal shows the id of the first slot. A raw client cancels that.
-    let slot = record(caller, "refund-broke").operations[0].1.named().unwrap();
+    let slot = record(caller, "refund-broke").operations[0].1.own_id().unwrap();
     assert_eq!(cluster.block_on(cluster.client.settle(slot, None)).status, Status::Rejected(Reason::Cancelled));
     let refunds = || caller.race((0..10).map(|index| (format!("refund-{index}"), reverse("sale", "3.00"))));
     let results = refunds();
@@ -374,7 +375,7 @@ fn reversals(caller @ Desk { cluster, books }: &Desk<'_>) {
     assert_eq!((caller.available("buyer"), details.by), ("100.00".to_owned(), Some(parse("owner"))));
 }
 
-fn record(caller: &Desk<'_>, name: &str) -> drachma_protocol::model::Record {
+fn record(caller: &BlockingBooks<'_>, name: &str) -> drachma_protocol::model::Record {
     match caller
         .cluster
         .block_on(caller.cluster.client.records(&[caller.books.txn(&parse(name))], None))
@@ -387,7 +388,7 @@ fn record(caller: &Desk<'_>, name: &str) -> drachma_protocol::model::Record {
 }
 
 /// A transaction with the note of another request, and less money.
-fn forgeries(caller @ Desk { cluster, books }: &Desk<'_>) {
+fn forgeries(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     caller.expect("genuine", &pay("bank bob 50.00"), "50.00");
     let genuine = record(caller, "genuine");
     let Operation::Transfer(mut transfer) = genuine.operations[0].1 else { panic!("{genuine:?}") };
@@ -397,12 +398,12 @@ fn forgeries(caller @ Desk { cluster, books }: &Desk<'_>) {
     assert_eq!(cluster.block_on(cluster.client.transact(&forged, None)).status, Status::Committed);
     caller.expect("forged", &pay("bank bob 50.00"), "conflict shown");
     caller.expect("forged-back", &reverse("forged", ""), "not_reversible");
-    assert_eq!(told(&cluster.block_on(books.get(&parse("forged"), None)).map(|record| record.receipt)), "0.01");
+    assert_eq!(describe(&cluster.block_on(books.get(&parse("forged"), None)).map(|record| record.receipt)), "0.01");
 }
 
 /// A user who is limited to some ledgers is denied missing accounts, and records of other ledgers.
-fn rights(Desk { cluster, .. }: &Desk<'_>) {
-    let [shop, yen] = ["shop", "yen"].map(|user| Desk { cluster, books: Books::new(cluster.client_as(user)) });
+fn rights(BlockingBooks { cluster, .. }: &BlockingBooks<'_>) {
+    let [shop, yen] = ["shop", "yen"].map(|user| BlockingBooks { cluster, books: Books::new(cluster.client_as(user)) });
     shop.expect("order", &pay("alice bob 20.00, bob fees 0.20"), "20.00 0.20");
     let error = shop.pay("shop-1", &pay("alicee bob 1.00")).unwrap_err();
     assert!(error.code() == Some(Code::Denied) && error.to_string().contains("does not exist"), "{error}");
@@ -414,7 +415,7 @@ fn rights(Desk { cluster, .. }: &Desk<'_>) {
     assert_eq!(texts(yen.all(async |paging| yen.books.ledgers(paging, None).await)), "JPY");
 }
 
-fn lists(caller @ Desk { cluster, books }: &Desk<'_>) {
+fn lists(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     caller.open("payer a b c");
     let with = |payment| Payment { reference: Some("inv-88".to_owned()), ..payment };
     let since = caller.pay("inv-1", &with(pay("payer a 1.00, payer a 1.00, a b 2.00, b c 2.00"))).unwrap().at;
@@ -444,7 +445,7 @@ fn lists(caller @ Desk { cluster, books }: &Desk<'_>) {
     };
     let period = Period { since: Some(since), until: Some(end), ..Period::default() };
     assert_eq!(statement(period).0, "100.00 [inv-1/a/99.00 inv-1/a/98.00 inv-3/c/94.00] 94.00");
-    until("the period is complete", || statement(period).1);
+    wait_until("the period is complete", || statement(period).1);
     assert_eq!(
         statement(Period { newest: Some(true), ..period }).0,
         "100.00 [inv-3/c/94.00 inv-1/a/98.00 inv-1/a/99.00] 94.00"
@@ -454,7 +455,7 @@ fn lists(caller @ Desk { cluster, books }: &Desk<'_>) {
     let ending = Period { until: Some(Date(now.0 + 300_000)), newest: Some(true), ..Period::default() };
     let page = |cursor| cluster.block_on(books.statement(&ledger, &payer, ending, &Paging { cursor, limit: 1 }, None));
     let first = page(None).unwrap();
-    until("the period is complete", || page(None).unwrap().complete);
+    wait_until("the period is complete", || page(None).unwrap().complete);
     assert_eq!(page(first.page.next).unwrap().complete, first.complete);
     let imported = Period { until: Some(Date(2000)), effective: Some(true), ..Period::default() };
     assert_eq!(statement(imported), ("0.00 [old/c/-10.00] -10.00".to_owned(), false));
@@ -464,12 +465,12 @@ fn lists(caller @ Desk { cluster, books }: &Desk<'_>) {
 }
 
 /// Records, slots and holds move with their shards; a cursor over all groups does not.
-fn moves(caller @ Desk { cluster, books }: &Desk<'_>) {
+fn moves(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     let accounts = |cursor| cluster.block_on(books.accounts(&parse("EUR"), None, &Paging { cursor, limit: 1 }, None));
     let cursor = accounts(None).unwrap().next;
     let before = cluster.block_on(books.get(&parse("sale"), None)).unwrap();
     for (shard, owner) in cluster.client.map().map.owners.iter().enumerate() {
-        cluster.says(0, &format!("shard move s{shard} g{}", 3 - owner.0));
+        cluster.run_cli(0, &format!("shard move s{shard} g{}", 3 - owner.0));
     }
     assert_eq!(code(accounts(cursor)), Some(Code::CursorExpired));
     let after = cluster.block_on(books.get(&parse("sale"), None)).unwrap();

@@ -8,8 +8,8 @@ use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
 use drachma_protocol::message::operator::OperatorCall;
 use serde_json::Value;
 
-use crate::support::load::{assert_no_errors, patient};
-use crate::support::{PATIENCE, Rig, Running, configuration, text, transfer};
+use crate::support::load::{assert_no_errors, start_patient_load};
+use crate::support::{KillOnDrop, TIMEOUT, TestCluster, configuration, text, transfer};
 
 /// The lines of a pipe, as they come.
 fn lines(pipe: impl Read + Send + 'static) -> Receiver<String> {
@@ -24,7 +24,7 @@ fn parse(line: &str) -> Value {
     serde_json::from_str(line).unwrap()
 }
 
-fn read(cluster: &Rig, options: &[&str]) -> Vec<Value> {
+fn read(cluster: &TestCluster, options: &[&str]) -> Vec<Value> {
     let output = cluster.cli(&[&["changes"], options].concat());
     assert!(output.status.success(), "{}", text(&output.stderr));
     text(&output.stdout).lines().map(parse).collect()
@@ -43,14 +43,14 @@ fn postings(transactions: &[Value]) -> impl Iterator<Item = &Value> {
 
 #[test]
 fn every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
-    let mut cluster = Rig::by_range("b6_every_reader_gets_the_same_sequence");
+    let mut cluster = TestCluster::by_range("b6_every_reader_gets_the_same_sequence");
     let mut follower = cluster.spawn("changes --follow");
     let followed = lines(follower.stdout.take().unwrap());
-    let load = patient(&mut cluster);
+    let load = start_patient_load(&mut cluster);
     load.wait_committed(200);
-    cluster.says(0, "shard move s0-s2 g3");
+    cluster.run_cli(0, "shard move s0-s2 g3");
     let leader = cluster.leader(2);
-    cluster.cluster.kill(leader).unwrap();
+    cluster.local.kill(leader).unwrap();
     cluster.await_leader(GroupId(2), Some(leader));
     load.wait_committed(200);
     let answers = load.stop();
@@ -58,7 +58,7 @@ fn every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
 
     let whole = read(&cluster, &[]);
     for expected in &whole {
-        assert_eq!(&parse(&followed.recv_timeout(PATIENCE).unwrap()), expected);
+        assert_eq!(&parse(&followed.recv_timeout(TIMEOUT).unwrap()), expected);
     }
     follower.kill().unwrap();
     follower.wait().unwrap();
@@ -89,8 +89,12 @@ fn every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
         own.into_iter().collect::<Vec<_>>()
     );
     assert!(read(&cluster, &["--ledger", "7"]).is_empty());
-    cluster.expect(2, &format!("changes --from {}", ChangeCursor::start(ClusterId(7))), "another cluster");
-    cluster.expect(2, &format!("changes --from {}-{:x}", &word(&whole[0], "cursor")[..32], u64::MAX), "not a cursor");
+    cluster.assert_cli(2, &format!("changes --from {}", ChangeCursor::start(ClusterId(7))), "another cluster");
+    cluster.assert_cli(
+        2,
+        &format!("changes --from {}-{:x}", &word(&whole[0], "cursor")[..32], u64::MAX),
+        "not a cursor",
+    );
 
     reading_ahead_gives_the_same_rows(&cluster);
     a_closed_pipe_ends_it_quietly(&cluster);
@@ -101,19 +105,19 @@ fn every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
 fn a_reader_leaves_a_replica_that_is_cut_off() {
     // On a small machine, other clusters have no thread per group.
     let more = "[limits]\nthread_per_group = true\n[chaos]\nallowed = true\n";
-    let mut cluster = Rig::start("b31_a_reader_leaves", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more));
+    let mut cluster = TestCluster::start("b31_a_reader_leaves", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more));
     let leaders = [cluster.leader(1), cluster.leader(2)];
     let (others, alone): (Vec<_>, Vec<_>) = cluster.nodes().into_iter().partition(|node| leaders.contains(node));
     let others = [&others[..], &alone[1..]].concat();
     let alone = alone[0];
     // A reader prefers the nodes that it was given.
     let address = cluster.address(alone);
-    let mut follower = Running(cluster.spawn(&format!("changes --from 2001-01-01 --follow --endpoints {address}")));
+    let mut follower = KillOnDrop(cluster.spawn(&format!("changes --from 2001-01-01 --follow --endpoints {address}")));
     let followed = lines(follower.0.stdout.take().unwrap());
     let pay = |id: u128| {
         let paid = cluster.block_on(cluster.client.transfer(transfer(id, 1, 1001, 1), None));
         assert_eq!(paid.status, Status::Committed);
-        assert_eq!(postings(&[parse(&followed.recv_timeout(PATIENCE).unwrap())]).count(), 1);
+        assert_eq!(postings(&[parse(&followed.recv_timeout(TIMEOUT).unwrap())]).count(), 1);
     };
     pay(1);
     for (from, to) in others.iter().map(|other| (*other, vec![alone])).chain([(alone, others.clone())]) {
@@ -122,35 +126,35 @@ fn a_reader_leaves_a_replica_that_is_cut_off() {
     }
     pay(2);
     // Now that replica also has the shards of an earlier epoch.
-    cluster.says(0, &format!("shard move s0 g2 --endpoints {}", cluster.address(others[0])));
+    cluster.run_cli(0, &format!("shard move s0 g2 --endpoints {}", cluster.address(others[0])));
     pay(3);
 }
 
-fn reading_ahead_gives_the_same_rows(cluster: &Rig) {
+fn reading_ahead_gives_the_same_rows(cluster: &TestCluster) {
     let start = ChangeCursor::start(cluster.client.cluster());
-    let end = cluster.block_on(cluster.client.cut(None, Some(PATIENCE)));
+    let end = cluster.block_on(cluster.client.cut(None, Some(TIMEOUT)));
     let rows = |prepare: fn(Changes) -> Changes| {
         let mut changes = prepare(cluster.block_on(cluster.client.changes(start, ChangeFilter::LEDGER, None)).unwrap());
         changes.stop_at(Some(end.unwrap()));
-        let windows = std::iter::from_fn(|| cluster.block_on(changes.next(Some(PATIENCE))).unwrap());
+        let windows = std::iter::from_fn(|| cluster.block_on(changes.next(Some(TIMEOUT))).unwrap());
         windows.flat_map(|window| window.rows).into_iter().collect::<Vec<_>>()
     };
     assert!(rows(|changes| changes.window_bytes(32 << 10).read_ahead()) == rows(|changes| changes));
 }
 
-fn a_closed_pipe_ends_it_quietly(cluster: &Rig) {
+fn a_closed_pipe_ends_it_quietly(cluster: &TestCluster) {
     let mut reader = cluster.spawn("changes --follow");
     drop(reader.stdout.take());
     let output = reader.wait_with_output().unwrap();
     assert_eq!((output.status.code(), text(&output.stderr).as_str()), (Some(0), ""));
 }
 
-fn it_waits_for_a_group_that_is_down(cluster: &mut Rig, expected: &[Value]) {
+fn it_waits_for_a_group_that_is_down(cluster: &mut TestCluster, expected: &[Value]) {
     let members = cluster.members(GroupId(3));
-    cluster.cluster.kill_all(&members).unwrap();
+    cluster.local.kill_all(&members).unwrap();
     let mut reader = cluster.spawn(&format!("changes --from {} --timeout 1s", word(&expected[0], "cursor")));
     let remarks = lines(reader.stderr.take().unwrap());
-    while !remarks.recv_timeout(PATIENCE).unwrap().contains("g3") {}
+    while !remarks.recv_timeout(TIMEOUT).unwrap().contains("g3") {}
     cluster.start_all();
     let output = reader.wait_with_output().unwrap();
     assert!(output.status.success() && text(&output.stdout).lines().map(parse).collect::<Vec<_>>() == expected[1..]);

@@ -4,26 +4,26 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use drachma::local::{LocalCluster, LocalOptions};
-use drachma_client::{Client, Operation, Pend, Span, Status, Transaction, TransferId};
+use drachma_client::{Client, Operation, PlaceHold, Span, Status, Transaction, TransferId};
 use drachma_config::Settings;
 use serde_json::Value;
 
-use crate::support::raw::{alone, capture, hold, release};
-use crate::support::{PATIENCE, Scratch, drachma, text, transfer, until};
+use crate::support::raw::{capture, hold, release, single_transaction};
+use crate::support::{ScratchDir, TIMEOUT, drachma, text, transfer, wait_until};
 
 /// A cluster started by `up`; dropping it runs `down`.
-struct Up {
+struct DetachedCluster {
     config: String,
     data: String,
     // Reserves the ports.
     _ports: LocalCluster,
-    scratch: Scratch,
+    scratch: ScratchDir,
 }
 
-impl Up {
+impl DetachedCluster {
     /// Writes a configuration with free ports; starts nothing.
-    fn prepare(name: &str) -> Up {
-        let scratch = Scratch::new(name);
+    fn prepare(name: &str) -> DetachedCluster {
+        let scratch = ScratchDir::new(name);
         let own = scratch.0.join("config");
         let ports = LocalCluster::create(Settings::by_range(), own.clone(), LocalOptions::embedded()).unwrap();
         std::fs::create_dir_all(&own).unwrap();
@@ -35,7 +35,7 @@ impl Up {
         let path = |path: std::path::PathBuf| path.display().to_string();
         let config = path(own.join("cluster.toml"));
         let data = path(scratch.0.join("data"));
-        Up { config, data, _ports: ports, scratch }
+        DetachedCluster { config, data, _ports: ports, scratch }
     }
 
     fn run(&self, line: &str) -> Output {
@@ -53,7 +53,7 @@ impl Up {
         let data = std::path::PathBuf::from(&self.data);
         let cluster = LocalCluster::attach(Settings::load(Some(&data.join("cluster.toml"))).unwrap(), data).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let client = runtime.block_on(Client::connect(cluster.client_options(Some(PATIENCE)))).unwrap();
+        let client = runtime.block_on(Client::connect(cluster.client_options(Some(TIMEOUT)))).unwrap();
         assert_eq!(runtime.block_on(client.transact(&transaction, None)).status, Status::Committed);
     }
 
@@ -83,7 +83,7 @@ impl Up {
     }
 }
 
-impl Drop for Up {
+impl Drop for DetachedCluster {
     fn drop(&mut self) {
         let _ = self.run("down");
     }
@@ -100,7 +100,7 @@ fn names(prefix: &str, count: usize) -> BTreeSet<String> {
 
 #[test]
 fn every_command_works_on_a_cluster_that_up_has_started() {
-    let up = Up::prepare("commands");
+    let up = DetachedCluster::prepare("commands");
     assert_eq!(up.run("status --timeout 100ms").status.code(), Some(3), "nothing runs yet");
     let started = up.rows(1, "up --detach");
     assert_eq!((&started[0]["nodes"], &started[0]["groups"]), (&9.into(), &3.into()), "{started:?}");
@@ -120,7 +120,7 @@ fn every_command_works_on_a_cluster_that_up_has_started() {
     goes_down_and_comes_back(&up);
 }
 
-fn shows_its_state(up: &Up) {
+fn shows_its_state(up: &DetachedCluster) {
     let status = up.rows(9, "status");
     assert_eq!(set(&status, "node"), names("n", 9));
     for group in names("g", 3) {
@@ -145,7 +145,7 @@ fn shows_its_state(up: &Up) {
 }
 
 /// A wrong request is an error and not an empty list.
-fn says_what_cannot_be_listed(up: &Up) {
+fn says_what_cannot_be_listed(up: &DetachedCluster) {
     for (line, status, part) in [
         ("account statement ~9001 --ledger 1", 1, "has no account ~9001"),
         ("account holds ~9001 --ledger 1", 1, "has no account ~9001"),
@@ -166,11 +166,14 @@ fn says_what_cannot_be_listed(up: &Up) {
 }
 
 /// A reserved amount is still in the posted balance, but cannot be spent.
-fn shows_what_is_available(up: &Up) {
+fn shows_what_is_available(up: &DetachedCluster) {
     let within = transfer(0xc1, 500, 501, 4);
     let across = transfer(0xc2, 500, 3500, 1);
-    up.commit(alone(Operation::Pend(Pend { transfer: within, timeout: Some(Span::from_millis(3_600_000)) })));
-    up.commit(alone(hold(across)));
+    up.commit(single_transaction(Operation::Hold(PlaceHold {
+        transfer: within,
+        timeout: Some(Span::from_millis(3_600_000)),
+    })));
+    up.commit(single_transaction(hold(across)));
     let balance = up.run("balance 500");
     assert_eq!((text(&balance.stdout), balance.status.code()), ("10\n".to_owned(), Some(0)), "one plain number");
     assert!(
@@ -186,14 +189,14 @@ fn shows_what_is_available(up: &Up) {
     assert_eq!(payees(&all), ["~501", "~3500"]);
     assert!(all[0]["expires_at"].is_string() && all[1]["expires_at"].is_null(), "{all:?}");
     assert_eq!(payees(&up.rows(1, "account holds ~3500 --ledger 1")), ["~3500"]);
-    up.commit(alone(release(0xc3, within)));
-    up.commit(alone(release(0xc4, across)));
+    up.commit(single_transaction(release(0xc3, within)));
+    up.commit(single_transaction(release(0xc4, across)));
     assert_eq!(of("balance 500"), ("10".into(), "10".into()));
     up.rows(0, "account holds --ledger 1");
 }
 
 /// For a script that pays salaries and checks the exit status.
-fn tells_whether_a_file_was_paid(up: &Up) {
+fn tells_whether_a_file_was_paid(up: &DetachedCluster) {
     let file = up.scratch.0.join("pay.csv");
     for (status, rows) in [
         (0, "b1,600,601,1"),
@@ -207,7 +210,7 @@ fn tells_whether_a_file_was_paid(up: &Up) {
 }
 
 /// Lists just end if their reader has gone away; the outcome of a change goes to standard error.
-fn ends_with_its_reader(up: &Up) {
+fn ends_with_its_reader(up: &DetachedCluster) {
     let run = |line: &str| {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
@@ -235,7 +238,7 @@ fn ends_with_its_reader(up: &Up) {
 }
 
 /// One actor per role and group, with the depth of its queue.
-fn shows_its_actors(up: &Up) {
+fn shows_its_actors(up: &DetachedCluster) {
     let actors = up.json(0, "status --actors");
     for number in 1..=9 {
         let node = format!("n{number}");
@@ -251,7 +254,7 @@ fn shows_its_actors(up: &Up) {
     assert!(table.starts_with("node") && table.contains("participant"), "{table}");
 }
 
-fn moves_money(up: &Up) {
+fn moves_money(up: &DetachedCluster) {
     let within = up.rows(1, "transfer 1 2 3 --id a1");
     let id = "000000000000000000000000000000a1";
     assert_eq!((&within[0]["id"], &within[0]["outcome"]), (&id.into(), &"committed".into()), "{within:?}");
@@ -292,7 +295,7 @@ fn moves_money(up: &Up) {
 }
 
 /// The outcome can be found by the id alone.
-fn finds_ids(up: &Up) {
+fn finds_ids(up: &DetachedCluster) {
     let found = |status: i32, id: &str| {
         let reported = |row: &Value| {
             ["debit", "credit", "amount", "outcome"].map(|name| row[name].as_str().unwrap_or_default().to_owned())
@@ -305,11 +308,11 @@ fn finds_ids(up: &Up) {
     assert_eq!(found(1, "a9"), [["1", "", "", "rejected"]], "cancelled");
     assert_eq!(found(1, "aa"), [["", "", "", "not_found"]]);
     for (id, debit) in [(0xd1, 500), (0xd2, 3500)] {
-        up.commit(alone(hold(transfer(id, debit, 501, 2))));
+        up.commit(single_transaction(hold(transfer(id, debit, 501, 2))));
         assert_eq!(found(0, &format!("{id:x}")), [[&debit.to_string(), "501", "2", "pending"]]);
     }
-    up.commit(alone(release(0xd5, transfer(0xd1, 500, 501, 2))));
-    up.commit(alone(capture(0xd3, transfer(0xd2, 3500, 501, 2), Some(1))));
+    up.commit(single_transaction(release(0xd5, transfer(0xd1, 500, 501, 2))));
+    up.commit(single_transaction(capture(0xd3, transfer(0xd2, 3500, 501, 2), Some(1))));
     assert_eq!((found(0, "d1")[0][3].as_str(), found(0, "d2")[0][3].as_str()), ("voided", "posted"));
     assert_eq!(found(0, "d3"), [["3500", "501", "1", "committed"]]);
     // A payment and its fee in one transaction: neither has an id that the user knows.
@@ -320,7 +323,7 @@ fn finds_ids(up: &Up) {
     assert_eq!(both, [["500", "3500", "3", "committed"], ["500", "501", "1", "committed"]]);
 }
 
-fn shows_what_was_moved(up: &Up) {
+fn shows_what_was_moved(up: &DetachedCluster) {
     // A follower learns a little later that an entry is chosen; the audit waits for that.
     let audit = up.rows(1, "cluster audit");
     assert_eq!((&audit[0]["verdict"], &audit[0]["replicas"]), (&"clean".into(), &9.into()), "{audit:?}");
@@ -364,7 +367,7 @@ fn shows_what_was_moved(up: &Up) {
     assert!(up.table(0, "performance").starts_with("node"));
 }
 
-fn keeps_accounts(up: &Up) {
+fn keeps_accounts(up: &DetachedCluster) {
     let exists = up.json(1, "account create 5 --code 2");
     assert_eq!(exists[0]["result"], "exists_different", "{exists:?}");
     assert_eq!(up.json(1, "account create 5 --rule none")[0]["result"], "exists_different");
@@ -380,7 +383,7 @@ fn keeps_accounts(up: &Up) {
     up.rows(9000, "account list --ledger 1");
 }
 
-fn moves_a_leader(up: &Up) {
+fn moves_a_leader(up: &DetachedCluster) {
     let leader = up.rows(3, "leader")[0]["leader"].as_str().unwrap().to_owned();
     let next = ["n1", "n2", "n3"].into_iter().find(|node| *node != leader).unwrap();
     for (line, status, part) in [
@@ -407,12 +410,12 @@ fn moves_a_leader(up: &Up) {
     up.table(0, &format!("node start {third}"));
 }
 
-fn stops_and_starts_nodes(up: &Up) {
+fn stops_and_starts_nodes(up: &DetachedCluster) {
     let leader = up.rows(3, "leader")[1]["leader"].as_str().unwrap().to_owned();
     up.table(0, &format!("node stop {leader}"));
     // The others elect another leader; the client waits for it.
     assert_eq!(up.rows(1, "transfer 3001 3002 1 --id b1")[0]["outcome"], "committed");
-    until("the others notice that it is down", || {
+    wait_until("the others notice that it is down", || {
         up.rows(9, "status").iter().any(|row| row["node"] == *leader && row["state"] == "down")
     });
     assert_eq!(up.json(3, "node ping").iter().filter(|row| row["state"] == "down").count(), 1);
@@ -425,7 +428,7 @@ fn stops_and_starts_nodes(up: &Up) {
     assert_eq!(up.rows(1, "cluster audit")[0]["verdict"], "clean");
     // A whole group.
     up.table(0, "node fail g3");
-    until("the transfer is unavailable", || {
+    wait_until("the transfer is unavailable", || {
         // It is unknown if g1 takes more than that second to say so.
         let outcome = &up.json(3, "transfer 1 6001 1 --id b2 --timeout 1s")[0]["outcome"];
         assert!(outcome == "unavailable" || outcome == "unknown", "{outcome}");
@@ -436,7 +439,7 @@ fn stops_and_starts_nodes(up: &Up) {
     up.rows(3, "leader");
 }
 
-fn replaces_a_disk(up: &Up) {
+fn replaces_a_disk(up: &DetachedCluster) {
     let directory = std::path::Path::new(&up.data).join("n2");
     up.table(0, "node fail n2");
     std::fs::remove_dir_all(&directory).unwrap();
@@ -462,7 +465,7 @@ fn replaces_a_disk(up: &Up) {
     assert_eq!(up.run("group member replace-disk n2 --discard").status.code(), Some(2), "it runs");
 }
 
-fn goes_down_and_comes_back(up: &Up) {
+fn goes_down_and_comes_back(up: &DetachedCluster) {
     // Running nodes are stopped, whatever the file says now.
     let good = std::fs::read_to_string(&up.config).unwrap();
     std::fs::write(&up.config, good.replace("name = ", "nmae = ")).unwrap();
@@ -484,13 +487,13 @@ fn goes_down_and_comes_back(up: &Up) {
 
 #[test]
 fn an_audit_without_a_still_moment_is_not_clean() {
-    use drachma_admin::audit::{Verdict, audit};
+    use drachma_admin::audit::{AuditVerdict, audit};
 
-    let cluster = crate::support::Rig::small("not_still");
+    let cluster = crate::support::TestCluster::small("not_still");
     // With no time to wait it has one round of totals, like an audit under load that never gets two equal ones.
-    until("only the sums are missing", || {
+    wait_until("only the sums are missing", || {
         let report = cluster.block_on(audit(&cluster.client, None, std::iter::empty(), std::time::Duration::ZERO));
-        assert_eq!(report.verdict, Verdict::Incomplete, "{report:?}");
+        assert_eq!(report.verdict, AuditVerdict::Incomplete, "{report:?}");
         report.findings == ["the groups kept changing, so their sums were not compared"]
     });
 }

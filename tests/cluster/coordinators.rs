@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use drachma_client::{Client, Status};
 use drachma_protocol::ids::{Attempt, GroupId, NodeId, TxnId};
-use drachma_protocol::message::command::{Command, CommandKind, Content};
+use drachma_protocol::message::command::{Command, CommandKind, EntryContent};
 use drachma_protocol::model::{Reason, Transfer};
 use rustix::process::{Signal, kill_process};
 use tokio::runtime::Builder;
 
-use crate::support::load::{Load, Plan, outcomes};
-use crate::support::{PATIENCE, Rig, batch, setting, text, time_limit, transfer};
+use crate::support::load::{Load, LoadPlan, outcomes};
+use crate::support::{TIMEOUT, TestCluster, batch, env_number, text, time_limit, transfer};
 
 #[test]
 fn a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done() {
-    let mut cluster = Rig::by_range("a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done");
-    let wanted = setting("DRACHMA_ROUNDS", 5);
+    let mut cluster = TestCluster::by_range("a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done");
+    let wanted = env_number("DRACHMA_ROUNDS", 5);
     let groups = cluster.groups();
     let mut sent = Vec::new();
     let mut hits = 0;
@@ -26,7 +26,8 @@ fn a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done() {
     while hits < wanted {
         kills += 1;
         assert!(kills <= 30 * wanted, "{kills} kills, and only {hits} came between prepare and decide");
-        let load = Load::start(&mut cluster, Plan { clients: 32, across_percent: Some(100), ..Plan::default() });
+        let load =
+            Load::start(&mut cluster, LoadPlan { clients: 32, across_percent: Some(100), ..LoadPlan::default() });
         load.wait_committed(50 + cluster.rng.below(100) as usize);
         let first = cluster.rng.below(groups.len() as u64) as usize;
         let coordinator = groups[first];
@@ -34,7 +35,7 @@ fn a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done() {
         let killed = cluster.await_leader(coordinator, None);
         let witness = cluster.await_leader(participant, None);
         until_one_has_voted(&cluster, (participant, witness), coordinator);
-        cluster.cluster.kill(killed).unwrap();
+        cluster.local.kill(killed).unwrap();
         let orphans = voted(&cluster, (participant, witness), coordinator);
         let next = cluster.await_leader(coordinator, Some(killed));
         let undecided = orphans.difference(&decided_by_the_last(&cluster, coordinator, next)).count();
@@ -50,9 +51,10 @@ fn a_coordinator_killed_between_prepare_and_decide_leaves_nothing_half_done() {
 
 #[test]
 fn a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transfer() {
-    let mut cluster = Rig::by_range("a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transfer");
+    let mut cluster =
+        TestCluster::by_range("a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transfer");
     let mut sent = warm_up(&mut cluster);
-    for round in 0..setting("DRACHMA_ROUNDS", 5) {
+    for round in 0..env_number("DRACHMA_ROUNDS", 5) {
         let sending = transfer(cluster.rng.next_u128(), 1 + u128::from(round), 3001, 1);
         let client = cluster.client.clone();
         // The client has found the leader before the others are paused.
@@ -68,15 +70,15 @@ fn a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transf
 }
 
 /// A client on its own thread, so that its time does not depend on the test.
-fn impatient(cluster: &Rig, sending: Transfer) -> (mpsc::Sender<()>, JoinHandle<(Status, Duration)>) {
-    let options = cluster.cluster.client_options(None);
+fn impatient(cluster: &TestCluster, sending: Transfer) -> (mpsc::Sender<()>, JoinHandle<(Status, Duration)>) {
+    let options = cluster.local.client_options(None);
     let (go, gone) = mpsc::channel();
     let (ready, is_ready) = mpsc::channel();
     let thread = std::thread::spawn(move || {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let client = runtime.block_on(Client::connect(options)).unwrap();
         // It has found the leader before the others are paused.
-        assert!(runtime.block_on(client.read(sending.debit, Some(PATIENCE))).account.is_ok());
+        assert!(runtime.block_on(client.read(sending.debit, Some(TIMEOUT))).account.is_ok());
         ready.send(()).unwrap();
         gone.recv().unwrap();
         let sent = Instant::now();
@@ -90,10 +92,10 @@ fn impatient(cluster: &Rig, sending: Transfer) -> (mpsc::Sender<()>, JoinHandle<
 #[test]
 fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_for_ever() {
     let mut cluster =
-        Rig::by_range("a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_for_ever");
+        TestCluster::by_range("a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_for_ever");
     let mut sent = warm_up(&mut cluster);
     let mut cancelled = Vec::new();
-    for round in 0..setting("DRACHMA_ROUNDS", 2) {
+    for round in 0..env_number("DRACHMA_ROUNDS", 2) {
         let sending = transfer(cluster.rng.next_u128(), 1 + u128::from(round), 3001, 1);
         let (go, thread) = impatient(&cluster, sending);
         lose_coordinator(&mut cluster, &sending, |_, _| go.send(()).unwrap());
@@ -108,15 +110,15 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
         assert!(text(&settled.stdout).contains("cancelled"), "{settled:?}");
         cancelled.push(sending);
     }
-    let refused = |cluster: &Rig| {
+    let refused = |cluster: &TestCluster| {
         for sending in &cancelled {
-            let again = cluster.block_on(cluster.client.transfer(*sending, Some(PATIENCE)));
+            let again = cluster.block_on(cluster.client.transfer(*sending, Some(TIMEOUT)));
             assert_eq!(again.status, Status::Rejected(Reason::Cancelled), "{again:?}");
         }
     };
     refused(&cluster);
     for node in cluster.nodes() {
-        cluster.cluster.kill(node).unwrap();
+        cluster.local.kill(node).unwrap();
     }
     cluster.start_all();
     refused(&cluster);
@@ -127,15 +129,15 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
 /// The transfer is not sent again: the participant has to inquire, and learns that the attempt is aborted.
 #[test]
 fn a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt() {
-    let mut cluster = Rig::by_range("a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt");
+    let mut cluster = TestCluster::by_range("a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt");
     let mut sent = warm_up(&mut cluster);
-    for round in 0..setting("DRACHMA_ROUNDS", 5) {
+    for round in 0..env_number("DRACHMA_ROUNDS", 5) {
         let sending = transfer(cluster.rng.next_u128(), 1 + u128::from(round), 3001, 1);
         lose_coordinator(&mut cluster, &sending, |cluster, leader| {
-            cluster.caller(leader).ask(1, COORDINATOR.0, batch(CommandKind::TransfersAcross, &[sending]));
+            cluster.raw_client(leader).send_request(1, COORDINATOR.0, batch(CommandKind::TransfersAcross, &[sending]));
         });
         let witness = cluster.await_leader(PARTICIPANT, None);
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while !voted(&cluster, (PARTICIPANT, witness), COORDINATOR).is_empty() {
             assert!(Instant::now() < end, "{sending:?} stays in doubt");
         }
@@ -151,7 +153,7 @@ const PARTICIPANT: GroupId = GroupId(2);
 
 /// Writes two entries in the coordinator's group. Until a follower has stored that the group's first entry is chosen, a
 /// majority without the first leader does not continue, which is not what this tests.
-fn warm_up(cluster: &mut Rig) -> Vec<(Transfer, Status)> {
+fn warm_up(cluster: &mut TestCluster) -> Vec<(Transfer, Status)> {
     let mut sent = Vec::new();
     for _ in 0..2 {
         let moving = transfer(cluster.rng.next_u128(), 2999, 2998, 1);
@@ -160,7 +162,7 @@ fn warm_up(cluster: &mut Rig) -> Vec<(Transfer, Status)> {
         sent.push((moving, status));
     }
     for node in cluster.members(COORDINATOR) {
-        assert!(cluster.runtime.block_on(cluster.cluster.wait_caught_up(node, PATIENCE)), "{node} has not caught up");
+        assert!(cluster.runtime.block_on(cluster.local.wait_caught_up(node, TIMEOUT)), "{node} has not caught up");
     }
     sent
 }
@@ -168,7 +170,11 @@ fn warm_up(cluster: &mut Rig) -> Vec<(Transfer, Status)> {
 /// Pauses the coordinator's followers, so that its leader cannot even get a Begin chosen. Then `send` sends a request
 /// to that leader, which is killed when the participant has voted. The followers are killed too, because Begin may be
 /// waiting in their sockets, and they elect one of them before the old leader comes back.
-fn lose_coordinator<T>(cluster: &mut Rig, sending: &Transfer, send: impl FnOnce(&Rig, NodeId) -> T) -> T {
+fn lose_coordinator<T>(
+    cluster: &mut TestCluster,
+    sending: &Transfer,
+    send: impl FnOnce(&TestCluster, NodeId) -> T,
+) -> T {
     let killed = cluster.await_leader(COORDINATOR, None);
     let at = (PARTICIPANT, cluster.await_leader(PARTICIPANT, None));
     let others: Vec<NodeId> = cluster.members(COORDINATOR).into_iter().filter(|node| *node != killed).collect();
@@ -177,19 +183,19 @@ fn lose_coordinator<T>(cluster: &mut Rig, sending: &Transfer, send: impl FnOnce(
     }
     let sent = send(cluster, killed);
     let has_voted = || voted(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !has_voted() {
         assert!(Instant::now() < end, "{sending:?} is not prepared");
     }
-    cluster.cluster.kill(killed).unwrap();
+    cluster.local.kill(killed).unwrap();
     let has_voted = voted(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
     assert!(has_voted, "a participant that voted yes never decides alone");
     for node in &others {
-        cluster.cluster.kill(*node).unwrap();
-        cluster.cluster.start(*node).unwrap();
+        cluster.local.kill(*node).unwrap();
+        cluster.local.start(*node).unwrap();
     }
     for node in &others {
-        cluster.runtime.block_on(cluster.cluster.wait_ready(*node, PATIENCE)).unwrap();
+        cluster.runtime.block_on(cluster.local.wait_ready(*node, TIMEOUT)).unwrap();
     }
     cluster.await_leader(COORDINATOR, Some(killed));
     cluster.start_node(killed);
@@ -197,28 +203,28 @@ fn lose_coordinator<T>(cluster: &mut Rig, sending: &Transfer, send: impl FnOnce(
 }
 
 /// The transactions prepared at a participant's replica that this group decides.
-fn voted(cluster: &Rig, (group, node): (GroupId, NodeId), coordinator: GroupId) -> BTreeSet<(TxnId, Attempt)> {
+fn voted(cluster: &TestCluster, (group, node): (GroupId, NodeId), coordinator: GroupId) -> BTreeSet<(TxnId, Attempt)> {
     let page = cluster.in_doubt(node, group).expect("the participant serves");
     let rows = page.rows.iter().filter(|row| !row.waiting && row.attempt.home == coordinator);
     rows.map(|row| (row.txn, row.attempt)).collect()
 }
 
-fn until_one_has_voted(cluster: &Rig, at: (GroupId, NodeId), coordinator: GroupId) {
-    let end = Instant::now() + PATIENCE;
+fn until_one_has_voted(cluster: &TestCluster, at: (GroupId, NodeId), coordinator: GroupId) {
+    let end = Instant::now() + TIMEOUT;
     while voted(cluster, at, coordinator).is_empty() {
         assert!(Instant::now() < end, "no transaction was in doubt");
     }
 }
 
 /// The decisions of the previous leader, according to the group's log.
-fn decided_by_the_last(cluster: &Rig, group: GroupId, leader: NodeId) -> BTreeSet<(TxnId, Attempt)> {
+fn decided_by_the_last(cluster: &TestCluster, group: GroupId, leader: NodeId) -> BTreeSet<(TxnId, Attempt)> {
     let mut decided = BTreeSet::new();
     let mut before = BTreeSet::new();
     for entry in cluster.entries(leader, group) {
         match entry.content {
-            Content::Members(_) => {}
-            Content::LeaderStart(_) => before = decided.clone(),
-            Content::Commands(commands) => {
+            EntryContent::Members(_) => {}
+            EntryContent::LeaderStart(_) => before = decided.clone(),
+            EntryContent::Commands(commands) => {
                 decided.extend(commands.iter().flat_map(Command::steps).filter_map(|step| match step {
                     Command::Decide(decide) => Some((decide.txn, decide.attempt)),
                     _ => None,

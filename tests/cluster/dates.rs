@@ -5,10 +5,10 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use drachma_client::Status;
 use drachma_config::Settings;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
-use drachma_protocol::model::{List, ListOf, ListedRows, Pend, PendingState, Posted};
+use drachma_protocol::model::{List, ListOf, ListedRows, PendingState, PlaceHold, PostedTransfer};
 use drachma_protocol::time::{Date, Span};
 
-use crate::support::{PATIENCE, Rig, text, transfer};
+use crate::support::{TIMEOUT, TestCluster, text, transfer};
 
 const G1: GroupId = GroupId(1);
 const G2: GroupId = GroupId(2);
@@ -19,13 +19,13 @@ fn now() -> Date {
     Date(u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros()).unwrap())
 }
 
-impl Rig {
+impl TestCluster {
     fn rows(&self, group: GroupId, of: ListOf, until: Option<Date>) -> ListedRows {
         let list = List { of, newest: true, since: None, until, from: None, limit: 10 };
-        self.block_on(self.client.list(group, list, Some(PATIENCE))).unwrap().rows
+        self.block_on(self.client.list(group, list, Some(TIMEOUT))).unwrap().rows
     }
 
-    fn posted(&self, group: GroupId, account: u128, until: Option<Date>) -> Vec<Posted> {
+    fn posted(&self, group: GroupId, account: u128, until: Option<Date>) -> Vec<PostedTransfer> {
         match self.rows(group, ListOf::Account(AccountId(account)), until) {
             ListedRows::Posted(rows) => rows,
             other => panic!("{other:?}"),
@@ -35,7 +35,7 @@ impl Rig {
     /// Makes a transfer between two groups, and returns its date, which must be correct and the same in both.
     fn dated(&self, id: u128) -> Date {
         let before = now();
-        let answer = self.block_on(self.client.transfer(transfer(id, 1, 3001, 1), Some(PATIENCE)));
+        let answer = self.block_on(self.client.transfer(transfer(id, 1, 3001, 1), Some(TIMEOUT)));
         assert_eq!(answer.status, Status::Committed);
         let sides = [self.posted(G1, 1, None)[0], self.posted(G2, 3001, None)[0]];
         assert_eq!(sides.map(|row| row.transfer.id), [TransferId(id); 2], "a list waits for what was committed");
@@ -50,21 +50,21 @@ impl Rig {
 fn one_clock_that_is_an_hour_ahead_moves_no_date_and_a_restart_loses_no_time() {
     let clocks = "\n[chaos]\nallowed = true\nclocks.n1 = \"1h\"\n";
     let settings = Settings::parse(&format!("{}{clocks}", Settings::by_range().to_toml()), "cluster.toml").unwrap();
-    let mut cluster = Rig::start_with("dates", settings);
+    let mut cluster = TestCluster::start_with("dates", settings);
     let first = cluster.dated(1);
     assert!(cluster.posted(G1, 1, Some(first)).is_empty(), "the moment itself is not included");
-    cluster.until("the wrong clock is named", || text(&cluster.cli(&["status"]).stdout).contains("n1 +3600"));
+    cluster.wait_until("the wrong clock is named", || text(&cluster.cli(&["status"]).stdout).contains("n1 +3600"));
 
     // The timeout expires while all nodes are down.
-    let timed_hold = Pend { transfer: transfer(2, 1, 2, 3), timeout: Some(Span::from_millis(1)) };
-    assert_eq!(cluster.block_on(cluster.client.pend(timed_hold, Some(PATIENCE))).status, Status::Committed);
+    let timed_hold = PlaceHold { transfer: transfer(2, 1, 2, 3), timeout: Some(Span::from_millis(1)) };
+    assert_eq!(cluster.block_on(cluster.client.hold(timed_hold, Some(TIMEOUT))).status, Status::Committed);
     for node in cluster.nodes() {
-        cluster.cluster.kill(node).unwrap();
+        cluster.local.kill(node).unwrap();
     }
     cluster.start_all();
     let leader = cluster.await_leader(G1, None);
     assert!(cluster.dated(3) > first, "{leader} goes on");
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     loop {
         let ListedRows::Pending(rows) = cluster.rows(G1, ListOf::Pending(AccountId(1)), None) else {
             panic!("pending")

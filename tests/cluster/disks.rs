@@ -13,7 +13,7 @@ use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorC
 use rustix::process::{Signal, kill_process};
 
 use crate::members::{copy_all, put_back};
-use crate::support::{PATIENCE, Rig, configuration, skip, text, transfer, until};
+use crate::support::{TIMEOUT, TestCluster, configuration, skip, text, transfer, wait_until};
 
 const G1: GroupId = GroupId(1);
 const N1: NodeId = NodeId(1);
@@ -21,7 +21,7 @@ const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
 /// A cluster with these groups, and accounts of 10 in two shards: 1 to 50, and 51 to 100.
-fn start(test: &str, groups: &[&[&str]]) -> Rig {
+fn start(test: &str, groups: &[&[&str]]) -> TestCluster {
     let mut text =
         "[placement]\nmode = \"range\"\nshards = 2\n[data_set]\naccounts = 100\ninitial_balance = 10\n".to_owned();
     for (group, nodes) in (1..).zip(groups) {
@@ -30,23 +30,23 @@ fn start(test: &str, groups: &[&[&str]]) -> Rig {
         }
         writeln!(text, "[[group]]\nid = \"g{group}\"\nnodes = {nodes:?}").unwrap();
     }
-    Rig::start_with(test, Settings::parse(&text, "the test").unwrap())
+    TestCluster::start_with(test, Settings::parse(&text, "the test").unwrap())
 }
 
 /// Copies the data directory of a node that is down.
-fn back_up(cluster: &Rig, node: NodeId) -> PathBuf {
-    let directory = data::directory(cluster.cluster.data(), node);
+fn back_up(cluster: &TestCluster, node: NodeId) -> PathBuf {
+    let directory = data::directory(cluster.local.data(), node);
     let copy = directory.with_extension("copy");
     copy_all(&directory, &copy);
     copy
 }
 
 /// Whether `status` shows this text, whatever its exit status.
-fn shows(cluster: &Rig, part: &str) -> bool {
+fn shows(cluster: &TestCluster, part: &str) -> bool {
     text(&cluster.cli(&["status"]).stdout).contains(part)
 }
 
-pub(super) fn is_stopped(cluster: &Rig, node: NodeId, group: GroupId) -> bool {
+pub(super) fn is_stopped(cluster: &TestCluster, node: NodeId, group: GroupId) -> bool {
     let answer = cluster.try_ask(node, group, OperatorCall::ReplicaStatus(NoArguments {}));
     matches!(answer, Some(OperatorAnswer::ReplicaStatus(status)) if !status.claims.stopped_by().is_empty())
 }
@@ -54,49 +54,49 @@ pub(super) fn is_stopped(cluster: &Rig, node: NodeId, group: GroupId) -> bool {
 #[test]
 fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     let mut cluster = start("a_group_that_has_lost_acknowledged_transfers", &[&["n1", "n2", "n3"]]);
-    cluster.cluster.stop_all().unwrap();
+    cluster.local.stop_all().unwrap();
     let copy = back_up(&cluster, N1);
     for node in [N1, N2] {
-        cluster.cluster.start(node).unwrap();
+        cluster.local.start(node).unwrap();
     }
     cluster.await_leader(G1, None);
     // The second entry records on n2's disk that the first is chosen.
     for _ in 0..2 {
-        cluster.expect(0, "transfer 1 2 1", "committed");
+        cluster.assert_cli(0, "transfer 1 2 1", "committed");
     }
-    cluster.cluster.stop_all().unwrap();
+    cluster.local.stop_all().unwrap();
     put_back(&cluster, N1, &copy);
     for node in [N1, N3] {
-        cluster.cluster.start(node).unwrap();
+        cluster.local.start(node).unwrap();
     }
     cluster.await_leader(G1, None);
-    cluster.cluster.start(N2).unwrap();
-    until("the group stops", || shows(&cluster, "lacks writes known to n2"));
-    cluster.says(3, "balance 2");
-    until("n2 has kept the transfer", || match cluster.try_ask(N2, G1, OperatorCall::Totals(NoArguments {})) {
+    cluster.local.start(N2).unwrap();
+    wait_until("the group stops", || shows(&cluster, "lacks writes known to n2"));
+    cluster.run_cli(3, "balance 2");
+    wait_until("n2 has kept the transfer", || match cluster.try_ask(N2, G1, OperatorCall::Totals(NoArguments {})) {
         Some(OperatorAnswer::Totals(totals)) => totals.posted > 0,
         _ => false,
     });
 
-    cluster.cluster.stop_all().unwrap();
+    cluster.local.stop_all().unwrap();
     for node in [N1, N3] {
-        cluster.cluster.start(node).unwrap();
+        cluster.local.start(node).unwrap();
     }
-    until("both remember the stop", || [N1, N3].into_iter().all(|node| is_stopped(&cluster, node, G1)));
-    cluster.expect(2, "group claims g1 --dismiss n2 --reason resent", "--yes");
-    cluster.expect(1, "group claims g1 --dismiss backup --reason resent --yes", "has made no claim");
-    cluster.says(0, "group claims g1 --dismiss n2 --reason resent --yes");
-    until("the group serves again", || cluster.cli(&["balance", "2"]).status.success());
-    cluster.expect(0, "transfer 3 4 1", "committed");
-    cluster.expect(0, "group claims g1", "resent");
+    wait_until("both remember the stop", || [N1, N3].into_iter().all(|node| is_stopped(&cluster, node, G1)));
+    cluster.assert_cli(2, "group claims g1 --dismiss n2 --reason resent", "--yes");
+    cluster.assert_cli(1, "group claims g1 --dismiss backup --reason resent --yes", "has made no claim");
+    cluster.run_cli(0, "group claims g1 --dismiss n2 --reason resent --yes");
+    wait_until("the group serves again", || cluster.cli(&["balance", "2"]).status.success());
+    cluster.assert_cli(0, "transfer 3 4 1", "committed");
+    cluster.assert_cli(0, "group claims g1", "resent");
 }
 
 /// Waits until a node has on its disk what another node's group has written so far.
-fn await_remembered(cluster: &Rig, node: NodeId, (other, group): (NodeId, GroupId)) {
+fn await_remembered(cluster: &TestCluster, node: NodeId, (other, group): (NodeId, GroupId)) {
     let status = cluster.replica(other, group.0);
     let written = status.lineage.last_write(status.lineage.mark(status.applied).unwrap()).length;
-    let directory = data::directory(cluster.cluster.data(), node);
-    until("the node remembers the group's position", || {
+    let directory = data::directory(cluster.local.data(), node);
+    wait_until("the node remembers the group's position", || {
         let Ok(logs) = LogReader::open(&directory, FORMAT) else { return false };
         let mut rows = logs.groups().values().flat_map(|log| log.recovered().neighbours);
         rows.any(|row| row.group == group && row.mark.length >= written)
@@ -104,61 +104,61 @@ fn await_remembered(cluster: &Rig, node: NodeId, (other, group): (NodeId, GroupI
 }
 
 /// Two groups, of which g2 has forgotten this command, and has stopped.
-fn g2_restored_alone(name: &str, forgotten: &str) -> Rig {
+fn g2_restored_alone(name: &str, forgotten: &str) -> TestCluster {
     let mut cluster = start(name, &[&["n1"], &["n2"]]);
-    cluster.cluster.stop(&[N2]).unwrap();
+    cluster.local.stop(&[N2]).unwrap();
     let copy = back_up(&cluster, N2);
     cluster.start_all();
-    cluster.says(0, forgotten);
+    cluster.run_cli(0, forgotten);
     await_remembered(&cluster, N1, (N2, GroupId(2)));
-    cluster.cluster.stop_all().unwrap();
+    cluster.local.stop_all().unwrap();
     put_back(&cluster, N2, &copy);
     for node in [N1, N2] {
-        cluster.cluster.start(node).unwrap();
+        cluster.local.start(node).unwrap();
     }
-    until("g2 stops", || shows(&cluster, "lacks writes known to n1"));
+    wait_until("g2 stops", || shows(&cluster, "lacks writes known to n1"));
     cluster
 }
 
 #[test]
 fn a_group_that_was_restored_alone_stops_and_is_recovered() {
     let mut cluster = g2_restored_alone("a_group_that_was_restored_alone", "transfer 6 56 4");
-    cluster.says(3, "transfer 51 52 1");
+    cluster.run_cli(3, "transfer 51 52 1");
     cluster.await_leader(G1, None);
-    cluster.expect(0, "transfer 3 4 1", "committed");
+    cluster.assert_cli(0, "transfer 3 4 1", "committed");
 
-    cluster.cluster.stop_all().unwrap();
-    cluster.says(0, "backup recover collect --data data/n1 --data data/n2 out --yes");
-    cluster.expect(0, "backup recover merge out --yes", "went back in time");
-    let changes = cluster.says(0, "changes --backup out/backup --account 56 --output json");
+    cluster.local.stop_all().unwrap();
+    cluster.run_cli(0, "backup recover collect --data data/n1 --data data/n2 out --yes");
+    cluster.assert_cli(0, "backup recover merge out --yes", "went back in time");
+    let changes = cluster.run_cli(0, "changes --backup out/backup --account 56 --output json");
     assert!(changes.contains(r#""amount":"4""#), "{changes}");
 }
 
 #[test]
 fn a_dismissed_loss_of_one_side_of_a_transfer_stops_backups() {
     let mut cluster = g2_restored_alone("a_dismissed_loss", "transfer 6 56 4");
-    cluster.says(0, "group claims g2 --dismiss n1 --reason wrong --yes");
+    cluster.run_cli(0, "group claims g2 --dismiss n1 --reason wrong --yes");
     cluster.await_leader(GroupId(2), None);
-    cluster.expect(0, "transfer 53 5 1", "committed");
-    cluster.expect(1, "backup stuck", "unreadable_change");
+    cluster.assert_cli(0, "transfer 53 5 1", "committed");
+    cluster.assert_cli(1, "backup stuck", "unreadable_change");
 }
 
 #[test]
 fn a_loss_that_includes_a_move_cannot_be_dismissed() {
     let cluster = g2_restored_alone("a_loss_that_includes_a_move", "shard move s0 g2");
-    cluster.expect(1, "group claims g2 --dismiss n1 --reason wrong --yes", "also lost the moves of s0");
+    cluster.assert_cli(1, "group claims g2 --dismiss n1 --reason wrong --yes", "also lost the moves of s0");
 }
 
 /// A cluster whose only group is on n1, with the spare n2, and a copy of n1 from before these commands.
-fn copied_before(name: &str, commands: &[&str]) -> (Rig, PathBuf) {
+fn copied_before(name: &str, commands: &[&str]) -> (TestCluster, PathBuf) {
     let text = "node = [{ id = 'n1' }, { id = 'n2' }]\ngroup = [{ id = 'g1', nodes = ['n1'] }]\n\
                 placement = { nodes = ['n1'], shards = 2 }\ndata_set = { accounts = 100, initial_balance = 10 }";
-    let mut cluster = Rig::start_with(name, Settings::parse(text, "the test").unwrap());
-    cluster.cluster.stop(&[N1]).unwrap();
+    let mut cluster = TestCluster::start_with(name, Settings::parse(text, "the test").unwrap());
+    cluster.local.stop(&[N1]).unwrap();
     let copy = back_up(&cluster, N1);
     cluster.start_all();
     for command in commands {
-        cluster.says(0, command);
+        cluster.run_cli(0, command);
     }
     (cluster, copy)
 }
@@ -168,46 +168,48 @@ fn a_group_that_was_added_after_the_copy_stops_it() {
     let (mut cluster, copy) = copied_before("added_after_the_copy", &["transfer 1 2 1", "group add g2 n2"]);
     await_remembered(&cluster, N2, (N1, G1));
     await_remembered(&cluster, N2, (N1, GroupId(0)));
-    cluster.cluster.stop(&[N1]).unwrap();
+    cluster.local.stop(&[N1]).unwrap();
     put_back(&cluster, N1, &copy);
-    cluster.cluster.start(N1).unwrap();
-    until("g1 and the placement group stop", || is_stopped(&cluster, N1, G1) && is_stopped(&cluster, N1, GroupId(0)));
+    cluster.local.start(N1).unwrap();
+    wait_until("g1 and the placement group stop", || {
+        is_stopped(&cluster, N1, G1) && is_stopped(&cluster, N1, GroupId(0))
+    });
 }
 
 #[test]
 fn a_copy_from_before_a_change_of_members_stops_and_reports_its_own_writes() {
     let (mut cluster, copy) = copied_before("before_a_change_of_members", &["group relocate g1 n2", "transfer 1 2 1"]);
-    cluster.cluster.stop(&[N1]).unwrap();
+    cluster.local.stop(&[N1]).unwrap();
     put_back(&cluster, N1, &copy);
     let successor = cluster.process(N2);
     kill_process(successor, Signal::STOP).unwrap();
-    cluster.cluster.start(N1).unwrap();
-    until("the copy pays", || cluster.cli(&["transfer", "3", "4", "1"]).status.success());
+    cluster.local.start(N1).unwrap();
+    wait_until("the copy pays", || cluster.cli(&["transfer", "3", "4", "1"]).status.success());
     kill_process(successor, Signal::CONT).unwrap();
-    until("both sides stop", || is_stopped(&cluster, N1, G1) && is_stopped(&cluster, N2, G1));
+    wait_until("both sides stop", || is_stopped(&cluster, N1, G1) && is_stopped(&cluster, N2, G1));
 }
 
 /// A file system in memory, which is unmounted when this is dropped.
-pub(super) struct Mounted(pub(super) PathBuf);
+pub(super) struct Tmpfs(pub(super) PathBuf);
 
 pub(super) fn mount(options: &str, path: &Path) -> bool {
     let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", options, "none"]).arg(path).output();
     mounted.is_ok_and(|output| output.status.success())
 }
 
-impl Drop for Mounted {
+impl Drop for Tmpfs {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
 
 /// Puts the data directory of a stopped node on a disk of its own; `None` without the right to mount.
-pub(super) fn move_to_small_disk(cluster: &Rig, node: NodeId, mebibytes: u64) -> Option<Mounted> {
-    let directory = data::directory(cluster.cluster.data(), node);
+pub(super) fn move_to_small_disk(cluster: &TestCluster, node: NodeId, mebibytes: u64) -> Option<Tmpfs> {
+    let directory = data::directory(cluster.local.data(), node);
     let before = directory.with_extension("before");
     std::fs::rename(&directory, &before).unwrap();
     std::fs::create_dir(&directory).unwrap();
-    let mounted = mount(&format!("size={mebibytes}m,mode=700"), &directory).then(|| Mounted(directory))?;
+    let mounted = mount(&format!("size={mebibytes}m,mode=700"), &directory).then(|| Tmpfs(directory))?;
     assert!(Command::new("cp").args(["-aT", "--sparse=never"]).args([&before, &mounted.0]).status().unwrap().success());
     Some(mounted)
 }
@@ -215,7 +217,7 @@ pub(super) fn move_to_small_disk(cluster: &Rig, node: NodeId, mebibytes: u64) ->
 /// Lets the file `filler` grow until only so much of a running node's disk is free.
 pub(super) fn fill(directory: &Path, mebibytes: u64) {
     let path = directory.join("filler");
-    until("the node has a ballast", || path.exists() || directory.join("ballast").exists());
+    wait_until("the node has a ballast", || path.exists() || directory.join("ballast").exists());
     let mut filler = std::fs::File::options().append(true).create(true).open(path).unwrap();
     let has_more = || rustix::fs::statvfs(directory).is_ok_and(|disk| disk.f_bavail * disk.f_frsize > mebibytes << 20);
     while has_more() && std::io::Write::write_all(&mut filler, &[1; 1 << 16]).is_ok() {}
@@ -224,47 +226,48 @@ pub(super) fn fill(directory: &Path, mebibytes: u64) {
 #[test]
 fn a_full_disk_refuses_writes_serves_the_rest_and_needs_no_restart() {
     let mut cluster = start("a_full_disk_refuses_writes", &[&["n1"], &["n2"]]);
-    cluster.cluster.stop_all().unwrap();
+    cluster.local.stop_all().unwrap();
     let Some(disk) = move_to_small_disk(&cluster, N2, 48) else { return skip("mounting a file system needs root") };
     cluster.start_all();
-    let is_refused =
-        |cluster: &Rig| cluster.cli(&["transfer", "51", "52", "1", "--timeout", "300ms"]).status.code() == Some(3);
+    let is_refused = |cluster: &TestCluster| {
+        cluster.cli(&["transfer", "51", "52", "1", "--timeout", "300ms"]).status.code() == Some(3)
+    };
     fill(&disk.0, 0);
     cluster.await_output("cluster health", |output| output.contains("disk_full"));
-    until("g2 refuses writes", || is_refused(&cluster));
-    cluster.cluster.kill(N2).unwrap();
+    wait_until("g2 refuses writes", || is_refused(&cluster));
+    cluster.local.kill(N2).unwrap();
     cluster.start_all();
-    cluster.expect(0, "balance 60", "10");
-    cluster.says(0, "backup saved");
-    cluster.says(0, "shard move s1 g1");
-    cluster.expect(0, "transfer 61 62 1", "committed");
+    cluster.assert_cli(0, "balance 60", "10");
+    cluster.run_cli(0, "backup saved");
+    cluster.run_cli(0, "shard move s1 g1");
+    cluster.assert_cli(0, "transfer 61 62 1", "committed");
 
     std::fs::remove_file(disk.0.join("filler")).unwrap();
-    until("g2 has room again", || cluster.cli(&["shard", "move", "s1", "g2"]).status.success());
-    cluster.expect(0, "transfer 61 62 1", "committed");
+    wait_until("g2 has room again", || cluster.cli(&["shard", "move", "s1", "g2"]).status.success());
+    cluster.assert_cli(0, "transfer 61 62 1", "committed");
 }
 
 #[test]
 fn a_start_serves_reads_although_its_history_has_no_room() {
     let settings = configuration(1, &[&[1], &[1]]) + "[chaos]\nallowed = true\nsmall_tables = true\n";
-    let mut cluster = Rig::start("a_start_serves_reads_although_its_history", &settings);
+    let mut cluster = TestCluster::start("a_start_serves_reads_although_its_history", &settings);
     let transfers: Vec<_> = (0..4_001).map(|number| transfer(number + 1, 1 + number % 2, 2 - number % 2, 1)).collect();
-    cluster.block_on(cluster.client.transfers(&transfers, Some(PATIENCE)));
-    let before = cluster.says(0, "balance 2");
-    until("n1 has a ballast", || data::directory(cluster.cluster.data(), N1).join("ballast").exists());
-    cluster.cluster.stop_all().unwrap();
+    cluster.block_on(cluster.client.transfers(&transfers, Some(TIMEOUT)));
+    let before = cluster.run_cli(0, "balance 2");
+    wait_until("n1 has a ballast", || data::directory(cluster.local.data(), N1).join("ballast").exists());
+    cluster.local.stop_all().unwrap();
     let Some(disk) = move_to_small_disk(&cluster, N1, 48) else { return skip("mounting a file system needs root") };
     // A start deletes these files, and writes them again from the log. Another program takes their space in between.
     std::fs::remove_dir_all(disk.0.join("history")).unwrap();
     fill(&disk.0, 0);
     cluster.start_all();
-    assert_eq!(cluster.says(0, "balance 2"), before);
+    assert_eq!(cluster.run_cli(0, "balance 2"), before);
 }
 
 #[test]
 fn a_small_disk_takes_no_shard_and_no_replica_until_it_is_enlarged() {
     let mut cluster = start("a_small_disk_takes_no_shard", &[&["n1"], &["n2"]]);
-    cluster.cluster.stop_all().unwrap();
+    cluster.local.stop_all().unwrap();
     let Some(disk) = move_to_small_disk(&cluster, N2, 96) else { return skip("mounting a file system needs root") };
     cluster.start_all();
     // The reserve is a third of so small a disk.
@@ -272,12 +275,12 @@ fn a_small_disk_takes_no_shard_and_no_replica_until_it_is_enlarged() {
     cluster.await_output("cluster health", |output| {
         ["30", "31"].iter().any(|free| output.contains(&format!("{free} of 96 MiB")))
     });
-    cluster.expect(1, "shard move s0 g2", "too little free disk space");
-    cluster.says(0, "group member add g1 n2 --even --detach");
-    until("the learner says what it lacks", || shows(&cluster, "more disk space"));
-    cluster.expect(0, "transfer 1 51 1", "committed");
+    cluster.assert_cli(1, "shard move s0 g2", "too little free disk space");
+    cluster.run_cli(0, "group member add g1 n2 --even --detach");
+    wait_until("the learner says what it lacks", || shows(&cluster, "more disk space"));
+    cluster.assert_cli(0, "transfer 1 51 1", "committed");
 
     assert!(mount("remount,size=2g", &disk.0));
-    cluster.says(0, "group member add g1 n2 --even");
-    cluster.says(0, "shard move s0 g2");
+    cluster.run_cli(0, "group member add g1 n2 --even");
+    cluster.run_cli(0, "shard move s0 g2");
 }

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{Rig, Scratch, text};
+use crate::support::{ScratchDir, TestCluster, text};
 
 #[test]
 #[ignore = "slow: ./check.sh slow-tests"]
 fn the_example_of_the_client_library_moves_money() {
-    let example = build(&Scratch::new("outside").0);
-    let mut cluster = Rig::by_range("the_example_of_the_client_library_moves_money");
+    let example = build(&ScratchDir::new("outside").0);
+    let mut cluster = TestCluster::by_range("the_example_of_the_client_library_moves_money");
     let run = || {
-        let endpoints = cluster.cluster.endpoints().join(",");
+        let endpoints = cluster.local.endpoints().join(",");
         let output = Command::new(&example).env("DRACHMA_ENDPOINTS", endpoints).output().unwrap();
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
         text(&output.stdout)

@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use drachma_protocol::message::cut::Check;
-use drachma_protocol::stream::chain::{Envelope, Link, Part};
+use drachma_protocol::message::cut::StateCheck;
+use drachma_protocol::stream::chain::{BackupLink, BackupPart, Envelope};
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 use serde_json::Value;
 
 use super::shell::objects;
-use crate::support::{Rig, configuration, text};
+use crate::support::{TestCluster, configuration, text};
 
 /// The objects that a command prints.
 #[track_caller]
-fn rows(cluster: &Rig, line: &str) -> Vec<Value> {
-    let output = cluster.says(0, &format!("{line} --output json"));
+fn rows(cluster: &TestCluster, line: &str) -> Vec<Value> {
+    let output = cluster.run_cli(0, &format!("{line} --output json"));
     objects(&output.lines().filter(|line| line.starts_with('{')).collect::<Vec<_>>().join("\n"))
 }
 
-fn files(cluster: &Rig, directory: &str) -> BTreeMap<String, String> {
+fn files(cluster: &TestCluster, directory: &str) -> BTreeMap<String, String> {
     let entries = fs::read_dir(cluster.scratch.0.join(directory)).unwrap().map(Result::unwrap);
     entries.map(|entry| (entry.file_name().into_string().unwrap(), fs::read_to_string(entry.path()).unwrap())).collect()
 }
@@ -30,7 +30,7 @@ fn columns(file: &str, names: &str) -> Vec<String> {
     objects(file).iter().filter(|row| row["ledger"] == 978).map(line).collect()
 }
 
-fn printed(cluster: &Rig, line: &str) -> String {
+fn printed(cluster: &TestCluster, line: &str) -> String {
     let output = cluster.cli(&line.split(' ').chain(["--timeout", "30s"]).collect::<Vec<_>>());
     assert!(output.status.success(), "{line}: {}", text(&output.stderr));
     text(&output.stdout)
@@ -38,7 +38,7 @@ fn printed(cluster: &Rig, line: &str) -> String {
 
 #[test]
 fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
-    let mut cluster = Rig::start("export", &configuration(2, &[&[1], &[2]]));
+    let mut cluster = TestCluster::start("export", &configuration(2, &[&[1], &[2]]));
     for line in [
         "ledger define EUR --number 978 --scale 2",
         "account create bank --ledger EUR --rule none --code 2",
@@ -49,9 +49,9 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
         "transfer 1 1001 3",
         "account move 1 g2",
     ] {
-        cluster.says(0, line);
+        cluster.run_cli(0, line);
     }
-    let trial = |cluster: &Rig, words: &str| {
+    let trial = |cluster: &TestCluster, words: &str| {
         ["EUR", "978", "1"]
             .map(|ledger| printed(cluster, &format!("ledger trial-balance --ledger {ledger} --as csv{words}")))
     };
@@ -61,11 +61,11 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
         live[0].starts_with("code,accounts,debits,credits,balance\n") && live[0].ends_with("all,3,50.00,50.00,0.00\n")
     );
     let cursor = format!("--cursor {}", rows(&cluster, "ledger export then")[0]["cursor"].as_str().unwrap());
-    cluster.says(0, "txn capture card 12.00 --name paid");
+    cluster.run_cli(0, "txn capture card 12.00 --name paid");
     let at =
         format!("--at {}", rows(&cluster, "account statement shop --ledger EUR")[0]["data"][0]["at"].as_str().unwrap());
 
-    cluster.says(0, &format!("ledger export dated {at} --as jsonl"));
+    cluster.run_cli(0, &format!("ledger export dated {at} --as jsonl"));
     let dated = files(&cluster, "dated");
     let accounts = "name balance debits_pending";
     assert_eq!(columns(&dated["accounts.jsonl"], accounts), ["alice 5000 1500", "bank -5000 0", "shop 0 0"]);
@@ -75,7 +75,7 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     for moment in [&at, &cursor] {
         assert_eq!(trial(&cluster, &format!(" {moment}")), live, "{moment}");
     }
-    cluster.says(0, "backup saved");
+    cluster.run_cli(0, "backup saved");
     let streams = ["", " --keys k", " --ledger EUR --account shop", &cursor.replace("--cursor", " --from")]
         .map(|words| (format!("changes --backup saved{words}"), printed(&cluster, &format!("changes{words}"))));
     saves_moved_accounts(&cluster);
@@ -83,40 +83,42 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     escapes_text_in_files_and_output(&cluster);
 
     for node in cluster.nodes() {
-        cluster.cluster.kill(node).unwrap();
+        cluster.local.kill(node).unwrap();
     }
-    cluster.says(0, &format!("ledger export dated-again {at} --as jsonl --backup saved"));
-    cluster.says(0, &format!("ledger export then-again {cursor} --backup saved"));
+    cluster.run_cli(0, &format!("ledger export dated-again {at} --as jsonl --backup saved"));
+    cluster.run_cli(0, &format!("ledger export then-again {cursor} --backup saved"));
     assert!(files(&cluster, "dated-again") == dated && files(&cluster, "then-again") == files(&cluster, "then"));
     assert_eq!(trial(&cluster, &format!(" {at} --backup saved")), live);
-    cluster.says(0, "ledger export end --as jsonl --backup saved");
+    cluster.run_cli(0, "ledger export end --as jsonl --backup saved");
     let end = files(&cluster, "end");
     assert_eq!(columns(&end["accounts.jsonl"], accounts), ["alice 3800 0", "bank -5000 0", "shop 1200 0"]);
     assert_eq!(columns(&end["holds.jsonl"], "name state posted"), ["card posted 1200"]);
     for (line, expected) in streams {
         assert!(!expected.is_empty() && printed(&cluster, &line) == expected, "{line}");
     }
-    cluster.expect(2, &format!("changes --backup saved --from {:032x}-{:016x}", 1, 1), "another cluster");
+    cluster.assert_cli(2, &format!("changes --backup saved --from {:032x}-{:016x}", 1, 1), "another cluster");
     refuses_wrong_books(&cluster, &at);
 }
 
 /// Adds a check that the books do not match to the last object, which stays intact.
-fn refuses_wrong_books(cluster: &Rig, at: &str) {
+fn refuses_wrong_books(cluster: &TestCluster, at: &str) {
     let last = fs::read_dir(cluster.scratch.0.join("saved/changes"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .max()
         .unwrap();
     let envelope = Envelope::open(&fs::read(&last).unwrap().into()).unwrap();
-    let mut link: Link = from_slice(&envelope.content).unwrap();
-    link.parts.push(Part::Check(Check { cut: link.tip.end, sums: Default::default(), keys: None }).pack().unwrap());
+    let mut link: BackupLink = from_slice(&envelope.content).unwrap();
+    link.parts.push(
+        BackupPart::Check(StateCheck { cut: link.tip.end, sums: Default::default(), keys: None }).pack().unwrap(),
+    );
     fs::write(last, Envelope { content: to_vec(&link).into(), ..envelope }.seal()).unwrap();
     for command in ["ledger export wrong", "ledger trial-balance --ledger EUR"] {
-        cluster.expect(1, &format!("{command} {at} --backup saved"), "the books are wrong");
+        cluster.assert_cli(1, &format!("{command} {at} --backup saved"), "the books are wrong");
     }
 }
 
-fn escapes_text_in_files_and_output(cluster: &Rig) {
+fn escapes_text_in_files_and_output(cluster: &TestCluster) {
     // As TOML, in CSV, and in JSON.
     let references = [
         (r"a\u0000b", r"a\u{0}b", r"a\u{0}b"),
@@ -131,11 +133,11 @@ fn escapes_text_in_files_and_output(cluster: &Rig) {
                 "transfers": [{{"ledger": "EUR", "from": "bank", "to": "shop", "amount": "1.00"}}]}}"#
             );
             cluster.scratch.file("text.json", &text);
-            cluster.says(0, "txn run text.json");
+            cluster.run_cli(0, "txn run text.json");
         }
     }
-    cluster.says(0, "ledger export text");
-    cluster.says(0, "ledger export text-json --as jsonl");
+    cluster.run_cli(0, "ledger export text");
+    cluster.run_cli(0, "ledger export text-json --as jsonl");
     let csv = files(cluster, "text");
     let json = files(cluster, "text-json");
     for (index, (_, in_csv, in_json)) in references.iter().enumerate() {
@@ -146,7 +148,7 @@ fn escapes_text_in_files_and_output(cluster: &Rig) {
         }
     }
     let hostile = "\u{1b}[2K\u{9b}\u{202e}";
-    cluster.says(0, &format!("kv put k/{hostile} {hostile}"));
+    cluster.run_cli(0, &format!("kv put k/{hostile} {hostile}"));
     for (status, line) in [
         (0, "account statement shop --ledger EUR".to_owned()),
         (0, "txn show paid-2".to_owned()),
@@ -156,7 +158,7 @@ fn escapes_text_in_files_and_output(cluster: &Rig) {
         (0, format!("backup b{hostile}")),
         (2, format!("balance 1 --level {hostile}")),
     ] {
-        let output = cluster.says(status, &line);
+        let output = cluster.run_cli(status, &line);
         assert!(
             output.contains("202e") && !output.contains(['\0', '\u{1b}', '\u{9b}', '\u{202e}']),
             "{line:?}: {output:?}"
@@ -164,18 +166,18 @@ fn escapes_text_in_files_and_output(cluster: &Rig) {
     }
 }
 
-fn saves_moved_accounts(cluster: &Rig) {
+fn saves_moved_accounts(cluster: &TestCluster) {
     assert_eq!(rows(cluster, "reshard export hosts.txt")[0]["moves"], 1);
     // As after a restore.
-    cluster.says(0, "account move 1 g1");
-    cluster.expect(2, "reshard export hosts.txt", "hosts.txt exists");
-    cluster.expect(0, "reshard apply hosts.txt", "1 account moved");
-    cluster.says(0, "reshard export hosts-again.txt");
+    cluster.run_cli(0, "account move 1 g1");
+    cluster.assert_cli(2, "reshard export hosts.txt", "hosts.txt exists");
+    cluster.assert_cli(0, "reshard apply hosts.txt", "1 account moved");
+    cluster.run_cli(0, "reshard export hosts-again.txt");
     let [first, second] = ["hosts.txt", "hosts-again.txt"].map(|name| fs::read(cluster.scratch.0.join(name)).unwrap());
     assert_eq!(text(&first), text(&second));
 }
 
-fn refuses_bad_input(cluster: &Rig, cursor: &str) {
+fn refuses_bad_input(cluster: &TestCluster, cursor: &str) {
     let unreached = format!("{}-7fffffffffffffff", &cursor[.."--cursor ".len() + 32]);
     for (status, words, part) in [
         (2, "then".to_owned(), "then exists"),
@@ -186,7 +188,7 @@ fn refuses_bad_input(cluster: &Rig, cursor: &str) {
         (2, format!("bad --cursor {:032x}-{:016x}", 1, 1), "another cluster"),
         (3, format!("bad {unreached}"), "`drachma status`"),
     ] {
-        cluster.expect(status, &format!("ledger export {words}"), part);
+        cluster.assert_cli(status, &format!("ledger export {words}"), part);
     }
 
     // This export cannot end by itself, so it is killed while it runs.
@@ -197,7 +199,7 @@ fn refuses_bad_input(cluster: &Rig, cursor: &str) {
     };
     assert!(left().is_empty(), "a failed export leaves nothing: {:?}", left());
     let mut export = cluster.spawn(&format!("ledger export bad {unreached} --timeout 10m"));
-    cluster.until("the export has begun", || !left().is_empty());
+    cluster.wait_until("the export has begun", || !left().is_empty());
     export.kill().unwrap();
     export.wait().unwrap();
     assert!(

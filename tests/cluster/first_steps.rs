@@ -7,14 +7,14 @@ use std::process::Stdio;
 use drachma::local::{DirectoryLock, ports};
 use serde_json::Value;
 
-use crate::support::{Scratch, command, text};
+use crate::support::{ScratchDir, command, text};
 
 /// A directory in which a user runs commands. Its nodes stop when this is dropped.
-struct Desk(Scratch);
+struct UserDirectory(ScratchDir);
 
-impl Desk {
-    fn new(name: &str) -> Desk {
-        Desk(Scratch::new(name))
+impl UserDirectory {
+    fn new(name: &str) -> UserDirectory {
+        UserDirectory(ScratchDir::new(name))
     }
 
     fn words(line: &str) -> Vec<&str> {
@@ -22,21 +22,22 @@ impl Desk {
     }
 
     #[track_caller]
-    fn says(&self, line: &str) -> String {
-        let output = self.0.run(&Desk::words(line));
+    fn assert_prints(&self, line: &str) -> String {
+        let output = self.0.run(&UserDirectory::words(line));
         assert!(output.status.success() && !text(&output.stderr).contains("warning"), "{line}: {output:?}");
         text(&output.stdout)
     }
 
     #[track_caller]
     fn refuses(&self, line: &str, status: i32, part: &str) {
-        self.0.refused(&Desk::words(line), status, &[part]);
+        self.0.refused(&UserDirectory::words(line), status, &[part]);
     }
 
     /// Starts the cluster, and returns the HTTP port of each node.
     #[track_caller]
     fn up(&self, options: &str) -> Vec<u16> {
-        let up: Value = serde_json::from_str(&self.says(&format!("up --detach --output json {options}"))).unwrap();
+        let up: Value =
+            serde_json::from_str(&self.assert_prints(&format!("up --detach --output json {options}"))).unwrap();
         let port = |url: &Value| url.as_str().unwrap().rsplit(':').next().unwrap().parse().unwrap();
         up["http"].as_array().unwrap().iter().map(port).collect()
     }
@@ -46,7 +47,7 @@ impl Desk {
     fn race<const N: usize>(&self, lines: [&str; N]) -> [(i32, String); N] {
         let lock = DirectoryLock::create(self.0.0.join("data").as_path()).unwrap();
         let waiting = lines.map(|line| {
-            let mut command = command(&self.0.0, &Desk::words(line));
+            let mut command = command(&self.0.0, &UserDirectory::words(line));
             let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
             let mut output = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
             assert!(output.any(|printed| printed.contains("waiting for another command")), "`{line}` has not waited");
@@ -71,7 +72,7 @@ impl Desk {
     }
 }
 
-impl Drop for Desk {
+impl Drop for UserDirectory {
     fn drop(&mut self) {
         self.0.run(&["down"]);
     }
@@ -79,7 +80,7 @@ impl Drop for Desk {
 
 /// The first of `count` ports in a row, which stay reserved while the first value exists.
 pub(crate) fn row_of_ports(count: usize) -> (ports::Ports, u16) {
-    let taken = ports::take(45, drachma::id::random().unwrap() as u64).unwrap();
+    let taken = ports::reserve(45, drachma::id::random().unwrap() as u64).unwrap();
     let is_row = |row: &&[u16]| row.windows(2).all(|pair| pair[1] == pair[0] + 1);
     let first = taken.ports.windows(count).find(is_row).expect("ports in a row")[0];
     (taken, first)
@@ -87,20 +88,20 @@ pub(crate) fn row_of_ports(count: usize) -> (ports::Ports, u16) {
 
 #[test]
 fn the_example_in_the_help_works_beside_another_cluster() {
-    let workdir = Desk::new("example");
-    let other = Desk::new("other");
+    let workdir = UserDirectory::new("example");
+    let other = UserDirectory::new("other");
     let help = text(&workdir.0.run(&["--help"]).stdout);
     let lines = help.lines().take(11).filter_map(|line| line.strip_prefix("  drachma "));
     let example: Vec<(&str, &str)> = lines.map(|line| line.split_once("# ").unwrap_or((line, ""))).collect();
     let [(up, _), (define, _), (bank, _), (customer, _), (pay, _), (balance, expected)] = example[..] else {
         panic!("{help}")
     };
-    assert!(workdir.says(&format!("{up} --port 0")).contains("up: 1 node, 3 groups"));
+    assert!(workdir.assert_prints(&format!("{up} --port 0")).contains("up: 1 node, 3 groups"));
     let [port] = other.up("--single --port 0")[..] else { panic!("one node") };
     for line in [define, bank, customer, pay, pay] {
-        workdir.says(line);
+        workdir.assert_prints(line);
     }
-    assert_eq!(format!("prints {}", workdir.says(balance).trim()), expected);
+    assert_eq!(format!("prints {}", workdir.assert_prints(balance).trim()), expected);
     assert!(!customer.contains("--rule"), "a customer must not be able to overdraw");
     other.refuses(balance, 2, "no ledger is named EUR");
     assert!(other.get(port, "/").contains("<title>") && other.get(port, "/v1/whoami").contains(r#""owner""#));
@@ -108,7 +109,7 @@ fn the_example_in_the_help_works_beside_another_cluster() {
 
 #[test]
 fn a_node_without_data_lists_the_commands_that_start_it() {
-    let scratch = Scratch::new("by-hand");
+    let scratch = ScratchDir::new("by-hand");
     let (_ports, port) = row_of_ports(2);
     let node = format!("[[node]]\nid = \"n1\"\naddress = \"127.0.0.1:{port}\"\n");
     scratch.file("cluster.toml", &(node + "[[group]]\nid = \"g1\"\nnodes = [\"n1\"]\n[tls]\n"));
@@ -121,7 +122,7 @@ fn a_node_without_data_lists_the_commands_that_start_it() {
     let [certificates, start, init] = steps.as_slice() else { panic!("{advice}") };
     assert!(scratch.run(certificates).status.success());
     let node = command(&scratch.0, start).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let mut node = crate::support::Running(node);
+    let mut node = crate::support::KillOnDrop(node);
     let output = scratch.run(init);
     assert!(output.status.success(), "{output:?}");
     let mut ready = String::new();
@@ -131,7 +132,7 @@ fn a_node_without_data_lists_the_commands_that_start_it() {
 
 #[test]
 fn commands_that_start_and_stop_a_cluster_take_turns() {
-    let workdir = Desk::new("turns");
+    let workdir = UserDirectory::new("turns");
     let (_ports, port) = row_of_ports(2);
     let up = format!("up --detach --single --port {port}");
     let fresh = format!("{up} --fresh --yes");
@@ -139,10 +140,10 @@ fn commands_that_start_and_stop_a_cluster_take_turns() {
     ended.sort();
     assert_eq!(ended.each_ref().map(|(status, _)| *status), [0, 2, 2], "{ended:?}");
     assert!(ended[1..].iter().all(|(_, output)| output.contains("n1 is already running")), "{ended:?}");
-    workdir.says("kv put a b");
+    workdir.assert_prints("kv put a b");
 
     // In either order, no node is left that `down` cannot find.
-    workdir.says("node stop n1");
+    workdir.assert_prints("node stop n1");
     assert_eq!(workdir.race(["down", "node start n1"])[0].0, 0);
     assert!(TcpStream::connect(("127.0.0.1", port + 1)).is_err());
     let [(started, _), (stopped, _)] = workdir.race([up.as_str(), "down"]);
@@ -151,30 +152,30 @@ fn commands_that_start_and_stop_a_cluster_take_turns() {
 
 #[test]
 fn a_directory_keeps_single_and_port_until_it_is_fresh() {
-    let workdir = Desk::new("kept");
+    let workdir = UserDirectory::new("kept");
     let (_ports, port) = row_of_ports(6);
     let nodes = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[node]]\nid = 'n3'\n[[group]]\nid = 'g1'\nnodes = ['n1', 'n2', 'n3']";
     let config = |name: &str| format!("[cluster]\nname = '{name}'\nbase_port = {}\n[tls]\n{nodes}", port + 3);
     workdir.0.file("cluster.toml", &config("shop"));
     assert_eq!(workdir.up(&format!("--single --port {port}")), [port]);
-    workdir.says("kv put a b");
+    workdir.assert_prints("kv put a b");
     for line in ["node stop n1", "node start all", "cluster health", "cluster audit", "cluster config check", "down"] {
-        workdir.says(line);
+        workdir.assert_prints(line);
     }
     assert_eq!(workdir.up(""), [port]);
-    assert!(workdir.says("node list").contains(&format!("127.0.0.1:{}", port + 1)));
+    assert!(workdir.assert_prints("node list").contains(&format!("127.0.0.1:{}", port + 1)));
     workdir.refuses("up --single", 2, "n1 is already running");
 
     // Another cluster's configuration is not changed, though it has the same data directory.
     workdir.0.file("remote.toml", &config("remote"));
     workdir.refuses("node stop n4 --config remote.toml", 2, "there is no node n4 in remote.toml\n");
 
-    workdir.says("down");
+    workdir.assert_prints("down");
     assert_eq!(workdir.up(&format!("--port {}", port + 4)), [port + 4]);
-    assert!(workdir.says("kv get a").contains('b'));
-    workdir.says("down");
+    assert!(workdir.assert_prints("kv get a").contains('b'));
+    workdir.assert_prints("down");
     assert_eq!(workdir.up("--fresh --yes"), [port + 2, port + 1, port]);
-    workdir.says("down");
+    workdir.assert_prints("down");
     workdir.refuses("up --single", 2, "add --fresh to delete it");
     // As on one host of that cluster.
     std::fs::remove_dir_all(workdir.0.path("data/n3")).unwrap();
@@ -187,7 +188,7 @@ fn a_directory_keeps_single_and_port_until_it_is_fresh() {
 
 #[test]
 fn port_moves_every_port_of_every_node_or_changes_nothing() {
-    let workdir = Desk::new("moved");
+    let workdir = UserDirectory::new("moved");
     let (_ports, first) = row_of_ports(14);
     let nodes = "[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']";
     workdir.0.file("cluster.toml", &format!("[tls]\n[metrics]\naddress = '127.0.0.1:7103'\n{nodes}"));
@@ -200,8 +201,8 @@ fn port_moves_every_port_of_every_node_or_changes_nothing() {
     assert!(!workdir.0.0.join("data").exists());
 
     workdir.up(&format!("--port {port}"));
-    workdir.says("up --join n2");
-    workdir.says("down");
+    workdir.assert_prints("up --join n2");
+    workdir.assert_prints("down");
     let port = port + 7;
     assert_eq!(workdir.up(&format!("--port {port}")), [port, port - 1]);
     for node in 0..2 {
@@ -214,22 +215,22 @@ fn port_moves_every_port_of_every_node_or_changes_nothing() {
 
 #[test]
 fn the_usual_mistakes_say_what_to_do() {
-    let workdir = Desk::new("mistakes");
+    let workdir = UserDirectory::new("mistakes");
     let port = workdir.up("--single --port 0")[0];
-    workdir.says("ledger define EUR --number 978 --scale 2");
-    workdir.says("ledger define Points --number 7 --scale 0");
+    workdir.assert_prints("ledger define EUR --number 978 --scale 2");
+    workdir.assert_prints("ledger define Points --number 7 --scale 0");
 
-    workdir.says("access token create shop --role poster --ledgers EUR,840 --names shop");
-    workdir.says("access cert user till --role poster --ledgers Points,EUR --names till");
+    workdir.assert_prints("access token create shop --role poster --ledgers EUR,840 --names shop");
+    workdir.assert_prints("access cert user till --role poster --ledgers Points,EUR --names till");
     let access = || std::fs::read_to_string(workdir.0.path("data/tls/access.last")).unwrap();
-    workdir.says("access cert user metrics --role reader --ledgers none --names metrics");
-    workdir.says("ledger define GBP --scale 2");
-    let exported = workdir.says("access export");
+    workdir.assert_prints("access cert user metrics --role reader --ledgers none --names metrics");
+    workdir.assert_prints("ledger define GBP --scale 2");
+    let exported = workdir.assert_prints("access export");
     workdir.0.file("renamed.toml", &exported.replace("Points", "GBP"));
     workdir.refuses("access apply renamed.toml", 2, "has the wrong number");
     workdir.0.file("edited.toml", &exported.replace(r#"["Points", "EUR"]"#, r#"["GBP", "EUR"]"#));
-    workdir.says("access apply edited.toml");
-    assert!(workdir.says("access whoami --identity data/tls/till.pem").contains("GBP,EUR"));
+    workdir.assert_prints("access apply edited.toml");
+    assert!(workdir.assert_prints("access whoami --identity data/tls/till.pem").contains("GBP,EUR"));
     let before = access();
     assert!(before.contains(r#"ledgers = ["EUR", 840]"#) && before.contains("ledgers = []"), "{before}");
 
@@ -242,15 +243,15 @@ fn the_usual_mistakes_say_what_to_do() {
     workdir.refuses("balance a --ledger POINTS", 2, "did you mean Points?");
     workdir.refuses("balance a --ledger USD", 2, "no ledger is named USD; define it first");
     assert!(workdir.get(port, "/v1/ledgers/eur").contains(suggestion));
-    workdir.says("backup copy");
-    let verified = workdir.says("backup verify copy");
+    workdir.assert_prints("backup copy");
+    let verified = workdir.assert_prints("backup verify copy");
     assert!(verified.lines().any(|line| line.starts_with("GBP") && line.ends_with("0.00")), "{verified}");
     workdir.refuses("ledger trial-balance --backup copy --ledger eur", 2, "did you mean EUR?");
     workdir.refuses("changes --backup copy --ledger eur", 1, "did you mean EUR?");
-    assert!(text(&workdir.0.run(&Desk::words("ledger trial-balance")).stderr).contains("ledger 1 only"));
+    assert!(text(&workdir.0.run(&UserDirectory::words("ledger trial-balance")).stderr).contains("ledger 1 only"));
 
     // With an identity, and without one.
-    for workdir in [&workdir, &Desk::new("elsewhere")] {
+    for workdir in [&workdir, &UserDirectory::new("elsewhere")] {
         workdir.refuses(&format!("status --endpoints 127.0.0.1:{port}"), 2, "this port serves HTTP");
         workdir.refuses(&format!("status --endpoints http://127.0.0.1:{port}"), 2, "this is a URL");
     }
@@ -263,7 +264,7 @@ fn the_usual_mistakes_say_what_to_do() {
     );
     assert!(problem["code"] == "wrong_cluster" && problem["title"] == "Wrong port", "{problem}");
 
-    workdir.says("down");
+    workdir.assert_prints("down");
     let words = [
         "access",
         "token",

@@ -17,9 +17,12 @@ use drachma_protocol::message::operator::{AccountsCall, NoArguments, OperatorCal
 use drachma_protocol::model::{CreateResult, List, ListOf, NewAccount, Operation};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
-use drachma_protocol::wire::frame::{self, Kind};
+use drachma_protocol::wire::frame::{self, FrameKind};
 
-use crate::support::{BINARY, Heard, Line, PATIENCE, Rig, Scratch, client_hello, configuration, hello_frame, transfer};
+use crate::support::{
+    BINARY, RawConnection, Received, ScratchDir, TIMEOUT, TestCluster, client_hello, configuration, hello_frame,
+    transfer,
+};
 
 const MIB: u64 = 1 << 20;
 /// Maximum growth of a node per connection whose client does not read: its task, its tables, and the allocator's
@@ -51,9 +54,9 @@ pub(crate) fn raise_file_limit() {
 }
 
 /// g1 on n1 to n3, g2 on n4 to n6. Each node runs on one thread, so that delays are visible.
-fn start(name: &str) -> (Rig, NodeId, u32) {
+fn start(name: &str) -> (TestCluster, NodeId, u32) {
     raise_file_limit();
-    let mut cluster = Rig::start(name, &configuration(6, &[&[1, 2, 3], &[4, 5, 6]]));
+    let mut cluster = TestCluster::start(name, &configuration(6, &[&[1, 2, 3], &[4, 5, 6]]));
     cluster.assert_serves(1);
     let leader = cluster.leader(1);
     let pid = cluster.pid(leader);
@@ -62,18 +65,18 @@ fn start(name: &str) -> (Rig, NodeId, u32) {
 
 /// The observations during a flood.
 #[derive(Debug, Default)]
-struct Meanwhile {
+struct FloodStats {
     peak: u64,
     transfers: u64,
     slowest: Duration,
 }
 
 /// Runs `flood` on another thread. Meanwhile transfers are made one after the other, and memory is monitored.
-fn while_serving(cluster: &Rig, pid: u32, flood: impl FnOnce() + Send) -> Meanwhile {
+fn while_serving(cluster: &TestCluster, pid: u32, flood: impl FnOnce() + Send) -> FloodStats {
     let over = AtomicBool::new(false);
     let peak = AtomicU64::new(0);
-    let mut seen = Meanwhile::default();
-    let options = cluster.cluster.client_options(Some(PATIENCE));
+    let mut seen = FloodStats::default();
+    let options = cluster.local.client_options(Some(TIMEOUT));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             flood();
@@ -105,7 +108,7 @@ fn while_serving(cluster: &Rig, pid: u32, flood: impl FnOnce() + Send) -> Meanwh
 }
 
 #[track_caller]
-fn assert_bound(what: &str, before: u64, seen: &Meanwhile, bound: u64) {
+fn assert_bound(what: &str, before: u64, seen: &FloodStats, bound: u64) {
     let grown = seen.peak.saturating_sub(before);
     println!(
         "{what}: {:.1} MiB before, {:.1} MiB at most, {:.1} MiB more; the bound is {:.1} MiB more; meanwhile {} transfers, \
@@ -127,7 +130,7 @@ fn requests(count: u64, group: u16, call: &Call) -> Vec<u8> {
         frame::encode(
             &mut out,
             frame::NEWEST,
-            Kind::Request,
+            FrameKind::Request,
             correlation,
             &Request { group: GroupId(group), call: call.clone() },
         );
@@ -145,16 +148,16 @@ fn connections_that_never_read_cost_little_and_the_cluster_serves() {
     let asked = requests(4, 0, &Call::Operator(OperatorCall::NodeStatus(NoArguments {})));
     let seen = while_serving(&cluster, pid, || {
         for _ in 0..count {
-            let mut line = Line::open(&address);
+            let mut line = RawConnection::open(&address);
             line.hello();
-            line.say(&asked);
+            line.send_bytes(&asked);
             lines.push(line);
         }
         // They stay connected, send nothing more, and never read.
         std::thread::sleep(Duration::from_millis(500));
     });
     assert_bound(&format!("{count} connections"), before, &seen, 16 * MIB + count * PER_CONNECTION);
-    assert!(cluster.count(leader, "clients_open") >= count, "all of them are still connected");
+    assert!(cluster.counter(leader, "clients_open") >= count, "all of them are still connected");
     drop(lines);
     cluster.assert_unharmed();
 }
@@ -175,7 +178,7 @@ fn garbage_takes_no_memory_and_the_cluster_serves() {
         while sent < total {
             // One of three: garbage at once; garbage after Hello; and the header of the largest frame, so that the node
             // buffers the rest.
-            let mut line = Line::open(&address);
+            let mut line = RawConnection::open(&address);
             let kind = connections % 3;
             if kind != 0 {
                 line.hello();
@@ -203,10 +206,10 @@ fn pages_that_nobody_reads_are_bounded_and_the_cluster_serves() {
     let new: Vec<NewAccount> = (0..8_000)
         .map(|n| NewAccount { id: AccountId(100_000 + n), ledger: 1, code: 1, ..NewAccount::default() })
         .collect();
-    let created = cluster.block_on(cluster.client.create_accounts(&new, Some(PATIENCE)));
+    let created = cluster.block_on(cluster.client.create_accounts(&new, Some(TIMEOUT)));
     assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)));
     let moved: Vec<_> = (0..2_000).map(|n| transfer(1 << 90 | n, 20 + n % 2, 21 - n % 2, 1)).collect();
-    let answers = cluster.block_on(cluster.client.transfers(&moved, Some(PATIENCE)));
+    let answers = cluster.block_on(cluster.client.transfers(&moved, Some(TIMEOUT)));
     assert!(answers.iter().all(|answer| answer.status == Status::Committed));
     let before = resident(pid);
     let address = cluster.address(leader);
@@ -226,9 +229,9 @@ fn pages_that_nobody_reads_are_bounded_and_the_cluster_serves() {
 }
 
 fn ask_and_never_read(address: &str, asked: &[u8], count: usize) {
-    let lines: Vec<Line> = (0..count)
+    let lines: Vec<RawConnection> = (0..count)
         .map(|_| {
-            let mut line = Line::open(address);
+            let mut line = RawConnection::open(address);
             line.hello();
             line.stream().set_write_timeout(Some(Duration::from_millis(200))).expect("a timeout");
             let _ = line.stream().write(asked);
@@ -244,7 +247,7 @@ fn ask_and_never_read(address: &str, asked: &[u8], count: usize) {
 }
 
 /// The binary, with a limit on the number of open files.
-pub(crate) fn with_few_files(scratch: &Scratch, files: u32) -> PathBuf {
+pub(crate) fn with_few_files(scratch: &ScratchDir, files: u32) -> PathBuf {
     scratch.file("node.sh", &format!("#!/bin/sh\nulimit -n {files}\nexec '{BINARY}' \"$@\"\n"));
     let script = scratch.0.join("node.sh");
     std::fs::set_permissions(&script, PermissionsExt::from_mode(0o700)).expect("the test's own file");
@@ -257,50 +260,51 @@ pub(crate) fn with_few_files(scratch: &Scratch, files: u32) -> PathBuf {
 }
 
 async fn pay(client: &Client, id: u128) -> Status {
-    client.transfer(transfer(id, 11, 12, 1), Some(PATIENCE)).await.status
+    client.transfer(transfer(id, 11, 12, 1), Some(TIMEOUT)).await.status
 }
 
 #[test]
 fn silent_connections_keep_out_neither_a_restarted_node_nor_a_client() {
     raise_file_limit();
-    let scratch = Scratch::new("few-files");
+    let scratch = ScratchDir::new("few-files");
     let script = with_few_files(&scratch, 512);
-    let mut cluster = Rig::start_as(&script, "silent", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
+    let mut cluster =
+        TestCluster::start_as(&script, "silent", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
     assert_eq!(cluster.block_on(pay(&cluster.client, 1)), Status::Committed);
     let leader = cluster.leader(1);
     let followers: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
 
     let address = cluster.address(leader);
-    let cluster_id = Some(cluster.cluster.settings().cluster_id());
+    let cluster_id = Some(cluster.local.settings().cluster_id());
     let peer = Hello { cluster: cluster_id, caller: Caller::Peer, directory: Some(DirectoryId(1)), ..client_hello() };
-    let mut silent: Vec<Line> = (0..600).map(|_| Line::open(&address)).collect();
+    let mut silent: Vec<RawConnection> = (0..600).map(|_| RawConnection::open(&address)).collect();
     for node in followers.iter().cycle().take(600) {
-        let mut line = Line::open(&address);
-        line.say(&hello_frame(&Hello { node: Some(*node), ..peer.clone() }));
+        let mut line = RawConnection::open(&address);
+        line.send_bytes(&hello_frame(&Hello { node: Some(*node), ..peer.clone() }));
         silent.push(line);
     }
     // The client that was there before has been idle for longer, so it is disconnected before the first of these.
-    let first = cluster.caller(leader);
+    let first = cluster.raw_client(leader);
     first.stream().set_nonblocking(true).expect("a socket");
     while first.stream().peek(&mut [0]).is_err() {
-        let mut line = Line::open(&address);
-        line.say(&hello_frame(&client_hello()));
-        if matches!(line.hear(), Heard::Welcome) {
+        let mut line = RawConnection::open(&address);
+        line.send_bytes(&hello_frame(&client_hello()));
+        if matches!(line.receive(), Received::Welcome) {
             silent.push(line);
         }
     }
 
     // The leader needs one of them to continue.
-    cluster.cluster.kill_all(&followers).expect("killed");
+    cluster.local.kill_all(&followers).expect("killed");
     for node in followers.iter() {
-        cluster.cluster.start(*node).expect("started");
+        cluster.local.start(*node).expect("started");
     }
-    let options = Options { endpoints: vec![address], ..cluster.cluster.client_options(Some(PATIENCE)) };
+    let options = Options { endpoints: vec![address], ..cluster.local.client_options(Some(TIMEOUT)) };
     cluster.block_on(async {
         let new = Client::connect(options).await.expect("a new client is accepted");
         assert_eq!(pay(&new, 2).await, Status::Committed);
         assert_eq!(pay(&cluster.client, 3).await, Status::Committed, "the disconnected client continues");
     });
-    assert!(cluster.count(leader, "clients_gave_way") > 0);
+    assert!(cluster.counter(leader, "clients_gave_way") > 0);
     drop(silent);
 }

@@ -7,12 +7,15 @@ statuses=()
 # expect STATUS...: the exit statuses of the next `drachma` commands. All others must exit with 0.
 expect() { statuses=("$@"); }
 
-# A command that runs until Ctrl-C must still be running after a second.
+# A command that runs until Ctrl-C must still be running after a second. One that would ask is confirmed.
 drachma() {
   local limit=120 expected=${statuses[0]:-0} status=0
   statuses=("${statuses[@]:1}")
   case "$*" in *--follow* | "changes webhook "* | console) limit=1 expected=124 ;; esac
-  [ "$*" != console ] || set -- console --no-open
+  case "$*" in
+    console) set -- "$@" --no-open ;;
+    *close-period* | *"recover collect"* | *"recover --data"*) set -- "$@" --yes ;;
+  esac
   echo "\$ drachma $*" >&2
   timeout --foreground --signal INT --kill-after 60 "$limit" "$BUILT/drachma" "$@" || status=$?
   [ "$status" = "$expected" ] || { echo "the exit status is $status, not $expected" >&2 && return 1; }
@@ -47,8 +50,11 @@ shop_token() { drachma access token list | grep shop | grep -Eo '\b[0-9a-f]{12}\
 # Makes s2 so large that a slow move of it takes a minute. The keys' prefix belongs to that shard.
 fill_s2() {
   local number
-  for number in {1..16}; do drachma kv put "PREFIX/$number" "$(printf '%60000s' .)" 2>/dev/null; done
+  for number in {1..16}; do drachma kv put "filler33/$number" "$(printf '%60000s' .)" 2>/dev/null; done
 }
+
+# Kills two voters of g0.
+lose_placement_group() { drachma node fail "$(drachma cluster placement | awk '$1 == "g0" { print $2 "," $3 }')"; }
 
 stop_clusters() {
   local config

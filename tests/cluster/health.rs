@@ -15,7 +15,7 @@ use drachma_protocol::message::operator::OperatorCall;
 use tokio::runtime::{Builder, Runtime};
 
 use super::metrics::ask;
-use crate::support::{BINARY, PATIENCE, Scratch, configuration, drachma, skip, text};
+use crate::support::{BINARY, ScratchDir, TIMEOUT, configuration, drachma, skip, text};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -24,21 +24,21 @@ const N3: NodeId = NodeId(3);
 const HEALTH: &str = "cluster health --ignore disk_low";
 
 /// Three nodes with replicas of two groups, which serve metrics.
-struct Watched {
+struct MonitoredCluster {
     // Dropped in this order: nodes, their disk, files.
     local: LocalCluster,
     disk: Option<Disk>,
-    scratch: Scratch,
+    scratch: ScratchDir,
     runtime: Runtime,
     metrics: u16,
     _ports: Ports,
 }
 
-impl Watched {
+impl MonitoredCluster {
     /// With `has_disk`, n3 gets a small file system of its own; `None` if that cannot be mounted.
-    fn start(test: &str, has_disk: bool) -> Option<Watched> {
-        let scratch = Scratch::new(test);
-        let taken = ports::take(15, drachma::id::random().unwrap() as u64).unwrap();
+    fn start(test: &str, has_disk: bool) -> Option<MonitoredCluster> {
+        let scratch = ScratchDir::new(test);
+        let taken = ports::reserve(15, drachma::id::random().unwrap() as u64).unwrap();
         // The nodes' metrics ports follow each other.
         let is_unbroken = |ports: &&[u16]| ports[0] + 5 == ports[5];
         let ports = taken.ports.windows(6).find(is_unbroken).unwrap();
@@ -56,17 +56,17 @@ impl Watched {
         let disk = if has_disk { Some(Disk::under(&local.data().join("n3"))?) } else { None };
         local.start_all().unwrap();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let mut monitored = Watched { local, disk, scratch, runtime, metrics, _ports: taken };
+        let mut monitored = MonitoredCluster { local, disk, scratch, runtime, metrics, _ports: taken };
         for node in [N1, N2, N3] {
-            monitored.runtime.block_on(monitored.local.wait_ready(node, PATIENCE)).unwrap();
+            monitored.runtime.block_on(monitored.local.wait_ready(node, TIMEOUT)).unwrap();
         }
-        monitored.awaits(0, HEALTH, "healthy");
+        monitored.await_output(0, HEALTH, "healthy");
         Some(monitored)
     }
 
     /// Repeats a command line until it ends with this status, and prints `part`.
     #[track_caller]
-    fn awaits(&self, status: i32, line: &str, part: &str) {
+    fn await_output(&self, status: i32, line: &str, part: &str) {
         let config = self.scratch.0.join("cluster.toml");
         let data = self.local.data();
         let globals = ["--config", config.to_str().unwrap(), "--data", data.to_str().unwrap()];
@@ -88,7 +88,7 @@ impl Watched {
 
     /// Waits until a node exports a problem. Its log must then have warned, and Prometheus must fire `alert`.
     #[track_caller]
-    fn reports(&self, node: NodeId, kind: &str, alert: &str) {
+    fn assert_reports(&self, node: NodeId, kind: &str, alert: &str) {
         let wanted = format!("drachma_problem{{kind=\"{kind}\"");
         let series = until(|| {
             let (_, page) = self.page(node, "/metrics");
@@ -100,7 +100,7 @@ impl Watched {
             let warns = |line: &str| line.contains(kind) && (line.contains("WARN") || line.contains("ERROR"));
             if log.lines().any(warns) { Ok(()) } else { Err(format!("no warning about {kind} in\n{log}")) }
         });
-        fires(&self.scratch.0, &series, alert);
+        assert_alert_fires(&self.scratch.0, &series, alert);
     }
 
     fn leader(&mut self) -> NodeId {
@@ -112,15 +112,15 @@ impl Watched {
         let links = to.iter().map(|to| LinkFaults { to: *to, cut: true, ..LinkFaults::default() }).collect();
         let call = OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() });
         self.runtime.block_on(async {
-            let client = Client::connect(self.local.client_options(Some(PATIENCE))).await.unwrap();
-            client.operator(from, GroupId::NONE, call, PATIENCE).await.unwrap();
+            let client = Client::connect(self.local.client_options(Some(TIMEOUT))).await.unwrap();
+            client.operator(from, GroupId::NONE, call, TIMEOUT).await.unwrap();
         });
     }
 }
 
 #[track_caller]
 fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     loop {
         match attempt() {
             Ok(value) => return value,
@@ -132,7 +132,7 @@ fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
 
 /// Asserts that the project's rules fire `alert` if a series stays at 1 for two minutes.
 #[track_caller]
-fn fires(directory: &Path, series: &str, alert: &str) {
+fn assert_alert_fires(directory: &Path, series: &str, alert: &str) {
     let test = serde_json::json!({
         "rule_files": [concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus/alerts.yml")],
         "tests": [{
@@ -179,7 +179,7 @@ impl Drop for Disk {
     }
 }
 
-impl Drop for Watched {
+impl Drop for MonitoredCluster {
     fn drop(&mut self) {
         // A process that waits for a frozen disk cannot be killed.
         if let Some(disk) = &self.disk {
@@ -190,29 +190,29 @@ impl Drop for Watched {
 
 #[test]
 fn lost_redundancy_and_a_lost_majority_are_reported() {
-    let mut monitored = Watched::start("health-nodes", false).unwrap();
-    monitored.awaits(0, "cluster health --may-stop n2", "yes: no group depends on n2");
-    monitored.awaits(1, "cluster health --may-stop n1,n2", "1 of 3 voters, without n1, n2");
-    monitored.awaits(2, "cluster health --may-stop n9", "there is no node n9");
-    monitored.awaits(1, "transfer 1 2 11", "exceeds_credits");
+    let mut monitored = MonitoredCluster::start("health-nodes", false).unwrap();
+    monitored.await_output(0, "cluster health --may-stop n2", "yes: no group depends on n2");
+    monitored.await_output(1, "cluster health --may-stop n1,n2", "1 of 3 voters, without n1, n2");
+    monitored.await_output(2, "cluster health --may-stop n9", "there is no node n9");
+    monitored.await_output(1, "transfer 1 2 11", "exceeds_credits");
     let counted = r#"drachma_outcomes_total{outcome="rejected",reason="exceeds_credits"} 1"#;
     assert!([N1, N2, N3].iter().any(|node| monitored.page(*node, "/metrics").1.contains(counted)));
 
     monitored.local.kill(N3).unwrap();
-    monitored.awaits(1, HEALTH, "2 of 3 voters, without n3");
-    monitored.awaits(1, "cluster health --may-stop n2", "still_needed");
-    monitored.awaits(1, "cluster health --may-stop n1,n2", "stop fewer of its nodes");
-    monitored.awaits(0, "cluster health --may-stop n3", "yes");
-    monitored.awaits(0, "status", "hint: n3 is down");
+    monitored.await_output(1, HEALTH, "2 of 3 voters, without n3");
+    monitored.await_output(1, "cluster health --may-stop n2", "still_needed");
+    monitored.await_output(1, "cluster health --may-stop n1,n2", "stop fewer of its nodes");
+    monitored.await_output(0, "cluster health --may-stop n3", "yes");
+    monitored.await_output(0, "status", "hint: n3 is down");
     let leader = monitored.leader();
-    monitored.reports(leader, "member_down", "DrachmaMemberDown");
+    monitored.assert_reports(leader, "member_down", "DrachmaMemberDown");
 
     monitored.local.kill(N2).unwrap();
-    monitored.awaits(3, "status", "g1 does not serve: no quorum");
-    monitored.awaits(3, HEALTH, "unavailable");
-    monitored.reports(N1, "no_quorum", "DrachmaNoQuorum");
+    monitored.await_output(3, "status", "g1 does not serve: no quorum");
+    monitored.await_output(3, HEALTH, "unavailable");
+    monitored.assert_reports(N1, "no_quorum", "DrachmaNoQuorum");
     for line in ["status", "status --actors", HEALTH] {
-        monitored.awaits(3, line, "no quorum: 1 of 3 voters, without n2, n3");
+        monitored.await_output(3, line, "no quorum: 1 of 3 voters, without n2, n3");
     }
     assert_eq!(monitored.page(N1, "/ready").0, 503);
 
@@ -220,15 +220,15 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
     let kept = data::set_aside(monitored.local.data(), N2).unwrap().unwrap();
     data::format(monitored.local.settings(), monitored.local.data(), N2).unwrap();
     monitored.local.start(N2).unwrap();
-    monitored.reports(N1, "repeated_elections", "DrachmaRepeatedElections");
-    monitored.awaits(3, HEALTH, "elections in a row have failed");
-    monitored.awaits(3, "status", "g1 does not serve: no quorum: 1 of 3 voters, without n2, n3");
+    monitored.assert_reports(N1, "repeated_elections", "DrachmaRepeatedElections");
+    monitored.await_output(3, HEALTH, "elections in a row have failed");
+    monitored.await_output(3, "status", "g1 does not serve: no quorum: 1 of 3 voters, without n2, n3");
     monitored.local.kill(N2).unwrap();
     data::wipe(monitored.local.data(), N2).unwrap();
     std::fs::rename(kept, data::directory(monitored.local.data(), N2)).unwrap();
 
     monitored.local.start_all().unwrap();
-    monitored.awaits(0, HEALTH, "healthy");
+    monitored.await_output(0, HEALTH, "healthy");
     until(|| {
         if monitored.page(N1, "/metrics").1.contains("kind=\"no_quorum\"") {
             Err("it has not ended".to_owned())
@@ -240,32 +240,32 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
 
 #[test]
 fn a_link_that_is_broken_one_way_is_reported() {
-    let mut monitored = Watched::start("health-link", false).unwrap();
+    let mut monitored = MonitoredCluster::start("health-link", false).unwrap();
     monitored.cut(N2, &[N3]);
     // The injected fault drops frames, but does not end a connection as the timeout of TCP would.
     monitored.local.kill(N3).unwrap();
     monitored.local.start(N3).unwrap();
-    monitored.reports(N2, "link_down", "DrachmaLinkDown");
-    monitored.awaits(1, HEALTH, "cannot reach n3");
-    monitored.awaits(1, "cluster health --may-stop n1", "still_needed");
+    monitored.assert_reports(N2, "link_down", "DrachmaLinkDown");
+    monitored.await_output(1, HEALTH, "cannot reach n3");
+    monitored.await_output(1, "cluster health --may-stop n1", "still_needed");
     assert!(monitored.page(N2, "/metrics").1.contains("drachma_link_up{peer=\"n3\"} 0"));
     monitored.cut(N2, &[]);
-    monitored.awaits(0, HEALTH, "healthy");
+    monitored.await_output(0, HEALTH, "healthy");
 }
 
 #[test]
 fn a_disk_that_is_small_or_hangs_is_reported_although_the_cluster_is_idle() {
-    let Some(monitored) = Watched::start("health-disk", true) else { return };
-    monitored.reports(N3, "disk_low", "DrachmaDiskLow");
-    monitored.awaits(1, "cluster health", "disk nearly full");
+    let Some(monitored) = MonitoredCluster::start("health-disk", true) else { return };
+    monitored.assert_reports(N3, "disk_low", "DrachmaDiskLow");
+    monitored.await_output(1, "cluster health", "disk nearly full");
 
     assert!(monitored.disk.as_ref().unwrap().run("fsfreeze", "--freeze"));
-    monitored.reports(N3, "disk_stalled", "DrachmaDiskStalled");
-    monitored.awaits(0, "status", "the disk has not responded");
-    monitored.awaits(1, "cluster health --may-stop n1", "without n1, n3");
+    monitored.assert_reports(N3, "disk_stalled", "DrachmaDiskStalled");
+    monitored.await_output(0, "status", "the disk has not responded");
+    monitored.await_output(1, "cluster health --may-stop n1", "without n1, n3");
     assert_eq!(monitored.page(N3, "/ready").0, 503);
-    monitored.awaits(0, "transfer 1 1001 1 --id 1", "committed");
+    monitored.await_output(0, "transfer 1 1001 1 --id 1", "committed");
 
     assert!(monitored.disk.as_ref().unwrap().run("fsfreeze", "--unfreeze"));
-    monitored.awaits(0, HEALTH, "healthy");
+    monitored.await_output(0, HEALTH, "healthy");
 }

@@ -9,14 +9,14 @@ use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorC
 use drachma_protocol::model::Transfer;
 use tokio::task::JoinSet;
 
-use crate::support::{Rig, setting, transfer};
+use crate::support::{TestCluster, env_number, transfer};
 
 const CLIENTS: u64 = 64;
 
 #[test]
 fn many_clients_pay_out_of_one_account_and_none_waits() {
-    let mut cluster = Rig::by_range("many_clients_pay_out_of_one_account_and_none_waits");
-    let each = setting("DRACHMA_PAYMENTS", 20);
+    let mut cluster = TestCluster::by_range("many_clients_pay_out_of_one_account_and_none_waits");
+    let each = env_number("DRACHMA_PAYMENTS", 20);
     // Ten from each of as many accounts of all groups as necessary.
     let funding: Vec<Transfer> = (0..u128::from(CLIENTS * each / 10 + 1))
         .map(|n| transfer(cluster.rng.next_u128(), 101 + n * 5, 1, 10))
@@ -34,7 +34,7 @@ fn many_clients_pay_out_of_one_account_and_none_waits() {
             let mut most = (0, 0);
             while !done.load(Ordering::SeqCst) {
                 let call = OperatorCall::InDoubt(NoArguments {});
-                let page = client.operator(leader, GroupId(1), call, crate::support::PATIENCE).await;
+                let page = client.operator(leader, GroupId(1), call, crate::support::TIMEOUT).await;
                 let Ok(OperatorAnswer::InDoubt(page)) = page else { panic!("{page:?}") };
                 most = (most.0.max(page.waiting), most.1.max(page.total));
             }

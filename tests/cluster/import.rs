@@ -8,36 +8,36 @@ use drachma_protocol::model::{RecordReply, TxnName};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::support::tls::TLS;
-use crate::support::{PATIENCE, Rig, configuration, text};
+use crate::support::{TIMEOUT, TestCluster, configuration, text};
 
 const CHANGED: &str = "changed or went missing";
 
-fn books(name: &str, extra: &str) -> Rig {
-    let cluster = Rig::start(name, &(configuration(2, &[&[1], &[2]]) + extra));
+fn books(name: &str, extra: &str) -> TestCluster {
+    let cluster = TestCluster::start(name, &(configuration(2, &[&[1], &[2]]) + extra));
     for (ledger, number) in [("EUR", 978), ("USD", 840)] {
-        cluster.says(0, &format!("ledger define {ledger} --scale 2 --number {number}"));
-        cluster.says(0, &format!("account create bank --ledger {ledger} --rule none"));
-        cluster.says(0, &format!("account create a b c --ledger {ledger}"));
+        cluster.run_cli(0, &format!("ledger define {ledger} --scale 2 --number {number}"));
+        cluster.run_cli(0, &format!("account create bank --ledger {ledger} --rule none"));
+        cluster.run_cli(0, &format!("account create a b c --ledger {ledger}"));
     }
     cluster
 }
 
 /// Imports a file under the run id with which `options` begins, and returns the output.
 #[track_caller]
-fn import(cluster: &Rig, status: i32, options: &str, file: &str) -> String {
+fn import(cluster: &TestCluster, status: i32, options: &str, file: &str) -> String {
     cluster.scratch.file("pay", file);
     let ledger = if file.starts_with('{') || options.contains("--ledger") { "" } else { " --ledger EUR" };
-    cluster.says(status, &format!("txn run pay{ledger} --run-id {options}"))
+    cluster.run_cli(status, &format!("txn run pay{ledger} --run-id {options}"))
 }
 
 #[track_caller]
-fn assert_refused(cluster: &Rig, options: &str, file: &str, part: &str) {
+fn assert_refused(cluster: &TestCluster, options: &str, file: &str, part: &str) {
     let output = import(cluster, 2, options, file);
     assert!(output.contains("nothing was paid") && output.contains(part), "{file}: {output}");
 }
 
 #[track_caller]
-fn assert_balances(cluster: &Rig, expected: &str) {
+fn assert_balances(cluster: &TestCluster, expected: &str) {
     let balances =
         ["a", "b", "c"].map(|account| cluster.columns(&format!("balance {account} --ledger EUR"), &["balance"]));
     assert_eq!(balances.join(", "), expected);
@@ -90,12 +90,12 @@ fn a_copy_of_a_file_is_refused() {
     let cluster = books("import-copy", "");
     import(&cluster, 0, "r", "bank,a,5.00\n");
     cluster.scratch.file("copy", "bank,a,5.00\n");
-    cluster.expect(2, "txn run pay copy --ledger EUR --run-id r", "unexpected argument");
+    cluster.assert_cli(2, "txn run pay copy --ledger EUR --run-id r", "unexpected argument");
     assert_balances(&cluster, "5.00, 0.00, 0.00");
     cluster.scratch.file("scenario", "1,2,1\n3,4,1\n");
     for copy in ["1,2,1\n3,4,1\n", "to;from;amount\r\n4;3;1\r\n2;1;1\r\n", "1,2,1\n3,4,2\n"] {
         cluster.scratch.file("copy", copy);
-        cluster.expect(2, "run scenario copy --run-id s", "have the same transfer");
+        cluster.assert_cli(2, "run scenario copy --run-id s", "have the same transfer");
     }
 }
 
@@ -129,21 +129,21 @@ fn a_file_is_checked_before_anything_is_recorded() {
         assert!(output.contains("pay:3: ") && output.contains(part), "{output}");
     }
     assert!(import(&cluster, 2, ".r", "bank,b,1.00\n").contains("must not begin with"));
-    cluster.expect(2, "txn run pay --ledger EUR", "pay:1: this payment has no name");
+    cluster.assert_cli(2, "txn run pay --ledger EUR", "pay:1: this payment has no name");
     for options in ["", " --ledger EUR", " --column from=1"] {
-        cluster.expect(2, &format!("run pay{options}"), "drachma txn run");
+        cluster.assert_cli(2, &format!("run pay{options}"), "drachma txn run");
     }
     let body = r#"{"id": "x", "writes": [{"key": "k", "add": 1}]}"#;
     for file in ["id,from,to,amount,ledger\nx,bank,a,1.00,EUR\n", &(body.replace('x', "y") + body)] {
         cluster.scratch.file("named", file);
-        cluster.expect(2, "txn run named", "an import needs --run-id");
+        cluster.assert_cli(2, "txn run named", "an import needs --run-id");
     }
     cluster.scratch.file("cents", "from,to,amount,ledger\n1,2,20,978\n");
-    cluster.expect(2, "run cents", "cents:2:1: ledger 978 is EUR, whose amounts are decimal");
-    cluster.says(0, "txn cancel r:manifest:1");
+    cluster.assert_cli(2, "run cents", "cents:2:1: ledger 978 is EUR, whose amounts are decimal");
+    cluster.run_cli(0, "txn cancel r:manifest:1");
     import(&cluster, 0, "r", "bank,b,1.00\n");
     assert_refused(&cluster, "r", "bank,b,2.00\n", CHANGED);
-    cluster.says(0, "pay bank c 0.00 --ledger EUR --name taken:manifest:1");
+    cluster.run_cli(0, "pay bank c 0.00 --ledger EUR --name taken:manifest:1");
     assert_refused(&cluster, "taken", "bank,b,2.00\n", "not a readable manifest");
     assert_balances(&cluster, "0.00, 1.00, 0.00");
 }
@@ -166,7 +166,7 @@ fn a_killed_import_has_recorded_every_row_before_its_first_payment() {
     child.wait().unwrap();
     assert_refused(&cluster, "r", &long_file("edited,bank,b,1.00"), "line 402: last, no outcome yet");
 
-    cluster.cluster.kill(NodeId(2)).unwrap();
+    cluster.local.kill(NodeId(2)).unwrap();
     import(&cluster, 3, "r", &long_file("last,bank,b,1.00"));
     cluster.start_all();
     import(&cluster, 0, "r --clients 32", &long_file("last,bank,b,1.00"));
@@ -200,7 +200,7 @@ fn a_user_with_few_rights_is_protected_too() {
     assert_refused(&cluster, "shop:may", "bank,a,2.00\n", CHANGED);
     for (status, rows, part) in [(1, "1,2,1\n100001,2,1\n", "1 committed"), (2, "1,2,2\n100001,2,1\n", CHANGED)] {
         cluster.scratch.file("rows.csv", rows);
-        cluster.expect(status, &format!("run rows.csv --deadline 60s --run-id shop:raw {identity}"), part);
+        cluster.assert_cli(status, &format!("run rows.csv --deadline 60s --run-id shop:raw {identity}"), part);
     }
 
     // No user gets a second manifest for a run id.
@@ -208,24 +208,25 @@ fn a_user_with_few_rights_is_protected_too() {
     let output = import(&cluster, 1, &format!("june {identity}"), "id,from,to,amount\nshop:7,bank,b,1.00\n");
     assert!(output.contains("--run-id shop:NAME"), "{output}");
     assert_balances(&cluster, "1.00, 1.00, 0.00");
-    cluster.expect(1, &format!("run rows.csv --deadline 60s --run-id june {identity}"), "may not use the run id");
+    cluster.assert_cli(1, &format!("run rows.csv --deadline 60s --run-id june {identity}"), "may not use the run id");
 
     cluster.scratch.file("rows.csv", "id,from,to,amount\na1,3,4,1\n");
-    let output = cluster.says(0, &format!("run rows.csv --deadline 60s {identity}"));
+    let output = cluster.run_cli(0, &format!("run rows.csv --deadline 60s {identity}"));
     let run_id = output.split_whitespace().nth(1).unwrap();
     assert!(run_id.starts_with("shop:"), "{output}");
     cluster.scratch.file("rows.csv", "id,from,to,amount\na2,3,4,1\n");
-    cluster.expect(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), CHANGED);
+    cluster.assert_cli(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), CHANGED);
 }
 
-fn restore_into_one_group(cluster: &Rig) -> Rig {
-    cluster.says(0, "backup saved");
+fn restore_into_one_group(cluster: &TestCluster) -> TestCluster {
+    cluster.run_cli(0, "backup saved");
     let backup = cluster.scratch.path("saved");
     let layout = cluster.scratch.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1"));
     let prepared = cluster.scratch.run(&["--config", &layout, "backup", "restore", &backup, "--prepare", "new.toml"]);
     assert!(prepared.status.success(), "{prepared:?}");
-    let restored = Rig::start("import-copy", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap());
-    restored.says(0, &format!("backup restore {backup}"));
+    let restored =
+        TestCluster::start("import-copy", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap());
+    restored.run_cli(0, &format!("backup restore {backup}"));
     restored
 }
 
@@ -234,7 +235,7 @@ fn a_manifest_has_no_texts_and_survives_a_restore_into_another_layout() {
     let cluster = books("import-restored", "");
     let file = r#"{"writes": [{"key": "people/alice", "append": "secret"}]}"#;
     import(&cluster, 0, "r", file);
-    let client = cluster.connect(0, Some(PATIENCE));
+    let client = cluster.connect(0, Some(TIMEOUT));
     let page = "r:manifest:1".parse::<TxnName>().unwrap().txn(&client.map().map);
     let records = cluster.block_on(client.records(&[page], None)).unwrap();
     let [RecordReply::Found(record, _)] = &records[..] else { panic!("{records:?}") };
@@ -245,7 +246,7 @@ fn a_manifest_has_no_texts_and_survives_a_restore_into_another_layout() {
     let restored = restore_into_one_group(&cluster);
     assert_refused(&restored, "r", file, CHANGED);
     import(&restored, 0, "r", &format!("{longer}\n{file}"));
-    assert_eq!(restored.says(0, "kv get people/alice"), "secretsecretsecret\n");
+    assert_eq!(restored.run_cli(0, "kv get people/alice"), "secretsecretsecret\n");
 }
 
 #[test]
@@ -257,10 +258,10 @@ fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
     import(&whole, 0, "grown", first);
     import(&whole, 0, "grown", &second);
     whole.scratch.file("rows.csv", "1,2,3\n1001,1002,3\n");
-    whole.says(0, "run rows.csv --deadline 60s --run-id raw");
+    whole.run_cli(0, "run rows.csv --deadline 60s --run-id raw");
     let cancelled = whole.columns("txn list --outcome rejected", &["id"]);
     let markers: Vec<&str> = cancelled.split([' ', ',', '\n']).filter(|name| name.contains(":sent:")).collect();
-    let client = whole.connect(0, Some(PATIENCE));
+    let client = whole.connect(0, Some(TIMEOUT));
     let group_of = |name: &str| client.group_of(name.parse::<TxnName>().unwrap().txn(&client.map().map).first).unwrap();
     for revision in ["lost:sent:1", "grown:sent:2", "raw:sent:1"] {
         let is_marked = |group| markers.iter().any(|name| name.starts_with(revision) && group_of(name) == group);
@@ -270,9 +271,9 @@ fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
     // This history has the payments and the markers, but only the first page of one manifest.
     let partial = books("import-lossy", "");
     import(&partial, 0, "grown", first);
-    partial.says(0, "pay bank b 1.00 --ledger EUR --name 008");
+    partial.run_cli(0, "pay bank b 1.00 --ledger EUR --name 008");
     for marker in markers {
-        partial.says(0, &format!("txn cancel {marker}"));
+        partial.run_cli(0, &format!("txn cancel {marker}"));
     }
     let cluster = restore_into_one_group(&partial);
     import(&cluster, 0, "lost", first);
@@ -280,7 +281,7 @@ fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
     assert_refused(&cluster, "lost", &first.replace("007", "7"), "without a manifest");
     assert_refused(&cluster, "grown", &second.replace("008", "8"), "without a manifest");
     cluster.scratch.file("rows.csv", "1,2,3\n");
-    cluster.expect(2, "run rows.csv --deadline 60s --run-id raw --code 2", "without a manifest");
+    cluster.assert_cli(2, "run rows.csv --deadline 60s --run-id raw --code 2", "without a manifest");
     import(&cluster, 0, "grown --adopt", &format!("{second}009,bank,c,1.00\n"));
     assert_refused(&cluster, "grown", &second, CHANGED);
     import(&cluster, 0, "new", "bank,c,1.00\n");
@@ -291,7 +292,7 @@ fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
 fn an_edited_scenario_is_refused_also_under_a_generated_run_id() {
     let cluster = books("import-scenario", "");
     cluster.scratch.file("rows.csv", "1,(1),\n,\"(1, 1001, 1)\",\n");
-    let output = cluster.says(0, "run rows.csv --deadline 60s");
+    let output = cluster.run_cli(0, "run rows.csv --deadline 60s");
     let run_id = output.split_whitespace().nth(1).unwrap();
     for (status, run_id, rows, part) in [
         (2, run_id, "1,1001,2\n", "line 2: "),
@@ -301,32 +302,32 @@ fn an_edited_scenario_is_refused_also_under_a_generated_run_id() {
         (2, ".own", "id,from,to,amount\na1,3,2,1\n", CHANGED),
     ] {
         cluster.scratch.file("rows.csv", rows);
-        cluster.expect(status, &format!("run rows.csv --deadline 60s --run-id {run_id}"), part);
+        cluster.assert_cli(status, &format!("run rows.csv --deadline 60s --run-id {run_id}"), part);
     }
     assert_refused(&cluster, run_id, "bank,a,1.00\n", CHANGED);
-    assert_eq!(cluster.says(0, "balance 1"), "7\n");
+    assert_eq!(cluster.run_cli(0, "balance 1"), "7\n");
 }
 
 #[test]
 fn a_run_that_could_not_be_recorded_is_only_continued_with_adopt() {
-    let mut cluster = Rig::start("import-unrecorded", &configuration(2, &[&[1, 2]]).replace("g2", "g1"));
-    cluster.cluster.kill(NodeId(2)).unwrap();
+    let mut cluster = TestCluster::start("import-unrecorded", &configuration(2, &[&[1, 2]]).replace("g2", "g1"));
+    cluster.local.kill(NodeId(2)).unwrap();
     cluster.scratch.file("rows.csv", "1,2,1\n");
-    let output = cluster.says(3, "run rows.csv --deadline 1s");
+    let output = cluster.run_cli(3, "run rows.csv --deadline 1s");
     let run_id = output.split_whitespace().nth(1).unwrap();
     assert!(output.contains("--adopt"), "{output}");
     cluster.start_all();
     cluster.scratch.file("edited.csv", "1,2,2\n");
-    cluster.expect(2, &format!("run edited.csv --deadline 60s --run-id {run_id}"), "without a manifest");
-    cluster.says(0, &format!("run rows.csv --deadline 60s --run-id {run_id} --adopt"));
-    cluster.expect(2, &format!("run edited.csv --deadline 60s --run-id {run_id}"), CHANGED);
-    assert_eq!(cluster.says(0, "balance 1").lines().next(), Some("9"));
+    cluster.assert_cli(2, &format!("run edited.csv --deadline 60s --run-id {run_id}"), "without a manifest");
+    cluster.run_cli(0, &format!("run rows.csv --deadline 60s --run-id {run_id} --adopt"));
+    cluster.assert_cli(2, &format!("run edited.csv --deadline 60s --run-id {run_id}"), CHANGED);
+    assert_eq!(cluster.run_cli(0, "balance 1").lines().next(), Some("9"));
 }
 
 #[test]
 fn the_first_page_of_a_manifest_does_not_vouch_for_later_rows() {
-    let mut cluster = Rig::start("import-partial", &configuration(2, &[&[1], &[2]]));
-    let client = cluster.connect(0, Some(PATIENCE));
+    let mut cluster = TestCluster::start("import-partial", &configuration(2, &[&[1], &[2]]));
+    let client = cluster.connect(0, Some(TIMEOUT));
     let group_of_page = |run_id: &str, page: u16| {
         let name: TxnName = format!("{run_id}:manifest:{page}").parse().unwrap();
         client.group_of(name.txn(&client.map().map).first).unwrap()
@@ -336,15 +337,15 @@ fn the_first_page_of_a_manifest_does_not_vouch_for_later_rows() {
     // A run without a manifest has paid the first row and the last one.
     for transfer in ["transfer 1 2 1", "transfer 3 4 1"] {
         let id = xxh3_128(format!("{run_id}\0{transfer};1 1 0 0 0\0\0\0\0\0").as_bytes());
-        cluster.says(0, &format!("{transfer} --id {id:032x}"));
+        cluster.run_cli(0, &format!("{transfer} --id {id:032x}"));
     }
     let rows = "1,2,1\n".repeat(1700);
     cluster.scratch.file("rows.csv", &format!("{rows}3,4,1\n"));
-    cluster.cluster.kill(NodeId(2)).unwrap();
-    cluster.expect(3, &format!("run rows.csv --run-id {run_id} --adopt"), "nothing was sent");
+    cluster.local.kill(NodeId(2)).unwrap();
+    cluster.assert_cli(3, &format!("run rows.csv --run-id {run_id} --adopt"), "nothing was sent");
     cluster.start_all();
-    cluster.expect(0, &format!("txn show {run_id}:manifest:1"), "committed");
+    cluster.assert_cli(0, &format!("txn show {run_id}:manifest:1"), "committed");
     cluster.scratch.file("rows.csv", &format!("{rows}3,4,2\n"));
-    cluster.expect(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), "without a manifest");
-    assert_eq!(cluster.says(0, "balance 3"), "9\n");
+    cluster.assert_cli(2, &format!("run rows.csv --deadline 60s --run-id {run_id}"), "without a manifest");
+    assert_eq!(cluster.run_cli(0, "balance 3"), "9\n");
 }

@@ -5,14 +5,16 @@ use std::path::Path;
 use std::process::Stdio;
 
 use drachma::local::{data, ports};
-use drachma_actors::storage::{self, Joining};
+use drachma_actors::storage::{self, JoiningDirectory};
 use drachma_protocol::ids::{GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::message::members::ClusterCall;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterOrder, GroupFact, GroupStage};
 
 use crate::support::tls::TLS;
-use crate::support::{Detached, PATIENCE, Rig, Running, Scratch, command, configuration, text, until};
+use crate::support::{
+    Detached, KillOnDrop, ScratchDir, TIMEOUT, TestCluster, command, configuration, text, wait_until,
+};
 
 const N1: NodeId = NodeId(1);
 const N3: NodeId = NodeId(3);
@@ -21,11 +23,11 @@ const N10: NodeId = NodeId(10);
 /// Runs `drachma node --id n10` with these arguments as if on another machine: in its own directory, without a
 /// configuration. Waits until it serves requests.
 #[track_caller]
-fn start_elsewhere(machine: &Scratch, arguments: &[&str]) -> Running {
+fn start_elsewhere(machine: &ScratchDir, arguments: &[&str]) -> KillOnDrop {
     let log = machine.0.join("log");
     let mut command = command(&machine.0, &[&["node", "--id", "n10"], arguments].concat());
     command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
-    let mut node = Running(command.spawn().unwrap());
+    let mut node = KillOnDrop(command.spawn().unwrap());
     let mut line = String::new();
     BufReader::new(node.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
     assert!(line.starts_with("ready n10"), "{}", std::fs::read_to_string(log).unwrap());
@@ -34,7 +36,7 @@ fn start_elsewhere(machine: &Scratch, arguments: &[&str]) -> Running {
 
 /// Two free addresses, which stay reserved while the first value exists.
 fn addresses() -> (ports::Ports, [String; 2]) {
-    let taken = ports::take(2, drachma::id::random().unwrap() as u64).unwrap();
+    let taken = ports::reserve(2, drachma::id::random().unwrap() as u64).unwrap();
     let addresses = [0, 1].map(|index| format!("127.0.0.1:{}", taken.ports[index]));
     (taken, addresses)
 }
@@ -42,37 +44,38 @@ fn addresses() -> (ports::Ports, [String; 2]) {
 #[test]
 fn a_new_node_at_the_address_of_a_dead_one_is_told_a_way_that_works() {
     let mut cluster = three("join-dead", "");
-    let machine = Scratch::new("dead");
+    let machine = ScratchDir::new("dead");
     let seed = cluster.address(N1);
     let address = cluster.address(N3);
-    cluster.cluster.kill(N3).unwrap();
+    cluster.local.kill(N3).unwrap();
     let join = |id| vec!["node", "--id", id, "--endpoints", &seed, "--address", &address, "--timeout", "30s"];
     let ways = ["`--id n3`", "`drachma group member replace-disk n3`", "`drachma group member replace n3 n10`"];
     machine.refused(&join("n10"), 2, &ways);
-    let _node = Running(command(&machine.0, &join("n3")).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-    until("n3 listens", || std::net::TcpStream::connect(&address).is_ok());
+    let _node =
+        KillOnDrop(command(&machine.0, &join("n3")).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    wait_until("n3 listens", || std::net::TcpStream::connect(&address).is_ok());
     assert!(run(&cluster, "group member replace-disk n3").contains("admitted"));
 }
 
-fn three(name: &str, more: &str) -> Rig {
-    Rig::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more))
+fn three(name: &str, more: &str) -> TestCluster {
+    TestCluster::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more))
 }
 
 #[track_caller]
-fn run(cluster: &Rig, line: &str) -> String {
+fn run(cluster: &TestCluster, line: &str) -> String {
     let output = cluster.cli(&[&line.split(' ').collect::<Vec<_>>()[..], &["--timeout", "30s"]].concat());
     assert!(output.status.success(), "{line}: {}{}", text(&output.stdout), text(&output.stderr));
-    cluster.block_on(cluster.client.refresh_map(PATIENCE));
+    cluster.block_on(cluster.client.refresh_map(TIMEOUT));
     text(&output.stdout)
 }
 
-fn add_node(cluster: &mut Rig, node: NodeId) {
+fn add_node(cluster: &mut TestCluster, node: NodeId) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(cluster.cluster.add_nodes(&[node], PATIENCE)).unwrap();
+    runtime.block_on(cluster.local.add_nodes(&[node], TIMEOUT)).unwrap();
 }
 
 /// The incarnation with which a node votes in a group.
-fn incarnation(cluster: &mut Rig, group: u16, node: NodeId) -> Incarnation {
+fn incarnation(cluster: &mut TestCluster, group: u16, node: NodeId) -> Incarnation {
     let leader = cluster.leader(group);
     match cluster.ask(leader, group, OperatorCall::LeaderStatus(NoArguments {})) {
         OperatorAnswer::LeaderStatus(status) => status.members.unwrap().voter(node).unwrap().incarnation,
@@ -88,16 +91,16 @@ fn replicas(directory: &Path) -> usize {
 #[test]
 fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     let mut cluster = three("join", "");
-    let machine = Scratch::new("join-n10");
+    let machine = ScratchDir::new("join-n10");
     let (_ports, [first, second]) = addresses();
     // This one gets to know the new node although it is down.
-    cluster.cluster.kill(N3).unwrap();
+    cluster.local.kill(N3).unwrap();
     let seed = cluster.address(N1);
     let node = start_elsewhere(&machine, &["--endpoints", &seed, "--address", &first]);
     cluster.restart(N3);
-    until("n3 knows n10", || cluster.map_of(N3).node(N10).is_some());
+    wait_until("n3 knows n10", || cluster.map_of(N3).node(N10).is_some());
     run(&cluster, "group member replace n3 n10");
-    until("n3 has deleted its replicas", || replicas(&data::directory(cluster.cluster.data(), N3)) == 0);
+    wait_until("n3 has deleted its replicas", || replicas(&data::directory(cluster.local.data(), N3)) == 0);
     let settings = std::fs::read_to_string(machine.0.join("data/n10/cluster.toml")).unwrap();
     assert!(settings.contains("leader_timeout = \"1s\""), "{settings}");
 
@@ -105,8 +108,8 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     drop(start_elsewhere(&machine, &[]));
     // The others find it at a new address, and need it for a majority.
     let node = start_elsewhere(&machine, &["--endpoints", &seed, "--address", &second]);
-    until("n1 has the new address", || cluster.map_of(N1).node(N10).unwrap().address == second);
-    cluster.cluster.kill(NodeId(2)).unwrap();
+    wait_until("n1 has the new address", || cluster.map_of(N1).node(N10).unwrap().address == second);
+    cluster.local.kill(NodeId(2)).unwrap();
     cluster.assert_serves(1);
     cluster.restart(NodeId(2));
 
@@ -120,7 +123,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
 #[test]
 fn a_node_joins_with_only_the_file_from_cert_join() {
     let cluster = three("join-tls", TLS);
-    let machine = Scratch::new("join-tls-n10");
+    let machine = ScratchDir::new("join-tls-n10");
     let (_ports, [address, _]) = addresses();
     let seed = cluster.address(N1);
     machine.refused(&["node", "--id", "n10", "--endpoints", &seed, "--address", &address], 2, &["requires TLS"]);
@@ -135,9 +138,9 @@ fn a_node_joins_with_only_the_file_from_cert_join() {
     let mut node = start_elsewhere(&machine, &[]);
     // The owner reaches it, so it has the cluster's users.
     run(&cluster, "group member add g1 n10 --read-only");
-    until("n10 has a replica", || cluster.count(N10, "replicas_created") == 1);
-    until("n10 has kept the zone of its join file", || cluster.map_of(N1).zone(N10) == Some("rack-7"));
-    let OperatorAnswer::Founding(founding) = cluster.ask(N10, 0, OperatorCall::Founding(NoArguments {})) else {
+    wait_until("n10 has a replica", || cluster.counter(N10, "replicas_created") == 1);
+    wait_until("n10 has kept the zone of its join file", || cluster.map_of(N1).zone(N10) == Some("rack-7"));
+    let OperatorAnswer::Bootstrap(founding) = cluster.ask(N10, 0, OperatorCall::Bootstrap(NoArguments {})) else {
         panic!()
     };
     assert_eq!(founding.access, "", "only nodes get the users");
@@ -152,16 +155,16 @@ fn a_node_joins_with_only_the_file_from_cert_join() {
 
 #[test]
 fn an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
-    let cluster = Rig::start("join-twice", &configuration(1, &[&[1], &[1]]));
-    let machine = Scratch::new("twice-a");
-    let other = Scratch::new("twice-b");
+    let cluster = TestCluster::start("join-twice", &configuration(1, &[&[1], &[1]]));
+    let machine = ScratchDir::new("twice-a");
+    let other = ScratchDir::new("twice-b");
     let (_ports, [first, second]) = addresses();
     let seed = cluster.address(N1);
     // Both machines have formatted their directories, and the cluster has agreed to the first, which has not heard
     // that.
-    let begin = |machine: &Scratch| {
-        data::format_with(cluster.cluster.settings(), &cluster.map_of(N1), &machine.0.join("data"), N10).unwrap();
-        Joining::resume(&machine.0.join("data/n10"), N10).unwrap().unwrap().directory()
+    let begin = |machine: &ScratchDir| {
+        data::format_with(cluster.local.settings(), &cluster.map_of(N1), &machine.0.join("data"), N10).unwrap();
+        JoiningDirectory::resume(&machine.0.join("data/n10"), N10).unwrap().unwrap().directory()
     };
     let [directory, _] = [&machine, &other].map(begin);
     let order = ClusterOrder::Join((N10, first.clone(), directory));
@@ -194,33 +197,33 @@ fn a_node_that_returns_to_a_group_is_a_new_replica() {
     add_node(&mut cluster, N10);
     cluster.assert_serves(1);
     let old = incarnation(&mut cluster, 1, N3);
-    let directory = data::directory(cluster.cluster.data(), N3);
+    let directory = data::directory(cluster.local.data(), N3);
     run(&cluster, "group member replace n3 n10");
-    until("n3 has deleted its replicas", || cluster.count(N3, "replicas_deleted") == 3);
+    wait_until("n3 has deleted its replicas", || cluster.counter(N3, "replicas_deleted") == 3);
     assert_eq!(replicas(&directory), 0);
     cluster.assert_serves(2);
     run(&cluster, "group member replace n10 n3");
     assert_ne!(incarnation(&mut cluster, 1, N3), old);
     cluster.restart(N3);
-    cluster.cluster.kill(N1).unwrap();
+    cluster.local.kill(N1).unwrap();
     cluster.assert_serves(3);
     cluster.restart(N1);
-    cluster.settled();
+    cluster.quiescent_state();
 }
 
 #[test]
 fn an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
     let mut cluster = three("old-disk", "");
     add_node(&mut cluster, N10);
-    cluster.cluster.kill(N3).unwrap();
-    let directory = data::directory(cluster.cluster.data(), N3);
+    cluster.local.kill(N3).unwrap();
+    let directory = data::directory(cluster.local.data(), N3);
     let copy = cluster.scratch.0.join("copy");
     super::members::copy_all(&directory, &copy);
     run(&cluster, "group member replace n3 n10");
     cluster.restart(N3);
-    until("n3 has deleted its replicas", || replicas(&directory) == 0);
+    wait_until("n3 has deleted its replicas", || replicas(&directory) == 0);
 
-    cluster.cluster.kill(N3).unwrap();
+    cluster.local.kill(N3).unwrap();
     run(&cluster, "node remove n3");
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(copy, &directory).unwrap();
@@ -235,18 +238,18 @@ fn an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
 
 #[test]
 fn a_node_that_has_missed_all_new_members_says_so_and_takes_the_map_of_another() {
-    let mut cluster = Rig::start("sync", &configuration(3, &[&[1], &[3]]));
+    let mut cluster = TestCluster::start("sync", &configuration(3, &[&[1], &[3]]));
     let n2 = NodeId(2);
-    until("n3 has the members", || cluster.map_of(N3).groups.iter().all(|fact| !fact.may_found()));
-    cluster.cluster.kill(N3).unwrap();
+    wait_until("n3 has the members", || cluster.map_of(N3).groups.iter().all(|fact| !fact.may_bootstrap()));
+    cluster.local.kill(N3).unwrap();
     run(&cluster, "group relocate g1 n2");
-    let aside = data::directory(cluster.cluster.data(), N1).join("aside");
-    until("n1 has deleted its replica", || cluster.count(N1, "replicas_deleted") == 1);
+    let aside = data::directory(cluster.local.data(), N1).join("aside");
+    wait_until("n1 has deleted its replica", || cluster.counter(N1, "replicas_deleted") == 1);
     assert!(aside.exists());
-    until("its space is free", || std::fs::read_dir(&aside).unwrap().count() == 0);
-    cluster.cluster.kill(N1).unwrap();
+    wait_until("its space is free", || std::fs::read_dir(&aside).unwrap().count() == 0);
+    cluster.local.kill(N1).unwrap();
     cluster.restart(N3);
-    until("n3 asks for help", || cluster.log(N3).contains("drachma node sync n3 --from"));
+    wait_until("n3 asks for help", || cluster.log(N3).contains("drachma node sync n3 --from"));
     assert_eq!(cluster.map_of(N3).group(GroupId(1)).unwrap().voters, [N1]);
     run(&cluster, "node sync n3 --from n2");
     assert_eq!(cluster.map_of(N3).group(GroupId(1)).unwrap().voters, [n2]);
@@ -255,48 +258,54 @@ fn a_node_that_has_missed_all_new_members_says_so_and_takes_the_map_of_another()
 
 #[test]
 fn a_group_that_has_never_had_a_leader_is_removed() {
-    let mut cluster = Rig::start("abandon", &configuration(3, &[&[1], &[1]]));
-    cluster.cluster.kill(N3).unwrap();
-    let order =
-        |cluster: &Rig, order| cluster.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }));
-    order(&cluster, ClusterOrder::FoundGroup(GroupFact::founding(GroupId(3), vec![N1, NodeId(2), N3], Vec::new())));
-    until("n2 has its replica", || cluster.count(NodeId(2), "replicas_created") == 1);
+    let mut cluster = TestCluster::start("abandon", &configuration(3, &[&[1], &[1]]));
+    cluster.local.kill(N3).unwrap();
+    let order = |cluster: &TestCluster, order| {
+        cluster.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }))
+    };
+    order(
+        &cluster,
+        ClusterOrder::BootstrapGroup(GroupFact::bootstrap(GroupId(3), vec![N1, NodeId(2), N3], Vec::new())),
+    );
+    wait_until("n2 has its replica", || cluster.counter(NodeId(2), "replicas_created") == 1);
     run(&cluster, "group remove g3");
-    until("n2 has deleted it", || cluster.count(NodeId(2), "replicas_deleted") == 1);
+    wait_until("n2 has deleted it", || cluster.counter(NodeId(2), "replicas_deleted") == 1);
     cluster.restart(N3);
-    until("n3 knows", || cluster.map_of(N3).group(GroupId(3)).is_some_and(|fact| fact.stage == GroupStage::Closed));
+    wait_until("n3 knows", || {
+        cluster.map_of(N3).group(GroupId(3)).is_some_and(|fact| fact.stage == GroupStage::Closed)
+    });
     run(&cluster, "node remove n3");
     order(&cluster, ClusterOrder::AbandonGroup(GroupId(1)));
     cluster.assert_serves(1);
 }
 
 #[test]
-fn a_group_is_founded_with_a_witness_which_restarts_without_a_snapshot() {
+fn a_group_is_bootstrapped_with_a_witness_which_restarts_without_a_snapshot() {
     let text = configuration(3, &[&[1, 2], &[1, 2]]).replace("\"n2\"]\n", "\"n2\"]\nwitness = \"n3\"\n");
-    let mut cluster = Rig::start("witness", &text);
-    let start = |cluster: &Rig| match cluster.ask(N3, 1, OperatorCall::ReplicaStatus(NoArguments {})) {
+    let mut cluster = TestCluster::start("witness", &text);
+    let start = |cluster: &TestCluster| match cluster.ask(N3, 1, OperatorCall::ReplicaStatus(NoArguments {})) {
         OperatorAnswer::ReplicaStatus(status) if status.witness => status.start,
         other => panic!("{other:?}"),
     };
     let mut seed = 0;
-    until("the witness drops entries", || {
+    wait_until("the witness drops entries", || {
         seed += 1;
         cluster.assert_serves(seed);
         start(&cluster) > Slot(0)
     });
     cluster.restart(N3);
     // It is a full replica of g0.
-    let mut snapshots = std::fs::read_dir(cluster.cluster.data().join("n3/snapshots")).unwrap();
+    let mut snapshots = std::fs::read_dir(cluster.local.data().join("n3/snapshots")).unwrap();
     assert!(snapshots.all(|file| file.unwrap().file_name().to_string_lossy().starts_with("g0-")));
     let leader = cluster.leader(1);
-    cluster.cluster.kill(leader).unwrap();
+    cluster.local.kill(leader).unwrap();
     cluster.assert_serves(seed + 1);
 }
 
 #[test]
 fn up_and_down_know_the_nodes_that_have_joined() {
-    let scratch = Scratch::new("up-join");
-    let taken = ports::take(1, drachma::id::random().unwrap() as u64).unwrap();
+    let scratch = ScratchDir::new("up-join");
+    let taken = ports::reserve(1, drachma::id::random().unwrap() as u64).unwrap();
     let base = format!("[cluster]\nbase_port = {}\n", taken.ports[0]);
     let _down = Detached(scratch.0.clone());
     scratch.file("cluster.toml", &(configuration(1, &[&[1], &[1]]).replace("[cluster]\n", &base) + TLS));
@@ -324,7 +333,7 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     // The seeds include the nodes that have joined. Nothing here formats or starts a node that has joined elsewhere.
     run("access cert join n10");
     let data = scratch.0.join("data");
-    let machine = Scratch::new("up-join-n10");
+    let machine = ScratchDir::new("up-join-n10");
     let (_reserved, [address, _]) = addresses();
     let identity = data.join("tls/n10.pem");
     let file = std::fs::read_to_string(&identity).unwrap();
@@ -333,7 +342,7 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     // Two of the three are in one zone.
     run("group relocate g3 n2 n3 n10 --force --timeout 30s");
     // The first answer may be `admitted`, if the change of members is not yet on enough disks.
-    until("n10 is a member", || run("group member replace-disk n10").contains("already a member"));
+    wait_until("n10 is a member", || run("group member replace-disk n10").contains("already a member"));
     assert!(!data.join("n10").exists());
     assert!(refusal("node fail n10").contains("n10 has joined on another machine"));
     drop(tenth);

@@ -6,13 +6,13 @@ use std::fmt::Write;
 use std::process::Command;
 
 use drachma_client::books::{
-    AccountType, Books, By, Create, Date, Dated, LedgerDefinition, Leg, Payment, ReportRequest, Rule,
+    AccountType, Books, Create, Date, DateBasis, GroupBy, LedgerDefinition, Leg, Payment, ReportRequest, Rule,
 };
 use drachma_formats::date;
 use drachma_protocol::rng::Rng;
 use serde_json::json;
 
-use crate::support::{PATIENCE, Rig, skip, text};
+use crate::support::{TIMEOUT, TestCluster, skip, text};
 
 const MONTHS: usize = 36;
 const ENTRIES: usize = 300;
@@ -98,7 +98,7 @@ fn expected(journal: &[Entry]) -> Statements {
     all
 }
 
-fn of_hledger(cluster: &Rig, journal: &[Entry]) -> Option<Statements> {
+fn of_hledger(cluster: &TestCluster, journal: &[Entry]) -> Option<Statements> {
     let mut file = String::new();
     for Entry { at, legs, .. } in journal {
         writeln!(file, "\n{}", &at[.."2019-01-01".len()]).unwrap();
@@ -129,14 +129,14 @@ fn of_hledger(cluster: &Rig, journal: &[Entry]) -> Option<Statements> {
     Some(all)
 }
 
-fn of_drachma(cluster: &Rig) -> Statements {
+fn of_drachma(cluster: &TestCluster) -> Statements {
     let books = Books::new(cluster.client.clone());
     let ledger = "USD".parse().unwrap();
     let mut all = Statements::new();
     for month in 0..MONTHS {
         let [since, until] = [month, month + 1].map(|month| Some(moment(&first_day(month))));
-        let request = ReportRequest { since, until, dates: Dated::Effective, ..ReportRequest::new(By::Chart) };
-        let report = cluster.block_on(books.report(&ledger, &request, Some(PATIENCE))).unwrap();
+        let request = ReportRequest { since, until, dates: DateBasis::Effective, ..ReportRequest::new(GroupBy::Chart) };
+        let report = cluster.block_on(books.report(&ledger, &request, Some(TIMEOUT))).unwrap();
         let lines = report.lines.iter().map(|line| (line.label.as_str(), line.kind.unwrap(), line.figures));
         let types = report.types.iter().map(|(kind, figures)| (kind.name(), *kind, *figures));
         for (name, kind, figures) in
@@ -150,9 +150,9 @@ fn of_drachma(cluster: &Rig) -> Statements {
     all
 }
 
-fn import(cluster: &Rig, journal: &[Entry]) {
+fn import(cluster: &TestCluster, journal: &[Entry]) {
     let books = Books::new(cluster.client.clone());
-    let wait = Some(PATIENCE);
+    let wait = Some(TIMEOUT);
     let usd = LedgerDefinition { name: "USD".parse().unwrap(), number: 840, scale: 2 };
     cluster.block_on(books.define(&usd, wait)).unwrap();
     for name in accounts() {
@@ -168,7 +168,7 @@ fn import(cluster: &Rig, journal: &[Entry]) {
     }
     let lines = LINES.map(|(line, kind)| json!({"label": line, "type": kind, "match": format!("{line}:*")}));
     cluster.scratch.file("chart.json", &json!({"lines": lines}).to_string());
-    cluster.says(0, "ledger chart USD --set chart.json");
+    cluster.run_cli(0, "ledger chart USD --set chart.json");
 }
 
 /// One node with this many groups.
@@ -178,33 +178,33 @@ fn shape(groups: usize) -> String {
 }
 
 /// The commands that replay the stream agree with the cluster's report, and know effective dates.
-fn check_commands(cluster: &Rig, journal: &[Entry]) {
+fn check_commands(cluster: &TestCluster, journal: &[Entry]) {
     for words in ["", " --by name --line assets:bank", " --depth 1 --no-balances --output json"] {
         let line = format!("ledger report --ledger USD --since 2020-02-01 --until 2020-03-01 --effective{words}");
         // Progress and the remark on the open period may follow, on standard error.
-        let live = cluster.says(0, &line);
-        let saved = cluster.says(0, &format!("{line} --backup saved"));
+        let live = cluster.run_cli(0, &line);
+        let saved = cluster.run_cli(0, &format!("{line} --backup saved"));
         let figures = live.split_once("These figures are not final").map_or(live.as_str(), |(figures, _)| figures);
         assert!(saved.starts_with(figures), "{live}{saved}");
     }
     let label = "Frais\u{a0}bancaires";
     let chart = json!({"lines": [{"label": label, "type": "expense", "match": "*"}]});
     cluster.scratch.file("french.json", &chart.to_string());
-    cluster.expect(0, "ledger report --ledger USD --as jsonl --backup saved --chart french.json", label);
+    cluster.assert_cli(0, "ledger report --ledger USD --as jsonl --backup saved --chart french.json", label);
     let legs = || journal.iter().filter(|entry| entry.month < 12).flat_map(|entry| &entry.legs);
     let total = format!(",{0},{0},0.00\n", decimal(legs().map(|leg| leg.2).sum()));
     for (index, source) in ["", " --backup saved"].into_iter().enumerate() {
         let line = format!("ledger trial-balance --ledger USD --at 2020-01-01 --as csv{source}");
-        cluster.expect(0, &line, "imported later");
-        cluster.expect(0, &format!("{line} --effective"), &total);
+        cluster.assert_cli(0, &line, "imported later");
+        cluster.assert_cli(0, &format!("{line} --effective"), &total);
         let line = format!("ledger export year-{index} --at 2020-01-01 --effective --output json{source}");
-        cluster.expect(0, &line, &format!("\"transfers\":{},", legs().count()));
+        cluster.assert_cli(0, &line, &format!("\"transfers\":{},", legs().count()));
     }
 }
 
 #[test]
 fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
-    let mut cluster = Rig::start("journal", &shape(3));
+    let mut cluster = TestCluster::start("journal", &shape(3));
     let journal = journal(&mut cluster.rng);
     let expected = expected(&journal);
     match of_hledger(&cluster, &journal) {
@@ -215,7 +215,7 @@ fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
     assert_eq!(of_drachma(&cluster), expected);
 
     for line in ["account move assets:bank:0 income:fees:1 g3 --ledger USD", "shard move s0-s11 g2", "backup saved"] {
-        cluster.says(0, line);
+        cluster.run_cli(0, line);
     }
     assert_eq!(of_drachma(&cluster), expected, "after moves");
     check_commands(&cluster, &journal);
@@ -224,7 +224,8 @@ fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
     let shape = cluster.scratch.file("shape.toml", &shape(2));
     let output = cluster.scratch.run(&["--config", &shape, "backup", "restore", &saved, "--prepare", "new.toml"]);
     assert!(output.status.success(), "{output:?}");
-    let restored = Rig::start("journal_restored", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap());
-    restored.says(0, &format!("backup restore {saved}"));
+    let restored =
+        TestCluster::start("journal_restored", &std::fs::read_to_string(cluster.scratch.path("new.toml")).unwrap());
+    restored.run_cli(0, &format!("backup restore {saved}"));
     assert_eq!(of_drachma(&restored), expected, "after a restore");
 }

@@ -5,31 +5,31 @@ use drachma_protocol::ids::GroupId;
 use drachma_protocol::model::Key;
 use serde_json::{Value, json};
 
-use crate::support::{Rig, configuration, text, until};
+use crate::support::{TestCluster, configuration, text, wait_until};
 
 /// The first key with this prefix that belongs to the group, in its own part.
-pub(crate) fn key_of(cluster: &Rig, group: GroupId, beginning: &str) -> String {
-    let map = cluster.cluster.settings().shard_map();
+pub(crate) fn key_of(cluster: &TestCluster, group: GroupId, beginning: &str) -> String {
+    let map = cluster.local.settings().shard_map();
     let mut names = (0..).map(|n| format!("{beginning}{n}"));
     names.find(|name| map.owner_of_key(&Key::new(name.clone()).unwrap()) == group).unwrap()
 }
 
 /// Every replica of the key's group shows it; a follower learns a little later that an entry is chosen.
-fn shows_keys(cluster: &Rig, key: &str) {
+fn shows_keys(cluster: &TestCluster, key: &str) {
     rows(cluster, 0, &["cluster", "audit"]);
     let db = rows(cluster, 0, &["db"]);
     let row = db.iter().find(|row| row["key"] == key).unwrap_or_else(|| panic!("{key} is not among {db:?}"));
     let replicas = row["replicas"].as_object().unwrap();
     assert!(replicas.len() == 3 && replicas.values().all(|value| value == "y"), "{row}");
     assert_eq!((&row["kind"], &row["down"]), (&"values".into(), &Value::Array(Vec::new())), "{row}");
-    let table = said(cluster, 0, &["db"]).0;
+    let table = stdout_and_stderr(cluster, 0, &["db"]).0;
     let line = table.lines().find(|line| line.split_whitespace().next() == Some(key));
     assert_eq!(line.map(|line| line.split_whitespace().filter(|word| *word == "y").count()), Some(3), "{table}");
 }
 
 /// The objects that a command prints, one per line; it must end with this status.
 #[track_caller]
-fn rows(cluster: &Rig, status: i32, words: &[&str]) -> Vec<Value> {
+fn rows(cluster: &TestCluster, status: i32, words: &[&str]) -> Vec<Value> {
     let output = cluster.cli(&[words, &["--output", "json", "--timeout", "30s"]].concat());
     let out = text(&output.stdout);
     let err = text(&output.stderr);
@@ -39,7 +39,7 @@ fn rows(cluster: &Rig, status: i32, words: &[&str]) -> Vec<Value> {
 
 /// Its standard output and standard error.
 #[track_caller]
-fn said(cluster: &Rig, status: i32, words: &[&str]) -> (String, String) {
+fn stdout_and_stderr(cluster: &TestCluster, status: i32, words: &[&str]) -> (String, String) {
     let output = cluster.cli(&[words, &["--timeout", "30s"]].concat());
     let out = text(&output.stdout);
     let err = text(&output.stderr);
@@ -49,7 +49,7 @@ fn said(cluster: &Rig, status: i32, words: &[&str]) -> (String, String) {
 
 #[test]
 fn every_command_for_keys_does_what_it_says() {
-    let mut cluster = Rig::by_range("every_command_for_keys_does_what_it_says");
+    let mut cluster = TestCluster::by_range("every_command_for_keys_does_what_it_says");
     let keys = cluster.groups().into_iter().map(|group| key_of(&cluster, group, "k")).collect::<Vec<_>>();
     let [a, b, c] = [&keys[0], &keys[1], &keys[2]].map(String::as_str);
     single_keys(&cluster, a);
@@ -62,8 +62,8 @@ fn every_command_for_keys_does_what_it_says() {
     cluster.verify(&[]);
 }
 
-fn single_keys(cluster: &Rig, key: &str) {
-    let (out, err) = said(cluster, 1, &["kv", "get", key]);
+fn single_keys(cluster: &TestCluster, key: &str) {
+    let (out, err) = stdout_and_stderr(cluster, 1, &["kv", "get", key]);
     assert!(out.is_empty() && err.contains(&format!("key {key} does not exist")), "{out}{err}");
     let put = rows(cluster, 0, &["kv", "put", key, "one", "--id", "a1"]);
     assert_eq!((&put[0]["id"], &put[0]["outcome"]), (&format!("{:032x}", 0xa1).into(), &"committed".into()), "{put:?}");
@@ -71,10 +71,10 @@ fn single_keys(cluster: &Rig, key: &str) {
     assert_eq!(again[0]["replayed"], true, "{again:?}");
     let other = rows(cluster, 6, &["kv", "put", key, "two", "--id", "a1"]);
     assert_eq!((&other[0]["outcome"], &other[0]["other_outcome"]), (&"id_conflict".into(), &"committed".into()));
-    assert_eq!(said(cluster, 0, &["kv", "get", key, "--level", "quorum"]).0, "one\n");
+    assert_eq!(stdout_and_stderr(cluster, 0, &["kv", "get", key, "--level", "quorum"]).0, "one\n");
     assert_eq!(rows(cluster, 0, &["kv", "append", key, "+two"])[0]["length"], 7);
     assert_eq!(rows(cluster, 0, &["kv", "get", key])[0]["value"], "one+two");
-    assert_eq!(said(cluster, 0, &["kv", "get", key, "--hex"]).0, "6f6e652b74776f\n");
+    assert_eq!(stdout_and_stderr(cluster, 0, &["kv", "get", key, "--hex"]).0, "6f6e652b74776f\n");
     rows(cluster, 0, &["kv", "put", key, "00ff0a", "--hex"]);
     assert_eq!(cluster.cli(&["kv", "get", key]).stdout, b"\x00\xff\n\n", "a file gets the value itself");
     assert_eq!(
@@ -83,21 +83,21 @@ fn single_keys(cluster: &Rig, key: &str) {
     );
     rows(cluster, 0, &["kv", "del", key]);
     rows(cluster, 0, &["kv", "del", key]);
-    said(cluster, 1, &["kv", "get", key]);
+    stdout_and_stderr(cluster, 1, &["kv", "get", key]);
 }
 
-fn compare_and_set(cluster: &Rig, key: &str) {
+fn compare_and_set(cluster: &TestCluster, key: &str) {
     let wrong = rows(cluster, 1, &["kv", "cas", key, "1", "2"]);
     assert_eq!((&wrong[0]["outcome"], &wrong[0]["code"]), (&"rejected".into(), &"condition".into()), "{wrong:?}");
     rows(cluster, 0, &["kv", "cas", key, "1", "--absent"]);
     assert_eq!(rows(cluster, 1, &["kv", "cas", key, "1", "--absent"])[0]["code"], "condition");
     rows(cluster, 0, &["kv", "cas", key, "1", "2"]);
-    assert_eq!(said(cluster, 0, &["kv", "get", key]).0, "2\n");
-    assert!(said(cluster, 2, &["kv", "cas", key, "1"]).1.contains("KEY EXPECTED VALUE"));
-    assert!(said(cluster, 2, &["kv", "cas", key, "1", "2", "--absent"]).1.contains("KEY VALUE"));
+    assert_eq!(stdout_and_stderr(cluster, 0, &["kv", "get", key]).0, "2\n");
+    assert!(stdout_and_stderr(cluster, 2, &["kv", "cas", key, "1"]).1.contains("KEY EXPECTED VALUE"));
+    assert!(stdout_and_stderr(cluster, 2, &["kv", "cas", key, "1", "2", "--absent"]).1.contains("KEY VALUE"));
 }
 
-fn counters_and_scans(cluster: &Rig) {
+fn counters_and_scans(cluster: &TestCluster) {
     assert_eq!(rows(cluster, 0, &["kv", "add", "c/1", "5"])[0]["number"], "5");
     assert_eq!(rows(cluster, 0, &["kv", "add", "c/1", "-7"])[0]["number"], "-2");
     assert_eq!(rows(cluster, 0, &["kv", "add", "c/3", "3"])[0]["number"], "3");
@@ -105,20 +105,24 @@ fn counters_and_scans(cluster: &Rig) {
     let names = |rows: &[Value]| rows.iter().map(|row| row["key"].as_str().unwrap().to_owned()).collect::<Vec<_>>();
     assert_eq!(names(&rows(cluster, 0, &["kv", "scan", "c/"])), ["c/1", "c/2", "c/3"]);
     assert_eq!(names(&rows(cluster, 0, &["kv", "scan", "c/2", "--to", "c/3"])), ["c/2"]);
-    let (out, err) = said(cluster, 0, &["kv", "scan", "c/", "--limit", "2"]);
+    let (out, err) = stdout_and_stderr(cluster, 0, &["kv", "scan", "c/", "--limit", "2"]);
     assert!(out.contains("c/2") && !out.contains("c/3") && err.contains("continue from c/3"), "{out}{err}");
-    assert!(said(cluster, 2, &["kv", "scan", "c/", "--to", "d/"]).1.contains("share the part before the first `/`"));
+    assert!(
+        stdout_and_stderr(cluster, 2, &["kv", "scan", "c/", "--to", "d/"])
+            .1
+            .contains("share the part before the first `/`")
+    );
 }
 
 /// Different values and keys are also different in JSON.
-fn programs_get_what_was_put(cluster: &Rig) {
+fn programs_get_what_was_put(cluster: &TestCluster) {
     for value in ["name: Zo\u{eb}\nport: 5", "a\\nb", "\u{1b}[31mred", "\u{202e}fdp", "\t\r", "{\"hex\":\"ff\"}"] {
         rows(cluster, 0, &["kv", "put", "v/1", value]);
         assert_eq!(rows(cluster, 0, &["kv", "get", "v/1"])[0]["value"], value);
-        assert_eq!(said(cluster, 0, &["kv", "get", "v/1"]).0, format!("{value}\n"));
+        assert_eq!(stdout_and_stderr(cluster, 0, &["kv", "get", "v/1"]).0, format!("{value}\n"));
         rows(cluster, 0, &["kv", "put", &format!("v/{value}"), ""]);
         assert_eq!(rows(cluster, 0, &["kv", "scan", &format!("v/{value}")])[0]["key"], format!("v/{value}"));
-        let table = said(cluster, 0, &["kv", "mget", "v/1"]).0;
+        let table = stdout_and_stderr(cluster, 0, &["kv", "mget", "v/1"]).0;
         assert!(table.lines().count() == 2 && !table.contains(['\u{1b}', '\u{202e}', '\t']), "{table:?}");
     }
     // Numbers under keys and balances are exact in every language.
@@ -127,7 +131,7 @@ fn programs_get_what_was_put(cluster: &Rig) {
 }
 
 /// Each page says where the next one begins, in a form that can be pasted into a shell.
-fn pages_go_on_at_any_key(cluster: &Rig) {
+fn pages_go_on_at_any_key(cluster: &TestCluster) {
     let keys: [&[u8]; 8] =
         [b"p/\0", b"p/\t1", b"p/\t2", b"p/\n", b"p/ 'b' $x", b"p/\\t1", "p/\u{202e}".as_bytes(), b"p/\xff"];
     let writes = keys.map(|key| json!({"key": to_hex(key), "put": "76", "hex": true}));
@@ -141,7 +145,7 @@ fn pages_go_on_at_any_key(cluster: &Rig) {
         let arguments: Vec<&str> =
             ["kv", "scan", "--limit", "1"].into_iter().chain(words.iter().map(String::as_str)).collect();
         let row = rows(cluster, 0, &arguments).remove(0);
-        let err = said(cluster, 0, &arguments).1;
+        let err = stdout_and_stderr(cluster, 0, &arguments).1;
         let key = row["key"].as_str().unwrap();
         seen.push(if row["hex"] == true { key.to_owned() } else { to_hex(key.as_bytes()) });
         let Some((how, from)) = err.trim_end().split_once("from ") else { break };
@@ -154,42 +158,42 @@ fn pages_go_on_at_any_key(cluster: &Rig) {
     assert_eq!(seen, sorted);
 }
 
-fn several_keys(cluster: &Rig, [a, b, c]: [&str; 3]) {
+fn several_keys(cluster: &TestCluster, [a, b, c]: [&str; 3]) {
     rows(cluster, 0, &["kv", "mput", a, "x", b, "y", c, "z"]);
     let values = |rows: &[Value]| rows.iter().map(|row| row["value"].clone()).collect::<Vec<_>>();
     assert_eq!(
         values(&rows(cluster, 0, &["kv", "mget", a, b, c, "none"])),
         ["x".into(), "y".into(), "z".into(), Value::Null]
     );
-    assert!(said(cluster, 0, &["kv", "mget", a, "none"]).0.contains("(none)"));
-    assert!(said(cluster, 2, &["kv", "mput", a, "x", b]).1.contains("the last key has no value"));
+    assert!(stdout_and_stderr(cluster, 0, &["kv", "mget", a, "none"]).0.contains("(none)"));
+    assert!(stdout_and_stderr(cluster, 2, &["kv", "mput", a, "x", b]).1.contains("the last key has no value"));
     let swapped = rows(cluster, 0, &["kv", "swap", a, b]);
     assert_eq!((&swapped[0]["left"], &swapped[0]["right"]), (&"y".into(), &"x".into()), "{swapped:?}");
     assert_eq!(values(&rows(cluster, 0, &["kv", "mget", a, b, c])), ["y", "x", "z"]);
-    assert!(said(cluster, 2, &["kv", "swap", a, a]).1.contains("swapped"));
+    assert!(stdout_and_stderr(cluster, 2, &["kv", "swap", a, a]).1.contains("swapped"));
     shows_keys(cluster, a);
     let log = rows(cluster, 0, &["log", "n1", "--limit", "100000"]);
     let sets = log.iter().filter(|row| row["key"] == a).map(|row| row["value"].clone()).collect::<Vec<_>>();
     assert!(sets.ends_with(&["x".into(), "y".into()]), "what the transactions have set: {sets:?}");
-    let table = said(cluster, 0, &["log", "n1"]).0;
+    let table = stdout_and_stderr(cluster, 0, &["log", "n1"]).0;
     assert!(table.contains(&format!(", Update, {a}, y>")), "{table}");
 }
 
-fn lookups(cluster: &Rig, key: &str) {
+fn lookups(cluster: &TestCluster, key: &str) {
     rows(cluster, 0, &["kv", "put", key, "v", "--id", "b1"]);
     assert_eq!(rows(cluster, 0, &["txn", "show", "--id", "b1", "--key", key])[0]["outcome"], "committed");
     assert_eq!(rows(cluster, 1, &["txn", "show", "--id", "b2", "--key", key])[0]["outcome"], "not_found");
     assert_eq!(rows(cluster, 0, &["txn", "cancel", "--id", "b2", "--key", key])[0]["code"], "cancelled");
     assert_eq!(rows(cluster, 1, &["kv", "put", key, "w", "--id", "b2"])[0]["code"], "cancelled");
-    assert_eq!(said(cluster, 0, &["kv", "get", key]).0, "v\n");
+    assert_eq!(stdout_and_stderr(cluster, 0, &["kv", "get", key]).0, "v\n");
 }
 
 #[test]
 fn an_unknown_write_prints_the_command_that_gets_a_final_answer() {
-    let mut cluster = Rig::by_range("an_unknown_write_prints_the_command_that_gets_a_final_answer");
+    let mut cluster = TestCluster::by_range("an_unknown_write_prints_the_command_that_gets_a_final_answer");
     let keys: Vec<String> = [1, 2].map(|group| key_of(&cluster, GroupId(group), "k")).into();
     for node in cluster.members(GroupId(2)) {
-        cluster.cluster.kill(node).unwrap();
+        cluster.local.kill(node).unwrap();
     }
     let output = cluster.cli(&["kv", "mput", &keys[0], "x", &keys[1], "y", "--id", "a1", "--timeout", "1s"]);
     let out = text(&output.stdout);
@@ -207,35 +211,35 @@ fn an_unknown_write_prints_the_command_that_gets_a_final_answer() {
 
 #[test]
 fn the_sample_transactions_of_keys_commit_once() {
-    let cluster = Rig::small("the_sample_transactions_of_keys_commit_once");
+    let cluster = TestCluster::small("the_sample_transactions_of_keys_commit_once");
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/transactions/keys.jsonl");
     let run = |status, run_id| rows(&cluster, status, &["txn", "run", sample, "--run-id", run_id]);
     assert_eq!(run(0, "first").len(), 2);
     assert!(run(0, "first").iter().all(|row| row["replayed"] == true));
     assert!(run(1, "second").iter().all(|row| row["code"] == "condition"));
     for (key, value) in [("stock/apple", "4\n"), ("journal", "restocked;\n"), ("sales", "1\n")] {
-        assert_eq!(said(&cluster, 0, &["kv", "get", key]).0, value);
+        assert_eq!(stdout_and_stderr(&cluster, 0, &["kv", "get", key]).0, value);
     }
-    cluster.expect(2, "txn run old.txn", "cannot be written in TOML");
-    cluster.expect(2, "txn run missing.json", "missing.json: No such file");
+    cluster.assert_cli(2, "txn run old.txn", "cannot be written in TOML");
+    cluster.assert_cli(2, "txn run missing.json", "missing.json: No such file");
 }
 
 #[test]
 fn several_keys_change_together_under_conditions_at_every_level() {
-    let cluster = Rig::start("conditional-keys", &configuration(2, &[&[1], &[2]]));
+    let cluster = TestCluster::start("conditional-keys", &configuration(2, &[&[1], &[2]]));
     for level in ["linearizable", "all", "session", "any"] {
         let a = key_of(&cluster, GroupId(1), level);
         // The level `any` works only within one group.
         let b = if level == "any" { format!("{a}/b") } else { key_of(&cluster, GroupId(2), level) };
-        let values = || cluster.says(0, &format!("kv get {a}")) + &cluster.says(0, &format!("kv get {b}"));
-        cluster.says(0, &format!("kv mput {a} 1 {b} 2 --if-absent {a} --if-absent {b}"));
+        let values = || cluster.run_cli(0, &format!("kv get {a}")) + &cluster.run_cli(0, &format!("kv get {b}"));
+        cluster.run_cli(0, &format!("kv mput {a} 1 {b} 2 --if-absent {a} --if-absent {b}"));
         // At the level `any`, a write may be acknowledged before it has an outcome.
         let deciding = if level == "any" { "linearizable" } else { level };
         for unmet in [format!("--if {b} 1"), format!("--if-absent {b}")] {
-            cluster.expect(1, &format!("kv mput {a} 0 {b} 0 --if {a} 1 {unmet} --level {deciding}"), "condition");
+            cluster.assert_cli(1, &format!("kv mput {a} 0 {b} 0 --if {a} 1 {unmet} --level {deciding}"), "condition");
         }
         assert_eq!(values(), "1\n2\n");
-        cluster.says(0, &format!("kv mput --if {a} 31 --if {b} 32 {a} 33 {b} 34 --hex --level {level}"));
-        until("both keys have changed", || values() == "3\n4\n");
+        cluster.run_cli(0, &format!("kv mput --if {a} 31 --if {b} 32 {a} 33 {b} 34 --hex --level {level}"));
+        wait_until("both keys have changed", || values() == "3\n4\n");
     }
 }

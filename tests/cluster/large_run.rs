@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::rng::Rng;
 use serde_json::{Value, json};
 
-use crate::support::{Scratch, drachma, seed, text};
+use crate::support::{ScratchDir, drachma, seed, text};
 
 // The cluster of `run --embedded`: three groups of three nodes, whose accounts are divided by range.
 const GROUPS: [u64; 3] = [1, 2, 3];
@@ -196,7 +196,7 @@ fn a_drawn_run_of_ten_sets_gives_what_a_sequential_model_predicts() {
     for outcome in ["committed", "rejected", "ok", "unavailable"] {
         assert!(model.expected.iter().any(|row| row["outcome"] == outcome), "no row is {outcome}");
     }
-    let scratch = Scratch::new("large-run");
+    let scratch = ScratchDir::new("large-run");
     let file = scratch.file("run.csv", &model.file);
     let expected = scratch.file("expected.json", &Value::from(model.expected).to_string());
     // The deadline allows for an election on a busy machine.

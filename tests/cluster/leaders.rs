@@ -7,29 +7,29 @@ use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Transfer;
 
-use crate::support::load::{Answered, Load, Plan, longest_gap, outcomes};
-use crate::support::{Rig, setting, text, time_limit};
+use crate::support::load::{Load, LoadPlan, TransferSample, longest_gap, outcomes};
+use crate::support::{TestCluster, env_number, text, time_limit};
 
 /// Sufficient for every transfer on an idle machine, and the default of the configuration.
 const DEADLINE: Duration = Duration::from_secs(2);
 
 #[test]
 fn killing_leaders_under_load_loses_nothing() {
-    let mut cluster = Rig::by_range("killing_leaders_under_load_loses_nothing");
+    let mut cluster = TestCluster::by_range("killing_leaders_under_load_loses_nothing");
     let groups = cluster.groups();
     let mut sent = Vec::new();
-    for round in 0..setting("DRACHMA_ROUNDS", 5) {
+    for round in 0..env_number("DRACHMA_ROUNDS", 5) {
         let group = groups[round as usize % groups.len()];
-        let load = Load::start(&mut cluster, Plan::default());
+        let load = Load::start(&mut cluster, LoadPlan::default());
         load.wait_committed(100 + cluster.rng.below(200) as usize);
         let killed = cluster.await_leader(group, None);
-        cluster.cluster.kill(killed).unwrap();
+        cluster.local.kill(killed).unwrap();
         let next = cluster.await_leader(group, Some(killed));
         load.wait_committed(200);
         cluster.start_node(killed);
         let answers = load.stop();
-        let map = cluster.cluster.settings().shard_map();
-        let touches = |answered: &&Answered| {
+        let map = cluster.local.settings().shard_map();
+        let touches = |answered: &&TransferSample| {
             let Transfer { debit, credit, .. } = answered.transfer;
             [debit, credit].iter().any(|account| map.owner_of(*account) == Some(group))
         };
@@ -45,9 +45,9 @@ fn killing_leaders_under_load_loses_nothing() {
 fn a_leader_that_is_moved_under_load_fails_no_request() {
     // With the default timeout, one stall of a busy machine deposes the leader that the test has just chosen.
     let settings = Settings::by_range().to_toml().replace("leader_timeout = \"250ms\"", "leader_timeout = \"1s\"");
-    let mut cluster = Rig::start("a_leader_that_is_moved_under_load_fails_no_request", &settings);
-    let load = Load::start(&mut cluster, Plan { deadline: time_limit(DEADLINE), ..Plan::default() });
-    for round in 0..setting("DRACHMA_ROUNDS", 9) {
+    let mut cluster = TestCluster::start("a_leader_that_is_moved_under_load_fails_no_request", &settings);
+    let load = Load::start(&mut cluster, LoadPlan { deadline: time_limit(DEADLINE), ..LoadPlan::default() });
+    for round in 0..env_number("DRACHMA_ROUNDS", 9) {
         load.wait_committed(100);
         move_leader(&mut cluster, round);
     }
@@ -59,15 +59,16 @@ fn a_leader_that_is_moved_under_load_fails_no_request() {
 
 #[test]
 fn a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request() {
-    let mut cluster = Rig::by_range("a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request");
-    let load = Load::start(&mut cluster, Plan { deadline: time_limit(DEADLINE), ..Plan::default() });
+    let mut cluster =
+        TestCluster::by_range("a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request");
+    let load = Load::start(&mut cluster, LoadPlan { deadline: time_limit(DEADLINE), ..LoadPlan::default() });
     let mut stopped = Vec::new();
     for group in cluster.groups() {
         load.wait_committed(200);
         let leader = cluster.await_leader(group, None);
-        cluster.cluster.stop(&[leader]).unwrap();
+        cluster.local.stop(&[leader]).unwrap();
         stopped.push(leader);
-        let log = std::fs::read_to_string(cluster.cluster.data().join(format!("{leader}.log"))).unwrap();
+        let log = std::fs::read_to_string(cluster.local.data().join(format!("{leader}.log"))).unwrap();
         assert!(log.contains("leader_transferred"), "{leader} stopped without a leader transfer:\n{log}");
         let next = cluster.await_leader(group, Some(leader));
         println!("{group}: {leader} was stopped, {next} leads");
@@ -82,7 +83,7 @@ fn a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request(
 }
 
 /// Transfers the leadership of one of the groups to the next node, with the command line.
-fn move_leader(cluster: &mut Rig, round: u64) -> (GroupId, NodeId, NodeId) {
+fn move_leader(cluster: &mut TestCluster, round: u64) -> (GroupId, NodeId, NodeId) {
     let groups = cluster.groups();
     let group = groups[round as usize % groups.len()];
     let leader = cluster.await_leader(group, None);
@@ -97,6 +98,6 @@ fn move_leader(cluster: &mut Rig, round: u64) -> (GroupId, NodeId, NodeId) {
 }
 
 /// The transfers without a final response.
-fn failed(answers: &[Answered]) -> Vec<(Transfer, Status)> {
+fn failed(answers: &[TransferSample]) -> Vec<(Transfer, Status)> {
     outcomes(answers).into_iter().filter(|(_, status)| !status.is_final()).collect()
 }

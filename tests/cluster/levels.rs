@@ -8,47 +8,47 @@ use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId, Slot, TxnId};
 use drachma_protocol::model::{Reason, Reply};
 use rustix::process::{Signal, kill_process};
 
-use crate::support::{PATIENCE, Rig, text, time_limit, transfer, until};
+use crate::support::{TIMEOUT, TestCluster, text, time_limit, transfer, wait_until};
 
 const GROUP: GroupId = GroupId(1);
 /// Number of attempts: a leader without a majority accepts writes at level `any` only for a short time.
 const TRIES: usize = 20;
 
 /// A client that contacts this node first.
-fn near(cluster: &Rig, node: NodeId) -> Client {
-    let settings = cluster.cluster.settings();
+fn near(cluster: &TestCluster, node: NodeId) -> Client {
+    let settings = cluster.local.settings();
     // And one of another group, in case the first does not respond.
     let other = cluster.members(GroupId(2))[0];
     let endpoints = [other, node].map(|node| settings.node_address(node).unwrap().to_owned()).to_vec();
-    let options = Options { endpoints, ..cluster.cluster.client_options(Some(PATIENCE)) };
+    let options = Options { endpoints, ..cluster.local.client_options(Some(TIMEOUT)) };
     cluster.block_on(Client::connect(options)).unwrap()
 }
 
-fn followers(cluster: &mut Rig) -> (NodeId, Vec<NodeId>) {
+fn followers(cluster: &mut TestCluster) -> (NodeId, Vec<NodeId>) {
     let leader = cluster.await_leader(GROUP, None);
     (leader, cluster.members(GROUP).into_iter().filter(|node| *node != leader).collect())
 }
 
 #[test]
 fn a_write_that_was_accepted_at_level_any_is_lost_in_a_failover() {
-    let mut cluster = Rig::by_range("a_write_that_was_accepted_at_level_any_is_lost_in_a_failover");
+    let mut cluster = TestCluster::by_range("a_write_that_was_accepted_at_level_any_is_lost_in_a_failover");
     let mut sent = Vec::new();
     let lost = (0..TRIES).find_map(|_| {
         let moving = transfer(cluster.rng.next_u128(), 1, 2, 1);
         sent.push((moving, cluster.block_on(cluster.client.transfer(moving, None)).status));
         let (leader, others) = followers(&mut cluster);
         for node in others.iter() {
-            cluster.cluster.kill(*node).unwrap();
+            cluster.local.kill(*node).unwrap();
         }
         let moving = transfer(cluster.rng.next_u128(), 1, 2, 1);
         let session = cluster.client.session();
         let done = cluster.block_on(session.transfer(moving, Level::Any, Some(Duration::from_millis(200)))).unwrap();
-        cluster.cluster.kill(leader).unwrap();
+        cluster.local.kill(leader).unwrap();
         for node in others.iter() {
-            cluster.cluster.start(*node).unwrap();
+            cluster.local.start(*node).unwrap();
         }
         for node in &others {
-            cluster.runtime.block_on(cluster.cluster.wait_ready(*node, PATIENCE)).unwrap();
+            cluster.runtime.block_on(cluster.local.wait_ready(*node, TIMEOUT)).unwrap();
         }
         let next = cluster.await_leader(GROUP, Some(leader));
         println!("{leader} said {:?}; {next} leads", done.answer.status);
@@ -63,7 +63,7 @@ fn a_write_that_was_accepted_at_level_any_is_lost_in_a_failover() {
 
 #[test]
 fn level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups() {
-    let cluster = Rig::by_range("level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups");
+    let cluster = TestCluster::by_range("level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups");
     let done = cluster.cli(&["transfer", "1", "2", "1", "--id", "a1", "--level", "ANY", "--output", "json"]);
     assert_eq!(done.status.code(), Some(0), "{done:?}");
     assert!(text(&done.stdout).contains("\"outcome\":\"accepted\""), "{done:?}");
@@ -80,9 +80,9 @@ fn level_any_says_beforehand_what_it_does_and_is_not_to_be_had_over_groups() {
 
 #[test]
 fn level_all_with_a_replica_down_is_committed_and_not_met() {
-    let mut cluster = Rig::by_range("level_all_with_a_replica_down_is_committed_and_not_met");
+    let mut cluster = TestCluster::by_range("level_all_with_a_replica_down_is_committed_and_not_met");
     let short = Duration::from_secs(3);
-    let all = |cluster: &Rig, arguments: &[&str], timeout: Duration| {
+    let all = |cluster: &TestCluster, arguments: &[&str], timeout: Duration| {
         let timeout = format!("{}s", timeout.as_secs());
         let done = cluster.cli(&[arguments, &["--level", "all", "--output", "json", "--timeout", &timeout]].concat());
         (done.status.code(), text(&done.stdout))
@@ -95,7 +95,7 @@ fn level_all_with_a_replica_down_is_committed_and_not_met() {
     let (code, out) = all(&cluster, &["balance", "1"], time_limit(short));
     assert_eq!((code, out.contains("\"balance\":\"8\"")), (Some(0), true), "{out}");
     let (_, others) = followers(&mut cluster);
-    cluster.cluster.kill(others[0]).unwrap();
+    cluster.local.kill(others[0]).unwrap();
     for (credit, id) in [("2", "b3"), ("3001", "b4")] {
         let (code, out) = all(&cluster, &["transfer", "1", credit, "1", "--id", id], short);
         assert_eq!(code, Some(3), "{out}");
@@ -110,16 +110,16 @@ fn level_all_with_a_replica_down_is_committed_and_not_met() {
 
 #[test]
 fn a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on() {
-    let mut cluster = Rig::by_range("a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on");
+    let mut cluster = TestCluster::by_range("a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on");
     let mut sent = Vec::new();
     let (_, others) = followers(&mut cluster);
     let slow = others[0];
     let reader = near(&cluster, slow).session();
-    let balance = |cluster: &Rig, level| {
+    let balance = |cluster: &TestCluster, level| {
         let (account, read) = cluster.block_on(reader.read(AccountId(2), level, None)).unwrap();
         (account.unwrap().balance().magnitude, read)
     };
-    let pay = |cluster: &mut Rig, sent: &mut Vec<_>, credit| {
+    let pay = |cluster: &mut TestCluster, sent: &mut Vec<_>, credit| {
         // Each from a different account, so that none runs out of money.
         let moving = transfer(cluster.rng.next_u128(), 100 + sent.len() as u128, credit, 1);
         let done = cluster.block_on(reader.transfer(moving, Level::Session, None)).unwrap();
@@ -160,14 +160,15 @@ fn a_session_that_reads_through_a_follower_that_lags_waits_or_moves_on() {
 
 #[test]
 fn a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds() {
-    let mut cluster = Rig::by_range("a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds");
+    let mut cluster =
+        TestCluster::by_range("a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds");
     let (leader, others) = followers(&mut cluster);
     let alone = others[0];
     let other = others[1];
     let reader = near(&cluster, alone).session();
-    let read = |cluster: &Rig| cluster.block_on(reader.read(AccountId(5), Level::Any, Some(PATIENCE))).unwrap();
+    let read = |cluster: &TestCluster| cluster.block_on(reader.read(AccountId(5), Level::Any, Some(TIMEOUT))).unwrap();
     let is_fresh = || read(&cluster).1.age.is_some_and(|age| age < Duration::from_secs(2));
-    until("the follower has heard from the new leader", is_fresh);
+    wait_until("the follower has heard from the new leader", is_fresh);
     let processes = [leader, other].map(|node| cluster.process(node));
     for process in processes.iter() {
         kill_process(*process, Signal::STOP).unwrap();
@@ -184,13 +185,13 @@ fn a_follower_that_was_cut_off_for_three_seconds_says_at_least_three_seconds() {
     println!("after {least:?}: {age:?}");
     assert!(age >= least && matches!(old.replies[..], [Reply::Account(_)]), "{old:?}");
     assert_eq!(account.unwrap().balance().magnitude, 10);
-    until("its state is up to date again", is_fresh);
+    wait_until("its state is up to date again", is_fresh);
 }
 
 #[test]
 fn a_session_is_kept_in_a_file_and_is_its_own_clusters() {
-    let cluster = Rig::by_range("a_session_is_kept_in_a_file_and_is_its_own_clusters");
-    let file = cluster.cluster.data().join("session");
+    let cluster = TestCluster::by_range("a_session_is_kept_in_a_file_and_is_its_own_clusters");
+    let file = cluster.local.data().join("session");
     let path = file.display().to_string();
     let paid = cluster.cli(&["transfer", "1", "3001", "4", "--session", &path]);
     assert_eq!(paid.status.code(), Some(0), "{paid:?}");
@@ -203,9 +204,9 @@ fn a_session_is_kept_in_a_file_and_is_its_own_clusters() {
     let got = cluster.cli(&["kv", "get", "a/1", "--session", &path, "--level", "ryw"]);
     assert_eq!(text(&got.stdout).trim(), "x", "{got:?}");
     let token: SessionToken = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
-    assert_eq!(token.cluster(), cluster.cluster.settings().cluster_id());
+    assert_eq!(token.cluster(), cluster.local.settings().cluster_id());
     let mut other = SessionToken::new(ClusterId(7));
-    other.see(GROUP, Slot(1));
+    other.observe(GROUP, Slot(1));
     for (content, says) in [(other.to_string(), "another cluster"), ("hello".to_owned(), "no session token")] {
         std::fs::write(&file, &content).unwrap();
         let refused = cluster.cli(&["balance", "1", "--session", &path]);

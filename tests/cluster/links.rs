@@ -7,15 +7,17 @@ use drachma_client::{Client, Options, Status};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::{Call, MapCall};
 use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
-use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::hello::ConnectionRefusal;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::wire::codec::to_vec;
-use drachma_protocol::wire::frame::Kind;
+use drachma_protocol::wire::frame::FrameKind;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::support::tls::TLS;
-use crate::support::{Heard, Line, PATIENCE, Rig, command, configuration, raw_frame, skip, transfer, until};
+use crate::support::{
+    RawConnection, Received, TIMEOUT, TestCluster, command, configuration, raw_frame, skip, transfer, wait_until,
+};
 
 const CHAOS: &str = "[chaos]\nallowed = true\n";
 const N1: NodeId = NodeId(1);
@@ -23,7 +25,7 @@ const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
 /// Replaces the faults of a node's links.
-fn inject(cluster: &Rig, node: NodeId, links: impl IntoIterator<Item = LinkFaults>) {
+fn inject(cluster: &TestCluster, node: NodeId, links: impl IntoIterator<Item = LinkFaults>) {
     cluster.ask(
         node,
         0,
@@ -38,7 +40,7 @@ fn silent(to: NodeId) -> LinkFaults {
 
 #[test]
 fn transfers_and_moves_go_around_a_broken_link_between_leaders() {
-    let mut cluster = Rig::start("relays", &(configuration(6, &[&[1, 2, 3], &[4, 5, 6]]) + CHAOS));
+    let mut cluster = TestCluster::start("relays", &(configuration(6, &[&[1, 2, 3], &[4, 5, 6]]) + CHAOS));
     for (round, (is_there_broken, is_back_broken)) in (1..).zip([(true, false), (false, true), (true, true)]) {
         let first = cluster.leader(1);
         let second = cluster.leader(2);
@@ -47,52 +49,52 @@ fn transfers_and_moves_go_around_a_broken_link_between_leaders() {
         cluster.assert_serves(round);
     }
     // The placer's calls take no relay, so it must be at neither end of the broken link.
-    let voters = cluster.cluster.settings().cluster_map().placement_group().unwrap().voters.clone();
+    let voters = cluster.local.settings().cluster_map().placement_group().unwrap().voters.clone();
     let ends = [cluster.leader(1), cluster.leader(2)];
     let placer = voters.iter().find(|node| !ends.contains(node)).unwrap().to_string();
-    until("the placer has moved", || cluster.cli(&["leader", "move", "g0", &placer]).status.success());
+    wait_until("the placer has moved", || cluster.cli(&["leader", "move", "g0", &placer]).status.success());
     let moved = cluster.cli(&["shard", "move", "s0", "g2", "--timeout", "30s"]);
     assert!(moved.status.success(), "{moved:?}");
     for node in cluster.nodes() {
         inject(&cluster, node, []);
     }
     cluster.assert_serves(4);
-    cluster.settled();
+    cluster.quiescent_state();
 }
 
-fn ask_for_tunnel(mut line: Line, node: NodeId) -> Line {
-    line.say(&raw_frame(Kind::Tunnel as u16, 0, &to_vec(&node)));
+fn ask_for_tunnel(mut line: RawConnection, node: NodeId) -> RawConnection {
+    line.send_bytes(&raw_frame(FrameKind::Tunnel as u16, 0, &to_vec(&node)));
     line
 }
 
 #[test]
 fn a_tunnel_needs_a_certificate_and_leads_only_to_another_node() {
     let mut cluster =
-        Rig::start("tunnels", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + "[tls]\nmode = \"both\"\n"));
+        TestCluster::start("tunnels", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + "[tls]\nmode = \"both\"\n"));
     cluster.add_users(&["gone --role reader"]);
-    let mut plain = Line::open(&cluster.address(N1));
+    let mut plain = RawConnection::open(&cluster.address(N1));
     plain.hello();
-    assert_eq!(ask_for_tunnel(plain, N2).refusal(), Refusal::Stranger);
-    cluster.cluster.kill(N3).unwrap();
+    assert_eq!(ask_for_tunnel(plain, N2).refusal(), ConnectionRefusal::Stranger);
+    cluster.local.kill(N3).unwrap();
     for node in [N1, N3, NodeId(9)] {
-        assert_eq!(ask_for_tunnel(cluster.caller(N1), node).refusal(), Refusal::Unreachable, "{node}");
+        assert_eq!(ask_for_tunnel(cluster.raw_client(N1), node).refusal(), ConnectionRefusal::Unreachable, "{node}");
     }
-    let mut used = cluster.caller(N1);
-    used.answer(0, Call::Map(MapCall::default()));
-    assert_eq!(ask_for_tunnel(used, N2).refusal(), Refusal::Malformed);
+    let mut used = cluster.raw_client(N1);
+    used.call(0, Call::Map(MapCall::default()));
+    assert_eq!(ask_for_tunnel(used, N2).refusal(), ConnectionRefusal::Malformed);
 
-    let mut tunnel = ask_for_tunnel(cluster.caller_as("gone", N1), N2);
-    assert!(matches!(tunnel.hear(), Heard::Tunnel));
+    let mut tunnel = ask_for_tunnel(cluster.raw_client_as("gone", N1), N2);
+    assert!(matches!(tunnel.receive(), Received::Tunnel));
     // Without a certificate inside, so that only n1 knows the user.
     tunnel.hello();
     let apply = cluster.edited_access(|text| text.replace("gone", "other"));
     let applied = cluster.spawn(&format!("{apply} --timeout 10s")).wait_with_output().unwrap();
     assert!(String::from_utf8_lossy(&applied.stderr).contains("n3: no response"), "{applied:?}");
-    assert!(matches!(tunnel.hear(), Heard::Closed), "a removed user loses the tunnel");
+    assert!(matches!(tunnel.receive(), Received::Closed), "a removed user loses the tunnel");
 }
 
 /// A network of its own, in which one port is forwarded to the cluster. The test runs there a second time.
-struct Outside {
+struct NetworkNamespace {
     /// The test cluster's directory.
     directory: PathBuf,
     /// The port. It is n1's address, although it leads elsewhere.
@@ -101,12 +103,12 @@ struct Outside {
     runtime: tokio::runtime::Runtime,
 }
 
-impl Outside {
+impl NetworkNamespace {
     const VARIABLE: &str = "DRACHMA_TEST_OUTSIDE";
 
     /// Runs `test` outside, with the port forwarded to these nodes in turn. Returns false if the system does not allow
     /// that.
-    fn run(cluster: &Rig, test: &str, user: &str, nodes: &[NodeId]) -> bool {
+    fn run(cluster: &TestCluster, test: &str, user: &str, nodes: &[NodeId]) -> bool {
         let unshare = || {
             let mut command = Command::new("unshare");
             command.args(["-rn", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]);
@@ -142,7 +144,7 @@ impl Outside {
     }
 
     /// Opens the port, if this is the second run.
-    fn here() -> Option<Outside> {
+    fn here() -> Option<NetworkNamespace> {
         let reported = std::env::var(Self::VARIABLE).ok()?;
         let [directory, endpoint, identity] = reported.lines().collect::<Vec<_>>()[..] else { panic!("{reported}") };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -156,7 +158,12 @@ impl Outside {
                 tokio::spawn(async move { copy_bidirectional(&mut client, &mut node).await });
             }
         });
-        Some(Outside { directory: directory.into(), endpoint: endpoint.into(), identity: identity.into(), runtime })
+        Some(NetworkNamespace {
+            directory: directory.into(),
+            endpoint: endpoint.into(),
+            identity: identity.into(),
+            runtime,
+        })
     }
 
     /// Runs a command; returns whether it succeeded, and its output.
@@ -169,18 +176,18 @@ impl Outside {
 
 #[test]
 fn a_client_with_one_forwarded_port_is_served() {
-    let Some(outside) = Outside::here() else {
-        let mut cluster = Rig::start("forwarded", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
+    let Some(outside) = NetworkNamespace::here() else {
+        let mut cluster = TestCluster::start("forwarded", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
         cluster.add_users(&["payments --role poster --ledgers 1 --names all"]);
         // n4 has no replica, so every request takes a tunnel.
-        if Outside::run(&cluster, "a_client_with_one_forwarded_port_is_served", "payments", &[NodeId(4)]) {
-            assert!(cluster.count(NodeId(4), "tunnel_bytes") > 100_000);
+        if NetworkNamespace::run(&cluster, "a_client_with_one_forwarded_port_is_served", "payments", &[NodeId(4)]) {
+            assert!(cluster.counter(NodeId(4), "tunnel_bytes") > 100_000);
             cluster.assert_unharmed();
         }
         return;
     };
     outside.runtime.block_on(async {
-        let options = Options { deadline: Some(PATIENCE), ..Options::from(outside.endpoint.as_str()) };
+        let options = Options { deadline: Some(TIMEOUT), ..Options::from(outside.endpoint.as_str()) };
         let client = Client::connect(options.with_identity(&outside.identity)).await.unwrap();
         assert_eq!(client.transfer(transfer(1, 1, 1001, 1), None).await.status, Status::Committed);
         let foreign = drachma_client::Transfer { ledger: 2, ..transfer(2, 1, 2, 1) };
@@ -189,36 +196,41 @@ fn a_client_with_one_forwarded_port_is_served() {
         let back_and_forth = |id: u128| transfer(id << 100, 10 + id % 2, 11 - id % 2, 1);
         let answers = client.transfers(&(2..6_000).map(back_and_forth).collect::<Vec<_>>(), None).await;
         assert!(answers.iter().all(|answer| answer.status.is_final()));
-        assert!(client.leader(GroupId(1), PATIENCE).await.is_none(), "the user is no operator, as a node would be");
+        assert!(client.leader(GroupId(1), TIMEOUT).await.is_none(), "the user is no operator, as a node would be");
     });
 }
 
 #[test]
 fn an_operator_behind_a_load_balancer_reaches_every_node() {
-    let Some(outside) = Outside::here() else {
-        let cluster = Rig::secure("balanced", &[]);
-        Outside::run(&cluster, "an_operator_behind_a_load_balancer_reaches_every_node", "owner", &[N1, N2, N3]);
+    let Some(outside) = NetworkNamespace::here() else {
+        let cluster = TestCluster::secure("balanced", &[]);
+        NetworkNamespace::run(
+            &cluster,
+            "an_operator_behind_a_load_balancer_reaches_every_node",
+            "owner",
+            &[N1, N2, N3],
+        );
         return;
     };
     for line in ["transfer 1 1001 1 --id 1", "leader move g1 n3", "leader move g1 n2", "node ping"] {
-        until(line, || outside.cli(line).0);
+        wait_until(line, || outside.cli(line).0);
     }
 }
 
 #[test]
 fn a_node_that_only_the_others_reach_is_not_called_down() {
-    let Some(outside) = Outside::here() else {
-        let cluster = Rig::start("unreachable", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + CHAOS));
+    let Some(outside) = NetworkNamespace::here() else {
+        let cluster = TestCluster::start("unreachable", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + CHAOS));
         // Only n1 and n2 can tell, by following n3.
         for group in ["g1", "g2"] {
-            until("the leader moves", || cluster.cli(&["leader", "move", group, "n3"]).status.success());
+            wait_until("the leader moves", || cluster.cli(&["leader", "move", group, "n3"]).status.success());
         }
         inject(&cluster, NodeId(4), [LinkFaults { to: N3, cut: true, ..LinkFaults::default() }]);
-        Outside::run(&cluster, "a_node_that_only_the_others_reach_is_not_called_down", "owner", &[NodeId(4)]);
+        NetworkNamespace::run(&cluster, "a_node_that_only_the_others_reach_is_not_called_down", "owner", &[NodeId(4)]);
         return;
     };
     let check = |line: &str| {
-        until(line, || {
+        wait_until(line, || {
             let (_, output) = outside.cli(line);
             let rows = || output.lines().filter(|row| row.contains("n3"));
             rows().any(|row| row.contains("unreachable from here")) && !rows().any(|row| row.contains("down"))

@@ -1,15 +1,15 @@
 //! Lists on the command line: cursors and conditions.
 
-use drachma_client::{AccountId, Filter, ListOf, Operation, Status, Transaction, Transfer};
+use drachma_client::{AccountId, ListFilter, ListOf, Operation, Status, Transaction, Transfer};
 use drachma_protocol::ids::TransferId;
 use serde_json::Value;
 
 use crate::support::raw::with_code;
-use crate::support::{PATIENCE, Rig, transfer};
+use crate::support::{TIMEOUT, TestCluster, transfer};
 
 /// A page of a list: one column, and the cursor.
-fn page(cluster: &Rig, line: &str, column: &str) -> (Vec<String>, Option<String>) {
-    let output = cluster.says(0, &format!("{line} --output json"));
+fn page(cluster: &TestCluster, line: &str, column: &str) -> (Vec<String>, Option<String>) {
+    let output = cluster.run_cli(0, &format!("{line} --output json"));
     let rows: Vec<Value> = output.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     // A statement is one object.
     let items = rows.first().and_then(|row| row["data"].as_array()).unwrap_or(&rows);
@@ -19,7 +19,7 @@ fn page(cluster: &Rig, line: &str, column: &str) -> (Vec<String>, Option<String>
 
 /// Checks that the pages of a list together are the list, which has `count` rows.
 #[track_caller]
-fn check_pages(cluster: &Rig, line: &str, column: &str, count: usize) {
+fn check_pages(cluster: &TestCluster, line: &str, column: &str, count: usize) {
     let (all, none) = page(cluster, &format!("{line} --limit 100000"), column);
     assert_eq!((all.len(), none), (count, None), "{line}");
     let line = format!("{line} --limit {}", count / 3 + 1);
@@ -34,27 +34,27 @@ fn check_pages(cluster: &Rig, line: &str, column: &str, count: usize) {
 
 #[test]
 fn every_list_has_a_cursor_and_conditions_combine() {
-    let cluster = Rig::by_range("every_list_has_a_cursor_and_conditions_combine");
+    let cluster = TestCluster::by_range("every_list_has_a_cursor_and_conditions_combine");
     // Twice 600 transfers of one moment, more than one request returns, from two groups to a third.
     for first in [1, 3001] {
         let marked = |id| Transfer { code: 9, user_data_32: 1 + id as u32 % 2, ..transfer(id, id, 6001, 1) };
         let operations = (first..first + 600).map(marked).map(Operation::Transfer).collect();
         let transaction = Transaction::new(TransferId(10_000), Vec::new(), operations);
-        assert_eq!(cluster.block_on(cluster.client.transact(&transaction, Some(PATIENCE))).status, Status::Committed);
+        assert_eq!(cluster.block_on(cluster.client.transact(&transaction, Some(TIMEOUT))).status, Status::Committed);
     }
     for (filter, count) in [
         (with_code(9), 1200),
-        (Filter { user_data_32: 2, ledger: Some(1), ..with_code(9) }, 600),
-        (Filter { ledger: Some(2), ..with_code(9) }, 0),
+        (ListFilter { user_data_32: 2, ledger: Some(1), ..with_code(9) }, 600),
+        (ListFilter { ledger: Some(2), ..with_code(9) }, 0),
     ] {
         assert_eq!(cluster.count_posted(filter), count, "{filter:?}");
     }
-    let filter = Filter { account: Some(AccountId(6001)), user_data_32: 1, ..Filter::default() };
+    let filter = ListFilter { account: Some(AccountId(6001)), user_data_32: 1, ..ListFilter::default() };
     assert_eq!(cluster.pages_of(ListOf::Matching(filter)).iter().map(|page| page.rows.len()).sum::<usize>(), 600);
 
-    cluster.says(0, "ledger define one --number 1 --scale 0");
+    cluster.run_cli(0, "ledger define one --number 1 --scale 0");
     for number in 1..=5 {
-        cluster.says(0, &format!("pay ~9000 ~2 1 --ledger one --hold forever --name hold-{number}"));
+        cluster.run_cli(0, &format!("pay ~9000 ~2 1 --ledger one --hold forever --name hold-{number}"));
     }
     let statement = "account statement ~6001 --ledger one";
     for (line, column, count) in [
@@ -72,11 +72,15 @@ fn every_list_has_a_cursor_and_conditions_combine() {
 
     let (first, cursor) = page(&cluster, &format!("{statement} --limit 100"), "balance");
     let cursor = cursor.unwrap();
-    cluster.says(0, "account move 6001 g1");
+    cluster.run_cli(0, "account move 6001 g1");
     let (rest, _) = page(&cluster, &format!("{statement} --limit 2000 --from {cursor}"), "balance");
     assert_eq!([first, rest].concat(), page(&cluster, &format!("{statement} --limit 2000"), "balance").0);
-    cluster.expect(2, &format!("account statement ~1 --ledger one --from {cursor}"), "cursor");
+    cluster.assert_cli(2, &format!("account statement ~1 --ledger one --from {cursor}"), "cursor");
     for list in ["statement", "holds"] {
-        cluster.expect(2, &format!("account {list} ~2 --ledger one --from ?"), "--from is not a cursor of this list");
+        cluster.assert_cli(
+            2,
+            &format!("account {list} ~2 --ledger one --from ?"),
+            "--from is not a cursor of this list",
+        );
     }
 }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use drachma_client::Status;
 use drachma_protocol::ids::{AccountId, NodeId, TransferId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
-use drachma_protocol::model::{Key, NewAccount, Operation, Pend, Put, Reason, Transaction, Value, VoidPending};
+use drachma_protocol::model::{Key, NewAccount, Operation, PlaceHold, Put, Reason, ReleaseHold, Transaction, Value};
 
-use crate::support::{BINARY, PATIENCE, Rig, Scratch, skip, text, transfer};
+use crate::support::{BINARY, ScratchDir, TIMEOUT, TestCluster, skip, text, transfer};
 
 const LIMIT: u64 = 512 << 20;
 const CLUSTER: &str = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[node]]\nid = 'n3'\n[[group]]\nid = 'g1'\nnodes = ['n1', 'n2', 'n3']\n\
@@ -53,7 +53,7 @@ impl Cgroups {
     }
 
     /// A program that runs a node in its cgroup, as if that were its machine.
-    fn launcher(&self, scratch: &Scratch) -> PathBuf {
+    fn launcher(&self, scratch: &ScratchDir) -> PathBuf {
         let node = std::env::var("DRACHMA_NODE").unwrap_or_else(|_| BINARY.to_owned());
         let prefix = self.0[0].to_str().unwrap().trim_end_matches("n1");
         let script = format!(
@@ -75,7 +75,7 @@ impl Drop for Cgroups {
 }
 
 fn hold(number: u128) -> Operation {
-    Operation::Pend(Pend { transfer: transfer(number, 1 + number % 50, 51 + number % 47, 1), timeout: None })
+    Operation::Hold(PlaceHold { transfer: transfer(number, 1 + number % 50, 51 + number % 47, 1), timeout: None })
 }
 
 fn key(number: u128) -> Key {
@@ -90,7 +90,7 @@ fn account(number: u128) -> Operation {
     Operation::Create(NewAccount::new(AccountId(number), 1))
 }
 
-fn resident(cluster: &Rig, node: NodeId) -> u64 {
+fn resident(cluster: &TestCluster, node: NodeId) -> u64 {
     let OperatorAnswer::NodeStatus(status) = cluster.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})) else {
         panic!()
     };
@@ -102,18 +102,18 @@ fn resident(cluster: &Rig, node: NodeId) -> u64 {
 /// is to end it.
 fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: Option<Reason>) {
     let mut cluster =
-        Rig::start_as(launcher, "memory", &[CLUSTER, if reason.is_some() { "" } else { NO_LIMITS }].concat());
-    let send = |cluster: &Rig, id, operations, deadline| {
+        TestCluster::start_as(launcher, "memory", &[CLUSTER, if reason.is_some() { "" } else { NO_LIMITS }].concat());
+    let send = |cluster: &TestCluster, id, operations, deadline| {
         let client = cluster.client.clone();
         let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
         cluster.runtime.spawn(async move { client.transact(&transaction, Some(deadline)).await.status })
     };
-    let commits = |cluster: &Rig, id, operations| {
-        cluster.block_on(send(cluster, id, operations, PATIENCE)).unwrap() == Status::Committed
+    let commits = |cluster: &TestCluster, id, operations| {
+        cluster.block_on(send(cluster, id, operations, TIMEOUT)).unwrap() == Status::Committed
     };
     assert!(commits(&cluster, 10, vec![hold(1), hold(2), put::<1>(1)]));
     let warning = if reason.is_some() { "near_limit" } else { "memory_low" };
-    let problems = |cluster: &Rig| text(&cluster.cli(&["cluster", "health"]).stdout);
+    let problems = |cluster: &TestCluster| text(&cluster.cli(&["cluster", "health"]).stdout);
     let mut next = 1 << 20;
     let mut refused = 0;
     let mut most = 0;
@@ -122,9 +122,9 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     let mut is_warned = false;
     // A limit rejects finally, so each round ends before the next begins. Without memory, clients retry until their
     // deadline.
-    let deadline = if reason.is_some() { PATIENCE } else { Duration::from_secs(1) };
+    let deadline = if reason.is_some() { TIMEOUT } else { Duration::from_secs(1) };
     while refused < REFUSED_ROUNDS {
-        assert!(began.elapsed() < 10 * PATIENCE, "{what}: nothing is refused");
+        assert!(began.elapsed() < 10 * TIMEOUT, "{what}: nothing is refused");
         let ids = (next + SIZE + 1..).step_by(SIZE as usize + 1);
         let sent: Vec<_> = (0..UNDER_WAY)
             .map(|_| {
@@ -154,10 +154,10 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     }
     assert!(problems(&cluster).contains(warning), "{what}: {}", problems(&cluster));
     let release = |number| {
-        let Operation::Pend(Pend { transfer, .. }) = hold(number) else { unreachable!() };
+        let Operation::Hold(PlaceHold { transfer, .. }) = hold(number) else { unreachable!() };
         let id = TransferId(RELEASES + number);
         let pending = transfer.id;
-        Operation::Void(VoidPending { id, pending, debit: transfer.debit, credit: transfer.credit })
+        Operation::Release(ReleaseHold { id, pending, debit: transfer.debit, credit: transfer.credit })
     };
     assert!(
         commits(&cluster, 11, vec![release(1)]) && commits(&cluster, 12, vec![Operation::Delete(key(1))]),
@@ -165,10 +165,10 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     );
     // The state must also fit when it is loaded again.
     let leader = cluster.leader(1);
-    cluster.cluster.kill(leader).unwrap();
+    cluster.local.kill(leader).unwrap();
     cluster.start_node(leader);
     assert!(commits(&cluster, 13, vec![release(2)]), "{what}");
-    assert!(cluster.nodes().into_iter().all(|node| cluster.cluster.is_running(node)), "{what}: a node has ended");
+    assert!(cluster.nodes().into_iter().all(|node| cluster.local.is_running(node)), "{what}: a node has ended");
     let ReplicaStatus { used, holds, .. } = cluster.replica(leader, 1);
     let accounts = used.accounts;
     let holds = holds.open;
@@ -177,7 +177,7 @@ fn flood(launcher: &Path, what: &str, operation: fn(u128) -> Operation, reason: 
     println!(
         "{what}: refused at {accounts} accounts, {holds} holds, {bytes} bytes of keys; at most {most} MiB resident"
     );
-    if matches!(operation(1), Operation::Pend(_)) {
+    if matches!(operation(1), Operation::Hold(_)) {
         // Oldest first, so that the table cannot just shrink at its end.
         for id in done {
             assert!(
@@ -197,7 +197,7 @@ fn a_flood_in_512_mib_gets_a_warning_and_then_refusals_and_ends_no_node() {
         Ok(cgroups) => cgroups,
         Err(error) => return skip(&format!("cannot create cgroups with a memory limit ({error}); set DRACHMA_CGROUP")),
     };
-    let scratch = Scratch::new("memory-launcher");
+    let scratch = ScratchDir::new("memory-launcher");
     let launcher = cgroups.launcher(&scratch);
     let only = std::env::var("DRACHMA_FLOOD_OF").ok();
     for (what, operation, reason) in [

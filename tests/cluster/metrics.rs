@@ -10,12 +10,12 @@ use drachma::local::{LocalCluster, LocalOptions};
 use drachma_config::Settings;
 use tokio::runtime::Builder;
 
-use crate::support::{PATIENCE, Scratch, drachma, text};
+use crate::support::{ScratchDir, TIMEOUT, drachma, text};
 
 const ONE_NODE: &str = include_str!("../../examples/clusters/1x1.toml");
 
 /// A configuration with one node on a free port, which serves metrics on another one.
-fn configuration(scratch: &Scratch) -> (LocalCluster, String, SocketAddr) {
+fn configuration(scratch: &ScratchDir) -> (LocalCluster, String, SocketAddr) {
     let settings = Settings::parse(ONE_NODE, "one node").unwrap();
     let ports = LocalCluster::create(settings, scratch.0.join("ports"), LocalOptions::embedded()).unwrap();
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -26,7 +26,7 @@ fn configuration(scratch: &Scratch) -> (LocalCluster, String, SocketAddr) {
 /// One request over its own connection: status and body.
 pub(super) fn ask(address: SocketAddr, request: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
@@ -39,15 +39,15 @@ pub(super) fn ask(address: SocketAddr, request: &str) -> (u16, String) {
 
 /// A scrape, line by line.
 #[derive(Debug, Default)]
-struct Scraped {
+struct Scrape {
     types: BTreeMap<String, String>,
     samples: BTreeMap<String, f64>,
 }
 
-fn scrape(address: SocketAddr) -> Scraped {
+fn scrape(address: SocketAddr) -> Scrape {
     let (status, body) = ask(address, "GET /metrics HTTP/1.1\r\nHost: test\r\n\r\n");
     assert_eq!(status, 200, "{body}");
-    let mut scraped = Scraped::default();
+    let mut scraped = Scrape::default();
     let mut helped = BTreeSet::new();
     let lines: Vec<&str> = body.lines().collect();
     assert_eq!(lines.last(), Some(&"# EOF"));
@@ -92,7 +92,7 @@ fn documented() -> BTreeMap<String, String> {
 }
 
 /// The same for a scrape, by the names that Prometheus uses.
-fn told(scraped: &Scraped) -> BTreeMap<String, String> {
+fn exposed(scraped: &Scrape) -> BTreeMap<String, String> {
     let name = |(name, kind): (&String, &String)| match kind.as_str() {
         "counter" => (format!("{name}_total"), kind.clone()),
         _ => (name.clone(), kind.clone()),
@@ -102,7 +102,7 @@ fn told(scraped: &Scraped) -> BTreeMap<String, String> {
 
 #[test]
 fn a_node_tells_what_is_documented_and_its_counts_move() {
-    let scratch = Scratch::new("metrics");
+    let scratch = ScratchDir::new("metrics");
     let (_ports, config, address) = configuration(&scratch);
     let path = scratch.0.join("cluster.toml");
     std::fs::write(&path, &config).unwrap();
@@ -116,11 +116,11 @@ fn a_node_tells_what_is_documented_and_its_counts_move() {
     local.start(node).unwrap();
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        local.wait_ready(node, PATIENCE).await.unwrap();
-        assert!(local.wait_leaders(&[group], PATIENCE).await);
+        local.wait_ready(node, TIMEOUT).await.unwrap();
+        assert!(local.wait_leaders(&[group], TIMEOUT).await);
     });
     let before = scrape(address);
-    assert_eq!(told(&before), documented(), "docs/reference/metrics.md has another table than the node tells");
+    assert_eq!(exposed(&before), documented(), "docs/reference/metrics.md has another table than the node tells");
     let config = path.display().to_string();
     let run = |line: &str| {
         let output = drachma(&[&["--config", &config], line.split(' ').collect::<Vec<_>>().as_slice()].concat());
@@ -162,7 +162,7 @@ fn a_node_tells_what_is_documented_and_its_counts_move() {
 /// Sixteen connections may be open at a time: the next one replaces the one that has been idle longest.
 fn silent_callers_give_way(address: SocketAddr) {
     let mut callers: Vec<TcpStream> = (0..17).map(|_| TcpStream::connect(address).unwrap()).collect();
-    callers[0].set_read_timeout(Some(PATIENCE)).unwrap();
+    callers[0].set_read_timeout(Some(TIMEOUT)).unwrap();
     assert!(!callers[0].read(&mut [0; 16]).is_ok_and(|count| count > 0), "the first one was not closed");
     let mut answer = String::new();
     callers[16].write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
@@ -184,7 +184,7 @@ fn private(path: &Path) {
 
 #[test]
 fn a_port_that_another_program_has_is_named() {
-    let scratch = Scratch::new("metrics-port");
+    let scratch = ScratchDir::new("metrics-port");
     let (ports, config, address) = configuration(&scratch);
     let _taken = TcpListener::bind(address).unwrap();
     let path = scratch.0.join("cluster.toml");

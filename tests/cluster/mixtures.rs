@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use drachma_client::{Client, Recorder, Status};
 use drachma_protocol::ids::{GroupId, ShardId, TransferId};
-use drachma_protocol::ledger::Limits;
+use drachma_protocol::ledger::LedgerLimits;
 use drachma_protocol::message::operator::{KeysCall, NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::model::{Condition, Key, KeyIs, Operation, Put, Reason, Reply, Swap, Transaction, Value};
+use drachma_protocol::model::{Condition, Key, KeyCondition, Operation, Put, Reason, Reply, Swap, Transaction, Value};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
 use drachma_sim::checkers::keys::Keys;
-use drachma_sim::checkers::{Checker, End, ReplicaView};
-use drachma_sim::client::key_ranges::{KeyRange, KeyRanges, TOKEN};
+use drachma_sim::checkers::{Checker, FinalState, ReplicaView};
+use drachma_sim::client::key_ranges::{KeyRange, KeyRanges, TOKEN_BYTES};
 use drachma_sim::history::{History, QueryRecord};
 use drachma_sim::recorded;
-use drachma_sim::shape::Shape;
+use drachma_sim::shape::ClusterShape;
 use tokio::task::JoinSet;
 
-use crate::support::{Rig, setting};
+use crate::support::{TestCluster, env_number};
 
 const CLIENTS: usize = 32;
 
@@ -41,15 +41,15 @@ struct Shared {
 #[test]
 #[ignore = "slow: ./check.sh slow-clusters"]
 fn nobody_sees_a_mixture_of_values_that_were_written_together() {
-    let mut cluster = Rig::by_range("nobody_sees_a_mixture_of_values_that_were_written_together");
-    let seconds = setting("DRACHMA_SECONDS", 5);
+    let mut cluster = TestCluster::by_range("nobody_sees_a_mixture_of_values_that_were_written_together");
+    let seconds = env_number("DRACHMA_SECONDS", 5);
     let groups = cluster.groups();
     let shape = shape(&cluster);
     let key_ranges = KeyRanges::of(&shape);
-    let file = cluster.cluster.data().join("history.jsonl");
+    let file = cluster.local.data().join("history.jsonl");
     let recorder = Recorder::create(&file).unwrap();
     let shared = Arc::new(Shared {
-        keys: key_ranges.everywhere(KeyRange::Board),
+        keys: key_ranges.everywhere(KeyRange::Broadcast),
         chain: key_ranges.everywhere(KeyRange::Chain),
         next: AtomicU64::new(1),
         stop: AtomicBool::new(false),
@@ -61,14 +61,14 @@ fn nobody_sees_a_mixture_of_values_that_were_written_together() {
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
         let client = cluster.connect(number % cluster.nodes().len(), None).recorded(&recorder);
-        clients.spawn_on(one(client, Arc::clone(&shared), cluster.rng.fork()), cluster.runtime.handle());
+        clients.spawn_on(run_client(client, Arc::clone(&shared), cluster.rng.fork()), cluster.runtime.handle());
     }
     // Every half second another group loses its leader, whose node is restarted.
     for round in 0..(seconds * 2).max(2) {
         cluster.block_on(async { tokio::time::sleep(Duration::from_millis(250)).await });
         let group = groups[round as usize % groups.len()];
         let killed = cluster.await_leader(group, None);
-        cluster.cluster.kill(killed).unwrap();
+        cluster.local.kill(killed).unwrap();
         cluster.block_on(async { tokio::time::sleep(Duration::from_millis(250)).await });
         let next = cluster.await_leader(group, Some(killed));
         println!("{group}: {killed} was killed, {next} took over");
@@ -84,15 +84,15 @@ fn nobody_sees_a_mixture_of_values_that_were_written_together() {
     println!("{puts} times all keys were set, {swaps} swaps, {links} links, {reads} times all were read: no mixture");
     assert!(puts > 20 && swaps > 20 && links > 5 && reads > 20, "{puts} {swaps} {links} {reads}");
     recorder.flush().unwrap();
-    judge(&mut cluster, &shape, &std::fs::read_to_string(&file).unwrap());
+    check_history(&mut cluster, &shape, &std::fs::read_to_string(&file).unwrap());
     cluster.verify(&[]);
 }
 
 /// This cluster in the checkers' format. They do not need the timers.
-fn shape(cluster: &Rig) -> Shape {
-    let settings = cluster.cluster.settings();
+fn shape(cluster: &TestCluster) -> ClusterShape {
+    let settings = cluster.local.settings();
     let none = Span(0);
-    Shape {
+    ClusterShape {
         has_placement: false,
         zones: 0,
         witnesses: 0,
@@ -102,7 +102,7 @@ fn shape(cluster: &Rig) -> Shape {
         accounts: settings.accounts(),
         initial_balance: settings.initial_balance(),
         ancestors: Vec::new(),
-        limits: Limits::default(),
+        limits: LedgerLimits::default(),
         heartbeat: none,
         leader_timeout: none,
         probe_after: none,
@@ -116,11 +116,11 @@ fn shape(cluster: &Rig) -> Shape {
 }
 
 /// The simulator's checkers check the recorded history.
-fn judge(cluster: &mut Rig, shape: &Shape, text: &str) {
+fn check_history(cluster: &mut TestCluster, shape: &ClusterShape, text: &str) {
     let history = recorded::read(text, &shape.map).unwrap();
     let groups: BTreeMap<GroupId, Vec<ReplicaView>> =
         cluster.groups().into_iter().map(|group| (group, vec![view(cluster, group)])).collect();
-    let verdict = |history: &History| Keys.at_end(&End::new(shape, history, &groups, None));
+    let verdict = |history: &History| Keys.at_end(&FinalState::new(shape, history, &groups, None));
     println!("{} transactions and {} queries were recorded", history.transactions.len(), history.queries.len());
     assert_eq!(verdict(&history), Ok(()));
     // The checker would find an error: a read that began at the end but returned the first state.
@@ -140,7 +140,7 @@ fn is_link(operation: &Operation) -> bool {
 }
 
 /// The final keys of the group's leader.
-fn view(cluster: &mut Rig, group: GroupId) -> ReplicaView {
+fn view(cluster: &mut TestCluster, group: GroupId) -> ReplicaView {
     let node = cluster.await_leader(group, None);
     let OperatorAnswer::Totals(totals) = cluster.ask(node, group.0, OperatorCall::Totals(NoArguments {})) else {
         panic!("{node} does not tell its totals");
@@ -168,7 +168,7 @@ fn view(cluster: &mut Rig, group: GroupId) -> ReplicaView {
 }
 
 /// Sets all keys to a new value, swaps two of them, or reads them all, until it is stopped.
-async fn one(client: Client, shared: Arc<Shared>, mut rng: Rng) {
+async fn run_client(client: Client, shared: Arc<Shared>, mut rng: Rng) {
     while !shared.stop.load(Ordering::SeqCst) {
         match rng.below(5) {
             0 => set(&client, &shared, &mut rng).await,
@@ -212,8 +212,8 @@ async fn link(client: &Client, shared: &Shared, rng: &mut Rng) {
     assert!(replies.iter().all(|reply| *reply == replies[0]), "a mixture: {replies:?}");
     let Reply::Value(value) = &replies[0] else { panic!("{replies:?}") };
     let key = shared.chain[rng.below(shared.chain.len() as u64) as usize].clone();
-    let condition = Condition::Is(KeyIs { key, value: value.clone() });
-    let token = Value::new(rng.next_u64().to_be_bytes()[..TOKEN].to_vec()).unwrap();
+    let condition = Condition::Is(KeyCondition { key, value: value.clone() });
+    let token = Value::new(rng.next_u64().to_be_bytes()[..TOKEN_BYTES].to_vec()).unwrap();
     let put = |key: &Key| Operation::Put(Put { key: key.clone(), value: token.clone() });
     let operations = shared.chain.iter().map(put).collect();
     let transaction = Transaction { conditions: vec![condition], ..of(rng, operations) };

@@ -2,30 +2,30 @@
 
 use drachma_client::Status;
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId};
-use drachma_protocol::message::client::{Call, ReadCall, Response, Why};
+use drachma_protocol::message::client::{Call, ReadCall, RefusalReason, Response};
 use drachma_protocol::message::operator::{LeaderPhase, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::time::Span;
 use rustix::process::{Signal, kill_process};
 
-use crate::support::load::{Load, Plan, outcomes};
-use crate::support::{Heard, Line, PATIENCE, Rig, setting, transfer};
+use crate::support::load::{Load, LoadPlan, outcomes};
+use crate::support::{RawConnection, Received, TIMEOUT, TestCluster, env_number, transfer};
 
 /// Reads waiting in the paused leader's socket, and as many again that reach it after it has resumed.
 const READS: usize = 50;
 
 #[test]
 fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
-    let mut cluster = Rig::by_range("a_leader_that_wakes_up_after_its_succession_serves_nothing_old");
+    let mut cluster = TestCluster::by_range("a_leader_that_wakes_up_after_its_succession_serves_nothing_old");
     let group = GroupId(1);
     let account = AccountId(7);
     let mut sent = Vec::new();
-    for round in 0..setting("DRACHMA_ROUNDS", 5) {
+    for round in 0..env_number("DRACHMA_ROUNDS", 5) {
         let sleeper = cluster.await_leader(group, None);
         let process = cluster.process(sleeper);
-        let mut line = cluster.caller(sleeper);
+        let mut line = cluster.raw_client(sleeper);
         let before = through(&mut line, group, account, 1);
         assert_eq!(before, [Some(u128::from(10 + round))], "the leader serves");
-        let load = Load::start(&mut cluster, Plan { spare: Some(account), ..Plan::default() });
+        let load = Load::start(&mut cluster, LoadPlan { spare: Some(account), ..LoadPlan::default() });
         load.wait_committed(100);
         kill_process(process, Signal::STOP).unwrap();
         // Requests of clients on the way to it stay there, and so do these reads.
@@ -53,39 +53,42 @@ fn a_leader_that_wakes_up_after_its_succession_serves_nothing_old() {
 }
 
 /// The balance as returned by this node, this many times; nothing if it refuses.
-fn through(line: &mut Line, group: GroupId, account: AccountId, times: usize) -> Vec<Option<u128>> {
+fn through(line: &mut RawConnection, group: GroupId, account: AccountId, times: usize) -> Vec<Option<u128>> {
     ask(line, group, account, times);
     answers(line, times)
 }
 
 /// Sends this many reads, without waiting for the responses.
-fn ask(line: &mut Line, group: GroupId, account: AccountId, times: usize) {
-    let read = || Call::Read(ReadCall { account, deadline: Span(PATIENCE.as_micros() as u64), epoch: Epoch(1) });
+fn ask(line: &mut RawConnection, group: GroupId, account: AccountId, times: usize) {
+    let read = || Call::Read(ReadCall { account, deadline: Span(TIMEOUT.as_micros() as u64), epoch: Epoch(1) });
     for correlation in 1..=times as u64 {
-        line.ask(correlation, group.0, read());
+        line.send_request(correlation, group.0, read());
     }
 }
 
-fn answers(line: &mut Line, count: usize) -> Vec<Option<u128>> {
+fn answers(line: &mut RawConnection, count: usize) -> Vec<Option<u128>> {
     let value = |received| match received {
-        Heard::Answer(_, Response::Read(done)) => Some(done.account.unwrap().balance().magnitude),
-        Heard::Answer(_, Response::Refused(refused)) => {
-            assert!(matches!(refused.why, Why::NotLeader | Why::NoQuorum | Why::Expired), "{refused:?}");
+        Received::Answer(_, Response::Read(done)) => Some(done.account.unwrap().balance().magnitude),
+        Received::Answer(_, Response::Refused(refused)) => {
+            assert!(
+                matches!(refused.why, RefusalReason::NotLeader | RefusalReason::NoQuorum | RefusalReason::Expired),
+                "{refused:?}"
+            );
             None
         }
         other => panic!("{other:?}"),
     };
-    (0..count).map(|_| value(line.hear())).collect()
+    (0..count).map(|_| value(line.receive())).collect()
 }
 
 /// Waits until the node knows that it does not lead, unless it has been elected again.
-fn steps_down(cluster: &Rig, group: GroupId, node: NodeId) {
+fn steps_down(cluster: &TestCluster, group: GroupId, node: NodeId) {
     let status = |node| match cluster.ask(node, group.0, OperatorCall::LeaderStatus(NoArguments {})) {
         OperatorAnswer::LeaderStatus(status) => status,
         other => panic!("{node}: {other:?}"),
     };
     let others: Vec<NodeId> = cluster.members(group).into_iter().filter(|other| *other != node).collect();
-    let end = std::time::Instant::now() + PATIENCE;
+    let end = std::time::Instant::now() + TIMEOUT;
     loop {
         let own = status(node);
         let known = others.iter().map(|other| status(*other).ballot).max();

@@ -5,16 +5,16 @@ use drachma_formats::date;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{Outcome, Reason};
 
-use crate::support::{PATIENCE, Rig, configuration};
+use crate::support::{TIMEOUT, TestCluster, configuration};
 
 const CLOSE: &str = "ledger close-period EUR --before 2020-11-01";
 const REPORT: &str = "ledger report --ledger EUR --effective --until 2020-11-01 --output json";
 
 /// The outcome of a payment with an effective date in 2020.
-fn book(cluster: &Rig, name: &str, day: &str) -> Outcome {
+fn book(cluster: &TestCluster, name: &str, day: &str) -> Outcome {
     let effective_at = Some(Date(date::parse(&format!("2020-{day}")).unwrap()));
     let payment = Payment { effective_at, ..Payment::of([Leg::parse("EUR", "bank", "alice", "5.00").unwrap()]) };
-    match cluster.block_on(Books::new(cluster.client.clone()).pay(&name.parse().unwrap(), &payment, Some(PATIENCE))) {
+    match cluster.block_on(Books::new(cluster.client.clone()).pay(&name.parse().unwrap(), &payment, Some(TIMEOUT))) {
         Ok(receipt) => receipt.outcome,
         Err(Error::Rejected(receipt)) => receipt.outcome,
         Err(error) => panic!("{name}: {error}"),
@@ -22,16 +22,16 @@ fn book(cluster: &Rig, name: &str, day: &str) -> Outcome {
 }
 
 /// Checks that October has these figures, whether they are kept or recomputed, and takes no further transfer.
-fn assert_final(cluster: &Rig, report: &str, name: &str) {
+fn assert_final(cluster: &TestCluster, report: &str, name: &str) {
     assert_eq!(book(cluster, name, "10-31"), Outcome::Rejected(Reason::PeriodClosed));
     assert_eq!(book(cluster, "october", "10-31"), Outcome::Committed, "a retry keeps its outcome");
     assert_eq!(book(cluster, &format!("{name}-november"), "11-01"), Outcome::Committed);
-    assert_eq!([REPORT, &format!("{REPORT} --recompute")].map(|line| cluster.says(0, line)), [report; 2]);
+    assert_eq!([REPORT, &format!("{REPORT} --recompute")].map(|line| cluster.run_cli(0, line)), [report; 2]);
 }
 
 #[test]
 fn a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_recovery() {
-    let mut cluster = Rig::start("periods", &configuration(1, &[&[1], &[1]]));
+    let mut cluster = TestCluster::start("periods", &configuration(1, &[&[1], &[1]]));
     cluster.scratch.file("chart.json", r#"{"lines": [{"label": "Cash", "type": "asset", "match": "*"}]}"#);
     for line in [
         "ledger define EUR --number 978 --scale 2",
@@ -39,45 +39,45 @@ fn a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_recover
         "account create bank --ledger EUR --rule none",
         "account create alice --ledger EUR",
     ] {
-        cluster.says(0, line);
+        cluster.run_cli(0, line);
     }
     assert_eq!(book(&cluster, "october", "10-31"), Outcome::Committed);
-    cluster.expect(2, CLOSE, "--yes");
-    cluster.expect(2, "ledger close-period EUR --before 2999-01-01 --yes", "has not ended");
-    cluster.expect(0, REPORT, "\"complete\":false");
-    cluster.expect(0, &REPORT.replace(" --output json", ""), "figures are not final");
-    cluster.expect(0, &format!("{CLOSE} --yes --output json"), "\"totals_kept\":true");
-    cluster.expect(0, CLOSE, "already closed");
-    cluster.expect(1, "ledger close-period EUR --before 2020-10-01", "later date");
-    cluster.expect(0, "ledger closing EUR", "2020-11-01");
-    let report = cluster.says(0, REPORT);
+    cluster.assert_cli(2, CLOSE, "--yes");
+    cluster.assert_cli(2, "ledger close-period EUR --before 2999-01-01 --yes", "has not ended");
+    cluster.assert_cli(0, REPORT, "\"complete\":false");
+    cluster.assert_cli(0, &REPORT.replace(" --output json", ""), "figures are not final");
+    cluster.assert_cli(0, &format!("{CLOSE} --yes --output json"), "\"totals_kept\":true");
+    cluster.assert_cli(0, CLOSE, "already closed");
+    cluster.assert_cli(1, "ledger close-period EUR --before 2020-10-01", "later date");
+    cluster.assert_cli(0, "ledger closing EUR", "2020-11-01");
+    let report = cluster.run_cli(0, REPORT);
     assert!(report.contains("\"complete\":true") && report.contains("5.00"), "{report}");
     for format in ["", " --as csv"] {
-        cluster.expect(0, &REPORT.replace(" --output json", format), "figures are final");
+        cluster.assert_cli(0, &REPORT.replace(" --output json", format), "figures are final");
     }
     assert_final(&cluster, &report, "late");
 
-    cluster.says(0, "group add g3 n1 --empty");
+    cluster.run_cli(0, "group add g3 n1 --empty");
     for shard in 0..cluster.client.map().map.owners.len() {
-        cluster.says(0, &format!("shard move s{shard} g3"));
+        cluster.run_cli(0, &format!("shard move s{shard} g3"));
     }
     assert_final(&cluster, &report, "moved");
 
     let url = cluster.scratch.path("backup");
     let prepared = cluster.scratch.path("new.toml");
-    cluster.says(0, &format!("backup {url}"));
-    cluster.expect(0, &format!("backup verify {url} --output json"), "\"late_transactions\":0");
-    cluster.expect(0, &format!("{REPORT} --backup {url}"), &report);
+    cluster.run_cli(0, &format!("backup {url}"));
+    cluster.assert_cli(0, &format!("backup verify {url} --output json"), "\"late_transactions\":0");
+    cluster.assert_cli(0, &format!("{REPORT} --backup {url}"), &report);
     let shape = cluster.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
     let output = cluster.scratch.run(&["--config", &shape, "backup", "restore", &url, "--prepare", &prepared]);
     assert!(output.status.success(), "{output:?}");
-    let restored = Rig::start("periods_restored", &std::fs::read_to_string(&prepared).unwrap());
-    restored.says(0, &format!("backup restore {url}"));
+    let restored = TestCluster::start("periods_restored", &std::fs::read_to_string(&prepared).unwrap());
+    restored.run_cli(0, &format!("backup restore {url}"));
     assert_final(&restored, &report, "restored");
 
-    cluster.settled();
-    cluster.cluster.stop(&[NodeId(1)]).unwrap();
-    cluster.says(0, "backup recover --data data/n1 --into new --yes");
+    cluster.quiescent_state();
+    cluster.local.stop(&[NodeId(1)]).unwrap();
+    cluster.run_cli(0, "backup recover --data data/n1 --into new --yes");
     let new = cluster.scratch.0.join("new");
     let _old = cluster.start_recovered(&new);
     assert_final(&cluster, &report, "recovered");
@@ -85,11 +85,11 @@ fn a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_recover
 
 #[test]
 fn a_closing_that_lacks_a_group_says_what_to_do_and_can_be_repeated() {
-    let mut cluster = Rig::start("periods_unfinished", &configuration(3, &[&[1], &[2, 3]]));
-    cluster.says(0, "ledger define EUR --number 978 --scale 2");
-    cluster.cluster.kill(NodeId(3)).unwrap();
-    cluster.expect(3, &format!("{CLOSE} --yes"), "may reject late transfers");
+    let mut cluster = TestCluster::start("periods_unfinished", &configuration(3, &[&[1], &[2, 3]]));
+    cluster.run_cli(0, "ledger define EUR --number 978 --scale 2");
+    cluster.local.kill(NodeId(3)).unwrap();
+    cluster.assert_cli(3, &format!("{CLOSE} --yes"), "may reject late transfers");
     cluster.start_node(NodeId(3));
-    let output = cluster.says(0, &format!("{CLOSE} --yes"));
+    let output = cluster.run_cli(0, &format!("{CLOSE} --yes"));
     assert!(output.lines().any(|line| line.ends_with(" closed")) && !output.contains("already"), "{output}");
 }

@@ -6,17 +6,17 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use drachma_admin::audit::{Verdict, audit};
+use drachma_admin::audit::{AuditVerdict, audit};
 use drachma_client::Status;
 use drachma_protocol::ids::{GroupId, NodeId, TransferId};
-use drachma_protocol::message::command::{Command, CommandKind, Content, Entry};
+use drachma_protocol::message::command::{Command, CommandKind, Entry, EntryContent};
 use drachma_protocol::model::Transfer;
-use drachma_protocol::wal::record::{Record, SynchroniseRecord};
-use drachma_protocol::wal::segment::{self, HEADER, Header, Kind};
+use drachma_protocol::wal::record::{SynchroniseRecord, WalRecord};
+use drachma_protocol::wal::segment::{self, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
 use drachma_protocol::wal::writer::Appender;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
-use crate::support::{Rig, configuration, text, transfer};
+use crate::support::{TestCluster, configuration, text, transfer};
 
 const GROUP: GroupId = GroupId(2);
 const LOST: TransferId = TransferId(0xdead_0001);
@@ -24,7 +24,7 @@ const COPY: TransferId = TransferId(0xc0b1_0002);
 
 #[test]
 fn transfers_that_begin_during_an_audit_are_no_violation() {
-    let cluster = Rig::start("audit_and_transfers", &configuration(1, &[&[1], &[1]]));
+    let cluster = TestCluster::start("audit_and_transfers", &configuration(1, &[&[1], &[1]]));
     let mut payers = 1..;
     // Whenever the audit wakes up after its first `quiet` steps, another transfer has crossed the groups.
     let mut disturb = |quiet: usize, wait: Duration| {
@@ -33,17 +33,17 @@ fn transfers_that_begin_during_an_audit_are_no_violation() {
         let report = cluster.block_on(poll_fn(|context| {
             steps += 1;
             if steps > quiet && steps <= quiet + 12 {
-                cluster.says(0, &format!("transfer {} 1001 1", payers.next().unwrap()));
+                cluster.run_cli(0, &format!("transfer {} 1001 1", payers.next().unwrap()));
             }
             audit.as_mut().poll(context)
         }));
         (report, steps)
     };
     let (report, steps) = disturb(usize::MAX, Duration::from_secs(30));
-    assert_eq!(report.verdict, Verdict::Clean, "{report:?}");
+    assert_eq!(report.verdict, AuditVerdict::Clean, "{report:?}");
     for quiet in (0..steps).step_by(4) {
         let (report, steps) = disturb(quiet, Duration::from_millis(200));
-        assert_ne!(report.verdict, Verdict::Violated, "after {quiet} of {steps} steps: {report:?}");
+        assert_ne!(report.verdict, AuditVerdict::Violated, "after {quiet} of {steps} steps: {report:?}");
     }
 }
 
@@ -76,7 +76,7 @@ fn a_planted_change_makes_the_audit_fail_and_names_the_transfer() {
 
 /// Changes one batch in the log of one replica, and returns the audit's findings.
 fn planted(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
-    let mut cluster = Rig::by_range(test);
+    let mut cluster = TestCluster::by_range(test);
     let batch: Vec<Transfer> = (0..5).map(|n| transfer(LOST.0 + n * 16, 3001 + n, 3101 + n, 2)).collect();
     let across = transfer(77, 1, 3001, 1);
     let answers = cluster.block_on(cluster.client.transfers(&[&batch[..], &[across]].concat(), None));
@@ -89,8 +89,8 @@ fn planted(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
 
     let leader = cluster.await_leader(GROUP, None);
     let victim = cluster.members(GROUP).into_iter().find(|node| *node != leader).unwrap();
-    cluster.cluster.stop(&[victim]).unwrap();
-    let changed = rewrite(&cluster.cluster.data().join(victim.to_string()).join("segments"), GROUP, change);
+    cluster.local.stop(&[victim]).unwrap();
+    let changed = rewrite(&cluster.local.data().join(victim.to_string()).join("segments"), GROUP, change);
     assert_eq!(changed, 1, "the batch is in one entry");
     cluster.start_node(victim);
 
@@ -108,9 +108,9 @@ fn planted(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
 }
 
 /// The group compares its states by itself: it reports the replica and stops writing.
-fn stops_writing(cluster: &mut Rig, victim: NodeId) {
+fn stops_writing(cluster: &mut TestCluster, victim: NodeId) {
     let named = format!("writing stopped: the state of {victim} differs");
-    cluster.until("the replica is named", || text(&cluster.cli(&["status"]).stdout).contains(&named));
+    cluster.wait_until("the replica is named", || text(&cluster.cli(&["status"]).stdout).contains(&named));
     let answer =
         cluster.block_on(cluster.client.transfer(transfer(78, 3001, 3002, 1), Some(Duration::from_millis(300))));
     assert_ne!(answer.status, Status::Committed);
@@ -130,17 +130,17 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
         let bytes = std::fs::read(file).unwrap();
         std::fs::remove_file(file).unwrap();
         // The segment prepared in advance has no header yet.
-        let Ok(header) = Header::decode(&bytes) else { continue };
+        let Ok(header) = SegmentHeader::decode(&bytes) else { continue };
         owner = Some(header.owner);
         size += bytes.len();
-        let mut offset = HEADER;
+        let mut offset = SEGMENT_HEADER_BYTES;
         while let Some((head, body)) = segment::decode(&bytes[offset as usize..], header.seed(), header.segment, offset)
         {
-            if head.kind == Kind::Enter as u8 {
+            if head.kind == RecordKind::Enter as u8 {
                 entered.push((head.group, from_slice(body).unwrap()));
             }
-            let record = (head.kind == Kind::Data as u8).then(|| from_slice::<Record>(body).unwrap());
-            if let Some(Record::Base(base)) = &record
+            let record = (head.kind == RecordKind::Data as u8).then(|| from_slice::<WalRecord>(body).unwrap());
+            if let Some(WalRecord::Base(base)) = &record
                 && entered.iter().all(|(group, _)| *group != head.group)
             {
                 // The first segment is deleted, because no group had chosen entries there.
@@ -148,15 +148,16 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
                 let ballot = base.accepted;
                 let from = base.chosen;
                 let entries = base.tail.clone();
-                let tail = Record::Synchronise(SynchroniseRecord { ballot, from, entries, chosen: from });
+                let tail = WalRecord::Synchronise(SynchroniseRecord { ballot, from, entries, chosen: from });
                 records.extend(
-                    [Record::Snapshot(base.start), tail, Record::Promise(base.promise)]
+                    [WalRecord::Snapshot(base.start), tail, WalRecord::Promise(base.promise)]
                         .map(|record| (head.group, record)),
                 );
             }
             // Otherwise a base repeats the sum of the records before it.
-            records
-                .extend(record.filter(|record| !matches!(record, Record::Base(_))).map(|record| (head.group, record)));
+            records.extend(
+                record.filter(|record| !matches!(record, WalRecord::Base(_))).map(|record| (head.group, record)),
+            );
             offset += head.length;
         }
     }
@@ -181,27 +182,27 @@ fn rewrite(log: &Path, group: GroupId, change: fn(&mut Vec<Transfer>)) -> usize 
     changed
 }
 
-fn entries(record: &mut Record) -> Vec<&mut bytes::Bytes> {
+fn entries(record: &mut WalRecord) -> Vec<&mut bytes::Bytes> {
     match record {
-        Record::Accept(accept) => vec![&mut accept.entry],
-        Record::Synchronise(synchronise) => synchronise.entries.iter_mut().collect(),
-        Record::Learn(learn) => learn.entries.iter_mut().collect(),
-        Record::Base(base) => base.tail.iter_mut().collect(),
-        Record::Promise(_)
-        | Record::Chosen(_)
-        | Record::Doubt(_)
-        | Record::Snapshot(_)
-        | Record::Remember(_)
-        | Record::Neighbours(_)
-        | Record::Claims(_)
-        | Record::Skip(_) => Vec::new(),
+        WalRecord::Accept(accept) => vec![&mut accept.entry],
+        WalRecord::Synchronise(synchronise) => synchronise.entries.iter_mut().collect(),
+        WalRecord::Learn(learn) => learn.entries.iter_mut().collect(),
+        WalRecord::Base(base) => base.tail.iter_mut().collect(),
+        WalRecord::Promise(_)
+        | WalRecord::Chosen(_)
+        | WalRecord::Doubt(_)
+        | WalRecord::Snapshot(_)
+        | WalRecord::Remember(_)
+        | WalRecord::Neighbours(_)
+        | WalRecord::Claims(_)
+        | WalRecord::Skip(_) => Vec::new(),
     }
 }
 
 /// Changes the batches of an entry; returns whether it differs now.
 fn alter(bytes: &mut bytes::Bytes, change: fn(&mut Vec<Transfer>)) -> bool {
     let mut entry: Entry = from_slice(bytes).unwrap();
-    if let Content::Commands(commands) = &mut entry.content {
+    if let EntryContent::Commands(commands) = &mut entry.content {
         for command in commands {
             let Command::Client(client) = command else { continue };
             if client.command.kind == CommandKind::Transfers {

@@ -3,8 +3,8 @@
 use drachma_client::{Level, LevelError, Operation, Status, Transaction};
 use drachma_protocol::model::Reason;
 
-use crate::support::raw::{alone, capture, hold, release};
-use crate::support::{PATIENCE, Rig, transfer};
+use crate::support::raw::{capture, hold, release, single_transaction};
+use crate::support::{TIMEOUT, TestCluster, transfer};
 
 fn pay(id: u128, debit: u128, credit: u128, amount: u128) -> Operation {
     Operation::Transfer(transfer(id, debit, credit, amount))
@@ -12,9 +12,9 @@ fn pay(id: u128, debit: u128, credit: u128, amount: u128) -> Operation {
 
 #[test]
 fn holds_and_chains_span_groups_and_outlast_a_leader() {
-    let mut cluster = Rig::by_range("holds_and_chains_span_groups_and_outlast_a_leader");
-    let send = |cluster: &Rig, chain| {
-        cluster.block_on(cluster.client.transact(&Transaction::of_chain(chain), Some(PATIENCE))).status
+    let mut cluster = TestCluster::by_range("holds_and_chains_span_groups_and_outlast_a_leader");
+    let send = |cluster: &TestCluster, chain| {
+        cluster.block_on(cluster.client.transact(&Transaction::of_chain(chain), Some(TIMEOUT))).status
     };
     let first = transfer(1, 1001, 3001, 5);
     cluster.must_commit(hold(first));
@@ -28,21 +28,21 @@ fn holds_and_chains_span_groups_and_outlast_a_leader() {
     let second = transfer(8, 1004, 6004, 2);
     cluster.must_commit(hold(second));
     let leader = cluster.leader(1);
-    cluster.cluster.kill(leader).unwrap();
+    cluster.local.kill(leader).unwrap();
     assert_eq!(send(&cluster, vec![pay(9, 1004, 1005, 1), release(10, second)]), Status::Committed);
     cluster.start_all();
     assert_eq!(cluster.columns("balance 1003 1004 3001", &["number", "balance"]), "1003 10, 1004 9, 3001 13");
-    cluster.expect(0, "cluster audit", "clean");
+    cluster.assert_cli(0, "cluster audit", "clean");
 }
 
 #[test]
 fn holds_and_chains_have_levels() {
-    let cluster = Rig::small("holds_and_chains_have_levels");
+    let cluster = TestCluster::small("holds_and_chains_have_levels");
     let session = cluster.client.session();
-    let send = |transaction, level| cluster.block_on(session.transact(&transaction, level, Some(PATIENCE)));
+    let send = |transaction, level| cluster.block_on(session.transact(&transaction, level, Some(TIMEOUT)));
     let held = transfer(1, 1, 2, 1);
     for (operation, level) in [(hold(held), Level::All), (release(2, held), Level::Session)] {
-        let done = send(alone(operation), level).unwrap();
+        let done = send(single_transaction(operation), level).unwrap();
         assert!(done.answer.status == Status::Committed && done.level_met, "{level}");
     }
     let chain = |last| Transaction::of_chain(vec![pay(3, 1, 2, 1), pay(4, 2, last, 1)]);

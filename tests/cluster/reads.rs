@@ -5,14 +5,14 @@ use drachma_protocol::ids::AccountId;
 use drachma_protocol::rng::Rng;
 use tokio::task::JoinSet;
 
-use crate::support::{Rig, setting, transfer};
+use crate::support::{TestCluster, env_number, transfer};
 
 const PAIRS: u64 = 64;
 
 #[test]
 fn a_transfer_that_was_answered_is_seen_through_every_other_node() {
-    let mut cluster = Rig::by_range("a_transfer_that_was_answered_is_seen_through_every_other_node");
-    let reads = setting("DRACHMA_READS", 2000);
+    let mut cluster = TestCluster::by_range("a_transfer_that_was_answered_is_seen_through_every_other_node");
+    let reads = env_number("DRACHMA_READS", 2000);
     let writer = cluster.connect(0, None);
     // A separate connection for each node that is contacted first.
     let readers: Vec<Client> = (0..cluster.nodes().len()).map(|first| cluster.connect(first, None)).collect();

@@ -9,7 +9,7 @@ use drachma_protocol::ids::NodeId;
 
 use super::quarantine::poison;
 use super::scrub::flip;
-use crate::support::{PATIENCE, Rig, configuration, content, transfer, until};
+use crate::support::{TIMEOUT, TestCluster, configuration, content, transfer, wait_until};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -21,42 +21,42 @@ fn summary(directory: &Path) -> serde_json::Value {
 
 #[test]
 fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
-    let mut cluster = Rig::start("recover_one", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
+    let mut cluster = TestCluster::start("recover_one", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
     let kept = "transfer 1 2 3 --id a1";
     let lost = "transfer 1 2 4 --id a2";
-    let old_id = cluster.cluster.settings().cluster_id();
+    let old_id = cluster.local.settings().cluster_id();
     let recover = "backup recover --data data/n3 --into new";
-    let cursor = |cluster: &Rig| {
-        ChangeCursor::before(old_id, cluster.block_on(cluster.client.cut(None, Some(PATIENCE))).unwrap())
+    let cursor = |cluster: &TestCluster| {
+        ChangeCursor::before(old_id, cluster.block_on(cluster.client.cut(None, Some(TIMEOUT))).unwrap())
     };
-    cluster.says(0, kept);
+    cluster.run_cli(0, kept);
     // A follower only learns with the next entry that this one is chosen.
     let early = cursor(&cluster);
-    cluster.says(0, "kv put greeting hello");
-    cluster.settled();
-    cluster.expect(2, &format!("{recover} --yes"), "stop all nodes");
-    cluster.cluster.stop(&NODES[2..]).unwrap();
-    cluster.says(0, lost);
+    cluster.run_cli(0, "kv put greeting hello");
+    cluster.quiescent_state();
+    cluster.assert_cli(2, &format!("{recover} --yes"), "stop all nodes");
+    cluster.local.stop(&NODES[2..]).unwrap();
+    cluster.run_cli(0, lost);
     let late = cursor(&cluster);
-    cluster.cluster.kill_all(&NODES[..2]).unwrap();
+    cluster.local.kill_all(&NODES[..2]).unwrap();
     for node in NODES[..2].iter() {
-        data::wipe(cluster.cluster.data(), *node).unwrap();
+        data::wipe(cluster.local.data(), *node).unwrap();
     }
 
-    let survivor = data::directory(cluster.cluster.data(), NODES[2]);
+    let survivor = data::directory(cluster.local.data(), NODES[2]);
     let new = cluster.scratch.0.join("new");
     let files = || content(&survivor).into_iter().filter(|(path, _)| !path.ends_with("lock")).collect::<Vec<_>>();
     let before = files();
-    cluster.expect(2, recover, "--yes");
+    cluster.assert_cli(2, recover, "--yes");
     assert!(files() == before && !new.exists(), "a refusal changes nothing");
 
-    cluster.says(0, "backup recover collect --data data new --yes");
+    cluster.run_cli(0, "backup recover collect --data data new --yes");
     assert!(files().into_iter().filter(|(path, _)| !path.ends_with("collected")).eq(before));
     for start in ["node --id n3", "up --detach"] {
         let words: Vec<_> = ["--config", "data/cluster.toml"].into_iter().chain(start.split(' ')).collect();
         cluster.scratch.refused(&words, 2, &["must not start again", "docs/operations/recover.md"]);
     }
-    cluster.expect(2, "backup recover merge new", "NOT COLLECTED: n1, n2");
+    cluster.assert_cli(2, "backup recover merge new", "NOT COLLECTED: n1, n2");
     let whole = std::fs::read(new.join("n3.salvage")).unwrap();
     let (rest, length) = whole.split_last_chunk().unwrap();
     let head = rest.len() - u64::from_be_bytes(*length) as usize;
@@ -67,34 +67,34 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
             bytes[place] ^= 1;
         }
         std::fs::write(new.join("n3.salvage"), bytes).unwrap();
-        cluster.expect(1, "backup recover merge new --yes", "n3.salvage is ");
+        cluster.assert_cli(1, "backup recover merge new --yes", "n3.salvage is ");
     }
     assert!(!new.join("backup").exists());
 
     // It starts again over the remains of these runs, and of a restore that was killed.
     std::fs::create_dir_all(new.join("data.unfinished/n1/segments")).unwrap();
     std::fs::copy(new.join("n3.salvage"), new.join("n1.salvage")).unwrap();
-    cluster.expect(2, &format!("{recover} --yes"), "may be outdated");
+    cluster.assert_cli(2, &format!("{recover} --yes"), "may be outdated");
     std::fs::remove_file(new.join("n1.salvage")).unwrap();
-    cluster.expect(0, &format!("{recover} --yes"), "majority lost");
+    cluster.assert_cli(0, &format!("{recover} --yes"), "majority lost");
     assert!(summary(&new)["resend_from_us"].is_u64());
     let done = content(&new);
-    cluster.expect(0, &format!("{recover} --yes"), "the result of the earlier run");
-    cluster.expect(2, "backup recover merge new --yes", "an earlier merge");
-    cluster.expect(2, &format!("{recover} --yes --backup other"), "other data or options");
+    cluster.assert_cli(0, &format!("{recover} --yes"), "the result of the earlier run");
+    cluster.assert_cli(2, "backup recover merge new --yes", "an earlier merge");
+    cluster.assert_cli(2, &format!("{recover} --yes --backup other"), "other data or options");
     std::fs::rename(new.join("data"), new.join("moved")).unwrap();
-    cluster.says(0, &format!("{recover} --yes"));
+    cluster.run_cli(0, &format!("{recover} --yes"));
     std::fs::rename(new.join("moved"), new.join("data")).expect("no second cluster is founded");
     assert!(content(&new) == done, "nothing is overwritten");
 
     let old = cluster.start_recovered(&new);
     assert!(cluster.block_on(Client::connect(old.client_options(Some(Duration::from_millis(500))))).is_err());
-    assert_eq!(cluster.says(0, "balance 2"), "13\n");
-    cluster.expect(0, "kv get greeting", "hello");
+    assert_eq!(cluster.run_cli(0, "balance 2"), "13\n");
+    cluster.assert_cli(0, "kv get greeting", "hello");
     for line in [kept, lost, lost, "cluster audit"] {
-        cluster.says(0, line);
+        cluster.run_cli(0, line);
     }
-    assert_eq!(cluster.says(0, "balance 2"), "17\n");
+    assert_eq!(cluster.run_cli(0, "balance 2"), "17\n");
     let open = |cursor| cluster.block_on(cluster.client.changes(cursor, ChangeFilter::ALL, None));
     assert!(open(early).is_ok());
     assert!(matches!(open(late), Err(ChangesError::Cursor(CursorError::Diverged(_)))));
@@ -102,23 +102,23 @@ fn one_command_recovers_a_group_from_one_disk_and_the_dead_do_not_return() {
 
 #[test]
 fn a_recovery_keeps_everything_before_an_entry_that_panics() {
-    let mut cluster = Rig::start("recover_entry", &configuration(1, &[&[1], &[1]]));
-    cluster.says(0, "transfer 1 2 3 --id a1");
-    cluster.says(0, "backup earlier");
-    cluster.says(0, "transfer 1 1001 4 --id a2");
-    cluster.settled();
-    cluster.cluster.stop(&NODES[..1]).unwrap();
+    let mut cluster = TestCluster::start("recover_entry", &configuration(1, &[&[1], &[1]]));
+    cluster.run_cli(0, "transfer 1 2 3 --id a1");
+    cluster.run_cli(0, "backup earlier");
+    cluster.run_cli(0, "transfer 1 1001 4 --id a2");
+    cluster.quiescent_state();
+    cluster.local.stop(&NODES[..1]).unwrap();
     let slot = poison(&cluster);
 
-    cluster.expect(
+    cluster.assert_cli(
         0,
         "backup recover collect --data data/n1 out --yes",
         &format!("slot {slot} of g1 on n1 cannot be applied"),
     );
-    cluster.says(0, "backup recover merge out --backup earlier --yes");
+    cluster.run_cli(0, "backup recover merge out --backup earlier --yes");
     let groups = &summary(&cluster.scratch.0.join("out"))["groups"];
     assert!(groups[0]["stopped_at"] == slot.0 && groups[1]["state"] == "healthy", "{groups}");
-    let changes = cluster.says(0, "changes --backup out/backup --output json");
+    let changes = cluster.run_cli(0, "changes --backup out/backup --output json");
     assert!([0xa1, 0xa2].iter().all(|id| changes.contains(&format!("{id:032x}"))), "{changes}");
 }
 
@@ -133,46 +133,46 @@ chaos = { allowed = true, small_tables = true }
 
 #[test]
 fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_lost_rows() {
-    let mut cluster = Rig::start("recover_damaged", SMALL);
-    let pay = |cluster: &Rig, ids: std::ops::Range<u128>| {
+    let mut cluster = TestCluster::start("recover_damaged", SMALL);
+    let pay = |cluster: &TestCluster, ids: std::ops::Range<u128>| {
         let sent: Vec<_> = ids.map(|id| transfer(1000 + id * 77 % 211, 1, 2, 1)).into_iter().collect();
         assert!(
             cluster
-                .block_on(cluster.client.transfers(&sent, Some(PATIENCE)))
+                .block_on(cluster.client.transfers(&sent, Some(TIMEOUT)))
                 .iter()
                 .all(|answer| answer.status == Status::Committed)
         );
     };
     pay(&cluster, 1..11);
-    cluster.says(0, "backup early");
+    cluster.run_cli(0, "backup early");
     pay(&cluster, 11..81);
-    cluster.says(0, "backup late");
-    let directory = data::directory(cluster.cluster.data(), NODES[0]);
-    until("the rows are in files", || std::fs::read_dir(directory.join("history")).unwrap().count() >= 3);
+    cluster.run_cli(0, "backup late");
+    let directory = data::directory(cluster.local.data(), NODES[0]);
+    wait_until("the rows are in files", || std::fs::read_dir(directory.join("history")).unwrap().count() >= 3);
     // Enough for one snapshot, and not for a second.
     for _ in 0..18 {
-        cluster.says(0, &format!("kv put padding {}", "x".repeat(60_000)));
+        cluster.run_cli(0, &format!("kv put padding {}", "x".repeat(60_000)));
     }
-    until("the log begins at a snapshot", || cluster.replica(NODES[0], 1).start.0 > 0);
+    wait_until("the log begins at a snapshot", || cluster.replica(NODES[0], 1).start.0 > 0);
     pay(&cluster, 81..91);
     // The hole also takes the entry that only the damaged record shows as chosen.
-    cluster.says(0, "kv put marker before");
-    cluster.says(0, "kv put marker amid-the-log");
+    cluster.run_cli(0, "kv put marker before");
+    cluster.run_cli(0, "kv put marker amid-the-log");
     pay(&cluster, 91..96);
     // A retry, whose first outcome is in the files.
     pay(&cluster, 5..6);
     pay(&cluster, 96..101);
-    cluster.settled();
-    cluster.cluster.stop(&NODES[..1]).unwrap();
+    cluster.quiescent_state();
+    cluster.local.stop(&NODES[..1]).unwrap();
 
     let mut runs = 0;
     let mut collect = || {
         runs += 1;
-        (format!("out{runs}"), cluster.says(0, &format!("backup recover collect --data data/n1 out{runs} --yes")))
+        (format!("out{runs}"), cluster.run_cli(0, &format!("backup recover collect --data data/n1 out{runs} --yes")))
     };
     let payments = |out: &str, options: &str| {
-        cluster.says(0, &format!("backup recover merge {out}{options} --yes"));
-        let changes = cluster.says(0, &format!("changes --backup {out}/backup --output json"));
+        cluster.run_cli(0, &format!("backup recover merge {out}{options} --yes"));
+        let changes = cluster.run_cli(0, &format!("changes --backup {out}/backup --output json"));
         (1..=100u128).filter(|id| changes.contains(&format!("\"{:032x}\"", 1000 + id * 77 % 211))).count()
     };
     let files = |extension: &str| -> Vec<PathBuf> {
@@ -197,7 +197,7 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     let [(out, output)] = &lost[..] else { panic!("one of {history:?} has the rows: {lost:?}") };
     assert!(history.len() >= 3 && output.contains("needs a damaged row"), "{output}");
     for options in ["", " --backup early"] {
-        cluster.expect(
+        cluster.assert_cli(
             2,
             &format!("backup recover merge {out}{options} --yes"),
             "rows of g1 are lost, and no backup has them",
@@ -211,7 +211,7 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
     for path in history.iter() {
         flip(path, std::fs::metadata(path).unwrap().len() - 12);
     }
-    cluster.expect(2, &format!("backup recover merge {} --backup late --yes", collect().0), "no backup has them");
+    cluster.assert_cli(2, &format!("backup recover merge {} --backup late --yes", collect().0), "no backup has them");
     for path in history.iter() {
         flip(path, std::fs::metadata(path).unwrap().len() - 12);
     }

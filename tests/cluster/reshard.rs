@@ -8,23 +8,23 @@ use drachma_config::Settings;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId, TxnId};
 use drachma_protocol::message::operator::{MovePhase, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{
-    Cursor, Operation, Outcome, Pend, PendingState, PostPending, Reason, RecordReply, Reply, Transaction, Transfer,
-    TxnName,
+    CaptureHold, ListCursor, Operation, Outcome, PendingState, PlaceHold, Reason, RecordReply, Reply, Transaction,
+    Transfer, TxnName,
 };
 use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::moves::page;
-use super::shell::{ended, objects, told};
-use crate::support::load::{Load, Plan, assert_no_errors, outcomes};
+use super::shell::{ended, objects, run_with_input};
+use crate::support::load::{Load, LoadPlan, assert_no_errors, outcomes};
 use crate::support::raw::{capture, hold, with_code};
-use crate::support::{PATIENCE, Rig, text, transfer, until};
+use crate::support::{TIMEOUT, TestCluster, text, transfer, wait_until};
 
 const G1: GroupId = GroupId(1);
 /// With this many transfers, an account takes minutes to move at 1 KiB/s.
 const LONG_HISTORY: u128 = 6000;
 
-impl Rig {
+impl TestCluster {
     /// Writes a file where commands find it.
     fn write(&self, name: &str, text: impl AsRef<[u8]>) {
         std::fs::write(self.scratch.0.join(name), text).unwrap();
@@ -40,7 +40,7 @@ impl Rig {
 
     /// Waits until a move of accounts out of g1 is in this phase.
     fn await_accounts(&mut self, phase: MovePhase) {
-        until(&format!("a move of accounts in phase {phase:?}"), || {
+        wait_until(&format!("a move of accounts in phase {phase:?}"), || {
             let leader = self.await_leader(G1, None);
             let found = self.try_ask(leader, G1, OperatorCall::Moves(NoArguments {}));
             matches!(found, Some(OperatorAnswer::Moves(page)) if page.accounts.iter().any(|moving| moving.progress.phase == phase))
@@ -49,7 +49,7 @@ impl Rig {
 
     /// The result of a command in JSON: the skipped accounts with their reasons, and the summary.
     fn skips(&self, status: i32, line: &str) -> (Vec<String>, Value) {
-        let output = self.says(status, &format!("{line} --output json"));
+        let output = self.run_cli(status, &format!("{line} --output json"));
         let mut rows = objects(&output.lines().filter(|line| line.starts_with('{')).collect::<Vec<_>>().join("\n"));
         let summary = rows.pop().unwrap();
         (rows.iter().map(|row| format!("{} {}", row["account"], row["skipped"]).replace('"', "")).collect(), summary)
@@ -62,16 +62,16 @@ fn lines(accounts: RangeInclusive<u128>, groups: &str) -> String {
 
 /// What clients have obtained before account 1 moves. Its balance is 9, of which 3 are held for the library, and 1 for
 /// the command line.
-struct Before {
+struct StateBeforeMove {
     token: SessionToken,
-    cursor: Option<Cursor>,
+    cursor: Option<ListCursor>,
     /// Each has to find out about the move by itself.
     clients: [Client; 7],
     /// The cursor that the command line has printed. Its session token is in the file `session`.
     printed: String,
 }
 
-impl Before {
+impl StateBeforeMove {
     fn paid() -> Transfer {
         transfer(10_001, 1, 2000, 1)
     }
@@ -88,44 +88,47 @@ impl Before {
         transfer(0xa000, 1, 2000, 1)
     }
 
-    fn take(cluster: &Rig) -> Before {
+    fn take(cluster: &TestCluster) -> StateBeforeMove {
         let session = cluster.client.session();
         assert_eq!(
-            cluster.block_on(session.transfer(Before::paid(), Level::Session, None)).unwrap().answer.status,
+            cluster.block_on(session.transfer(StateBeforeMove::paid(), Level::Session, None)).unwrap().answer.status,
             Status::Committed
         );
-        let cancelled = cluster.block_on(cluster.client.cancel(TxnId::from(&Before::cancelled()), None));
+        let cancelled = cluster.block_on(cluster.client.cancel(TxnId::from(&StateBeforeMove::cancelled()), None));
         assert_eq!(cancelled, Ok(Outcome::Rejected(Reason::Cancelled)));
         assert_eq!(
-            cluster.block_on(cluster.client.pend(Pend { transfer: Before::held(), timeout: None }, None)).status,
+            cluster
+                .block_on(cluster.client.hold(PlaceHold { transfer: StateBeforeMove::held(), timeout: None }, None))
+                .status,
             Status::Committed
         );
-        cluster.must_commit(hold(Before::second_hold()));
-        let clients = std::array::from_fn(|first| cluster.connect(first, Some(PATIENCE)));
-        cluster.expect(0, "balance 1 --session session", "9");
-        let listed = cluster.says(0, "account statement ~1 --ledger 1 --limit 2");
+        cluster.must_commit(hold(StateBeforeMove::second_hold()));
+        let clients = std::array::from_fn(|first| cluster.connect(first, Some(TIMEOUT)));
+        cluster.assert_cli(0, "balance 1 --session session", "9");
+        let listed = cluster.run_cli(0, "account statement ~1 --ledger 1 --limit 2");
         let printed = listed.split_once("--from ").unwrap().1.trim().to_owned();
-        Before { token: session.token(), cursor: page(cluster, &cluster.client, None, 2).1, clients, printed }
+        StateBeforeMove { token: session.token(), cursor: page(cluster, &cluster.client, None, 2).1, clients, printed }
     }
 
     /// Checks that all of it is still right. Returns the transfers that it has committed.
-    fn check(self, cluster: &Rig) -> [Transfer; 3] {
-        let Before { token, cursor, clients, printed } = self;
+    fn check(self, cluster: &TestCluster) -> [Transfer; 3] {
+        let StateBeforeMove { token, cursor, clients, printed } = self;
         let resumed = clients[0].resume(token).unwrap();
         let account = || cluster.block_on(resumed.read(AccountId(1), Level::Session, None)).unwrap().0.unwrap();
         assert_eq!(account().balance().magnitude, 9);
-        let again = cluster.block_on(clients[1].transfer(Before::paid(), None));
+        let again = cluster.block_on(clients[1].transfer(StateBeforeMove::paid(), None));
         assert_eq!((again.status, again.replayed), (Status::Committed, true));
-        let late = cluster.block_on(clients[2].transfers(&[Before::cancelled(), transfer(10_004, 1, 2000, 7)], None));
+        let late =
+            cluster.block_on(clients[2].transfers(&[StateBeforeMove::cancelled(), transfer(10_004, 1, 2000, 7)], None));
         assert_eq!([late[0].status, late[1].status], [Reason::Cancelled, Reason::ExceedsCredits].map(Status::Rejected));
         assert_eq!(page(cluster, &clients[3], cursor, 3).0, [3, 4, 5]);
-        let Transfer { id: pending, debit, credit, .. } = Before::held();
+        let Transfer { id: pending, debit, credit, .. } = StateBeforeMove::held();
         let states = || {
             cluster.block_on(clients[4].find(pending, None)).unwrap().iter().map(|row| row.state).collect::<Vec<_>>()
         };
         assert_eq!(states(), [Some(PendingState::Open)]);
-        let post = PostPending { id: TransferId(10_005), pending, debit, credit, ..PostPending::default() };
-        assert_eq!(cluster.block_on(clients[5].post(post, None)).status, Status::Committed);
+        let post = CaptureHold { id: TransferId(10_005), pending, debit, credit, ..CaptureHold::default() };
+        assert_eq!(cluster.block_on(clients[5].capture(post, None)).status, Status::Committed);
         assert_eq!(states(), [Some(PendingState::Posted)]);
         assert_eq!(
             cluster.block_on(clients[6].read(AccountId(1), None)).account.unwrap().unwrap().balance().magnitude,
@@ -134,27 +137,27 @@ impl Before {
         assert_eq!(clients[6].group_of(AccountId(1)), Some(GroupId(2)));
 
         assert_eq!(cluster.columns("balance 1 --session session", &["balance", "available"]), "6 5");
-        let retry = format!("transfer 1 2000 1 --id {:x}", Before::paid().id.0);
+        let retry = format!("transfer 1 2000 1 --id {:x}", StateBeforeMove::paid().id.0);
         assert_eq!(cluster.columns(&retry, &["outcome", "replayed"]), "committed true");
         let entries = |options: &str| {
-            let output = cluster.says(0, &format!("account statement ~1 --ledger 1 {options} --output json"));
+            let output = cluster.run_cli(0, &format!("account statement ~1 --ledger 1 {options} --output json"));
             serde_json::from_str::<Value>(&output).unwrap()["data"].as_array().unwrap().clone()
         };
         assert_eq!(entries(&format!("--limit 1 --from {printed}")), entries("--limit 3")[2..]);
-        cluster.must_commit(capture(0xa001, Before::second_hold(), None));
-        let posted = Transfer { id: TransferId(0xa001), ..Before::second_hold() };
-        [Before::paid(), Transfer { id: post.id, ..Before::held() }, posted]
+        cluster.must_commit(capture(0xa001, StateBeforeMove::second_hold(), None));
+        let posted = Transfer { id: TransferId(0xa001), ..StateBeforeMove::second_hold() };
+        [StateBeforeMove::paid(), Transfer { id: post.id, ..StateBeforeMove::held() }, posted]
     }
 }
 
 #[test]
 fn a_plan_is_applied_under_load_while_leaders_are_killed() {
-    let mut cluster = Rig::by_range("a_plan_is_applied_under_load_while_leaders_are_killed");
+    let mut cluster = TestCluster::by_range("a_plan_is_applied_under_load_while_leaders_are_killed");
     let mut sent = cluster.lengthen_history();
-    let before = Before::take(&cluster);
+    let before = StateBeforeMove::take(&cluster);
     let load = Load::start(
         &mut cluster,
-        Plan { clients: 8, deadline: PATIENCE, spare: Some(AccountId(1)), ..Plan::default() },
+        LoadPlan { clients: 8, deadline: TIMEOUT, spare: Some(AccountId(1)), ..LoadPlan::default() },
     );
     cluster.write("plan", lines(1..=600, "g1 g2") + &lines(3001..=3300, "g2 g3") + &lines(6001..=6300, "g3 g1"));
     load.wait_committed(300);
@@ -163,12 +166,12 @@ fn a_plan_is_applied_under_load_while_leaders_are_killed() {
     for group in [G1, GroupId(2), GroupId(0)] {
         cluster.await_accounts(MovePhase::Copying);
         let leader = cluster.await_leader(group, None);
-        cluster.cluster.kill(leader).unwrap();
+        cluster.local.kill(leader).unwrap();
         cluster.await_leader(group, Some(leader));
         load.wait_committed(100);
         cluster.start_node(leader);
     }
-    cluster.says(0, "reshard apply plan");
+    cluster.run_cli(0, "reshard apply plan");
     let slow = slow.wait_with_output().unwrap();
     assert_eq!(ended(&slow, 0).0, "1200 accounts moved\n", "{}", text(&slow.stderr));
     load.wait_committed(300);
@@ -179,13 +182,13 @@ fn a_plan_is_applied_under_load_while_leaders_are_killed() {
     sent.extend(before.check(&cluster).map(|transfer| (transfer, Status::Committed)));
     cluster.verify(&sent);
     assert_eq!(cluster.columns("group list", &["group", "accounts"]), "g1 2700, g2 3300, g3 3000");
-    assert_eq!(cluster.says(0, "account list --ledger 1 --output json").lines().count(), 9000);
+    assert_eq!(cluster.run_cli(0, "account list --ledger 1 --output json").lines().count(), 9000);
     let committed = sent.iter().filter(|(_, status)| *status == Status::Committed).count();
     assert_eq!(cluster.count_posted(with_code(1)), committed);
 }
 
 /// Three groups of one node, each with two shards of 100 accounts.
-fn small(name: &str, limits: &str) -> Rig {
+fn small(name: &str, limits: &str) -> TestCluster {
     let text = r#"
         node = [{ id = "n1" }, { id = "n2" }, { id = "n3" }]
         group = [{ id = "g1", nodes = ["n1"] }, { id = "g2", nodes = ["n2"] }, { id = "g3", nodes = ["n3"] }]
@@ -193,7 +196,7 @@ fn small(name: &str, limits: &str) -> Rig {
         placement = { mode = "range", shards = 6 }
         data_set = { accounts = 600, initial_balance = 10000 }
     "#;
-    Rig::start_with(name, Settings::parse(&format!("{text}limits = {{ {limits} }}"), "small").unwrap())
+    TestCluster::start_with(name, Settings::parse(&format!("{text}limits = {{ {limits} }}"), "small").unwrap())
 }
 
 #[test]
@@ -208,17 +211,22 @@ fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts(
         );
         rows.iter().filter(|row| row["groups"].as_array().is_some_and(|groups| groups.len() > 1)).count()
     };
-    cluster.expect(0, "reshard plan plan", "There are no transactions in that period");
-    cluster.expect(0, "reshard apply plan", "0 accounts moved");
+    cluster.assert_cli(0, "reshard plan plan", "There are no transactions in that period");
+    cluster.assert_cli(0, "reshard apply plan", "0 accounts moved");
     assert_eq!(rows_across("first"), 270);
-    cluster.expect(
+    cluster.assert_cli(
         0,
         "reshard plan plan --from pay.csv",
         "100 % now, 0 % afterwards (on 270 transactions). plan has 18 moves.",
     );
 
     let (out, _) = ended(
-        &told(&cluster, &cluster.scratch, &[], b"reshard plan plan\nreshard apply plan\nreshard apply plan\n"),
+        &run_with_input(
+            &cluster,
+            &cluster.scratch,
+            &[],
+            b"reshard plan plan\nreshard apply plan\nreshard apply plan\n",
+        ),
         0,
     );
     let planned = "Across groups: 100 % now, 0 % afterwards (on 90 later transactions). plan has 18 moves.";
@@ -226,34 +234,34 @@ fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts(
     assert_eq!(rows_across("second"), 0);
     assert_eq!(cluster.columns("reshard plan plan", &["moves", "sampled", "across_now"]), "0 540 0.0");
 
-    cluster.says(0, "account move 1,201,401 g3");
+    cluster.run_cli(0, "account move 1,201,401 g3");
     assert_eq!(cluster.posted_at(1).len(), 40);
-    cluster.expect(0, "transfer 1 201 5 --id 7 --level all", "committed");
-    cluster.expect(0, "txn show --id 7 --account 1", "committed");
-    cluster.expect(0, "txn show --id 7", "committed");
+    cluster.assert_cli(0, "transfer 1 201 5 --id 7 --level all", "committed");
+    cluster.assert_cli(0, "txn show --id 7 --account 1", "committed");
+    cluster.assert_cli(0, "txn show --id 7", "committed");
     assert_eq!(cluster.columns("balance 1 201", &["number", "balance"]), "1 9995, 201 10005");
-    cluster.expect(0, "db n3", "10005");
-    assert!(!cluster.says(0, "db n2").contains("10005"));
-    cluster.expect(0, "log n3", "Update, 201, 10005>");
-    cluster.expect(0, "cluster audit", "clean");
-    cluster.expect(0, "group add g4 n1 --dry-run", "drachma reshard plan");
+    cluster.assert_cli(0, "db n3", "10005");
+    assert!(!cluster.run_cli(0, "db n2").contains("10005"));
+    cluster.assert_cli(0, "log n3", "Update, 201, 10005>");
+    cluster.assert_cli(0, "cluster audit", "clean");
+    cluster.assert_cli(0, "group add g4 n1 --dry-run", "drachma reshard plan");
 }
 
 #[test]
 fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() {
     let mut cluster = small("a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group", "");
     let name = |number: u32| format!("order-{number}@~1").parse::<TxnName>().unwrap();
-    let pay = |cluster: &Rig, client: &Client, number| {
+    let pay = |cluster: &TestCluster, client: &Client, number| {
         let operations = vec![Operation::Transfer(transfer(0, 1, 201, 1))];
         let payment = Transaction::new(TransferId(0), Vec::new(), operations).named(name(number));
-        let answer = cluster.block_on(client.transact(&payment, Some(PATIENCE)));
+        let answer = cluster.block_on(client.transact(&payment, Some(TIMEOUT)));
         (answer.status, answer.replayed)
     };
     assert_eq!(pay(&cluster, &cluster.client, 0), (Status::Committed, false));
     // Each has to find out about the move by itself.
-    let [payer, reader, canceller] = [0, 1, 2].map(|first| cluster.connect(first, Some(PATIENCE)));
+    let [payer, reader, canceller] = [0, 1, 2].map(|first| cluster.connect(first, Some(TIMEOUT)));
     cluster.write("plan", "1 g1 g2\n");
-    cluster.says(0, "reshard apply plan");
+    cluster.run_cli(0, "reshard apply plan");
 
     assert_eq!(pay(&cluster, &payer, 0), (Status::Committed, true));
     let read = cluster.block_on(reader.query(&[Operation::Record(name(0).txn(&reader.map().map))], None)).unwrap();
@@ -263,7 +271,7 @@ fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() 
 
     let others = [NodeId(1), NodeId(3)];
     for node in others.iter() {
-        cluster.cluster.kill(*node).unwrap();
+        cluster.local.kill(*node).unwrap();
     }
     for number in 1..10 {
         assert_eq!(pay(&cluster, &payer, number), (Status::Committed, false));
@@ -272,7 +280,7 @@ fn a_payment_at_its_payers_home_replays_after_a_move_and_needs_no_other_group() 
         cluster.start_node(*node);
     }
     assert_eq!(cluster.columns("balance 1 201", &["number", "balance"]), "1 9990, 201 10010");
-    cluster.expect(0, "cluster audit", "clean");
+    cluster.assert_cli(0, "cluster audit", "clean");
 }
 
 #[test]
@@ -286,7 +294,7 @@ fn lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move()
     for groups in ["g1 g3", "g3 g2", "g2 g1"] {
         cluster.write("plan", lines(1..=150, groups));
         let mut moving = cluster.spawn("reshard apply plan --timeout 30s");
-        until("the accounts have moved", || {
+        wait_until("the accounts have moved", || {
             let audit = cluster.spawn("cluster audit --timeout 30s");
             assert_eq!((count("account list --ledger 1"), cluster.count_posted(with_code(1))), (600, 200));
             ended(&audit.wait_with_output().unwrap(), 0);
@@ -308,19 +316,19 @@ fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
         ("601 g1 g2", "plan:1:1: 601 is outside the configured ranges"),
     ] {
         cluster.write("plan", plan);
-        cluster.expect(2, "reshard apply plan", error);
+        cluster.assert_cli(2, "reshard apply plan", error);
     }
     cluster.write("pay.csv", "1,2,3\n4,five,6\n");
-    cluster.expect(2, "reshard plan pay.csv", "pay.csv exists, and is no valid plan");
-    cluster.expect(2, "reshard plan new --from pay.csv", "pay.csv:2:3: expected");
-    cluster.expect(2, "reshard apply none", "none");
-    cluster.expect(2, "account move 1 g4", "there is no group g4");
+    cluster.assert_cli(2, "reshard plan pay.csv", "pay.csv exists, and is no valid plan");
+    cluster.assert_cli(2, "reshard plan new --from pay.csv", "pay.csv:2:3: expected");
+    cluster.assert_cli(2, "reshard apply none", "none");
+    cluster.assert_cli(2, "account move 1 g4", "there is no group g4");
 
     cluster.block_on(async {
         let send_hold = |id| {
             let client = cluster.client.clone();
             let transfer = transfer(id, 5, 6, 1);
-            async move { client.pend(Pend { transfer, timeout: None }, None).await.status }
+            async move { client.hold(PlaceHold { transfer, timeout: None }, None).await.status }
         };
         assert!(
             (1..=2049)
@@ -332,28 +340,28 @@ fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
                 .all(|status| *status == Status::Committed)
         );
     });
-    cluster.expect(0, "account move 2 g3", "1 account moved");
+    cluster.assert_cli(0, "account move 2 g3", "1 account moved");
     cluster.write("plan", "1 g1 g2\n2 g1 g2\n3 g1 g2 s0\n5 g1 g2\n201 g1 g2");
-    cluster.expect(0, "reshard apply plan --dry-run", "1 account would move, 1 already in place, 3 skipped");
+    cluster.assert_cli(0, "reshard apply plan --dry-run", "1 account would move, 1 already in place, 3 skipped");
     let (skips, summary) = cluster.skips(1, "reshard apply plan");
     assert_eq!(skips, ["2 elsewhere", "3 no_host", "5 too_many_holds"]);
     assert_eq!(summary.to_string(), r#"{"in_place":1,"moved":1,"skipped":3}"#);
 
     cluster.write("plan", lines(101..=200, "g1 g2") + "10 g1 g3");
-    let output = cluster.says(1, "reshard apply plan");
+    let output = cluster.run_cli(1, "reshard apply plan");
     assert!(output.contains("g2 has no room for it") && output.contains("1 account moved, 100 skipped"), "{output}");
     assert_eq!(cluster.columns("group list", &["group", "accounts"]), "g1 197, g2 201, g3 202");
-    cluster.expect(0, "cluster audit", "clean");
+    cluster.assert_cli(0, "cluster audit", "clean");
 }
 
 #[test]
 fn pausing_and_cancelling_all_moves_include_the_plans_that_wait() {
     let cluster = small("pausing_and_cancelling_all_moves_include_the_plans_that_wait", "");
     cluster.lengthen_history();
-    cluster.expect(0, "account move 1 g2 --rate 1KiB --detach", "1 account moving");
-    cluster.expect(0, "account move 3 g2 --detach", "continues after event 1");
-    cluster.expect(0, "reshard pause", "Event 2 is paused");
-    cluster.expect(0, "reshard cancel", "Event 2 is cancelled");
+    cluster.assert_cli(0, "account move 1 g2 --rate 1KiB --detach", "1 account moving");
+    cluster.assert_cli(0, "account move 3 g2 --detach", "continues after event 1");
+    cluster.assert_cli(0, "reshard pause", "Event 2 is paused");
+    cluster.assert_cli(0, "reshard cancel", "Event 2 is cancelled");
     assert_eq!(cluster.columns("group list", &["group", "accounts"]), "g1 200, g2 200, g3 200");
 }
 
@@ -362,23 +370,23 @@ fn applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target() {
     let mut cluster = small("applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target", "");
     cluster.lengthen_history();
     cluster.write("plan", "1 g1 g2");
-    cluster.expect(0, "reshard apply plan --rate 1KiB --detach", "1 account moving");
-    cluster.expect(0, "reshard pause", "paused");
+    cluster.assert_cli(0, "reshard apply plan --rate 1KiB --detach", "1 account moving");
+    cluster.assert_cli(0, "reshard pause", "paused");
     cluster.await_accounts(MovePhase::Paused);
-    cluster.expect(0, "status", "accounts to g2: paused");
-    cluster.expect(0, "transfer 1 3 1", "committed");
-    cluster.expect(1, "account move 1 g3 --direct", "it is in another move");
+    cluster.assert_cli(0, "status", "accounts to g2: paused");
+    cluster.assert_cli(0, "transfer 1 3 1", "committed");
+    cluster.assert_cli(1, "account move 1 g3 --direct", "it is in another move");
     let resumed = cluster.spawn("reshard apply plan --rate 1KiB --timeout 30s");
     cluster.await_accounts(MovePhase::Copying);
-    cluster.expect(0, "reshard cancel", "cancelled");
+    cluster.assert_cli(0, "reshard cancel", "cancelled");
     let (out, _) = ended(&resumed.wait_with_output().unwrap(), 1);
     assert!(out.contains("not_moved  cancelled by an operator"), "{out}");
     assert_eq!(cluster.columns("cluster events", &["kind", "state"]), "reshard failed");
 
-    cluster.cluster.kill(NodeId(2)).unwrap();
-    cluster.expect(3, "reshard apply plan", "g2 has no leader");
+    cluster.local.kill(NodeId(2)).unwrap();
+    cluster.assert_cli(3, "reshard apply plan", "g2 has no leader");
     cluster.start_all();
-    cluster.expect(0, "reshard apply plan", "1 account moved");
+    cluster.assert_cli(0, "reshard apply plan", "1 account moved");
     assert_eq!(cluster.columns("group list", &["group", "accounts"]), "g1 199, g2 201, g3 200");
-    cluster.expect(0, "cluster audit", "clean");
+    cluster.assert_cli(0, "cluster audit", "clean");
 }

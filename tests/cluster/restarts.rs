@@ -6,17 +6,17 @@ use drachma_client::Status;
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::model::{Add, Key, Operation, Reason, Transaction};
 
-use crate::support::load::{Load, Plan, outcomes};
-use crate::support::{Rig, setting, transfer};
+use crate::support::load::{Load, LoadPlan, outcomes};
+use crate::support::{TestCluster, env_number, transfer};
 
 #[test]
 fn a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged() {
-    let mut cluster = Rig::by_range("a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged");
-    let rounds = setting("DRACHMA_ROUNDS", 5);
+    let mut cluster = TestCluster::by_range("a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged");
+    let rounds = env_number("DRACHMA_ROUNDS", 5);
     let began = Instant::now();
     let mut sent = Vec::new();
     for round in 1..=rounds {
-        let load = Load::start(&mut cluster, Plan::default());
+        let load = Load::start(&mut cluster, LoadPlan::default());
         load.wait_committed(1 + cluster.rng.below(400) as usize);
         kill_all(&mut cluster);
         let down = Instant::now();
@@ -32,7 +32,7 @@ fn a_cluster_that_is_killed_whole_comes_back_with_all_it_acknowledged() {
 }
 
 /// One node after the other, in random order, up to 20 ms apart. In every second round all at once.
-fn kill_all(cluster: &mut Rig) {
+fn kill_all(cluster: &mut TestCluster) {
     let mut nodes = cluster.nodes();
     let at_once = cluster.rng.chance(50);
     while !nodes.is_empty() {
@@ -41,7 +41,7 @@ fn kill_all(cluster: &mut Rig) {
             // A random delay; nothing is waited for here.
             std::thread::sleep(Duration::from_micros(cluster.rng.below(20_000)));
         }
-        cluster.cluster.kill(node).unwrap();
+        cluster.local.kill(node).unwrap();
     }
 }
 
@@ -49,7 +49,7 @@ fn kill_all(cluster: &mut Rig) {
 /// nodes.
 #[test]
 fn a_client_that_restarts_with_the_same_ids_gets_the_same_answers() {
-    let mut cluster = Rig::by_range("a_client_that_restarts_with_the_same_ids_gets_the_same_answers");
+    let mut cluster = TestCluster::by_range("a_client_that_restarts_with_the_same_ids_gets_the_same_answers");
     let key = |text: &str| Key::new(text.to_owned()).unwrap();
     let add = |text| Operation::Add(Add { key: key(text), delta: 1 });
     let poor = transfer(cluster.rng.next_u128(), 1, 3001, 11);
@@ -58,7 +58,7 @@ fn a_client_that_restarts_with_the_same_ids_gets_the_same_answers() {
     let mut answers = Vec::new();
     let mut sent = Vec::new();
     for round in 0..3 {
-        let client = cluster.connect(round, Some(crate::support::PATIENCE));
+        let client = cluster.connect(round, Some(crate::support::TIMEOUT));
         let moved = [poor, rich].map(|moving| cluster.block_on(client.transfer(moving, None)));
         let done = cluster.block_on(client.transact(&one, None));
         assert!(moved.iter().all(|answer| round == 0 || answer.replayed), "{moved:?}");
@@ -69,7 +69,7 @@ fn a_client_that_restarts_with_the_same_ids_gets_the_same_answers() {
             // One leader of each group is killed and restarted.
             for group in cluster.groups() {
                 let leader = cluster.await_leader(group, None);
-                cluster.cluster.kill(leader).unwrap();
+                cluster.local.kill(leader).unwrap();
                 cluster.await_leader(group, Some(leader));
                 cluster.start_node(leader);
             }

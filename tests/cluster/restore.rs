@@ -9,7 +9,7 @@ use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::{OperatorCall, RestoreCall};
 use drachma_protocol::stream::chain::Envelope;
 
-use crate::support::{PATIENCE, Rig, configuration};
+use crate::support::{TIMEOUT, TestCluster, configuration};
 
 /// Commands, each with its exit status at the first time and at every repetition.
 const PAYMENTS: [(i32, &str); 8] = [
@@ -27,7 +27,7 @@ const READS: [&str; 6] =
     ["balance 1", "balance 1001", "balance 3", "balance 2000", "balance alice --ledger EUR", "kv get greeting"];
 
 /// Does what a run does before it is killed between two commits: all copies are complete, and the first shard serves.
-fn interrupted(cluster: &mut Rig, url: &str, cut: Timestamp) {
+fn interrupted(cluster: &mut TestCluster, url: &str, cut: Timestamp) {
     let backup = cluster.block_on(Backup::open(url, None)).unwrap();
     let mut restore = Restore::new(&backup.origin().layout, cut);
     let replay = backup.replay(cut, false, async |transaction, books| {
@@ -38,7 +38,7 @@ fn interrupted(cluster: &mut Rig, url: &str, cut: Timestamp) {
     for tables in restore.tables(&books) {
         restore.seal(tables).unwrap();
     }
-    let map = cluster.cluster.settings().shard_map();
+    let map = cluster.local.settings().shard_map();
     let leaders = [cluster.leader(1), cluster.leader(2)];
     let send = |shard: ShardId, message| {
         let group = map.owner(shard).0;
@@ -53,8 +53,8 @@ fn interrupted(cluster: &mut Rig, url: &str, cut: Timestamp) {
 }
 
 /// The last transaction of the backup has the name `late`.
-fn every_option_finds_its_cut(old: &Rig, url: &str) {
-    let output = old.says(0, &format!("changes --backup {url} --from 2001-01-01 --output json"));
+fn every_option_finds_its_cut(old: &TestCluster, url: &str) {
+    let output = old.run_cli(0, &format!("changes --backup {url} --from 2001-01-01 --output json"));
     let all = super::shell::objects(&output);
     let [.., previous, late] = &all[..] else { panic!("{output}") };
     let [before, after, date, id] =
@@ -65,7 +65,7 @@ fn every_option_finds_its_cut(old: &Rig, url: &str) {
         (format!("--cursor {before}"), 1),
         (format!("--cursor {after}"), 0),
     ] {
-        let output = old.says(0, &format!("backup restore {url} {options} --prepare cut.toml --output json"));
+        let output = old.run_cli(0, &format!("backup restore {url} {options} --prepare cut.toml --output json"));
         let report = super::shell::objects(output.lines().next().unwrap()).remove(0);
         assert_eq!(
             report["transactions"].to_string().trim_matches('"'),
@@ -80,48 +80,48 @@ fn every_option_finds_its_cut(old: &Rig, url: &str) {
         (format!("--cursor {beyond}"), "ends before this cursor"),
         (format!("--cursor {:032x}-{:016x}", 1, 1), "another cluster"),
     ] {
-        old.expect(2, &format!("backup restore {url} {options} --prepare cut.toml"), part);
+        old.assert_cli(2, &format!("backup restore {url} {options} --prepare cut.toml"), part);
     }
 }
 
 #[test]
 fn three_groups_are_restored_into_two() {
     let three = configuration(3, &[&[1], &[2], &[3]]).replace("199999, group = \"g1\"", "199999, group = \"g3\"");
-    let old = Rig::start("restore_old", &three);
+    let old = TestCluster::start("restore_old", &three);
     for line in [
         "ledger define EUR --number 978 --scale 2",
         "account create bank --ledger EUR --rule none",
         "account create alice --ledger EUR",
     ] {
-        old.says(0, line);
+        old.run_cli(0, line);
     }
-    old.says(0, "txn cancel cancelled");
+    old.run_cli(0, "txn cancel cancelled");
     for (status, line) in PAYMENTS.iter() {
-        drop(old.says(*status, line));
+        drop(old.run_cli(*status, line));
     }
-    let before = READS.map(|line| old.says(0, line));
+    let before = READS.map(|line| old.run_cli(0, line));
     let late = "pay alice bank 7.00 --ledger EUR --name late";
-    old.says(0, late);
+    old.run_cli(0, late);
     let path = |name: &str| old.scratch.0.join(name).display().to_string();
     let url = path("backup");
     let shape = path("two.toml");
     let prepared = path("new.toml");
-    old.says(0, &format!("backup {url}"));
+    old.run_cli(0, &format!("backup {url}"));
 
-    old.expect(2, &format!("backup restore {url}"), "not created for a restore");
-    old.expect(2, &format!("backup restore {url} --at 2001-01-01"), "no change before this date");
-    old.expect(2, &format!("backup restore {url} --before never"), "no transaction `never`");
+    old.assert_cli(2, &format!("backup restore {url}"), "not created for a restore");
+    old.assert_cli(2, &format!("backup restore {url} --at 2001-01-01"), "no change before this date");
+    old.assert_cli(2, &format!("backup restore {url} --before never"), "no transaction `never`");
     every_option_finds_its_cut(&old, &url);
     std::fs::write(&shape, configuration(3, &[&[1, 2, 3], &[1, 2, 3]])).unwrap();
     let words = ["--config", &shape, "backup", "restore", &url, "--before", "late", "--prepare", &prepared];
     let output = crate::support::command(&old.scratch.0, &words).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
-    let mut new = Rig::start("restore_new", &std::fs::read_to_string(&prepared).unwrap());
-    let origin = new.block_on(new.client.origin(Some(PATIENCE))).unwrap();
+    let mut new = TestCluster::start("restore_new", &std::fs::read_to_string(&prepared).unwrap());
+    let origin = new.block_on(new.client.origin(Some(TIMEOUT))).unwrap();
     let [(ancestor, cut)] = origin.ancestors[..] else { panic!("{origin:?}") };
-    assert_eq!(ancestor, old.cluster.settings().cluster_id());
-    assert_ne!(ancestor, new.cluster.settings().cluster_id());
+    assert_eq!(ancestor, old.local.settings().cluster_id());
+    assert_ne!(ancestor, new.local.settings().cluster_id());
     for line in [
         "cluster audit",
         "changes",
@@ -132,56 +132,56 @@ fn three_groups_are_restored_into_two() {
         "backup none",
         "cluster upgrade finish",
     ] {
-        new.expect(3, line, "restore of this cluster is unfinished");
+        new.assert_cli(3, line, "restore of this cluster is unfinished");
     }
-    let data = new.cluster.data().display().to_string();
+    let data = new.local.data().display().to_string();
     let output = crate::support::command(&old.scratch.0, &["--config", &shape, "--data", &data, "cluster", "audit"])
         .output()
         .unwrap();
     assert!(crate::support::text(&output.stderr).contains("has a restored cluster"), "{output:?}");
     interrupted(&mut new, &url, cut);
-    new.expect(3, "cluster audit", "restore of this cluster is unfinished");
-    new.says(0, &format!("backup restore {url}"));
-    new.expect(2, &format!("backup restore {url}"), "already restored");
+    new.assert_cli(3, "cluster audit", "restore of this cluster is unfinished");
+    new.run_cli(0, &format!("backup restore {url}"));
+    new.assert_cli(2, &format!("backup restore {url}"), "already restored");
 
     for (status, line) in PAYMENTS.iter() {
-        drop(new.says(*status, line));
+        drop(new.run_cli(*status, line));
     }
-    new.expect(1, PAYMENTS[6].1, "cancelled");
-    assert_eq!(READS.map(|line| new.says(0, line)), before, "nothing is lost, and no retry pays again");
+    new.assert_cli(1, PAYMENTS[6].1, "cancelled");
+    assert_eq!(READS.map(|line| new.run_cli(0, line)), before, "nothing is lost, and no retry pays again");
     for line in [late, late, "txn release auth --name auth-end"] {
-        new.says(0, line);
+        new.run_cli(0, line);
     }
-    new.expect(0, "balance alice --ledger EUR", "43.00");
-    new.says(0, "cluster audit");
+    new.assert_cli(0, "balance alice --ledger EUR", "43.00");
+    new.run_cli(0, "cluster audit");
 
     let open = |at| new.block_on(new.client.changes(ChangeCursor::before(ancestor, at), ChangeFilter::ALL, None));
     assert!(open(cut).is_ok());
     assert!(matches!(open(Timestamp(cut.0 + 1)), Err(ChangesError::Cursor(CursorError::Diverged(_)))));
     // The digests of its live state agree with a replay of its rows.
     let again = path("again");
-    new.says(0, &format!("backup {again}"));
-    new.says(0, &format!("backup verify {again}"));
+    new.run_cli(0, &format!("backup {again}"));
+    new.run_cli(0, &format!("backup verify {again}"));
 }
 
 #[test]
 fn a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
-    let old = Rig::start("continued_old", &configuration(1, &[&[1], &[1]]));
+    let old = TestCluster::start("continued_old", &configuration(1, &[&[1], &[1]]));
     let url = old.scratch.path("backup");
     let prepared = old.scratch.path("new.toml");
     let back_up = |payment: &str| {
-        old.says(0, payment);
-        old.says(0, &format!("backup {url}"));
+        old.run_cli(0, payment);
+        old.run_cli(0, &format!("backup {url}"));
         crate::support::content(std::path::Path::new(&url))
     };
     let before = back_up("transfer 1 2 3 --id a1");
     let after = back_up("transfer 1 2 4 --id a2");
     for (path, bytes) in after.into_iter().filter(|(path, _)| !before.contains_key(path)) {
-        let newer = Envelope { level: NEXT, ..Envelope::open(&bytes.into()).unwrap() };
+        let newer = Envelope { format_version: NEXT, ..Envelope::open(&bytes.into()).unwrap() };
         std::fs::write(path, newer.seal()).unwrap();
     }
 
-    old.expect(2, &format!("backup verify {url}"), "use a newer release");
+    old.assert_cli(2, &format!("backup verify {url}"), "use a newer release");
     let shape = old.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
     let prepare = |status: i32, cut: &[&str]| {
         let words = ["--config", shape.as_str(), "backup", "restore", url.as_str(), "--prepare", prepared.as_str()];
@@ -194,8 +194,8 @@ fn a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
     let cursor = refusal.split_once("--cursor ").unwrap().1.trim();
     assert!(prepare(0, &["--cursor", cursor]).contains("reads the backup only up to"));
 
-    let new = Rig::start("continued_new", &std::fs::read_to_string(&prepared).unwrap());
-    new.expect(0, &format!("backup restore {url}"), "reads the backup only up to");
-    new.says(6, "transfer 1 2 1 --id a1");
-    new.says(0, "transfer 1 2 1 --id a2");
+    let new = TestCluster::start("continued_new", &std::fs::read_to_string(&prepared).unwrap());
+    new.assert_cli(0, &format!("backup restore {url}"), "reads the backup only up to");
+    new.run_cli(6, "transfer 1 2 1 --id a1");
+    new.run_cli(0, "transfer 1 2 1 --id a2");
 }

@@ -9,26 +9,26 @@ use drachma::local::{LocalCluster, LocalOptions};
 use drachma_config::{Settings, TlsMode};
 use serde_json::Value;
 
-use crate::support::load::{Load, Plan, assert_no_errors};
-use crate::support::{BINARY, PATIENCE, Running, Scratch, command, configuration, text};
+use crate::support::load::{Load, LoadPlan, assert_no_errors};
+use crate::support::{BINARY, KillOnDrop, ScratchDir, TIMEOUT, command, configuration, text};
 
 /// A cluster with TLS, under a `drachma up` that stays in the foreground.
-struct Up {
+struct ForegroundCluster {
     process: Child,
     // Reserves the ports.
     _ports: LocalCluster,
-    scratch: Scratch,
+    scratch: ScratchDir,
 }
 
-impl Up {
-    fn start(name: &str, nodes: u16, groups: &[&[u16]]) -> Up {
-        let scratch = Scratch::new(name);
+impl ForegroundCluster {
+    fn start(name: &str, nodes: u16, groups: &[&[u16]]) -> ForegroundCluster {
+        let scratch = ScratchDir::new(name);
         let written = configuration(nodes, groups);
         let settings = Settings::parse(&written, "cluster.toml").unwrap().with_tls(TlsMode::Required);
         let ports = LocalCluster::create(settings, scratch.0.join("ports"), LocalOptions::embedded()).unwrap();
         scratch.file("cluster.toml", &ports.settings().to_toml());
         let process = command(&scratch.0, &["up", "--output", "json"]).stdout(Stdio::piped()).spawn().unwrap();
-        let mut up = Up { process, _ports: ports, scratch };
+        let mut up = ForegroundCluster { process, _ports: ports, scratch };
         let mut output = String::new();
         BufReader::new(up.process.stdout.take().unwrap()).read_line(&mut output).unwrap();
         assert!(output.contains("ready_ms"), "{output}");
@@ -80,11 +80,11 @@ impl Up {
     fn load(&self) -> Load {
         let settings = Settings::load(Some(&self.scratch.0.join("cluster.toml"))).unwrap();
         let cluster = LocalCluster::attach(settings, self.scratch.0.join("data")).unwrap();
-        Load::on(&cluster, Plan { clients: 2, deadline: PATIENCE, accounts: 2000, ..Plan::default() }, 1)
+        Load::on(&cluster, LoadPlan { clients: 2, deadline: TIMEOUT, accounts: 2000, ..LoadPlan::default() }, 1)
     }
 }
 
-impl Drop for Up {
+impl Drop for ForegroundCluster {
     fn drop(&mut self) {
         let _ = command(&self.scratch.0, &["down"]).output();
         let _ = self.process.kill();
@@ -95,7 +95,7 @@ impl Drop for Up {
 #[test]
 fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() {
     // n4 has no data.
-    let up = Up::start("rolling", 4, &[&[1, 2, 3], &[1, 2, 3]]);
+    let up = ForegroundCluster::start("rolling", 4, &[&[1, 2, 3], &[1, 2, 3]]);
     let load = up.load();
     let before = up.pids();
     load.wait_committed(50);
@@ -129,7 +129,7 @@ fn a_rolling_restart_fails_no_request_and_ends_at_a_node_that_does_not_return() 
 
 #[test]
 fn a_group_with_one_replica_restarts_only_if_downtime_is_allowed() {
-    let up = Up::start("rolling-single", 1, &[&[1], &[1]]);
+    let up = ForegroundCluster::start("rolling-single", 1, &[&[1], &[1]]);
     up.refused(1, &[], "--allow-downtime", &[]);
     let before = up.pids();
     assert_eq!(up.restart(&["--allow-downtime"]), ["n1"]);
@@ -139,7 +139,7 @@ fn a_group_with_one_replica_restarts_only_if_downtime_is_allowed() {
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "only debug builds take the test level from the environment")]
 fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
-    let up = Up::start("rolling-old", 1, &[&[1], &[1]]);
+    let up = ForegroundCluster::start("rolling-old", 1, &[&[1], &[1]]);
     let new = up.script("new", &format!("DRACHMA_NEXT_LEVEL=1 exec '{BINARY}' \"$@\""));
     up.restart(&["--allow-downtime", "--binary", &new]);
     up.run(0, &["cluster", "upgrade", "finish"]);
@@ -170,12 +170,12 @@ fn a_program_that_is_too_old_for_the_data_stops_no_node_and_gets_no_replica() {
 
 #[test]
 fn a_node_is_found_by_its_lock_if_no_pid_file_names_it() {
-    let up = Up::start("rolling-lock", 3, &[&[1, 2, 3], &[1, 2, 3]]);
+    let up = ForegroundCluster::start("rolling-lock", 3, &[&[1, 2, 3], &[1, 2, 3]]);
     up.scratch.file("data/n2.pid", "1\n");
     up.run(0, &["node", "stop", "n2"]);
 
     let mut node = command(&up.scratch.0, &["node", "--id", "n2"]);
-    let mut by_hand = Running(node.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let mut by_hand = KillOnDrop(node.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
     let mut lines = BufReader::new(by_hand.0.stdout.as_mut().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().starts_with("ready n2")), "the previous process still runs");
     let (_, output) = up.run(2, &["group", "member", "replace-disk", "n2", "--discard"]);

@@ -10,7 +10,7 @@ use drachma_protocol::ids::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::support::{Rig, Scratch, command, configuration, time_limit};
+use crate::support::{ScratchDir, TestCluster, command, configuration, time_limit};
 
 fn sample(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/runs").join(name).display().to_string()
@@ -59,7 +59,7 @@ fn assert_refused(arguments: &[&str], printed: &str) {
 
 #[test]
 fn an_unreadable_row_is_named_and_nothing_is_started() {
-    let scratch = Scratch::new("bad-rows");
+    let scratch = ScratchDir::new("bad-rows");
     let file = scratch.file("bad.csv", "1,\"(1, 2, 1)\",\n,\"(3, 4)\",\n");
     assert_refused(&["--embedded", &file], &format!("{file}:2:7: expected a level"));
     let file = scratch.file("node.csv", "1,F(n12),\n");
@@ -78,7 +78,7 @@ fn an_unreadable_row_is_named_and_nothing_is_started() {
 /// the file is run again under the same run id, with an additional first row and different columns.
 #[test]
 fn payments_are_made_once_whoever_reads_and_however_they_are_ordered() {
-    let scratch = Scratch::new("once");
+    let scratch = ScratchDir::new("once");
     let data = scratch.path("data");
     let small = sample("../clusters/1x1.toml");
     let run = |rows: &str| {
@@ -105,7 +105,7 @@ fn payments_are_made_once_whoever_reads_and_however_they_are_ordered() {
 
 #[test]
 fn arguments_that_do_not_go_together_are_refused() {
-    let scratch = Scratch::new("usage");
+    let scratch = ScratchDir::new("usage");
     let control = scratch.file("control.csv", "1,F(n1),\n");
     let live = scratch.file("live.csv", "1,(1),[n1]\n");
     assert_refused(&["--isolate-sets", &sample("plain.csv")], "--embedded");
@@ -158,7 +158,7 @@ fn a_group_without_a_majority_is_unavailable_and_the_audit_is_clean() {
 
 #[test]
 fn a_difference_from_the_expectation_is_exit_status_1() {
-    let scratch = Scratch::new("expect");
+    let scratch = ScratchDir::new("expect");
     let expected = scratch.file("e.json", r#"[{"outcome": "committed"}, {"outcome": "rejected"}]"#);
     let file = scratch.file("f.csv", "1,2,1\n2,3,1\n");
     let output = run(&["--embedded", "--expect", &expected, &file]);
@@ -169,7 +169,7 @@ fn a_difference_from_the_expectation_is_exit_status_1() {
 
 #[test]
 fn a_repeated_run_answers_as_it_did_and_moves_nothing() {
-    let scratch = Scratch::new("replay");
+    let scratch = ScratchDir::new("replay");
     let data = scratch.path("data");
     let arguments = ["--embedded", "--data", &data, "--run-id", "again", "--clients", "4", &sample("plain.csv")];
     let by_index = |lines: &[Value], replayed: bool| -> BTreeMap<u64, (Value, Value, Value)> {
@@ -195,7 +195,7 @@ fn a_repeated_run_answers_as_it_did_and_moves_nothing() {
 
 #[test]
 fn every_isolated_set_begins_with_the_data_set() {
-    let scratch = Scratch::new("isolated");
+    let scratch = ScratchDir::new("isolated");
     let file = scratch.file("f.csv", "1,\"(1, 2, 10)\",\n,(1),\n2,(1),\n,\"(1, 3001, 4)\",\n");
     let values = |arguments: &[&str]| {
         let output = run(arguments);
@@ -209,7 +209,7 @@ fn every_isolated_set_begins_with_the_data_set() {
 }
 
 /// A run that waits between two sets: its process, its nodes, and its output so far.
-fn waiting(scratch: &Scratch) -> (Child, Vec<Pid>, BufReader<std::process::ChildStdout>) {
+fn waiting(scratch: &ScratchDir) -> (Child, Vec<Pid>, BufReader<std::process::ChildStdout>) {
     let file = scratch.file("two.csv", "1,\"(1, 2, 1)\",\n2,(1),\n");
     let mut command = drachma(&["--embedded", "--step", &file]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -258,7 +258,7 @@ fn assert_gone(nodes: &[Pid]) {
 
 #[test]
 fn the_nodes_end_with_a_run_that_is_killed() {
-    let scratch = Scratch::new("killed");
+    let scratch = ScratchDir::new("killed");
     let (mut child, nodes, _out) = waiting(&scratch);
     child.kill().expect("SIGKILL");
     child.wait().expect("it ended");
@@ -267,7 +267,7 @@ fn the_nodes_end_with_a_run_that_is_killed() {
 
 #[test]
 fn an_interrupted_run_prints_its_summary_and_stops_its_nodes() {
-    let scratch = Scratch::new("interrupted");
+    let scratch = ScratchDir::new("interrupted");
     let (mut child, nodes, mut out) = waiting(&scratch);
     kill_process(Pid::from_child(&child), Signal::INT).expect("SIGINT");
     let mut rest = String::new();
@@ -281,7 +281,7 @@ fn an_interrupted_run_prints_its_summary_and_stops_its_nodes() {
 
 #[test]
 fn transfers_have_levels() {
-    let scratch = Scratch::new("levels");
+    let scratch = ScratchDir::new("levels");
     let rows = "(1, 2, 1, all)\n(1, 2, 1, session)\n(2, 3001, 1, any)\n(2, 3, 1, any)\n";
     let output = run(&["--embedded", "--deadline", "20s", &scratch.file("levels.csv", rows)]);
     assert_exit(&output, 0);
@@ -297,7 +297,7 @@ fn transfers_have_levels() {
 #[test]
 fn steps_take_commands_and_go_on() {
     use std::io::Write;
-    let scratch = Scratch::new("steps");
+    let scratch = ScratchDir::new("steps");
     let (mut child, _, mut out) = waiting(&scratch);
     let mut keys = child.stdin.take().expect("a pipe");
     keys.write_all(b"leader\nbalance 1\nnonsense\nnext\n").expect("written");
@@ -320,7 +320,7 @@ fn statuses(lines: &[Value]) -> Vec<u64> {
 
 /// An embedded run of these rows, whose shell reads these commands.
 fn step(rows: &str, options: &[&str], commands: &str) -> Output {
-    let scratch = Scratch::new("step");
+    let scratch = ScratchDir::new("step");
     let input = std::fs::File::open(scratch.file("input", commands)).expect("it was written");
     let mut command = drachma(&["--embedded", "--step", &scratch.file("rows.csv", rows)]);
     command.args(options).stdin(input).output().expect("the binary runs")
@@ -354,16 +354,22 @@ fn the_shell_follows_isolated_sets_and_exit_skips_the_rest() {
 
 #[test]
 fn payments_that_met_an_outage_are_paid_by_repeating_the_run() {
-    let mut cluster =
-        Rig::start("payments_that_met_an_outage_are_paid_by_repeating_the_run", &configuration(2, &[&[1], &[2]]));
-    let scratch = Scratch::new("outage");
+    let mut cluster = TestCluster::start(
+        "payments_that_met_an_outage_are_paid_by_repeating_the_run",
+        &configuration(2, &[&[1], &[2]]),
+    );
+    let scratch = ScratchDir::new("outage");
     let file = scratch.file("pay.csv", "1,2,1\n1001,1002,1\n");
-    cluster.cluster.kill(NodeId(2)).unwrap();
+    cluster.local.kill(NodeId(2)).unwrap();
     // Under a new run id it starts even if its manifest belongs to the stopped group.
-    cluster.expect(3, &format!("run {file} --deadline 2s"), "to pay the open rows");
-    cluster.expect(3, &format!("run {file} --run-id january --deadline 2s"), "repeat the run with --run-id january");
-    cluster.says(3, "node ping");
+    cluster.assert_cli(3, &format!("run {file} --deadline 2s"), "to pay the open rows");
+    cluster.assert_cli(
+        3,
+        &format!("run {file} --run-id january --deadline 2s"),
+        "repeat the run with --run-id january",
+    );
+    cluster.run_cli(3, "node ping");
     cluster.start_node(NodeId(2));
-    cluster.expect(0, &format!("run {file} --run-id january --deadline 60s"), "2 committed");
-    cluster.expect(2, &format!("run {file} --history {file}"), "would overwrite");
+    cluster.assert_cli(0, &format!("run {file} --run-id january --deadline 60s"), "2 committed");
+    cluster.assert_cli(2, &format!("run {file} --history {file}"), "would overwrite");
 }

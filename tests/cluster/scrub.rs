@@ -9,7 +9,7 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::Transfer;
 
 use super::balance::has_line;
-use crate::support::{PATIENCE, Rig, content, transfer, until};
+use crate::support::{TIMEOUT, TestCluster, content, transfer, wait_until};
 
 /// With small tables, 64 transfers make a file of rows, one of attributes, and one of ids.
 const CLUSTER: &str = r#"
@@ -24,8 +24,8 @@ chaos = { allowed = true, small_tables = true }
 const HEALTH: &str = "cluster health --ignore disk_low";
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-fn directory(cluster: &Rig, node: NodeId) -> PathBuf {
-    cluster.cluster.data().join(node.to_string())
+fn directory(cluster: &TestCluster, node: NodeId) -> PathBuf {
+    cluster.local.data().join(node.to_string())
 }
 
 /// The entries of a directory whose names begin and end like this, in order.
@@ -39,7 +39,7 @@ pub(crate) fn named(directory: &Path, start: &str, end: &str) -> Vec<PathBuf> {
 }
 
 /// The history files that g1's newest snapshot links.
-pub(crate) fn history(cluster: &Rig, node: NodeId) -> Vec<PathBuf> {
+pub(crate) fn history(cluster: &TestCluster, node: NodeId) -> Vec<PathBuf> {
     let linked = named(&directory(cluster, node).join("snapshots"), "g1-", ".history");
     let slot = |path: &PathBuf| path.file_stem()?.to_str()?.strip_prefix("g1-")?.parse::<u64>().ok();
     linked.into_iter().max_by_key(slot).map_or_else(Vec::new, |directory| named(&directory, "", ".rows"))
@@ -59,30 +59,31 @@ pub(crate) fn flip(path: &Path, offset: u64) {
 fn repair(path: &Path, offset: u64) {
     flip(path, offset);
     let damaged = fs::read(path).ok();
-    until(&format!("{} is repaired", path.display()), || damaged.is_none() || fs::read(path).ok() != damaged);
+    wait_until(&format!("{} is repaired", path.display()), || damaged.is_none() || fs::read(path).ok() != damaged);
 }
 
 /// Gives a node a snapshot of each group, by damaging the segment that it is writing.
-fn repair_log(cluster: &Rig, node: NodeId) {
+fn repair_log(cluster: &TestCluster, node: NodeId) {
     let first = named(&directory(cluster, node).join("segments"), "", ".segment").remove(0);
     flip(&first, 4_100);
-    until("the damaged segment is deleted", || !first.exists());
+    wait_until("the damaged segment is deleted", || !first.exists());
 }
 
 #[test]
 fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() {
-    let mut cluster = Rig::start("every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced", CLUSTER);
+    let mut cluster =
+        TestCluster::start("every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced", CLUSTER);
     let n1 = directory(&cluster, NODES[0]);
     let processes = NODES.map(|node| cluster.pid(node));
     let sent: Vec<Transfer> = (1..=100).map(|id| transfer(id * 77 % 211, id % 10 + 1, (id + 1) % 10 + 1, 1)).collect();
-    let pay = |cluster: &Rig, is_replayed: bool| {
-        let answers = cluster.block_on(cluster.client.transfers(&sent, Some(PATIENCE)));
+    let pay = |cluster: &TestCluster, is_replayed: bool| {
+        let answers = cluster.block_on(cluster.client.transfers(&sent, Some(TIMEOUT)));
         assert!(answers.iter().all(|answer| answer.status == Status::Committed && (answer.replayed || !is_replayed)));
     };
     pay(&cluster, false);
     for node in NODES {
         let files = || named(&directory(&cluster, node).join("history"), "", ".rows").len();
-        until("the rows are in files", || files() >= 3 && directory(&cluster, node).join("summary").exists());
+        wait_until("the rows are in files", || files() >= 3 && directory(&cluster, node).join("summary").exists());
         // Finalizing the upgrade has ended the first segment, which may be deleted before the scrubber reads it.
         repair_log(&cluster, node);
         repair_log(&cluster, node);
@@ -90,15 +91,15 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
     let is_repaired =
         |output: &str| output.contains("healthy") && has_line(output, &["disk_damaged", "n1", "was repaired"]);
     cluster.await_output(HEALTH, is_repaired);
-    cluster.expect(0, HEALTH, "disk damage was repaired");
-    cluster.expect(0, "status", "disk damage was repaired");
+    cluster.assert_cli(0, HEALTH, "disk damage was repaired");
+    cluster.assert_cli(0, "status", "disk damage was repaired");
     assert!(cluster.log(NODES[0]).lines().any(|line| line.contains("WARN") && line.contains("disk_damaged")));
 
     for name in ["identity", "twins/identity", "map", "twins/map", "summary", "promises/g1"] {
         repair(&n1.join(name), 40);
     }
     for folder in ["snapshots", "twins"] {
-        until("a snapshot is complete", || cluster.replica(NODES[0], 1).damage.open == 0);
+        wait_until("a snapshot is complete", || cluster.replica(NODES[0], 1).damage.open == 0);
         repair(&named(&n1.join(folder), "g1-", ".snapshot").pop().unwrap(), 100);
     }
     // Rows, attributes and ids: first in their pages, then as missing files.
@@ -112,33 +113,33 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
         let is_new = |file: &PathBuf| damaged.iter().all(|old| old.file_name() != file.file_name());
         files.len() == 3 && files.iter().all(is_new) && cluster.replica(NODES[0], 1).damage.open == 0
     };
-    until("the history is repaired", is_whole);
+    wait_until("the history is repaired", is_whole);
     for path in history(&cluster, NODES[0]).iter() {
         fs::remove_file(path).unwrap();
     }
-    until("the history is back", is_whole);
+    wait_until("the history is back", is_whole);
     pay(&cluster, true);
 
     cluster.await_output(HEALTH, |output| has_line(output, &["disk_failing", "n1"]));
-    cluster.says(0, "cluster placement set report_every=200ms up_for=0s");
+    cluster.run_cli(0, "cluster placement set report_every=200ms up_for=0s");
     cluster.await_output("status", |output| {
         output.contains("n1 has a failing disk and is not replaced: there is no spare")
     });
-    cluster.says(0, "node mark n4 --spare");
+    cluster.run_cli(0, "node mark n4 --spare");
     cluster.await_output("cluster events", |output| {
         has_line(output, &["replace", "done", "n1 has a failing disk", "spare n4"])
     });
     pay(&cluster, true);
-    cluster.expect(0, "cluster audit", "clean");
+    cluster.assert_cli(0, "cluster audit", "clean");
     assert_eq!(NODES.map(|node| cluster.pid(node)), processes, "no process has ended");
 
     // The check of a stopped node.
     let check = format!("node disk check {}", directory(&cluster, NODES[1]).display());
-    cluster.expect(2, &check, "a running node checks its files itself");
-    cluster.expect(2, &format!("node disk check {}", cluster.cluster.data().display()), "not a data directory");
-    cluster.cluster.kill_all(&cluster.nodes()).unwrap();
+    cluster.assert_cli(2, &check, "a running node checks its files itself");
+    cluster.assert_cli(2, &format!("node disk check {}", cluster.local.data().display()), "not a data directory");
+    cluster.local.kill_all(&cluster.nodes()).unwrap();
     for node in cluster.nodes() {
-        cluster.expect(0, &format!("node disk check {}", directory(&cluster, node).display()), "no damage in");
+        cluster.assert_cli(0, &format!("node disk check {}", directory(&cluster, node).display()), "no damage in");
     }
     let members = [NODES[1], NODES[2], NodeId(4)];
     let rows = history(&cluster, members[0]);
@@ -148,14 +149,14 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
     }
     fs::remove_file(&mirror).unwrap();
     let before = content(&directory(&cluster, members[0]));
-    let output = cluster.says(1, &check);
+    let output = cluster.run_cli(1, &check);
     assert!(rows.iter().all(|path| has_line(&output, &[path.to_str().unwrap(), "damaged page 0"])), "{output}");
     assert!(
         output.contains(mirror.to_str().unwrap()) && before == content(&directory(&cluster, members[0])),
         "{output}"
     );
     cluster.start_all();
-    until("n2 has repaired its history", || history(&cluster, members[0]).iter().all(|path| !rows.contains(path)));
+    wait_until("n2 has repaired its history", || history(&cluster, members[0]).iter().all(|path| !rows.contains(path)));
 
     // The same rows on all replicas.
     for node in members {
@@ -163,11 +164,11 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
             repair_log(&cluster, node);
         }
     }
-    cluster.cluster.kill_all(&members).unwrap();
+    cluster.local.kill_all(&members).unwrap();
     for path in members.iter().flat_map(|node| history(&cluster, *node)) {
         flip(&path, 9);
     }
     cluster.start_all();
     cluster.await_output(HEALTH, |output| has_line(output, &["data_lost", "g1", "no replica has a good copy of rows"]));
-    cluster.expect(0, "balance 1", "1000");
+    cluster.assert_cli(0, "balance 1", "1000");
 }

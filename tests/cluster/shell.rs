@@ -8,12 +8,12 @@ use std::sync::mpsc;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::Value;
 
-use crate::support::{PATIENCE, Rig, Scratch, command, text};
+use crate::support::{ScratchDir, TIMEOUT, TestCluster, command, text};
 
 /// A shell for this cluster. No file of the user is read or written.
-fn shell(cluster: &Rig, home: &Scratch, arguments: &[&str]) -> Command {
+fn shell(cluster: &TestCluster, home: &ScratchDir, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
-    command.args(["shell", "--config"]).arg(cluster.cluster.data().join("cluster.toml")).args(arguments);
+    command.args(["shell", "--config"]).arg(cluster.local.data().join("cluster.toml")).args(arguments);
     command
         .env_remove("DRACHMA_CONFIG")
         .env_remove("DRACHMA_ENDPOINTS")
@@ -24,7 +24,7 @@ fn shell(cluster: &Rig, home: &Scratch, arguments: &[&str]) -> Command {
 }
 
 /// The output of a shell for these lines.
-pub(super) fn told(cluster: &Rig, home: &Scratch, arguments: &[&str], lines: &[u8]) -> Output {
+pub(super) fn run_with_input(cluster: &TestCluster, home: &ScratchDir, arguments: &[&str], lines: &[u8]) -> Output {
     let mut command = shell(cluster, home, &[&["--timeout", "30s"], arguments].concat());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -48,8 +48,8 @@ pub(super) fn objects(out: &str) -> Vec<Value> {
 
 #[test]
 fn a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error() {
-    let cluster = Rig::by_range("a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error");
-    let home = Scratch::new("shell-pipe");
+    let cluster = TestCluster::by_range("a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error");
+    let home = ScratchDir::new("shell-pipe");
     bench_and_reshard_change_nothing(&cluster, &home);
     lines_and_options(&cluster, &home);
     errors(&cluster, &home);
@@ -57,19 +57,19 @@ fn a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error() {
     values_over_several_lines(&cluster, &home);
     sessions(&cluster, &home);
     assert!(!home.0.join("drachma").exists(), "only what is typed has a history");
-    ended(&told(&cluster, &home, &[], b"cluster audit\n"), 0);
+    ended(&run_with_input(&cluster, &home, &[], b"cluster audit\n"), 0);
 }
 
-fn bench_and_reshard_change_nothing(cluster: &Rig, home: &Scratch) {
-    let (out, err) = ended(&told(cluster, home, &[], b"bench\nreshard\n"), 0);
+fn bench_and_reshard_change_nothing(cluster: &TestCluster, home: &ScratchDir) {
+    let (out, err) = ended(&run_with_input(cluster, home, &[], b"bench\nreshard\n"), 0);
     assert!(out.contains("\nread ") && err.contains("only read"), "{out}{err}");
     assert!(out.contains("No transactions in the last 1h"), "{out}");
 }
 
-fn lines_and_options(cluster: &Rig, home: &Scratch) {
+fn lines_and_options(cluster: &TestCluster, home: &ScratchDir) {
     let lines = b"# a comment, and a blank line\n\nkv put s/1 'a b' --id a1\nkv get s/1\n  kv get s/1 --output table\n\
         transfer 1 3001 2\naccess whoami\nexit\nfrobnicate\n";
-    let (out, err) = ended(&told(cluster, home, &["--output", "json"], lines), 0);
+    let (out, err) = ended(&run_with_input(cluster, home, &["--output", "json"], lines), 0);
     // Each line ends with a report.
     let is_end = |line: &&str| line.starts_with("{\"line\":");
     let ends: Vec<&str> = out.lines().filter(is_end).collect();
@@ -79,11 +79,11 @@ fn lines_and_options(cluster: &Rig, home: &Scratch) {
     assert_eq!((rows[1], rows[2]), ("{\"key\":\"s/1\",\"value\":\"a b\"}", "a b"), "{out}");
     assert!(rows[3].contains("committed") && rows[4].contains("roles"), "{out}");
     assert_eq!((rows.len(), err.as_str()), (5, ""));
-    let (out, _) = ended(&told(cluster, home, &[], b"help\nhelp transfer\n"), 0);
+    let (out, _) = ended(&run_with_input(cluster, home, &[], b"help\nhelp transfer\n"), 0);
     assert!(out.contains("  balance ") && out.contains("  exit ") && out.contains("--level"), "{out}");
 }
 
-fn errors(cluster: &Rig, home: &Scratch) {
+fn errors(cluster: &TestCluster, home: &ScratchDir) {
     // Wrong words, a rejection, a missing key: each has its status and line number, and nothing after it is executed.
     for (line, status, part) in [
         ("frobnicate", 2, "line 2: error: unrecognized subcommand 'frobnicate'"),
@@ -97,46 +97,47 @@ fn errors(cluster: &Rig, home: &Scratch) {
         ("balance 1 --endpoints 127.0.0.1:1 --timeout 300ms", 3, "line 2: error: "),
     ] {
         let lines = format!("kv put e/1 before\n{line}\nkv put e/2 after\n");
-        let (out, err) = ended(&told(cluster, home, &[], lines.as_bytes()), status);
+        let (out, err) = ended(&run_with_input(cluster, home, &[], lines.as_bytes()), status);
         assert!(err.contains(part) && !out.contains("e/2"), "{line}: {out}{err}");
-        ended(&told(cluster, home, &[], b"kv get e/2\n"), 1);
+        ended(&run_with_input(cluster, home, &[], b"kv get e/2\n"), 1);
     }
     let lines = b"kv get no/such/key\nfrobnicate\n\xff\nkv put e/3 after\nkv get e/3\n";
-    let (out, err) = ended(&told(cluster, home, &["--keep-going"], lines), 1);
+    let (out, err) = ended(&run_with_input(cluster, home, &["--keep-going"], lines), 1);
     assert!(out.ends_with("after\n"), "{out}");
     for part in ["line 1: error: key ", "line 2: error: unrec", "line 3: error: the line is not UTF-8"] {
         assert!(err.contains(part), "{err}");
     }
     let long = [b"kv put e/4 ", "x".repeat(1 << 20).as_bytes(), b"\nkv get e/3\n"].concat();
-    let (out, err) = ended(&told(cluster, home, &["--keep-going"], &long), 2);
+    let (out, err) = ended(&run_with_input(cluster, home, &["--keep-going"], &long), 2);
     assert!(err.contains("line 1: error: the line has more than 1048576 bytes") && out == "after\n", "{out}{err}");
 }
 
 /// No inner line of a value runs as a command.
-fn values_over_several_lines(cluster: &Rig, home: &Scratch) {
+fn values_over_several_lines(cluster: &TestCluster, home: &ScratchDir) {
     for (lines, value) in [
         ("kv put v/1 \"a\nkv put v/0 ran\nb\"", "a\nkv put v/0 ran\nb"),
         ("kv put v/1 'a\n\n# \"\nkv put v/0 ran\n'", "a\n\n# \"\nkv put v/0 ran\n"),
         ("kv put \\\nv/1 joined", "joined"),
     ] {
-        let (out, _) = ended(&told(cluster, home, &["--keep-going"], format!("{lines}\nkv get v/1\n").as_bytes()), 0);
+        let (out, _) =
+            ended(&run_with_input(cluster, home, &["--keep-going"], format!("{lines}\nkv get v/1\n").as_bytes()), 0);
         assert!(out.ends_with(&format!("\n{value}\n")), "{lines}: {out}");
     }
     let long = format!("kv put v/1 \"{}put v/0 ran\n\"\nfrobnicate\n", format!("{}\n", "x".repeat(1 << 19)).repeat(3));
-    let (_, err) = ended(&told(cluster, home, &["--keep-going"], long.as_bytes()), 2);
+    let (_, err) = ended(&run_with_input(cluster, home, &["--keep-going"], long.as_bytes()), 2);
     assert!(err.contains("line 1: error: the line has more") && err.contains("line 6: error: unrec"), "{err}");
     for lines in [&b"kv put v/1 \"a\nkv put v/0 ran\n"[..], b"kv put v/1 \"a\n\xff\nkv put v/0 ran\n\"\n"] {
-        ended(&told(cluster, home, &["--keep-going"], lines), 2);
+        ended(&run_with_input(cluster, home, &["--keep-going"], lines), 2);
     }
-    ended(&told(cluster, home, &[], b"kv get v/0\n"), 1);
+    ended(&run_with_input(cluster, home, &[], b"kv get v/0\n"), 1);
 }
 
 /// Errors as JSON: the line, the problem, and what to do.
-fn errors_as_json(cluster: &Rig, home: &Scratch) {
+fn errors_as_json(cluster: &TestCluster, home: &ScratchDir) {
     let lines =
         b"kv get no/such/key\nbalance x\nkv put $'\\377'\nbalance 9001\ncluster config check --config none.toml\ntransfer 1 2 999\n\
         kv put a\nkv get a --endpoints 127.0.0.1:1 --timeout 300ms\n";
-    let (out, err) = ended(&told(cluster, home, &["--keep-going", "--output", "json"], lines), 1);
+    let (out, err) = ended(&run_with_input(cluster, home, &["--keep-going", "--output", "json"], lines), 1);
     let errors = objects(&err);
     for (line, status, part) in [
         (1, 1, "key no/such/key does not exist"),
@@ -157,21 +158,22 @@ fn errors_as_json(cluster: &Rig, home: &Scratch) {
 }
 
 /// A session token for all commands, kept for the next session.
-fn sessions(cluster: &Rig, home: &Scratch) {
+fn sessions(cluster: &TestCluster, home: &ScratchDir) {
     let file = home.0.join("token");
     let token = || std::fs::read_to_string(&file).unwrap();
-    ended(&told(cluster, home, &["--session", "token"], b"kv put t/1 x\nkv get t/1\n"), 0);
+    ended(&run_with_input(cluster, home, &["--session", "token"], b"kv put t/1 x\nkv get t/1\n"), 0);
     let first = token();
-    ended(&told(cluster, home, &["--session", "token"], b"kv mput t/1 y t/2 z\nkv get t/1\n"), 0);
+    ended(&run_with_input(cluster, home, &["--session", "token"], b"kv mput t/1 y t/2 z\nkv get t/1\n"), 0);
     assert_ne!(token(), first, "the session continues");
-    let (out, err) = ended(&told(cluster, home, &["--level", "any"], b"kv get t/1 --level quorum\nkv get t/1\n"), 0);
+    let (out, err) =
+        ended(&run_with_input(cluster, home, &["--level", "any"], b"kv get t/1 --level quorum\nkv get t/1\n"), 0);
     assert!(out.starts_with("y\n") && err.contains(" old") || err.contains("unknown"), "{out}{err}");
 }
 
 #[test]
 fn a_session_outlives_its_nodes() {
-    let mut cluster = Rig::by_range("a_session_outlives_its_nodes");
-    let home = Scratch::new("shell-nodes");
+    let mut cluster = TestCluster::by_range("a_session_outlives_its_nodes");
+    let home = ScratchDir::new("shell-nodes");
     let mut command = shell(&cluster, &home, &["--timeout", "30s", "--keep-going"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut keys = child.stdin.take().unwrap();
@@ -187,7 +189,7 @@ fn a_session_outlives_its_nodes() {
     };
     answer("kv put o/1 before\n", "committed");
     for node in cluster.nodes() {
-        cluster.cluster.kill(node).unwrap();
+        cluster.local.kill(node).unwrap();
     }
     cluster.start_all();
     answer("kv get o/1\n", "before\n");
@@ -198,7 +200,7 @@ fn a_session_outlives_its_nodes() {
 }
 
 /// A user at a terminal.
-struct Hand {
+struct TerminalUser {
     keys: std::fs::File,
     screen: mpsc::Receiver<Vec<u8>>,
     shown: String,
@@ -206,8 +208,8 @@ struct Hand {
     seen: usize,
 }
 
-impl Hand {
-    fn at(terminal: std::fs::File) -> Hand {
+impl TerminalUser {
+    fn at(terminal: std::fs::File) -> TerminalUser {
         let (sender, screen) = mpsc::channel();
         let mut shows = terminal.try_clone().unwrap();
         std::thread::spawn(move || {
@@ -219,7 +221,7 @@ impl Hand {
                 }
             }
         });
-        Hand { keys: terminal, screen, shown: String::new(), seen: 0 }
+        TerminalUser { keys: terminal, screen, shown: String::new(), seen: 0 }
     }
 
     fn types(&mut self, keys: &str) {
@@ -234,7 +236,7 @@ impl Hand {
                 self.seen += place + part.len();
                 return;
             }
-            match self.screen.recv_timeout(PATIENCE) {
+            match self.screen.recv_timeout(TIMEOUT) {
                 Ok(bytes) => self.shown += &String::from_utf8_lossy(&bytes),
                 Err(error) => panic!("{error}: no {part:?} after {:?} in {:?}", self.seen, self.shown),
             }
@@ -243,7 +245,7 @@ impl Hand {
 }
 
 /// Starts a command on a new terminal.
-fn at_terminal(inner: &Command, home: &Scratch) -> (Child, Hand) {
+fn at_terminal(inner: &Command, home: &ScratchDir) -> (Child, TerminalUser) {
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();
@@ -253,12 +255,12 @@ fn at_terminal(inner: &Command, home: &Scratch) -> (Child, Hand) {
     command.args(["--ctty", "--wait"]).arg(inner.get_program()).args(inner.get_args());
     command.envs([("TERM", "xterm"), ("XDG_STATE_HOME", home.0.to_str().unwrap())]);
     let child = command.stdin(end()).stdout(end()).stderr(end()).spawn().unwrap();
-    (child, Hand::at(terminal.into()))
+    (child, TerminalUser::at(terminal.into()))
 }
 
 #[test]
 fn ctrl_c_in_the_shell_of_a_run_ends_only_the_command() {
-    let home = Scratch::new("shell-run");
+    let home = ScratchDir::new("shell-run");
     let rows = home.file("rows.csv", "1,2,3\n");
     let (mut child, mut user) = at_terminal(&command(&home.0, &["run", "--embedded", "--step", &rows]), &home);
     user.sees("drachma> ");
@@ -273,8 +275,8 @@ fn ctrl_c_in_the_shell_of_a_run_ends_only_the_command() {
 
 #[test]
 fn a_person_edits_lines_drops_them_and_finds_them_again() {
-    let cluster = Rig::by_range("a_person_edits_lines_drops_them_and_finds_them_again");
-    let home = Scratch::new("shell-hand");
+    let cluster = TestCluster::by_range("a_person_edits_lines_drops_them_and_finds_them_again");
+    let home = ScratchDir::new("shell-hand");
     for visit in [1, 2] {
         let (mut child, mut user) = at_terminal(&shell(&cluster, &home, &["--timeout", "30s"]), &home);
         user.sees("drachma> ");

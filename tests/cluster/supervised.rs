@@ -17,29 +17,31 @@ use drachma_protocol::message::operator::{NoArguments, OperatorCall};
 use drachma_tls::{Authority, Credentials, Domain, files};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::company::Company;
+use crate::support::company_ca::CompanyCa;
 use crate::support::tls::{TLS, client_side};
-use crate::support::{BINARY, PATIENCE, Running, Scratch, command, configuration, content, skip, text, until};
+use crate::support::{
+    BINARY, KillOnDrop, ScratchDir, TIMEOUT, command, configuration, content, skip, text, wait_until,
+};
 
 /// A directory with a configuration, whose nodes are started by hand. `@3` in a command line is the address
 /// with which n3 is configured; there are nine such addresses.
-struct Site {
-    scratch: Scratch,
+struct Deployment {
+    scratch: ScratchDir,
     ports: Ports,
 }
 
-impl Site {
+impl Deployment {
     /// Two groups, each on all of these nodes.
-    fn new(name: &str, nodes: &[u16], more: &str) -> Site {
-        let site = Site::empty(name, nodes, more);
+    fn new(name: &str, nodes: &[u16], more: &str) -> Deployment {
+        let site = Deployment::empty(name, nodes, more);
         site.scratch.initialize();
         site
     }
 
     /// The same, before the cluster is created.
-    fn empty(name: &str, nodes: &[u16], more: &str) -> Site {
-        let ports = ports::take(10, drachma::id::random().unwrap() as u64).unwrap();
-        let site = Site { scratch: Scratch::new(&format!("supervised-{name}")), ports };
+    fn empty(name: &str, nodes: &[u16], more: &str) -> Deployment {
+        let ports = ports::reserve(10, drachma::id::random().unwrap() as u64).unwrap();
+        let site = Deployment { scratch: ScratchDir::new(&format!("supervised-{name}")), ports };
         let mut config = configuration(nodes.len() as u16, &[nodes, nodes]) + more;
         for node in nodes {
             config =
@@ -81,21 +83,21 @@ impl Site {
     }
 
     /// Starts a script whose standard error is appended to the site's log.
-    fn spawn(&self, script: &str) -> Running {
+    fn spawn(&self, script: &str) -> KillOnDrop {
         let log = File::options().create(true).append(true).open(self.scratch.0.join("log")).unwrap();
-        Running(self.script(script).stdout(Stdio::piped()).stderr(log).spawn().unwrap())
+        KillOnDrop(self.script(script).stdout(Stdio::piped()).stderr(log).spawn().unwrap())
     }
 
     /// The same, and waits until its node is ready.
     #[track_caller]
-    fn start(&self, script: &str) -> Running {
+    fn start(&self, script: &str) -> KillOnDrop {
         let mut node = self.spawn(script);
         assert!(node.is_ready(), "{script}: {}", self.log());
         node
     }
 
     #[track_caller]
-    fn node(&self, arguments: &str) -> Running {
+    fn node(&self, arguments: &str) -> KillOnDrop {
         self.start(&format!("exec drachma node --id {arguments}"))
     }
 
@@ -107,7 +109,7 @@ impl Site {
     #[track_caller]
     fn pay(&self, id: u32, options: &str) {
         let line = format!("drachma transfer 1 2 1 --id {id} --level all --timeout 3s {options}");
-        until("a transfer reaches all replicas", || self.script(&line).output().unwrap().status.success());
+        wait_until("a transfer reaches all replicas", || self.script(&line).output().unwrap().status.success());
     }
 
     /// Whether the node at an address presents the certificate in a file.
@@ -121,7 +123,7 @@ impl Site {
     }
 }
 
-impl Running {
+impl KillOnDrop {
     fn is_ready(&mut self) -> bool {
         let mut line = String::new();
         BufReader::new(self.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
@@ -134,7 +136,7 @@ impl Running {
 
     #[track_caller]
     pub(super) fn status(&mut self) -> Option<i32> {
-        until("the process ends", || self.0.try_wait().unwrap().is_some());
+        wait_until("the process ends", || self.0.try_wait().unwrap().is_some());
         self.0.wait().unwrap().code()
     }
 }
@@ -151,7 +153,7 @@ pub(super) fn has_namespaces() -> bool {
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "only debug builds read DRACHMA_NEXT_LEVEL")]
 fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothing() {
-    let site = Site::new("levels", &[1, 2, 3], "");
+    let site = Deployment::new("levels", &[1, 2, 3], "");
     let new = |node: &str| site.start(&format!("exec env DRACHMA_NEXT_LEVEL=1 drachma node --id {node}"));
     let says = |line: &str| {
         let output = site.script(&format!("drachma {line} --timeout 30s")).output().unwrap();
@@ -207,7 +209,7 @@ fn versions_mix_until_the_upgrade_is_finished_and_then_the_old_one_touches_nothi
 
 #[test]
 fn a_founder_moves_with_address_and_stays_there() {
-    let site = Site::new("moves", &[1, 2], "");
+    let site = Deployment::new("moves", &[1, 2], "");
     let _n1 = site.node("n1");
     let n2 = site.node("n2");
     site.pay(1, "");
@@ -215,16 +217,16 @@ fn a_founder_moves_with_address_and_stays_there() {
     let options = Options {
         endpoints: vec![site.fill("@1")],
         cluster: None,
-        deadline: Some(PATIENCE),
+        deadline: Some(TIMEOUT),
         identity: Identity::None,
         token: None,
     };
     let operator = runtime.block_on(Client::connect(options)).unwrap();
     drop(n2);
     let n2 = site.node("n2 --address @5");
-    until("a client that only makes operator calls follows", || {
+    wait_until("a client that only makes operator calls follows", || {
         let call = OperatorCall::NodeStatus(NoArguments {});
-        runtime.block_on(operator.operator(NodeId(2), GroupId::NONE, call, PATIENCE)).is_ok()
+        runtime.block_on(operator.operator(NodeId(2), GroupId::NONE, call, TIMEOUT)).is_ok()
     });
     site.pay(2, "--endpoints @1");
     drop(n2);
@@ -236,7 +238,7 @@ fn a_founder_moves_with_address_and_stays_there() {
 
 #[test]
 fn nodes_that_all_move_at_once_find_each_other() {
-    let site = Site::new("all-move", &[1, 2], TLS);
+    let site = Deployment::new("all-move", &[1, 2], TLS);
     let start = |one: &str, two: &str| [site.node(&format!("n1 {one}")), site.node(&format!("n2 {two}"))];
     let nodes = start("", "");
     site.pay(1, "");
@@ -256,7 +258,7 @@ fn nodes_that_all_move_at_once_find_each_other() {
 
 #[test]
 fn a_node_listens_elsewhere_than_it_is_reached_and_has_the_configured_metrics_port() {
-    let site = Site::new("listen", &[1], &format!("{TLS}[metrics]\naddress = \"@7\"\n"));
+    let site = Deployment::new("listen", &[1], &format!("{TLS}[metrics]\naddress = \"@7\"\n"));
     let _n1 = site.node("n1 --metrics @8");
     site.run("access cert join n2");
     for wrong in ["0.0.0.0:7101", "[::]:7101", "::1:7101"] {
@@ -265,7 +267,7 @@ fn a_node_listens_elsewhere_than_it_is_reached_and_has_the_configured_metrics_po
     let _n2 = site.node("n2 --address n2.invalid:7101 --listen @2");
     assert!(site.presents("@2", "data/tls/n2.pem"));
     let export = || text(&site.scratch.run(&["cluster", "config", "export"]).stdout);
-    until("the address is published", || export().contains("n2.invalid:7101"));
+    wait_until("the address is published", || export().contains("n2.invalid:7101"));
     assert!(["@7", "@8"].iter().all(|metrics| TcpStream::connect(site.fill(metrics)).is_ok()));
 }
 
@@ -274,14 +276,14 @@ fn a_node_waits_until_its_name_resolves() {
     if !has_namespaces() {
         return;
     }
-    let site = Site::new("late-name", &[1], TLS);
+    let site = Deployment::new("late-name", &[1], TLS);
     site.scratch.file("hosts", "");
     site.scratch.file("nsswitch.conf", "hosts: files\n");
     let mounts = "mount --bind hosts /etc/hosts; mount --bind nsswitch.conf /etc/nsswitch.conf";
     let port = site.ports.ports[1];
     let mut node =
         site.spawn(&format!("exec unshare -m sh -c '{mounts}; exec drachma node --id n1 --address late:{port}'"));
-    until("it waits", || site.log().contains("waiting until late resolves"));
+    wait_until("it waits", || site.log().contains("waiting until late resolves"));
     site.scratch.file("hosts", "127.0.0.1 late\n");
     assert!(node.is_ready(), "{}", site.log());
 }
@@ -297,11 +299,11 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
 
 #[test]
 fn a_node_whose_output_is_not_read_serves_and_ends() {
-    let site = Site::new("unread", &[1], "");
+    let site = Deployment::new("unread", &[1], "");
     let (_reader, writer) = full_pipe();
     let start = |node: &str| {
         let mut command = command(&site.scratch.0, &["node", "--id", node]);
-        Running(command.stdout(writer.try_clone().unwrap()).stderr(writer.try_clone().unwrap()).spawn().unwrap())
+        KillOnDrop(command.stdout(writer.try_clone().unwrap()).stderr(writer.try_clone().unwrap()).spawn().unwrap())
     };
     let mut node = start("n1");
     let mut unknown = start("n7");
@@ -314,9 +316,9 @@ fn a_node_whose_output_is_not_read_serves_and_ends() {
 
 #[test]
 fn lines_that_cannot_be_written_are_counted() {
-    let site = Site::new("lost-lines", &[1], "[metrics]\naddress = \"@7\"\n");
+    let site = Deployment::new("lost-lines", &[1], "[metrics]\naddress = \"@7\"\n");
     let _node = site.start("exec drachma node --id n1 2> /dev/full");
-    until("they are counted", || {
+    wait_until("they are counted", || {
         let mut socket = TcpStream::connect(site.fill("@7")).unwrap();
         socket.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
         let page = std::io::read_to_string(socket).unwrap();
@@ -327,7 +329,7 @@ fn lines_that_cannot_be_written_are_counted() {
 
 #[test]
 fn a_signal_ends_a_node_that_waits_for_its_seed_also_as_process_1() {
-    let site = Site::new("signals", &[1], "");
+    let site = Deployment::new("signals", &[1], "");
     for is_first in [false, true].into_iter().filter(|is_first| !is_first || has_namespaces()) {
         let seed = TcpListener::bind("127.0.0.1:0").unwrap();
         let prefix = if is_first { "unshare -pf --kill-child" } else { "" };
@@ -349,7 +351,7 @@ fn a_signal_ends_a_node_that_waits_for_its_seed_also_as_process_1() {
 
 #[test]
 fn sighup_stops_a_node_except_under_nohup() {
-    let site = Site::new("nohup", &[1], "");
+    let site = Deployment::new("nohup", &[1], "");
     let node = site.start("exec nohup drachma node --id n1");
     site.pay(1, "");
     node.signal(Signal::HUP);
@@ -363,7 +365,7 @@ fn sighup_stops_a_node_except_under_nohup() {
 
 #[test]
 fn volumes_may_have_lost_and_found_and_be_opened_to_a_group() {
-    let site = Site::new("volumes", &[1], TLS);
+    let site = Deployment::new("volumes", &[1], TLS);
     site.shell("rm -r data/n1; mkdir -p data/n1/lost+found/x elsewhere/data/n2/lost+found/x");
     let _n1 = site.spawn("exec drachma node --id n1");
     site.run("cluster init");
@@ -378,13 +380,13 @@ fn volumes_may_have_lost_and_found_and_be_opened_to_a_group() {
 
 #[test]
 fn founders_and_joined_nodes_use_and_reload_the_identity_that_they_are_given() {
-    let site = Site::new("identity", &[1], TLS);
+    let site = Deployment::new("identity", &[1], TLS);
     site.shell("drachma access cert join n2 && mkdir secret && mv data/tls/n[12].pem secret");
     let join = "cd elsewhere; exec drachma node --id n2 --endpoints @1 --identity ../secret/n2.pem --address @2";
     let _n1 = site.node("n1 --identity secret/n1.pem");
     let n2 = site.start(join);
     site.shell("drachma access cert renew n1 n2 owner && mv data/tls/n[12].pem secret");
-    until("both are renewed", || site.presents("@1", "secret/n1.pem") && site.presents("@2", "secret/n2.pem"));
+    wait_until("both are renewed", || site.presents("@1", "secret/n1.pem") && site.presents("@2", "secret/n2.pem"));
     drop(n2);
     // The users come from the same secret.
     site.shell("cp data/tls/access.toml secret && echo broken > elsewhere/data/tls/access.toml");
@@ -398,8 +400,8 @@ fn founders_and_joined_nodes_use_and_reload_the_identity_that_they_are_given() {
 
 #[test]
 fn only_certificates_in_use_are_due_and_only_late_in_their_lives() {
-    let scratch = Scratch::new("supervised-due");
-    let company = Company::new();
+    let scratch = ScratchDir::new("supervised-due");
+    let company = CompanyCa::new();
     let hours = |hours: i64| {
         rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs((drachma_tls::now() + hours * 3600) as u64)
     };
@@ -435,7 +437,7 @@ fn only_certificates_in_use_are_due_and_only_late_in_their_lives() {
 
 #[test]
 fn format_never_takes_the_built_in_sample() {
-    let scratch = Scratch::new("supervised-sample");
+    let scratch = ScratchDir::new("supervised-sample");
     scratch.refused(&["node", "--id", "n1"], 2, &["no configuration", "--config"]);
     scratch.refused(&["cluster", "init", "--endpoints", "127.0.0.1:1"], 2, &["no configuration"]);
     assert!(scratch.content().is_empty());
@@ -443,7 +445,7 @@ fn format_never_takes_the_built_in_sample() {
 
 #[test]
 fn config_check_counts_the_warnings_that_it_prints() {
-    let site = Site::new("warnings", &[1, 2], "");
+    let site = Deployment::new("warnings", &[1, 2], "");
     for data in ["data", "none"] {
         let output = site.scratch.run(&["cluster", "config", "check", "--output", "json", "--data", data]);
         assert_eq!(text(&output.stderr).matches("has 2 replicas").count(), 2, "{output:?}");
@@ -454,7 +456,7 @@ fn config_check_counts_the_warnings_that_it_prints() {
 
 #[test]
 fn no_command_reads_an_endless_or_oversized_file() {
-    let site = Site::new("endless", &[1], "");
+    let site = Deployment::new("endless", &[1], "");
     let _node = site.node("n1");
     site.shell("yes '# comment' | head -c 5000000 > large; ln -s /dev/zero zero.json");
     for (line, why) in [

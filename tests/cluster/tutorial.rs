@@ -12,7 +12,7 @@ use drachma_config::Settings;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::first_steps::row_of_ports;
-use crate::support::{BINARY, Rig, Scratch, skip, until};
+use crate::support::{BINARY, ScratchDir, TestCluster, skip, wait_until};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Stands in for cargo: puts the programs that it would build into target/debug. They are not symbolic links, through
@@ -131,11 +131,11 @@ fn stable_part(line: &str, is_load: bool) -> String {
 
 /// A reader's terminal, in a directory with the repository's examples. Exported variables last from one command to the
 /// next.
-struct Terminal(Scratch);
+struct Terminal(ScratchDir);
 
 impl Terminal {
     fn new() -> Terminal {
-        let scratch = Scratch::new("drachma");
+        let scratch = ScratchDir::new("drachma");
         std::os::unix::fs::symlink(Path::new(ROOT).join("examples"), scratch.0.join("examples")).unwrap();
         scratch.file(".variables", "");
         Terminal(scratch)
@@ -165,7 +165,7 @@ impl Terminal {
         let printed = || without_progress(&fs::read_to_string(&screen).unwrap());
         if shown.lines().last() == Some(CTRL_C) {
             let _interrupt = Interrupt(Pid::from_child(&shell));
-            until(command, || example.matches(&printed()) || shell.try_wait().unwrap().is_some());
+            wait_until(command, || example.matches(&printed()) || shell.try_wait().unwrap().is_some());
         }
         let status = shell.wait().unwrap();
         assert!(status.success(), "$ {command}{}{status}", printed());
@@ -232,10 +232,10 @@ fn check(page: &str, terminal: &Terminal, localise: impl Fn(&str) -> String) {
 
 /// Checks a page that assumes a running sample cluster. Its commands get a deadline that suits a busy machine.
 fn check_on_sample(test: &'static str, page: &str) {
-    let cluster = Rig::start_with(test, Settings::sample());
-    let original = fs::read_to_string(cluster.cluster.data().join("cluster.toml")).unwrap();
+    let cluster = TestCluster::start_with(test, Settings::sample());
+    let original = fs::read_to_string(cluster.local.data().join("cluster.toml")).unwrap();
     assert!(original.contains("deadline = \"2s\""), "{original}");
-    let config = cluster.cluster.data().join("patient.toml");
+    let config = cluster.local.data().join("patient.toml");
     fs::write(&config, original.replace("deadline = \"2s\"", "deadline = \"60s\"")).unwrap();
     let terminal = Terminal::new();
     let command = format!("export PATH=\"$BUILT:$PATH\" DRACHMA_CONFIG='{}'", config.display());

@@ -11,11 +11,11 @@ use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{Account, CreateResult, Operation, Reply, Scan, Transaction, Transfer};
 use drachma_protocol::rng::Rng;
 use drachma_sim::verify::{Verdict, clients};
-use drachma_workload::jobs::{Ended, Job, Jobs};
+use drachma_workload::jobs::{Job, JobGenerator, JobResult};
 use drachma_workload::{cycle, smallbank, tpcb, ycsb};
 use tokio::task::JoinSet;
 
-use crate::support::{PATIENCE, Rig, setting, text};
+use crate::support::{TIMEOUT, TestCluster, env_number, text};
 
 /// Clients per workload.
 const CLIENTS: u64 = 4;
@@ -24,7 +24,7 @@ const BANK: AccountId = AccountId(100_000);
 
 #[test]
 fn every_workload_keeps_its_promise_while_leaders_die() {
-    let mut cluster = Rig::start_with("every_workload_keeps_its_promise_while_leaders_die", Settings::sample());
+    let mut cluster = TestCluster::start_with("every_workload_keeps_its_promise_while_leaders_die", Settings::sample());
     let ring = cycle::Settings { length: 30, prefix: "ring".to_owned() };
     let bank = smallbank::Settings { customers: 30, ..smallbank::Settings::uniform(BANK) };
     let branches = tpcb::Settings { accounts: 100, ..tpcb::Settings::new(3, 15) };
@@ -36,7 +36,7 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
     let mut rng = cluster.rng.fork();
     cluster.block_on(open(&cluster.client, &mut rng, &ring, &bank, &tables));
 
-    let file = cluster.cluster.data().join("history.jsonl");
+    let file = cluster.local.data().join("history.jsonl");
     let recorder = Recorder::create(&file).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();
@@ -47,7 +47,7 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
     };
     let on = cluster.runtime.handle().clone();
     for number in 0..CLIENTS {
-        let mut start = |jobs: Box<dyn Jobs + Send>| {
+        let mut start = |jobs: Box<dyn JobGenerator + Send>| {
             let client = cluster.connect(number as usize, None).recorded(&recorder);
             clients.spawn_on(drive(client, jobs, |_| {}, (counter(), Arc::clone(&stop))), &on);
         };
@@ -66,19 +66,20 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
     let watcher = on.spawn(watch(cluster.client.recorded(&recorder), ring.clone(), bank.clone(), looks));
 
     let done = || progress.iter().map(|count| count.load(Ordering::SeqCst)).collect::<Vec<u64>>();
-    for round in 0..setting("DRACHMA_ROUNDS", 5) {
+    for round in 0..env_number("DRACHMA_ROUNDS", 5) {
         // Every workload makes progress between two failures.
         let before = done();
-        cluster.until("every client goes on", || done().iter().zip(&before).all(|(now, before)| *now >= before + 5));
+        cluster
+            .wait_until("every client goes on", || done().iter().zip(&before).all(|(now, before)| *now >= before + 5));
         let group = cluster.groups()[round as usize % cluster.groups().len()];
         let killed = cluster.await_leader(group, None);
-        cluster.cluster.kill(killed).unwrap();
+        cluster.local.kill(killed).unwrap();
         cluster.await_leader(group, Some(killed));
         cluster.start_node(killed);
     }
     stop.store(true, Ordering::SeqCst);
     let ends = async { (clients.join_all().await, watcher.await) };
-    let ends = cluster.block_on(async { tokio::time::timeout(PATIENCE, ends).await });
+    let ends = cluster.block_on(async { tokio::time::timeout(TIMEOUT, ends).await });
     let (all, watched) = ends.expect("every operation has ended");
     watched.expect("the watcher saw complete states");
     for done in all.iter() {
@@ -90,12 +91,12 @@ fn every_workload_keeps_its_promise_while_leaders_die() {
     });
     recorder.flush().unwrap();
     let recorded = clients::read(&std::fs::read_to_string(&file).unwrap()).unwrap();
-    assert!(matches!(recorded.judge(&|| false), Verdict::Good), "{} is not linearizable", file.display());
+    assert!(matches!(recorded.check(&|| false), Verdict::Good), "{} is not linearizable", file.display());
     good(&cluster, &["cluster", "audit", "--timeout", "30s"]);
 }
 
 /// A command that must succeed without findings.
-fn good(cluster: &Rig, words: &[&str]) {
+fn good(cluster: &TestCluster, words: &[&str]) {
     let done = cluster.cli(words);
     let output = text(&done.stdout) + &text(&done.stderr);
     println!("{output}");
@@ -104,7 +105,7 @@ fn good(cluster: &Rig, words: &[&str]) {
 
 /// The number of operations of a client.
 #[derive(Debug, Default)]
-struct Done {
+struct OperationCounts {
     committed: u64,
     rejected: u64,
     read: u64,
@@ -114,11 +115,11 @@ struct Done {
 /// result.
 async fn drive(
     client: Client,
-    mut jobs: Box<dyn Jobs + Send>,
+    mut jobs: Box<dyn JobGenerator + Send>,
     check: impl Fn(&[Reply]) + Send,
     (progress, stop): (Arc<AtomicU64>, Arc<AtomicBool>),
-) -> Done {
-    let mut done = Done::default();
+) -> OperationCounts {
+    let mut done = OperationCounts::default();
     while !stop.load(Ordering::SeqCst) {
         let ended = match jobs.next().expect("the last one has ended") {
             Job::Query(reads) => {
@@ -126,7 +127,7 @@ async fn drive(
                 check(&replies);
                 done.read += 1;
                 progress.fetch_add(1, Ordering::SeqCst);
-                Ended::Replies(replies)
+                JobResult::Replies(replies)
             }
             Job::Transact(transaction) => {
                 let answer = client.transact(&transaction, None).await;
@@ -134,17 +135,17 @@ async fn drive(
                     Status::Committed => {
                         done.committed += 1;
                         progress.fetch_add(1, Ordering::SeqCst);
-                        Ended::Replies(answer.replies.unwrap_or_default())
+                        JobResult::Replies(answer.replies.unwrap_or_default())
                     }
                     Status::Rejected(reason) => {
                         done.rejected += 1;
-                        Ended::Rejected(reason)
+                        JobResult::Rejected(reason)
                     }
                     status => panic!("{status:?} of {transaction:?}"),
                 }
             }
         };
-        jobs.ended(&ended);
+        jobs.on_result(&ended);
     }
     done
 }
@@ -165,7 +166,7 @@ async fn watch(
 async fn look(client: &Client, ring: &cycle::Settings, bank: &smallbank::Settings) {
     let keys: Vec<Operation> = (0..ring.length).map(|node| Operation::Get(ring.key(node))).collect();
     cycle::check(ring, &client.query(&keys, None).await.unwrap()).unwrap();
-    let accounts: Vec<Operation> = bank.opening().iter().map(|account| Operation::Read(account.id)).collect();
+    let accounts: Vec<Operation> = bank.new_accounts().iter().map(|account| Operation::Read(account.id)).collect();
     let found: Vec<Account> = client.query(&accounts, None).await.unwrap().iter().map(account).collect();
     smallbank::check(bank, found).unwrap();
 }
@@ -185,7 +186,7 @@ async fn open(
     bank: &smallbank::Settings,
     tables: &[ycsb::Settings],
 ) {
-    let mut all = ring.opening(10);
+    let mut all = ring.setup(10);
     for table in tables {
         all.push((0..table.records).flat_map(|record| table.insert(record, rng)).collect());
     }
@@ -193,7 +194,7 @@ async fn open(
         let transaction = Transaction::new(TransferId(rng.next_u128()), Vec::new(), operations);
         committed(client.transact(&transaction, None).await.status, &transaction.id);
     }
-    let created = client.create_accounts(&bank.opening(), None).await;
+    let created = client.create_accounts(&bank.new_accounts(), None).await;
     assert!(created.iter().all(|result| *result == Ok(CreateResult::Created)), "{created:?}");
     let funding: Vec<Transfer> = (0..bank.customers).flat_map(|customer| bank.funding(customer)).collect();
     for answer in client.transfers(&funding, None).await.iter() {

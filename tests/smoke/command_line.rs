@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::support::{Scratch, command};
+use crate::support::{ScratchDir, command};
 
 fn drachma(directory: &Path, arguments: &str) -> Output {
     command(directory, &arguments.split_whitespace().collect::<Vec<_>>()).output().unwrap()
 }
 
 #[track_caller]
-fn refused(scratch: &Scratch, arguments: &str, status: i32, part: &str) {
+fn refused(scratch: &ScratchDir, arguments: &str, status: i32, part: &str) {
     let output = drachma(&scratch.0, arguments);
     let printed = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(status), "{arguments}: {printed}");
@@ -20,7 +20,7 @@ fn refused(scratch: &Scratch, arguments: &str, status: i32, part: &str) {
 
 #[test]
 fn wrong_usage_and_configuration_end_with_2_and_say_what_to_do() {
-    let scratch = Scratch::new("usage");
+    let scratch = ScratchDir::new("usage");
     std::fs::write(scratch.0.join("bad.toml"), "[cluster]\nnmae = \"x\"\n").unwrap();
     refused(&scratch, "frobnicate", 2, "unrecognized subcommand");
     refused(&scratch, "cluster config check --config missing.toml", 2, "missing.toml: No such file");
@@ -45,7 +45,7 @@ fn wrong_usage_and_configuration_end_with_2_and_say_what_to_do() {
 
 #[test]
 fn no_command_takes_a_remote_location_for_a_local_path() {
-    let scratch = Scratch::new("locations");
+    let scratch = ScratchDir::new("locations");
     let of_backups = "backup,backup verify,backup restore,changes --backup,ledger export x --backup,\
                       backup recover merge x --backup";
     let of_files = "ledger export,backup recover --data x --into,backup recover collect --data x,\
@@ -61,7 +61,7 @@ fn no_command_takes_a_remote_location_for_a_local_path() {
 
 #[test]
 fn programs_read_errors_as_json_whatever_is_wrong() {
-    let scratch = Scratch::new("json");
+    let scratch = ScratchDir::new("json");
     std::fs::write(scratch.0.join("bad.toml"), "[cluster]\n\"n\\u001b[31m\\u202e\" = 1\n").unwrap();
     for (line, status, error, other) in [
         ("frobnicate --output json", 2, "unrecognized subcommand 'frobnicate'", ("hint", "Usage: drachma")),
@@ -89,7 +89,7 @@ fn programs_read_errors_as_json_whatever_is_wrong() {
 
 #[test]
 fn an_empty_environment_variable_is_none() {
-    let scratch = Scratch::new("empty");
+    let scratch = ScratchDir::new("empty");
     let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
     command.current_dir(&scratch.0).env("DRACHMA_CONFIG", "").env("DRACHMA_ENDPOINTS", "");
     let output = command.args(["cluster", "config", "check"]).output().unwrap();
@@ -101,7 +101,7 @@ fn an_empty_environment_variable_is_none() {
 
 #[test]
 fn a_cluster_that_up_has_not_started_is_neither_stopped_nor_started() {
-    let scratch = Scratch::new("down");
+    let scratch = ScratchDir::new("down");
     refused(&scratch, "down", 3, "no cluster was started with `drachma up`");
     refused(&scratch, "node stop n1", 3, "start it with `drachma up`");
     for line in ["down", "node stop n1"] {
@@ -113,7 +113,7 @@ fn a_cluster_that_up_has_not_started_is_neither_stopped_nor_started() {
 /// A wiped disk is not formatted again like a new one.
 #[test]
 fn a_partly_formatted_set_of_directories_is_refused_with_which() {
-    let scratch = Scratch::new("partly");
+    let scratch = ScratchDir::new("partly");
     std::fs::create_dir_all(scratch.0.join("data/n2/something")).unwrap();
     refused(&scratch, "up", 2, "found data of n2, but none of n1, n3, n4");
     assert!(scratch.0.join("data/n2/something").exists());
@@ -122,7 +122,7 @@ fn a_partly_formatted_set_of_directories_is_refused_with_which() {
 
 #[test]
 fn nobody_is_told_to_delete_data_because_the_configuration_has_grown() {
-    let scratch = Scratch::new("grown");
+    let scratch = ScratchDir::new("grown");
     let write = |nodes: usize| {
         let node = |number| format!("[[node]]\nid = \"n{number}\"\n");
         let ids: Vec<String> = (1..=nodes).map(|number| format!("\"n{number}\"")).collect();
@@ -143,13 +143,13 @@ fn nobody_is_told_to_delete_data_because_the_configuration_has_grown() {
 
 #[test]
 fn a_node_of_a_parent_that_has_ended_does_not_start() {
-    let scratch = Scratch::new("orphan");
+    let scratch = ScratchDir::new("orphan");
     refused(&scratch, "node --id n1 --die-with-parent 999999999", 3, "has ended");
 }
 
 #[test]
 fn the_configuration_is_checked_and_described() {
-    let scratch = Scratch::new("check");
+    let scratch = ScratchDir::new("check");
     let output = drachma(&scratch.0, "cluster config check --output json");
     assert_eq!(output.status.code(), Some(0));
     let text = String::from_utf8(output.stdout).unwrap();
@@ -165,7 +165,7 @@ fn the_configuration_is_checked_and_described() {
 
 #[test]
 fn config_check_shows_the_http_settings_and_warns_if_they_have_no_effect() {
-    let scratch = Scratch::new("check-http");
+    let scratch = ScratchDir::new("check-http");
     let check = |tables: &str| {
         let text = format!("[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']\n{tables}\nthreads = 3\n");
         std::fs::write(scratch.0.join("cluster.toml"), text).unwrap();
@@ -180,7 +180,7 @@ fn config_check_shows_the_http_settings_and_warns_if_they_have_no_effect() {
 
 #[test]
 fn a_command_that_has_moved_is_answered_with_its_new_name() {
-    let scratch = Scratch::new("moved");
+    let scratch = ScratchDir::new("moved");
     refused(&scratch, "audit", 2, "`audit` is now `cluster audit`");
     refused(&scratch, "help member add", 2, "`member` is now `group member`");
     let answer = drachma(&scratch.0, "--output json transfer void 7 1 2");
@@ -196,7 +196,7 @@ fn a_command_that_has_moved_is_answered_with_its_new_name() {
 
 #[test]
 fn version_and_completions_need_nothing() {
-    let scratch = Scratch::new("version");
+    let scratch = ScratchDir::new("version");
     let version = String::from_utf8(drachma(&scratch.0, "--version").stdout).unwrap();
     assert!(version.starts_with(concat!("drachma ", env!("CARGO_PKG_VERSION"), " (protocol ")), "{version}");
     let build = if cfg!(debug_assertions) { "debug build" } else { "release build" };
@@ -207,7 +207,7 @@ fn version_and_completions_need_nothing() {
 
 #[test]
 fn commands_and_their_subcommands_have_manual_pages() {
-    let scratch = Scratch::new("man");
+    let scratch = ScratchDir::new("man");
     assert!(drachma(&scratch.0, "man new/man1").status.success());
     let page = |name: &str| std::fs::read_to_string(scratch.0.join("new/man1").join(name)).unwrap();
     assert!(page("drachma.1").contains("DRACHMA_IDENTITY"));
@@ -218,7 +218,7 @@ fn commands_and_their_subcommands_have_manual_pages() {
 
 #[test]
 fn a_reader_that_has_gone_away_is_no_error() {
-    let scratch = Scratch::new("closed");
+    let scratch = ScratchDir::new("closed");
     let closed = || {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
@@ -246,7 +246,7 @@ const EVEN: &str = "[[node]]\nid = \"n1\"\n[[node]]\nid = \"n2\"\n[[group]]\nid 
 /// Saved on Windows, on an old Mac, or as UTF-16.
 #[test]
 fn files_are_read_however_their_lines_end() {
-    let scratch = Scratch::new("files");
+    let scratch = ScratchDir::new("files");
     let check = |name: &str, bytes: &[u8], arguments: &str| {
         std::fs::write(scratch.0.join(name), bytes).unwrap();
         let output = drachma(&scratch.0, arguments);

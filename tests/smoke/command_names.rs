@@ -1,6 +1,6 @@
 //! Checks that the commands which docs, scripts and messages name exist. Many of them run in no other test.
 
-use drachma::program::{command_tree, moved};
+use drachma::program::{command_tree, renamed};
 
 use crate::docs::Repository;
 
@@ -20,7 +20,7 @@ fn mistakes(tree: &clap::Command, text: &str) -> Vec<String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         // Elsewhere the word may also be a user, a service or a package.
         let is_program = ["`", "\n", "$ ", "$(", "\"$"].iter().any(|mark| before.ends_with(mark));
-        if let Err(failure) = moved::check(&words) {
+        if let Err(failure) = renamed::check(&words) {
             mistakes.push(failure.message);
         } else if let Some(position) = unknown_word(tree, &words)
             && (is_program || position > 0)

@@ -8,25 +8,25 @@ use drachma_protocol::model::Transfer;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::support::{PATIENCE, Rig, configuration, text, transfer, until};
+use crate::support::{TIMEOUT, TestCluster, configuration, text, transfer, wait_until};
 use crate::take_turn;
 
 /// Two groups have three replicas each.
 const REPLICAS: u64 = 6;
 
 /// Pays 3 from account 1 to account 1001, and retries until the outcome is final.
-fn pay(cluster: &Rig, id: u128) -> (Transfer, Status) {
+fn pay(cluster: &TestCluster, id: u128) -> (Transfer, Status) {
     let transfer = transfer(id, 1, 1001, 3);
     let mut status = None;
-    until("the transfer has a final outcome", || {
-        status = Some(cluster.block_on(cluster.client.transfer(transfer, Some(PATIENCE))).status);
+    wait_until("the transfer has a final outcome", || {
+        status = Some(cluster.block_on(cluster.client.transfer(transfer, Some(TIMEOUT))).status);
         status.is_some_and(|status| status.is_final())
     });
     (transfer, status.unwrap())
 }
 
 #[track_caller]
-fn commit(cluster: &Rig, id: u128) -> (Transfer, Status) {
+fn commit(cluster: &TestCluster, id: u128) -> (Transfer, Status) {
     let payment = pay(cluster, id);
     assert_eq!(payment.1, Status::Committed, "transfer {id}");
     payment
@@ -34,7 +34,7 @@ fn commit(cluster: &Rig, id: u128) -> (Transfer, Status) {
 
 /// Runs a command that must succeed, and returns its output.
 #[track_caller]
-fn run(cluster: &Rig, line: &str) -> String {
+fn run(cluster: &TestCluster, line: &str) -> String {
     let arguments: Vec<&str> = line.split(' ').chain(["--timeout", "60s"]).collect();
     let output = cluster.cli(&arguments);
     assert!(output.status.success(), "{line}: {output:?}");
@@ -44,7 +44,7 @@ fn run(cluster: &Rig, line: &str) -> String {
 #[test]
 fn transfers_across_groups_commit_until_the_funds_run_out() {
     let _turn = take_turn();
-    let cluster = Rig::small("across-groups");
+    let cluster = TestCluster::small("across-groups");
     let payments = [commit(&cluster, 1), commit(&cluster, 2), commit(&cluster, 3), pay(&cluster, 4)];
     assert!(matches!(payments[3].1, Status::Rejected(_)), "{payments:?}");
     cluster.verify_replicas(&payments, REPLICAS);
@@ -53,10 +53,10 @@ fn transfers_across_groups_commit_until_the_funds_run_out() {
 #[test]
 fn a_group_serves_after_its_leader_is_killed() {
     let _turn = take_turn();
-    let mut cluster = Rig::small("killed-leader");
+    let mut cluster = TestCluster::small("killed-leader");
     let before = commit(&cluster, 1);
     let leader = cluster.leader(1);
-    cluster.cluster.kill_all(&[leader]).unwrap();
+    cluster.local.kill_all(&[leader]).unwrap();
     commit(&cluster, 1);
     let after = commit(&cluster, 2);
     cluster.start_node(leader);
@@ -66,9 +66,9 @@ fn a_group_serves_after_its_leader_is_killed() {
 #[test]
 fn a_committed_transfer_survives_a_crash_of_all_nodes() {
     let _turn = take_turn();
-    let mut cluster = Rig::small("restart");
+    let mut cluster = TestCluster::small("restart");
     let before = commit(&cluster, 1);
-    cluster.cluster.kill_all(&cluster.nodes()).unwrap();
+    cluster.local.kill_all(&cluster.nodes()).unwrap();
     cluster.start_all();
     let after = commit(&cluster, 2);
     cluster.verify_replicas(&[before, after], REPLICAS);
@@ -77,10 +77,10 @@ fn a_committed_transfer_survives_a_crash_of_all_nodes() {
 #[test]
 fn a_shard_moves_with_its_balances_and_outcomes() {
     let _turn = take_turn();
-    let cluster = Rig::small("shard-move");
+    let cluster = TestCluster::small("shard-move");
     let before = commit(&cluster, 1);
     run(&cluster, "shard move s0 g2");
-    until("the map shows the move", || {
+    wait_until("the map shows the move", || {
         let current = cluster.block_on(cluster.client.current_map(None)).unwrap();
         current.map.owner_of(AccountId(1)) == Some(GroupId(2))
     });
@@ -92,14 +92,14 @@ fn a_shard_moves_with_its_balances_and_outcomes() {
 #[test]
 fn a_restored_backup_has_the_balances_and_answers_retries() {
     let _turn = take_turn();
-    let mut original = Rig::small("backup");
+    let mut original = TestCluster::small("backup");
     commit(&original, 1);
     run(&original, "backup copy");
     run(&original, "backup restore copy --prepare restored.toml");
-    original.cluster.kill_all(&original.nodes()).unwrap();
+    original.local.kill_all(&original.nodes()).unwrap();
 
     let settings = std::fs::read_to_string(original.scratch.path("restored.toml")).unwrap();
-    let restored = Rig::start("restored", &settings);
+    let restored = TestCluster::start("restored", &settings);
     std::fs::rename(original.scratch.path("copy"), restored.scratch.path("copy")).unwrap();
     run(&restored, "backup restore copy");
     assert_eq!(run(&restored, "balance 1").trim(), "7");
@@ -109,11 +109,11 @@ fn a_restored_backup_has_the_balances_and_answers_retries() {
 }
 
 /// Sends a request that must succeed to a node's HTTP API, and retries while its outcome is not final.
-fn request(cluster: &Rig, node: NodeId, method: &Method, path: &str, body: &Value) -> Value {
+fn request(cluster: &TestCluster, node: NodeId, method: &Method, path: &str, body: &Value) -> Value {
     // Plain HTTP needs no root certificates, and the machine may have none.
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
     let mut answer = Value::Null;
-    until("the request has a final outcome", || {
+    wait_until("the request has a final outcome", || {
         let request = client
             .request(method.clone(), cluster.http(node) + path)
             .bearer_auth(cluster.owner_token())
@@ -133,7 +133,7 @@ fn request(cluster: &Rig, node: NodeId, method: &Method, path: &str, body: &Valu
 #[test]
 fn a_payment_that_is_repeated_over_http_pays_once() {
     let _turn = take_turn();
-    let cluster = Rig::with_http("http", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
+    let cluster = TestCluster::with_http("http", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
     for (path, body) in [
         ("/v1/ledgers/EUR", json!({"number": 978, "scale": 2})),
         ("/v1/ledgers/EUR/accounts/bank", json!({"rule": "none"})),

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::support::{Scratch, command, text};
+use crate::support::{ScratchDir, command, text};
 
 /// Runs a command line in the repository's root. Returns standard output, with single blanks between its columns, and
 /// standard error.
@@ -46,7 +46,7 @@ fn the_first_example_needs_no_further_options() {
 #[test]
 fn commands_work_after_every_set_and_leave_the_results_unchanged() {
     let _turn = crate::take_turn();
-    let scratch = Scratch::new("runner");
+    let scratch = ScratchDir::new("runner");
     let input = scratch.file("input", "help\ndb\nstatus\nleader\nlog\nperformance\nbench\nreshard\nnext\n\ndb\n");
     let (stdout, stderr) = run(
         "run --embedded --step examples/runs/sets.csv --expect examples/runs/sets.expected.json",

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use drachma::cli::target::Topology;
-use drachma_admin::audit::{self, AuditReport, Opening, Verdict};
+use drachma_admin::audit::{self, AuditReport, AuditVerdict, OpeningBalances};
 use drachma_admin::{Admin, reshard};
 use drachma_client::Status;
-use drachma_config::Group;
+use drachma_config::GroupSettings;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TxnId};
 use drachma_protocol::message::operator::{
     AccountsCall, LedgerTotals, NoArguments, OperatorAnswer, OperatorCall, PageCall, Totals,
 };
 use drachma_protocol::model::{Account, Transfer};
 
-use super::{PATIENCE, Rig, transfer};
+use super::{TIMEOUT, TestCluster, transfer};
 
 /// Everything in a group that bad input must not change. Log position and log time may advance.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct State {
+pub(crate) struct GroupState {
     pub(crate) accounts: u64,
     pub(crate) changed: Vec<Account>,
     pub(crate) posted: u64,
@@ -27,7 +27,7 @@ pub(crate) struct State {
     pub(crate) ledgers: Vec<LedgerTotals>,
 }
 
-impl Rig {
+impl TestCluster {
     /// Gets final outcomes for all transfers, audits all replicas, and compares every account with the sum of the
     /// committed transfers. Any deviation fails the test.
     pub(crate) fn verify(&mut self, sent: &[(Transfer, Status)]) {
@@ -47,7 +47,7 @@ impl Rig {
         }
 
         let report = self.audit(&committed);
-        assert_eq!(report.verdict, Verdict::Clean, "{report:?}");
+        assert_eq!(report.verdict, AuditVerdict::Clean, "{report:?}");
         assert_eq!(
             (report.in_doubt, report.missing, report.doubled, report.replicas),
             (0, 0, 0, replicas),
@@ -61,32 +61,32 @@ impl Rig {
 
     fn settle(&self, transfer: &Transfer, settled: &mut u64) -> Status {
         *settled += 1;
-        let answer = self.block_on(self.client.settle(TxnId::from(transfer), Some(PATIENCE)));
+        let answer = self.block_on(self.client.settle(TxnId::from(transfer), Some(TIMEOUT)));
         assert!(answer.status.is_final(), "{transfer:?} cannot be settled: {answer:?}");
         answer.status
     }
 
     fn audit(&self, committed: &[Transfer]) -> AuditReport {
-        let settings = self.cluster.settings();
-        let opening = Opening { accounts: settings.accounts(), balance: settings.initial_balance() };
-        self.block_on(audit::audit(&self.client, Some(opening), committed.iter().copied(), PATIENCE))
+        let settings = self.local.settings();
+        let opening = OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() };
+        self.block_on(audit::audit(&self.client, Some(opening), committed.iter().copied(), TIMEOUT))
     }
 
     /// Compares every replica's accounts with a model that knows nothing of groups.
     fn compare_balances(&self, committed: &[Transfer]) {
         let mut expected: BTreeMap<AccountId, (u128, u128)> = BTreeMap::new();
-        let opening = self.cluster.settings().initial_balance();
+        let opening = self.local.settings().initial_balance();
         for transfer in committed {
             expected.entry(transfer.debit).or_insert((0, opening)).0 += transfer.amount;
             expected.entry(transfer.credit).or_insert((0, opening)).1 += transfer.amount;
         }
         let present = self.block_on(self.client.current_map(None)).unwrap();
-        let located = self.block_on(reshard::present(&Admin::new(self.client.clone(), PATIENCE))).unwrap();
-        for Group { id: group, nodes } in Topology::from(&present).groups {
+        let located = self.block_on(reshard::present(&Admin::new(self.client.clone(), TIMEOUT))).unwrap();
+        for GroupSettings { id: group, nodes } in Topology::from(&present).groups {
             let owner = |account: &AccountId| located.group_of(*account) == Some(group);
             let expected: BTreeMap<_, _> = expected.iter().filter(|(id, _)| owner(id)).map(|(k, v)| (*k, *v)).collect();
             for node in nodes {
-                let found = self.changed(node, group);
+                let found = self.changed_accounts(node, group);
                 let found: BTreeMap<_, _> = found.iter().map(|a| (a.id, (a.debits_posted, a.credits_posted))).collect();
                 let differ: Vec<_> = expected
                     .keys()
@@ -100,7 +100,7 @@ impl Rig {
     }
 
     /// The accounts of a replica that have changed.
-    fn changed(&self, node: NodeId, group: GroupId) -> Vec<Account> {
+    fn changed_accounts(&self, node: NodeId, group: GroupId) -> Vec<Account> {
         let mut found = Vec::new();
         let mut from = Some(0);
         while let Some(position) = from {
@@ -124,9 +124,9 @@ impl Rig {
     }
 
     /// The state of every group, once no transaction is in progress and all its replicas agree.
-    pub(crate) fn settled(&self) -> BTreeMap<GroupId, State> {
-        let groups = self.cluster.settings().groups().to_vec();
-        let end = Instant::now() + PATIENCE;
+    pub(crate) fn quiescent_state(&self) -> BTreeMap<GroupId, GroupState> {
+        let groups = self.local.settings().groups().to_vec();
+        let end = Instant::now() + TIMEOUT;
         loop {
             let views: Vec<(GroupId, Vec<(NodeId, Totals)>)> = groups
                 .iter()
@@ -154,7 +154,7 @@ impl Rig {
         }
     }
 
-    fn state(&self, node: NodeId, group: GroupId, totals: &Totals) -> State {
+    fn state(&self, node: NodeId, group: GroupId, totals: &Totals) -> GroupState {
         let call = AccountsCall { from: 0, limit: u32::MAX, changed: true, reserved: true };
         let OperatorAnswer::Accounts(page) = self.ask(node, group.0, OperatorCall::Accounts(call)) else {
             panic!("another answer");
@@ -163,7 +163,7 @@ impl Rig {
         let OperatorAnswer::PostedDigest(posted) = self.ask(node, group.0, OperatorCall::PostedDigest(call)) else {
             panic!("another answer");
         };
-        State {
+        GroupState {
             accounts: totals.accounts,
             changed: page.accounts,
             posted: totals.posted,
@@ -180,7 +180,7 @@ impl Rig {
             // There and back, so that it can be repeated.
             for (m, (debit, credit)) in [(debit, credit), (credit, debit)].into_iter().enumerate() {
                 let id = seed << 64 | (2 * n + m) as u128;
-                let answer = self.block_on(self.client.transfer(transfer(id, debit, credit, 1), Some(PATIENCE)));
+                let answer = self.block_on(self.client.transfer(transfer(id, debit, credit, 1), Some(TIMEOUT)));
                 assert_eq!(answer.status, Status::Committed, "{debit} to {credit}: {answer:?}");
             }
         }
@@ -189,10 +189,10 @@ impl Rig {
     /// Every node is still the same process, the cluster serves requests, the replicas agree and money is conserved.
     #[track_caller]
     pub(crate) fn assert_unharmed(&mut self) {
-        assert_eq!(self.cluster.running(), self.nodes(), "every node runs");
+        assert_eq!(self.local.running(), self.nodes(), "every node runs");
         assert_eq!(self.pids(), self.processes, "no node was restarted");
         self.assert_serves(0xbad << 20 | u128::from(std::process::id()));
-        let states = self.settled();
+        let states = self.quiescent_state();
         let mut sums: BTreeMap<u32, (u128, u128)> = BTreeMap::new();
         for ledger in states.values().flat_map(|state| &state.ledgers) {
             assert_eq!(

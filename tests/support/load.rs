@@ -13,11 +13,11 @@ use drachma_workload::transfer::{Settings, Transfers};
 use tokio::runtime::Builder;
 use tokio::task::{JoinSet, LocalSet};
 
-use super::{PATIENCE, Rig};
+use super::{TIMEOUT, TestCluster};
 
 /// The behaviour of the clients.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct LoadPlan {
     pub(crate) clients: u64,
     /// The clients use the accounts from 1 to this one.
     pub(crate) accounts: u64,
@@ -31,9 +31,9 @@ pub(crate) struct Plan {
     pub(crate) is_local: bool,
 }
 
-impl Default for Plan {
-    fn default() -> Plan {
-        Plan {
+impl Default for LoadPlan {
+    fn default() -> LoadPlan {
+        LoadPlan {
             clients: 16,
             accounts: 9000,
             across_percent: None,
@@ -46,7 +46,7 @@ impl Default for Plan {
 
 /// A transfer with its response and timing.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Answered {
+pub(crate) struct TransferSample {
     pub(crate) transfer: Transfer,
     pub(crate) status: Status,
     pub(crate) at: Instant,
@@ -56,8 +56,8 @@ pub(crate) struct Answered {
 #[derive(Default)]
 struct Shared {
     stop: AtomicBool,
-    answers: Mutex<Vec<Answered>>,
-    more: Condvar,
+    answers: Mutex<Vec<TransferSample>>,
+    answer_added: Condvar,
 }
 
 /// Running clients.
@@ -68,14 +68,14 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts the clients on a running cluster.
-    pub(crate) fn start(cluster: &mut Rig, plan: Plan) -> Load {
-        Load::on(&cluster.cluster, plan, cluster.rng.next_u64())
+    pub(crate) fn start(cluster: &mut TestCluster, plan: LoadPlan) -> Load {
+        Load::on(&cluster.local, plan, cluster.rng.next_u64())
     }
 
-    /// Like `start`, for a cluster that no `Rig` owns.
-    pub(crate) fn on(cluster: &LocalCluster, plan: Plan, seed: u64) -> Load {
+    /// Like `start`, for a cluster that no `TestCluster` owns.
+    pub(crate) fn on(cluster: &LocalCluster, plan: LoadPlan, seed: u64) -> Load {
         let shared = Arc::new(Shared::default());
-        let target = Target { options: cluster.client_options(Some(PATIENCE)), map: cluster.settings().shard_map() };
+        let target = Target { options: cluster.client_options(Some(TIMEOUT)), map: cluster.settings().shard_map() };
         let thread = std::thread::spawn({
             let shared = Arc::clone(&shared);
             move || {
@@ -88,22 +88,22 @@ impl Load {
 
     /// Waits until this many more transfers have committed.
     pub(crate) fn wait_committed(&self, more: usize) {
-        let end = Instant::now() + PATIENCE;
-        let committed = |answers: &[Answered]| answers.iter().filter(|a| a.status == Status::Committed).count();
+        let end = Instant::now() + TIMEOUT;
+        let committed = |answers: &[TransferSample]| answers.iter().filter(|a| a.status == Status::Committed).count();
         let mut answers = self.shared.answers.lock().unwrap();
         let mut seen = answers.len();
         let mut count = 0;
         while count < more {
             let left = end.saturating_duration_since(Instant::now());
-            assert!(!left.is_zero(), "only {count} of {more} more transfers were committed in {PATIENCE:?}");
-            answers = self.shared.more.wait_timeout(answers, left).unwrap().0;
+            assert!(!left.is_zero(), "only {count} of {more} more transfers were committed in {TIMEOUT:?}");
+            answers = self.shared.answer_added.wait_timeout(answers, left).unwrap().0;
             count += committed(&answers[seen..]);
             seen = answers.len();
         }
     }
 
     /// Lets every client finish its transfer; returns all responses in the order of their arrival.
-    pub(crate) fn stop(mut self) -> Vec<Answered> {
+    pub(crate) fn stop(mut self) -> Vec<TransferSample> {
         self.shared.stop.store(true, Ordering::SeqCst);
         self.thread.take().unwrap().join().expect("the clients end without a panic");
         std::mem::take(&mut *self.shared.answers.lock().unwrap())
@@ -122,7 +122,7 @@ struct Target {
     map: drachma_protocol::placement::map::ShardMap,
 }
 
-async fn run(shared: Arc<Shared>, target: Target, plan: Plan, seed: u64) {
+async fn run(shared: Arc<Shared>, target: Target, plan: LoadPlan, seed: u64) {
     let client = Client::connect(target.options).await.unwrap();
     let mut clients = JoinSet::new();
     for number in 0..plan.clients {
@@ -135,14 +135,14 @@ async fn run(shared: Arc<Shared>, target: Target, plan: Plan, seed: u64) {
             plan.spare.is_none_or(|spare| ![debit, credit].contains(&spare))
                 && (!plan.is_local || map.shard_of(debit) == map.shard_of(credit))
         };
-        clients.spawn_local(one(Arc::clone(&shared), client.clone(), transfers, deadline, is_wanted));
+        clients.spawn_local(run_client(Arc::clone(&shared), client.clone(), transfers, deadline, is_wanted));
     }
     while let Some(ended) = clients.join_next().await {
         ended.expect("a client ends without a panic");
     }
 }
 
-async fn one(
+async fn run_client(
     shared: Arc<Shared>,
     client: Client,
     mut transfers: Transfers,
@@ -157,32 +157,33 @@ async fn one(
         let begun = Instant::now();
         let status = client.transfer(transfer, deadline).await.status;
         let at = Instant::now();
-        shared.answers.lock().unwrap().push(Answered { transfer, status, at, took: at - begun });
-        shared.more.notify_all();
+        shared.answers.lock().unwrap().push(TransferSample { transfer, status, at, took: at - begun });
+        shared.answer_added.notify_all();
     }
 }
 
 /// The transfers with their outcomes.
-pub(crate) fn outcomes(answers: &[Answered]) -> Vec<(Transfer, Status)> {
+pub(crate) fn outcomes(answers: &[TransferSample]) -> Vec<(Transfer, Status)> {
     answers.iter().map(|answered| (answered.transfer, answered.status)).collect()
 }
 
 /// The longest time between two acknowledgements.
-pub(crate) fn longest_gap<'a>(answers: impl Iterator<Item = &'a Answered>) -> Duration {
+pub(crate) fn longest_gap<'a>(answers: impl Iterator<Item = &'a TransferSample>) -> Duration {
     let committed: Vec<Instant> =
         answers.filter(|answered| answered.status == Status::Committed).map(|answered| answered.at).collect();
     committed.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
 }
 
 /// Clients that never give up, so that every answer must be final.
-pub(crate) fn patient(cluster: &mut Rig) -> Load {
-    Load::start(cluster, Plan { clients: 8, deadline: PATIENCE, ..Plan::default() })
+pub(crate) fn start_patient_load(cluster: &mut TestCluster) -> Load {
+    Load::start(cluster, LoadPlan { clients: 8, deadline: TIMEOUT, ..LoadPlan::default() })
 }
 
-pub(crate) fn assert_no_errors(answers: &[Answered]) {
-    let is_fine =
-        |answer: &&Answered| matches!(answer.status, Status::Committed | Status::Rejected(Reason::ExceedsCredits));
-    let failed: Vec<&Answered> = answers.iter().filter(|answer| !is_fine(answer)).collect();
+pub(crate) fn assert_no_errors(answers: &[TransferSample]) {
+    let is_fine = |answer: &&TransferSample| {
+        matches!(answer.status, Status::Committed | Status::Rejected(Reason::ExceedsCredits))
+    };
+    let failed: Vec<&TransferSample> = answers.iter().filter(|answer| !is_fine(answer)).collect();
     assert!(failed.is_empty(), "{failed:?}");
     println!("{} transfers, the slowest in {:?}", answers.len(), answers.iter().map(|answer| answer.took).max());
 }

@@ -1,10 +1,10 @@
 //! Test support: starts clusters of real node processes, sends them requests, injects faults and checks the results.
 
 mod checks;
-pub(crate) mod company;
-mod line;
+pub(crate) mod company_ca;
 pub(crate) mod load;
 pub(crate) mod raw;
+mod raw_connection;
 mod scratch;
 mod skip;
 pub(crate) mod tls;
@@ -29,16 +29,18 @@ use drachma_protocol::wire::codec::from_slice;
 use rustix::process::Pid;
 use tokio::runtime::{Builder, Runtime};
 
-pub(crate) use line::{Heard, Line, batch, client_hello, hello_frame, raw_command, raw_frame, seal};
-pub(crate) use scratch::{Scratch, command, command_as, content, drachma, read_log, text};
+pub(crate) use raw_connection::{
+    RawConnection, Received, batch, client_hello, hello_frame, raw_command, raw_frame, seal,
+};
+pub(crate) use scratch::{ScratchDir, command, command_as, content, drachma, read_log, text};
 pub(crate) use skip::skip;
 
 /// Timeout for everything that must happen eventually; reaching it fails the test.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a response of a node that may be down.
-const ANSWER: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Polling interval.
-const PAUSE: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The binary under test.
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_drachma");
 
@@ -63,7 +65,7 @@ leader_timeout = "1s"
 /// A bound on real time: `tight` if `DRACHMA_TIMED` is set, as in `./check.sh full`, which needs an idle machine.
 /// Otherwise it only ends a test that hangs.
 pub(crate) fn time_limit(tight: Duration) -> Duration {
-    if std::env::var_os("DRACHMA_TIMED").is_some() { tight } else { PATIENCE }
+    if std::env::var_os("DRACHMA_TIMED").is_some() { tight } else { TIMEOUT }
 }
 
 /// A configuration with this many nodes and these groups.
@@ -80,7 +82,7 @@ pub(crate) fn configuration(nodes: u16, groups: &[&[u16]]) -> String {
 }
 
 /// The number in an environment variable, or `default` if it is not set.
-pub(crate) fn setting(name: &str, default: u64) -> u64 {
+pub(crate) fn env_number(name: &str, default: u64) -> u64 {
     match std::env::var(name) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} must be a number")),
         Err(_) => default,
@@ -91,7 +93,7 @@ pub(crate) fn setting(name: &str, default: u64) -> u64 {
 ///
 /// It is the same in every run, unless `DRACHMA_SEED` is set, as in the gate.
 pub(crate) fn seed(test: &str) -> u64 {
-    let seed = setting("DRACHMA_SEED", 1);
+    let seed = env_number("DRACHMA_SEED", 1);
     let target = env!("CARGO_CRATE_NAME");
     let build = if target == "smoke" { "" } else { " --config .cargo/optimised.toml" };
     println!(
@@ -103,18 +105,18 @@ pub(crate) fn seed(test: &str) -> u64 {
 
 /// Polls until a condition holds.
 #[track_caller]
-pub(crate) fn until(description: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let end = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < end, "{description}: not in {PATIENCE:?}");
+        assert!(Instant::now() < end, "{description}: not in {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 /// A process that is killed when this is dropped.
-pub(crate) struct Running(pub(crate) Child);
+pub(crate) struct KillOnDrop(pub(crate) Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -131,83 +133,88 @@ impl Drop for Detached {
 }
 
 /// A running cluster on free ports, in its own directory, used from one thread. Dropping it removes everything.
-pub(crate) struct Rig {
+pub(crate) struct TestCluster {
     // Dropped in this order: connections, nodes, files.
     pub(crate) client: Client,
-    pub(crate) cluster: LocalCluster,
+    pub(crate) local: LocalCluster,
     _detached: Option<Detached>,
     pub(crate) runtime: Runtime,
     pub(crate) rng: Rng,
-    pub(crate) scratch: Scratch,
+    pub(crate) scratch: ScratchDir,
     /// The program that runs its commands.
     pub(crate) program: PathBuf,
     // The first processes, for `assert_unharmed`; recorded only by `start_as`.
     processes: BTreeMap<NodeId, u32>,
 }
 
-impl Rig {
+impl TestCluster {
     /// Nodes n1 to n3 with replicas of g1 and g2 each.
-    pub(crate) fn small(name: &str) -> Rig {
-        Rig::start(name, &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]))
+    pub(crate) fn small(name: &str) -> TestCluster {
+        TestCluster::start(name, &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]))
     }
 
     /// Nine nodes in three groups, with accounts 1 to 9000 by range.
-    pub(crate) fn by_range(name: &str) -> Rig {
-        Rig::start_with(name, Settings::by_range())
+    pub(crate) fn by_range(name: &str) -> TestCluster {
+        TestCluster::start_with(name, Settings::by_range())
     }
 
     /// The cluster that this configuration describes.
-    pub(crate) fn start(name: &str, text: &str) -> Rig {
-        Rig::start_as(Path::new(BINARY), name, text)
+    pub(crate) fn start(name: &str, text: &str) -> TestCluster {
+        TestCluster::start_as(Path::new(BINARY), name, text)
     }
 
     /// Like `start`, with nodes that run `executable`.
-    pub(crate) fn start_as(executable: &Path, name: &str, text: &str) -> Rig {
-        let mut cluster =
-            Rig::new(executable, name, Settings::parse(text, "cluster.toml").expect("a valid configuration"), false);
+    pub(crate) fn start_as(executable: &Path, name: &str, text: &str) -> TestCluster {
+        let mut cluster = TestCluster::new(
+            executable,
+            name,
+            Settings::parse(text, "cluster.toml").expect("a valid configuration"),
+            false,
+        );
         cluster.processes = cluster.pids();
         cluster
     }
 
     /// The cluster with these settings.
-    pub(crate) fn start_with(name: &str, settings: Settings) -> Rig {
-        Rig::new(Path::new(BINARY), name, settings, false)
+    pub(crate) fn start_with(name: &str, settings: Settings) -> TestCluster {
+        TestCluster::new(Path::new(BINARY), name, settings, false)
     }
 
-    /// The cluster that this configuration describes, with TLS and HTTP; see [`Rig::http`] and [`Rig::tokens`].
-    pub(crate) fn with_http(name: &str, text: &str) -> Rig {
+    /// The cluster that this configuration describes, with TLS and HTTP; see [`TestCluster::http`] and
+    /// [`TestCluster::tokens`].
+    pub(crate) fn with_http(name: &str, text: &str) -> TestCluster {
         let settings =
             Settings::parse(text, "cluster.toml").expect("a valid configuration").with_tls(TlsMode::Required);
-        let mut cluster = Rig::new(Path::new(BINARY), name, settings, true);
+        let mut cluster = TestCluster::new(Path::new(BINARY), name, settings, true);
         cluster.processes = cluster.pids();
         cluster
     }
 
     /// Formats and starts the nodes, and waits until every group has a leader.
-    fn new(executable: &Path, name: &str, settings: Settings, http: bool) -> Rig {
-        let scratch = Scratch::new(name);
+    fn new(executable: &Path, name: &str, settings: Settings, http: bool) -> TestCluster {
+        let scratch = ScratchDir::new(name);
         let options = LocalOptions { executable: Some(executable.into()), ..LocalOptions::embedded() };
         let mut cluster = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
         if http {
             cluster.enable_http().expect("free ports");
         }
         cluster.format_all().expect("formatted");
-        Rig::launch(name, scratch, cluster)
+        TestCluster::launch(name, scratch, cluster)
     }
 
     /// The cluster whose `cluster.toml` and `data` are in this directory already, with HTTP.
-    pub(crate) fn resume(name: &str, scratch: Scratch) -> Rig {
+    pub(crate) fn resume(name: &str, scratch: ScratchDir) -> TestCluster {
         let settings = Settings::load(Some(&scratch.0.join("cluster.toml"))).expect("a valid configuration");
         let options = LocalOptions { executable: Some(BINARY.into()), ..LocalOptions::embedded() };
         let mut cluster = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
-        cluster.join().expect("readable directories");
+        cluster.adopt_stored_settings().expect("readable directories");
         cluster.enable_http().expect("free ports");
-        Rig::launch(name, scratch, cluster)
+        TestCluster::launch(name, scratch, cluster)
     }
 
     /// The cluster that `up --detach` creates.
-    pub(crate) fn up(name: &str, text: &str) -> Rig {
-        let scratch = Scratch::new(name);
+    pub(crate) fn up(name: &str, text: &str) -> TestCluster {
+        let scratch = ScratchDir::new(name);
         scratch.file("cluster.toml", text);
         let detached = Detached(scratch.0.clone());
         let output = command(&scratch.0, &["up", "--detach", "--timeout", "60s"]).output().unwrap();
@@ -216,21 +223,30 @@ impl Rig {
         let settings = Settings::load(Some(&data.join("cluster.toml"))).expect("a valid configuration");
         let cluster = LocalCluster::attach(settings, data).expect("a cluster");
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let client = runtime.block_on(connect(&cluster, 0, Some(PATIENCE)));
+        let client = runtime.block_on(connect(&cluster, 0, Some(TIMEOUT)));
         let rng = Rng::new(seed(name));
         let program = BINARY.into();
-        Rig { client, cluster, _detached: Some(detached), runtime, rng, scratch, program, processes: BTreeMap::new() }
+        TestCluster {
+            client,
+            local: cluster,
+            _detached: Some(detached),
+            runtime,
+            rng,
+            scratch,
+            program,
+            processes: BTreeMap::new(),
+        }
     }
 
-    fn launch(name: &str, scratch: Scratch, mut cluster: LocalCluster) -> Rig {
+    fn launch(name: &str, scratch: ScratchDir, mut cluster: LocalCluster) -> TestCluster {
         let rng = Rng::new(seed(std::thread::current().name().unwrap_or(name))).fork();
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(bring_up(&mut cluster));
-        until("the placement group is bootstrapped", || runtime.block_on(cluster.wait_placement(None, PATIENCE)));
-        let client = runtime.block_on(connect(&cluster, 0, Some(PATIENCE)));
-        Rig {
+        wait_until("the placement group is bootstrapped", || runtime.block_on(cluster.wait_placement(None, TIMEOUT)));
+        let client = runtime.block_on(connect(&cluster, 0, Some(TIMEOUT)));
+        TestCluster {
             client,
-            cluster,
+            local: cluster,
             _detached: None,
             runtime,
             rng,
@@ -241,19 +257,19 @@ impl Rig {
     }
 
     /// Waits until a condition holds; clients and nodes continue meanwhile.
-    pub(crate) fn until(&self, description: &str, mut condition: impl FnMut() -> bool) {
-        let end = Instant::now() + PATIENCE;
+    pub(crate) fn wait_until(&self, description: &str, mut condition: impl FnMut() -> bool) {
+        let end = Instant::now() + TIMEOUT;
         self.block_on(async {
             while !condition() {
-                assert!(Instant::now() < end, "{description}: not in {PATIENCE:?}");
-                tokio::time::sleep(PAUSE).await;
+                assert!(Instant::now() < end, "{description}: not in {TIMEOUT:?}");
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
     }
 
     /// Starts every node that is down, and waits until every group has a leader.
     pub(crate) fn start_all(&mut self) {
-        self.runtime.block_on(bring_up(&mut self.cluster));
+        self.runtime.block_on(bring_up(&mut self.local));
     }
 
     /// Starts the cluster that `drachma backup recover` has made in this directory, in place of the stopped one. Keep
@@ -263,25 +279,25 @@ impl Rig {
         let settings = Settings::load(Some(&directory.join("cluster.toml"))).unwrap();
         let options = LocalOptions { executable: Some(BINARY.into()), free_ports: false, owned: true };
         let cluster = LocalCluster::create(settings.clone(), settings.data_dir().to_owned(), options).unwrap();
-        let old = std::mem::replace(&mut self.cluster, cluster);
-        self.cluster.join().unwrap();
+        let old = std::mem::replace(&mut self.local, cluster);
+        self.local.adopt_stored_settings().unwrap();
         self.start_all();
-        self.client = self.connect(0, Some(PATIENCE));
+        self.client = self.connect(0, Some(TIMEOUT));
         old
     }
 
     /// Starts one node and waits until it has caught up.
     pub(crate) fn start_node(&mut self, node: NodeId) {
-        self.cluster.start(node).unwrap();
+        self.local.start(node).unwrap();
         self.runtime.block_on(async {
-            self.cluster.wait_ready(node, PATIENCE).await.unwrap();
+            self.local.wait_ready(node, TIMEOUT).await.unwrap();
             // A debug build takes a long time for a snapshot, and other clusters may be running at the same time.
-            assert!(self.cluster.wait_caught_up(node, 4 * PATIENCE).await, "{node} has not caught up");
+            assert!(self.local.wait_caught_up(node, 4 * TIMEOUT).await, "{node} has not caught up");
         });
     }
 
     pub(crate) fn groups(&self) -> Vec<GroupId> {
-        self.cluster.settings().groups().iter().map(|group| group.id).collect()
+        self.local.settings().groups().iter().map(|group| group.id).collect()
     }
 
     pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
@@ -293,19 +309,19 @@ impl Rig {
     }
 
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
-        self.cluster.settings().nodes().iter().map(|node| node.id).collect()
+        self.local.settings().nodes().iter().map(|node| node.id).collect()
     }
 
     pub(crate) fn address(&self, node: NodeId) -> String {
-        self.cluster.settings().node_address(node).expect("a node of the cluster").to_owned()
+        self.local.settings().node_address(node).expect("a node of the cluster").to_owned()
     }
 
     /// Sends a request to one node until it responds.
     pub(crate) fn ask(&self, node: NodeId, group: u16, call: OperatorCall) -> OperatorAnswer {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             // A connection to a killed process is only found to be broken when it is used again.
-            match self.block_on(self.client.operator(node, GroupId(group), call.clone(), PATIENCE)) {
+            match self.block_on(self.client.operator(node, GroupId(group), call.clone(), TIMEOUT)) {
                 Ok(answer) => return answer,
                 Err(error) => assert!(Instant::now() < end, "{node}: {error}"),
             }
@@ -342,7 +358,7 @@ impl Rig {
     }
 
     /// The value of a node's counter.
-    pub(crate) fn count(&self, node: NodeId, name: &str) -> u64 {
+    pub(crate) fn counter(&self, node: NodeId, name: &str) -> u64 {
         counter(self.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})), name)
     }
 
@@ -351,23 +367,23 @@ impl Rig {
     }
 
     pub(crate) fn members(&self, group: GroupId) -> Vec<NodeId> {
-        self.cluster.settings().group(group).unwrap().nodes.clone()
+        self.local.settings().group(group).unwrap().nodes.clone()
     }
 
     /// The leader of the group, as soon as there is one other than `not`.
     pub(crate) fn await_leader(&mut self, group: GroupId, not: Option<NodeId>) -> NodeId {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         let found = self.runtime.block_on(async {
             loop {
-                match self.cluster.leader_of(group).await {
+                match self.local.leader_of(group).await {
                     Some(node) if Some(node) != not => return Some(node),
                     _ if Instant::now() >= end => return None,
-                    _ => tokio::time::sleep(PAUSE).await,
+                    _ => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         });
         found.unwrap_or_else(|| {
-            let running = self.cluster.running();
+            let running = self.local.running();
             for node in self.members(group) {
                 println!("{node}: running {}", running.contains(&node));
                 println!("  {:?}", self.try_ask(node, group, OperatorCall::LeaderStatus(NoArguments {})));
@@ -379,12 +395,12 @@ impl Rig {
 
     /// A client with its own connection, which contacts the node at this index of the configuration first.
     pub(crate) fn connect(&self, first: usize, deadline: Option<Duration>) -> Client {
-        self.block_on(connect(&self.cluster, first, deadline))
+        self.block_on(connect(&self.local, first, deadline))
     }
 
     /// Sends a request to one node, once; `None` if it does not respond soon.
     pub(crate) fn try_ask(&self, node: NodeId, group: GroupId, call: OperatorCall) -> Option<OperatorAnswer> {
-        self.block_on(self.client.operator(node, group, call, ANSWER)).ok()
+        self.block_on(self.client.operator(node, group, call, RESPONSE_TIMEOUT)).ok()
     }
 
     /// The chosen entries of a log that no snapshot has shortened.
@@ -412,7 +428,7 @@ impl Rig {
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = command_as(&self.program, &self.scratch.0, &["--config"]);
-        command.arg(self.cluster.data().join("cluster.toml")).args(arguments).stdin(Stdio::null());
+        command.arg(self.local.data().join("cluster.toml")).args(arguments).stdin(Stdio::null());
         command
     }
 
@@ -428,7 +444,7 @@ impl Rig {
     }
 
     /// Runs a command line that must end with this status. Returns standard output, then standard error.
-    pub(crate) fn says(&self, status: i32, line: &str) -> String {
+    pub(crate) fn run_cli(&self, status: i32, line: &str) -> String {
         // Status 3 means that the command is expected to time out, so don't wait long for that.
         let timeout = if status == 3 { "1s" } else { "30s" };
         let words: Vec<&str> = line.split(' ').chain(["--timeout", timeout]).collect();
@@ -440,22 +456,22 @@ impl Rig {
 
     /// Runs a command line that must exit with `status` and print `part`.
     #[track_caller]
-    pub(crate) fn expect(&self, status: i32, line: &str, part: &str) {
-        let output = self.says(status, line);
+    pub(crate) fn assert_cli(&self, status: i32, line: &str, part: &str) {
+        let output = self.run_cli(status, line);
         assert!(output.contains(part), "{line}: no `{part}` in:\n{output}");
     }
 
     /// A new connection, before Hello. With TLS it is the owner's.
-    pub(crate) fn line(&self, node: NodeId) -> Line {
-        match self.cluster.settings().tls_mode() {
-            TlsMode::Off => Line::open(&self.address(node)),
-            TlsMode::Both | TlsMode::Required => self.line_as("owner", node),
+    pub(crate) fn raw_connection(&self, node: NodeId) -> RawConnection {
+        match self.local.settings().tls_mode() {
+            TlsMode::Off => RawConnection::open(&self.address(node)),
+            TlsMode::Both | TlsMode::Required => self.raw_connection_as("owner", node),
         }
     }
 
     /// A connection that has sent Hello as a client.
-    pub(crate) fn caller(&self, node: NodeId) -> Line {
-        let mut line = self.line(node);
+    pub(crate) fn raw_client(&self, node: NodeId) -> RawConnection {
+        let mut line = self.raw_connection(node);
         line.hello();
         line
     }
@@ -479,10 +495,10 @@ async fn bring_up(local: &mut LocalCluster) {
     local.start_all().unwrap();
     let settings = local.settings().clone();
     for node in settings.nodes() {
-        local.wait_ready(node.id, PATIENCE).await.unwrap();
+        local.wait_ready(node.id, TIMEOUT).await.unwrap();
     }
     let groups: Vec<GroupId> = settings.groups().iter().map(|group| group.id).collect();
-    assert!(local.wait_leaders(&groups, PATIENCE).await, "a group finds no leader");
+    assert!(local.wait_leaders(&groups, TIMEOUT).await, "a group finds no leader");
 }
 
 async fn connect(local: &LocalCluster, first: usize, deadline: Option<Duration>) -> Client {

@@ -10,17 +10,17 @@ use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
 use tempfile::TempDir;
 
-use super::{BINARY, PATIENCE, until};
+use super::{BINARY, TIMEOUT, wait_until};
 
 /// The test's own directory, deleted when this is dropped. With `DRACHMA_KEEP` set, a failed test keeps it.
-pub(crate) struct Scratch(pub(crate) PathBuf, TempDir);
+pub(crate) struct ScratchDir(pub(crate) PathBuf, TempDir);
 
-impl Scratch {
-    pub(crate) fn new(name: &str) -> Scratch {
+impl ScratchDir {
+    pub(crate) fn new(name: &str) -> ScratchDir {
         let parent = temporary_directory().expect("a directory");
         let path = parent.path().join(name);
         std::fs::create_dir(&path).expect("a directory");
-        Scratch(path, parent)
+        ScratchDir(path, parent)
     }
 
     /// The path of a file in it, as a command's argument.
@@ -55,7 +55,7 @@ impl Scratch {
         let mut command = command(&self.0, arguments);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the binary runs");
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         // A node that starts although it must not would run forever.
         while child.try_wait().expect("a child").is_none() && Instant::now() < end {
             std::thread::sleep(Duration::from_millis(2));
@@ -78,7 +78,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if std::thread::panicking() && std::env::var_os("DRACHMA_KEEP").is_some() {
             self.1.disable_cleanup(true);
@@ -114,7 +114,7 @@ pub(crate) fn read_log(data: &Path, node: NodeId) -> String {
         let state = read(thread.path().join("stat"));
         state.contains("(stderr) R") || state.contains("(stderr) D")
     };
-    until("the log is written", || !std::fs::read_dir(&threads).into_iter().flatten().flatten().any(is_writing));
+    wait_until("the log is written", || !std::fs::read_dir(&threads).into_iter().flatten().flatten().any(is_writing));
     std::fs::read_to_string(data.join(format!("{node}.log"))).expect("a log")
 }
 

@@ -14,16 +14,16 @@ use drachma_protocol::message::operator::OperatorCall;
 use drachma_tls::{Credentials, Token, files};
 use rustls::{ClientConfig, ClientConnection};
 
-use super::{Line, PATIENCE, Rig, client_hello, configuration, until};
+use super::{RawConnection, TIMEOUT, TestCluster, client_hello, configuration, wait_until};
 
 /// Append this to a configuration to require TLS. The test cluster's client, commands and raw connections then act as
 /// `owner`.
 pub(crate) const TLS: &str = "[tls]\nmode = \"required\"\n";
 
-impl Rig {
-    /// As [`Rig::small`], with TLS and these users; see [`Rig::add_users`].
-    pub(crate) fn secure(name: &str, users: &[&str]) -> Rig {
-        let cluster = Rig::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
+impl TestCluster {
+    /// As [`TestCluster::small`], with TLS and these users; see [`TestCluster::add_users`].
+    pub(crate) fn secure(name: &str, users: &[&str]) -> TestCluster {
+        let cluster = TestCluster::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
         cluster.add_users(users);
         cluster
     }
@@ -32,27 +32,27 @@ impl Rig {
     /// such as `payments --role poster --ledgers 1,2 --names all --keys orders`.
     pub(crate) fn add_users(&self, users: &[&str]) {
         for user in users {
-            self.says(0, &format!("access cert user {user}"));
+            self.run_cli(0, &format!("access cert user {user}"));
         }
     }
 
     /// The URL of a node's HTTP API, such as `http://127.0.0.1:7100`.
     pub(crate) fn http(&self, node: NodeId) -> String {
-        self.cluster.http_url(node).expect("a cluster with HTTP")
+        self.local.http_url(node).expect("a cluster with HTTP")
     }
 
     /// The owner's token.
     pub(crate) fn owner_token(&self) -> String {
-        if !self.cluster.tls().owner_token().exists() {
-            self.block_on(drachma::cli::users::complete_owner_token(&self.cluster)).unwrap();
+        if !self.local.tls().owner_token().exists() {
+            self.block_on(drachma::cli::users::ensure_owner_token(&self.local)).unwrap();
         }
-        self.cluster.owner_token().unwrap().as_str().to_owned()
+        self.local.owner_token().unwrap().as_str().to_owned()
     }
 
     /// Creates tokens, and waits until all nodes know them. Each is given by the arguments of
     /// `drachma access token create`, such as `shop --role poster --ledgers 978 --names shop`.
     pub(crate) fn tokens<const N: usize>(&self, users: [&str; N]) -> [String; N] {
-        users.map(|user| self.says(0, &format!("access token create {user}")).lines().next().unwrap().to_owned())
+        users.map(|user| self.run_cli(0, &format!("access token create {user}")).lines().next().unwrap().to_owned())
     }
 
     /// Revokes a token at each node, but not in the list, as the command does while the placement group is down.
@@ -65,7 +65,7 @@ impl Rig {
 
     /// Exports the access list to a file, and edits it. Returns the command that applies it.
     pub(crate) fn edited_access(&self, edit: impl FnOnce(String) -> String) -> String {
-        let file = self.cluster.tls().path().join("edited.toml");
+        let file = self.local.tls().path().join("edited.toml");
         let exported = self.cli(&["access", "export", "--timeout", "10s"]);
         assert!(exported.status.success(), "{exported:?}");
         files::write(&file, &edit(super::text(&exported.stdout) + "\n")).unwrap();
@@ -74,49 +74,49 @@ impl Rig {
 
     /// Changes the access list, and waits until that is in force on all nodes.
     pub(crate) fn edit_access(&self, edit: impl FnOnce(String) -> String) {
-        self.says(0, &self.edited_access(edit));
+        self.run_cli(0, &self.edited_access(edit));
     }
 
     /// Changes the identity files of the owner and all nodes, given their names, and waits until they are in force.
     pub(crate) fn edit_identities(&self, edit: impl Fn(&str, String) -> String) {
-        let reloads = |node| (node, self.count(node, "tls_reloads"));
+        let reloads = |node| (node, self.counter(node, "tls_reloads"));
         let before: Vec<(NodeId, u64)> = self.nodes().into_iter().map(reloads).collect();
         for name in self.nodes().iter().map(ToString::to_string).chain(["owner".to_owned()]) {
             let file = self.identity(&name);
             files::write(&file, &edit(&name, std::fs::read_to_string(&file).unwrap())).unwrap();
         }
         for old in before {
-            until("the identity is reloaded", || reloads(old.0) > old);
+            wait_until("the identity is reloaded", || reloads(old.0) > old);
         }
     }
 
     /// Stops a node gracefully, and starts it again.
     pub(crate) fn restart(&mut self, node: NodeId) {
-        self.cluster.stop(&[node]).unwrap();
-        self.cluster.start(node).unwrap();
-        self.runtime.block_on(self.cluster.wait_ready(node, PATIENCE)).unwrap();
+        self.local.stop(&[node]).unwrap();
+        self.local.start(node).unwrap();
+        self.runtime.block_on(self.local.wait_ready(node, TIMEOUT)).unwrap();
     }
 
     /// Everything that a node has logged.
     pub(crate) fn log(&self, node: NodeId) -> String {
-        super::read_log(self.cluster.data(), node)
+        super::read_log(self.local.data(), node)
     }
 
     /// The Hello of a caller that claims to be this node.
     pub(crate) fn hello_of(&self, node: NodeId) -> Hello {
-        let cluster = Some(self.cluster.settings().cluster_id());
+        let cluster = Some(self.local.settings().cluster_id());
         let directory = Some(DirectoryId(1));
         Hello { cluster, caller: Caller::Peer, node: Some(node), directory, ..client_hello() }
     }
 
     /// The identity file of a user or node.
     pub(crate) fn identity(&self, name: &str) -> PathBuf {
-        self.cluster.tls().identity(name)
+        self.local.tls().identity(name)
     }
 
     /// Connects a client with an identity file.
     pub(crate) fn connect_with(&self, identity: &Path) -> Result<Client, ClientError> {
-        self.block_on(Client::connect(self.cluster.client_options(Some(PATIENCE)).with_identity(identity)))
+        self.block_on(Client::connect(self.local.client_options(Some(TIMEOUT)).with_identity(identity)))
     }
 
     /// A client of a user.
@@ -130,13 +130,13 @@ impl Rig {
     }
 
     /// A new connection with the certificate of a user or node, before Hello.
-    pub(crate) fn line_as(&self, name: &str, node: NodeId) -> Line {
-        Line::open(&self.address(node)).with_tls(Credentials::load(&self.identity(name)).unwrap().client())
+    pub(crate) fn raw_connection_as(&self, name: &str, node: NodeId) -> RawConnection {
+        RawConnection::open(&self.address(node)).with_tls(Credentials::load(&self.identity(name)).unwrap().client())
     }
 
     /// A user's connection that has sent Hello.
-    pub(crate) fn caller_as(&self, user: &str, node: NodeId) -> Line {
-        let mut line = self.line_as(user, node);
+    pub(crate) fn raw_client_as(&self, user: &str, node: NodeId) -> RawConnection {
+        let mut line = self.raw_connection_as(user, node);
         line.hello();
         line
     }
@@ -147,9 +147,9 @@ pub(crate) fn client_side(config: Arc<ClientConfig>) -> ClientConnection {
     ClientConnection::new(config, "node.drachma".try_into().unwrap()).unwrap()
 }
 
-impl Line {
+impl RawConnection {
     /// The same connection with TLS. The handshake happens at its first use.
-    pub(crate) fn with_tls(mut self, config: Arc<ClientConfig>) -> Line {
+    pub(crate) fn with_tls(mut self, config: Arc<ClientConfig>) -> RawConnection {
         self.stream.tls = Some(Box::new(client_side(config)));
         self
     }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::cluster::ADDRESS_LIMIT;
 
-use super::{Node, Settings};
+use super::{NodeSettings, Settings};
 
 /// The addresses on a node's command line.
 #[derive(Clone, Debug, Default)]
@@ -104,7 +104,7 @@ pub(super) fn is_loopback(address: &str) -> bool {
 
 impl Settings {
     /// The address that a node binds to: its own, except for what `--listen` or `listen` say.
-    pub(super) fn listen_address(&self, node: &Node) -> String {
+    pub(super) fn listen_address(&self, node: &NodeSettings) -> String {
         let configured = self.listen.as_ref().and_then(|host| Some((host.parse().ok()?, None)));
         match self.own.listen.or(configured) {
             Some((ip, port)) => SocketAddr::new(ip, port.unwrap_or(split(&node.address).1)).to_string(),
@@ -127,7 +127,7 @@ impl Settings {
         let Some(address) = self.node_address(node) else { return 0 };
         let (host, port) = split(address);
         let is_neighbour =
-            |other: &Node| matches!(split(&other.address), (theirs, other) if theirs == host && other != port);
+            |other: &NodeSettings| matches!(split(&other.address), (theirs, other) if theirs == host && other != port);
         if is_loopback(address) || self.listed.iter().any(is_neighbour) { node.0.saturating_sub(1) } else { 0 }
     }
 }

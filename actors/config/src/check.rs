@@ -10,7 +10,7 @@ use drachma_formats::text_file::position;
 use drachma_formats::units;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, IdError, NodeId};
-use drachma_protocol::ledger::Limits;
+use drachma_protocol::ledger::LedgerLimits;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::zones::FIRST_PLACEMENT_GROUP;
@@ -20,21 +20,21 @@ use toml::Spanned;
 use super::MemorySettings;
 use super::raw::{self, Number, Raw, Value};
 use super::{
-    Fsync, GROUPS_PER_NODE_LIMIT, Group, LogSettings, NODES_LIMIT, Node, OwnAddresses, REPLICAS_LIMIT, Settings,
-    SettingsError, StorageConfig, Timers, address, http, placement, tls,
+    Fsync, GROUPS_PER_NODE_LIMIT, GroupSettings, LogSettings, NODES_LIMIT, NodeSettings, OwnAddresses, REPLICAS_LIMIT,
+    Settings, SettingsError, StorageConfig, Timers, address, http, placement, tls,
 };
 
 const MEBI: u128 = 1 << 20;
 
 /// The text and its origin, to turn offsets into lines and columns.
-pub struct Source<'a> {
+pub struct ConfigSource<'a> {
     /// The text.
     pub text: &'a str,
     /// The name of the file, or of its source, for errors.
     pub origin: &'a str,
 }
 
-impl Source<'_> {
+impl ConfigSource<'_> {
     /// An error at a position of the text.
     pub fn error(&self, at: Range<usize>, message: impl Into<String>) -> SettingsError {
         let at = Some(position(self.text, at.start));
@@ -42,7 +42,7 @@ impl Source<'_> {
     }
 
     /// An error of the whole text.
-    pub fn whole(&self, message: impl Into<String>) -> SettingsError {
+    pub fn file_error(&self, message: impl Into<String>) -> SettingsError {
         SettingsError { origin: self.origin.to_owned(), at: None, message: message.into() }
     }
 
@@ -89,10 +89,10 @@ impl Source<'_> {
 }
 
 /// Checks a whole configuration.
-pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
+pub(super) fn settings(source: &ConfigSource<'_>) -> Result<Settings, SettingsError> {
     let raw: Raw = toml::from_str(source.text).map_err(|error| match error.span() {
         Some(span) => source.error(span, error.message()),
-        None => source.whole(error.message()),
+        None => source.file_error(error.message()),
     })?;
     let mut warnings = Vec::new();
     let clocks = clocks(source, &raw.chaos)?;
@@ -103,9 +103,10 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
     for fact in &mut facts {
         read_only.extend(fact.read_only.drain(..).map(|node| (fact.group, node)));
     }
-    let groups: Vec<Group> = facts.iter().map(|fact| Group { id: fact.group, nodes: fact.voters.clone() }).collect();
+    let groups: Vec<GroupSettings> =
+        facts.iter().map(|fact| GroupSettings { id: fact.group, nodes: fact.voters.clone() }).collect();
     let zones = zones(source, &raw)?;
-    let mut initial_map = ClusterMap::founding(nodes.iter().map(|node| (node.id, node.address.clone())), facts);
+    let mut initial_map = ClusterMap::bootstrap(nodes.iter().map(|node| (node.id, node.address.clone())), facts);
     for fact in initial_map.nodes.iter_mut() {
         fact.zone = zones.get(&fact.node).cloned();
     }
@@ -123,8 +124,8 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         listed: nodes.clone(),
         zones,
         read_only,
-        present: initial_map.clone(),
-        founded: initial_map,
+        current_map: initial_map.clone(),
+        initial_map,
         nodes,
         groups,
         map,
@@ -147,11 +148,11 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         warnings,
     };
     let metrics = metrics(source, &raw.metrics, &settings)?;
-    http::check(source, &raw.http, Settings { metrics, ..settings }).map(warn)
+    http::check(source, &raw.http, Settings { metrics, ..settings }).map(with_warnings)
 }
 
 /// Wall clocks that are deliberately wrong by this much: `-1h` is slow by an hour.
-fn clocks(source: &Source<'_>, chaos: &raw::Chaos) -> Result<Vec<(NodeId, i64)>, SettingsError> {
+fn clocks(source: &ConfigSource<'_>, chaos: &raw::Chaos) -> Result<Vec<(NodeId, i64)>, SettingsError> {
     let clock = |(node, ahead): (&Spanned<String>, &Spanned<String>)| {
         if chaos.allowed != Some(true) {
             return Err(source.error(node.span(), "simulated clock errors need `allowed = true` in [chaos]"));
@@ -166,7 +167,7 @@ fn clocks(source: &Source<'_>, chaos: &raw::Chaos) -> Result<Vec<(NodeId, i64)>,
     chaos.clocks.iter().map(clock).collect()
 }
 
-fn small_tables(source: &Source<'_>, chaos: &raw::Chaos) -> Result<bool, SettingsError> {
+fn small_tables(source: &ConfigSource<'_>, chaos: &raw::Chaos) -> Result<bool, SettingsError> {
     match chaos.small_tables.as_ref().filter(|setting| *setting.get_ref()) {
         Some(setting) if chaos.allowed != Some(true) => {
             Err(source.error(setting.span(), "small tables are for tests, and need `allowed = true` in [chaos]"))
@@ -175,7 +176,7 @@ fn small_tables(source: &Source<'_>, chaos: &raw::Chaos) -> Result<bool, Setting
     }
 }
 
-fn name(source: &Source<'_>, cluster: &raw::Cluster) -> Result<String, SettingsError> {
+fn name(source: &ConfigSource<'_>, cluster: &raw::Cluster) -> Result<String, SettingsError> {
     let Some(name) = &cluster.name else { return Ok("drachma".to_owned()) };
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_' || c == '.';
     let text = name.get_ref();
@@ -185,7 +186,7 @@ fn name(source: &Source<'_>, cluster: &raw::Cluster) -> Result<String, SettingsE
     Ok(text.clone())
 }
 
-fn listen_host(source: &Source<'_>, cluster: &raw::Cluster) -> Result<Option<String>, SettingsError> {
+fn listen_host(source: &ConfigSource<'_>, cluster: &raw::Cluster) -> Result<Option<String>, SettingsError> {
     let Some(listen) = &cluster.listen else { return Ok(None) };
     if listen.get_ref().parse::<std::net::IpAddr>().is_err() {
         let message = format!("listen must be an IP address without a port, got `{}`", listen.get_ref());
@@ -194,9 +195,9 @@ fn listen_host(source: &Source<'_>, cluster: &raw::Cluster) -> Result<Option<Str
     Ok(Some(listen.get_ref().clone()))
 }
 
-fn nodes(source: &Source<'_>, raw: &Raw, listen: Option<&str>) -> Result<Vec<Node>, SettingsError> {
+fn nodes(source: &ConfigSource<'_>, raw: &Raw, listen: Option<&str>) -> Result<Vec<NodeSettings>, SettingsError> {
     if raw.node.is_empty() {
-        return Err(source.whole("at least one [[node]] is needed"));
+        return Err(source.file_error("at least one [[node]] is needed"));
     }
     if raw.node.len() > NODES_LIMIT {
         let message = format!("there are {} nodes; at most {NODES_LIMIT} are allowed", raw.node.len());
@@ -217,14 +218,14 @@ fn nodes(source: &Source<'_>, raw: &Raw, listen: Option<&str>) -> Result<Vec<Nod
         if let Some(other) = addresses.insert(address.clone(), id) {
             return Err(source.error(at, format!("{id} has the same address as {other}: {address}")));
         }
-        if nodes.insert(id, Node { id, address }).is_some() {
+        if nodes.insert(id, NodeSettings { id, address }).is_some() {
             return Err(source.error(node.id.span(), format!("{id} is defined twice")));
         }
     }
     Ok(nodes.into_values().collect())
 }
 
-fn zones(source: &Source<'_>, raw: &Raw) -> Result<BTreeMap<NodeId, String>, SettingsError> {
+fn zones(source: &ConfigSource<'_>, raw: &Raw) -> Result<BTreeMap<NodeId, String>, SettingsError> {
     let zone = |(node, zone): (&raw::Node, &Spanned<String>)| {
         Ok((source.id(&node.id)?, super::zone(zone.get_ref()).map_err(|why| source.error(zone.span(), why))?))
     };
@@ -233,25 +234,25 @@ fn zones(source: &Source<'_>, raw: &Raw) -> Result<BTreeMap<NodeId, String>, Set
 
 /// Adds the placement group to an initial map: on the configured nodes, or on the most suitable ones.
 fn with_placement_group(
-    source: &Source<'_>,
+    source: &ConfigSource<'_>,
     raw: &raw::Placement,
-    nodes: &[Node],
+    nodes: &[NodeSettings],
     mut map: ClusterMap,
 ) -> Result<ClusterMap, SettingsError> {
     let Some(written) = raw.nodes.clone() else { return Ok(map.with_placement_group()) };
     let id = Spanned::new(written.span(), String::new());
     let group = raw::Group { id, nodes: written, witness: None, read_only: Vec::new() };
     let founders = members(source, FIRST_PLACEMENT_GROUP, &group, nodes)?;
-    map.learn_group(&GroupFact::founding_placement(FIRST_PLACEMENT_GROUP, founders));
+    map.learn_group(&GroupFact::bootstrap_placement(FIRST_PLACEMENT_GROUP, founders));
     Ok(map)
 }
 
-fn checked_address(source: &Source<'_>, address: &Spanned<String>) -> Result<String, SettingsError> {
+fn checked_address(source: &ConfigSource<'_>, address: &Spanned<String>) -> Result<String, SettingsError> {
     address::address(address.get_ref()).map_err(|message| source.error(address.span(), message))
 }
 
 fn default_address(
-    source: &Source<'_>,
+    source: &ConfigSource<'_>,
     node: &raw::Node,
     id: NodeId,
     base: u128,
@@ -270,13 +271,13 @@ fn default_address(
 }
 
 fn groups(
-    source: &Source<'_>,
+    source: &ConfigSource<'_>,
     raw: &Raw,
-    nodes: &[Node],
+    nodes: &[NodeSettings],
     warnings: &mut Vec<String>,
 ) -> Result<Vec<GroupFact>, SettingsError> {
     if raw.group.is_empty() {
-        return Err(source.whole("at least one [[group]] is needed"));
+        return Err(source.file_error("at least one [[group]] is needed"));
     }
     let mut groups = BTreeMap::new();
     let mut hosted: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -303,7 +304,7 @@ fn groups(
             warnings.push(format!("{id} has {have} replicas: it survives no more failures than with {less}"));
         }
         let witnesses = members[group.nodes.get_ref().len()..].to_vec();
-        if groups.insert(id, GroupFact { read_only, ..GroupFact::founding(id, members, witnesses) }).is_some() {
+        if groups.insert(id, GroupFact { read_only, ..GroupFact::bootstrap(id, members, witnesses) }).is_some() {
             return Err(source.error(group.id.span(), format!("{id} is defined twice")));
         }
     }
@@ -311,7 +312,12 @@ fn groups(
 }
 
 /// The nodes of a group, then its witness, then its read-only members.
-fn members(source: &Source<'_>, id: GroupId, group: &raw::Group, nodes: &[Node]) -> Result<Vec<NodeId>, SettingsError> {
+fn members(
+    source: &ConfigSource<'_>,
+    id: GroupId,
+    group: &raw::Group,
+    nodes: &[NodeSettings],
+) -> Result<Vec<NodeId>, SettingsError> {
     let written = group.nodes.get_ref();
     if written.is_empty() || written.len() > REPLICAS_LIMIT {
         let message = format!("{id} must have 1 to {REPLICAS_LIMIT} nodes, got {}", written.len());
@@ -328,7 +334,7 @@ fn members(source: &Source<'_>, id: GroupId, group: &raw::Group, nodes: &[Node])
     for name in written.iter().chain(&group.witness).chain(&group.read_only) {
         let node: NodeId = source.id(name)?;
         if !nodes.iter().any(|known| known.id == node) {
-            let message = format!("{id} lists {node}, but there is no [[node]] with that id ({})", known(nodes));
+            let message = format!("{id} lists {node}, but there is no [[node]] with that id ({})", known_nodes(nodes));
             return Err(source.error(name.span(), message));
         }
         if members.contains(&node) {
@@ -339,7 +345,7 @@ fn members(source: &Source<'_>, id: GroupId, group: &raw::Group, nodes: &[Node])
     Ok(members)
 }
 
-fn known(nodes: &[Node]) -> String {
+fn known_nodes(nodes: &[NodeSettings]) -> String {
     const SHOWN: usize = 12;
     let mut names: Vec<String> = nodes.iter().take(SHOWN).map(|node| node.id.to_string()).collect();
     if nodes.len() > SHOWN {
@@ -348,7 +354,7 @@ fn known(nodes: &[Node]) -> String {
     format!("there are {}", names.join(", "))
 }
 
-fn timers(source: &Source<'_>, raw: &raw::Timers) -> Result<Timers, SettingsError> {
+fn timers(source: &ConfigSource<'_>, raw: &raw::Timers) -> Result<Timers, SettingsError> {
     let ms = Duration::from_millis;
     let heartbeat = source.span("heartbeat", &raw.heartbeat, ms(75), ms(1)..=ms(10_000))?;
     let leader_timeout = source.span("leader_timeout", &raw.leader_timeout, ms(250), ms(10)..=ms(60_000))?;
@@ -369,7 +375,7 @@ fn timers(source: &Source<'_>, raw: &raw::Timers) -> Result<Timers, SettingsErro
 /// The default of `scrub_every`.
 pub(super) const SCRUB_EVERY: Duration = Duration::from_hours(7 * 24);
 
-fn storage(source: &Source<'_>, raw: &raw::Storage) -> Result<StorageConfig, SettingsError> {
+fn storage(source: &ConfigSource<'_>, raw: &raw::Storage) -> Result<StorageConfig, SettingsError> {
     let segment = source.number("segment_bytes", &raw.segment_bytes, 16 * MEBI, MEBI..=1024 * MEBI)?;
     let between = source.number("snapshot_every_bytes", &raw.snapshot_every_bytes, 256 * MEBI, MEBI..=1 << 50)?;
     Ok(StorageConfig {
@@ -382,11 +388,11 @@ fn storage(source: &Source<'_>, raw: &raw::Storage) -> Result<StorageConfig, Set
             SCRUB_EVERY,
             Duration::from_secs(1)..=SCRUB_EVERY * 52,
         )?,
-        known_level: FORMAT,
+        supported_format: FORMAT,
     })
 }
 
-fn fsync(source: &Source<'_>, value: &Value<String>) -> Result<Fsync, SettingsError> {
+fn fsync(source: &ConfigSource<'_>, value: &Value<String>) -> Result<Fsync, SettingsError> {
     let Some(value) = value else { return Ok(Fsync::Always) };
     match value.get_ref().as_str() {
         "always" => Ok(Fsync::Always),
@@ -406,14 +412,14 @@ fn fsync(source: &Source<'_>, value: &Value<String>) -> Result<Fsync, SettingsEr
     }
 }
 
-fn limits(source: &Source<'_>, raw: &raw::Limits) -> Result<Limits, SettingsError> {
-    let default = Limits::default();
+fn limits(source: &ConfigSource<'_>, raw: &raw::Limits) -> Result<LedgerLimits, SettingsError> {
+    let default = LedgerLimits::default();
     let count = |name, value, default: usize, most| {
         source.number(name, value, default as u128, 1..=most).map(|number| number as usize)
     };
     let lifetime = Duration::from_micros(default.session_lifetime.0);
     let allowed = Duration::from_secs(1)..=Duration::from_secs(30 * 86_400);
-    Ok(Limits {
+    Ok(LedgerLimits {
         waiting: count("waiting", &raw.waiting, default.waiting, MEBI)?,
         sessions: count("sessions", &raw.sessions, default.sessions, 100_000)?,
         session_lifetime: source.span("session_lifetime", &raw.session_lifetime, lifetime, allowed)?,
@@ -421,7 +427,7 @@ fn limits(source: &Source<'_>, raw: &raw::Limits) -> Result<Limits, SettingsErro
     })
 }
 
-fn memory(source: &Source<'_>, raw: &raw::Limits) -> Result<MemorySettings, SettingsError> {
+fn memory(source: &ConfigSource<'_>, raw: &raw::Limits) -> Result<MemorySettings, SettingsError> {
     let number = |name, value: &Value<Number>, allowed| {
         source.number(name, value, 0, allowed).map(|number| value.is_some().then_some(number as u64))
     };
@@ -437,17 +443,17 @@ fn memory(source: &Source<'_>, raw: &raw::Limits) -> Result<MemorySettings, Sett
     })
 }
 
-fn accounts(source: &Source<'_>, raw: &raw::DataSet) -> Result<u64, SettingsError> {
+fn accounts(source: &ConfigSource<'_>, raw: &raw::DataSet) -> Result<u64, SettingsError> {
     source.number("accounts", &raw.accounts, 0, 0..=StreamOrigin::ACCOUNTS_LIMIT.into()).map(|number| number as u64)
 }
 
-fn initial_balance(source: &Source<'_>, raw: &raw::DataSet, accounts: u64) -> Result<u128, SettingsError> {
+fn initial_balance(source: &ConfigSource<'_>, raw: &raw::DataSet, accounts: u64) -> Result<u128, SettingsError> {
     // The one reserved account of a shard owes the balances of all other accounts in it.
     let most = u128::MAX / u128::from(accounts.max(1));
     source.number("initial_balance", &raw.initial_balance, 0, 0..=most)
 }
 
-fn log(source: &Source<'_>, raw: &raw::Log) -> Result<LogSettings, SettingsError> {
+fn log(source: &ConfigSource<'_>, raw: &raw::Log) -> Result<LogSettings, SettingsError> {
     let level = raw.level.as_ref().map_or("info", |level| level.get_ref()).to_owned();
     if let Err(error) = LogSettings::filter(&level) {
         let at = raw.level.as_ref().map_or(0..0, Spanned::span);
@@ -466,7 +472,7 @@ fn log(source: &Source<'_>, raw: &raw::Log) -> Result<LogSettings, SettingsError
 
 /// The address for metrics. Nodes that share a host each need their own port, which no node may listen on.
 fn metrics(
-    source: &Source<'_>,
+    source: &ConfigSource<'_>,
     raw: &raw::Metrics,
     settings: &Settings,
 ) -> Result<Option<(String, u16)>, SettingsError> {
@@ -484,7 +490,7 @@ fn metrics(
             return invalid(format!("{} would serve its metrics at port {own} ({port}, counted from n1)", node.id));
         }
         let metrics_address = format!("{host}:{own}");
-        let taken = |other: &&Node| other.address == metrics_address;
+        let taken = |other: &&NodeSettings| other.address == metrics_address;
         if let Some(other) = nodes.iter().find(taken) {
             return invalid(format!(
                 "{} would serve its metrics where {} listens: {}",
@@ -495,7 +501,7 @@ fn metrics(
     Ok(Some((host.to_owned(), port)))
 }
 
-fn warn(mut settings: Settings) -> Settings {
+fn with_warnings(mut settings: Settings) -> Settings {
     if settings.storage.fsync != Fsync::Always {
         let why =
             "a node loses its vote when its machine goes down, and a group that loses its majority needs a recovery";

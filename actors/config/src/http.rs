@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use drachma_protocol::ids::NodeId;
 
 use super::address::{bindable, is_loopback, split};
-use super::{Settings, SettingsError, Source, TlsMode, raw};
+use super::{ConfigSource, Settings, SettingsError, TlsMode, raw};
 
 /// The threads share each token's client and its locks, so further ones gain little.
-const MOST_THREADS_BY_DEFAULT: u64 = 8;
+const MAX_DEFAULT_THREADS: u64 = 8;
 /// The allocator keeps free memory for each thread, so a small node gets only one for this many bytes of its budget.
 const MEMORY_PER_THREAD: u64 = 256 << 20;
 
@@ -29,7 +29,7 @@ pub struct HttpConfig {
 impl HttpConfig {
     /// The number of threads on a node with this number of cores, and this budget of memory in bytes.
     pub fn threads(&self, cores: usize, memory: u64) -> usize {
-        let affordable = (memory / MEMORY_PER_THREAD).min(MOST_THREADS_BY_DEFAULT) as usize;
+        let affordable = (memory / MEMORY_PER_THREAD).min(MAX_DEFAULT_THREADS) as usize;
         self.threads.unwrap_or((cores / 2).min(affordable).max(1))
     }
 }
@@ -45,7 +45,7 @@ pub(super) struct Http {
     pub(super) threads: Option<usize>,
 }
 
-pub(super) fn check(source: &Source<'_>, raw: &raw::Http, settings: Settings) -> Result<Settings, SettingsError> {
+pub(super) fn check(source: &ConfigSource<'_>, raw: &raw::Http, settings: Settings) -> Result<Settings, SettingsError> {
     if let Some(tls) = &raw.tls {
         if tls.get_ref() != "off" {
             return Err(source.error(tls.span(), "tls can only be `off`; for HTTPS, set `certificate` instead"));
@@ -66,7 +66,7 @@ pub(super) fn check(source: &Source<'_>, raw: &raw::Http, settings: Settings) ->
         let Some(own) = settings.http_address(node.id) else {
             return Err(wrong(format!("{} would have no port: nodes on one host count down from {first}", node.id)));
         };
-        if let Some(other) = settings.user_of(&own) {
+        if let Some(other) = settings.node_listening_at(&own) {
             return Err(wrong(format!("{} would serve HTTP at {own}, where {other} already listens", node.id)));
         }
     }
@@ -74,17 +74,17 @@ pub(super) fn check(source: &Source<'_>, raw: &raw::Http, settings: Settings) ->
 }
 
 /// Requires users, and allows plain HTTP beyond loopback only if the configuration says so.
-pub(super) fn check_exposure(source: &Source<'_>, settings: &Settings) -> Result<(), SettingsError> {
+pub(super) fn check_exposure(source: &ConfigSource<'_>, settings: &Settings) -> Result<(), SettingsError> {
     let Http { certificate, is_tls_off, .. } = &settings.http;
     for address in settings.nodes.iter().filter_map(|node| settings.http_address(node.id)) {
         if settings.tls_mode() == TlsMode::Off {
-            return Err(source.whole(
+            return Err(source.file_error(
                 "the HTTP API needs users: add [tls] with `mode = \"required\"`, and run `drachma access cert \
                  create`",
             ));
         }
         if !is_loopback(&address) && certificate.is_none() && !is_tls_off {
-            return Err(source.whole(format!(
+            return Err(source.file_error(format!(
                 "a node would receive tokens on {address} without encryption. Set `certificate` in [http]; or write `tls = \
                  \"off\"` there if a proxy or a trusted network protects this port"
             )));
@@ -131,14 +131,14 @@ impl Settings {
     }
 
     /// The node that has its main port or its metrics at an address.
-    pub fn user_of(&self, address: &str) -> Option<NodeId> {
+    pub fn node_listening_at(&self, address: &str) -> Option<NodeId> {
         let is_same = |other: &str| {
             let (host, port) = split(address);
             let (their_host, their_port) = split(other);
             port == their_port
                 && (host == their_host || ["0.0.0.0", "::"].iter().any(|any| [host, their_host].contains(any)))
         };
-        let uses = |node: &&super::Node| {
+        let uses = |node: &&super::NodeSettings| {
             is_same(&node.address) || self.metrics_address(node.id).is_some_and(|metrics| is_same(&metrics))
         };
         self.nodes.iter().find(uses).map(|node| node.id)

@@ -2,16 +2,16 @@
 //!
 //! The text is parsed as written (`raw`), then checked as a whole (`check`, `placement`). A part of it, the shape, is
 //! fixed at bootstrap. Each data directory has a copy of that, which then replaces the file's
-//! ([`Settings::joined`]). Nodes and groups change later, and the cluster map has them (`existing`).
+//! ([`Settings::for_existing_cluster`]). Nodes and groups change later, and the cluster map has them (`existing`).
 
 pub mod address;
 mod check;
+mod existing;
 mod http;
 mod local;
 mod memory;
 mod node;
 mod placement;
-mod present;
 mod raw;
 mod restore;
 pub mod shape;
@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use drachma_formats::text_file::{self, TextError};
 use drachma_protocol::collections::table::PARTS;
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
-use drachma_protocol::ledger::{Genesis, Limits};
+use drachma_protocol::ledger::{Genesis, LedgerLimits};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::map::ShardMap;
 
@@ -44,7 +44,7 @@ pub const NODES_LIMIT: usize = drachma_protocol::placement::cluster::PRESENT_NOD
 /// Maximum number of groups with a replica on the same node.
 pub const GROUPS_PER_NODE_LIMIT: usize = drachma_protocol::placement::cluster::GROUPS_PER_NODE_LIMIT;
 pub use address::OwnAddresses;
-pub use check::Source;
+pub use check::ConfigSource;
 pub use drachma_protocol::model::REPLICAS_LIMIT;
 pub use http::HttpConfig;
 pub use memory::{MemorySettings, sharing_groups};
@@ -69,7 +69,7 @@ pub struct SettingsError {
 
 impl SettingsError {
     /// The file, with the position if there is one: `cluster.toml:3:9`.
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         match self.at {
             Some((line, column)) => format!("{}:{line}:{column}", self.origin),
             None => self.origin.clone(),
@@ -79,7 +79,7 @@ impl SettingsError {
 
 impl fmt::Display for SettingsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.place(), self.message)
+        write!(f, "{}: {}", self.location(), self.message)
     }
 }
 
@@ -91,7 +91,7 @@ impl From<TextError> for SettingsError {
 
 /// One node of the configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Node {
+pub struct NodeSettings {
     /// Its id.
     pub id: NodeId,
     /// The address that others connect to, `host:port`.
@@ -100,7 +100,7 @@ pub struct Node {
 
 /// One group of the configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Group {
+pub struct GroupSettings {
     /// Its id.
     pub id: GroupId,
     /// The nodes of its voters, including witnesses, in order.
@@ -141,21 +141,21 @@ pub struct Settings {
     own: OwnAddresses,
     // The nodes whose address is configured. `up` starts them there; once they run, the cluster map says where they
     // are.
-    listed: Vec<Node>,
+    listed: Vec<NodeSettings>,
     // The zones that the configuration gives. Each node publishes its own when it starts.
     zones: BTreeMap<NodeId, String>,
     // The read-only members that the configuration lists. Bootstrapping does not create them.
     read_only: Vec<(GroupId, NodeId)>,
     // The cluster map at bootstrap, and the newest known one.
-    founded: ClusterMap,
-    present: ClusterMap,
+    initial_map: ClusterMap,
+    current_map: ClusterMap,
     // Derived from `current_map` and `listed`.
-    nodes: Vec<Node>,
-    groups: Vec<Group>,
+    nodes: Vec<NodeSettings>,
+    groups: Vec<GroupSettings>,
     map: ShardMap,
     timers: Timers,
     storage: StorageConfig,
-    limits: Limits,
+    limits: LedgerLimits,
     memory: MemorySettings,
     thread_per_group: Option<bool>,
     accounts: u64,
@@ -203,7 +203,7 @@ impl Settings {
     /// # Errors
     /// With line and column, what is wrong, and what is allowed.
     pub fn parse(text: &str, origin: &str) -> Result<Settings, SettingsError> {
-        let source = Source { text, origin };
+        let source = ConfigSource { text, origin };
         tls::check_exposure(&source, check::settings(&source)?)
     }
 
@@ -239,17 +239,17 @@ impl Settings {
     }
 
     /// Every node, by id.
-    pub fn nodes(&self) -> &[Node] {
+    pub fn nodes(&self) -> &[NodeSettings] {
         &self.nodes
     }
 
     /// Every data group, by id. The [cluster map](Settings::cluster_map) also has the placement group.
-    pub fn groups(&self) -> &[Group] {
+    pub fn groups(&self) -> &[GroupSettings] {
         &self.groups
     }
 
     /// One group.
-    pub fn group(&self, id: GroupId) -> Option<&Group> {
+    pub fn group(&self, id: GroupId) -> Option<&GroupSettings> {
         self.groups.iter().find(|group| group.id == id)
     }
 
@@ -271,7 +271,7 @@ impl Settings {
     /// The addresses at which nodes other than `except` may be: the configured ones, and then those in the cluster map.
     pub fn seeds(&self, except: Option<NodeId>) -> Vec<String> {
         let moved = self
-            .present
+            .current_map
             .present_nodes()
             .filter(|fact| fact.version > 0 && self.node_address(fact.node) != Some(&fact.address));
         let all =
@@ -290,7 +290,7 @@ impl Settings {
     }
 
     /// The limits that are part of the cluster's identity.
-    pub fn limits(&self) -> Limits {
+    pub fn limits(&self) -> LedgerLimits {
         self.limits
     }
 
@@ -319,9 +319,9 @@ impl Settings {
         shape::shape(self)
     }
 
-    /// The same as a configuration, from which [`joined`](Settings::joined) restores it.
-    pub fn founding(&self) -> String {
-        shape::founding(self)
+    /// The same as a configuration, from which [`joined`](Settings::for_existing_cluster) restores it.
+    pub fn bootstrap_toml(&self) -> String {
+        shape::bootstrap_toml(self)
     }
 
     /// The cluster's id, if it is known: written in the configuration, or taken from a data directory.
@@ -370,8 +370,8 @@ impl Settings {
             node,
             cluster: self.cluster_id(),
             name: self.name.clone(),
-            founding: self.founding(),
-            first_groups: self.founded.groups.clone(),
+            bootstrap: self.bootstrap_toml(),
+            first_groups: self.initial_map.groups.clone(),
             settings: self.to_toml(),
             tls: self.tls_config(node, data.parent().unwrap_or(&data)),
             data,
@@ -406,7 +406,8 @@ impl Settings {
         self.metrics = None;
         self.http = http::Http { threads: self.http.threads, ..Default::default() };
         for (id, address) in addresses {
-            let facts = self.founded.nodes.iter_mut().chain(&mut self.present.nodes).filter(|fact| fact.node == id);
+            let facts =
+                self.initial_map.nodes.iter_mut().chain(&mut self.current_map.nodes).filter(|fact| fact.node == id);
             let listed = self.listed.iter_mut().filter(|node| node.id == id).map(|node| &mut node.address);
             for old in facts.map(|fact| &mut fact.address).chain(listed) {
                 old.clone_from(&address);

@@ -13,13 +13,14 @@ impl Settings {
     pub fn single(mut self) -> Result<Settings, SettingsError> {
         self.listed.truncate(1);
         let nodes: Vec<_> = self.listed.iter().map(|node| node.id).collect();
-        let groups = self.founded.data_groups().map(|fact| GroupFact::founding(fact.group, nodes.clone(), Vec::new()));
+        let groups =
+            self.initial_map.data_groups().map(|fact| GroupFact::bootstrap(fact.group, nodes.clone(), Vec::new()));
         let addresses = self.listed.iter().map(|node| (node.id, node.address.clone()));
-        self.founded = ClusterMap::founding(addresses, groups).with_placement_group();
+        self.initial_map = ClusterMap::bootstrap(addresses, groups).with_placement_group();
         self.clocks.retain(|(node, _)| nodes.contains(node));
         self.zones.clear();
         self.read_only.clear();
-        self.checked_again("--single")
+        self.revalidated("--single")
     }
 
     /// The same cluster with its first HTTP port at `port`. The ports of nodes and metrics move by the same distance.
@@ -47,7 +48,7 @@ impl Settings {
         if let Some((_, port)) = &mut self.metrics {
             *port = moved(*port)?;
         }
-        self.checked_again(&option)
+        self.revalidated(&option)
     }
 
     /// Such as `cluster.toml with --single --port 8000`.
@@ -57,7 +58,7 @@ impl Settings {
     }
 
     /// Applies the rules of a written configuration, and adds the option that has changed it to its origin.
-    fn checked_again(self, option: &str) -> Result<Settings, SettingsError> {
+    fn revalidated(self, option: &str) -> Result<Settings, SettingsError> {
         let origin = self.origin_with(option);
         // The user has never seen this text, so a position in it would mislead.
         let checked = Settings::parse(&shape::to_toml(&self, &self.read_only), &origin)

@@ -20,7 +20,7 @@ pub struct NodeConfig {
     /// The cluster's name.
     pub name: String,
     /// The settings that were fixed at bootstrap, for nodes whose disk is replaced.
-    pub founding: String,
+    pub bootstrap: String,
     /// The groups with which the cluster was created.
     pub first_groups: Vec<GroupFact>,
     /// The whole configuration as text, for joining nodes that have none.
@@ -113,7 +113,7 @@ pub struct StorageConfig {
     /// files, too.
     pub scrub_every: Span,
     /// The highest format version that the node reads and writes. Not a setting: it belongs to the program.
-    pub known_level: u8,
+    pub supported_format: u8,
 }
 
 /// When the log is synced.
@@ -239,7 +239,7 @@ impl NodeLimits {
 
     /// Reduces the number of connections so that the process can always open files on disk, given that it may have
     /// `files` open files. `peers` of them are for connections to and from other nodes.
-    pub fn within(self, files: usize, peers: usize, serves_http: bool) -> NodeLimits {
+    pub fn within_file_limit(self, files: usize, peers: usize, serves_http: bool) -> NodeLimits {
         const OTHER_FILES: usize = 192;
         let reserve = (OTHER_FILES + NodeLimits::unsynced_files(files)).max(256);
         let available = files.saturating_sub(reserve + peers);
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn connections_leave_files_for_the_disk() {
         let limits = |files, peers| {
-            let NodeLimits { clients, before_hello, .. } = NodeLimits::default().within(files, peers, false);
+            let NodeLimits { clients, before_hello, .. } = NodeLimits::default().within_file_limit(files, peers, false);
             (clients, before_hello)
         };
         assert_eq!(limits(usize::MAX, 24), (12_000, 1_024));
@@ -279,7 +279,7 @@ mod tests {
         assert_eq!(limits(4_096, 0), (2_508, 456));
         assert_eq!(limits(1_024, 24), (512, 93));
         assert_eq!(limits(100, 24), (0, 0));
-        let NodeLimits { clients, http_connections, .. } = NodeLimits::default().within(4_096, 0, true);
+        let NodeLimits { clients, http_connections, .. } = NodeLimits::default().within_file_limit(4_096, 0, true);
         assert_eq!((clients, http_connections), (1_568, 912));
         assert_eq!([1_024, 4_096, 65_536].map(NodeLimits::unsynced_files), [64, 256, 1_000]);
     }

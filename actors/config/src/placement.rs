@@ -7,23 +7,23 @@ use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, LOCALITY_LIMIT, Layout, SHARDS_LIMIT};
 use drachma_protocol::placement::map::ShardMap;
 
-use super::check::{self, Source};
-use super::{Group, SettingsError, raw};
+use super::check::{self, ConfigSource};
+use super::{GroupSettings, SettingsError, raw};
 
 /// The default number of shards. More than there are groups, so that shards can move to groups that are added later.
 const SHARDS: usize = 64;
 
 /// A range of accounts and its group.
-struct Owned {
+struct OwnedRange {
     range: AccountRange,
     group: GroupId,
 }
 
 /// The layout of the shards, and their first owners.
 pub(super) fn map(
-    source: &Source<'_>,
+    source: &ConfigSource<'_>,
     raw: &raw::Placement,
-    groups: &[Group],
+    groups: &[GroupSettings],
     accounts: u64,
 ) -> Result<ShardMap, SettingsError> {
     let has_ranges = raw.ranges.is_some() || raw.shards_file.is_some();
@@ -36,7 +36,11 @@ pub(super) fn map(
     }
 }
 
-fn by_hash(source: &Source<'_>, raw: &raw::Placement, groups: &[Group]) -> Result<ShardMap, SettingsError> {
+fn by_hash(
+    source: &ConfigSource<'_>,
+    raw: &raw::Placement,
+    groups: &[GroupSettings],
+) -> Result<ShardMap, SettingsError> {
     if let Some(ranges) = &raw.ranges {
         return Err(source.error(ranges.span(), "mode `hash` takes no ranges; leave them out, or use mode `range`"));
     }
@@ -50,9 +54,9 @@ fn by_hash(source: &Source<'_>, raw: &raw::Placement, groups: &[Group]) -> Resul
 }
 
 fn by_range(
-    source: &Source<'_>,
+    source: &ConfigSource<'_>,
     raw: &raw::Placement,
-    groups: &[Group],
+    groups: &[GroupSettings],
     accounts: u64,
 ) -> Result<ShardMap, SettingsError> {
     if let Some(bits) = &raw.locality_bits {
@@ -63,7 +67,7 @@ fn by_range(
         (Some(_), Some(file)) => {
             return Err(source.error(file.span(), "give either ranges or shards_file, not both"));
         }
-        (Some(ranges), None) => written(source, ranges, groups)?,
+        (Some(ranges), None) => listed_ranges(source, ranges, groups)?,
         (None, Some(file)) => from_file(source, file, groups)?,
         (None, None) => {
             let count = shards(source, raw, even_shards(groups.len(), accounts))?;
@@ -81,13 +85,13 @@ fn by_range(
     let missing = first_gap(&owned);
     if missing <= u128::from(accounts) {
         let message = format!("the data set has accounts 1 to {accounts}, but no range contains account {missing}");
-        return Err(source.whole(message));
+        return Err(source.file_error(message));
     }
     let (ranges, owners) = owned.into_iter().map(|owned| (owned.range, owned.group)).unzip();
     Ok(ShardMap::new(Layout::Range(ranges), owners))
 }
 
-fn shards(source: &Source<'_>, raw: &raw::Placement, default: usize) -> Result<usize, SettingsError> {
+fn shards(source: &ConfigSource<'_>, raw: &raw::Placement, default: usize) -> Result<usize, SettingsError> {
     let default = default.min(SHARDS_LIMIT) as u128;
     Ok(source.number("shards", &raw.shards, default, 1..=SHARDS_LIMIT as u128)? as usize)
 }
@@ -100,35 +104,35 @@ fn even_shards(groups: usize, accounts: u64) -> usize {
 }
 
 /// Assigns the first shards to the first group, and so on, as evenly as possible.
-pub(super) fn spread(count: usize, groups: &[Group]) -> Vec<GroupId> {
+pub(super) fn spread(count: usize, groups: &[GroupSettings]) -> Vec<GroupId> {
     (0..count).map(|shard| groups[shard * groups.len() / count].id).collect()
 }
 
 fn even(
-    source: &Source<'_>,
+    source: &ConfigSource<'_>,
     raw: &raw::Placement,
     count: usize,
-    groups: &[Group],
+    groups: &[GroupSettings],
     accounts: u64,
-) -> Result<Vec<Owned>, SettingsError> {
+) -> Result<Vec<OwnedRange>, SettingsError> {
     if accounts < count as u64 {
         let at = raw.shards.as_ref().map(toml::Spanned::span);
         let message = format!("{accounts} accounts cannot be divided over {count} shards; give ranges, or mode `hash`");
-        return Err(at.map_or_else(|| source.whole(message.clone()), |at| source.error(at, message.clone())));
+        return Err(at.map_or_else(|| source.file_error(message.clone()), |at| source.error(at, message.clone())));
     }
     let bound = |shard: usize| u128::from(accounts) * shard as u128 / count as u128;
-    let owned = spread(count, groups).into_iter().enumerate().map(|(shard, group)| Owned {
+    let owned = spread(count, groups).into_iter().enumerate().map(|(shard, group)| OwnedRange {
         range: AccountRange { first: AccountId(bound(shard) + 1), last: AccountId(bound(shard + 1)) },
         group,
     });
     Ok(owned.collect())
 }
 
-fn written(
-    source: &Source<'_>,
+fn listed_ranges(
+    source: &ConfigSource<'_>,
     ranges: &toml::Spanned<Vec<toml::Spanned<raw::Range>>>,
-    groups: &[Group],
-) -> Result<Vec<Owned>, SettingsError> {
+    groups: &[GroupSettings],
+) -> Result<Vec<OwnedRange>, SettingsError> {
     let count = ranges.get_ref().len();
     if count == 0 || count > SHARDS_LIMIT {
         return Err(source.error(ranges.span(), format!("expected 1 to {SHARDS_LIMIT} ranges, got {count}")));
@@ -144,13 +148,18 @@ fn written(
 }
 
 /// The first account, from 1, that is in none of the ranges, which are in ascending order.
-fn first_gap(owned: &[Owned]) -> u128 {
+fn first_gap(owned: &[OwnedRange]) -> u128 {
     let ranges = owned.iter().map(|owned| owned.range);
     ranges.fold(1, |next, range| if range.first.0 == next { range.last.0 + 1 } else { next })
 }
 
 /// Adds a range if it is valid, its group exists, and it overlaps with no other.
-fn push(owned: &mut Vec<Owned>, (first, last): (u128, u128), group: GroupId, groups: &[Group]) -> Result<(), String> {
+fn push(
+    owned: &mut Vec<OwnedRange>,
+    (first, last): (u128, u128),
+    group: GroupId,
+    groups: &[GroupSettings],
+) -> Result<(), String> {
     // The highest ids are the shards' reserved accounts.
     let most = u128::MAX - SHARDS_LIMIT as u128;
     if first == 0 || first > last || last > most {
@@ -163,21 +172,25 @@ fn push(owned: &mut Vec<Owned>, (first, last): (u128, u128), group: GroupId, gro
         let range = &other.range;
         return Err(format!("{first} to {last} overlaps {} to {}", range.first, range.last));
     }
-    owned.push(Owned { range: AccountRange { first: AccountId(first), last: AccountId(last) }, group });
+    owned.push(OwnedRange { range: AccountRange { first: AccountId(first), last: AccountId(last) }, group });
     Ok(())
 }
 
-fn from_file(source: &Source<'_>, file: &toml::Spanned<String>, groups: &[Group]) -> Result<Vec<Owned>, SettingsError> {
+fn from_file(
+    source: &ConfigSource<'_>,
+    file: &toml::Spanned<String>,
+    groups: &[GroupSettings],
+) -> Result<Vec<OwnedRange>, SettingsError> {
     let path = check::base(source.origin).join(file.get_ref());
     let text = text_file::read(&path).map_err(|error| source.error(file.span(), format!("shards_file {error}")))?;
     shards_file(&text, &path.display().to_string(), groups)
 }
 
 /// Reads lines of `Shard, Cluster, Range`, such as `D1,C1,1-3000`, with or without a header.
-fn shards_file(text: &str, origin: &str, groups: &[Group]) -> Result<Vec<Owned>, SettingsError> {
+fn shards_file(text: &str, origin: &str, groups: &[GroupSettings]) -> Result<Vec<OwnedRange>, SettingsError> {
     let mut owned = Vec::new();
     let mut offset = 0;
-    let source = Source { text, origin };
+    let source = ConfigSource { text, origin };
     for (index, line) in text.split_inclusive('\n').enumerate() {
         let at: Range<usize> = offset..offset + line.len();
         offset = at.end;
@@ -195,7 +208,7 @@ fn shards_file(text: &str, origin: &str, groups: &[Group]) -> Result<Vec<Owned>,
     }
     match owned.len() {
         1..=SHARDS_LIMIT => Ok(owned),
-        count => Err(source.whole(format!("expected 1 to {SHARDS_LIMIT} shards, got {count}"))),
+        count => Err(source.file_error(format!("expected 1 to {SHARDS_LIMIT} shards, got {count}"))),
     }
 }
 
@@ -216,8 +229,8 @@ mod tests {
     use super::*;
     use drachma_protocol::ids::NodeId;
 
-    fn groups() -> Vec<Group> {
-        (1..=2).map(|id| Group { id: GroupId(id), nodes: vec![NodeId(id)] }).collect()
+    fn groups() -> Vec<GroupSettings> {
+        (1..=2).map(|id| GroupSettings { id: GroupId(id), nodes: vec![NodeId(id)] }).collect()
     }
 
     #[test]

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use drachma_formats::literals::Written;
+use drachma_formats::literals::SerdeLiteral;
 use serde::Deserialize;
 use toml::Spanned;
 
 /// Sizes, counts and account ids. If a number does not fit in the 63 bits of a TOML integer, it is a string of digits.
-pub(super) type Number = Written<u128>;
+pub(super) type Number = SerdeLiteral<u128>;
 
 /// An optional value with its position.
 pub(super) type Value<T> = Option<Spanned<T>>;

@@ -7,7 +7,7 @@ use drachma_protocol::stream::ChangeCursor;
 use drachma_protocol::time::Timestamp;
 use toml::Spanned;
 
-use super::{Settings, SettingsError, Source, placement, raw, shape};
+use super::{ConfigSource, Settings, SettingsError, placement, raw, shape};
 
 /// How the lines of a restore begin in a shape.
 pub(super) const RESTORED: &str = "restored";
@@ -45,7 +45,7 @@ pub(super) fn users(raw: &raw::Raw) -> Option<RestoredUsers> {
     Some(RestoredUsers { text: table.users.clone()?, is_override: table.users_overridden })
 }
 
-pub(super) fn check(source: &Source<'_>, raw: &raw::Raw) -> Result<Restore, SettingsError> {
+pub(super) fn check(source: &ConfigSource<'_>, raw: &raw::Raw) -> Result<Restore, SettingsError> {
     let Some(raw::Restore { cut, ancestors, nonce, .. }) = &raw.restore else { return Ok(Restore::default()) };
     let read = |text: &Spanned<String>| match text.get_ref().parse() {
         Ok(ChangeCursor { cluster, timestamp, txn: None }) if timestamp.0 > 0 => Ok((cluster, timestamp)),

@@ -17,8 +17,8 @@ pub(super) const PLACEMENT_GROUP: &str = "placement group";
 /// `cluster init` requires the same on all nodes.
 pub(super) fn shape(settings: &Settings) -> String {
     let mut lines = vec![format!("cluster {}", settings.name)];
-    lines.extend(settings.founded.nodes.iter().map(|fact| format!("node {}", fact.node)));
-    for fact in &settings.founded.groups {
+    lines.extend(settings.initial_map.nodes.iter().map(|fact| format!("node {}", fact.node)));
+    for fact in &settings.initial_map.groups {
         let name =
             |node| if fact.witnesses.contains(node) { format!("and the witness {node}") } else { node.to_string() };
         let members: Vec<String> = fact.voters.iter().map(name).collect();
@@ -61,16 +61,16 @@ pub fn difference(before: &str, after: &str) -> String {
 pub(super) fn to_toml(settings: &Settings, read_only: &[(GroupId, NodeId)]) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = write_founding(&mut text, settings, true, read_only).and_then(|()| write_local(&mut text, settings));
+    let _ = write_immutable(&mut text, settings, true, read_only).and_then(|()| write_local(&mut text, settings));
     text
 }
 
 /// A `cluster.toml` of the settings that are fixed at bootstrap. Data directories keep it, so later versions must read
 /// it with the same meaning: a key that is added later and absent here must have the value that clusters had before.
-pub(super) fn founding(settings: &Settings) -> String {
+pub(super) fn bootstrap_toml(settings: &Settings) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = write_founding(&mut text, settings, false, &[]);
+    let _ = write_immutable(&mut text, settings, false, &[]);
     text
 }
 
@@ -79,7 +79,7 @@ fn quote(text: &str) -> String {
 }
 
 /// Writes what never changes. If `whole`, also the other keys of the same tables.
-fn write_founding(
+fn write_immutable(
     out: &mut String,
     settings: &Settings,
     whole: bool,
@@ -96,7 +96,7 @@ fn write_founding(
         }
     }
     write_nodes(out, settings, whole)?;
-    for fact in settings.founded.data_groups() {
+    for fact in settings.initial_map.data_groups() {
         let full = fact.voters.iter().filter(|node| !fact.witnesses.contains(node));
         let members: Vec<String> = full.map(|node| format!("\"{node}\"")).collect();
         writeln!(out, "\n[[group]]\nid = \"{}\"\nnodes = [{}]", fact.group, members.join(", "))?;
@@ -130,14 +130,14 @@ fn write_founding(
 fn write_nodes(out: &mut String, settings: &Settings, whole: bool) -> std::fmt::Result {
     let is_taken = |address: &String| settings.listed.iter().any(|node| node.address == *address);
     // A configured node may have the address of a first one that is gone, and addresses must differ.
-    let first = settings.founded.nodes.iter().map(|fact| {
+    let first = settings.initial_map.nodes.iter().map(|fact| {
         if is_taken(&fact.address) {
             (fact.node, format!("localhost:{}", fact.node.0))
         } else {
             (fact.node, fact.address.clone())
         }
     });
-    let listed = settings.listed.iter().filter(|node| whole || settings.founded.node(node.id).is_some());
+    let listed = settings.listed.iter().filter(|node| whole || settings.initial_map.node(node.id).is_some());
     let nodes: BTreeMap<_, _> = first.chain(listed.map(|node| (node.id, node.address.clone()))).collect();
     for (node, address) in &nodes {
         writeln!(out, "\n[[node]]\nid = \"{node}\"\naddress = {}", quote(address))?;
@@ -187,7 +187,7 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
         write!(out, "\n[http]\n{keys}")?;
     }
     if let Some(mode) = settings.tls.mode {
-        writeln!(out, "\n[tls]\nmode = \"{}\"\ndomain = {}", mode.word(), quote(&settings.tls.domain))?;
+        writeln!(out, "\n[tls]\nmode = \"{}\"\ndomain = {}", mode.name(), quote(&settings.tls.domain))?;
         if let Some(dir) = &settings.tls.dir {
             writeln!(out, "dir = {}", quote(&dir.display().to_string()))?;
         }
@@ -209,7 +209,7 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
 fn write_placement(out: &mut String, settings: &Settings) -> std::fmt::Result {
     writeln!(out, "\n[placement]")?;
     // Always written, so that neither other zones nor another version choose other nodes.
-    if let Some(fact) = settings.founded.placement_group() {
+    if let Some(fact) = settings.initial_map.placement_group() {
         let nodes: Vec<String> = fact.voters.iter().map(|node| format!("\"{node}\"")).collect();
         writeln!(out, "nodes = [{}]", nodes.join(", "))?;
     }

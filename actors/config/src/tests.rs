@@ -247,11 +247,16 @@ fn plain_connections_beyond_loopback_must_be_asked_for() {
     for wide in ["[cluster]\nlisten = \"10.0.0.1\"\n", "[metrics]\naddress = \"0.0.0.0:9100\"\n"] {
         assert!(small(wide).unwrap_err().message.contains("without TLS"));
         let secure = small(&format!("{wide}[tls]\n")).unwrap();
-        assert_eq!((secure.tls_mode().word(), secure.warnings().len()), ("required", 0));
+        assert_eq!((secure.tls_mode().name(), secure.warnings().len()), ("required", 0));
         assert!(
             secure
                 .clone()
-                .joined(secure.cluster_id(), &secure.founding(), secure.cluster_map().clone(), "data/n1")
+                .for_existing_cluster(
+                    secure.cluster_id(),
+                    &secure.bootstrap_toml(),
+                    secure.cluster_map().clone(),
+                    "data/n1"
+                )
                 .is_ok()
         );
     }
@@ -326,14 +331,14 @@ fn small_tables_are_only_for_tests() {
 
 /// Data directories keep this text, so it must always be read with the same meaning.
 #[test]
-fn the_founding_of_a_cluster_means_the_same_in_every_version() {
+fn the_bootstrap_record_of_a_cluster_means_the_same_in_every_version() {
     let bootstrap = "[cluster]\nname = \"old\"\n\n[[node]]\nid = \"n1\"\naddress = \"127.0.0.1:7101\"\n\n\
         [[group]]\nid = \"g1\"\nnodes = [\"n1\"]\n\n[[group]]\nid = \"g2\"\nnodes = [\"n1\"]\n\n\
         [placement]\nnodes = [\"n1\"]\nmode = \"hash\"\nshards = 5\nlocality_bits = 3\n\n\
         [data_set]\naccounts = 7\ninitial_balance = \"10\"\n\n\
         [limits]\nwaiting = 1\nsessions = 2\nsession_lifetime = \"3s\"\nin_doubt_per_group = 4\n";
     let settings = Settings::parse(bootstrap, "data/n1").unwrap();
-    assert_eq!(settings.founding(), bootstrap);
+    assert_eq!(settings.bootstrap_toml(), bootstrap);
     assert_eq!(settings.shard_map().owners, [1, 1, 1, 2, 2].map(GroupId));
     assert_eq!(
         settings.shape(),
@@ -345,7 +350,7 @@ fn the_founding_of_a_cluster_means_the_same_in_every_version() {
 }
 
 #[test]
-fn a_changed_shape_is_told_line_by_line() {
+fn a_changed_shape_is_reported_line_by_line() {
     let was = small("").unwrap().shape();
     let is = small("[limits]\nwaiting = 5\n").unwrap().shape();
     assert_eq!(shape::difference(&was, &is), "  - limit waiting 65536\n  + limit waiting 5\n");
@@ -365,7 +370,7 @@ fn settings_survive_being_written_and_read_again() {
         let settings = small(more).unwrap();
         let again = Settings::parse(&settings.to_toml(), "again").unwrap_or_else(|error| panic!("{more}: {error}"));
         assert_eq!(again.to_toml(), settings.to_toml());
-        let initial_map = Settings::parse(&settings.founding(), "founding").unwrap();
+        let initial_map = Settings::parse(&settings.bootstrap_toml(), "founding").unwrap();
         assert_eq!(initial_map.shape(), settings.shape());
         assert_eq!(again.shape(), settings.shape());
         assert_eq!(again.log(), settings.log());
@@ -426,11 +431,12 @@ fn the_map_supplies_nodes_and_groups_and_an_export_describes_them() {
     }
     map.order(ClusterOrder::RemoveNode(NodeId(3)));
     map.order(ClusterOrder::Join((NodeId(10), "127.0.0.1:7103".to_owned(), DirectoryId(1))));
-    let join =
-        |settings: Settings| settings.joined(first.cluster_id(), &first.founding(), map.clone(), "data").unwrap();
+    let join = |settings: Settings| {
+        settings.for_existing_cluster(first.cluster_id(), &first.bootstrap_toml(), map.clone(), "data").unwrap()
+    };
     let joined = join(first.clone());
     assert_eq!((joined.node_address(NodeId(3)), joined.node_address(NodeId(10))), (None, Some("127.0.0.1:7103")));
-    assert_eq!((joined.groups_of(NodeId(10)), joined.founding()), (vec![GroupId(1)], first.founding()));
+    assert_eq!((joined.groups_of(NodeId(10)), joined.bootstrap_toml()), (vec![GroupId(1)], first.bootstrap_toml()));
     assert_eq!(joined.warnings(), [""; 0]);
 
     let exported = join(Settings::parse(&joined.export(), "exported").unwrap());
@@ -446,8 +452,9 @@ fn an_export_has_read_only_members_and_a_configuration_says_which_are_missing() 
     let first = small("[[node]]\nid = \"n4\"\n").unwrap();
     let mut map = first.cluster_map().clone();
     map.groups[1].read_only.push(NodeId(4));
-    let join =
-        |settings: &Settings, map| settings.clone().joined(first.cluster_id(), &first.founding(), map, "d").unwrap();
+    let join = |settings: &Settings, map| {
+        settings.clone().for_existing_cluster(first.cluster_id(), &first.bootstrap_toml(), map, "d").unwrap()
+    };
     let text = join(&first, map.clone()).export();
     assert!(text.contains("read_only = [\"n4\"]"), "{text}");
     let exported = Settings::parse(&text, "exported").unwrap();
@@ -476,7 +483,7 @@ fn a_node_that_takes_the_address_of_another_still_has_valid_settings_for_joiners
     let moved = small("").unwrap().of_node(NodeId(1), &at("127.0.0.1:7102")).unwrap();
     let config = moved.node_config(NodeId(1), "d".into()).unwrap();
     assert_eq!(config.listen, "127.0.0.1:7102");
-    assert!(Settings::adopted(&config.settings, "n1").is_ok() && Settings::parse(&config.founding, "n1").is_ok());
+    assert!(Settings::adopted(&config.settings, "n1").is_ok() && Settings::parse(&config.bootstrap, "n1").is_ok());
 }
 
 /// The sample, with these zones for n1, n2 and so on.
@@ -491,15 +498,17 @@ fn placement_nodes(settings: &Settings) -> Vec<u16> {
 }
 
 #[test]
-fn the_placement_group_is_founded_by_zones_and_stays_where_it_was_founded() {
+fn the_placement_group_is_bootstrapped_by_zones_and_stays_where_it_was_bootstrapped() {
     let plain = Settings::sample();
     let spread = Settings::parse(&zoned("abcabcabc"), "a").unwrap();
     assert_eq!([&plain, &spread].map(placement_nodes), [[3, 6, 9], [3, 5, 7]]);
     assert_eq!((spread.groups().len(), spread.warnings().len()), (3, 0));
     assert_ne!(plain.shape(), spread.shape(), "nodes that disagree on its founders refuse each other");
 
-    let later = spread.joined(plain.cluster_id(), &plain.founding(), plain.cluster_map().clone(), "d").unwrap();
-    assert_eq!((later.founding(), later.warnings().len()), (plain.founding(), 0));
+    let later = spread
+        .for_existing_cluster(plain.cluster_id(), &plain.bootstrap_toml(), plain.cluster_map().clone(), "d")
+        .unwrap();
+    assert_eq!((later.bootstrap_toml(), later.warnings().len()), (plain.bootstrap_toml(), 0));
     assert_eq!(later.node_config(NodeId(2), "d".into()).unwrap().zone.as_deref(), Some("b"));
 
     assert_eq!(placement_nodes(&small("[placement]\nnodes = [\"n2\"]\n").unwrap()), [2]);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use drachma_protocol::ids::NodeId;
 
 use super::address::is_loopback;
-use super::{Settings, SettingsError, Source, TlsConfig, raw};
+use super::{ConfigSource, Settings, SettingsError, TlsConfig, raw};
 
 const ACCESS: &str = "access.toml";
 
@@ -22,7 +22,7 @@ pub enum TlsMode {
 
 impl TlsMode {
     /// The mode's name in the configuration.
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             TlsMode::Off => "off",
             TlsMode::Both => "both",
@@ -42,12 +42,12 @@ pub(super) struct Tls {
     identity: Option<PathBuf>,
 }
 
-pub(super) fn check(source: &Source<'_>, raw: Option<&raw::Tls>) -> Result<Tls, SettingsError> {
+pub(super) fn check(source: &ConfigSource<'_>, raw: Option<&raw::Tls>) -> Result<Tls, SettingsError> {
     let mut tls = Tls { mode: raw.map(|_| TlsMode::Required), dir: None, domain: "drachma".to_owned(), identity: None };
     let Some(raw) = raw else { return Ok(tls) };
     if let Some(written) = &raw.mode {
         let word = written.get_ref();
-        let mode = [TlsMode::Off, TlsMode::Both, TlsMode::Required].into_iter().find(|mode| mode.word() == word);
+        let mode = [TlsMode::Off, TlsMode::Both, TlsMode::Required].into_iter().find(|mode| mode.name() == word);
         let wrong = || source.error(written.span(), format!("mode must be `required`, `both` or `off`, got `{word}`"));
         tls.mode = Some(mode.ok_or_else(wrong)?);
     }
@@ -69,20 +69,20 @@ fn is_domain(text: &str) -> bool {
 }
 
 /// Allows plain connections beyond loopback only if the configuration says so.
-pub(super) fn check_exposure(source: &Source<'_>, mut settings: Settings) -> Result<Settings, SettingsError> {
+pub(super) fn check_exposure(source: &ConfigSource<'_>, mut settings: Settings) -> Result<Settings, SettingsError> {
     super::http::check_exposure(source, &settings)?;
     let listening = settings.nodes.iter().map(|node| settings.listen_address(node));
     let metrics = settings.nodes.iter().filter_map(|node| settings.metrics_address(node.id));
     let Some(address) = listening.chain(metrics).find(|address| !is_loopback(address)) else { return Ok(settings) };
     let Some(mode) = settings.tls.mode else {
-        return Err(source.whole(format!(
+        return Err(source.file_error(format!(
             "a node would listen on {address} without TLS. Add [tls] with `mode = \"required\"` and run `drachma access cert \
              create`; or write `mode = \"off\"` if only trusted programs reach this network"
         )));
     };
     if mode != TlsMode::Required {
         let why = "anyone who can connect has full access";
-        settings.warnings.push(format!("a node listens on {address} with [tls] mode `{}`: {why}", mode.word()));
+        settings.warnings.push(format!("a node listens on {address} with [tls] mode `{}`: {why}", mode.name()));
     }
     Ok(settings)
 }

@@ -24,7 +24,7 @@ impl Settings {
     /// They are not among the [warnings](Settings::warnings) that every command prints: a spare has no replica, and the
     /// number of shards is final.
     pub fn layout_warnings(&self) -> Vec<String> {
-        let map = self.with_zones(self.present.clone());
+        let map = self.with_zones(self.current_map.clone());
         let crowded = map.open_groups().filter_map(|fact| {
             let group = fact.group;
             let zone = map.majority_zone(&fact.voters)?;
@@ -33,7 +33,7 @@ impl Settings {
         // A configuration with one range for each group does not mean to balance them.
         let shards = self.map.owners.len();
         let groups = self.groups.len();
-        let is_fixed = shards == self.founded.data_groups().count();
+        let is_fixed = shards == self.initial_map.data_groups().count();
         let is_idle = |node: &NodeId| map.open_groups().all(|fact| !fact.has(*node));
         let idle = self.listed.iter().map(|node| node.id).filter(is_idle);
         let idle = idle.filter(|node| self.read_only.iter().all(|(_, member)| member != node));

@@ -3,17 +3,17 @@
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use drachma_protocol::ids::{GroupId, Origin};
 use drachma_protocol::message::access::{AccessPage, AccessRefusal, SetAccessCall};
-use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::operator::{LeaderTransferCall, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::CatalogDone;
 use drachma_protocol::model::{Grant, UserRole};
 use drachma_protocol::placement::access::{AccessLag, AccessVersion};
 use drachma_protocol::placement::catalog::CatalogResult;
 use drachma_protocol::wire::codec::Nothing;
-use drachma_tls::{Denial, Presented, Rules};
+use drachma_tls::{AccessRules, CallerCredentials, Denial};
 
-use super::{GatewayActor, Question};
-use crate::shell::blocking;
+use super::{GatewayActor, InternalRequest};
+use crate::role_driver::blocking;
 
 impl GatewayActor {
     /// Handles a call about the access list, and refuses users while that list is outdated. Returns the request if it
@@ -27,7 +27,7 @@ impl GatewayActor {
         // Operators and admins must get through to repair it.
         let is_for_data = |role| !matches!(role, UserRole::Operator | UserRole::Admin);
         if self.is_access_outdated() && request.call.role().is_some_and(is_for_data) {
-            self.answer(origin, &Response::refused(Why::Lagging));
+            self.answer(origin, &Response::refused(RefusalReason::Lagging));
             return None;
         }
         let answer = match &mut request.call {
@@ -52,40 +52,41 @@ impl GatewayActor {
     }
 
     pub(super) fn is_access_outdated(&self) -> bool {
-        self.about.security.is_some() && self.about.keeper.is_access_outdated()
+        self.context.security.is_some() && self.context.map_sync.is_access_outdated()
     }
 
     /// Offers the leaderships of a node that serves no users to the peer that has the newer list.
     pub(super) fn hand_over_if_outdated(&mut self) {
-        let lag = self.about.keeper.access_lag().filter(|_| self.is_access_outdated());
+        let lag = self.context.map_sync.access_lag().filter(|_| self.is_access_outdated());
         let Some(AccessLag::Outdated(peer, _)) = lag else { return };
-        let map = self.about.view.map();
+        let map = self.context.view.map();
         for fact in map.data_groups() {
             if fact.voters.contains(&peer) && self.registry.has(fact.group) {
                 let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(peer) });
-                self.ask(Question::HandOver, fact.group, call);
+                self.send_internal(InternalRequest::HandOver, fact.group, call);
             }
         }
     }
 
     fn access_page(&self, with_text: bool, by: &Grant) -> AccessPage {
         // Report a list only once the saved map names it: only then does the node pass it on, and notice its loss.
-        let list = self.about.keeper.access_list().filter(|list| self.about.view.map().access == Some(list.version));
+        let list =
+            self.context.map_sync.access_list().filter(|list| self.context.view.map().access == Some(list.version));
         let page = AccessPage {
-            has_list: self.about.keeper.knows_of_access_list(),
+            has_list: self.context.map_sync.knows_of_access_list(),
             version: list.as_ref().map(|list| list.version),
             ..AccessPage::default()
         };
         if !by.reads_access_list() {
             return page;
         }
-        let rules = self.about.security.as_ref().map(|security| security.rules());
-        let credentials = self.about.security.as_ref().map(|security| security.credentials());
+        let rules = self.context.security.as_ref().map(|security| security.rules());
+        let credentials = self.context.security.as_ref().map(|security| security.credentials());
         AccessPage {
             serial: credentials.map(|own| own.certificate().serial.clone()).unwrap_or_default(),
             text: list.filter(|_| with_text).map(|list| list.text.clone()).unwrap_or_default(),
-            denials: rules.iter().flat_map(Rules::own_revocations).map(|denial| denial.to_string()).collect(),
-            rescuers: rules.iter().flat_map(Rules::rescuers).map(|user| user.to_string()).collect(),
+            denials: rules.iter().flat_map(AccessRules::own_revocations).map(|denial| denial.to_string()).collect(),
+            rescuers: rules.iter().flat_map(AccessRules::rescuers).map(|user| user.to_string()).collect(),
             ..page
         }
     }
@@ -94,21 +95,22 @@ impl GatewayActor {
     /// revoked admin could overwrite the list that revokes them by naming its number.
     fn check_list(&self, origin: Origin, group: GroupId, call: &mut SetAccessCall) -> Result<bool, String> {
         // Without TLS every caller has all rights. That is how a cluster gets its list before it switches to TLS.
-        if self.about.security.is_some() {
+        if self.context.security.is_some() {
             self.check_change(origin, |rules, caller| rules.check_list(&call.text, caller))?;
         }
-        if let Some((peer, version)) = self.about.keeper.missed_access() {
+        if let Some((peer, version)) = self.context.map_sync.missed_access() {
             return Err(format!(
                 "the placement group's leader lacks access list {version}, which may revoke you: make a node with that list \
                  the leader, or stop {peer}, which has it, and try again after ten seconds"
             ));
         }
-        let held = self.about.keeper.access_list().map(|list| list.version).filter(|version| version.group == group);
+        let held =
+            self.context.map_sync.access_list().map(|list| list.version).filter(|version| version.group == group);
         if call.after != held.map_or(0, |version| version.number) {
             return Ok(false);
         }
         // The first list is in no log. If the voters have lost it, a rescue user's list must not get its number again.
-        if held.is_none() && group == AccessVersion::FIRST.group && self.about.keeper.knows_of_access_list() {
+        if held.is_none() && group == AccessVersion::FIRST.group && self.context.map_sync.knows_of_access_list() {
             call.after = AccessVersion::FIRST.number;
         }
         Ok(true)
@@ -121,13 +123,13 @@ impl GatewayActor {
         let log = self.log.clone();
         let text = denial.to_string();
         let by = by.clone();
-        if let Some(security) = &self.about.security {
+        if let Some(security) = &self.context.security {
             security.deny([denial.clone()]);
         }
         let saved = async move { blocking(&log, move |log| log.save_denial(text)).await };
         ctx.spawn(saved.into_actor(self).map(move |saved, gateway, _| {
             if saved.is_ok() {
-                gateway.begin_own_turn();
+                gateway.begin_internal_turn();
                 gateway.answer(origin, &Response::Operator(OperatorAnswer::Access(gateway.access_page(false, &by))));
             }
         }));
@@ -137,11 +139,12 @@ impl GatewayActor {
     fn check_change(
         &self,
         origin: Origin,
-        check: impl FnOnce(&Rules, Presented<'_>) -> Result<(), String>,
+        check: impl FnOnce(&AccessRules, CallerCredentials<'_>) -> Result<(), String>,
     ) -> Result<(), String> {
         let client = self.clients.get(origin.connection);
-        let caller = client.as_ref().and_then(|client| Some((client.place.proof.as_ref()?, client.place.token.get())));
-        let (security, caller) = self.about.security.as_ref().zip(caller).ok_or("this needs a connection with TLS")?;
+        let caller = client.as_ref().and_then(|client| Some((client.slot.proof.as_ref()?, client.slot.token.get())));
+        let (security, caller) =
+            self.context.security.as_ref().zip(caller).ok_or("this needs a connection with TLS")?;
         check(&security.rules(), caller)
     }
 }

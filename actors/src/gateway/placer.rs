@@ -10,21 +10,21 @@ use drachma_protocol::role::Input;
 
 use super::GatewayActor;
 use crate::mailbox::PlacerCalls;
-use crate::security::Audit;
+use crate::security::AuditLog;
 
 impl Handler<PlacerCalls> for GatewayActor {
     type Result = ();
 
     fn handle(&mut self, PlacerCalls { group, calls, bytes }: PlacerCalls, _: &mut Context<Self>) {
         self.gauge.handled(bytes);
-        self.begin_own_turn();
+        self.begin_internal_turn();
         for (from, call) in calls {
             // Check against the draft map, so that a slow disk does not lock out a new member.
-            let Some(origin) = call.admit(&self.about.keeper.draft(), from, group) else {
-                self.about.counters.placer_calls_refused.bump();
+            let Some(origin) = call.admit(&self.context.map_sync.draft(), from, group) else {
+                self.context.counters.placer_calls_refused.increment();
                 continue;
             };
-            Audit::ordered(from, group, &call.call);
+            AuditLog::ordered(from, group, &call.call);
             self.route(origin, Request { group, call: Call::Operator(call.call) }, &Grant::UNRESTRICTED);
         }
     }
@@ -33,14 +33,14 @@ impl Handler<PlacerCalls> for GatewayActor {
 impl GatewayActor {
     /// Sends the response if the request was a placer's, and returns whether it was.
     pub(super) fn answer_placer(&self, origin: Origin, response: &Response) -> bool {
-        let Some((from, to, answer)) = PlacerAnswer::to(origin, self.about.node, response) else { return false };
+        let Some((from, to, answer)) = PlacerAnswer::to(origin, self.context.node, response) else { return false };
         let message = Message::Txn(TxnMessage::Answer(Box::new(answer)));
         if to.node == from.node {
             // The placement group may have left this node.
             let _ = self.registry.deliver(to.group, to.role, vec![Input::Message { from, message }]);
         } else {
-            self.about.links.send(from, to, &message);
-            self.about.links.flush();
+            self.context.links.send(from, to, &message);
+            self.context.links.flush();
         }
         true
     }

@@ -37,7 +37,7 @@ impl Responder {
                 | OperatorCall::Problems(_)
                 | OperatorCall::Load(_)
                 | OperatorCall::Faults(_)
-                | OperatorCall::Founding(_)
+                | OperatorCall::Bootstrap(_)
                 | OperatorCall::Cluster(_)
                 | OperatorCall::ChangeCluster(_)
                 | OperatorCall::Access(_)
@@ -46,7 +46,7 @@ impl Responder {
                 OperatorCall::LeaderStatus(_)
                 | OperatorCall::LeaderTransfer(_)
                 | OperatorCall::ReplaceDisk(_)
-                | OperatorCall::Raise(_)
+                | OperatorCall::FinalizeUpgrade(_)
                 | OperatorCall::ChangeMembers(_) => Responder::Role(RoleKind::Leader),
                 OperatorCall::Move(_)
                 | OperatorCall::MoveAccounts(_)
@@ -63,8 +63,8 @@ impl Responder {
                 | OperatorCall::Measure(_)
                 | OperatorCall::Shards(_)
                 | OperatorCall::AccountOrder(_)
-                | OperatorCall::Guests(_)
-                | OperatorCall::Whereabouts(_)
+                | OperatorCall::MovedAccounts(_)
+                | OperatorCall::LocateAccounts(_)
                 | OperatorCall::Accounts(_)
                 | OperatorCall::Keys(_)
                 | OperatorCall::Posted(_)
@@ -147,7 +147,7 @@ mod tests {
             (Call::Operator(OperatorCall::Outcomes(OutcomesCall { ids: Vec::new() })), Role(Replica)),
             (Call::Operator(OperatorCall::NodeStatus(NoArguments {})), Gateway),
             (Call::Operator(OperatorCall::Performance(NoArguments {})), Gateway),
-            (Call::Operator(OperatorCall::Founding(NoArguments {})), Gateway),
+            (Call::Operator(OperatorCall::Bootstrap(NoArguments {})), Gateway),
         ];
         for (call, responder) in cases {
             assert_eq!(Responder::of(&call), responder, "{call:?}");

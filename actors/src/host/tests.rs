@@ -4,19 +4,20 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex, mpsc};
 
 use drachma_config::{NodeConfig, NodeLimits};
-use drachma_protocol::ids::{GroupId, NodeId, ReplicaId, ShardId, Term};
+use drachma_protocol::ids::{GroupId, NodeId, ReplicaId, ShardGeneration, ShardId};
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::client::{Call, MapCall, Response, Why};
-use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::client::{Call, MapCall, RefusalReason, Response};
+use drachma_protocol::message::hello::ConnectionRefusal;
 use drachma_protocol::message::members::{ClusterCall, ClusterDone};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact};
 use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::role::Input;
-use drachma_protocol::wire::frame::Kind;
+use drachma_protocol::wire::frame::FrameKind;
 
 use crate::testing::{
-    Builds, Heard, Line, TestNode, acts, at, config, directory, idle, map, parrot, peer_hello, read, sized,
+    ClosureFactory, ConnectionEvent, RawConnection, TestNode, closure_role, config, directory, echo_roles, idle, map,
+    peer_hello, read, roles_with, sized,
 };
 
 /// This node, and a peer that does not run.
@@ -24,10 +25,10 @@ fn nodes() -> [(u16, String); 2] {
     [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())]
 }
 
-fn peer(node: &TestNode, id: u16) -> Line {
+fn peer(node: &TestNode, id: u16) -> RawConnection {
     let mut line = node.caller();
     line.hello(&peer_hello(id));
-    assert!(matches!(line.hear(), Heard::Welcome));
+    assert!(matches!(line.receive(), ConnectionEvent::Welcome));
     line
 }
 
@@ -79,19 +80,19 @@ fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
     // The group is on the main thread, on its own, or beside another group.
     for (groups, is_apart) in [(&[1][..], true), (&[1, 2], true), (&[1, 2], false)] {
         let config = NodeConfig { thread_per_group: Some(is_apart), ..config(1, &nodes()) };
-        let node = TestNode::start_in(groups, config, NodeLimits::default(), parrot());
+        let node = TestNode::start_in(groups, config, NodeLimits::default(), echo_roles());
         let mut client = node.client();
         let mut peer = peer(&node, 2);
         for round in 1..=2 {
             client.read(1, 0);
             client.read(2, 3);
             assert_eq!(client.response(), (2, sized(3)));
-            peer.say(Kind::Report, 0, &voters(1, 10 * round, &[2]));
-            assert_eq!(client.response(), (1, Response::refused(Why::WrongNode)));
+            peer.send_frame(FrameKind::Report, 0, &voters(1, 10 * round, &[2]));
+            assert_eq!(client.response(), (1, Response::refused(RefusalReason::WrongNode)));
             client.request(3, 1, read(3));
-            assert_eq!(client.response(), (3, Response::refused(Why::WrongNode)));
+            assert_eq!(client.response(), (3, Response::refused(RefusalReason::WrongNode)));
             node.await_count("replicas_deleted", round.into());
-            peer.say(Kind::Cluster, 0, &voters(1, 10 * round + 1, &[2, 1]));
+            peer.send_frame(FrameKind::Cluster, 0, &voters(1, 10 * round + 1, &[2, 1]));
             await_group(&node, 1);
         }
         assert_eq!(node.count("replicas_created"), 2);
@@ -103,19 +104,19 @@ fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
 fn roles_get_the_groups_when_they_start_and_after_each_change() {
     let (tell, told) = mpsc::channel();
     let tell = Mutex::new(tell);
-    let factory = Builds(move |group| {
+    let factory = ClosureFactory(move |group| {
         let tell = tell.lock().unwrap().clone();
-        let report = acts(move |_, input, _, _| {
+        let report = closure_role(move |_, input, _, _| {
             if let Input::Groups(groups) = input {
                 let _ = tell.send((group, groups.len()));
             }
         });
-        at(RoleKind::Mover, report)
+        roles_with(RoleKind::Mover, report)
     });
     let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
     assert_eq!(told.recv().unwrap(), (GroupId(1), 1));
-    let fact = GroupFact::founding(GroupId(2), vec![NodeId(1)], Vec::new());
-    assert!(matches!(order(&node, ClusterOrder::FoundGroup(fact)), ClusterResult::Done(_)));
+    let fact = GroupFact::bootstrap(GroupId(2), vec![NodeId(1)], Vec::new());
+    assert!(matches!(order(&node, ClusterOrder::BootstrapGroup(fact)), ClusterResult::Done(_)));
     let mut both = [told.recv().unwrap(), told.recv().unwrap()];
     both.sort_unstable();
     assert_eq!(both, [(GroupId(1), 2), (GroupId(2), 2)]);
@@ -125,19 +126,24 @@ fn roles_get_the_groups_when_they_start_and_after_each_change() {
 #[ignore = "gate: starts whole nodes"]
 fn coordinators_and_clients_get_announced_owners() {
     let (tell, told) = mpsc::channel();
-    let factory = Builds(move |_| {
+    let factory = ClosureFactory(move |_| {
         let tell = tell.clone();
-        let report = acts(move |_, input, _, _| {
+        let report = closure_role(move |_, input, _, _| {
             if let Input::Owners(owners) = input {
                 let _ = tell.send(owners);
             }
         });
-        at(RoleKind::Coordinator, report)
+        roles_with(RoleKind::Coordinator, report)
     });
     let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
-    let owners = vec![Ownership { shard: ShardId(0), term: Term(2), owner: GroupId(2), guests: Default::default() }];
+    let owners = vec![Ownership {
+        shard: ShardId(0),
+        generation: ShardGeneration(2),
+        owner: GroupId(2),
+        moved_accounts: Default::default(),
+    }];
     let mut peer = peer(&node, 2);
-    peer.say(Kind::Announcement, 0, &ClusterMap { owners: owners.clone(), ..ClusterMap::default() });
+    peer.send_frame(FrameKind::Announcement, 0, &ClusterMap { owners: owners.clone(), ..ClusterMap::default() });
     assert_eq!(told.recv().unwrap(), owners);
     let Response::Map(done) = ask(&node, Call::Map(MapCall::default())) else { panic!() };
     assert_eq!(done.map.moved(), owners);
@@ -148,9 +154,9 @@ fn coordinators_and_clients_get_announced_owners() {
 fn groups_share_the_main_thread_or_have_their_own() {
     for is_apart in [false, true] {
         let (tell, told) = mpsc::channel();
-        let factory = Builds(move |_| {
+        let factory = ClosureFactory(move |_| {
             let _ = tell.send(std::thread::current().id());
-            at(RoleKind::Leader, idle())
+            roles_with(RoleKind::Leader, idle())
         });
         let config = NodeConfig { thread_per_group: Some(is_apart), ..config(1, &nodes()) };
         let _node = TestNode::start_in(&[1, 2], config, NodeLimits::default(), Arc::new(factory));
@@ -162,21 +168,21 @@ fn groups_share_the_main_thread_or_have_their_own() {
 #[ignore = "gate: starts whole nodes"]
 fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
     let (tell, told) = mpsc::channel();
-    let factory = Builds(move |_| {
+    let factory = ClosureFactory(move |_| {
         let _ = tell.send(std::thread::current().id());
-        let answer = acts(|_, input, effects, _| {
+        let answer = closure_role(|_, input, effects, _| {
             if let Input::Request { origin, .. } = input {
                 effects.reply(origin, sized(1));
             }
         });
-        at(RoleKind::Leader, answer)
+        roles_with(RoleKind::Leader, answer)
     });
     let mut map = map(&nodes(), &[1]);
-    map.learn_group(&GroupFact::founding_placement(GroupId(7), vec![NodeId(1)]));
+    map.learn_group(&GroupFact::bootstrap_placement(GroupId(7), vec![NodeId(1)]));
     let node = TestNode::start_with(map, config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
     assert_eq!(told.recv().unwrap(), told.recv().unwrap());
     let mut client = node.client();
-    let refused = Response::refused(Why::WrongNode);
+    let refused = Response::refused(RefusalReason::WrongNode);
     let [status, close] =
         [OperatorCall::LeaderStatus, OperatorCall::Close].map(|variant| Call::Operator(variant(NoArguments {})));
     for (call, response) in [(status, sized(1)), (close, refused.clone()), (read(1), refused)] {
@@ -188,7 +194,7 @@ fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_node_is_admitted_when_it_has_joined_and_dismissed_when_it_is_removed() {
-    let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), parrot());
+    let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), echo_roles());
     let refusal = || {
         let mut line = node.caller();
         line.hello(&peer_hello(3));
@@ -198,27 +204,27 @@ fn a_node_is_admitted_when_it_has_joined_and_dismissed_when_it_is_removed() {
         Response::Map(map) => map.nodes.len(),
         other => panic!("{other:?}"),
     };
-    assert_eq!(refusal(), Refusal::Stranger);
+    assert_eq!(refusal(), ConnectionRefusal::Stranger);
     let join = |id| ClusterOrder::Join((NodeId(3), "127.0.0.1:2".to_owned(), directory(id)));
     assert!(matches!(order(&node, join(3)), ClusterResult::Done(_)));
     assert!(matches!(order(&node, join(4)), ClusterResult::IdTaken(_)));
     let mut third = peer(&node, 3);
     assert_eq!(listed(), 3);
     assert!(matches!(order(&node, ClusterOrder::RemoveNode(NodeId(3))), ClusterResult::Done(_)));
-    assert_eq!((third.refusal(), refusal(), listed()), (Refusal::Removed, Refusal::Removed, 2));
+    assert_eq!((third.refusal(), refusal(), listed()), (ConnectionRefusal::Removed, ConnectionRefusal::Removed, 2));
 }
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_second_group_of_one_name_is_reported_and_an_invalid_map_is_refused() {
-    let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), parrot());
+    let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), echo_roles());
     let before = map_of(&node);
     let mut peer = peer(&node, 2);
     let mut other = voters(1, 9, &[2]);
     other.groups[0].founders = vec![NodeId(2)];
-    peer.say(Kind::Cluster, 0, &other);
-    peer.say(Kind::Cluster, 0, &voters(1, 9, &[]));
-    assert_eq!(peer.refusal(), Refusal::Malformed);
+    peer.send_frame(FrameKind::Cluster, 0, &other);
+    peer.send_frame(FrameKind::Cluster, 0, &voters(1, 9, &[]));
+    assert_eq!(peer.refusal(), ConnectionRefusal::Malformed);
     assert_eq!((node.count("map_conflicts"), without_versions(map_of(&node))), (1, without_versions(before)));
 }
 
@@ -228,11 +234,11 @@ fn a_node_gets_to_know_one_that_joined_while_it_was_away() {
     let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let [old, new] = free.map(|listener| listener.local_addr().unwrap().to_string());
     let founders = [(1, old), (2, "127.0.0.1:1".to_owned())];
-    let first = TestNode::start(config(1, &founders), NodeLimits::default(), parrot());
+    let first = TestNode::start(config(1, &founders), NodeLimits::default(), echo_roles());
     let mut newer = map(&founders, &[1]);
     newer.order(ClusterOrder::Join((NodeId(10), new.clone(), directory(10))));
     // It has no group, and the only other node that the first one knows is down.
-    let tenth = TestNode::start_with(newer.clone(), config(10, &[(10, new)]), NodeLimits::default(), parrot());
+    let tenth = TestNode::start_with(newer.clone(), config(10, &[(10, new)]), NodeLimits::default(), echo_roles());
     tenth.await_count("maps_received", 1);
     assert_eq!(without_versions(map_of(&first)), without_versions(newer));
 }

@@ -6,8 +6,8 @@ use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::memory::MemoryStatus;
 use drachma_protocol::scrub::PassStatus;
 
-use super::{Labels, Snapshot, Writer, flag, seconds};
-use crate::storage::Space;
+use super::{Labels, MetricsSnapshot, MetricsWriter, flag, seconds};
+use crate::storage::DiskSpace;
 
 /// A row whose labels own their values. Labels without a value are left out.
 pub(super) type Row = (Vec<(&'static str, Option<String>)>, f64);
@@ -22,22 +22,22 @@ pub(super) fn label(name: &'static str, value: Option<impl ToString>) -> (&'stat
     (name, value.map(|value| value.to_string()))
 }
 
-impl Snapshot {
-    pub(super) fn health(&self, writer: &mut Writer<'_>) -> fmt::Result {
+impl MetricsSnapshot {
+    pub(super) fn health(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let problems = self.problems.iter().map(|problem| {
             (vec![label("kind", Some(&problem.kind)), label("group", problem.group), label("peer", problem.peer)], 1.0)
         });
         let problems: Vec<Row> = problems.collect();
         writer.gauges(("problem", "1 while the node has a problem of this kind"), borrowed(&problems))?;
-        let links = self.vitals.links.iter().map(|(peer, is_up)| (vec![label("peer", Some(peer))], flag(*is_up)));
+        let links = self.health.links.iter().map(|(peer, is_up)| (vec![label("peer", Some(peer))], flag(*is_up)));
         let links: Vec<Row> = links.collect();
         writer.gauges(("link_up", "1 if this node's connection to a peer is up"), borrowed(&links))?;
-        let space = |bytes: fn(Space) -> u64| self.vitals.space.map(|space| (Labels::new(), bytes(space) as f64));
+        let space = |bytes: fn(DiskSpace) -> u64| self.health.space.map(|space| (Labels::new(), bytes(space) as f64));
         writer.gauges(("disk_free_bytes", "Free space on the disk of the data directory"), space(|disk| disk.free))?;
         writer.gauges(("disk_size_bytes", "Size of the disk of the data directory"), space(|disk| disk.total))?;
         writer.gauges(("log_size_bytes", "Size of the log on disk"), space(|disk| disk.log))?;
         let memory = |bytes: fn(&MemoryStatus) -> u64| {
-            self.vitals.memory.as_ref().map(|status| (Labels::new(), bytes(status) as f64))
+            self.health.memory.as_ref().map(|status| (Labels::new(), bytes(status) as f64))
         };
         writer.gauges(
             ("memory_budget_bytes", "The node's memory budget: [limits] memory"),
@@ -47,18 +47,18 @@ impl Snapshot {
             ("memory_used_bytes", "Resident memory that counts against the budget"),
             memory(|status| status.resident),
         )?;
-        let erased = self.vitals.erasure.as_ref().map(|erasure| (Labels::new(), seconds(erasure.before.0)));
+        let erased = self.health.erasure.as_ref().map(|erasure| (Labels::new(), seconds(erasure.before.0)));
         let help = "The node's files have no value of a key that was replaced before this Unix time";
         writer.gauges(("erased_before_seconds", help), erased)?;
-        let stalled = [(Labels::new(), seconds(self.vitals.stalled.0))];
+        let stalled = [(Labels::new(), seconds(self.health.stalled.0))];
         writer.gauges(("disk_stalled_seconds", "How long the disk has not responded"), stalled)
     }
 
-    pub(super) fn damage(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    pub(super) fn damage(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let rows = |value: fn(&DamageStatus) -> u64| -> Vec<Row> {
             let replicas =
                 self.groups.iter().filter_map(|(group, view)| Some((Some(group), &*view.replica.as_ref()?.damage)));
-            let parts = [(None, &self.vitals.damage)].into_iter().chain(replicas);
+            let parts = [(None, &self.health.damage)].into_iter().chain(replicas);
             parts.map(|(group, damage)| (vec![label("group", group)], value(damage) as f64)).collect()
         };
         writer.counters(("damage_found", "Files found damaged or missing"), borrowed(&rows(|damage| damage.found)))?;
@@ -75,7 +75,7 @@ impl Snapshot {
         writer.counters(("scrub_read_bytes", "Bytes that the scrubber has read"), passes(|pass| pass.bytes as f64))
     }
 
-    pub(super) fn outcomes(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    pub(super) fn outcomes(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let results =
             self.outcomes.results().into_iter().map(|(outcome, reason, count)| {
                 (vec![label("outcome", Some(outcome)), ("reason", reason)], count as f64)

@@ -14,20 +14,20 @@ use axum::{Extension, Router};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::web::Certified;
+use crate::web::HasCertificate;
 
 /// Maximum number of connections that wait to be accepted.
 pub(crate) const BACKLOG: u32 = 64;
 /// Maximum number of open connections.
-pub(crate) const CONNECTIONS: usize = 16;
+pub(crate) const MAX_CONNECTIONS: usize = 16;
 /// Timeout for collecting a page.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-const METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// A page served over HTTP.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Page {
+pub(crate) enum MonitoringPage {
     /// All metrics, as OpenMetrics text.
     Metrics,
     /// Whether the node runs and responds.
@@ -40,7 +40,7 @@ pub(crate) enum Page {
 pub(crate) type PageText = Result<String, String>;
 
 /// Requests a page.
-pub(crate) struct Scrape(pub(crate) Page, pub(crate) oneshot::Sender<PageText>);
+pub(crate) struct Scrape(pub(crate) MonitoringPage, pub(crate) oneshot::Sender<PageText>);
 
 impl actix::Message for Scrape {
     type Result = ();
@@ -50,17 +50,17 @@ impl actix::Message for Scrape {
 pub(crate) fn router(gateway: &Recipient<Scrape>, is_public: bool) -> Router {
     let route = |page| {
         let gateway = gateway.clone();
-        get(move |Extension(Certified(is_certified))| answer(gateway, page, is_public || is_certified))
+        get(move |Extension(HasCertificate(is_certified))| answer(gateway, page, is_public || is_certified))
     };
     Router::new()
-        .route("/metrics", route(Page::Metrics))
-        .route("/health", route(Page::Health))
-        .route("/ready", route(Page::Ready))
+        .route("/metrics", route(MonitoringPage::Metrics))
+        .route("/health", route(MonitoringPage::Health))
+        .route("/ready", route(MonitoringPage::Ready))
         .fallback(async || (StatusCode::NOT_FOUND, "the pages are /metrics, /health and /ready\n"))
 }
 
-async fn answer(gateway: Recipient<Scrape>, page: Page, shows_metrics: bool) -> Response {
-    if page == Page::Metrics && !shows_metrics {
+async fn answer(gateway: Recipient<Scrape>, page: MonitoringPage, shows_metrics: bool) -> Response {
+    if page == MonitoringPage::Metrics && !shows_metrics {
         let why = "metrics need HTTPS with the certificate of a user\n";
         return (StatusCode::FORBIDDEN, why).into_response();
     }
@@ -68,8 +68,8 @@ async fn answer(gateway: Recipient<Scrape>, page: Page, shows_metrics: bool) -> 
     gateway.do_send(Scrape(page, sender));
     let text = timeout(TIMEOUT, text).await.ok().and_then(Result::ok);
     match text.unwrap_or_else(|| Err("the node is shutting down, or too busy to respond\n".to_owned())) {
-        Ok(text) if page == Page::Metrics => {
-            ([(CONTENT_TYPE, HeaderValue::from_static(METRICS))], text).into_response()
+        Ok(text) if page == MonitoringPage::Metrics => {
+            ([(CONTENT_TYPE, HeaderValue::from_static(METRICS_CONTENT_TYPE))], text).into_response()
         }
         Ok(text) => text.into_response(),
         Err(text) => (StatusCode::SERVICE_UNAVAILABLE, text).into_response(),

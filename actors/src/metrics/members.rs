@@ -5,7 +5,7 @@ use std::fmt;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::Members;
 
-use super::{Labels, Snapshot, Writer, flag};
+use super::{Labels, MetricsSnapshot, MetricsWriter, flag};
 
 /// A node's kind of membership in its group.
 fn kind(members: &Members, node: NodeId) -> &'static str {
@@ -18,16 +18,16 @@ fn kind(members: &Members, node: NodeId) -> &'static str {
     }
 }
 
-impl Snapshot {
+impl MetricsSnapshot {
     /// The size of the cluster, according to this node's map.
-    pub(super) fn cluster(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    pub(super) fn cluster(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let one = |value: usize| [(Labels::new(), value as f64)];
         writer.gauges(("cluster_nodes", "Nodes in this node's cluster map"), one(self.map.present_nodes().count()))?;
         writer.gauges(("cluster_groups", "Data groups in this node's cluster map"), one(self.map.data_groups().count()))
     }
 
     /// The members of the groups that this node leads.
-    pub(super) fn members(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    pub(super) fn members(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let led = self.groups.iter().filter_map(|(group, view)| {
             let leader = view.leader.as_ref().filter(|leader| !leader.followers.is_empty())?;
             Some((group.to_string(), leader.members.as_deref()?, &leader.followers))
@@ -59,7 +59,7 @@ impl Snapshot {
     }
 
     /// The length of each witness's log on this node.
-    pub(super) fn witness(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    pub(super) fn witness(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let kept = self.groups.iter().filter_map(|(group, view)| {
             let replica = view.replica.as_ref().filter(|replica| replica.witness)?;
             Some((group.to_string(), replica.length.0.saturating_sub(replica.start.0) as f64))
@@ -87,7 +87,7 @@ mod tests {
             node: NodeId(node),
             incarnation: Incarnation::new(1, is_witness),
         };
-        let mut members = Members::first(vec![voter(1, false), voter(2, true)]);
+        let mut members = Members::initial(vec![voter(1, false), voter(2, true)]);
         members.change.add.push(NodeId(10));
         let leader = LeaderStatus {
             phase: LeaderPhase::Serving,
@@ -111,7 +111,7 @@ mod tests {
             members: Some(Box::new(members)),
         };
         let groups = [(GroupId(1), GroupView { leader: Some(leader), ..GroupView::default() })].into();
-        let text = Snapshot { groups, ..Snapshot::default() }.into_text();
+        let text = MetricsSnapshot { groups, ..MetricsSnapshot::default() }.into_text();
         for line in [
             r#"drachma_member_lag_entries{group="g1",member="n10",kind="learner"} 70"#,
             r#"drachma_members{group="g1",kind="witness"} 1"#,

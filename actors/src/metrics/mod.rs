@@ -28,15 +28,15 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::group_view::{GroupView, oldest_in_doubt};
-use crate::outcomes::Outcomes;
+use crate::outcomes::OutcomeCounters;
 use crate::performance::KindTotals;
-use crate::problems::Vitals;
+use crate::problems::NodeHealth;
 use crate::storage::SnapshotState;
 
-pub(crate) use ready::{is_cut_off, judge as readiness};
+pub(crate) use ready::{check as readiness, is_cut_off};
 
 /// The bounds of the histogram of request latencies.
-pub(crate) const BOUNDS: [Span; 15] = [
+pub(crate) const LATENCY_BOUNDS: [Span; 15] = [
     Span(100),
     Span(250),
     Span(500),
@@ -56,7 +56,7 @@ pub(crate) const BOUNDS: [Span; 15] = [
 
 /// All data for one scrape.
 #[derive(Default)]
-pub(crate) struct Snapshot {
+pub(crate) struct MetricsSnapshot {
     /// Microseconds since the node started.
     pub(crate) uptime: u64,
     /// The node's counters, with their descriptions.
@@ -73,12 +73,12 @@ pub(crate) struct Snapshot {
     pub(crate) requests: Vec<KindTotals>,
     pub(crate) groups: BTreeMap<GroupId, GroupView>,
     pub(crate) map: Arc<ClusterMap>,
-    pub(crate) vitals: Vitals,
+    pub(crate) health: NodeHealth,
     pub(crate) problems: Vec<Problem>,
-    pub(crate) outcomes: Outcomes,
+    pub(crate) outcomes: OutcomeCounters,
 }
 
-impl Snapshot {
+impl MetricsSnapshot {
     /// Formats the data as OpenMetrics text.
     pub(crate) fn into_text(self) -> String {
         let mut registry = Registry::default();
@@ -91,18 +91,18 @@ impl Snapshot {
     }
 }
 
-impl fmt::Debug for Snapshot {
+impl fmt::Debug for MetricsSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Snapshot").finish_non_exhaustive()
     }
 }
 
 /// Writes metrics.
-struct Writer<'a>(DescriptorEncoder<'a>);
+struct MetricsWriter<'a>(DescriptorEncoder<'a>);
 
 type Labels<'a> = Vec<(&'static str, &'a str)>;
 
-impl Writer<'_> {
+impl MetricsWriter<'_> {
     fn rows<T>(
         &mut self,
         (name, help): (&str, &str),
@@ -148,10 +148,10 @@ impl Writer<'_> {
     fn histograms<'a>(
         &mut self,
         descriptor: (&str, &str),
-        rows: impl IntoIterator<Item = (Labels<'a>, Times)>,
+        rows: impl IntoIterator<Item = (Labels<'a>, LatencyHistogram)>,
     ) -> fmt::Result {
         self.rows(descriptor, MetricType::Histogram, rows, |metric, (labels, times)| {
-            let Times { sum, count, buckets } = times;
+            let LatencyHistogram { sum, count, buckets } = times;
             if labels.is_empty() {
                 metric.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
             } else {
@@ -162,19 +162,19 @@ impl Writer<'_> {
 }
 
 /// Latencies in seconds: their sum, their number, and the histogram, whose last bucket is unbounded.
-struct Times {
+struct LatencyHistogram {
     sum: f64,
     count: u64,
     buckets: Vec<(f64, u64)>,
 }
 
-impl Times {
-    fn new(sum: u64, count: u64, buckets: impl Iterator<Item = (u64, u64)>) -> Times {
+impl LatencyHistogram {
+    fn new(sum: u64, count: u64, buckets: impl Iterator<Item = (u64, u64)>) -> LatencyHistogram {
         let mut buckets: Vec<(f64, u64)> = buckets.map(|(bound, count)| (seconds(bound), count)).collect();
         // The counters are not read atomically, so there may be more in the buckets.
         let within = buckets.iter().map(|(_, count)| count).sum::<u64>();
         buckets.push((f64::INFINITY, count.saturating_sub(within)));
-        Times { sum: seconds(sum), count: count.max(within), buckets }
+        LatencyHistogram { sum: seconds(sum), count: count.max(within), buckets }
     }
 }
 
@@ -182,9 +182,9 @@ fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
 
-impl Collector for Snapshot {
+impl Collector for MetricsSnapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut writer = Writer(encoder);
+        let mut writer = MetricsWriter(encoder);
         self.node(&mut writer)?;
         self.health(&mut writer)?;
         self.damage(&mut writer)?;
@@ -204,14 +204,14 @@ impl Collector for Snapshot {
     }
 }
 
-impl Snapshot {
-    fn node(&self, writer: &mut Writer<'_>) -> fmt::Result {
+impl MetricsSnapshot {
+    fn node(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let version = vec![("version", env!("CARGO_PKG_VERSION"))];
         writer.gauges(("build_info", "Always 1; the version is a label"), [(version, 1.0)])?;
         writer.gauges(("uptime_seconds", "Time since the process started"), [(Labels::new(), seconds(self.uptime))])?;
         let resident = crate::memory::resident().map(|(bytes, _)| (Labels::new(), bytes as f64));
         writer.gauges(("resident_memory_bytes", "Resident memory of the process"), resident)?;
-        let expires = self.vitals.certificate_expires.map(|left| (Labels::new(), left as f64));
+        let expires = self.health.certificate_expires.map(|left| (Labels::new(), left as f64));
         writer.gauges(("certificate_expires_seconds", "Time until a certificate in use expires"), expires)?;
         for (name, help, value) in &self.counters {
             let value = [(Labels::new(), *value as f64)];
@@ -230,9 +230,9 @@ impl Snapshot {
         writer.counters(("mailbox_handled", "Messages handled by a role"), rows(|actor| actor.handled))
     }
 
-    fn log(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    fn log(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let value = |name: &str| self.log.get(name).copied().unwrap_or_default();
-        let times = Times::new(value("log_sync_us"), value("log_syncs"), self.syncs.iter().copied());
+        let times = LatencyHistogram::new(value("log_sync_us"), value("log_syncs"), self.syncs.iter().copied());
         writer.histograms(("log_sync_seconds", "Duration of a log sync"), [(Labels::new(), times)])?;
         let spent = seconds(value("log_segment_us"));
         writer.counters(("log_segment_seconds", "Time spent on creating log segments"), [(Labels::new(), spent)])?;
@@ -252,7 +252,7 @@ impl Snapshot {
         writer.gauges(("log_queue_free_bytes", "Free bytes in the log's queue"), free)
     }
 
-    fn snapshots(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    fn snapshots(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&SnapshotState) -> f64);
         const ROWS: [Row; 5] = [
             ("snapshot_entries", "Entries covered by the last snapshot; 0 if there is none", |state| {
@@ -278,10 +278,10 @@ impl Snapshot {
         })
     }
 
-    fn requests(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    fn requests(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let times = self.requests.iter().map(|kind| {
             let buckets = kind.buckets.iter().map(|(bound, count)| (bound.0, *count));
-            (vec![("kind", kind.kind)], Times::new(kind.sum, kind.count, buckets))
+            (vec![("kind", kind.kind)], LatencyHistogram::new(kind.sum, kind.count, buckets))
         });
         let help = "Time from reading a request to its response, without refusals";
         writer.histograms(("request_seconds", help), times.collect::<Vec<_>>())?;
@@ -292,7 +292,7 @@ impl Snapshot {
     /// One value for each group that has responded.
     fn by_group<T>(
         &self,
-        writer: &mut Writer<'_>,
+        writer: &mut MetricsWriter<'_>,
         descriptor: (&str, &str),
         of: fn(&GroupView) -> Option<&T>,
         value: fn(&T) -> f64,
@@ -306,7 +306,7 @@ impl Snapshot {
         }
     }
 
-    fn leaders(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    fn leaders(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&LeaderStatus) -> f64);
         const ROWS: [Row; 7] = [
             ("leader", "1 if this node leads the group and serves requests", |leader| {
@@ -332,7 +332,7 @@ impl Snapshot {
     }
 
     /// Metrics of the clocks, at the leader of each group.
-    fn clocks(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    fn clocks(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&ClocksStatus) -> f64);
         const ROWS: [Row; 3] = [
             ("date_seconds", "The group's time, in seconds since 1970", |status| seconds(status.date.0)),
@@ -350,16 +350,16 @@ impl Snapshot {
         })
     }
 
-    fn replicas(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    fn replicas(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&ReplicaStatus) -> f64);
         const ROWS: [Row; 17] = [
             ("format_level_known", "Highest format level that this node knows", |replica| {
-                f64::from(replica.known_level)
+                f64::from(replica.supported_format)
             }),
             (
                 "format_level",
                 "Format level of the replica's data; below the known one until an upgrade is finished",
-                |replica| f64::from(replica.stored_level),
+                |replica| f64::from(replica.snapshot_format),
             ),
             ("accounts", "Accounts of the group", |replica| replica.used.accounts as f64),
             ("accounts_limit", "Maximum number of accounts of the group: [limits] accounts", |replica| {
@@ -382,7 +382,7 @@ impl Snapshot {
                 replica.history.disk_bytes as f64
             }),
             ("history_cleaning", "1 while this replica has yet to give back disk space after a move", |replica| {
-                flag(replica.history.is_cleaning)
+                flag(replica.history.is_collecting_garbage)
             }),
             ("move_rows_read_total", "Rows of the history that this replica has read for moves", |replica| {
                 replica.history.rows_read as f64
@@ -404,20 +404,20 @@ impl Snapshot {
         })
     }
 
-    fn in_doubt(&self, writer: &mut Writer<'_>) -> fmt::Result {
+    fn in_doubt(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&InDoubtPage) -> f64);
         const ROWS: [Row; 2] = [
             ("in_doubt_transactions", "Transactions in doubt", |page| page.total as f64),
             ("waiting_operations", "Operations waiting in the queues of accounts", |page| page.waiting as f64),
         ];
         ROWS.into_iter().try_for_each(|(name, help, value)| {
-            self.by_group(writer, (name, help), |view| view.pending.as_ref(), value)
+            self.by_group(writer, (name, help), |view| view.in_doubt.as_ref(), value)
         })?;
         let descriptor = ("in_doubt_oldest_seconds", "Age of the oldest transaction among the first 1,000 in doubt");
         self.by_group(
             writer,
             descriptor,
-            |view| view.pending.as_ref().map(|_| view),
+            |view| view.in_doubt.as_ref().map(|_| view),
             |view| seconds(oldest_in_doubt(view).0),
         )
     }

@@ -6,7 +6,7 @@ use std::fmt;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{MovePhase, MoveStatus, ShardStatus};
 
-use super::{Writer, seconds};
+use super::{MetricsWriter, seconds};
 use crate::group_view::GroupView;
 
 /// The name and description of a gauge, and how to get its value.
@@ -14,7 +14,7 @@ type Gauge<T> = (&'static str, &'static str, fn(&T) -> f64);
 
 /// Writes gauges with one sample for each row, whose labels have these names.
 fn write<T, const N: usize>(
-    writer: &mut Writer<'_>,
+    writer: &mut MetricsWriter<'_>,
     gauges: &[Gauge<T>],
     names: [&'static str; N],
     rows: &[([String; N], &T)],
@@ -42,10 +42,10 @@ fn name(phase: MovePhase) -> &'static str {
 }
 
 /// The shards that this node's replicas have.
-pub(super) fn shards(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>) -> fmt::Result {
+pub(super) fn shards(groups: &BTreeMap<GroupId, GroupView>, writer: &mut MetricsWriter<'_>) -> fmt::Result {
     const GAUGES: [Gauge<ShardStatus>; 4] = [
         ("shard_term", "Term of a shard in this group: one more than the number of its moves", |shard| {
-            shard.term.0 as f64
+            shard.generation.0 as f64
         }),
         ("shard_accounts", "Accounts in a shard", |shard| shard.accounts as f64),
         ("shard_key_bytes", "Bytes of keys and values in a shard", |shard| shard.key_bytes as f64),
@@ -58,7 +58,7 @@ pub(super) fn shards(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<
 }
 
 /// The moves in progress from the groups that this node leads.
-pub(super) fn moves(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>) -> fmt::Result {
+pub(super) fn moves(groups: &BTreeMap<GroupId, GroupView>, writer: &mut MetricsWriter<'_>) -> fmt::Result {
     const GAUGES: [Gauge<MoveStatus>; 5] = [
         ("move_copied_bytes", "Bytes that the target of a move has acknowledged", |status| status.bytes as f64),
         ("move_bytes_per_second", "Rate of copying in the current or last round", |status| {
@@ -72,7 +72,8 @@ pub(super) fn moves(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'
     for (group, view) in groups {
         let shards = view.moves.iter().map(|status| (status.shard.to_string(), status));
         // Several moves of accounts may have the same source and target.
-        let accounts = view.orders.iter().map(|status| (format!("accounts-{:x}", status.order), &status.progress));
+        let accounts =
+            view.account_moves.iter().map(|status| (format!("accounts-{:x}", status.order), &status.progress));
         let open = shards
             .chain(accounts)
             .filter(|(_, status)| !matches!(status.phase, MovePhase::Done | MovePhase::Cancelled));
@@ -88,17 +89,17 @@ pub(super) fn moves(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::{ShardId, Term};
+    use drachma_protocol::ids::{ShardGeneration, ShardId};
     use drachma_protocol::message::operator::AccountMoveStatus;
 
     use super::*;
-    use crate::metrics::Snapshot;
+    use crate::metrics::MetricsSnapshot;
 
     #[test]
     fn moves_in_progress_have_their_phase_and_rate() {
         let status = |shard, phase| MoveStatus {
             shard: ShardId(shard),
-            term: Term(1),
+            generation: ShardGeneration(1),
             target: GroupId(2),
             phase,
             bytes: 0,
@@ -112,14 +113,14 @@ mod tests {
         };
         let view = GroupView {
             moves: vec![status(3, MovePhase::DatesDiffer), status(4, MovePhase::Done)],
-            orders: vec![AccountMoveStatus {
+            account_moves: vec![AccountMoveStatus {
                 order: 0xab,
                 accounts: 7,
                 progress: status(ShardId::NONE.0, MovePhase::Frozen),
             }],
             ..GroupView::default()
         };
-        let text = Snapshot { groups: [(GroupId(1), view)].into(), ..Snapshot::default() }.into_text();
+        let text = MetricsSnapshot { groups: [(GroupId(1), view)].into(), ..MetricsSnapshot::default() }.into_text();
         assert!(
             text.contains(r#"drachma_move_phase{group="g1",shard="s3",target="g2",phase="dates_differ"} 1"#),
             "{text}"

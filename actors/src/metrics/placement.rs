@@ -5,37 +5,37 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::message::load::{DeadNode, GroupFigures, Outlook};
+use drachma_protocol::message::load::{DeadNode, GroupLoadStatus, PlacementStatus};
 use drachma_protocol::message::placer::{EventSummary, EventsPage, PlacementPage};
 use drachma_protocol::placement::event::EventState;
-use drachma_protocol::placement::policy::{Setting, Unit};
+use drachma_protocol::placement::policy::{Setting, SettingUnit};
 
 use super::health::{Row, borrowed, label};
-use super::{Writer, flag, seconds};
+use super::{MetricsWriter, flag, seconds};
 use crate::group_view::GroupView;
 
-fn write(writer: &mut Writer<'_>, descriptor: (&str, &str), rows: impl IntoIterator<Item = Row>) -> fmt::Result {
+fn write(writer: &mut MetricsWriter<'_>, descriptor: (&str, &str), rows: impl IntoIterator<Item = Row>) -> fmt::Result {
     writer.gauges(descriptor, borrowed(&rows.into_iter().collect::<Vec<_>>()))
 }
 
-pub(super) fn all(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>) -> fmt::Result {
+pub(super) fn all(groups: &BTreeMap<GroupId, GroupView>, writer: &mut MetricsWriter<'_>) -> fmt::Result {
     let page = groups.values().find_map(|view| view.placement.as_deref());
     let newest = page.map(|page| (Vec::new(), page.newest as f64));
     write(writer, ("configuration", "Number of the newest configuration"), newest)?;
     let mode = |page: &PlacementPage| {
         let word = |setting: Setting| match setting.unit() {
-            Unit::Choice(words) => label(setting.name(), words.get(page.policy.get(setting) as usize)),
-            Unit::Duration(..) | Unit::Percent(..) => (setting.name(), None),
+            SettingUnit::Choice(words) => label(setting.name(), words.get(page.policy.get(setting) as usize)),
+            SettingUnit::Duration(..) | SettingUnit::Percent(..) => (setting.name(), None),
         };
         (vec![word(Setting::Balance), word(Setting::Repair)], 1.0)
     };
     write(writer, ("placement_mode", "Always 1; the settings balance and repair are labels"), page.map(mode))?;
-    outlook(page.map(|page| &page.outlook), writer)?;
+    placement_status(page.map(|page| &page.status), writer)?;
     events(groups.values().find_map(|view| view.events.as_ref()), writer)
 }
 
-fn outlook(placement: Option<&Outlook>, writer: &mut Writer<'_>) -> fmt::Result {
-    type Gauge = (&'static str, &'static str, fn(&GroupFigures, &Outlook) -> f64);
+fn placement_status(placement: Option<&PlacementStatus>, writer: &mut MetricsWriter<'_>) -> fmt::Result {
+    type Gauge = (&'static str, &'static str, fn(&GroupLoadStatus, &PlacementStatus) -> f64);
     const GAUGES: [Gauge; 4] = [
         ("group_busy_ratio", "Share of the time that the leader's thread works", |group, _| {
             f64::from(group.busy) / 100.0
@@ -57,7 +57,7 @@ fn outlook(placement: Option<&Outlook>, writer: &mut Writer<'_>) -> fmt::Result 
             groups.map(|(figures, all)| (vec![label("group", Some(figures.group))], value(figures, all))),
         )?;
     }
-    let plain = |value: fn(&Outlook) -> f64| placement.map(|placement| (Vec::new(), value(placement)));
+    let plain = |value: fn(&PlacementStatus) -> f64| placement.map(|placement| (Vec::new(), value(placement)));
     write(writer, ("balance_advice", "1 while the placer has advice"), plain(|status| flag(status.advice.is_some())))?;
     write(writer, ("spare_nodes", "Spares that are up and in no group"), plain(|status| status.spares.len() as f64))?;
     let row = |member: &DeadNode| {
@@ -73,7 +73,7 @@ fn outlook(placement: Option<&Outlook>, writer: &mut Writer<'_>) -> fmt::Result 
     write(writer, ("zone_majority", "1 for each group with a majority in one zone"), crowded)
 }
 
-fn events(page: Option<&EventsPage>, writer: &mut Writer<'_>) -> fmt::Result {
+fn events(page: Option<&EventsPage>, writer: &mut MetricsWriter<'_>) -> fmt::Result {
     use EventState::{Cancelling, Paused, Running, Waiting};
     let open = || page.into_iter().flat_map(|page| &page.events);
     let states = page.iter().flat_map(|_| [Waiting, Running, Paused, Cancelling]);

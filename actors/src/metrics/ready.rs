@@ -6,10 +6,10 @@ use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::health::{Impact, Problem};
 use drachma_protocol::message::operator::LeaderPhase;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
-use drachma_protocol::placement::keeper::neighbours;
+use drachma_protocol::placement::map_sync::neighbours;
 use drachma_protocol::quorum::Quorum;
 
-use crate::group_view::{GroupView, LAG};
+use crate::group_view::{GroupView, MAX_READY_LAG};
 
 /// Whether the node can serve clients: all data replicas that `map` gives it are ready, and no problem takes one out of
 /// service. A node without replicas is ready while it reaches another node: it serves the map, and must not hold up a
@@ -17,7 +17,7 @@ use crate::group_view::{GroupView, LAG};
 ///
 /// # Errors
 /// The reasons, one per line.
-pub(crate) fn judge(
+pub(crate) fn check(
     node: NodeId,
     map: &ClusterMap,
     views: &BTreeMap<GroupId, GroupView>,
@@ -81,7 +81,7 @@ fn reason(view: &GroupView) -> Option<String> {
         (LeaderPhase::Following, Some(_), Some(Slot(announced))) => {
             let reached = if replica.witness { replica.length } else { replica.applied };
             let behind = announced.saturating_sub(reached.0);
-            (behind > LAG).then(|| format!("is {behind} entries behind its leader"))
+            (behind > MAX_READY_LAG).then(|| format!("is {behind} entries behind its leader"))
         }
         _ => Some("has no leader".to_owned()),
     }
@@ -100,12 +100,12 @@ mod tests {
 
     #[test]
     fn witnesses_read_only_members_learners_and_nodes_without_groups_are_ready() {
-        assert_eq!(judged(|_, replica| (replica.witness, replica.applied) = (true, Slot(0))), Ok(()));
-        assert!(judged(|_, replica| (replica.witness, replica.length) = (true, Slot(0))).is_err());
-        assert_eq!(judged(|_, replica| (replica.foreign, replica.read_only) = (true, true)), Ok(()));
+        assert_eq!(readiness_after(|_, replica| (replica.witness, replica.applied) = (true, Slot(0))), Ok(()));
+        assert!(readiness_after(|_, replica| (replica.witness, replica.length) = (true, Slot(0))).is_err());
+        assert_eq!(readiness_after(|_, replica| (replica.foreign, replica.read_only) = (true, true)), Ok(()));
         let mut map = map();
         map.groups[0].joining.push(NodeId(3));
-        assert_eq!([3, 4].map(|node| judge(NodeId(node), &map, &BTreeMap::new(), &[])), [Ok(()), Ok(())]);
+        assert_eq!([3, 4].map(|node| check(NodeId(node), &map, &BTreeMap::new(), &[])), [Ok(()), Ok(())]);
     }
 
     #[test]
@@ -114,21 +114,21 @@ mod tests {
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
         let map = map().with_placement_group();
         let node = map.placement_group().unwrap().voters[0];
-        assert_eq!(judge(node, &map, &BTreeMap::from([(GroupId(1), view)]), &[]), Ok(()));
+        assert_eq!(check(node, &map, &BTreeMap::from([(GroupId(1), view)]), &[]), Ok(()));
     }
 
-    fn judged(change: impl Fn(&mut LeaderStatus, &mut ReplicaStatus)) -> Result<(), String> {
+    fn readiness_after(change: impl Fn(&mut LeaderStatus, &mut ReplicaStatus)) -> Result<(), String> {
         let (mut leader, mut replica) = follower();
         change(&mut leader, &mut replica);
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
-        judge(NodeId(1), &map(), &BTreeMap::from([(GroupId(1), view)]), &[])
+        check(NodeId(1), &map(), &BTreeMap::from([(GroupId(1), view)]), &[])
     }
 
     #[test]
     fn a_replica_that_follows_closely_or_leads_is_ready() {
-        assert_eq!(judged(|_, _| {}), Ok(()));
+        assert_eq!(readiness_after(|_, _| {}), Ok(()));
         assert_eq!(
-            judged(|leader, replica| {
+            readiness_after(|leader, replica| {
                 leader.phase = LeaderPhase::Serving;
                 replica.announced = None;
             }),
@@ -150,7 +150,7 @@ mod tests {
         let (leader, replica) = follower();
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
         let views = BTreeMap::from([(GroupId(1), view)]);
-        let readiness = |node, problems: &[Problem]| judge(NodeId(node), &map(), &views, problems);
+        let readiness = |node, problems: &[Problem]| check(NodeId(node), &map(), &views, problems);
         assert_eq!(readiness(1, &[problem(Impact::Warning, None, None)]), Ok(()));
         assert_eq!(readiness(1, &[problem(Impact::Replica, None, None)]), Err("not ready: broken\n".to_owned()));
         assert_eq!(
@@ -186,19 +186,19 @@ mod tests {
     #[test]
     fn what_is_missing_is_named_with_the_group() {
         let unready = |what: &str| Err(format!("not ready: g1 {what}\n"));
-        assert_eq!(judged(|leader, _| leader.leader = None), unready("has no leader"));
-        assert_eq!(judged(|leader, _| leader.phase = LeaderPhase::Leading), unready("has no leader"));
+        assert_eq!(readiness_after(|leader, _| leader.leader = None), unready("has no leader"));
+        assert_eq!(readiness_after(|leader, _| leader.phase = LeaderPhase::Leading), unready("has no leader"));
         assert_eq!(
-            judged(|_, replica| replica.announced = None),
+            readiness_after(|_, replica| replica.announced = None),
             unready("has no leader"),
             "not heard since the start"
         );
-        let behind = judged(|_, replica| replica.announced = Some(Slot(9_000)));
+        let behind = readiness_after(|_, replica| replica.announced = Some(Slot(9_000)));
         assert_eq!(behind, unready("is 4000 entries behind its leader"));
         assert!(
-            judged(|_, replica| replica.foreign = true).is_err()
-                && judged(|_, replica| replica.maybe_truncated = true).is_err()
+            readiness_after(|_, replica| replica.foreign = true).is_err()
+                && readiness_after(|_, replica| replica.maybe_truncated = true).is_err()
         );
-        assert_eq!(judge(NodeId(1), &map(), &BTreeMap::new(), &[]), unready("does not respond"));
+        assert_eq!(check(NodeId(1), &map(), &BTreeMap::new(), &[]), unready("does not respond"));
     }
 }

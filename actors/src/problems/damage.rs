@@ -8,18 +8,18 @@ use drachma_protocol::message::operator::ReplicaStatus;
 use drachma_protocol::scrub::DiskHealth;
 use drachma_protocol::time::{Span, Time};
 
-use super::find::Finding;
+use super::find::DetectedProblem;
 use super::kinds;
 use crate::group_view::GroupView;
 
 /// A replica with a hole is out of service if it has applied nothing for this long, although it has chosen entries.
-const STUCK: Span = Span::from_millis(1_000);
+const STUCK_AFTER: Span = Span::from_millis(1_000);
 /// The number of holes that a problem's text names.
-const NAMED: usize = 4;
+const MAX_NAMED_HOLES: usize = 4;
 
 /// The history from which a disk's problems are derived, together with its present damage.
 #[derive(Debug, Default)]
-pub(super) struct Damage {
+pub(super) struct DamageTracker {
     pub(super) health: DiskHealth,
     /// Whether a file was found damaged since this was last cleared.
     pub(super) is_new: bool,
@@ -27,20 +27,20 @@ pub(super) struct Damage {
     waiting: BTreeMap<GroupId, (Slot, Time)>,
 }
 
-impl Damage {
+impl DamageTracker {
     /// The findings for the node's `own` files, and for its replicas.
     pub(super) fn check(
         &mut self,
         now: Time,
         own: &DamageStatus,
         views: &BTreeMap<GroupId, GroupView>,
-    ) -> Vec<Finding> {
+    ) -> Vec<DetectedProblem> {
         let mut found = Vec::new();
-        let mut add = |group, kind, text| found.push(Finding { kind, group, peer: None, text });
+        let mut add = |group, kind, text| found.push(DetectedProblem { kind, group, peer: None, text });
         self.is_new |= self.health.note(now, GroupId::NONE, own);
         let mut is_open = own.open > 0;
         if is_open {
-            add(None, &kinds::DISK_DAMAGED, format!("damaged, being repaired: {}", name(own, |_| true)));
+            add(None, &kinds::DISK_DAMAGED, format!("damaged, being repaired: {}", describe_holes(own, |_| true)));
         }
         for (group, replica) in views.iter().filter_map(|(group, view)| Some((*group, view.replica.as_ref()?))) {
             let damage = &*replica.damage;
@@ -65,7 +65,10 @@ impl Damage {
                 add(
                     Some(group),
                     kind,
-                    format!("no replica has a good copy of {}{effect}{log}", name(damage, |hole| hole.is_lost)),
+                    format!(
+                        "no replica has a good copy of {}{effect}{log}",
+                        describe_holes(damage, |hole| hole.is_lost)
+                    ),
                 );
             }
             let kind = if is_stopped { &kinds::DISK_DAMAGED_STOPS } else { &kinds::DISK_DAMAGED };
@@ -73,7 +76,7 @@ impl Damage {
                 add(
                     Some(group),
                     kind,
-                    format!("damaged, being repaired: {}{effect}", name(damage, |hole| !hole.is_lost)),
+                    format!("damaged, being repaired: {}{effect}", describe_holes(damage, |hole| !hole.is_lost)),
                 );
             } else if damage.holes.is_empty() && replica.is_restoring {
                 add(Some(group), kind, "no state to serve from; fetching it from the other replicas".to_owned());
@@ -94,13 +97,13 @@ impl Damage {
             return false;
         }
         let (_, since) = *self.waiting.entry(group).or_insert(before.unwrap_or((replica.applied, now)));
-        now.since(since) >= STUCK
+        now.since(since) >= STUCK_AFTER
     }
 }
 
 /// Names the first of some holes.
-fn name(damage: &DamageStatus, is_wanted: fn(&Hole) -> bool) -> String {
+fn describe_holes(damage: &DamageStatus, is_wanted: fn(&Hole) -> bool) -> String {
     let mut holes = damage.holes.iter().filter(|hole| is_wanted(hole));
-    let named = holes.by_ref().take(NAMED).map(Hole::to_string).collect::<Vec<_>>().join(", ");
+    let named = holes.by_ref().take(MAX_NAMED_HOLES).map(Hole::to_string).collect::<Vec<_>>().join(", ");
     if holes.next().is_some() { format!("{named}, and more") } else { named }
 }

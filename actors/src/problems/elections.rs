@@ -9,20 +9,20 @@ use super::RECENT;
 use crate::group_view::has_leader;
 
 /// The number of failed elections in a row that is reported. A failover takes one election, or two after a tie.
-const FAILED: u64 = 3;
+const FAILED_ELECTIONS_THRESHOLD: u64 = 3;
 /// The number of failovers within [`RECENT`] that is reported.
-const FAILOVERS: usize = 5;
+const FAILOVERS_THRESHOLD: usize = 5;
 
 /// The elections that a node has started in one group.
 #[derive(Debug, Default)]
-pub(super) struct Elections {
+pub(super) struct ElectionTracker {
     // Their number when the node last had a leader.
     before: u64,
     // The times at which the group regained a leader after such elections.
     failovers: VecDeque<Time>,
 }
 
-impl Elections {
+impl ElectionTracker {
     /// Takes in the present status; returns the problem's text, if there is one. An outage counts as one failover once
     /// it has ended, however many elections failed during it.
     pub(super) fn check(&mut self, now: Time, status: &LeaderStatus) -> Option<String> {
@@ -33,10 +33,10 @@ impl Elections {
         // The last one may still succeed.
         let failed = status.elections.saturating_sub(self.before + 1);
         let failovers = self.failovers.len();
-        if failed >= FAILED {
+        if failed >= FAILED_ELECTIONS_THRESHOLD {
             return Some(format!("{failed} elections in a row have failed"));
         }
-        (failovers >= FAILOVERS)
+        (failovers >= FAILOVERS_THRESHOLD)
             .then(|| format!("has started an election after losing the leader {failovers} times in two minutes"))
     }
 }

@@ -8,7 +8,7 @@ use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::erasure::ErasureStatus;
 use drachma_protocol::message::load::DeadNode;
-use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, is_near};
+use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, is_near_limit};
 use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
 use drachma_protocol::model::UserName;
 use drachma_protocol::placement::access::AccessLag;
@@ -19,11 +19,11 @@ use drachma_protocol::time::{Span, Timestamp};
 
 use super::kinds::{self, ProblemKind};
 use crate::disk;
-use crate::group_view::{GroupView, LAG, has_leader, oldest_in_doubt};
-use crate::storage::Space;
+use crate::group_view::{GroupView, MAX_READY_LAG, has_leader, oldest_in_doubt};
+use crate::storage::DiskSpace;
 
 /// A disk that has completed nothing for this long is stalled.
-const STALL: Span = Span::from_millis(2_000);
+const STALLED_AFTER: Span = Span::from_millis(2_000);
 /// A transaction is normally in doubt for milliseconds, and during an election for less than a second.
 const LONG_IN_DOUBT: Span = Span::from_millis(10_000);
 /// Clocks that deviate further from their group's date are reported, in microseconds.
@@ -31,8 +31,8 @@ const CLOCK_ERROR: u64 = 1_000_000;
 
 /// The state of a node, apart from its groups.
 #[derive(Debug, Default)]
-pub(crate) struct Vitals {
-    pub(crate) space: Option<Space>,
+pub(crate) struct NodeHealth {
+    pub(crate) space: Option<DiskSpace>,
     pub(crate) memory: Option<MemoryStatus>,
     /// The settings from which its groups' limits are derived.
     pub(crate) settings: MemorySettings,
@@ -70,7 +70,7 @@ pub(crate) struct Vitals {
 
 /// A problem that exists at this moment.
 #[derive(Debug)]
-pub(super) struct Finding {
+pub(super) struct DetectedProblem {
     pub(super) kind: &'static ProblemKind,
     pub(super) group: Option<GroupId>,
     pub(super) peer: Option<NodeId>,
@@ -80,12 +80,12 @@ pub(super) struct Finding {
 /// Collects the findings for the node, or for one of its groups.
 struct Findings {
     group: Option<GroupId>,
-    all: Vec<Finding>,
+    all: Vec<DetectedProblem>,
 }
 
 impl Findings {
     fn add(&mut self, kind: &'static ProblemKind, text: impl Into<String>) {
-        self.all.push(Finding { kind, group: self.group, peer: None, text: text.into() });
+        self.all.push(DetectedProblem { kind, group: self.group, peer: None, text: text.into() });
     }
 
     fn add_if(&mut self, exists: bool, kind: &'static ProblemKind, text: &str) {
@@ -95,7 +95,7 @@ impl Findings {
     }
 
     fn add_for(&mut self, peer: NodeId, kind: &'static ProblemKind, text: String) {
-        self.all.push(Finding { kind, group: self.group, peer: Some(peer), text });
+        self.all.push(DetectedProblem { kind, group: self.group, peer: Some(peer), text });
     }
 }
 
@@ -103,18 +103,18 @@ impl Findings {
 pub(super) fn all(
     node: NodeId,
     map: &ClusterMap,
-    health: &Vitals,
+    health: &NodeHealth,
     views: &BTreeMap<GroupId, GroupView>,
-) -> Vec<Finding> {
+) -> Vec<DetectedProblem> {
     let mut found = Findings { group: None, all: Vec::new() };
-    of_node(health, &mut found);
-    of_placement(node, map, health, views, &mut found);
+    check_node(health, &mut found);
+    check_placement(node, map, health, views, &mut found);
     let silent = GroupView::default();
     let capacity = health.settings.capacity(sharing_groups(map, Some(node)));
     for fact in map.open_groups().filter(|fact| fact.nodes().any(|member| member == node)) {
         found.group = Some(fact.group);
         let view = views.get(&fact.group).unwrap_or(&silent);
-        of_group(node, fact, view, &mut found);
+        check_group(node, fact, view, &mut found);
         if let (Some(_), Some(replica)) = (&view.leader, &view.replica) {
             let may_lead = fact.is_data() && fact.voters.contains(&node) && !fact.witnesses.contains(&node);
             let own = if may_lead { capacity } else { Capacity::ZERO };
@@ -122,19 +122,19 @@ pub(super) fn all(
                 found.add(&kinds::NEAR_LIMIT, text);
             }
         }
-        of_placer(view, &mut found);
+        check_placer(view, &mut found);
         if view.leader.as_ref().is_some_and(|leader| leader.phase == LeaderPhase::Serving) {
-            of_zones(map, fact, &mut found);
+            check_zones(map, fact, &mut found);
         }
     }
     found.all
 }
 
-fn of_node(health: &Vitals, found: &mut Findings) {
-    if health.stalled >= STALL {
+fn check_node(health: &NodeHealth, found: &mut Findings) {
+    if health.stalled >= STALLED_AFTER {
         found.add(&kinds::DISK_STALLED, format!("the disk has not responded for {} s", health.stalled.0 / 1_000_000));
     }
-    if let Some(Space { free, total, reserve, .. }) = health.space.filter(|space| disk::is_low(*space)) {
+    if let Some(DiskSpace { free, total, reserve, .. }) = health.space.filter(|space| disk::is_low(*space)) {
         if (FreeSpace { free, reserve }).pressure().is_full() {
             let text = format!("the disk has {} MiB free, and needs {}", free >> 20, reserve.div_ceil(1 << 20));
             found.add(&kinds::DISK_FULL, format!("its groups may refuse writes: {text}"));
@@ -142,7 +142,7 @@ fn of_node(health: &Vitals, found: &mut Findings) {
         found.add(&kinds::DISK_LOW, format!("disk nearly full: {} of {} MiB free", free >> 20, total >> 20));
     }
     if let Some(memory) = &health.memory {
-        of_memory(memory, found);
+        check_memory(memory, found);
     }
 
     for (peer, _) in health.links.iter().filter(|(_, is_up)| !is_up) {
@@ -152,7 +152,7 @@ fn of_node(health: &Vitals, found: &mut Findings) {
     let has_expired = health.certificate_expires == Some(0);
     found.add_if(has_expired, &kinds::CERTIFICATE_EXPIRED, "new connections fail: the certificate has expired");
     if let Some(left) = health.certificate_due.filter(|_| !has_expired) {
-        found.add(&kinds::CERTIFICATE_DUE, format!("a certificate {}", drachma_tls::expiry(left)));
+        found.add(&kinds::CERTIFICATE_DUE, format!("a certificate {}", drachma_tls::expiry_warning(left)));
     }
     found.add_if(health.has_lost_lines, &kinds::LOG_LINES_LOST, "log lines are lost");
     found.add_if(health.reload_fails, &kinds::RELOAD_FAILED, "cannot reload access.toml or the certificate");
@@ -196,10 +196,10 @@ fn of_node(health: &Vitals, found: &mut Findings) {
 
 /// Reports if the placement service is down. Its voters know that; other nodes decide by their links, in case all
 /// voters are down.
-fn of_placement(
+fn check_placement(
     node: NodeId,
     map: &ClusterMap,
-    health: &Vitals,
+    health: &NodeHealth,
     views: &BTreeMap<GroupId, GroupView>,
     found: &mut Findings,
 ) {
@@ -218,7 +218,7 @@ fn of_placement(
     found.add_if(is_down, &kinds::PLACEMENT_DOWN, "the placement group has no leader; requests are not affected");
 }
 
-fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findings) {
+fn check_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findings) {
     let (Some(leader), Some(replica)) = (&view.leader, &view.replica) else {
         return found.add(&kinds::GROUP_HANGS, "the group's thread does not respond");
     };
@@ -228,9 +228,9 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
     if !sources.is_empty() {
         let text = format!("stopped: the group went back in time, and lacks writes known to {}", list(&sources));
         found.add(&kinds::WRITES_LOST, text);
-    } else if fact.level > replica.known_level {
-        let version = fact.level;
-        let known = replica.known_level;
+    } else if fact.format_version > replica.supported_format {
+        let version = fact.format_version;
+        let known = replica.supported_format;
         found.add(
             &kinds::LEVEL_UNKNOWN,
             format!("the group has format level {version}, this version only knows {known}; not voting"),
@@ -264,16 +264,16 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
         found.add(&kinds::WRONG_CLOCK, text);
     }
     if leader.phase == LeaderPhase::Serving {
-        of_leader(fact, leader, view, found);
+        check_leader(fact, leader, view, found);
     }
 }
 
-fn of_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &mut Findings) {
+fn check_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &mut Findings) {
     for follower in leader.followers.iter().filter(|follower| !fact.retired.contains(&follower.node)) {
         let peer = follower.node;
         if !follower.is_heard {
             found.add_for(peer, &kinds::MEMBER_DOWN, format!("{peer} does not respond"));
-        } else if follower.votes && follower.lag > LAG {
+        } else if follower.votes && follower.lag > MAX_READY_LAG {
             found.add_for(peer, &kinds::MEMBER_LAGS, format!("{peer} is {} entries behind", follower.lag));
         }
     }
@@ -283,19 +283,19 @@ fn of_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &
     }
     let is_stuck = |phase| matches!(phase, MovePhase::Waiting | MovePhase::DatesDiffer | MovePhase::Committed);
     let shards = view.moves.iter().filter(|status| is_stuck(status.phase)).map(|status| status.shard.to_string());
-    let orders = view.orders.iter().filter(|order| is_stuck(order.progress.phase));
+    let orders = view.account_moves.iter().filter(|order| is_stuck(order.progress.phase));
     let stuck: Vec<_> =
         shards.chain(orders.map(|order| format!("{} accounts to {}", order.accounts, order.progress.target))).collect();
     found.add_if(!stuck.is_empty(), &kinds::MOVE_STUCK, &format!("the move of {} cannot continue", list(&stuck)));
 }
 
-fn of_memory(memory: &MemoryStatus, found: &mut Findings) {
+fn check_memory(memory: &MemoryStatus, found: &mut Findings) {
     let used = memory.resident >> 20;
     let budget = memory.budget >> 20;
     if memory.is_full {
         found.add(&kinds::MEMORY_FULL, format!("its groups may refuse writes: {used} of {budget} MiB of memory used"));
     }
-    if is_near(memory.resident, memory.budget) {
+    if is_near_limit(memory.resident, memory.budget) {
         found.add(&kinds::MEMORY_LOW, format!("memory nearly full: {used} of {budget} MiB used"));
     } else if memory.budget < MemorySettings::RECOMMENDED {
         let least = MemorySettings::RECOMMENDED >> 20;
@@ -303,8 +303,8 @@ fn of_memory(memory: &MemoryStatus, found: &mut Findings) {
     }
 }
 
-fn of_placer(view: &GroupView, found: &mut Findings) {
-    let dead = view.placement.iter().flat_map(|page| &page.outlook.dead).filter_map(DeadNode::complaint);
+fn check_placer(view: &GroupView, found: &mut Findings) {
+    let dead = view.placement.iter().flat_map(|page| &page.status.dead).filter_map(DeadNode::dead_node_message);
     let dead = dead.collect::<Vec<_>>().join("; ");
     found.add_if(!dead.is_empty(), &kinds::NODE_DEAD, &dead);
     if let Some(event) = view.events.iter().flat_map(|page| &page.events).find(|event| event.is_stuck()) {
@@ -313,7 +313,7 @@ fn of_placer(view: &GroupView, found: &mut Findings) {
 }
 
 /// Reports a majority in one zone, unless there are fewer than three zones, where that is unavoidable.
-fn of_zones(map: &ClusterMap, fact: &GroupFact, found: &mut Findings) {
+fn check_zones(map: &ClusterMap, fact: &GroupFact, found: &mut Findings) {
     let zones = || map.present_nodes().filter_map(|node| node.zone.as_deref()).collect::<BTreeSet<_>>().len();
     if let Some(zone) = map.majority_zone(&fact.voters).filter(|_| zones() >= 3) {
         found.add(&kinds::ZONE_MAJORITY, format!("a majority of the voters is in zone {zone}"));
@@ -345,7 +345,7 @@ fn near_limits(replica: &ReplicaStatus, own: Capacity) -> Option<String> {
     ];
     let text = |(name, used, maximum, own): (&str, u64, u64, u64)| {
         let limits = [(maximum, ""), (own.min(maximum), " once this node restarts or leads")];
-        let (limit, when) = limits.into_iter().find(|(limit, _)| *limit > 0 && is_near(used, *limit))?;
+        let (limit, when) = limits.into_iter().find(|(limit, _)| *limit > 0 && is_near_limit(used, *limit))?;
         Some(format!("{}% of [limits] {name}{when}", u128::from(used) * 100 / u128::from(limit)))
     };
     let texts: Vec<String> = parts.into_iter().filter_map(text).collect();

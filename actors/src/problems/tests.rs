@@ -2,26 +2,26 @@
 
 use drachma_protocol::message::damage::Hole;
 use drachma_protocol::message::erasure::ErasureStatus;
-use drachma_protocol::message::load::{DeadNode, GroupFigures, Outlook};
+use drachma_protocol::message::load::{DeadNode, GroupLoadStatus, PlacementStatus};
 use drachma_protocol::message::members::FollowerStatus;
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
 use drachma_protocol::message::placer::{EventSummary, EventsPage, PlacementPage};
-use drachma_protocol::placement::event::{Author, EventKind, EventState};
+use drachma_protocol::placement::event::{ClusterEventKind, EventAuthor, EventState};
 use drachma_protocol::time::Date;
 
 use super::*;
-use crate::storage::Space;
+use crate::storage::DiskSpace;
 use crate::testing::{follower, map};
 
 const SECOND: u64 = 1_000_000;
 
 /// The problems of n1, a voter of g1, after it has been in one state for some seconds.
-fn after(seconds: u64, change: impl Fn(&mut Vitals, &mut LeaderStatus, &mut ReplicaStatus)) -> Problems {
-    let mut health = Vitals::default();
+fn after(seconds: u64, change: impl Fn(&mut NodeHealth, &mut LeaderStatus, &mut ReplicaStatus)) -> ProblemTracker {
+    let mut health = NodeHealth::default();
     let (mut leader, mut replica) = follower();
     change(&mut health, &mut leader, &mut replica);
     let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
-    let mut problems = Problems::default();
+    let mut problems = ProblemTracker::default();
     let views = [(GroupId(1), view)].into();
     let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
     for second in 0..=seconds {
@@ -47,13 +47,13 @@ fn add_claim(replica: &mut ReplicaStatus, is_confirmed: bool) {
 
 #[test]
 fn each_fault_is_one_problem() {
-    let found = |change: fn(&mut Vitals, &mut LeaderStatus, &mut ReplicaStatus)| names(after(60, change).lasting());
+    let found = |change: fn(&mut NodeHealth, &mut LeaderStatus, &mut ReplicaStatus)| names(after(60, change).lasting());
     assert_eq!(found(|_, _, _| {}), "");
     assert_eq!(found(|vitals, _, _| vitals.stalled = Span(SECOND)), "");
     assert_eq!(found(|vitals, _, _| vitals.stalled = Span(2 * SECOND)), "disk_stalled");
-    const LOW: Space = Space { log: 1, free: 6, total: 24, reserve: 8 };
+    const LOW: DiskSpace = DiskSpace { log: 1, free: 6, total: 24, reserve: 8 };
     assert_eq!(found(|vitals, _, _| vitals.space = Some(LOW)), "disk_low");
-    assert_eq!(found(|vitals, _, _| vitals.space = Some(Space { free: 5, ..LOW })), "disk_full disk_low");
+    assert_eq!(found(|vitals, _, _| vitals.space = Some(DiskSpace { free: 5, ..LOW })), "disk_full disk_low");
     assert_eq!(found(|vitals, _, _| vitals.links = vec![(NodeId(2), false), (NodeId(3), true)]), "link_down");
     assert_eq!(found(|vitals, _, _| vitals.certificate_expires = Some(0)), "certificate_expired");
     assert_eq!(found(|vitals, _, _| vitals.certificate_due = Some(5)), "certificate_due");
@@ -76,7 +76,7 @@ fn each_fault_is_one_problem() {
         found(|_, leader, replica| (leader.leader, replica.quarantined) = (None, Some(replica.applied))),
         "quarantined"
     );
-    assert_eq!(found(|_, leader, replica| (leader.leader, replica.known_level) = (None, 0)), "level_unknown");
+    assert_eq!(found(|_, leader, replica| (leader.leader, replica.supported_format) = (None, 0)), "level_unknown");
     assert_eq!(found(|_, _, replica| replica.foreign = true), "not_admitted");
     assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "log_tail_lost");
     assert_eq!(found(|_, _, replica| (replica.used.accounts, replica.capacity.accounts) = (8, 10)), "near_limit");
@@ -91,16 +91,16 @@ fn each_fault_is_one_problem() {
 #[test]
 fn a_node_warns_before_it_would_lower_a_limit_to_what_its_group_has() {
     let found = |mebibytes: u64, groups: &[u16]| {
-        let mut health = Vitals::default();
+        let mut health = NodeHealth::default();
         let (leader, mut replica) = follower();
         health.settings.budget = Some(mebibytes << 20);
         replica.used.accounts = 300_000;
         replica.capacity.accounts = 403_229;
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
-        let mut problems = Problems::default();
+        let mut problems = ProblemTracker::default();
         let views = [(GroupId(1), view)].into();
         let mut map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), groups);
-        map.groups[0].level = 2;
+        map.groups[0].format_version = 2;
         problems.update(Time(0), (NodeId(1), &map), &health, &views);
         problems
             .current()
@@ -153,9 +153,9 @@ fn repaired_damage_is_a_warning_for_a_day() {
         health.damage.add(Hole::covered("map"));
     });
     assert!(problems.take_new_damage() && !problems.take_new_damage());
-    let mut health = Vitals::default();
+    let mut health = NodeHealth::default();
     health.damage.found = 1;
-    let are_past = |problems: &Problems| {
+    let are_past = |problems: &ProblemTracker| {
         problems
             .lasting()
             .iter()
@@ -184,8 +184,8 @@ fn a_placement_group_without_a_leader_is_a_problem_of_its_own_kind() {
             GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() }
         };
         let views = [(GroupId(1), view(true)), (placement.group, view(has_leader))].into();
-        let mut problems = Problems::default();
-        let health = Vitals { links, ..Vitals::default() };
+        let mut problems = ProblemTracker::default();
+        let health = NodeHealth { links, ..NodeHealth::default() };
         for second in [0, 60] {
             problems.update(Time(second * SECOND), (node, &map), &health, &views);
         }
@@ -212,17 +212,18 @@ fn a_leader_names_the_member_and_the_command() {
 #[test]
 fn the_placer_reports_dead_nodes_and_stuck_events_as_problems_and_metrics() {
     let dead = |node, obstacle: Option<&str>| DeadNode { node: NodeId(node), obstacle: obstacle.map(str::to_owned) };
-    let groups = vec![GroupFigures { group: GroupId(1), leader: NodeId(1), busy: 78, load: 9, of_mean: 160 }];
+    let groups = vec![GroupLoadStatus { group: GroupId(1), leader: NodeId(1), busy: 78, load: 9, of_mean: 160 }];
     let overloaded = Some(GroupId(1));
     let dead = vec![dead(2, Some("there is no spare")), dead(3, None)];
-    let outlook = Outlook { groups, overloaded, dead, ..Outlook::default() };
+    let outlook = PlacementStatus { groups, overloaded, dead, ..PlacementStatus::default() };
     let (policy, marks) = Default::default();
-    let placement = Some(PlacementPage { policy, marks, oldest: 1, newest: 43, configuration: None, outlook }.into());
+    let placement =
+        Some(PlacementPage { policy, marks, oldest: 1, newest: 43, configuration: None, status: outlook }.into());
     let event = |number, silence| EventSummary {
         number,
-        kind: EventKind::Drain,
+        kind: ClusterEventKind::Drain,
         state: EventState::Running,
-        by: Author::User(None),
+        by: EventAuthor::User(None),
         subject: String::new(),
         reason: String::new(),
         steps: 4,
@@ -236,15 +237,15 @@ fn the_placer_reports_dead_nodes_and_stuck_events_as_problems_and_metrics() {
     let events = Some(EventsPage { events: vec![event(8, 29), event(7, 30)], date: Date(61 * SECOND) });
     let (leader, replica) = follower();
     let view = GroupView { leader: Some(leader), replica: Some(replica), placement, events, ..GroupView::default() };
-    let mut problems = Problems::default();
+    let mut problems = ProblemTracker::default();
     let groups = [(GroupId(1), view)].into();
     let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
-    problems.update(Time(0), (NodeId(1), &map), &Vitals::default(), &groups);
+    problems.update(Time(0), (NodeId(1), &map), &NodeHealth::default(), &groups);
     assert_eq!(
         problems.lasting().into_iter().map(|problem| problem.text).collect::<Vec<_>>(),
         ["event 7 (drain) is stuck: no response from n5", "n2 is dead and is not replaced: there is no spare"]
     );
-    let text = crate::metrics::Snapshot { groups, ..Default::default() }.into_text();
+    let text = crate::metrics::MetricsSnapshot { groups, ..Default::default() }.into_text();
     for sample in [
         "drachma_configuration 43",
         r#"drachma_placement_mode{balance="advise",repair="on"} 1"#,
@@ -266,13 +267,13 @@ fn an_election_is_no_problem_and_a_short_fault_raises_no_alert() {
     assert_eq!((names(electing.current()), names(electing.lasting())), (String::new(), String::new()));
     let mut cut_off = after(2, |_, leader, _| leader.no_quorum = true);
     assert_eq!((names(cut_off.current()), names(cut_off.lasting())), ("no_quorum".to_owned(), String::new()));
-    cut_off.update(Time(3 * SECOND), (NodeId(1), &ClusterMap::default()), &Vitals::default(), &BTreeMap::new());
+    cut_off.update(Time(3 * SECOND), (NodeId(1), &ClusterMap::default()), &NodeHealth::default(), &BTreeMap::new());
     assert_eq!(cut_off.current(), []);
 }
 
 #[test]
 fn elections_are_a_problem_if_they_keep_failing_or_keep_being_needed() {
-    let mut elections = Elections::default();
+    let mut elections = ElectionTracker::default();
     let mut check = |second: u64, count, has_leader: bool| {
         let (status, _) = follower();
         let status = LeaderStatus { elections: count, leader: status.leader.filter(|_| has_leader), ..status };
@@ -287,7 +288,7 @@ fn elections_are_a_problem_if_they_keep_failing_or_keep_being_needed() {
 
 #[test]
 fn an_event_counts_for_two_minutes() {
-    let mut recent = Recent::default();
+    let mut recent = RecentGrowth::default();
     let seen =
         [(0, 0), (1, 1), (1, 120), (1, 121), (2, 122)].map(|(count, at)| recent.has_grown(count, Time(at * SECOND)));
     assert_eq!(seen, [false, true, true, false, true]);

@@ -7,42 +7,42 @@ use actix::Recipient;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ProcessId};
 use drachma_protocol::role::{Effect, Effects, Input};
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wal::record::RecoveredLog;
 
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::factory::RoleInit;
-use crate::group::{self, Environment};
-use crate::mailbox::{GatewayMailbox, Learned, Mailbox, MailboxRegistry, Replies};
+use crate::group::{self, GroupEnvironment};
+use crate::mailbox::{GatewayMailbox, Mailbox, MailboxRegistry, MapDiscovery, Replies};
 use crate::tasks::Tasks;
-use crate::testing::{Builds, CLUSTER, PATIENCE, TestLog, acts, at};
-use crate::transport::{Bells, Identity};
-use crate::view::View;
+use crate::testing::{CLUSTER, ClosureFactory, TIMEOUT, TestLog, closure_role, roles_with};
+use crate::transport::{LocalIdentity, ReconnectSignal};
+use crate::view::MapView;
 
 use super::*;
 
 const GROUP: GroupId = GroupId(1);
 
-struct Nobody;
+struct NullGateway;
 
-impl Actor for Nobody {
+impl Actor for NullGateway {
     type Context = Context<Self>;
 }
 
-impl Handler<Replies> for Nobody {
+impl Handler<Replies> for NullGateway {
     type Result = ();
     fn handle(&mut self, _: Replies, _: &mut Context<Self>) {}
 }
 
-impl Handler<crate::mailbox::PlacerCalls> for Nobody {
+impl Handler<crate::mailbox::PlacerCalls> for NullGateway {
     type Result = ();
 
     fn handle(&mut self, _: crate::mailbox::PlacerCalls, _: &mut Context<Self>) {}
 }
 
-impl Handler<Learned> for Nobody {
+impl Handler<MapDiscovery> for NullGateway {
     type Result = ();
-    fn handle(&mut self, _: Learned, _: &mut Context<Self>) {}
+    fn handle(&mut self, _: MapDiscovery, _: &mut Context<Self>) {}
 }
 
 // Starts a group whose replica behaves as `act` defines.
@@ -50,24 +50,24 @@ fn begin<A>(act: A) -> (Mailbox, Vec<Recipient<Halt>>)
 where
     A: FnMut(Time, Input, &mut Effects, &mut Option<Time>) + Clone + Send + Sync + 'static,
 {
-    let registry = MailboxRegistry::new(GatewayMailbox::new(Nobody.start(), Arc::new(Gauge::default())));
+    let registry = MailboxRegistry::new(GatewayMailbox::new(NullGateway.start(), Arc::new(MailboxGauge::default())));
     let node = NodeId(1);
     let directory = DirectoryId(1);
-    let environment = Environment {
+    let environment = GroupEnvironment {
         security: None,
-        factory: Arc::new(Builds(move |_| at(RoleKind::Replica, acts(act.clone())))),
-        identity: Identity {
+        factory: Arc::new(ClosureFactory(move |_| roles_with(RoleKind::Replica, closure_role(act.clone())))),
+        identity: LocalIdentity {
             cluster: CLUSTER,
             node,
             directory,
             process: ProcessId(1),
-            view: View::new(Default::default(), &[]).0,
+            view: MapView::new(Default::default(), &[]).0,
         },
         link_bytes: 0,
         mailbox_bytes: usize::MAX,
         memory: Arc::new(crate::memory::MemoryWatch::new(drachma_config::MemorySettings::default(), 1)),
         link_idle: Duration::from_secs(30),
-        bells: Bells::default(),
+        reconnect: ReconnectSignal::default(),
         clock: Clock::start(),
         registry: registry.clone(),
         log: TestLog::new(),
@@ -75,7 +75,7 @@ where
         faults: None,
         tasks: Tasks::default(),
     };
-    let init = RoleInit { group: GROUP, map: Arc::default(), recovered: Recovered::default(), ledger: None };
+    let init = RoleInit { group: GROUP, map: Arc::default(), recovered: RecoveredLog::default(), ledger: None };
     let started = group::start(&environment, init, None);
     let replica = started.mailboxes[0].clone().unwrap();
     registry.insert(GROUP, started.mailboxes);
@@ -84,7 +84,7 @@ where
 }
 
 fn in_system<T>(test: impl Future<Output = T>) -> T {
-    actix_rt::System::new().block_on(async { tokio::time::timeout(PATIENCE, test).await.unwrap() })
+    actix_rt::System::new().block_on(async { tokio::time::timeout(TIMEOUT, test).await.unwrap() })
 }
 
 async fn hear<T>(seen: &mpsc::Receiver<T>) -> T {

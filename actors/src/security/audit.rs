@@ -13,24 +13,24 @@ use drachma_protocol::message::placer::CatalogCall;
 use drachma_protocol::model::{Grant, UserName};
 use drachma_protocol::placement::catalog::CatalogOrder;
 use drachma_protocol::placement::event::TEXT_LIMIT;
-use drachma_tls::{DAY, Proof};
+use drachma_tls::{DAY, VerifiedIdentity};
 
 use crate::performance::RequestKind;
 
 /// Maximum number of lines of one kind between two ticks for one certificate, and for all callers without one together.
 /// So a flood neither fills the disk nor hides another user.
-const LINES: u64 = 10;
+const MAX_LINES_PER_TICK: u64 = 10;
 
 /// The number of events since the last tick, by kind and serial number.
 #[derive(Default)]
-pub(crate) struct Audit(Mutex<BTreeMap<Topic, u64>>);
+pub(crate) struct AuditLog(Mutex<BTreeMap<Topic, u64>>);
 
 type Topic = (&'static str, Option<String>);
 
-impl Audit {
+impl AuditLog {
     /// Logs an accepted Hello.
-    pub(crate) fn accepted(&self, from: IpAddr, proof: Option<&Proof>) {
-        if !self.has_room("accepted", proof) {
+    pub(crate) fn accepted(&self, from: IpAddr, proof: Option<&VerifiedIdentity>) {
+        if !self.should_log("accepted", proof) {
             return;
         }
         let (name, serial) = fields(proof);
@@ -46,16 +46,16 @@ impl Audit {
     }
 
     /// Logs a refused handshake or Hello, or an open connection that has lost its access.
-    pub(crate) fn refused(&self, from: IpAddr, proof: Option<&Proof>, why: &str) {
-        if self.has_room("refused", proof) {
+    pub(crate) fn refused(&self, from: IpAddr, proof: Option<&VerifiedIdentity>, why: &str) {
+        if self.should_log("refused", proof) {
             let (name, serial) = fields(proof);
             tracing::warn!(target: "audit", %from, name, serial, why, "refused a connection");
         }
     }
 
     /// Logs a request that was denied, wholly or in part.
-    pub(crate) fn denied(&self, from: IpAddr, proof: Option<&Proof>, kind: RequestKind) {
-        if self.has_room("denied", proof) {
+    pub(crate) fn denied(&self, from: IpAddr, proof: Option<&VerifiedIdentity>, kind: RequestKind) {
+        if self.should_log("denied", proof) {
             let (name, serial) = fields(proof);
             tracing::warn!(target: "audit", %from, name, serial, ?kind, "denied a request");
         }
@@ -110,19 +110,19 @@ impl Audit {
     /// Logs how many lines were omitted, and allows new ones.
     pub(crate) fn tick(&self) {
         let events = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        for ((kind, serial), count) in events.into_iter().filter(|(_, count)| *count > LINES) {
-            tracing::warn!(target: "audit", kind, serial, omitted = count - LINES, "too many events to log each");
+        for ((kind, serial), count) in events.into_iter().filter(|(_, count)| *count > MAX_LINES_PER_TICK) {
+            tracing::warn!(target: "audit", kind, serial, omitted = count - MAX_LINES_PER_TICK, "too many events to log each");
         }
     }
 
-    fn has_room(&self, kind: &'static str, proof: Option<&Proof>) -> bool {
+    fn should_log(&self, kind: &'static str, proof: Option<&VerifiedIdentity>) -> bool {
         let mut events = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = events.entry((kind, proof.map(|proof| proof.serial.clone()))).or_default();
         *count += 1;
-        *count <= LINES
+        *count <= MAX_LINES_PER_TICK
     }
 }
 
-fn fields(proof: Option<&Proof>) -> (Option<&str>, Option<&str>) {
+fn fields(proof: Option<&VerifiedIdentity>) -> (Option<&str>, Option<&str>) {
     (proof.and_then(|proof| proof.names.first()).map(String::as_str), proof.map(|proof| proof.serial.as_str()))
 }

@@ -9,25 +9,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::Grant;
-use drachma_tls::{Credentials, Denial, FileError, Https, Principal, Proof, Rules, TokenHash, TokenRefusal};
+use drachma_tls::{
+    AccessRules, Credentials, Denial, FileError, HttpsCertificate, Principal, TokenHash, TokenRefusal, VerifiedIdentity,
+};
 use tokio::sync::watch;
 
-pub(crate) use audit::Audit;
+pub(crate) use audit::AuditLog;
 
 /// The contents of the node's files, and its access list, at one time.
 #[derive(Clone)]
-pub(crate) struct Trust {
+pub(crate) struct TrustState {
     credentials: Arc<Credentials>,
-    https: Option<Arc<Https>>,
-    rules: Rules,
+    https: Option<Arc<HttpsCertificate>>,
+    rules: AccessRules,
 }
 
 /// The TLS state of a node. A node without TLS has none.
 pub(crate) struct Security {
     /// Whether connections without TLS are allowed, too.
     pub(crate) allows_plain: bool,
-    pub(crate) audit: Audit,
-    trust: watch::Sender<Trust>,
+    pub(crate) audit: AuditLog,
+    trust: watch::Sender<TrustState>,
     unusable_files: AtomicU64,
     // Whether the node has stopped waiting for the newest access list.
     has_started: AtomicBool,
@@ -40,7 +42,7 @@ impl Security {
     }
 
     /// The current certificate for HTTPS, if the node has one.
-    pub(crate) fn https(&self) -> Option<Arc<Https>> {
+    pub(crate) fn https(&self) -> Option<Arc<HttpsCertificate>> {
         self.trust.borrow().https.clone()
     }
 
@@ -53,7 +55,7 @@ impl Security {
     }
 
     /// The rules in force.
-    pub(crate) fn rules(&self) -> Rules {
+    pub(crate) fn rules(&self) -> AccessRules {
         self.trust.borrow().rules.clone()
     }
 
@@ -92,7 +94,7 @@ impl Security {
     ///
     /// # Errors
     /// The reason, if the certificate gives no access.
-    pub(crate) fn identify(&self, proof: &Proof) -> Result<Principal, String> {
+    pub(crate) fn identify(&self, proof: &VerifiedIdentity) -> Result<Principal, String> {
         let trust = self.trust.borrow();
         if !trust.credentials.still_trusts(proof) {
             return Err("the certificate's CA is no longer trusted".to_owned());
@@ -101,12 +103,12 @@ impl Security {
     }
 
     /// The node to which a certificate belongs; `None` for that of a user, or one without access.
-    pub(crate) fn node_of(&self, proof: &Proof) -> Option<NodeId> {
+    pub(crate) fn node_of(&self, proof: &VerifiedIdentity) -> Option<NodeId> {
         if let Ok(Principal::Node(node)) = self.identify(proof) { Some(node) } else { None }
     }
 
     /// Signals each later change of the files.
-    pub(crate) fn changes(&self) -> watch::Receiver<Trust> {
+    pub(crate) fn changes(&self) -> watch::Receiver<TrustState> {
         self.trust.subscribe()
     }
 

@@ -11,22 +11,22 @@ use std::time::Duration;
 use drachma_config::TlsConfig;
 use drachma_protocol::ids::NodeId;
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{AccessText, Credentials, Domain, FileError, Https, Rules};
+use drachma_tls::{AccessRules, AccessText, Credentials, Domain, FileError, HttpsCertificate};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::{Audit, Security, Trust};
+use super::{AuditLog, Security, TrustState};
 use crate::counters::Counters;
 
 /// Interval between two reads of the files.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A changed file must stay the same for this long. Half of an `access.toml` may be valid, and grant other rights.
-const SETTLE: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
 type Parser<T> = Box<dyn Fn(&str, &Path) -> Result<T, FileError> + Send>;
 
 /// A file that is reloaded.
-struct Watched<T> {
+struct WatchedFile<T> {
     path: PathBuf,
     protection: Protection,
     parse: Parser<T>,
@@ -36,12 +36,12 @@ struct Watched<T> {
     error: Option<FileError>,
 }
 
-impl<T> Watched<T> {
-    fn load(path: PathBuf, protection: Protection, parse: Parser<T>) -> Result<(Watched<T>, Arc<T>), FileError> {
-        files::close_to_group(&path);
+impl<T> WatchedFile<T> {
+    fn load(path: PathBuf, protection: Protection, parse: Parser<T>) -> Result<(WatchedFile<T>, Arc<T>), FileError> {
+        files::remove_group_access(&path);
         let text = if is_omitted(&path, protection) { String::new() } else { files::read(&path, protection)? };
         let value = Arc::new(parse(&text, &path)?);
-        Ok((Watched { path, protection, parse, text, error: None }, value))
+        Ok((WatchedFile { path, protection, parse, text, error: None }, value))
     }
 
     /// The new contents, if the file has changed, is valid, and passes `check`.
@@ -50,7 +50,7 @@ impl<T> Watched<T> {
         let error = result.as_ref().err();
         if let Some(error) = error.filter(|_| error != self.error.as_ref()) {
             tracing::error!(error = error.to_string(), "cannot reload a file; its previous contents stay in force");
-            counters.tls_reloads_failed.bump();
+            counters.tls_reloads_failed.increment();
         }
         self.error = error.cloned();
         result.ok().flatten().map(Arc::new)
@@ -64,7 +64,7 @@ impl<T> Watched<T> {
         if text == self.text {
             return Ok(None);
         }
-        sleep(SETTLE).await;
+        sleep(DEBOUNCE).await;
         if text != files::read(&self.path, self.protection)? {
             return Ok(None);
         }
@@ -91,40 +91,40 @@ fn check_identity(security: &Security, new: &Credentials) -> Result<(), String> 
 }
 
 /// Keeps a [`Security`] up to date.
-pub(crate) struct Reloader {
+pub(crate) struct TlsReloader {
     pub(crate) security: Arc<Security>,
-    identity: Watched<Credentials>,
-    https: Option<Watched<Https>>,
-    access: Watched<AccessText>,
+    identity: WatchedFile<Credentials>,
+    https: Option<WatchedFile<HttpsCertificate>>,
+    access: WatchedFile<AccessText>,
 }
 
-impl Reloader {
+impl TlsReloader {
     /// Reads the files of `node`, and its certificate for HTTPS, if it has one.
     ///
     /// # Errors
     /// If one is missing, unprotected or invalid.
-    pub(crate) fn load(config: &TlsConfig, node: NodeId, https: Option<PathBuf>) -> Result<Reloader, FileError> {
+    pub(crate) fn load(config: &TlsConfig, node: NodeId, https: Option<PathBuf>) -> Result<TlsReloader, FileError> {
         let domain = Domain::new(&config.domain);
         let parse: Parser<Credentials> = Box::new(move |text, path| {
             let credentials = Credentials::parse(text).and_then(|parsed| parsed.of_node(node, &domain));
             credentials.map_err(|message| FileError::new(path, message))
         });
-        let (identity, credentials) = Watched::load(config.identity.clone(), Protection::Secret, parse)?;
+        let (identity, credentials) = WatchedFile::load(config.identity.clone(), Protection::Secret, parse)?;
         let domain = Domain::new(&config.domain);
         let parse: Parser<AccessText> = Box::new(move |text, path| AccessText::parse(text.to_owned(), path, &domain));
-        let (access, users) = Watched::load(config.access.clone(), Protection::Trusted, parse)?;
-        let parse: Parser<Https> =
-            Box::new(|text, path| Https::parse(text).map_err(|message| FileError::new(path, message)));
-        let (https, served) = https.map(|file| Watched::load(file, Protection::Secret, parse)).transpose()?.unzip();
-        let trust = watch::Sender::new(Trust { credentials, https: served, rules: Rules::new(users) });
+        let (access, users) = WatchedFile::load(config.access.clone(), Protection::Trusted, parse)?;
+        let parse: Parser<HttpsCertificate> =
+            Box::new(|text, path| HttpsCertificate::parse(text).map_err(|message| FileError::new(path, message)));
+        let (https, served) = https.map(|file| WatchedFile::load(file, Protection::Secret, parse)).transpose()?.unzip();
+        let trust = watch::Sender::new(TrustState { credentials, https: served, rules: AccessRules::new(users) });
         let security = Arc::new(Security {
             allows_plain: config.allows_plain,
-            audit: Audit::default(),
+            audit: AuditLog::default(),
             trust,
             unusable_files: 0.into(),
             has_started: false.into(),
         });
-        Ok(Reloader { security, identity, https, access })
+        Ok(TlsReloader { security, identity, https, access })
     }
 
     /// Polls the files until it is dropped. Its reads block, so it must not share a thread with a role.
@@ -138,17 +138,17 @@ impl Reloader {
             if let Some(access) = self.access.poll(&counters, |_| Ok(())).await {
                 self.security.trust.send_modify(|trust| trust.rules.file = access);
                 tracing::warn!(target: "audit", "access.toml does not change the access list: only `revoked` and `rescue` count");
-                counters.tls_reloads.bump();
+                counters.tls_reloads.increment();
             }
             if let Some(credentials) = self.identity.poll(&counters, |new| check_identity(&self.security, new)).await {
                 self.security.trust.send_modify(|trust| trust.credentials = credentials);
-                counters.tls_reloads.bump();
+                counters.tls_reloads.increment();
             }
             if let Some(file) = &mut self.https
                 && let Some(https) = file.poll(&counters, |_| Ok(())).await
             {
                 self.security.trust.send_modify(|trust| trust.https = Some(https));
-                counters.tls_reloads.bump();
+                counters.tls_reloads.increment();
             }
             let errors =
                 [Some(&self.access.error), Some(&self.identity.error), self.https.as_ref().map(|file| &file.error)];

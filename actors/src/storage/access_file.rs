@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use drachma_protocol::ids::ClusterId;
+use drachma_protocol::mirror::MirrorFormat;
 use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::twin::Format;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 use super::StorageError;
-use super::files::Layout;
+use super::files::DataLayout;
 use super::identity::identity;
-use super::twins::TwinFile;
+use super::mirror::MirroredFile;
 
-const FORMAT: Format = Format { title: b"Drachma access list\n", version: 1, single_version: None };
+const FORMAT: MirrorFormat = MirrorFormat { title: b"Drachma access list\n", version: 1, single_version: None };
 
 /// The contents of the access file.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -32,20 +32,20 @@ pub struct StoredAccess {
 /// If it is no data directory, or the file has an unknown version.
 pub fn stored_access(data: &Path) -> Result<StoredAccess, StorageError> {
     let identity = identity(data)?.ok_or_else(|| StorageError::NoDataDirectory { path: data.to_owned() })?;
-    let file = AccessFile::new(&Layout::new(data), identity.cluster);
+    let file = AccessFile::new(&DataLayout::new(data), identity.cluster);
     let found = file.file.read(|bytes| file.decode(bytes).map(drop))?;
     Ok(found.and_then(|found| file.decode(&found.bytes)).unwrap_or_default())
 }
 
 /// The access file of a data directory.
 pub(super) struct AccessFile {
-    file: TwinFile,
+    file: MirroredFile,
     cluster: ClusterId,
 }
 
 impl AccessFile {
-    pub(super) fn new(layout: &Layout, cluster: ClusterId) -> AccessFile {
-        AccessFile { file: TwinFile::new(&layout.data, "access", FORMAT), cluster }
+    pub(super) fn new(layout: &DataLayout, cluster: ClusterId) -> AccessFile {
+        AccessFile { file: MirroredFile::new(&layout.data, "access", FORMAT), cluster }
     }
 
     /// Gives a new directory an empty file if its map names a list, so that a start can tell that the file was lost.

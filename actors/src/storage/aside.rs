@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::ledger::snapshot::twins::Side;
-use drachma_protocol::wal::index::Position;
+use drachma_protocol::ledger::snapshot::mirror::SnapshotCopy;
+use drachma_protocol::wal::index::RecordPosition;
 use drachma_protocol::wal::state::GroupLog;
 
-use super::files::{self, Layout};
+use super::files::{self, DataLayout};
 use super::{StorageError, private};
 
 const CONFIRMED: &str = "confirmed";
@@ -24,20 +24,21 @@ const OVERDUE: Duration = Duration::from_secs(60);
 
 /// Links the files of a replica whose records end before `end`. Returns their directory, which is durable.
 pub(super) fn link(
-    layout: &Layout,
+    layout: &DataLayout,
     (group, log): (GroupId, &GroupLog),
-    end: Position,
+    end: RecordPosition,
     is_confirmed: bool,
 ) -> Result<PathBuf, StorageError> {
     let name = layout.aside().join(format!("{group}-{:032x}", log.incarnation().0));
-    let aside = Layout::new(&if is_confirmed { name.with_extension(CONFIRMED) } else { name });
+    let aside = DataLayout::new(&if is_confirmed { name.with_extension(CONFIRMED) } else { name });
     // A crash may have interrupted an earlier attempt.
     files::remove_directory(&aside.data)?;
-    let linked = layout.linked(group, log.start());
-    let folders = [aside.log(), aside.promises(), aside.linked(group, log.start()), aside.snapshots(), aside.twins()];
+    let linked = layout.linked_history(group, log.start());
+    let folders =
+        [aside.log(), aside.promises(), aside.linked_history(group, log.start()), aside.snapshots(), aside.mirrors()];
     folders.iter().try_for_each(|path| private::make_directory(path).map_err(StorageError::io(path)))?;
     let mut paths = vec![layout.identity(), layout.promise(group)];
-    paths.extend(Side::BOTH.map(|side| layout.snapshot_side(group, log.start(), side)));
+    paths.extend(SnapshotCopy::BOTH.map(|side| layout.snapshot_side(group, log.start(), side)));
     paths.extend(
         layout.segments()?.into_iter().filter(|number| *number <= end.segment).map(|number| layout.segment(number)),
     );
@@ -56,16 +57,16 @@ pub(super) fn link(
 }
 
 /// Where the records of a replica that was moved aside end; `None` for a data directory.
-pub(super) fn end(layout: &Layout) -> Option<Position> {
+pub(super) fn end(layout: &DataLayout) -> Option<RecordPosition> {
     let text = fs::read_to_string(layout.end()).ok()?;
     let (segment, offset) = text.trim().split_once(' ')?;
-    Some(Position { segment: segment.parse().ok()?, offset: offset.parse().ok()? })
+    Some(RecordPosition { segment: segment.parse().ok()?, offset: offset.parse().ok()? })
 }
 
 /// Whether a replica is kept aside, on purpose or because its deletion has failed. Also true if the directory is
 /// unreadable.
-pub(super) fn has_kept(layout: &Layout) -> bool {
-    !files::entries(&layout.aside()).is_ok_and(|all| all.iter().all(|path| is_about_to_go(path)))
+pub(super) fn has_kept(layout: &DataLayout) -> bool {
+    !files::entries(&layout.aside()).is_ok_and(|all| all.iter().all(|path| is_pending_deletion(path)))
 }
 
 fn is_confirmed(path: &Path) -> bool {
@@ -73,7 +74,7 @@ fn is_confirmed(path: &Path) -> bool {
 }
 
 /// Whether a replica is about to be deleted. Counting it as kept would raise a brief alert whenever a replica leaves.
-fn is_about_to_go(path: &Path) -> bool {
+fn is_pending_deletion(path: &Path) -> bool {
     match fs::metadata(path).and_then(|metadata| metadata.modified()) {
         Ok(changed) => is_confirmed(path) && changed.elapsed().unwrap_or_else(|ahead| ahead.duration()) < OVERDUE,
         Err(error) => error.kind() == ErrorKind::NotFound,
@@ -81,7 +82,7 @@ fn is_about_to_go(path: &Path) -> bool {
 }
 
 /// Deletes the replicas whose removal is confirmed.
-pub(super) fn delete_confirmed(layout: &Layout) -> Result<(), StorageError> {
+pub(super) fn delete_confirmed(layout: &DataLayout) -> Result<(), StorageError> {
     let all = files::entries(&layout.aside())?;
     all.iter().filter(|path| is_confirmed(path)).try_for_each(|path| files::remove_directory(path))
 }
@@ -95,7 +96,7 @@ mod tests {
     #[test]
     fn a_confirmed_replica_counts_as_kept_once_its_deletion_is_overdue() {
         let scratch = tempfile::tempdir().unwrap();
-        let layout = Layout::new(scratch.path());
+        let layout = DataLayout::new(scratch.path());
         let replica = layout.aside().join("g1-1.confirmed");
         fs::create_dir_all(&replica).unwrap();
         assert!(!has_kept(&layout));

@@ -8,18 +8,18 @@ use drachma_protocol::message::damage::{DamageStatus, Hole};
 
 /// Counts a node's damaged files, and knows which of them are not repaired yet. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct NodeDamage(Arc<Mutex<Files>>);
+pub struct NodeDamage(Arc<Mutex<DamagedFiles>>);
 
 #[derive(Debug, Default)]
-struct Files {
-    open: BTreeSet<PathBuf>,
+struct DamagedFiles {
+    unrepaired: BTreeSet<PathBuf>,
     repaired: u64,
 }
 
 impl NodeDamage {
     /// Records that a file is damaged or missing, and logs it. Does nothing if that is known.
-    pub fn note_found(&self, path: &Path) {
-        if self.files().open.insert(path.to_owned()) {
+    pub fn record_found(&self, path: &Path) {
+        if self.files().unrepaired.insert(path.to_owned()) {
             tracing::warn!(path = %path.display(), "found a damaged file");
         }
     }
@@ -27,7 +27,7 @@ impl NodeDamage {
     /// Records that a file was written again, or is no longer needed. Does nothing unless it was damaged.
     pub fn note_repaired(&self, path: &Path) {
         let mut files = self.files();
-        if files.open.remove(path) {
+        if files.unrepaired.remove(path) {
             files.repaired += 1;
             tracing::info!(path = %path.display(), "repaired a damaged file");
         }
@@ -35,7 +35,7 @@ impl NodeDamage {
 
     /// The counters, and a hole for each file that is still damaged.
     pub fn status(&self) -> DamageStatus {
-        let Files { open, repaired } = &*self.files();
+        let DamagedFiles { unrepaired: open, repaired } = &*self.files();
         let mut status =
             DamageStatus { found: repaired + open.len() as u64, repaired: *repaired, ..DamageStatus::default() };
         for path in open.iter() {
@@ -44,7 +44,7 @@ impl NodeDamage {
         status
     }
 
-    fn files(&self) -> MutexGuard<'_, Files> {
+    fn files(&self) -> MutexGuard<'_, DamagedFiles> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

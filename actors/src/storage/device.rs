@@ -19,64 +19,64 @@ use std::time::Instant;
 
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::wal::device::{Device, fill_unreadable};
-use drachma_protocol::wal::index::Position;
+use drachma_protocol::wal::index::RecordPosition;
 use drachma_protocol::wal::segment::MAX_SEGMENT;
 use drachma_protocol::wal::state::GroupLog;
 use drachma_protocol::wal::store::DamagedFile;
-use drachma_protocol::wal::summary::Summary;
+use drachma_protocol::wal::summary::SegmentSummary;
 
-use super::files::{self, Layout};
-use super::prepare::Preparer;
-use super::shared::{Shared, count};
-use super::stamp::{Stamp, Stamps};
+use super::files::{self, DataLayout};
+use super::prepare::SegmentPreparer;
+use super::shared::{SharedLogState, count};
+use super::stamp::{FileStamp, FileStamps};
 use super::volume::Volume;
 use super::{StorageError, aside, private};
 
 /// Maximum number of segments kept open for reading.
-const OPEN: usize = 8;
+const MAX_OPEN_SEGMENTS: usize = 8;
 /// The unit in which a read error loses data, in bytes.
-const BLOCK: usize = 4096;
+const BLOCK_SIZE: usize = 4096;
 
 /// The log's files in a data directory.
-pub(super) struct Files {
-    layout: Layout,
+pub(super) struct FileDevice {
+    layout: DataLayout,
     /// Creates segments ahead of time; `None` while the directory is being opened.
-    preparer: Option<Preparer>,
+    preparer: Option<SegmentPreparer>,
     /// The current segment, and one that was created but not written yet.
     current: Option<(u32, File)>,
     next: Option<(u32, File)>,
     promises: BTreeMap<GroupId, File>,
     reading: BTreeMap<u32, File>,
     /// The thread that writes a summary, or has written one.
-    summarising: Option<JoinHandle<Result<Option<Stamp>, StorageError>>>,
+    summary_thread: Option<JoinHandle<Result<Option<FileStamp>, StorageError>>>,
     /// Whether writing the last summary has failed.
     is_summary_failing: bool,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedLogState>,
     /// The disk; `None` while the directory is being opened.
     volume: Option<Arc<Volume>>,
     /// The files as this process has left them.
-    stamps: Stamps,
+    stamps: FileStamps,
     /// The path and stamp of the current segment, which are compared after every commit.
-    current_stamp: Option<(PathBuf, Stamp)>,
+    current_stamp: Option<(PathBuf, FileStamp)>,
     /// The first bytes of the last write, and of the last one before the previous inspection. They reveal that an older
     /// copy was written over the current segment, which its ever-changing modification time cannot.
-    samples: [Option<(Position, [u8; 8])>; 2],
+    samples: [Option<(RecordPosition, [u8; 8])>; 2],
 }
 
-impl Files {
-    pub(super) fn new(layout: Layout) -> Files {
-        Files {
+impl FileDevice {
+    pub(super) fn new(layout: DataLayout) -> FileDevice {
+        FileDevice {
             layout,
             preparer: None,
             current: None,
             next: None,
             promises: BTreeMap::new(),
             reading: BTreeMap::new(),
-            summarising: None,
+            summary_thread: None,
             is_summary_failing: false,
             shared: Arc::default(),
             volume: None,
-            stamps: Stamps::default(),
+            stamps: FileStamps::default(),
             current_stamp: None,
             samples: [None; 2],
         }
@@ -85,7 +85,7 @@ impl Files {
     /// Starts the thread that creates segments ahead of time, and begins to watch the files. It opens those that the
     /// log writes to, so that no write fails because a name is gone.
     pub(super) fn start(&mut self, volume: Arc<Volume>, current: u32, groups: &[GroupId]) -> Result<(), StorageError> {
-        let preparer = Preparer::start(self.layout.clone(), volume.clone());
+        let preparer = SegmentPreparer::start(self.layout.clone(), volume.clone());
         self.preparer = Some(preparer.map_err(StorageError::io(&self.layout.log()))?);
         self.volume = Some(volume);
         self.segment(current)?;
@@ -94,10 +94,14 @@ impl Files {
         groups.iter().try_for_each(|group| self.stamp_promise(*group))
     }
 
-    /// Performs a write that the log cannot do without, waiting for disk space if necessary; see [`Volume::insist`].
-    fn insist<T>(&mut self, mut write: impl FnMut(&mut Files) -> Result<T, StorageError>) -> Result<T, StorageError> {
+    /// Performs a write that the log cannot do without, waiting for disk space if necessary; see
+    /// [`Volume::retry_until_written`].
+    fn retry_until_written<T>(
+        &mut self,
+        mut write: impl FnMut(&mut FileDevice) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
         match self.volume.clone() {
-            Some(volume) => volume.insist(|| write(self)),
+            Some(volume) => volume.retry_until_written(|| write(self)),
             None => write(self),
         }
     }
@@ -118,7 +122,7 @@ impl Files {
         };
         self.samples[1] = self.samples[0];
         let mut changed: Vec<DamagedFile> =
-            segment.into_iter().map(|segment| DamagedFile::Segment(Position { segment, offset: 0 })).collect();
+            segment.into_iter().map(|segment| DamagedFile::Segment(RecordPosition { segment, offset: 0 })).collect();
         let groups = self.promises.keys().filter(|group| self.stamps.has_changed(&self.layout.promise(**group)));
         changed.extend(groups.copied().map(DamagedFile::Promises));
         if !self.is_summarising() {
@@ -137,24 +141,24 @@ impl Files {
     }
 
     fn stamp_promise(&mut self, group: GroupId) -> Result<(), StorageError> {
-        let stamp = Stamp::of(self.promise(group)?);
+        let stamp = FileStamp::of(self.promise(group)?);
         self.stamps.set(self.layout.promise(group), stamp);
         Ok(())
     }
 
     /// Whether a summary is being written.
     pub(super) fn is_summarising(&self) -> bool {
-        self.summarising.as_ref().is_some_and(|thread| !thread.is_finished())
+        self.summary_thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
     /// Writes a summary on another thread, after the previous one. A failure leaves an older summary, which is still
     /// valid. So it is only logged, and a full disk does not stop a log that has space in its segment.
-    pub(super) fn summarise(&mut self, summary: Summary) {
+    pub(super) fn summarise(&mut self, summary: SegmentSummary) {
         self.await_summary();
         let path = self.layout.summary();
-        let write = move || files::replace_file(&path, &summary.to_bytes()).map(|()| Stamp::at(&path));
+        let write = move || files::replace_file(&path, &summary.to_bytes()).map(|()| FileStamp::at(&path));
         match std::thread::Builder::new().name("log-summary".into()).spawn(write) {
-            Ok(thread) => self.summarising = Some(thread),
+            Ok(thread) => self.summary_thread = Some(thread),
             Err(error) => self.note_summary(Err(StorageError::io(&self.layout.summary())(error))),
         }
     }
@@ -162,12 +166,12 @@ impl Files {
     /// Waits until the summary in progress, if any, is written.
     pub(super) fn await_summary(&mut self) {
         // A panic on that thread would have ended the process.
-        if let Some(Ok(written)) = self.summarising.take().map(JoinHandle::join) {
+        if let Some(Ok(written)) = self.summary_thread.take().map(JoinHandle::join) {
             self.note_summary(written);
         }
     }
 
-    fn note_summary(&mut self, written: Result<Option<Stamp>, StorageError>) {
+    fn note_summary(&mut self, written: Result<Option<FileStamp>, StorageError>) {
         if let Ok(Some(stamp)) = &written {
             self.stamps.set(self.layout.summary(), Some(*stamp));
         }
@@ -185,13 +189,13 @@ impl Files {
         if self.current.as_ref().is_none_or(|(current, _)| *current != number) {
             let made = self.next.take_if(|(next, _)| *next == number);
             let opened = made.map_or_else(|| open_file(&self.layout.segment(number)), |(_, file)| Ok(file))?;
-            let stamp = Stamp::of(&opened).map(|stamp| (self.layout.segment(number), stamp.without_time()));
+            let stamp = FileStamp::of(&opened).map(|stamp| (self.layout.segment(number), stamp.without_time()));
             let previous =
                 self.current.replace((number, opened)).zip(std::mem::replace(&mut self.current_stamp, stamp));
             if let Some(((_, file), (path, begun))) = previous {
                 // The previous segment is sealed, so its modification time counts from now on. If it was truncated, it
                 // keeps its original stamp, so that the next inspection notices.
-                let ended = Stamp::of(&file).filter(|ended| ended.size == begun.size);
+                let ended = FileStamp::of(&file).filter(|ended| ended.size == begun.size);
                 self.stamps.set(path, ended.or(Some(begun)));
             }
         }
@@ -209,19 +213,19 @@ impl Files {
     }
 }
 
-impl Drop for Files {
+impl Drop for FileDevice {
     /// The directory must not change after its lock is released.
     fn drop(&mut self) {
         self.await_summary();
     }
 }
 
-impl Device for Files {
+impl Device for FileDevice {
     type Error = StorageError;
 
     fn segments(&mut self) -> Result<Vec<u32>, StorageError> {
         // The log asks before it uses a segment that an earlier process has prepared. One that was changed is useless.
-        let mut numbers = self.insist(|device| device.layout.segments())?;
+        let mut numbers = self.retry_until_written(|device| device.layout.segments())?;
         let is_spare = |number: u32| self.current.as_ref().is_some_and(|(current, _)| number > *current);
         numbers.retain(|number| !is_spare(*number) || !self.stamps.has_changed(&self.layout.segment(*number)));
         Ok(numbers)
@@ -231,10 +235,10 @@ impl Device for Files {
         read_whole(&self.layout.segment(segment), into).map(drop)
     }
 
-    fn read(&mut self, at: Position, into: &mut [u8]) -> Result<usize, StorageError> {
+    fn read(&mut self, at: RecordPosition, into: &mut [u8]) -> Result<usize, StorageError> {
         let path = self.layout.segment(at.segment);
         if !self.reading.contains_key(&at.segment) {
-            if self.reading.len() == OPEN {
+            if self.reading.len() == MAX_OPEN_SEGMENTS {
                 self.reading.pop_first();
             }
             match File::open(&path) {
@@ -243,10 +247,11 @@ impl Device for Files {
             };
         }
         let file = &self.reading[&at.segment];
-        read_around(|at, into| files::read_at(file, at, into), at.offset.into(), into).map_err(StorageError::io(&path))
+        read_skipping_bad_blocks(|at, into| files::read_at(file, at, into), at.offset.into(), into)
+            .map_err(StorageError::io(&path))
     }
 
-    fn write(&mut self, at: Position, bytes: &[u8]) -> Result<(), StorageError> {
+    fn write(&mut self, at: RecordPosition, bytes: &[u8]) -> Result<(), StorageError> {
         self.samples[0] = bytes.first_chunk().map(|first| (at, *first));
         let written = self.segment(at.segment)?.write_all_at(bytes, u64::from(at.offset));
         written.map_err(StorageError::io(&self.layout.segment(at.segment)))
@@ -270,7 +275,7 @@ impl Device for Files {
         let started = Instant::now();
         // The file previously opened under this name is a different one.
         self.reading.remove(&segment);
-        let (file, size) = self.insist(|Files { preparer, layout, .. }| match preparer {
+        let (file, size) = self.retry_until_written(|FileDevice { preparer, layout, .. }| match preparer {
             Some(preparer) => preparer.take(segment, &layout.segment(segment), size, min_size),
             None => Ok((files::make_segment(layout, segment, size.max(min_size))?, size.max(min_size))),
         })?;
@@ -292,7 +297,7 @@ impl Device for Files {
     }
 
     fn snapshots(&mut self) -> Result<Vec<(GroupId, Slot)>, StorageError> {
-        let found = self.layout.whole_snapshots()?;
+        let found = self.layout.complete_snapshots()?;
         Ok(found.into_iter().map(|(group, slot, _)| (group, slot)).collect())
     }
 
@@ -302,7 +307,7 @@ impl Device for Files {
     }
 
     fn sync_names(&mut self) -> Result<(), StorageError> {
-        self.insist(|Files { layout, .. }| {
+        self.retry_until_written(|FileDevice { layout, .. }| {
             for directory in [layout.log(), layout.promises()] {
                 layout.make_directory(&directory)?;
                 files::sync_directory(&directory)?;
@@ -322,7 +327,7 @@ impl Device for Files {
         let path = self.layout.promise(group);
         // A new stamp must not hide what another program has done. The repair opens the file again.
         let was_changed = self.promises.contains_key(&group) && self.stamps.has_changed(&path);
-        self.insist(|device| match device.promise(group)?.write_all_at(bytes, offset as u64) {
+        self.retry_until_written(|device| match device.promise(group)?.write_all_at(bytes, offset as u64) {
             // To change part of a block, the kernel reads it first. A new file has other blocks.
             Err(error) if files::is_damage(&error) => {
                 let mut content = device.read_promise(group)?;
@@ -352,12 +357,12 @@ impl Device for Files {
 
     fn write_summary(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         self.await_summary();
-        self.insist(|device| files::replace_file(&device.layout.summary(), bytes))?;
+        self.retry_until_written(|device| files::replace_file(&device.layout.summary(), bytes))?;
         self.stamps.record([self.layout.summary()]);
         Ok(())
     }
 
-    fn set_aside(&mut self, group: GroupId, log: &GroupLog, end: Position) -> Result<(), StorageError> {
+    fn set_aside(&mut self, group: GroupId, log: &GroupLog, end: RecordPosition) -> Result<(), StorageError> {
         let path = aside::link(&self.layout, (group, log), end, false)?;
         tracing::error!(
             %group,
@@ -376,7 +381,7 @@ fn read_whole(path: &Path, into: &mut Vec<u8>) -> Result<bool, StorageError> {
         let file = File::open(path)?;
         // No intact file is as large, so the rest would make no difference.
         into.resize(file.metadata()?.len().min(u64::from(MAX_SEGMENT) + 1) as usize, 0);
-        let count = read_around(|at, into| files::read_at(&file, at, into), 0, into)?;
+        let count = read_skipping_bad_blocks(|at, into| files::read_at(&file, at, into), 0, into)?;
         into.truncate(count);
         Ok(())
     };
@@ -388,7 +393,7 @@ fn read_whole(path: &Path, into: &mut Vec<u8>) -> Result<bool, StorageError> {
 
 /// As [`files::read_at`], but only the blocks that the disk cannot read are lost. Other errors say nothing about the
 /// data, and remain errors.
-pub(super) fn read_around(
+pub(super) fn read_skipping_bad_blocks(
     read: impl Fn(u64, &mut [u8]) -> std::io::Result<usize>,
     offset: u64,
     into: &mut [u8],
@@ -400,7 +405,7 @@ pub(super) fn read_around(
     let mut filled = 0;
     while filled < into.len() {
         let at = offset + filled as u64;
-        let end = into.len().min(filled + BLOCK - at as usize % BLOCK);
+        let end = into.len().min(filled + BLOCK_SIZE - at as usize % BLOCK_SIZE);
         match read(at, &mut into[filled..end]) {
             Ok(count) if filled + count < end => return Ok(filled + count),
             Ok(_) => {}
@@ -425,11 +430,11 @@ mod tests {
     #[test]
     fn a_file_of_promises_that_cannot_be_changed_in_place_is_replaced() {
         let directory = Directory::formatted();
-        let mut files = Files::new(Layout::new(&directory.0));
+        let mut files = FileDevice::new(DataLayout::new(&directory.0));
         let mut expected = files.read_promise(G1).unwrap();
         // Writes fail with EIO, because no process maps its lowest addresses.
         files.promises.insert(G1, OpenOptions::new().write(true).open("/proc/self/mem").unwrap());
-        for (offset, bytes) in [(BLOCK, b"one"), (0, b"two")] {
+        for (offset, bytes) in [(BLOCK_SIZE, b"one"), (0, b"two")] {
             files.write_promise(G1, offset, bytes).and_then(|()| files.sync_promise(G1)).unwrap();
             expected[offset..][..3].copy_from_slice(bytes);
         }

@@ -26,7 +26,7 @@ pub(super) fn read(path: &Path, offset: u64, length: usize, into: &mut Vec<u8>) 
 fn read_direct(path: &Path, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64> {
     let file = File::from(rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?);
     let size = file.metadata()?.len();
-    let length = within(size, offset, length);
+    let length = readable_length(size, offset, length);
     let padding = (offset % ALIGNMENT as u64) as usize;
     let aligned = (padding + length).next_multiple_of(ALIGNMENT);
 
@@ -53,7 +53,7 @@ fn read_evicted(path: &Path, offset: u64, length: usize, into: &mut Vec<u8>) -> 
     let file = File::open(path)?;
     let size = file.metadata()?.len();
     into.clear();
-    into.resize(within(size, offset, length), 0);
+    into.resize(readable_length(size, offset, length), 0);
     // The kernel only drops whole pages. If it refuses, a cached read still finds lost and misdirected writes.
     let before = offset % ALIGNMENT as u64;
     let all = into.len() as u64;
@@ -64,7 +64,7 @@ fn read_evicted(path: &Path, offset: u64, length: usize, into: &mut Vec<u8>) -> 
     Ok(size)
 }
 
-fn within(size: u64, offset: u64, length: usize) -> usize {
+fn readable_length(size: u64, offset: u64, length: usize) -> usize {
     size.saturating_sub(offset).min(length as u64) as usize
 }
 

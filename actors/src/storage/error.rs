@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::ledger::snapshot::SnapshotDecodeError;
-use drachma_protocol::wal::recover::Flaw;
+use drachma_protocol::wal::recover::Corruption;
 
 /// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub enum StorageError {
         "{path}: not a data directory: it has files, but no `identity`. Check what it contains; \
          then empty it, or choose another directory"
     )]
-    Stranger {
+    ForeignFiles {
         /// The directory.
         path: PathBuf,
     },
@@ -131,7 +131,7 @@ pub enum StorageError {
         "{path}: written by a newer version of Drachma, at format level {level}, which this version does not know. The data \
          is intact. Start the node with the newer version: there is no way back once `drachma cluster upgrade finish` has begun"
     )]
-    NewerLevel {
+    NewerFormat {
         /// The file.
         path: PathBuf,
         /// Its format version.
@@ -193,7 +193,7 @@ pub enum StorageError {
         /// The offset in the file, in bytes.
         offset: u64,
         /// The kind of damage.
-        what: Flaw,
+        what: Corruption,
     },
     /// Both copies of a promise may be lost.
     #[error(

@@ -10,20 +10,20 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::ledger::snapshot::twins::Side;
+use drachma_protocol::ledger::snapshot::mirror::SnapshotCopy;
 use rustix::fs::{FlockOperation, flock};
 
 use super::{StorageError, private};
 
 /// The paths in a data directory.
 #[derive(Clone, Debug)]
-pub(super) struct Layout {
+pub(super) struct DataLayout {
     pub(super) data: PathBuf,
 }
 
-impl Layout {
-    pub(super) fn new(data: &Path) -> Layout {
-        Layout { data: data.to_owned() }
+impl DataLayout {
+    pub(super) fn new(data: &Path) -> DataLayout {
+        DataLayout { data: data.to_owned() }
     }
 
     pub(super) fn identity(&self) -> PathBuf {
@@ -35,7 +35,7 @@ impl Layout {
     }
 
     /// The directory with the second copies of files.
-    pub(super) fn twins(&self) -> PathBuf {
+    pub(super) fn mirrors(&self) -> PathBuf {
         self.data.join("twins")
     }
 
@@ -77,7 +77,7 @@ impl Layout {
     }
 
     /// An incomplete segment. It gets its final name when it is complete.
-    pub(super) fn unfinished(&self) -> PathBuf {
+    pub(super) fn unfinished_segment(&self) -> PathBuf {
         self.log().join("unfinished")
     }
 
@@ -94,21 +94,21 @@ impl Layout {
     }
 
     pub(super) fn snapshot(&self, group: GroupId, slot: Slot) -> PathBuf {
-        self.snapshot_side(group, slot, Side::First)
+        self.snapshot_side(group, slot, SnapshotCopy::Primary)
     }
 
     /// The directory with one file of each snapshot.
-    pub(super) fn snapshots_side(&self, side: Side) -> PathBuf {
-        if side == Side::First { self.snapshots() } else { self.twins() }
+    pub(super) fn snapshots_side(&self, side: SnapshotCopy) -> PathBuf {
+        if side == SnapshotCopy::Primary { self.snapshots() } else { self.mirrors() }
     }
 
-    pub(super) fn snapshot_side(&self, group: GroupId, slot: Slot, side: Side) -> PathBuf {
+    pub(super) fn snapshot_side(&self, group: GroupId, slot: Slot, side: SnapshotCopy) -> PathBuf {
         self.snapshots_side(side).join(format!("{group}-{}.snapshot", slot.0))
     }
 
     /// Makes changes to the names of snapshots durable. A directory that is missing has none.
     pub(super) fn sync_snapshots(&self) -> Result<(), StorageError> {
-        let directories = Side::BOTH.map(|side| self.snapshots_side(side));
+        let directories = SnapshotCopy::BOTH.map(|side| self.snapshots_side(side));
         directories.iter().filter(|path| path.exists()).try_for_each(|path| sync_directory(path))
     }
 
@@ -124,21 +124,21 @@ impl Layout {
     }
 
     /// An incomplete snapshot.
-    pub(super) fn unfinished_snapshot(&self, group: GroupId, side: Side) -> PathBuf {
+    pub(super) fn unfinished_snapshot(&self, group: GroupId, side: SnapshotCopy) -> PathBuf {
         self.snapshots_side(side).join(format!("{group}.unfinished"))
     }
 
     pub(super) fn remove_unfinished_snapshot(&self, group: GroupId) -> Result<(), StorageError> {
-        Side::BOTH.into_iter().try_for_each(|side| remove_file(&self.unfinished_snapshot(group, side)))
+        SnapshotCopy::BOTH.into_iter().try_for_each(|side| remove_file(&self.unfinished_snapshot(group, side)))
     }
 
     /// Removes both files of a snapshot, but not those that it links.
     pub(super) fn remove_snapshot(&self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
-        Side::BOTH.into_iter().try_for_each(|side| remove_large_file(&self.snapshot_side(group, slot, side)))
+        SnapshotCopy::BOTH.into_iter().try_for_each(|side| remove_large_file(&self.snapshot_side(group, slot, side)))
     }
 
     /// The directory with the files of the history that a snapshot links.
-    pub(super) fn linked(&self, group: GroupId, slot: Slot) -> PathBuf {
+    pub(super) fn linked_history(&self, group: GroupId, slot: Slot) -> PathBuf {
         self.snapshots().join(format!("{group}-{}.history", slot.0))
     }
 
@@ -163,9 +163,9 @@ impl Layout {
     /// Removes linked files of snapshots that were never completed, or are deleted, except for the one being written.
     pub(super) fn remove_orphans(&self, writing: Option<(GroupId, Slot)>) -> Result<(), StorageError> {
         let snapshots = self.snapshots();
-        let whole = self.whole_snapshots()?;
+        let whole = self.complete_snapshots()?;
         let kept = whole.iter().map(|(group, slot, _)| (*group, *slot)).chain(writing);
-        let linked: Vec<PathBuf> = kept.map(|(group, slot)| self.linked(group, slot)).collect();
+        let linked: Vec<PathBuf> = kept.map(|(group, slot)| self.linked_history(group, slot)).collect();
         for path in entries(&snapshots)? {
             if path.extension().is_some_and(|extension| extension == "history") && !linked.contains(&path) {
                 remove_directory(&path)?;
@@ -175,9 +175,9 @@ impl Layout {
     }
 
     /// The complete snapshots of which either file exists, with the sizes of both in bytes. Ignores other files.
-    pub(super) fn whole_snapshots(&self) -> Result<Vec<(GroupId, Slot, u64)>, StorageError> {
+    pub(super) fn complete_snapshots(&self) -> Result<Vec<(GroupId, Slot, u64)>, StorageError> {
         let mut found = BTreeMap::new();
-        for side in Side::BOTH {
+        for side in SnapshotCopy::BOTH {
             for path in entries(&self.snapshots_side(side))? {
                 let parts = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".snapshot")?.split_once('-'));
                 let name = parts.and_then(|(group, slot)| Some((group.parse().ok()?, Slot(slot.parse().ok()?))));
@@ -212,7 +212,7 @@ impl Layout {
 
 /// Locks the directory for this process. The operating system releases the lock when the process ends, for whatever
 /// reason.
-pub(super) fn lock(layout: &Layout) -> Result<File, StorageError> {
+pub(super) fn lock(layout: &DataLayout) -> Result<File, StorageError> {
     let path = layout.lock();
     let open = private::options().read(true).write(true).create(true).truncate(false).open(&path);
     let mut file = open.map_err(StorageError::io(&path))?;
@@ -253,19 +253,19 @@ pub(super) fn entries(path: &Path) -> Result<Vec<PathBuf>, StorageError> {
 }
 
 /// Number of bytes written between two syncs.
-const STEP: usize = 1 << 20;
+const SYNC_EVERY_BYTES: usize = 1 << 20;
 /// Number of zeros in one write to a new segment. Linux sizes the folios of the page cache by the writes that create
 /// them, and each later sync of a few bytes takes more processor time in a large folio.
-const ZEROS: usize = 64 * 1024;
+const ZERO_FILL_BYTES: usize = 64 * 1024;
 
 /// Writes a large file and syncs it in steps. So a concurrent sync of the log waits for one step, and not for gigabytes
 /// in the page cache.
 #[derive(Default)]
-pub(super) struct Steps {
+pub(super) struct IncrementalSync {
     unsynced: usize,
 }
 
-impl Steps {
+impl IncrementalSync {
     /// The number of bytes written since the last sync.
     pub(super) fn unsynced(&self) -> usize {
         self.unsynced
@@ -275,7 +275,7 @@ impl Steps {
     pub(super) fn write(&mut self, mut file: &File, bytes: &[u8]) -> std::io::Result<()> {
         file.write_all(bytes)?;
         self.unsynced += bytes.len();
-        if self.unsynced >= STEP {
+        if self.unsynced >= SYNC_EVERY_BYTES {
             self.unsynced = 0;
             file.sync_data()?;
         }
@@ -285,15 +285,15 @@ impl Steps {
 
 /// Creates a segment filled with zeros. All of it is on disk, so that later syncs need not update metadata. Replaces an
 /// existing segment with the same number.
-pub(super) fn make_segment(layout: &Layout, number: u32, size: u32) -> Result<File, StorageError> {
+pub(super) fn make_segment(layout: &DataLayout, number: u32, size: u32) -> Result<File, StorageError> {
     layout.make_directory(&layout.log())?;
-    let unfinished = layout.unfinished();
+    let unfinished = layout.unfinished_segment();
     let file = make_file(&unfinished, |file| {
-        let zeros = vec![0; ZEROS];
-        let mut steps = Steps::default();
+        let zeros = vec![0; ZERO_FILL_BYTES];
+        let mut steps = IncrementalSync::default();
         let mut left = size as usize;
         while left > 0 {
-            let step = left.min(ZEROS);
+            let step = left.min(ZERO_FILL_BYTES);
             steps.write(file, &zeros[..step])?;
             left -= step;
         }

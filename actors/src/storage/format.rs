@@ -4,18 +4,18 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use drachma_protocol::bootstrap::Binding;
+use drachma_protocol::bootstrap::DiskBinding;
 use drachma_protocol::ids::{DirectoryId, Incarnation};
 use drachma_protocol::placement::access::AccessList;
-use drachma_protocol::placement::cluster::{ClusterMap, Duty};
-use drachma_protocol::wal::segment::Owner;
+use drachma_protocol::placement::cluster::{ClusterMap, ReconcileAction};
+use drachma_protocol::wal::segment::LogOwner;
 use drachma_protocol::wal::store;
 
 use super::access_file::{AccessFile, StoredAccess};
-use super::device::Files;
-use super::files::{self, Layout};
-use super::identity::{Stored, draw, entries};
-use super::{Identity, StorageError, map_file, private};
+use super::device::FileDevice;
+use super::files::{self, DataLayout};
+use super::identity::{StoredIdentity, entries, random_id};
+use super::{DirectoryIdentity, StorageError, map_file, private};
 
 /// Size of the first segment in bytes. Small, because a user waits while it is created.
 const FIRST_SEGMENT: u32 = 4 << 20;
@@ -24,7 +24,7 @@ const FIRST_SEGMENT: u32 = 4 << 20;
 pub(super) const BOOTSTRAP: &str = "bootstrap";
 
 #[cfg(test)]
-pub(crate) fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<DirectoryId, StorageError> {
+pub(crate) fn format(data: &Path, identity: &DirectoryIdentity, map: &ClusterMap) -> Result<DirectoryId, StorageError> {
     format_with_users(data, identity, map, None, None)
 }
 
@@ -32,22 +32,22 @@ pub(crate) fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Resu
 /// cluster's first access list unless the map knows a later one. Returns the directory's new random id.
 pub(super) fn format_with_users(
     data: &Path,
-    identity: &Identity,
+    identity: &DirectoryIdentity,
     map: &ClusterMap,
     users: Option<String>,
-    binding: Option<&Binding>,
+    binding: Option<&DiskBinding>,
 ) -> Result<DirectoryId, StorageError> {
     let list = users.map(AccessList::first).filter(|list| map.access.is_none_or(|known| known == list.version));
     let map = &ClusterMap { access: map.access.or(list.as_ref().map(|list| list.version)), ..map.clone() };
-    let layout = Layout::new(data);
-    refuse_used(&layout)?;
+    let layout = DataLayout::new(data);
+    require_empty(&layout)?;
     private::make_directory(data).map_err(StorageError::io(data))?;
     // If two processes format it at the same time, one fails here.
     let lock = layout.lock();
     private::options().write(true).create_new(true).open(&lock).map_err(StorageError::io(&lock))?;
 
-    let directory = DirectoryId(draw()?);
-    let owner = Owner { cluster: identity.cluster, node: identity.node, directory };
+    let directory = DirectoryId(random_id()?);
+    let owner = LogOwner { cluster: identity.cluster, node: identity.node, directory };
     map_file::write(&layout, owner, map, false)?;
     let access = AccessFile::new(&layout, identity.cluster);
     match list {
@@ -59,16 +59,16 @@ pub(super) fn format_with_users(
     }
 
     let mut groups = Vec::new();
-    for action in map.duties(identity.node, []) {
-        if let Duty::Enter { group, is_witness } = action {
+    for action in map.reconcile_actions(identity.node, []) {
+        if let ReconcileAction::CreateReplica { group, is_witness } = action {
             let bound = binding.and_then(|binding| binding.replica(identity.cluster, group, is_witness));
-            groups.push((group, bound.unwrap_or(Incarnation::new(draw()?, is_witness))));
+            groups.push((group, bound.unwrap_or(Incarnation::new(random_id()?, is_witness))));
         }
     }
-    store::format(Files::new(layout.clone()), owner, &groups, FIRST_SEGMENT)?;
+    store::format(FileDevice::new(layout.clone()), owner, &groups, FIRST_SEGMENT)?;
 
     // The identity comes last: a directory that has one is completely formatted.
-    Stored { owner, founding: identity.founding.clone() }.write(&layout, false)?;
+    StoredIdentity { owner, bootstrap: identity.bootstrap.clone() }.write(&layout, false)?;
     sync_entry(data)?;
     Ok(directory)
 }
@@ -83,10 +83,10 @@ pub(super) fn sync_entry(data: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-fn refuse_used(layout: &Layout) -> Result<(), StorageError> {
+fn require_empty(layout: &DataLayout) -> Result<(), StorageError> {
     let path = layout.data.clone();
-    if let Some(stored) = Stored::read(layout)? {
-        let Owner { cluster, node, .. } = stored.owner;
+    if let Some(stored) = StoredIdentity::read(layout)? {
+        let LogOwner { cluster, node, .. } = stored.owner;
         return Err(StorageError::AlreadyFormatted { path, cluster, node });
     }
     match entries(&path).map(|entries| entries.iter().all(|entry| entry.ends_with(BOOTSTRAP))) {

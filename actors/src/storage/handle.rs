@@ -14,18 +14,18 @@ use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::FreeSpace;
-use drachma_protocol::scrub::{Inventory, ScrubStatus};
+use drachma_protocol::scrub::{FileInventory, ScrubStatus};
 use drachma_protocol::time::{Date, Span};
-use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::record::{RecoveredLog, WalRecord};
 use drachma_protocol::wal::store::DamagedFile;
 
 use super::StoredAccess;
 use super::fatal::{cannot_start, fail};
-use super::files::Layout;
+use super::files::DataLayout;
 use super::history::HistoryHandle;
-use super::own_files::OwnFiles;
+use super::metadata::MetadataFiles;
 use super::scrub::ScrubHandle;
-use super::shared::{Append, CREDIT, Fetch, Shared, Work, count};
+use super::shared::{AppendRequest, CREDIT, FetchRequest, LogRequest, SharedLogState, count};
 use super::snapshot_thread::SnapshotHandle;
 use super::volume::Volume;
 use super::{LogAge, LogEvent, NodeDamage, SnapshotState, StorageError, aside, identity, quarantine};
@@ -33,9 +33,9 @@ use super::{LogAge, LogEvent, NodeDamage, SnapshotState, StorageError, aside, id
 /// Sends requests to the threads of a data directory. Cheap to clone. Only the methods that say so block.
 #[derive(Clone)]
 pub struct LogHandle {
-    pub(super) queue: Sender<Work>,
-    pub(super) directory: Arc<Directory>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) queue: Sender<LogRequest>,
+    pub(super) directory: Arc<OpenDirectory>,
+    pub(super) shared: Arc<SharedLogState>,
     pub(super) snapshots: SnapshotHandle,
     pub(super) history: HistoryHandle,
     pub(super) scrubber: Option<ScrubHandle>,
@@ -44,15 +44,15 @@ pub struct LogHandle {
 
 /// The log's queue is full, or the log is closed: retry later.
 #[derive(Debug)]
-pub struct Full;
+pub struct LogFull;
 
 /// The log is closed, because the node stops.
 #[derive(Debug)]
-pub struct Closed;
+pub struct LogClosed;
 
 /// The disk space of a node in bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Space {
+pub struct DiskSpace {
     /// The size of the log's segments.
     pub log: u64,
     /// What is still available on their file system.
@@ -65,7 +65,7 @@ pub struct Space {
 
 /// The progress of the log thread.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Progress {
+pub struct LogProgress {
     /// The number of batches of records that it has completed.
     pub batches: u64,
     /// Whether records are queued or being written.
@@ -73,9 +73,9 @@ pub struct Progress {
 }
 
 /// The directory of an open log.
-pub(super) struct Directory {
-    pub(super) layout: Layout,
-    pub(super) own: Arc<OwnFiles>,
+pub(super) struct OpenDirectory {
+    pub(super) layout: DataLayout,
+    pub(super) metadata: Arc<MetadataFiles>,
     /// Weak, so that a remaining handle does not keep a closed directory locked.
     pub(super) lock: Weak<File>,
     pub(super) volume: Arc<Volume>,
@@ -91,10 +91,10 @@ impl LogHandle {
     }
 
     /// The files that the log needs now. Blocks.
-    pub(super) fn inventory(&self) -> Result<Inventory, Closed> {
+    pub(super) fn inventory(&self) -> Result<FileInventory, LogClosed> {
         let (done, inventory) = bounded(1);
-        self.queue.send(Work::Inventory(done)).map_err(|_| Closed)?;
-        inventory.recv().map_err(|_| Closed)
+        self.queue.send(LogRequest::Inventory(done)).map_err(|_| LogClosed)?;
+        inventory.recv().map_err(|_| LogClosed)
     }
 
     /// The progress of the scrubber, if it runs.
@@ -103,9 +103,9 @@ impl LogHandle {
     }
 
     /// Makes the scrubber read everything once more, at full speed.
-    pub fn hurry_scrubber(&self) {
+    pub fn scrub_now(&self) {
         if let Some(scrubber) = &self.scrubber {
-            scrubber.hurry();
+            scrubber.scrub_now();
         }
     }
 
@@ -118,51 +118,54 @@ impl LogHandle {
     ///
     /// # Errors
     /// If the log is closed.
-    pub fn save_map(&self, map: &ClusterMap) -> Result<(), Closed> {
-        let Directory { own, lock, volume, .. } = &*self.directory;
-        let _lock = lock.upgrade().ok_or(Closed)?;
+    pub fn save_map(&self, map: &ClusterMap) -> Result<(), LogClosed> {
+        let OpenDirectory { metadata: own, lock, volume, .. } = &*self.directory;
+        let _lock = lock.upgrade().ok_or(LogClosed)?;
         *self.shared.placement() = map.placement_group().map(|fact| fact.group);
-        volume.insist(|| own.save_map(map)).unwrap_or_else(|error| fail(&error));
+        volume.retry_until_written(|| own.save_map(map)).unwrap_or_else(|error| fail(&error));
         // If the log is closed, its next start does the same.
-        let _ = self.queue.send(Work::MapSaved);
+        let _ = self.queue.send(LogRequest::MapSaved);
         Ok(())
     }
 
     /// Requests the repair of a damaged log file, unless the damage is known or the file is no longer needed.
-    pub fn report(&self, file: DamagedFile) {
+    pub fn report_damage(&self, file: DamagedFile) {
         // If the log is closed, its next start finds the damage.
-        let _ = self.queue.send(Work::Report(file));
+        let _ = self.queue.send(LogRequest::ReportDamage(file));
     }
 
     /// Queues a [step of erasure](drachma_protocol::wal::store::Store::erase), which may cause `LogEvent::SnapshotDue`.
     /// Returns the age of the log after the last completed one.
     pub fn erase(&self, now: Date, period: Span, is_urgent: bool) -> Option<LogAge> {
         // If the log is closed, its next start continues.
-        let _ = self.queue.send(Work::Erase { now, period, hurries: is_urgent });
+        let _ = self.queue.send(LogRequest::Erase { now, period, is_urgent });
         *self.shared.age()
     }
 
     /// The access list and the denials on the disk.
     pub fn access(&self) -> StoredAccess {
-        self.directory.own.access()
+        self.directory.metadata.access()
     }
 
     /// Changes the access list or the denials, and blocks until that is durable. A disk error ends the process.
     ///
     /// # Errors
     /// If the log is closed.
-    pub fn change_access(&self, change: impl FnOnce(&mut StoredAccess)) -> Result<(), Closed> {
-        let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
+    pub fn change_access(&self, change: impl FnOnce(&mut StoredAccess)) -> Result<(), LogClosed> {
+        let _lock = self.directory.lock.upgrade().ok_or(LogClosed)?;
         // A second attempt only writes what the first one has changed in memory.
         let mut change = Some(change);
         let mut once = |stored: &mut StoredAccess| change.take().map_or((), |change| change(stored));
-        self.directory.volume.insist(|| self.directory.own.change_access(&mut once)).map_err(|error| fail(&error))
+        self.directory
+            .volume
+            .retry_until_written(|| self.directory.metadata.change_access(&mut once))
+            .map_err(|error| fail(&error))
     }
 
     /// Whether the node writes mirrors and a summary. [`save_map`](Self::save_map) may make it true, which it then
     /// stays.
-    pub fn has_new_files(&self) -> bool {
-        self.directory.own.has_new_files()
+    pub fn has_mirrors(&self) -> bool {
+        self.directory.metadata.has_mirrors()
     }
 
     /// Repairs a `damaged` copy of `identity` or `map`: writes all of them again from memory, and blocks until that is
@@ -170,10 +173,13 @@ impl LogHandle {
     ///
     /// # Errors
     /// If the log is closed.
-    pub fn repair_own_file(&self, damaged: &Path) -> Result<(), Closed> {
-        let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
-        self.directory.damage.note_found(damaged);
-        self.directory.volume.insist(|| self.directory.own.rewrite()).unwrap_or_else(|error| fail(&error));
+    pub fn repair_metadata_file(&self, damaged: &Path) -> Result<(), LogClosed> {
+        let _lock = self.directory.lock.upgrade().ok_or(LogClosed)?;
+        self.directory.damage.record_found(damaged);
+        self.directory
+            .volume
+            .retry_until_written(|| self.directory.metadata.rewrite())
+            .unwrap_or_else(|error| fail(&error));
         self.directory.damage.note_repaired(damaged);
         Ok(())
     }
@@ -183,12 +189,12 @@ impl LogHandle {
     ///
     /// # Errors
     /// If the log is closed.
-    pub fn enter(&self, group: GroupId, is_witness: bool) -> Result<Recovered, Closed> {
-        let incarnation = Incarnation::new(identity::draw().unwrap_or_else(|error| fail(&error)), is_witness);
+    pub fn create_replica(&self, group: GroupId, is_witness: bool) -> Result<RecoveredLog, LogClosed> {
+        let incarnation = Incarnation::new(identity::random_id().unwrap_or_else(|error| fail(&error)), is_witness);
         let (done, entered) = bounded(1);
-        self.queue.send(Work::Enter(group, incarnation, done)).map_err(|_| Closed)?;
-        self.snapshots.enter(group);
-        entered.recv().map_err(|_| Closed)
+        self.queue.send(LogRequest::CreateReplica(group, incarnation, done)).map_err(|_| LogClosed)?;
+        self.snapshots.add_group(group);
+        entered.recv().map_err(|_| LogClosed)
     }
 
     /// Links the files of a stopped replica into `aside`, and blocks until that is durable. Returns their directory if
@@ -196,18 +202,18 @@ impl LogHandle {
     ///
     /// # Errors
     /// If the log is closed.
-    pub fn move_aside(&self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, Closed> {
+    pub fn move_aside(&self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, LogClosed> {
         let (done, moved) = bounded(1);
-        self.queue.send(Work::MoveAside(group, is_confirmed, done)).map_err(|_| Closed)?;
-        moved.recv().map_err(|_| Closed)
+        self.queue.send(LogRequest::MoveAside(group, is_confirmed, done)).map_err(|_| LogClosed)?;
+        moved.recv().map_err(|_| LogClosed)
     }
 
     /// Deletes the files in `aside` that are not to be kept. Blocks.
     ///
     /// # Errors
     /// If the log is closed.
-    pub fn delete_confirmed(&self) -> Result<(), Closed> {
-        let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
+    pub fn delete_confirmed(&self) -> Result<(), LogClosed> {
+        let _lock = self.directory.lock.upgrade().ok_or(LogClosed)?;
         if let Err(error) = aside::delete_confirmed(&self.directory.layout) {
             tracing::warn!(%error, "cannot delete the files of a replica that has left; the next start tries again");
         }
@@ -232,9 +238,12 @@ impl LogHandle {
     ///
     /// # Errors
     /// If the log is closed.
-    pub fn end_quarantine(&self, group: GroupId) -> Result<(), Closed> {
-        let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
-        self.directory.volume.insist(|| quarantine::end(&self.directory.layout, group)).map_err(|error| fail(&error))
+    pub fn end_quarantine(&self, group: GroupId) -> Result<(), LogClosed> {
+        let _lock = self.directory.lock.upgrade().ok_or(LogClosed)?;
+        self.directory
+            .volume
+            .retry_until_written(|| quarantine::end(&self.directory.layout, group))
+            .map_err(|error| fail(&error))
     }
 
     /// Deletes a stopped replica with its snapshots, and blocks until that is durable. Afterwards the only events of
@@ -242,21 +251,21 @@ impl LogHandle {
     ///
     /// # Errors
     /// If the log is closed.
-    pub fn leave(&self, group: GroupId) -> Result<(), Closed> {
+    pub fn delete_replica(&self, group: GroupId) -> Result<(), LogClosed> {
         // The log first, because it must not begin at a deleted snapshot. After a crash, opening it deletes the rest.
         let (done, left) = bounded(1);
-        self.queue.send(Work::Leave(group, done)).map_err(|_| Closed)?;
-        left.recv().map_err(|_| Closed)?;
-        self.snapshots.leave(group)
+        self.queue.send(LogRequest::DeleteReplica(group, done)).map_err(|_| LogClosed)?;
+        left.recv().map_err(|_| LogClosed)?;
+        self.snapshots.remove_group(group)
     }
 
     /// Measures the disk space, which may block; `None` if that fails.
-    pub fn space(&self) -> Option<Space> {
+    pub fn space(&self) -> Option<DiskSpace> {
         let total = self.directory.volume.measure()?;
         let FreeSpace { free, reserve } = self.free_space();
         let segments = fs::read_dir(self.directory.layout.log()).ok()?;
         let log = segments.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum();
-        Some(Space { log, free, total, reserve })
+        Some(DiskSpace { log, free, total, reserve })
     }
 
     /// The free space as of the last [`space`](Self::space), or of the last writes.
@@ -268,7 +277,7 @@ impl LogHandle {
     /// second.
     pub fn inspect(&self) {
         // If the log is closed, its next start finds them.
-        let _ = self.queue.send(Work::Inspect);
+        let _ = self.queue.send(LogRequest::Inspect);
         self.snapshots.inspect();
     }
 
@@ -280,23 +289,23 @@ impl LogHandle {
     }
 
     /// The progress of the log thread.
-    pub fn progress(&self) -> Progress {
-        Progress { batches: self.shared.batches.load(Ordering::Relaxed), is_busy: self.credit() < CREDIT }
+    pub fn progress(&self) -> LogProgress {
+        LogProgress { batches: self.shared.batches.load(Ordering::Relaxed), is_busy: self.credit() < CREDIT }
     }
 
     /// Queues records of a group; completed by `LogEvent::Persisted`. Tokens of a group must be ascending.
     ///
     /// # Errors
     /// If there is not enough credit. Nothing was queued.
-    pub fn append(&self, group: GroupId, token: PersistToken, records: Vec<Record>) -> Result<(), Full> {
+    pub fn append(&self, group: GroupId, token: PersistToken, records: Vec<WalRecord>) -> Result<(), LogFull> {
         let cost = cost(&records);
-        if !self.shared.take(cost) {
+        if !self.shared.take_credit(cost) {
             count(&self.shared.counters.refused, 1);
-            return Err(Full);
+            return Err(LogFull);
         }
-        self.queue.send(Work::Append(Append { group, token, records, cost })).map_err(|_| {
-            self.shared.give(cost);
-            Full
+        self.queue.send(LogRequest::Append(AppendRequest { group, token, records, cost })).map_err(|_| {
+            self.shared.return_credit(cost);
+            LogFull
         })
     }
 
@@ -304,7 +313,7 @@ impl LogHandle {
     /// everything appended before.
     pub fn fetch(&self, group: GroupId, from: Slot, until: Slot, bytes: usize) {
         // Once the log is closed, no caller waits for the result.
-        let _ = self.queue.send(Work::Fetch(Fetch { group, range: (from, until), bytes, after: None }));
+        let _ = self.queue.send(LogRequest::Fetch(FetchRequest { group, range: (from, until), bytes, after: None }));
     }
 
     /// Begins to write a snapshot in the background; completed by `LogEvent::Snapshotted`. At most one per group at a
@@ -331,8 +340,8 @@ impl LogHandle {
     }
 
     /// Asks the history threads to return their free memory to the operating system, after their current tasks.
-    pub(crate) fn give_back(&self) {
-        self.history.give_back();
+    pub(crate) fn release_memory(&self) {
+        self.history.release_memory();
     }
 
     /// The status of each group's snapshots.
@@ -366,7 +375,7 @@ impl LogHandle {
         self.snapshots.close();
         self.history.close();
         // If the thread has already ended, there is nothing left to write.
-        let _ = self.queue.send(Work::Close);
+        let _ = self.queue.send(LogRequest::Close);
         self.join();
     }
 
@@ -375,7 +384,7 @@ impl LogHandle {
     pub(super) fn crash(self) {
         self.snapshots.close();
         self.history.close();
-        let _ = self.queue.send(Work::Crash);
+        let _ = self.queue.send(LogRequest::Crash);
         self.join();
     }
 
@@ -389,23 +398,23 @@ impl LogHandle {
 }
 
 /// The approximate size of records in memory and on disk. Never zero, so that the credit also limits their number.
-fn cost(records: &[Record]) -> usize {
+fn cost(records: &[WalRecord]) -> usize {
     const REQUEST: usize = 128;
     const ENTRY: usize = 64;
     let entries = |entries: &[bytes::Bytes]| entries.iter().map(|entry| ENTRY + entry.len()).sum::<usize>();
-    let record = |record: &Record| match record {
-        Record::Accept(accept) => ENTRY + accept.entry.len(),
-        Record::Synchronise(synchronise) => ENTRY + entries(&synchronise.entries),
-        Record::Learn(learn) => ENTRY + entries(&learn.entries),
-        Record::Base(base) => ENTRY + entries(&base.tail),
-        Record::Promise(_)
-        | Record::Chosen(_)
-        | Record::Doubt(_)
-        | Record::Snapshot(_)
-        | Record::Remember(_)
-        | Record::Neighbours(_)
-        | Record::Claims(_)
-        | Record::Skip(_) => ENTRY,
+    let record = |record: &WalRecord| match record {
+        WalRecord::Accept(accept) => ENTRY + accept.entry.len(),
+        WalRecord::Synchronise(synchronise) => ENTRY + entries(&synchronise.entries),
+        WalRecord::Learn(learn) => ENTRY + entries(&learn.entries),
+        WalRecord::Base(base) => ENTRY + entries(&base.tail),
+        WalRecord::Promise(_)
+        | WalRecord::Chosen(_)
+        | WalRecord::Doubt(_)
+        | WalRecord::Snapshot(_)
+        | WalRecord::Remember(_)
+        | WalRecord::Neighbours(_)
+        | WalRecord::Claims(_)
+        | WalRecord::Skip(_) => ENTRY,
     };
     REQUEST + records.iter().map(record).sum::<usize>()
 }

@@ -14,47 +14,47 @@ use std::time::Duration;
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
 use drachma_config::NodeLimits;
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::lsm::{Priority, RowDevice, StorageTask};
+use drachma_protocol::lsm::{RowDevice, StorageTask, TaskPriority};
 use drachma_protocol::role::FreeSpace;
 use rustix::process::{Resource, getrlimit};
 
 use super::fatal::{AbortOnPanic, fail};
-use super::files::{self, Layout};
-use super::history_file::{OpenCount, Written};
-use super::volume::{Allowance, Postponed, Volume};
+use super::files::{self, DataLayout};
+use super::history_file::{HistoryFile, OpenCount};
+use super::volume::{PostponedWrite, SpaceBudget, Volume};
 use super::{LogEvent, StorageError, private};
 use crate::{memory, panics};
 
 /// There is one count for the process, because the limit of open files applies to the process.
-static OPEN: LazyLock<OpenCount> = LazyLock::new(Arc::default);
+static OPEN_FILES: LazyLock<OpenCount> = LazyLock::new(Arc::default);
 
 /// The history files of a data directory.
 #[derive(Clone)]
 pub(super) struct HistoryFiles {
-    layout: Layout,
+    layout: DataLayout,
     /// Set when the history is no longer needed.
     closed: Arc<AtomicBool>,
     open: &'static OpenCount,
     /// Maximum finished files that stay open. Further ones are synced at once, so that they can be closed.
-    most_open: usize,
+    max_open: usize,
     /// The group whose files it creates.
     pub(super) group: GroupId,
     /// Whether loading a snapshot has failed for lack of space.
     pub(super) is_full: bool,
     /// The disk space that the current task may use.
-    allowance: Option<Allowance>,
+    allowance: Option<SpaceBudget>,
 }
 
 impl HistoryFiles {
-    pub(super) fn new(layout: Layout) -> HistoryFiles {
+    pub(super) fn new(layout: DataLayout) -> HistoryFiles {
         let limit = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize);
-        let open = LazyLock::force(&OPEN);
+        let open = LazyLock::force(&OPEN_FILES);
         let most_open = NodeLimits::unsynced_files(limit);
         HistoryFiles {
             layout,
             closed: Arc::default(),
             open,
-            most_open,
+            max_open: most_open,
             group: GroupId::NONE,
             is_full: false,
             allowance: None,
@@ -77,13 +77,13 @@ impl HistoryFiles {
 
 impl RowDevice for HistoryFiles {
     type Error = StorageError;
-    type File = Written;
+    type File = HistoryFile;
 
-    fn create(&mut self) -> Result<Written, StorageError> {
-        Written::create(&self.layout, self.group, Arc::clone(self.open))
+    fn create(&mut self) -> Result<HistoryFile, StorageError> {
+        HistoryFile::create(&self.layout, self.group, Arc::clone(self.open))
     }
 
-    fn append(&mut self, file: &mut Written, bytes: &[u8]) -> Result<(), StorageError> {
+    fn append(&mut self, file: &mut HistoryFile, bytes: &[u8]) -> Result<(), StorageError> {
         if self.closed.load(Ordering::Relaxed) {
             return Err(StorageError::io(&self.layout.history())(ErrorKind::Interrupted.into()));
         }
@@ -93,30 +93,30 @@ impl RowDevice for HistoryFiles {
         file.append(bytes)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         !self.is_full
     }
 
-    fn finish(&mut self, file: &mut Written) -> Result<(), StorageError> {
+    fn finish(&mut self, file: &mut HistoryFile) -> Result<(), StorageError> {
         // One reference is the count itself.
-        file.finish(Arc::strong_count(self.open) - 1 <= self.most_open)
+        file.finish(Arc::strong_count(self.open) - 1 <= self.max_open)
     }
 }
 
 /// Does a task. Returns when to repeat it, if it has to wait for disk space.
-fn attempt(
+fn try_task(
     task: &StorageTask,
     mut files: HistoryFiles,
     volume: &Arc<Volume>,
-) -> Result<Option<Postponed>, StorageError> {
+) -> Result<Option<PostponedWrite>, StorageError> {
     let kept_free: fn(FreeSpace) -> u64 = match task.priority() {
         _ if task.is_optional() => |space| space.reserve,
-        Priority::Background => FreeSpace::kept_for_log,
+        TaskPriority::Background => FreeSpace::kept_for_log,
         // Applying waits for flushes and repairs, and reads wait for applying.
         _ => |_| 0,
     };
-    files.allowance = Some(Allowance::new(volume, kept_free));
-    let Err(error) = task.carry_out(&mut files) else { return Ok(None) };
+    files.allowance = Some(SpaceBudget::new(volume, kept_free));
+    let Err(error) = task.execute(&mut files) else { return Ok(None) };
     let postponed = files.allowance.expect("it was just set").postpone(error)?;
     Ok((!task.skip()).then_some(postponed))
 }
@@ -125,19 +125,19 @@ fn attempt(
 const IDLE: Duration = Duration::from_secs(1);
 /// An idle flush or decode thread releases its free memory after every this many periods of [`IDLE`]. A busy one reuses
 /// it instead.
-const GIVE_BACK_EVERY: u64 = 5;
+const RELEASE_MEMORY_EVERY: u64 = 5;
 
-enum Work {
+enum HistoryRequest {
     Task(GroupId, StorageTask),
-    GiveBack,
+    ReleaseMemory,
     Stop,
 }
 
 /// Passes tasks to the threads. Never blocks.
 #[derive(Clone)]
 pub(super) struct HistoryHandle {
-    /// One for each [`Priority`].
-    queues: [Sender<Work>; 5],
+    /// One for each [`TaskPriority`].
+    queues: [Sender<HistoryRequest>; 5],
     closed: Arc<AtomicBool>,
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
@@ -146,13 +146,13 @@ impl HistoryHandle {
     /// Begins a task on a group's history; completed by `LogEvent::TaskDone`.
     pub(super) fn run_task(&self, group: GroupId, task: StorageTask) {
         // Once the threads have ended, no caller waits for the result.
-        let _ = self.queues[task.priority() as usize].send(Work::Task(group, task));
+        let _ = self.queues[task.priority() as usize].send(HistoryRequest::Task(group, task));
     }
 
-    /// Asks each thread to [release](memory::give_back) its free memory once its queued tasks are done.
-    pub(super) fn give_back(&self) {
+    /// Asks each thread to [release](memory::release_free) its free memory once its queued tasks are done.
+    pub(super) fn release_memory(&self) {
         for queue in &self.queues {
-            let _ = queue.send(Work::GiveBack);
+            let _ = queue.send(HistoryRequest::ReleaseMemory);
         }
     }
 
@@ -160,7 +160,7 @@ impl HistoryHandle {
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         for queue in &self.queues {
-            let _ = queue.send(Work::Stop);
+            let _ = queue.send(HistoryRequest::Stop);
         }
         let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
         for thread in threads {
@@ -179,7 +179,7 @@ pub(super) fn start(
 ) -> std::io::Result<HistoryHandle> {
     let mut threads = Vec::new();
     let mut start = |name: &str| {
-        let (queue, work) = unbounded::<Work>();
+        let (queue, work) = unbounded::<HistoryRequest>();
         let files = files.clone();
         let lock = lock.clone();
         let sink = sink.clone();
@@ -193,43 +193,43 @@ pub(super) fn start(
             let mut _last = None;
             let mut idle = 0u64;
             // Tasks that wait for disk space. They do not hold up later tasks, which may free that space.
-            let mut waiting: Vec<(Postponed, Work)> = Vec::new();
+            let mut waiting: Vec<(PostponedWrite, HistoryRequest)> = Vec::new();
             loop {
                 let due = waiting.iter().position(|(postponed, _)| postponed.is_due());
                 let next = due.map_or_else(|| work.recv_timeout(IDLE), |index| Ok(waiting.remove(index).1));
                 let (group, task) = match next {
-                    Ok(Work::Task(group, task)) => (group, task),
-                    Ok(Work::GiveBack) => {
+                    Ok(HistoryRequest::Task(group, task)) => (group, task),
+                    Ok(HistoryRequest::ReleaseMemory) => {
                         _last = None;
-                        memory::give_back();
+                        memory::release_free();
                         continue;
                     }
                     Err(RecvTimeoutError::Timeout) => {
                         _last = None;
                         idle += 1;
-                        if releases_memory && idle.is_multiple_of(GIVE_BACK_EVERY) {
-                            memory::give_back();
+                        if releases_memory && idle.is_multiple_of(RELEASE_MEMORY_EVERY) {
+                            memory::release_free();
                         }
                         continue;
                     }
-                    Ok(Work::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+                    Ok(HistoryRequest::Stop) | Err(RecvTimeoutError::Disconnected) => return,
                 };
 
                 let mut device = HistoryFiles { group, ..files.clone() };
                 idle = 0;
-                if task.priority() == Priority::Decode {
+                if task.priority() == TaskPriority::Decode {
                     // Ending the process here would bypass the quarantine. The replica decodes the entry again, and
                     // meets the same panic if it is real.
-                    if panics::survives(|| drop(task.carry_out(&mut device))) {
+                    if panics::run_catching(|| drop(task.execute(&mut device))) {
                         continue;
                     }
                     return tracing::error!(
                         "decoding ahead has failed, so large batches are slower until the node restarts"
                     );
                 }
-                match attempt(&task, device, &volume) {
+                match try_task(&task, device, &volume) {
                     Ok(None) => sink(LogEvent::TaskDone(group)),
-                    Ok(Some(postponed)) => waiting.push((postponed, Work::Task(group, task.clone()))),
+                    Ok(Some(postponed)) => waiting.push((postponed, HistoryRequest::Task(group, task.clone()))),
                     Err(_) if files.closed.load(Ordering::Relaxed) => return,
                     Err(error) => fail(&error),
                 }
@@ -249,15 +249,15 @@ mod tests {
 
     use drachma_protocol::lsm::{RowDevice, RowFile};
 
-    use super::{HistoryFiles, Layout, OpenCount, Written};
+    use super::{DataLayout, HistoryFile, HistoryFiles, OpenCount};
 
     #[test]
     fn finished_files_beyond_the_limit_are_synced_and_closed() {
         // A separate count, because other tests have open files too.
         static OWN: LazyLock<OpenCount> = LazyLock::new(Arc::default);
         let directory = tempfile::tempdir().unwrap();
-        let layout = Layout::new(directory.path());
-        let mut history = HistoryFiles { open: LazyLock::force(&OWN), most_open: 2, ..HistoryFiles::new(layout) };
+        let layout = DataLayout::new(directory.path());
+        let mut history = HistoryFiles { open: LazyLock::force(&OWN), max_open: 2, ..HistoryFiles::new(layout) };
         history.clear().unwrap();
         let mut write = || {
             let mut file = history.create().unwrap();
@@ -265,7 +265,7 @@ mod tests {
             history.finish(&mut file).unwrap();
             file
         };
-        let is_open = Written::is_open;
+        let is_open = HistoryFile::is_open;
 
         let [linked, dropped, closed] = [write(), write(), write()];
         assert_eq!([&linked, &dropped, &closed].map(is_open), [true, true, false]);

@@ -15,8 +15,8 @@ use drachma_protocol::lsm::RowFile;
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::fatal::fail;
-use super::files::{self, Layout, Steps};
-use super::stamp::{Stamp, warn_of_change};
+use super::files::{self, DataLayout, IncrementalSync};
+use super::stamp::{FileStamp, warn_of_change};
 use super::{StorageError, private};
 use crate::factory;
 
@@ -27,10 +27,10 @@ const INSPECTED_AT_ONCE: usize = 2048;
 pub(super) type OpenCount = Arc<()>;
 
 /// A file of the history. It is deleted when the last reference is dropped.
-pub(super) struct Written(Arc<Names>);
+pub(super) struct HistoryFile(Arc<Inner>);
 
-struct Names {
-    layout: Layout,
+struct Inner {
+    layout: DataLayout,
     path: PathBuf,
     group: GroupId,
     number: u64,
@@ -40,23 +40,23 @@ struct Names {
 #[derive(Default)]
 struct State {
     /// Kept open until it is durable, because an I/O error might not be reported to a file that is opened again.
-    unsynced: Option<(File, Steps, OpenCount)>,
+    unsynced: Option<(File, IncrementalSync, OpenCount)>,
     /// Its name in the last snapshot.
     linked: Option<PathBuf>,
     /// `None` until it is finished.
-    stamp: Option<Stamp>,
+    stamp: Option<FileStamp>,
 }
 
 /// The finished files of this process, in the order of their next inspection.
-fn watched() -> MutexGuard<'static, VecDeque<Weak<Names>>> {
-    static WATCHED: Mutex<VecDeque<Weak<Names>>> = Mutex::new(VecDeque::new());
+fn watched() -> MutexGuard<'static, VecDeque<Weak<Inner>>> {
+    static WATCHED: Mutex<VecDeque<Weak<Inner>>> = Mutex::new(VecDeque::new());
     WATCHED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Restores history files that were deleted or replaced. Returns the group and number of each that only a peer can
 /// restore.
-pub(super) fn inspect(layout: &Layout) -> Vec<(GroupId, u64)> {
-    let next: Vec<Weak<Names>> = {
+pub(super) fn inspect(layout: &DataLayout) -> Vec<(GroupId, u64)> {
+    let next: Vec<Weak<Inner>> = {
         let mut watched = watched();
         watched.retain(|file| file.strong_count() > 0);
         let count = watched.len().min(INSPECTED_AT_ONCE);
@@ -64,7 +64,7 @@ pub(super) fn inspect(layout: &Layout) -> Vec<(GroupId, u64)> {
         watched.iter().rev().take(count).cloned().collect()
     };
     let own = next.iter().filter_map(Weak::upgrade).filter(|file| file.layout.data == layout.data);
-    let changed: Vec<Arc<Names>> = own.filter(|file| file.has_changed()).collect();
+    let changed: Vec<Arc<Inner>> = own.filter(|file| file.has_changed()).collect();
     if let Some(file) = changed.first() {
         warn_of_change(&file.path);
     }
@@ -78,40 +78,40 @@ pub(super) fn inspect(layout: &Layout) -> Vec<(GroupId, u64)> {
 }
 
 /// A unique name, because an earlier process that has not quite ended may still delete its files.
-fn new_name(layout: &Layout, name: u64) -> Result<PathBuf, StorageError> {
+fn new_name(layout: &DataLayout, name: u64) -> Result<PathBuf, StorageError> {
     layout.make_directory(&layout.history())?;
     Ok(layout.history().join(files::rows_file(name)))
 }
 
-impl Written {
-    fn new(layout: &Layout, path: PathBuf, group: GroupId, number: u64, state: State) -> Written {
-        Written(Arc::new(Names { layout: layout.clone(), path, group, number, state: Mutex::new(state) }))
+impl HistoryFile {
+    fn new(layout: &DataLayout, path: PathBuf, group: GroupId, number: u64, state: State) -> HistoryFile {
+        HistoryFile(Arc::new(Inner { layout: layout.clone(), path, group, number, state: Mutex::new(state) }))
     }
 
     /// Creates an empty file.
-    pub(super) fn create(layout: &Layout, group: GroupId, open: OpenCount) -> Result<Written, StorageError> {
+    pub(super) fn create(layout: &DataLayout, group: GroupId, open: OpenCount) -> Result<HistoryFile, StorageError> {
         let number = factory::seed();
         let path = new_name(layout, number)?;
         let file = private::options().read(true).append(true).create_new(true).open(&path);
-        let unsynced = Some((file.map_err(StorageError::io(&path))?, Steps::default(), open));
-        Ok(Written::new(layout, path, group, number, State { unsynced, ..State::default() }))
+        let unsynced = Some((file.map_err(StorageError::io(&path))?, IncrementalSync::default(), open));
+        Ok(HistoryFile::new(layout, path, group, number, State { unsynced, ..State::default() }))
     }
 
     /// Opens a file in the `directory` of a snapshot under a separate name; returns `None` if it is missing.
     pub(super) fn open(
-        layout: &Layout,
+        layout: &DataLayout,
         group: GroupId,
         directory: &Path,
         number: u64,
-    ) -> Result<Option<Written>, StorageError> {
+    ) -> Result<Option<HistoryFile>, StorageError> {
         let linked = directory.join(files::rows_file(number));
         let path = new_name(layout, factory::seed())?;
         match fs::hard_link(&linked, &path) {
             Err(error) if files::is_damage(&error) => return Ok(None),
             made => made.map_err(StorageError::io(&linked))?,
         }
-        let stamp = Stamp::at(&path).map(Stamp::without_time);
-        let file = Written::new(layout, path, group, number, State { unsynced: None, linked: Some(linked), stamp });
+        let stamp = FileStamp::at(&path).map(FileStamp::without_time);
+        let file = HistoryFile::new(layout, path, group, number, State { unsynced: None, linked: Some(linked), stamp });
         watched().push_back(Arc::downgrade(&file.0));
         Ok(Some(file))
     }
@@ -125,7 +125,7 @@ impl Written {
     /// Ends the writing. Unless the file may stay open, it is synced and closed.
     pub(super) fn finish(&self, may_stay_open: bool) -> Result<(), StorageError> {
         let mut state = self.0.state();
-        state.stamp = state.unsynced.as_ref().and_then(|(file, ..)| Stamp::of(file)).map(Stamp::without_time);
+        state.stamp = state.unsynced.as_ref().and_then(|(file, ..)| FileStamp::of(file)).map(FileStamp::without_time);
         if let Some((file, ..)) = state.unsynced.take_if(|_| !may_stay_open) {
             file.sync_all().map_err(StorageError::io(&self.0.path))?;
         }
@@ -152,7 +152,7 @@ impl Written {
     }
 }
 
-impl Names {
+impl Inner {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -165,30 +165,30 @@ impl Names {
     fn restore(&self) -> Result<bool, StorageError> {
         let state = &mut *self.state();
         let Some(stamp) = state.stamp.filter(|stamp| !stamp.is_at(&self.path)) else { return Ok(true) };
-        let has_size = |found: Option<Stamp>| found.is_some_and(|found| found.size == stamp.size);
+        let has_size = |found: Option<FileStamp>| found.is_some_and(|found| found.size == stamp.size);
         self.layout.make_directory(&self.layout.history())?;
 
         // Copy from the open descriptor if there is one; otherwise use the snapshot's hard link.
-        if let Some((open, ..)) = state.unsynced.as_mut().filter(|(open, ..)| has_size(Stamp::of(open))) {
+        if let Some((open, ..)) = state.unsynced.as_mut().filter(|(open, ..)| has_size(FileStamp::of(open))) {
             files::remove_file(&self.path)?;
             let copy = |to: &mut File| open.rewind().and_then(|()| std::io::copy(open, to)).map(drop);
             *open = files::make_file(&self.path, copy)?;
         } else {
-            if let Some(linked) = state.linked.as_ref().filter(|linked| has_size(Stamp::at(linked))) {
+            if let Some(linked) = state.linked.as_ref().filter(|linked| has_size(FileStamp::at(linked))) {
                 files::remove_file(&self.path)?;
                 fs::hard_link(linked, &self.path).map_err(StorageError::io(&self.path))?;
-            } else if !has_size(Stamp::at(&self.path)) {
+            } else if !has_size(FileStamp::at(&self.path)) {
                 return Ok(false);
             }
             // It may be a copy that another program has made. That will do, because these files never change.
             File::open(&self.path).and_then(|file| files::sync_once(&file)).map_err(StorageError::io(&self.path))?;
         }
-        state.stamp = Stamp::at(&self.path).map(Stamp::without_time).or(Some(stamp));
+        state.stamp = FileStamp::at(&self.path).map(FileStamp::without_time).or(Some(stamp));
         Ok(true)
     }
 }
 
-impl RowFile for Written {
+impl RowFile for HistoryFile {
     fn read(&self, offset: u64, into: &mut [u8]) {
         let read = self.by_name(|path| File::open(path)).map(|file| files::read_at(&file, offset, into));
         if let Some(Err(error)) = read
@@ -248,7 +248,7 @@ impl RowFile for Written {
     }
 }
 
-impl Drop for Names {
+impl Drop for Inner {
     fn drop(&mut self) {
         if let Err(error) = files::remove_file(&self.path) {
             tracing::warn!(%error, "cannot delete a file: it uses disk space until the node restarts");

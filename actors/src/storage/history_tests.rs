@@ -7,19 +7,19 @@ use std::path::Path;
 use drachma_protocol::ids::{AccountId, Slot, TransferId, TxnId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::ledger::snapshot::file::{self, SnapshotName, SnapshotReader};
-use drachma_protocol::lsm::{StorageTask, Unreadable, readable};
-use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
+use drachma_protocol::lsm::{StorageTask, Unreadable, catch_holes};
+use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT};
 use drachma_protocol::model::{Grant, Outcome, Transfer};
 use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::files::{Layout, rows_file};
+use super::files::{DataLayout, rows_file};
 use super::map_tests::make_unreadable;
 use super::snapshot_files::SnapshotFiles;
 use super::snapshot_tests::genesis;
 use super::tests::{CLUSTER, Directory, G1, Log, flip};
 use super::{LogEvent, StorageError};
-use crate::testing::PATIENCE;
+use crate::testing::TIMEOUT;
 
 const ACCOUNTS: u64 = 10;
 /// Enough for three batches of a ledger with single-part tables.
@@ -51,7 +51,7 @@ pub(super) fn apply(ledger: &mut Ledger, transfers: &[Transfer]) {
         count: transfers.len() as u32,
         body: to_vec(&transfers.to_vec()).into(),
     };
-    let content = Content::Commands([Command::client(command, Grant::UNRESTRICTED)].into());
+    let content = EntryContent::Commands([Command::client(command, Grant::UNRESTRICTED)].into());
     ledger.begin(ledger.applied(), to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }));
     while !ledger.apply(512, &mut Vec::new()) {}
 }
@@ -187,7 +187,7 @@ fn a_snapshot_links_files_that_are_opened_again_and_linked_by_the_next_one() {
         log.snapshot(G1, &mut ledger);
         assert_eq!(directory.files(&format!("snapshots/g1-{slot}.history")).len(), LINKED);
     }
-    let end = std::time::Instant::now() + PATIENCE;
+    let end = std::time::Instant::now() + TIMEOUT;
     while directory.files("snapshots") != ["g1-3.history", "g1-3.snapshot"] {
         assert!(
             std::time::Instant::now() < end,
@@ -228,11 +228,11 @@ fn damaged_missing_and_unreadable_files_become_holes_and_are_linked_as_they_are(
         log.handle.crash();
         let mut log = Log::start(directory.open().unwrap());
         fault(&directory.0.join("snapshots/g1-1.history").join(rows_file(layout[0].1.number)));
-        let mut files = SnapshotFiles::new(Layout::new(&directory.0));
+        let mut files = SnapshotFiles::new(DataLayout::new(&directory.0));
         assert_eq!(file::read(&mut files, G1, Slot(1), 1 << 63).unwrap(), None, "case {case}: a peer gets no rows");
         for _ in 0..2 {
             let mut ledger = load(&directory).unwrap();
-            let outcome = |number| readable(|| ledger.view().outcome(TxnId::from(&transfer(number))));
+            let outcome = |number| catch_holes(|| ledger.view().outcome(TxnId::from(&transfer(number))));
             assert_eq!([outcome(0), outcome(64)], [Err(Unreadable), Ok(Some(Outcome::Committed))], "case {case}");
             assert_eq!(
                 ledger.files().holes().into_iter().map(|(_, hole)| hole.rows).collect::<Vec<_>>(),

@@ -5,21 +5,21 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use drachma_protocol::ids::{ClusterId, DirectoryId, NodeId};
-use drachma_protocol::wal::segment::Owner;
+use drachma_protocol::wal::segment::LogOwner;
 
-use super::files::Layout;
-use super::{Identity, StorageError, map_file, twins};
+use super::files::DataLayout;
+use super::{DirectoryIdentity, StorageError, map_file, mirror};
 
 /// The owner of a directory; `None` if it is not formatted.
 ///
 /// # Errors
 /// If the identity cannot be read, or is damaged.
-pub fn identity(data: &Path) -> Result<Option<Identity>, StorageError> {
-    let stored = Stored::read(&Layout::new(data))?;
-    Ok(stored.map(|Stored { owner, founding: bootstrap, .. }| Identity {
+pub fn identity(data: &Path) -> Result<Option<DirectoryIdentity>, StorageError> {
+    let stored = StoredIdentity::read(&DataLayout::new(data))?;
+    Ok(stored.map(|StoredIdentity { owner, bootstrap, .. }| DirectoryIdentity {
         cluster: owner.cluster,
         node: owner.node,
-        founding: bootstrap,
+        bootstrap,
     }))
 }
 
@@ -38,7 +38,7 @@ pub(super) fn entries(path: &Path) -> std::io::Result<Vec<PathBuf>> {
 }
 
 /// A random number, which no other directory or replica has.
-pub(super) fn draw() -> Result<u128, StorageError> {
+pub(super) fn random_id() -> Result<u128, StorageError> {
     let path = Path::new("/dev/urandom");
     let mut bytes = [0; 16];
     File::open(path).and_then(|mut file| file.read_exact(&mut bytes)).map_err(StorageError::io(path))?;
@@ -47,28 +47,28 @@ pub(super) fn draw() -> Result<u128, StorageError> {
 
 /// The contents of the identity file.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Stored {
-    pub(super) owner: Owner,
-    pub(super) founding: String,
+pub(super) struct StoredIdentity {
+    pub(super) owner: LogOwner,
+    pub(super) bootstrap: String,
 }
 
 /// How the identity begins in every format.
-const NAME: &str = "Drachma data directory, format ";
+const TITLE_PREFIX: &str = "Drachma data directory, format ";
 const TITLE: &str = "Drachma data directory, format 7. Do not edit: the checksum covers every line.";
 /// The last format of versions up to 0.3.0, whose data only a backup can bring over.
 const LAST_EARLIER_FORMAT: u16 = 6;
 
 /// The format of an identity that another version has written.
 fn other_format(content: &[u8]) -> Option<u16> {
-    let format = |text: &str| text.strip_prefix(NAME)?.split_once('.')?.0.parse().ok();
+    let format = |text: &str| text.strip_prefix(TITLE_PREFIX)?.split_once('.')?.0.parse().ok();
     format(str::from_utf8(content).ok()?).filter(|found| Some(*found) != format(TITLE))
 }
 
-impl Stored {
+impl StoredIdentity {
     /// Reads the identity of a directory, if it has one, from the file or its mirror. It never changes, so any intact
     /// copy will do.
-    pub(super) fn read(layout: &Layout) -> Result<Option<Stored>, StorageError> {
-        let [first, mirror] = Stored::paths(layout).map(Stored::read_copy);
+    pub(super) fn read(layout: &DataLayout) -> Result<Option<StoredIdentity>, StorageError> {
+        let [first, mirror] = StoredIdentity::paths(layout).map(StoredIdentity::read_copy);
         match (first, mirror) {
             (Ok(Some(first)), Ok(Some(mirror))) if first != mirror => {
                 // One copy belongs to another directory. The owner in the cluster map decides which.
@@ -86,13 +86,13 @@ impl Stored {
     }
 
     /// The paths of the file and its mirror.
-    pub(super) fn paths(layout: &Layout) -> [PathBuf; 2] {
-        [layout.identity(), layout.twins().join("identity")]
+    pub(super) fn paths(layout: &DataLayout) -> [PathBuf; 2] {
+        [layout.identity(), layout.mirrors().join("identity")]
     }
 
-    fn read_copy(path: PathBuf) -> Result<Option<Stored>, StorageError> {
+    fn read_copy(path: PathBuf) -> Result<Option<StoredIdentity>, StorageError> {
         match fs::read(&path) {
-            Ok(content) => match (Stored::decode(&content), other_format(&content)) {
+            Ok(content) => match (StoredIdentity::decode(&content), other_format(&content)) {
                 (Ok(stored), _) => Ok(Some(stored)),
                 (Err(_), Some(..=LAST_EARLIER_FORMAT)) => Err(StorageError::EarlierVersion { path }),
                 (Err(_), Some(found)) => Err(StorageError::OtherFormat { path, found }),
@@ -104,18 +104,18 @@ impl Stored {
     }
 
     /// Replaces the file durably, and its mirror if `has_mirror` is set.
-    pub(super) fn write(&self, layout: &Layout, has_mirror: bool) -> Result<(), StorageError> {
-        let mut paths = Stored::paths(layout).into_iter().take(1 + usize::from(has_mirror));
-        paths.try_for_each(|path| twins::write_copy(layout, &path, self.encode().as_bytes()))
+    pub(super) fn write(&self, layout: &DataLayout, has_mirror: bool) -> Result<(), StorageError> {
+        let mut paths = StoredIdentity::paths(layout).into_iter().take(1 + usize::from(has_mirror));
+        paths.try_for_each(|path| mirror::write_copy(layout, &path, self.encode().as_bytes()))
     }
 
     /// Writes the copies that differ from this identity, and returns their paths.
-    pub(super) fn repair(&self, layout: &Layout) -> Result<Vec<PathBuf>, StorageError> {
+    pub(super) fn repair(&self, layout: &DataLayout) -> Result<Vec<PathBuf>, StorageError> {
         let bytes = self.encode().into_bytes();
         let mut bad = Vec::new();
-        for path in Stored::paths(layout) {
-            if twins::read_copy(&path)?.as_ref() != Some(&bytes) {
-                twins::write_copy(layout, &path, &bytes)?;
+        for path in StoredIdentity::paths(layout) {
+            if mirror::read_copy(&path)?.as_ref() != Some(&bytes) {
+                mirror::write_copy(layout, &path, &bytes)?;
                 bad.push(path);
             }
         }
@@ -123,12 +123,12 @@ impl Stored {
     }
 
     pub(super) fn encode(&self) -> String {
-        let Owner { cluster, node, directory } = self.owner;
-        let body = format!("cluster {cluster}\nnode {node}\ndirectory {directory}\nfounding\n{}", self.founding);
+        let LogOwner { cluster, node, directory } = self.owner;
+        let body = format!("cluster {cluster}\nnode {node}\ndirectory {directory}\nfounding\n{}", self.bootstrap);
         format!("{TITLE}\nchecksum {:08x}\n{body}", crc32c(&body))
     }
 
-    fn decode(content: &[u8]) -> Result<Stored, &'static str> {
+    fn decode(content: &[u8]) -> Result<StoredIdentity, &'static str> {
         let text = str::from_utf8(content).map_err(|_| "damaged: not UTF-8 text")?;
         let rest = text.strip_prefix(TITLE).ok_or("damaged: wrong first line")?;
         let (checksum, body) =
@@ -144,7 +144,7 @@ impl Stored {
         let cluster: ClusterId = line("cluster")?.parse().map_err(|_| malformed)?;
         let node: NodeId = line("node")?.parse().map_err(|_| malformed)?;
         let directory: DirectoryId = line("directory")?.parse().map_err(|_| malformed)?;
-        Ok(Stored { owner: Owner { cluster, node, directory }, founding: bootstrap.to_owned() })
+        Ok(StoredIdentity { owner: LogOwner { cluster, node, directory }, bootstrap: bootstrap.to_owned() })
     }
 }
 
@@ -156,22 +156,22 @@ fn crc32c(text: &str) -> u32 {
 mod tests {
     use super::*;
 
-    fn stored() -> Stored {
-        let owner = Owner { cluster: ClusterId(5), node: NodeId(3), directory: DirectoryId(u128::MAX) };
-        Stored { owner, founding: "[cluster]\n\nname = \"ä\"\n".into() }
+    fn stored() -> StoredIdentity {
+        let owner = LogOwner { cluster: ClusterId(5), node: NodeId(3), directory: DirectoryId(u128::MAX) };
+        StoredIdentity { owner, bootstrap: "[cluster]\n\nname = \"ä\"\n".into() }
     }
 
     #[test]
     fn an_identity_comes_back_and_every_flipped_bit_is_seen() {
         let text = stored().encode();
-        assert_eq!(Stored::decode(text.as_bytes()), Ok(stored()));
+        assert_eq!(StoredIdentity::decode(text.as_bytes()), Ok(stored()));
         for bit in 0..text.len() * 8 {
             let mut bad = text.clone().into_bytes();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(Stored::decode(&bad).is_err(), "bit {bit}");
+            assert!(StoredIdentity::decode(&bad).is_err(), "bit {bit}");
         }
         for cut in 0..text.len() {
-            assert!(Stored::decode(&text.as_bytes()[..cut]).is_err(), "cut at {cut}");
+            assert!(StoredIdentity::decode(&text.as_bytes()[..cut]).is_err(), "cut at {cut}");
         }
     }
 }

@@ -8,34 +8,34 @@ use std::path::{Path, PathBuf};
 
 use drachma_protocol::ids::{DirectoryId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::wal::segment::Owner;
+use drachma_protocol::wal::segment::LogOwner;
 
 use super::access_file::AccessFile;
-use super::files::{self, Layout};
-use super::identity::{self, Stored};
+use super::files::{self, DataLayout};
+use super::identity::{self, StoredIdentity};
 use super::{StorageError, map_file};
 
 /// A formatted directory whose node has not joined yet. It is locked while this exists.
 #[derive(Debug)]
-pub struct Joining {
-    layout: Layout,
-    owner: Owner,
+pub struct JoiningDirectory {
+    layout: DataLayout,
+    owner: LogOwner,
     _lock: File,
 }
 
 /// The configuration that a node without one has taken from its cluster when it joined.
 pub fn settings_file(data: &Path) -> PathBuf {
-    Layout::new(data).settings()
+    DataLayout::new(data).settings()
 }
 
-impl Joining {
+impl JoiningDirectory {
     /// Opens the directory of an unfinished join; `None` if the directory is in any other state. Empties one whose
     /// formatting for a join was interrupted.
     ///
     /// # Errors
     /// If it is in use or damaged, or an operation fails.
-    pub fn resume(data: &Path, node: NodeId) -> Result<Option<Joining>, StorageError> {
-        let layout = Layout::new(data);
+    pub fn resume(data: &Path, node: NodeId) -> Result<Option<JoiningDirectory>, StorageError> {
+        let layout = DataLayout::new(data);
         if !layout.lock().exists() || !is_unused(&layout, node)? {
             return Ok(None);
         }
@@ -44,8 +44,8 @@ impl Joining {
         if !is_unused(&layout, node)? {
             return Ok(None);
         }
-        match Stored::read(&layout)? {
-            Some(Stored { owner, .. }) => Ok(Some(Joining { layout, owner, _lock })),
+        match StoredIdentity::read(&layout)? {
+            Some(StoredIdentity { owner, .. }) => Ok(Some(JoiningDirectory { layout, owner, _lock })),
             None => clear(&layout).map(|()| None),
         }
     }
@@ -77,7 +77,7 @@ impl Joining {
 }
 
 /// Whether no node has ever run on the directory. The map is the first file that formatting writes.
-fn is_unused(layout: &Layout, node: NodeId) -> Result<bool, StorageError> {
+fn is_unused(layout: &DataLayout, node: NodeId) -> Result<bool, StorageError> {
     if layout.map().exists() {
         let (_, owner, map) = map_file::read(layout, None)?.contents;
         return Ok(owner == node && map.node(node).is_none());
@@ -86,12 +86,12 @@ fn is_unused(layout: &Layout, node: NodeId) -> Result<bool, StorageError> {
     Ok(entries(layout)?.iter().all(|path| first.contains(path)))
 }
 
-fn entries(layout: &Layout) -> Result<Vec<PathBuf>, StorageError> {
+fn entries(layout: &DataLayout) -> Result<Vec<PathBuf>, StorageError> {
     identity::entries(&layout.data).map_err(StorageError::io(&layout.data))
 }
 
 /// Deletes the contents, in such an order that after a crash the directory is still recognised as unused.
-fn clear(layout: &Layout) -> Result<(), StorageError> {
+fn clear(layout: &DataLayout) -> Result<(), StorageError> {
     files::remove_file(&layout.identity())?;
     files::sync_directory(&layout.data)?;
     let last = [layout.map(), layout.lock()];

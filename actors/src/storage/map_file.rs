@@ -6,25 +6,25 @@
 use std::path::Path;
 
 use drachma_protocol::ids::{ClusterId, NodeId};
+use drachma_protocol::mirror::MAP;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::twin::MAP;
-use drachma_protocol::wal::segment::Owner;
+use drachma_protocol::wal::segment::LogOwner;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 use super::StorageError;
-use super::files::{self, Layout};
-use super::twins::TwinFile;
+use super::files::{self, DataLayout};
+use super::mirror::MirroredFile;
 
 /// The cluster and node to which the file belongs, and the map.
-pub(super) type Contents = (ClusterId, NodeId, ClusterMap);
+pub(super) type MapContents = (ClusterId, NodeId, ClusterMap);
 
 /// The cluster map as it was read from a directory.
-pub(super) struct Found {
-    pub(super) contents: Contents,
+pub(super) struct StoredMap {
+    pub(super) contents: MapContents,
     /// Whether the map has had a mirror.
-    pub(super) has_twin: bool,
+    pub(super) has_mirror: bool,
     /// The copies as they were read.
-    pub(super) copies: super::twins::Contents,
+    pub(super) copies: super::mirror::MirroredContents,
 }
 
 /// The cluster map of `node` in its data directory. The node may be running.
@@ -32,26 +32,35 @@ pub(super) struct Found {
 /// # Errors
 /// If the file and its mirror are missing, damaged, or belong to another node.
 pub fn cluster_map(data: &Path, cluster: ClusterId, node: NodeId) -> Result<ClusterMap, StorageError> {
-    Ok(read(&Layout::new(data), Some((cluster, node)))?.contents.2)
+    Ok(read(&DataLayout::new(data), Some((cluster, node)))?.contents.2)
 }
 
 /// Reads the newest copy that belongs to `owner`, or to any node.
-pub(super) fn read(layout: &Layout, owner: Option<(ClusterId, NodeId)>) -> Result<Found, StorageError> {
-    found(layout, file(layout).read(|bytes| check(bytes, owner))?)
+pub(super) fn read(layout: &DataLayout, owner: Option<(ClusterId, NodeId)>) -> Result<StoredMap, StorageError> {
+    stored_map(layout, file(layout).read(|bytes| check(bytes, owner))?)
 }
 
 /// As [`read`], and replaces a bad copy.
-pub(super) fn repair(layout: &Layout, owner: Owner) -> Result<Found, StorageError> {
-    found(layout, file(layout).repair(|bytes| check(bytes, Some((owner.cluster, owner.node))))?)
+pub(super) fn repair(layout: &DataLayout, owner: LogOwner) -> Result<StoredMap, StorageError> {
+    stored_map(layout, file(layout).repair(|bytes| check(bytes, Some((owner.cluster, owner.node))))?)
 }
 
 /// As [`read`], for copies that the caller has read.
-pub(super) fn choose(layout: &Layout, copies: [Option<Vec<u8>>; 2], owner: Owner) -> Result<Found, StorageError> {
-    found(layout, file(layout).choose(copies, |bytes| check(bytes, Some((owner.cluster, owner.node))))?)
+pub(super) fn choose(
+    layout: &DataLayout,
+    copies: [Option<Vec<u8>>; 2],
+    owner: LogOwner,
+) -> Result<StoredMap, StorageError> {
+    stored_map(layout, file(layout).choose(copies, |bytes| check(bytes, Some((owner.cluster, owner.node))))?)
 }
 
 /// Replaces the file atomically and durably, and then its mirror if `has_mirror` is set.
-pub(super) fn write(layout: &Layout, owner: Owner, map: &ClusterMap, has_mirror: bool) -> Result<(), StorageError> {
+pub(super) fn write(
+    layout: &DataLayout,
+    owner: LogOwner,
+    map: &ClusterMap,
+    has_mirror: bool,
+) -> Result<(), StorageError> {
     let contents = to_vec(&(owner.cluster, owner.node, map.clone()));
     if has_mirror {
         file(layout).write(&contents)
@@ -60,18 +69,21 @@ pub(super) fn write(layout: &Layout, owner: Owner, map: &ClusterMap, has_mirror:
     }
 }
 
-pub(super) fn file(layout: &Layout) -> TwinFile {
-    TwinFile::new(&layout.data, "map", MAP)
+pub(super) fn file(layout: &DataLayout) -> MirroredFile {
+    MirroredFile::new(&layout.data, "map", MAP)
 }
 
-fn found(layout: &Layout, read: Result<super::twins::Contents, &'static str>) -> Result<Found, StorageError> {
+fn stored_map(
+    layout: &DataLayout,
+    read: Result<super::mirror::MirroredContents, &'static str>,
+) -> Result<StoredMap, StorageError> {
     let bad = |what| StorageError::BadMap { path: layout.map(), what };
     let read = read.map_err(bad)?;
-    Ok(Found { contents: decode(&read.bytes).map_err(bad)?, has_twin: read.counter > 0, copies: read })
+    Ok(StoredMap { contents: decode(&read.bytes).map_err(bad)?, has_mirror: read.counter > 0, copies: read })
 }
 
-fn decode(bytes: &[u8]) -> Result<Contents, &'static str> {
-    let contents: Contents = from_slice(bytes).map_err(|_| "malformed")?;
+fn decode(bytes: &[u8]) -> Result<MapContents, &'static str> {
+    let contents: MapContents = from_slice(bytes).map_err(|_| "malformed")?;
     contents.2.check().map(|()| contents)
 }
 

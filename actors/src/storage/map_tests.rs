@@ -5,13 +5,15 @@ use std::path::Path;
 
 use drachma_protocol::ids::{GroupId, NodeId, ReplicaId, Slot};
 use drachma_protocol::placement::access::AccessVersion;
-use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::record::{RecoveredLog, WalRecord};
 
 use super::access_file::AccessFile;
-use super::files::Layout;
+use super::files::DataLayout;
 use super::snapshot_tests::ledger;
 use super::tests::{CLUSTER, Directory, G1, G2, Log, NODE, accept, ballot, flip, identity, map};
-use super::{Identity, Joining, StorageError, cluster_map, damaged_own_files, format, settings_file};
+use super::{
+    DirectoryIdentity, JoiningDirectory, StorageError, cluster_map, damaged_metadata_files, format, settings_file,
+};
 
 #[test]
 fn a_saved_map_is_there_after_a_crash() {
@@ -30,7 +32,7 @@ fn a_missing_access_file_is_damage_if_the_map_names_a_list() {
     let mut adopted = map(&[1, 2]);
     adopted.access = Some(AccessVersion { group: GroupId(0), number: 1 });
     format(&directory.0, &identity(), &adopted).unwrap();
-    let file = AccessFile::new(&Layout::new(&directory.0), identity().cluster);
+    let file = AccessFile::new(&DataLayout::new(&directory.0), identity().cluster);
     assert!(file.open(true).unwrap().1.is_empty(), "a new directory has lost nothing");
     let copies = ["access", "twins/access"].map(|name| directory.0.join(name));
     for path in copies.iter() {
@@ -42,20 +44,20 @@ fn a_missing_access_file_is_damage_if_the_map_names_a_list() {
 }
 
 #[test]
-fn from_level_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
+fn from_format_version_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
     let directory = Directory::formatted();
     let mut raised = map(&[1, 2]);
-    let damaged = || damaged_own_files(&directory.0, false, |path| fs::read(path).ok()).unwrap();
+    let damaged = || damaged_metadata_files(&directory.0, false, |path| fs::read(path).ok()).unwrap();
     let log = Log::start(directory.open().unwrap());
     log.handle.save_map(&raised).unwrap();
-    assert!(!log.handle.has_new_files() && !directory.0.join("twins").exists() && damaged().is_empty());
+    assert!(!log.handle.has_mirrors() && !directory.0.join("twins").exists() && damaged().is_empty());
     raised.groups[0].version = ReplicaId(1);
     log.handle.save_map(&raised).unwrap();
-    assert!(log.handle.has_new_files());
+    assert!(log.handle.has_mirrors());
     let older = fs::read(directory.0.join("map")).unwrap();
     // A mirror that lacks the last replacement is damage only if no crash explains it.
     fs::remove_file(directory.0.join("twins/map")).unwrap();
-    let found = damaged_own_files(&directory.0, true, |path| fs::read(path).ok()).unwrap();
+    let found = damaged_metadata_files(&directory.0, true, |path| fs::read(path).ok()).unwrap();
     assert!(damaged().is_empty() && found == [directory.0.join("twins/map")]);
     // A map without the format version does not switch the mirrors off.
     for _ in 0..2 {
@@ -66,14 +68,14 @@ fn from_level_2_on_either_copy_of_the_map_and_the_identity_is_enough() {
         flip(path, 30);
     }
     assert_eq!(damaged(), both);
-    log.handle.repair_own_file(&both[0]).unwrap();
+    log.handle.repair_metadata_file(&both[0]).unwrap();
     for _ in 0..3 {
         log.handle.save_map(&map(&[1, 2, 3])).unwrap();
     }
     log.handle.crash();
 
     let other = Directory::new();
-    format(&other.0, &Identity { node: NodeId(2), ..identity() }, &raised).unwrap();
+    format(&other.0, &DirectoryIdentity { node: NodeId(2), ..identity() }, &raised).unwrap();
     for name in ["map", "twins/map", "identity", "twins/identity"] {
         let path = directory.0.join(name);
         let faults: [&dyn Fn(); 6] = [
@@ -115,7 +117,7 @@ fn in_a_new_directory_nothing_stands_in_for_a_missing_or_damaged_map() {
     assert!(matches!(directory.refusal(), StorageError::BadMap { .. }));
     fs::remove_file(&path).unwrap();
     assert!(matches!(directory.refusal(), StorageError::BadMap { what: "missing", .. }));
-    assert!(Joining::resume(&directory.0, NODE).unwrap().is_none() && directory.segment(1).exists());
+    assert!(JoiningDirectory::resume(&directory.0, NODE).unwrap().is_none() && directory.segment(1).exists());
 }
 
 #[test]
@@ -124,20 +126,20 @@ fn a_replica_that_is_created_again_has_nothing_of_the_old_one() {
     let opened = directory.open().unwrap();
     let old = opened.groups[&G1].incarnation;
     let mut log = Log::start(opened);
-    log.append(G1, vec![Record::Promise(ballot(7))]);
+    log.append(G1, vec![WalRecord::Promise(ballot(7))]);
     log.append(G2, vec![accept(0, 0, b"kept")]);
     log.fill(G1, 0, 20);
     log.snapshot(G1, &mut ledger(100, 10));
     // A snapshot and records are still on their way.
     log.handle.snapshot(G1, ledger(200_000, 20).snapshot());
     log.send(G1, vec![accept(20, 20, b"late")]);
-    log.handle.leave(G1).unwrap();
+    log.handle.delete_replica(G1).unwrap();
     assert_eq!((directory.files("snapshots"), directory.files("promises")), (Vec::new(), vec!["g2".to_owned()]));
     assert_eq!(log.handle.snapshots().len(), 1);
 
-    let new = log.handle.enter(G1, true).unwrap();
+    let new = log.handle.create_replica(G1, true).unwrap();
     assert!(new.incarnation != old && new.incarnation.is_witness());
-    assert_eq!(new, Recovered { incarnation: new.incarnation, ..Recovered::default() });
+    assert_eq!(new, RecoveredLog { incarnation: new.incarnation, ..RecoveredLog::default() });
     log.append(G1, vec![accept(0, 0, b"new")]);
     assert_eq!(log.handle.credit(), super::shared::CREDIT);
     log.handle.crash();
@@ -150,7 +152,7 @@ fn a_replica_that_is_created_again_has_nothing_of_the_old_one() {
 fn what_a_crash_leaves_of_a_deleted_replica_is_removed_at_the_next_start() {
     let directory = Directory::formatted();
     let log = Log::start(directory.open().unwrap());
-    log.handle.leave(G1).unwrap();
+    log.handle.delete_replica(G1).unwrap();
     log.handle.crash();
     fs::create_dir(directory.0.join("snapshots/g1-5.history")).unwrap();
     for name in ["snapshots/g1-5.snapshot", "snapshots/g1.unfinished", "promises/g1"] {
@@ -165,22 +167,22 @@ fn a_join_can_be_repeated_after_every_step() {
     let directory = Directory::new();
     let data = &directory.0;
     let others = crate::testing::map(&[(2, "a:2".to_owned())], &[1]);
-    assert!(Joining::resume(data, NODE).unwrap().is_none());
+    assert!(JoiningDirectory::resume(data, NODE).unwrap().is_none());
     // Formatting was interrupted before the identity, or before the map.
     format(data, &identity(), &others).unwrap();
     fs::remove_file(data.join("identity")).unwrap();
-    assert!(Joining::resume(data, NODE).unwrap().is_none() && directory.files("").is_empty());
+    assert!(JoiningDirectory::resume(data, NODE).unwrap().is_none() && directory.files("").is_empty());
     fs::write(data.join("lock"), "").unwrap();
-    assert!(Joining::resume(data, NODE).unwrap().is_none() && directory.files("").is_empty());
+    assert!(JoiningDirectory::resume(data, NODE).unwrap().is_none() && directory.files("").is_empty());
 
     format(data, &identity(), &others).unwrap();
-    Joining::resume(data, NODE).unwrap().unwrap().discard().unwrap();
+    JoiningDirectory::resume(data, NODE).unwrap().unwrap().discard().unwrap();
     let id = format(data, &identity(), &others).unwrap();
     assert!(matches!(directory.refusal(), StorageError::NotJoined { .. }));
-    let joining = Joining::resume(data, NODE).unwrap().unwrap();
+    let joining = JoiningDirectory::resume(data, NODE).unwrap().unwrap();
     assert_eq!(joining.directory(), id);
-    assert!(matches!(Joining::resume(data, NODE), Err(StorageError::InUse { .. })));
+    assert!(matches!(JoiningDirectory::resume(data, NODE), Err(StorageError::InUse { .. })));
     joining.finish(&map(&[]), Some("text")).unwrap();
-    assert!(Joining::resume(data, NODE).unwrap().is_none() && settings_file(data).exists());
+    assert!(JoiningDirectory::resume(data, NODE).unwrap().is_none() && settings_file(data).exists());
     assert!(directory.open().unwrap().groups.is_empty());
 }

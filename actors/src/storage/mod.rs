@@ -22,9 +22,9 @@
 //! | `quarantine/g1`, ... | the slot of an entry that has panicked, and how often |
 //! | `collected` | only after `drachma backup recover` has read the directory: no node starts from it |
 //!
-//! [`Vacant::format`] creates a directory, [`open()`] checks and recovers it, and [`LogFiles::start`] starts the only
-//! thread that writes the log, and others for snapshots and history. [`drachma_protocol::wal::store`] decides what is
-//! written and synced when; this module has the files, threads and queues.
+//! [`VacantDirectory::format`] creates a directory, [`open()`] checks and recovers it, and [`LogFiles::start`] starts
+//! the only thread that writes the log, and others for snapshots and history. [`drachma_protocol::wal::store`] decides
+//! what is written and synced when; this module has the files, threads and queues.
 //!
 //! # Invariants
 //!
@@ -50,8 +50,9 @@ mod history_file;
 mod identity;
 mod joining;
 mod map_file;
+mod metadata;
+mod mirror;
 mod open;
-mod own_files;
 mod prepare;
 pub mod private;
 mod quarantine;
@@ -63,7 +64,6 @@ mod snapshot_thread;
 mod stamp;
 mod survivor;
 mod thread;
-mod twins;
 mod vacant;
 mod volume;
 
@@ -88,47 +88,47 @@ use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId, Slot};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::Date;
-use drachma_protocol::wal::record::{LogDamage, Recovered};
+use drachma_protocol::wal::record::{LogDamage, RecoveredLog};
 
 pub use access_file::{StoredAccess, stored_access};
-pub use check::{Checked, check};
+pub use check::{CheckReport, check};
 pub use damage::NodeDamage;
 pub use error::StorageError;
 pub use fatal::EXIT_DISK;
 #[cfg(test)]
 pub(crate) use format::format;
-pub use handle::{Closed, Full, LogHandle, Progress, Space};
+pub use handle::{DiskSpace, LogClosed, LogFull, LogHandle, LogProgress};
 pub use identity::identity;
-pub use joining::{Joining, settings_file};
+pub use joining::{JoiningDirectory, settings_file};
 pub use map_file::cluster_map;
+pub use metadata::damaged_metadata_files;
+pub use mirror::{MirroredContents, MirroredFile};
 pub use open::{LogFiles, open};
-pub use own_files::damaged_own_files;
 pub use reader::LogReader;
 pub(crate) use snapshot_files::load;
-pub use survivor::{Survivor, refuse_collected};
-pub use twins::{Contents, TwinFile};
-pub use vacant::{Vacant, binding, is_vacant};
+pub use survivor::{SurvivingDirectory, refuse_collected};
+pub use vacant::{VacantDirectory, binding, is_vacant};
 
 /// The owner of a directory.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Identity {
+pub struct DirectoryIdentity {
     /// The cluster.
     pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
     /// The settings that were fixed at bootstrap, as the command line writes them.
-    pub founding: String,
+    pub bootstrap: String,
 }
 
 /// An opened directory.
-pub struct Opened {
+pub struct RecoveredDirectory {
     /// The random id from when it was formatted.
     pub directory: DirectoryId,
     /// The node's cluster map.
     pub map: ClusterMap,
     /// Each group's recovered state. It has been synced again, because the previous process may have left it only in
     /// the page cache, and the replica is about to act on it.
-    pub groups: BTreeMap<GroupId, Recovered>,
+    pub groups: BTreeMap<GroupId, RecoveredLog>,
     /// The log, ready to start.
     pub log: LogFiles,
 }

@@ -7,27 +7,27 @@ use std::sync::Arc;
 
 use drachma_config::{Fsync, StorageConfig};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
-use drachma_protocol::wal::recover::Flaw;
-use drachma_protocol::wal::segment::{MAX_SEGMENT, Owner};
-use drachma_protocol::wal::store::{Found, Store, StoreError};
+use drachma_protocol::wal::recover::Corruption;
+use drachma_protocol::wal::segment::{LogOwner, MAX_SEGMENT};
+use drachma_protocol::wal::store::{LogProblems, StoreError, WalStore};
 
-use super::device::Files;
-use super::files::{self, Layout};
+use super::device::FileDevice;
+use super::files::{self, DataLayout};
 use super::history::HistoryFiles;
-use super::identity::{self, Stored};
-use super::own_files::OwnFiles;
+use super::identity::{self, StoredIdentity};
+use super::metadata::MetadataFiles;
 use super::volume::Volume;
-use super::{NodeDamage, Opened, SnapshotState, StorageError, aside, private};
+use super::{NodeDamage, RecoveredDirectory, SnapshotState, StorageError, aside, private};
 
 /// The open log.
 pub struct LogFiles {
-    pub(super) layout: Layout,
+    pub(super) layout: DataLayout,
     pub(super) fsync: Fsync,
-    pub(super) store: Store<Files>,
+    pub(super) store: WalStore<FileDevice>,
     /// Bytes of a group's log between two snapshots.
     pub(super) snapshot_every: u64,
-    pub(super) owner: Owner,
-    pub(super) own: Arc<OwnFiles>,
+    pub(super) owner: LogOwner,
+    pub(super) metadata: Arc<MetadataFiles>,
     /// The placement group in the cluster map that was found.
     pub(super) placement: Option<GroupId>,
     /// The snapshots found for each group.
@@ -38,27 +38,37 @@ pub struct LogFiles {
 }
 
 /// Minimum size of a segment in bytes; smaller settings are raised to it.
-const LEAST_SEGMENT: u32 = 64 << 10;
+const MIN_SEGMENT: u32 = 64 << 10;
 
 /// Opens, locks and recovers a directory. On a full disk, it uses up the ballast, and then waits for space.
 ///
 /// # Errors
 /// If it is missing, empty, in use, damaged (with file and offset), of a newer version, or belongs to another
 /// cluster or node; or if the machine was restarted under a relaxed fsync policy.
-pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig) -> Result<Opened, StorageError> {
-    Volume::new(Layout::new(data), 0).insist(|| try_open(data, cluster, node, config))
+pub fn open(
+    data: &Path,
+    cluster: ClusterId,
+    node: NodeId,
+    config: StorageConfig,
+) -> Result<RecoveredDirectory, StorageError> {
+    Volume::new(DataLayout::new(data), 0).retry_until_written(|| try_open(data, cluster, node, config))
 }
 
-fn try_open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig) -> Result<Opened, StorageError> {
-    let layout = Layout::new(data);
+fn try_open(
+    data: &Path,
+    cluster: ClusterId,
+    node: NodeId,
+    config: StorageConfig,
+) -> Result<RecoveredDirectory, StorageError> {
+    let layout = DataLayout::new(data);
     let damage = NodeDamage::default();
     let stored = identify(&layout, cluster, node)?;
     let lock = files::lock(&layout)?;
     super::refuse_collected(data)?;
 
-    let (metadata, repaired) = OwnFiles::open(&layout, stored.clone())?;
+    let (metadata, repaired) = MetadataFiles::open(&layout, stored.clone())?;
     for path in repaired {
-        damage.note_found(&path);
+        damage.record_found(&path);
         damage.note_repaired(&path);
     }
     let map = metadata.map();
@@ -67,31 +77,31 @@ fn try_open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
     // Directories of earlier builds do not have it.
     private::make_directory(&layout.snapshots()).map_err(StorageError::io(&layout.snapshots()))?;
     // If these directories were deleted, the summary covers for their contents.
-    for path in [layout.log(), layout.promises()].iter().filter(|_| metadata.has_new_files()) {
+    for path in [layout.log(), layout.promises()].iter().filter(|_| metadata.has_mirrors()) {
         private::make_directory(path).map_err(StorageError::io(path))?;
     }
 
     // Delete the temporary files of the previous process.
-    files::remove_file(&layout.unfinished())?;
+    files::remove_file(&layout.unfinished_segment())?;
     HistoryFiles::new(layout.clone()).clear()?;
     aside::delete_confirmed(&layout)?;
 
     // Recover the log. Only damaged segments stay listed: recovery has already repaired the other files.
-    let segment_bytes = u32::try_from(config.segment_bytes).unwrap_or(MAX_SEGMENT).clamp(LEAST_SEGMENT, MAX_SEGMENT);
-    let opened = Store::open(Files::new(layout.clone()), stored.owner, segment_bytes, config.known_level);
-    let (mut store, found) = opened.map_err(|error| refusal(&layout, error))?;
-    tell(&layout, &found);
+    let segment_bytes = u32::try_from(config.segment_bytes).unwrap_or(MAX_SEGMENT).clamp(MIN_SEGMENT, MAX_SEGMENT);
+    let opened = WalStore::open(FileDevice::new(layout.clone()), stored.owner, segment_bytes, config.supported_format);
+    let (mut store, found) = opened.map_err(|error| storage_error(&layout, error))?;
+    warn_of_torn_tail(&layout, &found);
     for (path, what) in damaged_files(&layout, &found) {
-        damage.note_found(&path);
+        damage.record_found(&path);
         tracing::warn!(path = %path.display(), what, "the start has skipped or repaired damage");
         if !store.damaged_segments().iter().any(|segment| layout.segment(*segment) == path) {
             damage.note_repaired(&path);
         }
     }
-    if metadata.has_new_files() {
-        store.raise_format()?;
+    if metadata.has_mirrors() {
+        store.upgrade_format()?;
     }
-    note_boot(&layout, config.fsync)?;
+    record_boot(&layout, config.fsync)?;
 
     // A crash may have interrupted the deletion of a replica.
     for group in map.groups.iter().map(|fact| fact.group) {
@@ -110,32 +120,35 @@ fn try_open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
         store,
         snapshot_every: config.snapshot_every_bytes,
         owner: stored.owner,
-        own: Arc::new(metadata),
+        metadata: Arc::new(metadata),
         placement: map.placement_group().map(|fact| fact.group),
         snapshots,
         lock: Arc::new(lock),
         damage,
     };
-    Ok(Opened { directory: stored.owner.directory, map, groups, log })
+    Ok(RecoveredDirectory { directory: stored.owner.directory, map, groups, log })
 }
 
-fn snapshots_of(layout: &Layout, store: &Store<Files>) -> Result<BTreeMap<GroupId, SnapshotState>, StorageError> {
+fn snapshots_of(
+    layout: &DataLayout,
+    store: &WalStore<FileDevice>,
+) -> Result<BTreeMap<GroupId, SnapshotState>, StorageError> {
     let mut states: BTreeMap<_, _> = store.groups().keys().map(|group| (*group, SnapshotState::default())).collect();
-    for (group, slot, bytes) in layout.whole_snapshots()? {
+    for (group, slot, bytes) in layout.complete_snapshots()? {
         states.insert(group, SnapshotState { slot, bytes, ..SnapshotState::default() });
     }
     Ok(states)
 }
 
 /// Converts an error of the log store, adding the path of the file.
-pub(super) fn refusal(layout: &Layout, error: StoreError<StorageError>) -> StorageError {
+pub(super) fn storage_error(layout: &DataLayout, error: StoreError<StorageError>) -> StorageError {
     match error {
         StoreError::Device(error) => error,
         StoreError::Damage(damage) => {
             let path = layout.segment(damage.segment);
-            match damage.flaw {
-                Flaw::Version(found) => StorageError::OtherFormat { path, found },
-                Flaw::Level(level) => StorageError::NewerLevel { path, level },
+            match damage.corruption {
+                Corruption::Version(found) => StorageError::OtherFormat { path, found },
+                Corruption::FormatVersion(level) => StorageError::NewerFormat { path, level },
                 what => StorageError::Damaged { path, offset: damage.offset, what },
             }
         }
@@ -146,12 +159,12 @@ pub(super) fn refusal(layout: &Layout, error: StoreError<StorageError>) -> Stora
 }
 
 /// The damaged files of a log, each with what is wrong with it.
-pub(super) fn damaged_files(layout: &Layout, found: &Found) -> BTreeMap<PathBuf, String> {
+pub(super) fn damaged_files(layout: &DataLayout, found: &LogProblems) -> BTreeMap<PathBuf, String> {
     let segments = found
         .damage
         .iter()
         .rev()
-        .map(|damage| (layout.segment(damage.segment), format!("offset {}: {}", damage.offset, damage.flaw)));
+        .map(|damage| (layout.segment(damage.segment), format!("offset {}: {}", damage.offset, damage.corruption)));
     let promises = found.torn_promises.iter().map(|group| (layout.promise(*group), "damaged or missing".to_owned()));
     let summary = found.is_summary_damaged.then(|| (layout.summary(), "damaged or missing".to_owned()));
     let log =
@@ -159,7 +172,7 @@ pub(super) fn damaged_files(layout: &Layout, found: &Found) -> BTreeMap<PathBuf,
     segments.chain(promises).chain(summary).chain(log).collect()
 }
 
-fn tell(layout: &Layout, found: &Found) {
+fn warn_of_torn_tail(layout: &DataLayout, found: &LogProblems) {
     if let Some(end) = found.maybe_truncated {
         tracing::warn!(
             path = %layout.segment(end.segment).display(),
@@ -170,14 +183,14 @@ fn tell(layout: &Layout, found: &Found) {
 }
 
 /// Reads the identity, and checks that the directory belongs to this node of this cluster.
-fn identify(layout: &Layout, cluster: ClusterId, node: NodeId) -> Result<Stored, StorageError> {
+fn identify(layout: &DataLayout, cluster: ClusterId, node: NodeId) -> Result<StoredIdentity, StorageError> {
     let path = layout.data.clone();
     let empty = match identity::is_empty(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Err(StorageError::Missing { path }),
         empty => empty.map_err(StorageError::io(&path))?,
     };
-    let Some(stored) = Stored::read(layout)? else {
-        return Err(if empty { StorageError::NotFormatted { path } } else { StorageError::Stranger { path } });
+    let Some(stored) = StoredIdentity::read(layout)? else {
+        return Err(if empty { StorageError::NotFormatted { path } } else { StorageError::ForeignFiles { path } });
     };
     let owner = stored.owner;
     if owner.cluster != cluster {
@@ -197,7 +210,7 @@ fn boot_id() -> Result<String, StorageError> {
 
 /// Checks that the machine was not restarted, because unsynced writes survive a crash of the process, but not of the
 /// machine.
-pub(super) fn check_boot(layout: &Layout) -> Result<(), StorageError> {
+pub(super) fn check_boot(layout: &DataLayout) -> Result<(), StorageError> {
     let path = layout.boot();
     match fs::read_to_string(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -208,7 +221,7 @@ pub(super) fn check_boot(layout: &Layout) -> Result<(), StorageError> {
 }
 
 /// Under a relaxed policy, records the current boot before the first write.
-fn note_boot(layout: &Layout, fsync: Fsync) -> Result<(), StorageError> {
+fn record_boot(layout: &DataLayout, fsync: Fsync) -> Result<(), StorageError> {
     match fsync {
         Fsync::Always => forget_boot(layout),
         Fsync::Interval(_) | Fsync::Never => files::replace_file(&layout.boot(), boot_id()?.as_bytes()),
@@ -216,7 +229,7 @@ fn note_boot(layout: &Layout, fsync: Fsync) -> Result<(), StorageError> {
 }
 
 /// Removes the record of the boot. All writes must be synced.
-pub(super) fn forget_boot(layout: &Layout) -> Result<(), StorageError> {
+pub(super) fn forget_boot(layout: &DataLayout) -> Result<(), StorageError> {
     files::remove_file(&layout.boot())?;
     files::sync_directory(&layout.data)
 }

@@ -8,20 +8,20 @@ use std::thread::JoinHandle;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::StorageError;
-use super::files::{self, Layout};
-use super::stamp::Stamp;
+use super::files::{self, DataLayout};
+use super::stamp::FileStamp;
 use super::volume::Volume;
 
 /// The size in bytes of a segment for which the log has to wait, unless a record needs more.
-const HURRIED: u32 = 4 << 20;
+const URGENT_SEGMENT_SIZE: u32 = 4 << 20;
 
-type Made = Result<(File, u32), StorageError>;
+type PreparedSegment = Result<(File, u32), StorageError>;
 
 /// Creates segments filled with zeros while the log is being written.
-pub(super) struct Preparer {
+pub(super) struct SegmentPreparer {
     /// Sends the next segment's number, usual size and minimum size. Dropped to end the thread.
-    ask: Option<Sender<(u32, u32, u32)>>,
-    made: Receiver<Made>,
+    requests: Option<Sender<(u32, u32, u32)>>,
+    results: Receiver<PreparedSegment>,
     /// Whether a segment is being created.
     busy: bool,
     /// The finished segment.
@@ -29,21 +29,21 @@ pub(super) struct Preparer {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Preparer {
+impl SegmentPreparer {
     /// Starts the thread.
-    pub(super) fn start(layout: Layout, volume: Arc<Volume>) -> std::io::Result<Preparer> {
+    pub(super) fn start(layout: DataLayout, volume: Arc<Volume>) -> std::io::Result<SegmentPreparer> {
         let (requests, request_receiver) = bounded::<(u32, u32, u32)>(1);
-        let (result_sender, results) = bounded::<Made>(1);
+        let (result_sender, results) = bounded::<PreparedSegment>(1);
         let thread = std::thread::Builder::new().name("log-prepare".into()).spawn(move || {
             for (number, usual, min_size) in request_receiver {
                 let size = volume.segment_size(usual).max(min_size);
                 let result = files::make_segment(&layout, number, size).map(|file| (file, size));
-                if result_sender.send(result.inspect_err(|error| volume.note(error))).is_err() {
+                if result_sender.send(result.inspect_err(|error| volume.note_error(error))).is_err() {
                     return;
                 }
             }
         })?;
-        Ok(Preparer { ask: Some(requests), made: results, busy: false, spare: None, thread: Some(thread) })
+        Ok(SegmentPreparer { requests: Some(requests), results, busy: false, spare: None, thread: Some(thread) })
     }
 
     /// Starts creating segment `number`, unless it exists or is being created.
@@ -54,7 +54,7 @@ impl Preparer {
     }
 
     /// Returns segment `number`, of at least `min_size` bytes. Waits for it if necessary.
-    pub(super) fn take(&mut self, number: u32, path: &Path, size: u32, min_size: u32) -> Made {
+    pub(super) fn take(&mut self, number: u32, path: &Path, size: u32, min_size: u32) -> PreparedSegment {
         loop {
             if let Some((file, size)) =
                 self.spare.take_if(|(file, size)| *size >= min_size && is_intact(file, path, *size))
@@ -66,10 +66,10 @@ impl Preparer {
             self.spare = None;
             let was_prepared = self.busy;
             if !was_prepared {
-                self.send(number, size.min(HURRIED), min_size);
+                self.send(number, size.min(URGENT_SEGMENT_SIZE), min_size);
             }
             self.busy = false;
-            match self.made.recv().expect("the thread returns the requested segment") {
+            match self.results.recv().expect("the thread returns the requested segment") {
                 // Space may have been freed since that attempt.
                 Err(error) if was_prepared && error.is_disk_full() => {}
                 made => self.spare = Some(made?),
@@ -78,7 +78,7 @@ impl Preparer {
     }
 
     fn send(&mut self, number: u32, size: u32, min_size: u32) {
-        let requests = self.ask.as_ref().expect("the channel is open until the preparer is dropped");
+        let requests = self.requests.as_ref().expect("the channel is open until the preparer is dropped");
         requests.send((number, size, min_size)).expect("the thread lives until the channel is closed");
         self.busy = true;
     }
@@ -87,13 +87,13 @@ impl Preparer {
 /// Whether a prepared segment still has its name and its size. Writes to a deleted file succeed, and vanish with the
 /// process.
 fn is_intact(file: &File, path: &Path, size: u32) -> bool {
-    Stamp::of(file).is_none_or(|stamp| stamp.size == u64::from(size) && stamp.is_at(path))
+    FileStamp::of(file).is_none_or(|stamp| stamp.size == u64::from(size) && stamp.is_at(path))
 }
 
-impl Drop for Preparer {
+impl Drop for SegmentPreparer {
     /// Waits for the thread, because the directory must not change after its lock is released.
     fn drop(&mut self) {
-        self.ask = None;
+        self.requests = None;
         if let Some(thread) = self.thread.take() {
             // A panic was already reported on that thread.
             let _ = thread.join();

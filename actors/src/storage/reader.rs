@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::wal::state::GroupLog;
-use drachma_protocol::wal::store::ReadOnly;
+use drachma_protocol::wal::store::ReadOnlyStore;
 
-use super::device::Files;
-use super::files::Layout;
-use super::identity::Stored;
+use super::device::FileDevice;
+use super::files::DataLayout;
+use super::identity::StoredIdentity;
 use super::{StorageError, aside, open};
 
 /// A read-only view of a log.
 pub struct LogReader {
-    layout: Layout,
-    log: ReadOnly<Files>,
+    layout: DataLayout,
+    log: ReadOnlyStore<FileDevice>,
 }
 
 impl LogReader {
@@ -26,10 +26,12 @@ impl LogReader {
     /// # Errors
     /// If the directory is not a node's, or its log is above `known_version`, or damaged before it had a summary.
     pub fn open(data: &Path, known_version: u8) -> Result<LogReader, StorageError> {
-        let layout = Layout::new(data);
-        let stored = Stored::read(&layout)?.ok_or_else(|| StorageError::NoDataDirectory { path: data.to_owned() })?;
-        let log = ReadOnly::open(Files::new(layout.clone()), stored.owner, aside::end(&layout), known_version);
-        Ok(LogReader { log: log.map_err(|error| open::refusal(&layout, error))?, layout })
+        let layout = DataLayout::new(data);
+        let stored =
+            StoredIdentity::read(&layout)?.ok_or_else(|| StorageError::NoDataDirectory { path: data.to_owned() })?;
+        let log =
+            ReadOnlyStore::open(FileDevice::new(layout.clone()), stored.owner, aside::end(&layout), known_version);
+        Ok(LogReader { log: log.map_err(|error| open::storage_error(&layout, error))?, layout })
     }
 
     /// The state of each group's log.
@@ -39,7 +41,7 @@ impl LogReader {
 
     /// The damaged files of the log, each with what is wrong with it.
     pub fn damaged_files(&self) -> BTreeMap<PathBuf, String> {
-        open::damaged_files(&self.layout, self.log.found())
+        open::damaged_files(&self.layout, self.log.problems())
     }
 
     /// About a megabyte of a group's entries in `[from, until)`; none if the log has none at `from`, or a hole.
@@ -47,6 +49,6 @@ impl LogReader {
     /// # Errors
     /// If a file cannot be read for another reason than damage.
     pub fn entries(&mut self, group: GroupId, range: (Slot, Slot)) -> Result<Vec<Bytes>, StorageError> {
-        self.log.entries(group, range).map_err(|error| open::refusal(&self.layout, error))
+        self.log.entries(group, range).map_err(|error| open::storage_error(&self.layout, error))
     }
 }

@@ -11,15 +11,15 @@ use std::time::Instant;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::ledger::snapshot::twins::Side;
+use drachma_protocol::ledger::snapshot::mirror::SnapshotCopy;
 use drachma_protocol::scrub::{
-    Busy, Cursor, DataFile, Finding, Inventory, ReadError, ScrubDevice, ScrubStatus, Scrubber,
+    DataFile, FileInventory, ReadError, ScrubCursor, ScrubDevice, ScrubFinding, ScrubStatus, Scrubber, TransientError,
 };
 use drachma_protocol::time::{Date, Span};
 
 use super::fatal::AbortOnPanic;
-use super::files::{self, Layout};
-use super::{LogEvent, LogHandle, StorageError, damaged_own_files, direct, private};
+use super::files::{self, DataLayout};
+use super::{LogEvent, LogHandle, StorageError, damaged_metadata_files, direct, private};
 use crate::clock::{Clock, duration};
 
 /// Minimum time between two log lines about the same file, or about failures other than damage.
@@ -29,7 +29,7 @@ const LOGGED_LIMIT: usize = 100;
 
 /// The scrubber's access to the files of a data directory.
 pub(super) struct ScrubFiles<F> {
-    pub(super) layout: Layout,
+    pub(super) layout: DataLayout,
     /// Returns the inventory of the log.
     inventory: F,
     /// Whether this process is the directory's node.
@@ -41,23 +41,23 @@ pub(super) struct ScrubFiles<F> {
 }
 
 impl<F> ScrubFiles<F> {
-    pub(super) fn new(layout: Layout, inventory: F, is_running: bool) -> ScrubFiles<F> {
+    pub(super) fn new(layout: DataLayout, inventory: F, is_running: bool) -> ScrubFiles<F> {
         ScrubFiles { layout, inventory, is_running, begun: BTreeMap::new(), error: None }
     }
 
-    fn busy(&mut self, error: StorageError) -> Busy {
+    fn busy(&mut self, error: StorageError) -> TransientError {
         self.error = Some(error);
-        Busy
+        TransientError
     }
 }
 
-impl<F: FnMut() -> Option<Inventory>> ScrubFiles<F> {
+impl<F: FnMut() -> Option<FileInventory>> ScrubFiles<F> {
     /// Lets a scrubber take a step on these files.
-    pub(super) fn step(&mut self, scrubber: &mut Scrubber, now: Date) -> Option<Finding> {
+    pub(super) fn step(&mut self, scrubber: &mut Scrubber, now: Date) -> Option<ScrubFinding> {
         let begun = self.begun.clone();
         let checked = scrubber.status(now).log.bytes;
         let finding = scrubber.step(now, self);
-        let is_of_snapshot = matches!(finding, Some(Finding { file: DataFile::Snapshot(..), .. }));
+        let is_of_snapshot = matches!(finding, Some(ScrubFinding { file: DataFile::Snapshot(..), .. }));
         // The pass over the history reads snapshots, too, to list their files. A check that is under way must keep its
         // earlier time, or damage that it has seen before a repair would be blamed on the new file.
         if !is_of_snapshot && scrubber.status(now).log.bytes == checked {
@@ -68,25 +68,25 @@ impl<F: FnMut() -> Option<Inventory>> ScrubFiles<F> {
 }
 
 /// The path of a file.
-pub(super) fn path(layout: &Layout, file: DataFile) -> PathBuf {
+pub(super) fn path(layout: &DataLayout, file: DataFile) -> PathBuf {
     match file {
         DataFile::Small(name) => layout.data.join(name),
         DataFile::Promise(group) => layout.promise(group),
         DataFile::Summary => layout.summary(),
         DataFile::Segment(number) => layout.segment(number),
         DataFile::Snapshot(group, slot, side) => layout.snapshot_side(group, slot, side),
-        DataFile::History(group, slot, number) => layout.linked(group, slot).join(files::rows_file(number)),
+        DataFile::History(group, slot, number) => layout.linked_history(group, slot).join(files::rows_file(number)),
     }
 }
 
-impl<F: FnMut() -> Option<Inventory>> ScrubDevice for ScrubFiles<F> {
-    fn inventory(&mut self) -> Result<Inventory, Busy> {
+impl<F: FnMut() -> Option<FileInventory>> ScrubDevice for ScrubFiles<F> {
+    fn inventory(&mut self) -> Result<FileInventory, TransientError> {
         let small_files = vec!["identity", "twins/identity", "map", "twins/map", "access", "twins/access"];
-        Ok(Inventory { small_files, ..(self.inventory)().ok_or(Busy)? })
+        Ok(FileInventory { small_files, ..(self.inventory)().ok_or(TransientError)? })
     }
 
     fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError> {
-        if let (DataFile::Snapshot(group, _, Side::First), 0) = (file, offset) {
+        if let (DataFile::Snapshot(group, _, SnapshotCopy::Primary), 0) = (file, offset) {
             self.begun.insert(group, Instant::now());
         }
         let path = path(&self.layout, file);
@@ -100,7 +100,7 @@ impl<F: FnMut() -> Option<Inventory>> ScrubDevice for ScrubFiles<F> {
         })
     }
 
-    fn is_intact(&mut self, name: &'static str) -> Result<bool, Busy> {
+    fn is_intact(&mut self, name: &'static str) -> Result<bool, TransientError> {
         let mut failure = None;
         let read = |path: &Path| {
             let mut bytes = Vec::new();
@@ -111,7 +111,7 @@ impl<F: FnMut() -> Option<Inventory>> ScrubDevice for ScrubFiles<F> {
             }
             None
         };
-        match (damaged_own_files(&self.layout.data, self.is_running, read), failure) {
+        match (damaged_metadata_files(&self.layout.data, self.is_running, read), failure) {
             (_, Some(error)) | (Err(error @ StorageError::Io { .. }), _) => Err(self.busy(error)),
             (Ok(damaged), None) => Ok(!damaged.contains(&self.layout.data.join(name))),
             // No identity is intact.
@@ -130,15 +130,15 @@ impl<F: FnMut() -> Option<Inventory>> ScrubDevice for ScrubFiles<F> {
     }
 }
 
-enum Order {
-    Hurry,
+enum ScrubRequest {
+    ScrubNow,
     Stop,
 }
 
 /// Controls the scrubber's thread. Only [`close`](Self::close) blocks.
 #[derive(Clone)]
 pub(super) struct ScrubHandle {
-    orders: Sender<Order>,
+    requests: Sender<ScrubRequest>,
     /// The status after the last step, and the date of that.
     status: Arc<Mutex<(ScrubStatus, Date)>>,
     clock: Clock,
@@ -158,11 +158,12 @@ impl ScrubHandle {
     ) -> std::io::Result<ScrubHandle> {
         let (orders, received) = unbounded();
         let clock = Clock::start();
-        let cursor = fs::read(log.directory.layout.scrub_cursor()).ok().and_then(|bytes| Cursor::from_bytes(&bytes));
+        let cursor =
+            fs::read(log.directory.layout.scrub_cursor()).ok().and_then(|bytes| ScrubCursor::from_bytes(&bytes));
         let now = clock.steady_date(clock.now());
         let scrubber = Scrubber::new(every, now, cursor);
         let status = Arc::new(Mutex::new((scrubber.status(now), now)));
-        let handle = ScrubHandle { orders, status, clock, thread: Arc::default() };
+        let handle = ScrubHandle { requests: orders, status, clock, thread: Arc::default() };
         let own = handle.clone();
         let directory_lock = log.directory.lock.upgrade();
         let thread = std::thread::Builder::new().name("scrub".into()).spawn(move || {
@@ -178,9 +179,9 @@ impl ScrubHandle {
         self.clock.steady_date(self.clock.now())
     }
 
-    pub(super) fn hurry(&self) {
+    pub(super) fn scrub_now(&self) {
         // The thread has ended if the node stops.
-        let _ = self.orders.send(Order::Hurry);
+        let _ = self.requests.send(ScrubRequest::ScrubNow);
     }
 
     /// The scrubber's status. The ages of its passes keep growing even while the thread hangs in a read.
@@ -194,19 +195,19 @@ impl ScrubHandle {
 
     /// Ends the thread.
     pub(super) fn close(&self) {
-        let _ = self.orders.send(Order::Stop);
+        let _ = self.requests.send(ScrubRequest::Stop);
         // A panic on that thread would have ended the process.
         let _ = lock(&self.thread).take().map(JoinHandle::join);
     }
 
-    fn run(&self, mut scrubber: Scrubber, orders: &Receiver<Order>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
+    fn run(&self, mut scrubber: Scrubber, orders: &Receiver<ScrubRequest>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
         let mut files = ScrubFiles::new(log.directory.layout.clone(), || log.inventory().ok(), true);
         let mut warned = Date(0);
         let mut logged = BTreeMap::new();
         loop {
             match orders.recv_timeout(duration(scrubber.deadline().since(self.now()))) {
-                Ok(Order::Hurry) => scrubber.hurry(self.now()),
-                Ok(Order::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+                Ok(ScrubRequest::ScrubNow) => scrubber.scrub_now(self.now()),
+                Ok(ScrubRequest::Stop) | Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {}
             }
             let now = self.now();
@@ -215,7 +216,7 @@ impl ScrubHandle {
                 if logged.len() < LOGGED_LIMIT && !logged.contains_key(&finding.file) {
                     logged.insert(finding.file, now);
                     let path = path(&files.layout, finding.file);
-                    let flaw = &finding.flaw;
+                    let flaw = &finding.corruption;
                     tracing::warn!(path = %path.display(), %flaw, "the scrubber has found damage");
                 }
                 report(&finding, &files.begun, log, sink);
@@ -230,16 +231,16 @@ impl ScrubHandle {
 }
 
 /// Passes a finding to the owner of its file, which counts and repairs it.
-fn report(finding: &Finding, begun: &BTreeMap<GroupId, Instant>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
+fn report(finding: &ScrubFinding, begun: &BTreeMap<GroupId, Instant>, log: &LogHandle, sink: &dyn Fn(LogEvent)) {
     match finding.file {
         // The only error is a closed log.
-        DataFile::Small(_) => _ = log.repair_own_file(&path(&log.directory.layout, finding.file)),
+        DataFile::Small(_) => _ = log.repair_metadata_file(&path(&log.directory.layout, finding.file)),
         DataFile::Snapshot(group, slot, _) => {
-            log.snapshots.report(group, slot, begun.get(&group).copied().unwrap_or_else(Instant::now))
+            log.snapshots.report_damage(group, slot, begun.get(&group).copied().unwrap_or_else(Instant::now))
         }
         DataFile::Promise(_) | DataFile::Summary | DataFile::Segment(_) => {
-            if let Some(file) = finding.of_log() {
-                log.report(file);
+            if let Some(file) = finding.as_log_damage() {
+                log.report_damage(file);
             }
         }
         DataFile::History(group, _, number) => sink(LogEvent::HistoryDamaged(group, number)),

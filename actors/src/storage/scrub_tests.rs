@@ -6,11 +6,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::scrub::{Busy, Cursor, DataFile, Flaw, Inventory, ReadError, ScrubDevice, Scrubber};
+use drachma_protocol::scrub::{
+    DataFile, FileCorruption, FileInventory, ReadError, ScrubCursor, ScrubDevice, Scrubber, TransientError,
+};
 use drachma_protocol::time::{Date, Span};
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 
-use super::files::{Layout, entries};
+use super::files::{DataLayout, entries};
 use super::history_tests::{LINKED, with_snapshot};
 use super::scrub::{ScrubFiles, path};
 use super::tests::{Directory, G1, Log, accept, ballot, flip};
@@ -22,44 +24,44 @@ const WEEK: Span = Span(7 * 24 * HOUR);
 type Hook<'a> = Box<dyn FnMut(DataFile, u64) -> Result<(), ReadError> + 'a>;
 
 /// A directory whose reads may fail, or be overtaken by changes.
-struct Hooked<'a> {
-    files: ScrubFiles<Box<dyn FnMut() -> Option<Inventory> + 'a>>,
+struct HookedDevice<'a> {
+    files: ScrubFiles<Box<dyn FnMut() -> Option<FileInventory> + 'a>>,
     before_read: Hook<'a>,
 }
 
-impl<'a> Hooked<'a> {
+impl<'a> HookedDevice<'a> {
     fn new(
         directory: &Directory,
         log: &Log,
         hook: impl FnMut(DataFile, u64) -> Result<(), ReadError> + 'a,
-    ) -> Hooked<'a> {
+    ) -> HookedDevice<'a> {
         let handle = log.handle.clone();
-        let layout = Layout::new(&directory.0);
+        let layout = DataLayout::new(&directory.0);
         let files = ScrubFiles::new(layout, Box::new(move || handle.inventory().ok()) as _, true);
-        Hooked { files, before_read: Box::new(hook) }
+        HookedDevice { files, before_read: Box::new(hook) }
     }
 
     /// Runs a new process's scrubber for a while, and returns its findings.
-    fn run(&mut self, every: Span, from: Date, length: u64) -> (Vec<(PathBuf, Flaw)>, Scrubber) {
-        let cursor = fs::read(self.files.layout.scrub_cursor()).ok().and_then(|bytes| Cursor::from_bytes(&bytes));
+    fn run(&mut self, every: Span, from: Date, length: u64) -> (Vec<(PathBuf, FileCorruption)>, Scrubber) {
+        let cursor = fs::read(self.files.layout.scrub_cursor()).ok().and_then(|bytes| ScrubCursor::from_bytes(&bytes));
         let mut scrubber = Scrubber::new(every, from, cursor);
         let mut found = Vec::new();
         while scrubber.deadline().0 < from.0 + length {
             let finding = scrubber.step(scrubber.deadline(), self);
-            found.extend(finding.map(|damage| (path(&self.files.layout, damage.file), damage.flaw)));
+            found.extend(finding.map(|damage| (path(&self.files.layout, damage.file), damage.corruption)));
         }
         (found, scrubber)
     }
 
     /// The findings of one pass of each kind.
-    fn pass(&mut self) -> Vec<(PathBuf, Flaw)> {
+    fn pass(&mut self) -> Vec<(PathBuf, FileCorruption)> {
         let _ = fs::remove_file(self.files.layout.scrub_cursor());
         self.run(WEEK, Date(0), HOUR / 4).0
     }
 }
 
-impl ScrubDevice for Hooked<'_> {
-    fn inventory(&mut self) -> Result<Inventory, Busy> {
+impl ScrubDevice for HookedDevice<'_> {
+    fn inventory(&mut self) -> Result<FileInventory, TransientError> {
         self.files.inventory()
     }
 
@@ -70,7 +72,7 @@ impl ScrubDevice for Hooked<'_> {
         self.files.read(file, offset, length, into)
     }
 
-    fn is_intact(&mut self, name: &'static str) -> Result<bool, Busy> {
+    fn is_intact(&mut self, name: &'static str) -> Result<bool, TransientError> {
         self.files.is_intact(name)
     }
 
@@ -96,7 +98,7 @@ fn size(path: &Path) -> u64 {
     fs::metadata(path).unwrap().len()
 }
 
-fn paths(findings: Vec<(PathBuf, Flaw)>) -> BTreeSet<PathBuf> {
+fn paths(findings: Vec<(PathBuf, FileCorruption)>) -> BTreeSet<PathBuf> {
     findings.into_iter().map(|(path, _)| path).collect()
 }
 
@@ -104,7 +106,7 @@ fn paths(findings: Vec<(PathBuf, Flaw)>) -> BTreeSet<PathBuf> {
 fn listing_the_history_does_not_change_when_the_check_of_a_snapshot_began() {
     let directory = Directory::formatted();
     let (log, _ledger) = with_snapshot(&directory);
-    let mut files = Hooked::new(&directory, &log, |_, _| Ok(())).files;
+    let mut files = HookedDevice::new(&directory, &log, |_, _| Ok(())).files;
     // From minute 1 on, the log has a pass every 30 minutes, and the history every 105.
     let mut scrubber = Scrubber::new(Span(3 * HOUR + HOUR / 2), Date(0), None);
     let mut run_until = |minutes: u64| {
@@ -126,7 +128,7 @@ fn listing_the_history_does_not_change_when_the_check_of_a_snapshot_began() {
 fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_stopped_node() {
     let directory = Directory::formatted();
     let (log, _ledger) = with_snapshot(&directory);
-    let mut device = Hooked::new(&directory, &log, |_, _| Ok(()));
+    let mut device = HookedDevice::new(&directory, &log, |_, _| Ok(()));
     assert_eq!(device.pass(), []);
     assert!(matches!(check(&directory.0, FORMAT), Err(StorageError::InUse { .. })));
     // Without an identity or a snapshot's beginning, the files that depend on them cannot be checked.
@@ -149,7 +151,7 @@ fn damage_at_the_start_or_the_end_of_any_file_is_found_in_a_running_and_in_a_sto
         change();
     }
     flip(&all[0], 70);
-    assert_eq!(device.pass(), [(all[0].clone(), Flaw::Contents)]);
+    assert_eq!(device.pass(), [(all[0].clone(), FileCorruption::Contents)]);
     flip(&all[0], 70);
     drop(device);
     log.handle.close();
@@ -173,8 +175,8 @@ fn a_read_error_is_damage_of_its_page_and_a_passing_failure_is_none() {
     let (log, _ledger) = with_snapshot(&directory);
     let is_page = |file, offset| matches!(file, DataFile::History(..)) && offset == 0;
     let unreadable = |file, offset| if is_page(file, offset) { Err(ReadError::Unreadable) } else { Ok(()) };
-    let expected: Vec<_> = linked(&directory).into_iter().map(|path| (path, Flaw::Pages(vec![0]))).collect();
-    assert_eq!(Hooked::new(&directory, &log, unreadable).pass(), expected);
+    let expected: Vec<_> = linked(&directory).into_iter().map(|path| (path, FileCorruption::Pages(vec![0]))).collect();
+    assert_eq!(HookedDevice::new(&directory, &log, unreadable).pass(), expected);
     for error in [ReadError::Busy, ReadError::Unreadable, ReadError::Missing] {
         let mut seen = BTreeSet::new();
         let mut reads = 0;
@@ -182,7 +184,7 @@ fn a_read_error_is_damage_of_its_page_and_a_passing_failure_is_none() {
             reads += usize::from(matches!(file, DataFile::History(..)));
             if matches!(file, DataFile::Snapshot(..)) || !seen.insert(file) { Ok(()) } else { Err(error) }
         };
-        assert_eq!(Hooked::new(&directory, &log, once).pass(), [], "{error:?}");
+        assert_eq!(HookedDevice::new(&directory, &log, once).pass(), [], "{error:?}");
         assert!(reads > 2 * LINKED);
     }
 }
@@ -193,10 +195,10 @@ fn a_lost_write_of_a_promise_is_found() {
     let (mut log, _ledger) = with_snapshot(&directory);
     let path = directory.0.join("promises/g1");
     let older = fs::read(&path).unwrap();
-    log.append(G1, vec![Record::Promise(ballot(9))]);
-    assert_eq!(Hooked::new(&directory, &log, |_, _| Ok(())).pass(), []);
+    log.append(G1, vec![WalRecord::Promise(ballot(9))]);
+    assert_eq!(HookedDevice::new(&directory, &log, |_, _| Ok(())).pass(), []);
     fs::write(&path, older).unwrap();
-    assert_eq!(Hooked::new(&directory, &log, |_, _| Ok(())).pass(), [(path, Flaw::Contents)]);
+    assert_eq!(HookedDevice::new(&directory, &log, |_, _| Ok(())).pass(), [(path, FileCorruption::Contents)]);
 }
 
 #[test]
@@ -205,7 +207,7 @@ fn records_and_snapshots_that_come_during_a_pass_are_no_damage() {
     let (mut log, mut ledger) = with_snapshot(&directory);
     let mut slot = 5;
     let mut read = BTreeSet::new();
-    let mut device = Hooked::new(&directory, &log, |_, _| Ok(()));
+    let mut device = HookedDevice::new(&directory, &log, |_, _| Ok(()));
     device.before_read = Box::new(|file, _| {
         match file {
             DataFile::Segment(_) => {
@@ -233,7 +235,7 @@ fn a_node_that_keeps_restarting_reaches_the_end_of_its_history() {
     let (log, _ledger) = with_snapshot(&directory);
     let last = linked(&directory).pop().unwrap();
     flip(&last, 9);
-    let mut device = Hooked::new(&directory, &log, |_, _| Ok(()));
+    let mut device = HookedDevice::new(&directory, &log, |_, _| Ok(()));
     // Each process runs for a sixth of the period, and reads a few files after its pause.
     let every = Span(48_000);
     let life = 8_000;
@@ -252,7 +254,7 @@ fn passes_keep_their_periods_and_damage_hurries_them() {
         reads[1] += usize::from(matches!(file, DataFile::History(..)) && offset == 0);
         Ok(())
     };
-    let mut device = Hooked::new(&directory, &log, count);
+    let mut device = HookedDevice::new(&directory, &log, count);
     let now = Date(2 * HOUR);
     let every = Span(4 * HOUR);
     let (_, mut scrubber) = device.run(every, Date(0), now.0);
@@ -263,7 +265,7 @@ fn passes_keep_their_periods_and_damage_hurries_them() {
     assert_eq!(restarted.status(now).history.age, status.history.age, "a restart begins no pass");
     let early = Date(HOUR + HOUR * 3 / 4);
     let soon = Span(10_000_000);
-    scrubber.hurry(early);
+    scrubber.scrub_now(early);
     while scrubber.deadline() < early + soon {
         scrubber.step(scrubber.deadline(), &mut device);
     }

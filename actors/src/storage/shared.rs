@@ -7,9 +7,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crossbeam_channel::Sender;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{GroupId, Incarnation, Slot};
-use drachma_protocol::scrub::Inventory;
+use drachma_protocol::scrub::FileInventory;
 use drachma_protocol::time::{Date, Span};
-use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::record::{RecoveredLog, WalRecord};
 use drachma_protocol::wal::store::DamagedFile;
 
 use super::LogAge;
@@ -19,29 +19,29 @@ use super::LogAge;
 pub(super) const CREDIT: usize = 16 << 20;
 
 /// A request to the log thread.
-pub(super) enum Work {
-    Append(Append),
-    Fetch(Fetch),
+pub(super) enum LogRequest {
+    Append(AppendRequest),
+    Fetch(FetchRequest),
     /// Create an empty replica; the channel gets its state when that is durable.
-    Enter(GroupId, Incarnation, Sender<Recovered>),
+    CreateReplica(GroupId, Incarnation, Sender<RecoveredLog>),
     /// Link the files of a replica, whose removal is confirmed or not; the channel gets their directory if it is to be
     /// kept.
     MoveAside(GroupId, bool, Sender<Option<PathBuf>>),
     /// Delete a replica; the channel gets a value when that is durable.
-    Leave(GroupId, Sender<()>),
+    DeleteReplica(GroupId, Sender<()>),
     /// List the files that the log needs.
-    Inventory(Sender<Inventory>),
+    Inventory(Sender<FileInventory>),
     /// Repair the files that another program has deleted or changed.
     Inspect,
     /// Repair a file.
-    Report(DamagedFile),
+    ReportDamage(DamagedFile),
     /// Check whether the node writes mirrors and a summary now.
     MapSaved,
     /// Take a step of erasure, and note the age of the log.
     Erase {
         now: Date,
         period: Span,
-        hurries: bool,
+        is_urgent: bool,
     },
     Close,
     /// Ends the thread; for the files this is like a crash.
@@ -50,16 +50,16 @@ pub(super) enum Work {
 }
 
 /// Records to make durable.
-pub(super) struct Append {
+pub(super) struct AppendRequest {
     pub(super) group: GroupId,
     pub(super) token: PersistToken,
-    pub(super) records: Vec<Record>,
+    pub(super) records: Vec<WalRecord>,
     /// The credit taken for them.
     pub(super) cost: usize,
 }
 
 /// A request for entries.
-pub(super) struct Fetch {
+pub(super) struct FetchRequest {
     pub(super) group: GroupId,
     pub(super) range: (Slot, Slot),
     pub(super) bytes: usize,
@@ -69,25 +69,25 @@ pub(super) struct Fetch {
 
 /// State shared by the thread and its handles.
 #[derive(Default)]
-pub(super) struct Shared {
+pub(super) struct SharedLogState {
     outstanding: AtomicUsize,
     /// The number of times that credit was returned.
     pub(super) batches: AtomicU64,
-    pub(super) counters: Counters,
-    pub(super) syncs: Times,
+    pub(super) counters: LogCounters,
+    pub(super) syncs: DurationHistogram,
     /// The placement group in the node's cluster map.
     placement: Mutex<Option<GroupId>>,
     age: Mutex<Option<LogAge>>,
 }
 
-/// The upper bounds of the buckets of [`Times`], in microseconds.
+/// The upper bounds of the buckets of [`DurationHistogram`], in microseconds.
 const BOUNDS: [u64; 12] = [50, 100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 51_200, 204_800, 1_638_400];
 
 /// A histogram of durations.
 #[derive(Default)]
-pub(super) struct Times([AtomicU64; BOUNDS.len()]);
+pub(super) struct DurationHistogram([AtomicU64; BOUNDS.len()]);
 
-impl Times {
+impl DurationHistogram {
     /// Counts a duration in microseconds. Those above the last bound are in no bucket.
     pub(super) fn add(&self, micros: u64) {
         if let Some(bucket) = BOUNDS.iter().position(|bound| micros <= *bound) {
@@ -105,7 +105,7 @@ impl Times {
 
 /// The counters of the thread.
 #[derive(Default)]
-pub(super) struct Counters {
+pub(super) struct LogCounters {
     pub(super) syncs: AtomicU64,
     pub(super) sync_micros: AtomicU64,
     pub(super) records: AtomicU64,
@@ -119,7 +119,7 @@ pub(super) struct Counters {
     pub(super) refused: AtomicU64,
 }
 
-impl Counters {
+impl LogCounters {
     /// All counters by name; times in microseconds.
     pub(super) fn by_name(&self) -> Vec<(&'static str, u64)> {
         let all = [
@@ -143,7 +143,7 @@ pub(super) fn count(counter: &AtomicU64, by: u64) {
     counter.fetch_add(by, Ordering::Relaxed);
 }
 
-impl Shared {
+impl SharedLogState {
     /// The placement group in the node's cluster map.
     pub(super) fn placement(&self) -> MutexGuard<'_, Option<GroupId>> {
         self.placement.lock().unwrap_or_else(PoisonError::into_inner)
@@ -155,7 +155,7 @@ impl Shared {
     }
 
     /// Takes credit. A request of any size is accepted if no other is in progress.
-    pub(super) fn take(&self, cost: usize) -> bool {
+    pub(super) fn take_credit(&self, cost: usize) -> bool {
         let take = |taken: usize| (taken == 0 || taken + cost <= CREDIT).then_some(taken + cost);
         self.outstanding.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
@@ -166,7 +166,7 @@ impl Shared {
     }
 
     /// Returns credit.
-    pub(super) fn give(&self, cost: usize) {
+    pub(super) fn return_credit(&self, cost: usize) {
         let outstanding = self.outstanding.fetch_sub(cost, Ordering::Relaxed);
         assert!(outstanding >= cost, "more credit is returned than was taken");
         count(&self.batches, 1);

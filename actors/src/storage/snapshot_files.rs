@@ -1,4 +1,4 @@
-//! Snapshot files. Each snapshot has one file and its [mirror](drachma_protocol::ledger::snapshot::twins).
+//! Snapshot files. Each snapshot has one file and its [mirror](drachma_protocol::ledger::snapshot::mirror).
 //!
 //! A snapshot has a temporary name until it is complete and durable. Opening the directory removes incomplete ones left
 //! by a crash.
@@ -13,47 +13,47 @@ use std::sync::Arc;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::SnapshotDecodeError;
 use drachma_protocol::ledger::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
-use drachma_protocol::ledger::snapshot::twins::Side;
+use drachma_protocol::ledger::snapshot::mirror::SnapshotCopy;
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::lsm::RowFile;
 
-use super::files::{self, Layout, Steps};
+use super::files::{self, DataLayout, IncrementalSync};
 use super::history::HistoryFiles;
-use super::history_file::Written;
-use super::stamp::{Stamp, Stamps, warn_of_change};
+use super::history_file::HistoryFile;
+use super::stamp::{FileStamp, FileStamps, warn_of_change};
 use super::volume::Volume;
 use super::{StorageError, private};
 
 /// The snapshots of a data directory.
 pub(super) struct SnapshotFiles {
-    pub(super) layout: Layout,
-    unfinished: BTreeMap<GroupId, Unfinished>,
+    pub(super) layout: DataLayout,
+    unfinished: BTreeMap<GroupId, UnfinishedSnapshot>,
     /// The snapshot of each group that was read last.
-    reading: BTreeMap<(GroupId, Side), (Slot, File)>,
+    reading: BTreeMap<(GroupId, SnapshotCopy), (Slot, File)>,
     /// The snapshots in which reads have met damage.
     pub(super) damaged: BTreeSet<(GroupId, Slot)>,
-    watched: BTreeMap<GroupId, Watched>,
+    watched: BTreeMap<GroupId, WatchedSnapshot>,
 }
 
 /// The last snapshot of a group, as this process has left it.
-struct Watched {
+struct WatchedSnapshot {
     slot: Slot,
-    sides: Stamps,
-    links: Stamps,
+    sides: FileStamps,
+    links: FileStamps,
     /// The stamp of the links' folder when they were last compared. Deleting a link changes it, which saves checking
     /// thousands of links each time.
-    folder: Option<Stamp>,
+    folder: Option<FileStamp>,
 }
 
-struct Unfinished {
-    files: Vec<(Side, File, Steps)>,
+struct UnfinishedSnapshot {
+    files: Vec<(SnapshotCopy, File, IncrementalSync)>,
     /// The files that it links.
     linked: BTreeSet<PathBuf>,
-    links: Stamps,
+    links: FileStamps,
 }
 
 impl SnapshotFiles {
-    pub(super) fn new(layout: Layout) -> SnapshotFiles {
+    pub(super) fn new(layout: DataLayout) -> SnapshotFiles {
         SnapshotFiles {
             layout,
             unfinished: BTreeMap::new(),
@@ -65,13 +65,13 @@ impl SnapshotFiles {
 
     /// Begins to watch a snapshot that was found at startup.
     pub(super) fn watch(&mut self, group: GroupId, slot: Slot) {
-        let mut sides = Stamps::default();
-        sides.record(Side::BOTH.map(|side| self.layout.snapshot_side(group, slot, side)));
-        let mut links = Stamps::default();
-        for path in files::entries(&self.layout.linked(group, slot)).unwrap_or_default() {
-            links.set(path.clone(), Stamp::at(&path).map(Stamp::without_time));
+        let mut sides = FileStamps::default();
+        sides.record(SnapshotCopy::BOTH.map(|side| self.layout.snapshot_side(group, slot, side)));
+        let mut links = FileStamps::default();
+        for path in files::entries(&self.layout.linked_history(group, slot)).unwrap_or_default() {
+            links.set(path.clone(), FileStamp::at(&path).map(FileStamp::without_time));
         }
-        self.watched.insert(group, Watched { slot, sides, links, folder: None });
+        self.watched.insert(group, WatchedSnapshot { slot, sides, links, folder: None });
     }
 
     /// Adds the snapshots that another program has deleted or changed to the damaged ones, each once.
@@ -81,7 +81,7 @@ impl SnapshotFiles {
             if self.unfinished.contains_key(group) {
                 return true;
             }
-            let folder = Stamp::at(&self.layout.linked(*group, watched.slot));
+            let folder = FileStamp::at(&self.layout.linked_history(*group, watched.slot));
             let has_same_links = std::mem::replace(&mut watched.folder, folder) == folder && folder.is_some();
             let link = if has_same_links { None } else { watched.links.first_changed() };
             let Some(path) = watched.sides.first_changed().or(link) else { return true };
@@ -93,8 +93,8 @@ impl SnapshotFiles {
 
     /// Deletes the files that only deleted snapshots link: there may be thousands, which would delay the log. `writing`
     /// is an unfinished snapshot. Returns whether the log has yet to delete a snapshot.
-    pub(super) fn tidy(&self, writing: Option<(GroupId, Slot)>) -> Result<bool, StorageError> {
-        let whole = self.layout.whole_snapshots()?;
+    pub(super) fn remove_orphans(&self, writing: Option<(GroupId, Slot)>) -> Result<bool, StorageError> {
+        let whole = self.layout.complete_snapshots()?;
         self.layout.remove_orphans(writing)?;
         Ok(whole.iter().map(|(group, ..)| group).collect::<BTreeSet<_>>().len() < whole.len())
     }
@@ -102,7 +102,9 @@ impl SnapshotFiles {
     /// Deletes the unfinished snapshot of a group.
     pub(super) fn abandon(&mut self, group: GroupId) -> Result<(), StorageError> {
         self.unfinished.remove(&group);
-        Side::BOTH.into_iter().try_for_each(|side| files::remove_file(&self.layout.unfinished_snapshot(group, side)))
+        SnapshotCopy::BOTH
+            .into_iter()
+            .try_for_each(|side| files::remove_file(&self.layout.unfinished_snapshot(group, side)))
     }
 
     /// Deletes all snapshots of a group, and the files that they link. `writing` is an unfinished one of another group.
@@ -115,7 +117,7 @@ impl SnapshotFiles {
         self.watched.remove(&group);
         self.reading.retain(|(of, _), _| *of != group);
         self.layout.remove_unfinished_snapshot(group)?;
-        for (_, slot, _) in self.layout.whole_snapshots()?.into_iter().filter(|(of, ..)| *of == group) {
+        for (_, slot, _) in self.layout.complete_snapshots()?.into_iter().filter(|(of, ..)| *of == group) {
             self.layout.remove_snapshot(group, slot)?;
         }
         self.layout.remove_orphans(writing)?;
@@ -127,20 +129,21 @@ impl SnapshotDevice for SnapshotFiles {
     type Error = StorageError;
 
     fn begin_snapshot(&mut self, group: GroupId) -> Result<(), StorageError> {
-        self.tidy(None)?;
+        self.remove_orphans(None)?;
         let mut files = Vec::new();
-        for side in Side::BOTH {
+        for side in SnapshotCopy::BOTH {
             self.layout.make_directory(&self.layout.snapshots_side(side))?;
             let path = self.layout.unfinished_snapshot(group, side);
             let open = private::options().write(true).create(true).truncate(true).open(&path);
-            files.push((side, open.map_err(StorageError::io(&path))?, Steps::default()));
+            files.push((side, open.map_err(StorageError::io(&path))?, IncrementalSync::default()));
         }
-        self.unfinished.insert(group, Unfinished { files, linked: BTreeSet::new(), links: Stamps::default() });
+        self.unfinished
+            .insert(group, UnfinishedSnapshot { files, linked: BTreeSet::new(), links: FileStamps::default() });
         Ok(())
     }
 
     fn link(&mut self, group: GroupId, slot: Slot, file: &dyn RowFile) -> Result<u64, StorageError> {
-        let directory = self.layout.linked(group, slot);
+        let directory = self.layout.linked_history(group, slot);
         let unfinished = self.unfinished.get_mut(&group).expect("a snapshot is begun before it links anything");
         if unfinished.linked.is_empty() {
             // There may be one from another snapshot of the same slot.
@@ -149,7 +152,7 @@ impl SnapshotDevice for SnapshotFiles {
         let linked = directory.join(files::rows_file(file.number()));
         unfinished.linked.insert(linked.clone());
         let synced = file.link(&linked).map_err(StorageError::io(&linked))?;
-        unfinished.links.set(linked.clone(), Stamp::at(&linked).map(Stamp::without_time));
+        unfinished.links.set(linked.clone(), FileStamp::at(&linked).map(FileStamp::without_time));
         Ok(synced)
     }
 
@@ -159,7 +162,7 @@ impl SnapshotDevice for SnapshotFiles {
         slot: Slot,
         number: u64,
     ) -> Result<Option<Arc<dyn RowFile>>, StorageError> {
-        let file = Written::open(&self.layout, group, &self.layout.linked(group, slot), number)?;
+        let file = HistoryFile::open(&self.layout, group, &self.layout.linked_history(group, slot), number)?;
         Ok(file.map(|file| Arc::new(file) as Arc<dyn RowFile>))
     }
 
@@ -171,9 +174,9 @@ impl SnapshotDevice for SnapshotFiles {
     }
 
     fn finish_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
-        let Unfinished { files: written, linked, links } =
+        let UnfinishedSnapshot { files: written, linked, links } =
             self.unfinished.remove(&group).expect("a snapshot is begun before it is finished");
-        let directory = self.layout.linked(group, slot);
+        let directory = self.layout.linked_history(group, slot);
 
         // Make the links and both copies durable before either copy gets its final name.
         if !linked.is_empty() {
@@ -186,16 +189,16 @@ impl SnapshotDevice for SnapshotFiles {
             return Err(StorageError::io(path)(std::io::ErrorKind::NotFound.into()));
         }
 
-        let mut sides = Stamps::default();
+        let mut sides = FileStamps::default();
         for (side, file, _) in written {
             let to = self.layout.snapshot_side(group, slot, side);
-            sides.set(to.clone(), Stamp::of(&file));
+            sides.set(to.clone(), FileStamp::of(&file));
             fs::rename(self.layout.unfinished_snapshot(group, side), &to).map_err(StorageError::io(&to))?;
         }
         // The previous snapshot will be deleted, and an open file would keep its disk space.
         self.reading.retain(|(of, _), _| *of != group);
         self.layout.sync_snapshots()?;
-        self.watched.insert(group, Watched { slot, sides, links, folder: None });
+        self.watched.insert(group, WatchedSnapshot { slot, sides, links, folder: None });
 
         // It may have replaced a snapshot of the same slot, from before a garbage collection or a repair.
         // Delete the links that only that one needed.
@@ -208,7 +211,7 @@ impl SnapshotDevice for SnapshotFiles {
 
     fn read_snapshot(
         &mut self,
-        (group, slot, side): (GroupId, Slot, Side),
+        (group, slot, side): (GroupId, Slot, SnapshotCopy),
         offset: u64,
         into: &mut [u8],
     ) -> Result<usize, StorageError> {
@@ -240,10 +243,10 @@ pub(crate) fn load(
     tables: (u64, &Genesis, usize),
     known_version: u8,
 ) -> Result<Ledger, StorageError> {
-    let layout = Layout::new(data);
+    let layout = DataLayout::new(data);
     let path = layout.snapshot(name.group, name.slot);
     let group = name.group;
-    let linked = layout.linked(name.group, name.slot);
+    let linked = layout.linked_history(name.group, name.slot);
     let mut history = HistoryFiles::new(layout.clone());
     history.group = group;
     let load = || match file::load(&mut SnapshotFiles::new(layout.clone()), &mut history, name, tables, known_version) {
@@ -253,15 +256,15 @@ pub(crate) fn load(
         }
         loaded => Ok(loaded),
     };
-    let loaded = Volume::new(layout.clone(), 0).insist(load)?;
+    let loaded = Volume::new(layout.clone(), 0).retry_until_written(load)?;
     loaded.map_err(|error| match error {
         LoadError::Device(error) => error,
         LoadError::Snapshot(SnapshotError::Version(found)) => StorageError::OtherFormat { path, found },
         LoadError::Snapshot(SnapshotError::Snapshot(SnapshotDecodeError::HistoryVersion { file, found })) => {
             StorageError::OtherFormat { path: linked.join(files::rows_file(file)), found }
         }
-        LoadError::Snapshot(SnapshotError::Snapshot(SnapshotDecodeError::Level(level))) => {
-            StorageError::NewerLevel { path, level }
+        LoadError::Snapshot(SnapshotError::Snapshot(SnapshotDecodeError::NewerFormat(level))) => {
+            StorageError::NewerFormat { path, level }
         }
         LoadError::Snapshot(SnapshotError::Header) => StorageError::SnapshotDamaged { path, group, offset: 0 },
         LoadError::Snapshot(SnapshotError::Chunk(offset)) => StorageError::SnapshotDamaged { path, group, offset },

@@ -10,19 +10,19 @@ use drachma_protocol::collections::table::PARTS;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, Incarnation, NodeId, ReplicaId, Slot};
 use drachma_protocol::ledger::snapshot::file::{
-    self, HEADER, SnapshotDevice, SnapshotName, SnapshotReader, SnapshotWriter,
+    self, HEADER_BYTES, SnapshotDevice, SnapshotName, SnapshotReader, SnapshotWriter,
 };
-use drachma_protocol::ledger::snapshot::twins::{Checker, Side, Verdict};
-use drachma_protocol::ledger::{Genesis, Ledger, Limits};
-use drachma_protocol::message::command::{Content, Entry, LeaderStart};
+use drachma_protocol::ledger::snapshot::mirror::{SnapshotChecker, SnapshotCopy, SnapshotHealth};
+use drachma_protocol::ledger::{Genesis, Ledger, LedgerLimits};
+use drachma_protocol::message::command::{Entry, EntryContent, LeaderStart};
 use drachma_protocol::model::Member;
 use drachma_protocol::placement::layout;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, LogTime};
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 use drachma_protocol::wire::codec::to_vec;
 
-use super::files::Layout;
+use super::files::DataLayout;
 use super::map_tests::make_unreadable;
 use super::snapshot_files::SnapshotFiles;
 use super::tests::{CLUSTER, CONFIG, Directory, G1, G2, Log, accept, ballot, flip};
@@ -30,12 +30,12 @@ use super::{LogEvent, StorageError, load};
 
 pub(super) fn genesis(accounts: u64) -> Genesis {
     let map = ShardMap::new(layout::Layout::hash(1), vec![G1]);
-    Genesis { group: G1, map, accounts, initial_balance: 7, limits: Limits::default(), ancestors: Vec::new() }
+    Genesis { group: G1, map, accounts, initial_balance: 7, limits: LedgerLimits::default(), ancestors: Vec::new() }
 }
 
 /// An entry that changes the state.
 fn entry(slot: u64) -> Vec<u8> {
-    let content = Content::LeaderStart(LeaderStart {
+    let content = EntryContent::LeaderStart(LeaderStart {
         ballot: ballot(slot + 1),
         members: None,
         capacity: drachma_protocol::message::command::Capacity::default(),
@@ -81,7 +81,7 @@ impl Log {
         loop {
             if let LogEvent::Snapshotted { group: of, slot, .. } = self.event() {
                 assert_eq!((of, slot), (group, ledger.applied()));
-                return self.append(group, vec![Record::Snapshot(slot)]);
+                return self.append(group, vec![WalRecord::Snapshot(slot)]);
             }
         }
     }
@@ -101,7 +101,7 @@ impl Log {
         for slot in from..until {
             self.send(group, vec![accept(slot, slot, &[7; 16 << 10])]);
         }
-        self.append(group, vec![Record::Chosen(Slot(until))]);
+        self.append(group, vec![WalRecord::Chosen(Slot(until))]);
     }
 }
 
@@ -186,7 +186,7 @@ fn what_a_crash_leaves_of_a_snapshot_is_removed() {
     log.snapshot(G1, &mut ledger(10, 10));
     log.handle.crash();
     // An incomplete snapshot, a complete one that is not recorded, and unrelated files.
-    let mut files = SnapshotFiles::new(Layout::new(&directory.0));
+    let mut files = SnapshotFiles::new(DataLayout::new(&directory.0));
     let mut snapshot = SnapshotWriter::new(CLUSTER, G1, ledger(10, 15).snapshot());
     files.begin_snapshot(G1).unwrap();
     files.append_snapshot(G1, &snapshot.next_piece().unwrap()).unwrap();
@@ -210,7 +210,7 @@ fn pieces_are_read_in_any_order_while_the_next_snapshot_is_written() {
     log.snapshot(G1, &mut first);
     log.handle.snapshot(G1, second.snapshot());
     let mut loader = SnapshotReader::new(Slot(20), 5, &genesis(40_000), 8);
-    let mut offsets = vec![HEADER];
+    let mut offsets = vec![HEADER_BYTES];
     let loaded = loop {
         let piece = log.piece(20, loader.offset()).expect("the piece exists");
         if let Some(ledger) = loader.push(&piece).unwrap() {
@@ -223,7 +223,7 @@ fn pieces_are_read_in_any_order_while_the_next_snapshot_is_written() {
     for offset in offsets.iter().rev() {
         assert!(log.piece(20, *offset).is_some(), "{offset}");
     }
-    for (slot, offset) in [(20, 0), (20, HEADER + 1), (20, 1 << 40), (21, HEADER)] {
+    for (slot, offset) in [(20, 0), (20, HEADER_BYTES + 1), (20, 1 << 40), (21, HEADER_BYTES)] {
         assert_eq!(log.piece(slot, offset), None, "{slot} at {offset}");
     }
 }
@@ -247,10 +247,10 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
     log.fill(G1, 0, 20);
     log.snapshot(G1, &mut ledger(20_000, 20));
     log.handle.close();
-    fs::remove_file(Layout::new(&directory.0).snapshot_side(G1, Slot(20), Side::Twin)).unwrap();
+    fs::remove_file(DataLayout::new(&directory.0).snapshot_side(G1, Slot(20), SnapshotCopy::Mirror)).unwrap();
     let path = directory.snapshot(20);
     let good = fs::read(&path).unwrap();
-    for at in [0, 9, 20, 50, HEADER + 3, HEADER + 40, good.len() as u64 / 2, good.len() as u64 - 1] {
+    for at in [0, 9, 20, 50, HEADER_BYTES + 3, HEADER_BYTES + 40, good.len() as u64 / 2, good.len() as u64 - 1] {
         flip(&path, at);
         let error = directory.load(20_000, 20).expect_err("it is damaged");
         let StorageError::SnapshotDamaged { path: file, offset, .. } = &error else { panic!("{error}") };
@@ -258,7 +258,7 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
         assert!(error.to_string().contains("restore the file"), "{error}");
         flip(&path, at);
     }
-    for cut in [0, 30, HEADER as usize, good.len() / 2, good.len() - 1] {
+    for cut in [0, 30, HEADER_BYTES as usize, good.len() / 2, good.len() - 1] {
         fs::write(&path, &good[..cut]).unwrap();
         let error = directory.load(20_000, 20).expect_err("it is cut");
         assert!(
@@ -268,7 +268,7 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
     }
     fs::write(&path, &good).unwrap();
     assert!(directory.load(20_000, 20).is_ok());
-    let other = Genesis { limits: Limits { waiting: 5, ..Limits::default() }, ..genesis(20_000) };
+    let other = Genesis { limits: LedgerLimits { waiting: 5, ..LedgerLimits::default() }, ..genesis(20_000) };
     let error = load(&directory.0, name(20), (11, &other, PARTS), FORMAT).expect_err("of another cluster");
     assert!(matches!(error, StorageError::SnapshotUnusable { .. }), "{error}");
     fs::remove_file(&path).unwrap();
@@ -279,38 +279,38 @@ fn a_damaged_or_missing_snapshot_is_refused_with_file_and_offset() {
 /// A state after one entry, whose snapshot has several chunks. Each log time gives other bytes.
 fn begun(time: u64) -> Ledger {
     let members = Some(vec![Member { replica: ReplicaId(1), node: NodeId(1), incarnation: Incarnation(2) }]);
-    let content = Content::LeaderStart(LeaderStart { ballot: ballot(1), members, capacity: Default::default() });
-    let mut ledger = Ledger::new(3, &genesis(TWINNED_ACCOUNTS));
+    let content = EntryContent::LeaderStart(LeaderStart { ballot: ballot(1), members, capacity: Default::default() });
+    let mut ledger = Ledger::new(3, &genesis(MIRRORED_ACCOUNTS));
     ledger.begin(Slot(0), to_vec(&Entry { format: FORMAT, time: LogTime(time), date: Date(1), content }));
     while !ledger.apply(512, &mut Vec::new()) {}
     ledger
 }
 
-const TWINNED_ACCOUNTS: u64 = 100;
+const MIRRORED_ACCOUNTS: u64 = 100;
 
 impl Directory {
     /// Writes the snapshot of [`begun`], and returns its paths and its bytes.
-    fn write_twins(&self, time: u64) -> ([PathBuf; 2], Vec<u8>) {
-        let layout = Layout::new(&self.0);
+    fn write_mirrors(&self, time: u64) -> ([PathBuf; 2], Vec<u8>) {
+        let layout = DataLayout::new(&self.0);
         let size = file::write(&mut SnapshotFiles::new(layout.clone()), CLUSTER, G1, begun(time).snapshot()).unwrap();
-        let paths = Side::BOTH.map(|side| layout.snapshot_side(G1, Slot(1), side));
+        let paths = SnapshotCopy::BOTH.map(|side| layout.snapshot_side(G1, Slot(1), side));
         let [first, mirror] = paths.each_ref().map(|path| fs::read(path).unwrap());
         assert!(first == mirror && size == Some(2 * first.len() as u64));
         (paths, first)
     }
 
     /// The log time of the state that loads, and what a comparison finds.
-    fn read_twins(&self) -> (Option<u64>, Verdict) {
-        let time = match self.load(TWINNED_ACCOUNTS, 1) {
+    fn read_mirrors(&self) -> (Option<u64>, SnapshotHealth) {
+        let time = match self.load(MIRRORED_ACCOUNTS, 1) {
             Ok(mut ledger) => Some(ledger.snapshot().time().0),
             Err(error) => {
                 assert!(error.is_lost_snapshot(), "{error}");
                 None
             }
         };
-        let mut files = SnapshotFiles::new(Layout::new(&self.0));
+        let mut files = SnapshotFiles::new(DataLayout::new(&self.0));
         let mut read = |side, at, into: &mut [u8]| files.read_snapshot((G1, Slot(1), side), at, into);
-        (time, Checker::new(name(1)).finish(&mut read).unwrap())
+        (time, SnapshotChecker::new(name(1)).finish(&mut read).unwrap())
     }
 }
 
@@ -322,13 +322,13 @@ fn put(path: &Path, bytes: &[u8]) {
 #[test]
 fn each_chunk_of_a_snapshot_comes_from_either_file() {
     let directory = Directory::formatted();
-    let (paths, good) = directory.write_twins(7);
-    assert_eq!(directory.read_twins(), (Some(7), Verdict::default()));
+    let (paths, good) = directory.write_mirrors(7);
+    assert_eq!(directory.read_mirrors(), (Some(7), SnapshotHealth::default()));
     let last = good.len() as u64 - 1;
     for (side, path) in paths.iter().enumerate() {
         let faults: [&dyn Fn(); 8] = [
             &|| flip(path, 13),
-            &|| flip(path, HEADER + 5),
+            &|| flip(path, HEADER_BYTES + 5),
             &|| flip(path, last / 2),
             &|| flip(path, last),
             &|| put(path, &good[..good.len() / 2]),
@@ -338,39 +338,42 @@ fn each_chunk_of_a_snapshot_comes_from_either_file() {
         ];
         for (number, fault) in faults.iter().enumerate() {
             fault();
-            let verdict = Verdict { is_bad: [side == 0, side == 1], is_lost: false };
-            assert_eq!(directory.read_twins(), (Some(7), verdict), "fault {number} of {}", path.display());
+            let verdict = SnapshotHealth { is_bad: [side == 0, side == 1], is_lost: false };
+            assert_eq!(directory.read_mirrors(), (Some(7), verdict), "fault {number} of {}", path.display());
             put(path, &good);
         }
     }
-    for (side, at) in [(0, 20), (1, HEADER + 30), (0, last)] {
+    for (side, at) in [(0, 20), (1, HEADER_BYTES + 30), (0, last)] {
         flip(&paths[side], at);
     }
-    assert_eq!(directory.read_twins(), (Some(7), Verdict { is_bad: [true, true], is_lost: false }));
+    assert_eq!(directory.read_mirrors(), (Some(7), SnapshotHealth { is_bad: [true, true], is_lost: false }));
     flip(&paths[1], last - 1);
-    assert_eq!(directory.read_twins(), (None, Verdict { is_bad: [true, true], is_lost: true }));
+    assert_eq!(directory.read_mirrors(), (None, SnapshotHealth { is_bad: [true, true], is_lost: true }));
 }
 
 #[test]
 fn two_editions_of_one_slot_are_noticed_and_never_mixed() {
     let directory = Directory::formatted();
-    let (_, old) = directory.write_twins(7);
-    let (paths, new) = directory.write_twins(8);
+    let (_, old) = directory.write_mirrors(7);
+    let (paths, new) = directory.write_mirrors(8);
     for (stale, fresh) in [(0, 1), (1, 0)] {
         put(&paths[stale], &old);
         put(&paths[fresh], &new);
-        assert_eq!(directory.read_twins(), (Some(8), Verdict { is_bad: [stale == 0, stale == 1], is_lost: false }));
+        assert_eq!(
+            directory.read_mirrors(),
+            (Some(8), SnapshotHealth { is_bad: [stale == 0, stale == 1], is_lost: false })
+        );
         // The old file has an intact chunk at this offset, which would not fit.
-        flip(&paths[fresh], HEADER + 30);
-        assert_eq!(directory.read_twins().0, Some(7));
+        flip(&paths[fresh], HEADER_BYTES + 30);
+        assert_eq!(directory.read_mirrors().0, Some(7));
         put(&paths[fresh], &new);
         flip(&paths[stale], 20);
-        assert_eq!(directory.read_twins().0, Some(8));
+        assert_eq!(directory.read_mirrors().0, Some(8));
     }
 }
 
 #[test]
-fn a_running_node_reports_a_damaged_twin_and_deletes_both_files() {
+fn a_running_node_reports_a_damaged_mirror_and_deletes_both_files() {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
     log.fill(G1, 0, 3);
@@ -380,16 +383,16 @@ fn a_running_node_reports_a_damaged_twin_and_deletes_both_files() {
             return (group, slot) == (G1, Slot(1));
         }
     };
-    flip(&directory.snapshot(1), HEADER + 30);
-    assert!(log.piece(1, HEADER).is_some() && is_reported(&log), "a peer gets the twin's chunk");
+    flip(&directory.snapshot(1), HEADER_BYTES + 30);
+    assert!(log.piece(1, HEADER_BYTES).is_some() && is_reported(&log), "a peer gets the twin's chunk");
     fs::remove_dir_all(directory.0.join("snapshots")).unwrap();
     log.handle.crash();
     let mut log = Log::start(directory.open().unwrap());
-    assert_eq!(directory.read_twins().0, Some(7));
+    assert_eq!(directory.read_mirrors().0, Some(7));
     log.handle.compare_snapshot(G1, Slot(1));
     assert!(is_reported(&log));
     log.snapshot(G1, &mut begun(7));
-    assert_eq!(directory.read_twins(), (Some(7), Verdict::default()));
+    assert_eq!(directory.read_mirrors(), (Some(7), SnapshotHealth::default()));
     log.snapshot(G1, &mut ledger(10, 2));
     assert_eq!(directory.files("snapshots"), ["g1-2.snapshot"]);
     assert_eq!(directory.files("twins"), ["g1-2.snapshot"]);
@@ -403,8 +406,8 @@ fn damage_of_a_snapshot_is_not_reported_for_its_replacement() {
     log.snapshot(G1, &mut begun(7));
     let before = Instant::now();
     log.snapshot(G1, &mut begun(7));
-    log.handle.snapshots.report(G1, Slot(1), before);
-    log.handle.snapshots.report(G1, Slot(2), Instant::now());
+    log.handle.snapshots.report_damage(G1, Slot(1), before);
+    log.handle.snapshots.report_damage(G1, Slot(2), Instant::now());
     let first = loop {
         if let LogEvent::SnapshotDamaged(_, slot) = log.event() {
             break slot;

@@ -14,34 +14,34 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use drachma_protocol::ids::{ClusterId, GroupId, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::ledger::snapshot::file::{self, SnapshotDevice, SnapshotName, SnapshotWriter};
-use drachma_protocol::ledger::snapshot::twins::Checker;
+use drachma_protocol::ledger::snapshot::mirror::SnapshotChecker;
 use drachma_protocol::role::FreeSpace;
 
 use super::fatal::{AbortOnPanic, fail};
 use super::snapshot_files::SnapshotFiles;
-use super::volume::{Allowance, Postponed, Volume};
-use super::{Closed, LogEvent, SnapshotState, StorageError, history_file};
+use super::volume::{PostponedWrite, SpaceBudget, Volume};
+use super::{LogClosed, LogEvent, SnapshotState, StorageError, history_file};
 
 /// Maximum write rate of snapshots in bytes per second. An ordinary disk writes 200 MiB per second, and so has two
 /// thirds of its time left for the log, on whose syncs all clients wait. 10 million accounts take about 10 s. The
 /// thread also pauses for as long as it has worked, so it uses at most half a core.
-const RATE: u64 = 64 << 20;
+const MAX_WRITE_RATE: u64 = 64 << 20;
 
 /// The niceness of the thread, so that threads serving clients have precedence when there are not enough cores.
 const NICE: i32 = 10;
 
 /// How long after a snapshot the files of the previous one are deleted. The log deletes that snapshot first.
-const TIDY_AFTER: Duration = Duration::from_millis(250);
+const CLEANUP_DELAY: Duration = Duration::from_millis(250);
 
 /// A request to the thread. There are few at once: a replica has one snapshot written, and a few pieces read.
-enum Work {
+enum SnapshotJob {
     Write(GroupId, Snapshot),
     Read(Read),
     Compare(GroupId, Slot),
     /// Another thread has found damage in a snapshot that it began to read at this time.
-    Report(GroupId, Slot, Instant),
+    ReportDamage(GroupId, Slot, Instant),
     /// Abandon and delete everything of a group; the channel gets a value afterwards.
-    Leave(GroupId, Sender<()>),
+    RemoveGroup(GroupId, Sender<()>),
     /// Look for snapshots and history files that another program has deleted or changed.
     Inspect,
     Close,
@@ -57,10 +57,10 @@ struct Read {
 /// The status of each group's snapshots.
 type States = Arc<Mutex<BTreeMap<GroupId, SnapshotState>>>;
 
-/// Sends requests to the thread. Only [`leave`](SnapshotHandle::leave) blocks.
+/// Sends requests to the thread. Only [`remove_group`](SnapshotHandle::remove_group) blocks.
 #[derive(Clone)]
 pub(super) struct SnapshotHandle {
-    queue: Sender<Work>,
+    queue: Sender<SnapshotJob>,
     states: States,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
@@ -68,40 +68,40 @@ pub(super) struct SnapshotHandle {
 impl SnapshotHandle {
     /// Begins to write a snapshot; completed by `LogEvent::Snapshotted`.
     pub(super) fn write(&self, group: GroupId, snapshot: Snapshot) {
-        self.send(Work::Write(group, snapshot));
+        self.send(SnapshotJob::Write(group, snapshot));
     }
 
     /// Reads a piece; completed by `LogEvent::SnapshotRead`, in the order of the requests.
     pub(super) fn read(&self, group: GroupId, slot: Slot, offset: u64) {
-        self.send(Work::Read(Read { group, slot, offset }));
+        self.send(SnapshotJob::Read(Read { group, slot, offset }));
     }
 
     /// Compares the files of a snapshot; `LogEvent::SnapshotDamaged` follows if they are not both intact and equal.
     pub(super) fn compare(&self, group: GroupId, slot: Slot) {
-        self.send(Work::Compare(group, slot));
+        self.send(SnapshotJob::Compare(group, slot));
     }
 
     /// Sends `LogEvent::SnapshotDamaged`, unless the snapshot was replaced after the reader began at `since`. The new
     /// one may have the same slot, so the replica would count the damage twice, and conclude that the disk is failing.
-    pub(super) fn report(&self, group: GroupId, slot: Slot, since: Instant) {
-        self.send(Work::Report(group, slot, since));
+    pub(super) fn report_damage(&self, group: GroupId, slot: Slot, since: Instant) {
+        self.send(SnapshotJob::ReportDamage(group, slot, since));
     }
 
     /// See [`LogHandle::inspect`](super::LogHandle::inspect).
     pub(super) fn inspect(&self) {
-        self.send(Work::Inspect);
+        self.send(SnapshotJob::Inspect);
     }
 
     /// Adds a group without a snapshot.
-    pub(super) fn enter(&self, group: GroupId) {
+    pub(super) fn add_group(&self, group: GroupId) {
         self.states.lock().unwrap_or_else(PoisonError::into_inner).insert(group, SnapshotState::default());
     }
 
     /// Abandons the requests of a group and deletes its snapshots; returns when that is done.
-    pub(super) fn leave(&self, group: GroupId) -> Result<(), Closed> {
+    pub(super) fn remove_group(&self, group: GroupId) -> Result<(), LogClosed> {
         let (done, left) = bounded(1);
-        self.send(Work::Leave(group, done));
-        left.recv().map_err(|_| Closed)
+        self.send(SnapshotJob::RemoveGroup(group, done));
+        left.recv().map_err(|_| LogClosed)
     }
 
     /// The status of each group's snapshots.
@@ -111,14 +111,14 @@ impl SnapshotHandle {
     }
 
     /// The sizes of the groups' snapshots.
-    pub(super) fn sizes(&self) -> Sizes {
-        Sizes(self.states.clone())
+    pub(super) fn sizes(&self) -> SnapshotSizes {
+        SnapshotSizes(self.states.clone())
     }
 
     /// Ends the thread, and abandons an unfinished snapshot.
     pub(super) fn close(&self) {
         // If the thread has already ended, there is nothing to stop.
-        let _ = self.queue.send(Work::Close);
+        let _ = self.queue.send(SnapshotJob::Close);
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(thread) = thread {
             // A panic on that thread would have ended the process.
@@ -126,16 +126,16 @@ impl SnapshotHandle {
         }
     }
 
-    fn send(&self, work: Work) {
+    fn send(&self, work: SnapshotJob) {
         // Once the thread has ended, no caller waits for the result.
         let _ = self.queue.send(work);
     }
 }
 
 /// The size of each group's snapshot, updated while the thread runs.
-pub(super) struct Sizes(States);
+pub(super) struct SnapshotSizes(States);
 
-impl Sizes {
+impl SnapshotSizes {
     /// The size in bytes; 0 if the group has no snapshot.
     pub(super) fn of(&self, group: GroupId) -> u64 {
         let states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -168,13 +168,13 @@ pub(super) fn start(
         comparing: VecDeque::new(),
         current: None,
         finished: BTreeMap::new(),
-        tidy_at: None,
-        allowance: Allowance::new(&volume, FreeSpace::kept_for_log),
+        cleanup_at: None,
+        allowance: SpaceBudget::new(&volume, FreeSpace::kept_for_log),
         volume,
         postponed: BTreeMap::new(),
-        given_up: Vec::new(),
+        abandoned: Vec::new(),
     };
-    thread.count_bytes();
+    thread.update_reserve();
     let thread = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
         let _guard = AbortOnPanic;
         let _lock = lock;
@@ -188,7 +188,7 @@ pub(super) fn start(
 }
 
 /// The snapshot that is being written.
-struct Current {
+struct SnapshotInProgress {
     group: GroupId,
     slot: Slot,
     writer: SnapshotWriter,
@@ -201,24 +201,24 @@ struct Current {
 struct SnapshotThread {
     files: SnapshotFiles,
     cluster: ClusterId,
-    work: Receiver<Work>,
+    work: Receiver<SnapshotJob>,
     states: States,
     sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
     waiting: VecDeque<(GroupId, Snapshot)>,
     reads: VecDeque<Read>,
-    comparing: VecDeque<Checker>,
-    current: Option<Current>,
+    comparing: VecDeque<SnapshotChecker>,
+    current: Option<SnapshotInProgress>,
     /// When each group's last snapshot got its name.
     finished: BTreeMap<GroupId, Instant>,
-    tidy_at: Option<Instant>,
+    cleanup_at: Option<Instant>,
     volume: Arc<Volume>,
     /// The disk space that the current snapshot may use.
-    allowance: Allowance,
+    allowance: SpaceBudget,
     /// The groups whose last snapshot has failed.
-    postponed: BTreeMap<GroupId, Postponed>,
+    postponed: BTreeMap<GroupId, PostponedWrite>,
     /// The groups whose snapshot was abandoned. Their replicas retry at once, so they are only notified at the next
     /// inspection.
-    given_up: Vec<GroupId>,
+    abandoned: Vec<GroupId>,
 }
 
 impl SnapshotThread {
@@ -233,8 +233,8 @@ impl SnapshotThread {
             }
             self.write()?;
             let writing = self.current.as_ref().map(|current| (current.group, current.slot));
-            if self.tidy_at.take_if(|at| *at <= Instant::now()).is_some() && self.files.tidy(writing)? {
-                self.tidy_at = Some(Instant::now() + TIDY_AFTER);
+            if self.cleanup_at.take_if(|at| *at <= Instant::now()).is_some() && self.files.remove_orphans(writing)? {
+                self.cleanup_at = Some(Instant::now() + CLEANUP_DELAY);
             }
         }
         Ok(())
@@ -244,7 +244,7 @@ impl SnapshotThread {
     fn receive(&mut self) -> Result<bool, StorageError> {
         let writes = self.current.as_ref().map(|current| current.next);
         let compares = (!self.comparing.is_empty()).then(Instant::now);
-        let first = match compares.or(writes).or((!self.waiting.is_empty()).then(Instant::now)).or(self.tidy_at) {
+        let first = match compares.or(writes).or((!self.waiting.is_empty()).then(Instant::now)).or(self.cleanup_at) {
             Some(deadline) => self.work.recv_deadline(deadline),
             None => self.work.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
@@ -255,26 +255,26 @@ impl SnapshotThread {
         };
         while let Some(work) = next {
             match work {
-                Work::Write(group, _) if self.postponed.get(&group).is_some_and(|last| !last.is_due()) => {
-                    self.given_up.push(group);
+                SnapshotJob::Write(group, _) if self.postponed.get(&group).is_some_and(|last| !last.is_due()) => {
+                    self.abandoned.push(group);
                 }
-                Work::Inspect => self.inspect(),
-                Work::Write(group, snapshot) => self.waiting.push_back((group, snapshot)),
-                Work::Read(read) => self.reads.push_back(read),
-                Work::Compare(group, slot) => {
-                    self.comparing.push_back(Checker::new(SnapshotName { cluster: self.cluster, group, slot }));
+                SnapshotJob::Inspect => self.inspect(),
+                SnapshotJob::Write(group, snapshot) => self.waiting.push_back((group, snapshot)),
+                SnapshotJob::Read(read) => self.reads.push_back(read),
+                SnapshotJob::Compare(group, slot) => {
+                    self.comparing.push_back(SnapshotChecker::new(SnapshotName { cluster: self.cluster, group, slot }));
                 }
-                Work::Report(group, slot, since) => {
+                SnapshotJob::ReportDamage(group, slot, since) => {
                     if self.finished.get(&group) < Some(&since) {
                         self.files.damaged.insert((group, slot));
                     }
                 }
-                Work::Leave(group, done) => {
-                    self.leave(group)?;
+                SnapshotJob::RemoveGroup(group, done) => {
+                    self.remove_group(group)?;
                     // The caller is gone if the node stops.
                     let _ = done.send(());
                 }
-                Work::Close => return Ok(false),
+                SnapshotJob::Close => return Ok(false),
             }
             next = self.work.try_recv().ok();
         }
@@ -286,20 +286,20 @@ impl SnapshotThread {
             (self.sink)(LogEvent::HistoryDamaged(group, number));
         }
         self.files.inspect();
-        for group in self.given_up.drain(..) {
+        for group in self.abandoned.drain(..) {
             (self.sink)(LogEvent::SnapshotAbandoned(group));
         }
     }
 
-    fn leave(&mut self, group: GroupId) -> Result<(), StorageError> {
+    fn remove_group(&mut self, group: GroupId) -> Result<(), StorageError> {
         self.postponed.remove(&group);
-        self.given_up.retain(|of| *of != group);
+        self.abandoned.retain(|of| *of != group);
         self.waiting.retain(|(of, _)| *of != group);
         self.reads.retain(|read| read.group != group);
         self.comparing.retain(|checker| checker.name().group != group);
         self.current.take_if(|current| current.group == group);
         self.states.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
-        self.count_bytes();
+        self.update_reserve();
         self.files.remove_group(group, self.current.as_ref().map(|current| (current.group, current.slot)))
     }
 
@@ -338,11 +338,11 @@ impl SnapshotThread {
         if self.states.lock().unwrap_or_else(PoisonError::into_inner).get(&group).is_some_and(|last| last.slot < slot) {
             // One of its files may have its name already, and the log would never delete it.
             self.files.layout.remove_snapshot(group, slot)?;
-            self.volume.insist(|| self.files.layout.sync_snapshots())?;
+            self.volume.retry_until_written(|| self.files.layout.sync_snapshots())?;
         }
-        self.tidy_at = Some(Instant::now());
-        self.note(group, |state| state.writing = false);
-        self.given_up.push(group);
+        self.cleanup_at = Some(Instant::now());
+        self.update_state(group, |state| state.writing = false);
+        self.abandoned.push(group);
         Ok(())
     }
 
@@ -365,50 +365,52 @@ impl SnapshotThread {
         } else {
             return self.finish();
         };
-        let pause = Duration::from_secs_f64(written as f64 / RATE as f64);
+        let pause = Duration::from_secs_f64(written as f64 / MAX_WRITE_RATE as f64);
         current.next = Instant::now() + pause.max(now.elapsed());
         Ok(())
     }
 
-    fn begin(&mut self, group: GroupId, snapshot: Snapshot) -> Result<Current, StorageError> {
+    fn begin(&mut self, group: GroupId, snapshot: Snapshot) -> Result<SnapshotInProgress, StorageError> {
         let slot = snapshot.slot();
         self.postponed.remove(&group);
-        self.allowance = Allowance::new(&self.volume, FreeSpace::kept_for_log);
+        self.allowance = SpaceBudget::new(&self.volume, FreeSpace::kept_for_log);
         let writer = SnapshotWriter::begin(&mut self.files, (self.cluster, group), snapshot)?;
-        self.note(group, |state| state.writing = true);
+        self.update_state(group, |state| state.writing = true);
         let now = Instant::now();
-        Ok(Current { group, slot, writer, begun: now, bytes: 0, next: now })
+        Ok(SnapshotInProgress { group, slot, writer, begun: now, bytes: 0, next: now })
     }
 
     fn finish(&mut self) -> Result<(), StorageError> {
-        let Some(Current { group, slot, begun, bytes, writer, .. }) = self.current.take() else { return Ok(()) };
+        let Some(SnapshotInProgress { group, slot, begun, bytes, writer, .. }) = self.current.take() else {
+            return Ok(());
+        };
         if writer.is_abandoned() {
             self.files.abandon(group)?;
-            self.note(group, |state| state.writing = false);
+            self.update_state(group, |state| state.writing = false);
             (self.sink)(LogEvent::SnapshotAbandoned(group));
             return Ok(());
         }
         self.files.finish_snapshot(group, slot)?;
         self.finished.insert(group, Instant::now());
         self.comparing.retain(|checker| checker.name().group != group);
-        self.tidy_at = Some(Instant::now() + TIDY_AFTER);
+        self.cleanup_at = Some(Instant::now() + CLEANUP_DELAY);
         let took = begun.elapsed();
         tracing::info!(%group, %slot, bytes, millis = took.as_millis() as u64, "snapshot written");
-        self.note(group, |state| {
+        self.update_state(group, |state| {
             *state = SnapshotState { slot, bytes, took, written: state.written + 1, writing: false };
         });
-        self.count_bytes();
+        self.update_reserve();
         (self.sink)(LogEvent::Snapshotted { group, slot, bytes });
         Ok(())
     }
 
     /// Reports the total size of the snapshots to the volume, whose reserve depends on it.
-    fn count_bytes(&self) {
+    fn update_reserve(&self) {
         let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         self.volume.set_snapshot_bytes(states.values().map(|state| state.bytes).sum());
     }
 
-    fn note(&self, group: GroupId, change: impl FnOnce(&mut SnapshotState)) {
+    fn update_state(&self, group: GroupId, change: impl FnOnce(&mut SnapshotState)) {
         change(self.states.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_default());
     }
 }

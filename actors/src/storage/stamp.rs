@@ -11,42 +11,42 @@ use rustix::io::Errno;
 
 /// The identity and size of a file, and possibly the time of its last change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Stamp {
+pub(super) struct FileStamp {
     device: (u32, u32),
     inode: u64,
     pub(super) size: u64,
     modified: Option<(i64, u32)>,
 }
 
-impl Stamp {
+impl FileStamp {
     /// The stamp of an open file, unless `statx` fails.
-    pub(super) fn of(file: &File) -> Option<Stamp> {
-        Stamp::read(file, Path::new(""), true).ok()
+    pub(super) fn of(file: &File) -> Option<FileStamp> {
+        FileStamp::read(file, Path::new(""), true).ok()
     }
 
     /// The stamp of the file at a path, if there is one.
-    pub(super) fn at(path: &Path) -> Option<Stamp> {
-        Stamp::read(CWD, path, true).ok()
+    pub(super) fn at(path: &Path) -> Option<FileStamp> {
+        FileStamp::read(CWD, path, true).ok()
     }
 
     /// A stamp that still matches after writes within the file.
-    pub(super) fn without_time(self) -> Stamp {
-        Stamp { modified: None, ..self }
+    pub(super) fn without_time(self) -> FileStamp {
+        FileStamp { modified: None, ..self }
     }
 
     /// Whether the file is unchanged, and still at this path. An error that says nothing about it counts as yes.
     pub(super) fn is_at(self, path: &Path) -> bool {
-        match Stamp::read(CWD, path, self.modified.is_some()) {
+        match FileStamp::read(CWD, path, self.modified.is_some()) {
             Ok(found) => found == self,
             Err(error) => !matches!(error, Errno::NOENT | Errno::NOTDIR),
         }
     }
 
-    fn read(base: impl AsFd, path: &Path, has_time: bool) -> Result<Stamp, Errno> {
+    fn read(base: impl AsFd, path: &Path, has_time: bool) -> Result<FileStamp, Errno> {
         // Once the time has been asked for, Linux records that of the next write exactly, which would slow the log.
         let time = if has_time { StatxFlags::MTIME } else { StatxFlags::empty() };
         let found = statx(base, path, AtFlags::EMPTY_PATH, StatxFlags::INO | StatxFlags::SIZE | time)?;
-        Ok(Stamp {
+        Ok(FileStamp {
             device: (found.stx_dev_major, found.stx_dev_minor),
             inode: found.stx_ino,
             size: found.stx_size,
@@ -57,11 +57,11 @@ impl Stamp {
 
 /// The stamps of several files.
 #[derive(Debug, Default)]
-pub(super) struct Stamps(BTreeMap<PathBuf, Stamp>);
+pub(super) struct FileStamps(BTreeMap<PathBuf, FileStamp>);
 
-impl Stamps {
+impl FileStamps {
     /// Expects a stamp at a path from now on. `None` ends the expectation.
-    pub(super) fn set(&mut self, path: PathBuf, stamp: Option<Stamp>) {
+    pub(super) fn set(&mut self, path: PathBuf, stamp: Option<FileStamp>) {
         match stamp {
             Some(stamp) => self.0.insert(path, stamp),
             None => self.0.remove(&path),
@@ -70,7 +70,7 @@ impl Stamps {
 
     /// Expects the files to stay as they are now. One that is missing keeps its earlier stamp.
     pub(super) fn record(&mut self, paths: impl IntoIterator<Item = PathBuf>) {
-        self.0.extend(paths.into_iter().filter_map(|path| Stamp::at(&path).map(|stamp| (path, stamp))));
+        self.0.extend(paths.into_iter().filter_map(|path| FileStamp::at(&path).map(|stamp| (path, stamp))));
     }
 
     /// Whether the file at this path is not the expected one.

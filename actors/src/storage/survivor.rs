@@ -11,55 +11,55 @@ use drachma_protocol::ledger::snapshot::SnapshotDecodeError;
 use drachma_protocol::ledger::snapshot::file::SnapshotName;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::recover::{Collector, Marks, ReplicaLog};
+use drachma_protocol::recover::{Collector, KnownLogMarks, ReplicaLog};
 
 use super::fatal::fail;
-use super::files::{self, Layout};
+use super::files::{self, DataLayout};
 use super::history::HistoryFiles;
-use super::{Identity, LogReader, StorageError, open};
+use super::{DirectoryIdentity, LogReader, StorageError, open};
 use crate::{factory, panics};
 
-const MARK: &str = "`drachma backup recover` has collected this directory, so no node starts from it. See docs/operations/recover.md\n";
+const COLLECTED_NOTICE: &str = "`drachma backup recover` has collected this directory, so no node starts from it. See docs/operations/recover.md\n";
 
 /// Checks that no recovery has collected a directory. Its node would acknowledge what the new cluster lacks.
 ///
 /// # Errors
 /// If one has.
 pub fn refuse_collected(data: &Path) -> Result<(), StorageError> {
-    let path = Layout::new(data).collected();
+    let path = DataLayout::new(data).collected();
     if path.try_exists().map_err(StorageError::io(&path))? { Err(StorageError::Collected { path }) } else { Ok(()) }
 }
 
 /// A locked data directory.
-pub struct Survivor {
+pub struct SurvivingDirectory {
     /// The directory.
     pub path: PathBuf,
     /// Its owner.
-    pub identity: Identity,
+    pub identity: DirectoryIdentity,
     /// Its cluster map.
     pub map: ClusterMap,
     /// The settings with which its cluster was bootstrapped.
-    pub founded: Settings,
+    pub bootstrap_settings: Settings,
     /// Its replicas of data groups.
     pub replicas: Vec<ReplicaLog>,
     log: LogReader,
-    known_level: u8,
+    supported_format: u8,
     _lock: File,
 }
 
-impl Survivor {
+impl SurvivingDirectory {
     /// Locks a directory, and checks its log.
     ///
     /// # Errors
     /// If it is not a data directory or is in use, has no intact identity or map, or is above `known_version`; if its
     /// log is damaged and has no summary yet.
-    pub fn open(data: &Path, known_version: u8) -> Result<Survivor, StorageError> {
-        let layout = Layout::new(data);
+    pub fn open(data: &Path, known_version: u8) -> Result<SurvivingDirectory, StorageError> {
+        let layout = DataLayout::new(data);
         let path = data.to_owned();
-        let identity = super::identity(data)?.ok_or_else(|| StorageError::Stranger { path: path.clone() })?;
+        let identity = super::identity(data)?.ok_or_else(|| StorageError::ForeignFiles { path: path.clone() })?;
         let lock = files::lock(&layout)?;
         let map = super::cluster_map(data, identity.cluster, identity.node)?;
-        let bootstrap_settings = Settings::adopted(&identity.founding, "the founding")
+        let bootstrap_settings = Settings::adopted(&identity.bootstrap, "the founding")
             .map_err(|_| StorageError::BadIdentity { path: layout.identity(), what: "its founding is invalid" })?;
         let has_lost_writes = match open::check_boot(&layout) {
             Err(StorageError::LostWrites { .. }) => true,
@@ -72,29 +72,29 @@ impl Survivor {
             Some(replica)
         };
         let replicas = map.data_groups().filter_map(|fact| replica(fact.group)).collect();
-        Ok(Survivor {
+        Ok(SurvivingDirectory {
             path,
             identity,
             map,
-            founded: bootstrap_settings,
+            bootstrap_settings,
             replicas,
             log,
-            known_level: known_version,
+            supported_format: known_version,
             _lock: lock,
         })
     }
 
     /// The state of its cluster before the first change.
     pub fn origin(&self) -> StreamOrigin {
-        let genesis = self.founded.genesis(GroupId::NONE);
+        let genesis = self.bootstrap_settings.genesis(GroupId::NONE);
         let accounts = genesis.accounts;
         let initial_balance = genesis.initial_balance;
         StreamOrigin { layout: genesis.map.layout, accounts, initial_balance, ancestors: genesis.ancestors }
     }
 
     /// What its replicas, including that of the placement group, know of the logs of all groups.
-    pub fn marks(&self) -> Marks {
-        let mut marks = Marks::default();
+    pub fn watermarks(&self) -> KnownLogMarks {
+        let mut marks = KnownLogMarks::default();
         for (group, log) in self.log.groups() {
             marks.add(*group, &log.recovered());
         }
@@ -106,9 +106,9 @@ impl Survivor {
     ///
     /// # Errors
     /// If the directory cannot be written.
-    pub fn mark(&self) -> Result<(), StorageError> {
-        let layout = Layout::new(&self.path);
-        files::replace_file(&layout.collected(), MARK.as_bytes())?;
+    pub fn mark_collected(&self) -> Result<(), StorageError> {
+        let layout = DataLayout::new(&self.path);
+        files::replace_file(&layout.collected(), COLLECTED_NOTICE.as_bytes())?;
         HistoryFiles::new(layout).clear()
     }
 
@@ -126,16 +126,16 @@ impl Survivor {
         mut on_progress: impl FnMut(f64),
     ) -> Result<Collector, StorageError> {
         let &ReplicaLog { group, chosen, length, .. } = replica;
-        let log = Layout::new(&self.path).log();
+        let log = DataLayout::new(&self.path).log();
         let start = self.log.groups().get(&group).map_or(Slot(0), |log| log.start());
         let mut stop = None;
         let mut is_at_hole = false;
-        let mut device = HistoryFiles::new(Layout::new(&self.path));
+        let mut device = HistoryFiles::new(DataLayout::new(&self.path));
         // A panic or a lost row leaves the state half changed, so the replay begins again, and then stops before that
         // step.
         'replay: loop {
             let mut collector = Collector::new(self.load(group, start)?, chosen, stop);
-            while let Some(slot) = collector.wants().filter(|slot| *slot < length) {
+            while let Some(slot) = collector.next_slot().filter(|slot| *slot < length) {
                 on_progress(slot.0.saturating_sub(start.0) as f64 / length.0.saturating_sub(start.0).max(1) as f64);
                 let entries = self.log.entries(group, (slot, length))?;
                 is_at_hole |= entries.is_empty();
@@ -144,8 +144,8 @@ impl Survivor {
                 }
                 for entry in entries {
                     let mut written = Ok(());
-                    let has_failed = collector.wants().is_some()
-                        && !panics::survives(|| written = collector.apply(entry, &mut device));
+                    let has_failed = collector.next_slot().is_some()
+                        && !panics::run_catching(|| written = collector.apply(entry, &mut device));
                     if let Err(error) = written {
                         // An exit would leave its files on a disk that may be full.
                         drop(collector);
@@ -172,15 +172,15 @@ impl Survivor {
 
     /// The state at which a log begins.
     fn load(&self, group: GroupId, slot: Slot) -> Result<Ledger, StorageError> {
-        let genesis = self.founded.genesis(group);
+        let genesis = self.bootstrap_settings.genesis(group);
         let name = SnapshotName { cluster: self.identity.cluster, group, slot };
-        let load = |parts| super::load(&self.path, name, (factory::seed(), &genesis, parts), self.known_level);
+        let load = |parts| super::load(&self.path, name, (factory::seed(), &genesis, parts), self.supported_format);
         if slot == Slot(0) {
             return Ok(Ledger::with_parts(factory::seed(), &genesis, PARTS));
         }
         match load(PARTS) {
             // The directory does not record `[chaos] small_tables`.
-            Err(StorageError::SnapshotUnusable { error: SnapshotDecodeError::Shape("tables"), .. }) => load(1),
+            Err(StorageError::SnapshotUnusable { error: SnapshotDecodeError::ConfigMismatch("tables"), .. }) => load(1),
             loaded => loaded,
         }
     }

@@ -16,14 +16,14 @@ use drachma_protocol::durable::PersistToken;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{Ballot, ClusterId, GroupId, NodeId, ReplicaId, Slot};
 use drachma_protocol::time::Span;
-use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, Record, Recovered, SynchroniseRecord};
-use drachma_protocol::wal::recover::Flaw;
-use drachma_protocol::wal::segment::{HEAD, HEADER};
-use drachma_protocol::wal::summary::Summary;
+use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, RecoveredLog, SynchroniseRecord, WalRecord};
+use drachma_protocol::wal::recover::Corruption;
+use drachma_protocol::wal::segment::{RECORD_HEAD_BYTES, SEGMENT_HEADER_BYTES};
+use drachma_protocol::wal::summary::SegmentSummary;
 use tempfile::TempDir;
 
-use super::{Full, Identity, LogEvent, LogHandle, Opened, StorageError, format, open};
-use crate::testing::PATIENCE;
+use super::{DirectoryIdentity, LogEvent, LogFull, LogHandle, RecoveredDirectory, StorageError, format, open};
+use crate::testing::TIMEOUT;
 
 pub(super) const CLUSTER: ClusterId = ClusterId(42);
 pub(super) const NODE: NodeId = NodeId(1);
@@ -34,7 +34,7 @@ pub(super) const CONFIG: StorageConfig = StorageConfig {
     segment_bytes: 1 << 20,
     snapshot_every_bytes: u64::MAX,
     scrub_every: Span::from_millis(3_600_000),
-    known_level: FORMAT,
+    supported_format: FORMAT,
 };
 
 /// The path of a data directory, which does not exist at first and is deleted after the test.
@@ -56,11 +56,11 @@ impl Directory {
         self.0.join(format!("segments/{number:08}.segment"))
     }
 
-    pub(super) fn open(&self) -> Result<Opened, StorageError> {
+    pub(super) fn open(&self) -> Result<RecoveredDirectory, StorageError> {
         self.open_with(CONFIG)
     }
 
-    pub(super) fn open_with(&self, config: StorageConfig) -> Result<Opened, StorageError> {
+    pub(super) fn open_with(&self, config: StorageConfig) -> Result<RecoveredDirectory, StorageError> {
         open(&self.0, CLUSTER, NODE, config)
     }
 
@@ -70,15 +70,15 @@ impl Directory {
 }
 
 /// The position of the first record after formatting, which writes three: both groups enter, and the log is closed.
-const FIRST: u64 = (HEADER + 3 * HEAD + 2 * 18) as u64;
+const FIRST: u64 = (SEGMENT_HEADER_BYTES + 3 * RECORD_HEAD_BYTES + 2 * 18) as u64;
 
 /// The map of a cluster of this node, with these groups.
 pub(super) fn map(groups: &[u16]) -> drachma_protocol::placement::cluster::ClusterMap {
     crate::testing::map(&[(NODE.0, "a:1".to_owned())], groups)
 }
 
-pub(super) fn identity() -> Identity {
-    Identity { cluster: CLUSTER, node: NODE, founding: "g1: n1 n2 n3\n".into() }
+pub(super) fn identity() -> DirectoryIdentity {
+    DirectoryIdentity { cluster: CLUSTER, node: NODE, bootstrap: "g1: n1 n2 n3\n".into() }
 }
 
 /// A running log, and its events.
@@ -92,7 +92,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn start(opened: Opened) -> Log {
+    pub(super) fn start(opened: RecoveredDirectory) -> Log {
         let (send, events) = unbounded();
         // Threads may still send events after the test.
         let handle = opened.log.start(Arc::new(move |event| drop(send.send(event))));
@@ -100,7 +100,7 @@ impl Log {
     }
 
     pub(super) fn event(&self) -> LogEvent {
-        let event = self.events.recv_timeout(PATIENCE).expect("the log responds");
+        let event = self.events.recv_timeout(TIMEOUT).expect("the log responds");
         if let LogEvent::Persisted(group, token) = event {
             let before = self.persisted.borrow_mut().insert(group, token);
             assert!(before < Some(token), "tokens of {group} are confirmed in ascending order");
@@ -111,14 +111,14 @@ impl Log {
         event
     }
 
-    pub(super) fn send(&mut self, group: GroupId, records: Vec<Record>) -> PersistToken {
+    pub(super) fn send(&mut self, group: GroupId, records: Vec<WalRecord>) -> PersistToken {
         self.token += 1;
         self.handle.append(group, PersistToken(self.token), records).unwrap();
         PersistToken(self.token)
     }
 
     /// Appends records, and waits until they are persisted.
-    pub(super) fn append(&mut self, group: GroupId, records: Vec<Record>) {
+    pub(super) fn append(&mut self, group: GroupId, records: Vec<WalRecord>) {
         let token = self.send(group, records);
         self.wait(group, token);
     }
@@ -148,13 +148,13 @@ pub(super) fn ballot(round: u64) -> Ballot {
     Ballot { round, replica: ReplicaId(1) }
 }
 
-pub(super) fn accept(slot: u64, chosen: u64, entry: &[u8]) -> Record {
-    Record::Accept(AcceptRecord { slot: Slot(slot), chosen: Slot(chosen), entry: Bytes::copy_from_slice(entry) })
+pub(super) fn accept(slot: u64, chosen: u64, entry: &[u8]) -> WalRecord {
+    WalRecord::Accept(AcceptRecord { slot: Slot(slot), chosen: Slot(chosen), entry: Bytes::copy_from_slice(entry) })
 }
 
-fn synchronise(round: u64, from: u64, entries: &[&'static [u8]], chosen: u64) -> Record {
+fn synchronise(round: u64, from: u64, entries: &[&'static [u8]], chosen: u64) -> WalRecord {
     let entries = entries.iter().map(|entry| Bytes::from_static(entry)).collect();
-    Record::Synchronise(SynchroniseRecord { ballot: ballot(round), from: Slot(from), entries, chosen: Slot(chosen) })
+    WalRecord::Synchronise(SynchroniseRecord { ballot: ballot(round), from: Slot(from), entries, chosen: Slot(chosen) })
 }
 
 pub(super) fn flip(path: &Path, at: u64) {
@@ -178,11 +178,11 @@ fn what_was_persisted_comes_back_after_a_crash_and_after_a_clean_stop() {
         assert_eq!(super::identity(&directory.0).unwrap(), Some(identity()));
         let length = 10 * (round - 1);
         let mut log = Log::start(opened);
-        log.append(G1, vec![Record::Promise(ballot(round)), synchronise(round, length, &[], 0)]);
+        log.append(G1, vec![WalRecord::Promise(ballot(round)), synchronise(round, length, &[], 0)]);
         for slot in length..length + 10 {
             log.send(G1, vec![accept(slot, slot, format!("entry {slot}").as_bytes())]);
         }
-        log.append(G2, vec![Record::Promise(ballot(round + 5))]);
+        log.append(G2, vec![WalRecord::Promise(ballot(round + 5))]);
         log.wait(G1, PersistToken(log.token - 1));
         let entries = log.fetch(G1, 0, 100, usize::MAX);
         let expected: Vec<String> = (0..length + 10).map(|slot| format!("entry {slot}")).collect();
@@ -199,12 +199,13 @@ fn what_was_persisted_comes_back_after_a_crash_and_after_a_clean_stop() {
         let promise = ballot(round);
         let accepted = ballot(round);
         let chosen = Slot(last);
-        let recovered = Recovered { promise, accepted, chosen, tail, reached: chosen.next(), ..Recovered::default() };
+        let recovered =
+            RecoveredLog { promise, accepted, chosen, tail, reached: chosen.next(), ..RecoveredLog::default() };
         let [first, second] = [G1, G2].map(|group| opened.groups[&group].incarnation);
-        assert_eq!(opened.groups[&G1], Recovered { incarnation: first, ..recovered });
+        assert_eq!(opened.groups[&G1], RecoveredLog { incarnation: first, ..recovered });
         assert_eq!(
             opened.groups[&G2],
-            Recovered { incarnation: second, promise: ballot(round + 5), ..Recovered::default() }
+            RecoveredLog { incarnation: second, promise: ballot(round + 5), ..RecoveredLog::default() }
         );
     }
 }
@@ -234,7 +235,7 @@ fn a_directory_that_is_not_this_nodes_is_refused_and_told_why() {
     let empty = missing.refusal();
     assert!(matches!(empty, StorageError::NotFormatted { .. }) && empty.to_string().contains("Mount"), "{empty}");
     fs::write(missing.0.join("thesis.tex"), "").unwrap();
-    assert!(matches!(missing.refusal(), StorageError::Stranger { .. }));
+    assert!(matches!(missing.refusal(), StorageError::ForeignFiles { .. }));
 
     let directory = Directory::formatted();
     let open = |cluster, node| open(&directory.0, cluster, node, CONFIG).map(|_| ());
@@ -267,7 +268,7 @@ fn the_segments_of_another_directory_are_refused() {
     let other = Directory::formatted();
     fs::copy(one.segment(1), other.segment(1)).unwrap();
     let error = other.refusal();
-    assert!(matches!(&error, StorageError::Damaged { what: Flaw::Foreign(_), .. }), "{error}");
+    assert!(matches!(&error, StorageError::Damaged { what: Corruption::Foreign(_), .. }), "{error}");
 }
 
 #[test]
@@ -291,7 +292,7 @@ fn a_flipped_byte_of_a_synced_record_is_refused_with_file_and_offset() {
     log.handle.crash();
     flip(&directory.segment(1), FIRST + 50);
     match directory.refusal() {
-        StorageError::Damaged { path, offset, what: Flaw::Record } => {
+        StorageError::Damaged { path, offset, what: Corruption::Record } => {
             assert_eq!((path, offset), (directory.segment(1), FIRST));
         }
         error => panic!("{error}"),
@@ -308,7 +309,7 @@ fn truncated_and_missing_segments_are_refused() {
         assert!(matches!(directory.refusal(), StorageError::Damaged { .. }), "cut to {length}");
     }
     fs::remove_file(directory.segment(1)).unwrap();
-    assert!(matches!(directory.refusal(), StorageError::Damaged { what: Flaw::Missing, .. }));
+    assert!(matches!(directory.refusal(), StorageError::Damaged { what: Corruption::Missing, .. }));
 }
 
 /// A damaged end of the log looks like an interrupted write, so it may have had acknowledged entries.
@@ -316,7 +317,7 @@ fn truncated_and_missing_segments_are_refused() {
 fn a_torn_tail_stays_possibly_truncated_over_restarts_until_a_synchronisation() {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
-    log.append(G1, vec![Record::Promise(ballot(3)), synchronise(3, 0, &[b"a", b"b"], 1)]);
+    log.append(G1, vec![WalRecord::Promise(ballot(3)), synchronise(3, 0, &[b"a", b"b"], 1)]);
     log.append(G2, vec![synchronise(4, 0, &[b"x"], 0)]);
     log.append(G1, vec![accept(2, 1, b"c")]);
     log.handle.crash();
@@ -345,7 +346,7 @@ fn a_torn_tail_stays_possibly_truncated_over_restarts_until_a_synchronisation() 
 fn a_promise_survives_the_truncated_tail_that_had_it() {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
-    log.append(G1, vec![Record::Promise(ballot(3))]);
+    log.append(G1, vec![WalRecord::Promise(ballot(3))]);
     log.append(G2, vec![synchronise(8, 0, &[], 0)]);
     log.handle.crash();
     // Damages both records, because the second one needs the first.
@@ -363,7 +364,7 @@ fn a_promise_survives_the_truncated_tail_that_had_it() {
 fn a_replica_that_may_have_lost_both_copies_of_a_promise_is_refused() {
     let directory = Directory::formatted();
     let mut log = Log::start(directory.open().unwrap());
-    log.append(G1, vec![Record::Promise(ballot(3))]);
+    log.append(G1, vec![WalRecord::Promise(ballot(3))]);
     log.handle.crash();
     // With an intact log, a damaged slot is repaired, and the other one remains valid.
     for at in [20, 4096 + 20] {
@@ -391,8 +392,8 @@ fn records_over_many_segments_come_back_and_a_large_one_gets_a_segment_that_fits
     }
     let learned = (170..173).map(entry).collect();
     // Learns entries that the log has already, then new ones.
-    log.append(G1, vec![Record::Learn(LearnRecord { start: Slot(179), entries: vec![entry(179)] })]);
-    log.append(G1, vec![Record::Learn(LearnRecord { start: Slot(180), entries: learned })]);
+    log.append(G1, vec![WalRecord::Learn(LearnRecord { start: Slot(179), entries: vec![entry(179)] })]);
+    log.append(G1, vec![WalRecord::Learn(LearnRecord { start: Slot(180), entries: learned })]);
     assert!(log.counter("log_segments") > 5);
     let check = |log: &Log| {
         for slot in [0, 39, 40, 41, 100, 179] {
@@ -415,7 +416,7 @@ fn records_over_many_segments_come_back_and_a_large_one_gets_a_segment_that_fits
     let count = fs::read_dir(directory.0.join("segments")).unwrap().count() as u32;
     assert!(count > 5);
     fs::remove_file(directory.segment(3)).unwrap();
-    assert!(matches!(directory.refusal(), StorageError::Damaged { what: Flaw::Missing, .. }));
+    assert!(matches!(directory.refusal(), StorageError::Damaged { what: Corruption::Missing, .. }));
 }
 
 #[test]
@@ -439,7 +440,7 @@ fn credit_is_used_up_and_given_back() {
         log.append(G1, PersistToken(1 + slot), large(slot)).unwrap();
     }
     assert!(log.credit() < 2 << 20);
-    assert!(matches!(log.append(G1, PersistToken(5), large(4)), Err(Full)));
+    assert!(matches!(log.append(G1, PersistToken(5), large(4)), Err(LogFull)));
     log.append(G2, PersistToken(1), vec![accept(0, 0, b"a small one")]).unwrap();
     drop(release);
     let mut last = PersistToken(0);
@@ -451,12 +452,12 @@ fn credit_is_used_up_and_given_back() {
     log.append(G1, PersistToken(5), large(4)).unwrap();
     log.clone().close();
     assert_eq!(log.credit(), all);
-    assert!(matches!(log.append(G1, PersistToken(6), large(5)), Err(Full)), "a closed log refuses");
+    assert!(matches!(log.append(G1, PersistToken(6), large(5)), Err(LogFull)), "a closed log refuses");
     assert_eq!(directory.open().unwrap().groups[&G1].tail.len(), 5);
 }
 
 #[test]
-fn what_is_queued_is_synced_together_and_each_group_is_told_once_with_its_last_token() {
+fn what_is_queued_is_synced_together_and_each_group_is_notified_once_with_its_last_token() {
     let directory = Directory::formatted();
     let (send, events) = unbounded();
     let (release, released) = bounded::<()>(0);
@@ -518,7 +519,7 @@ fn under_a_relaxed_policy_a_restarted_machine_counts_as_a_wiped_disk() {
     for relaxed in [never, interval] {
         let directory = Directory::formatted();
         let mut log = Log::start(directory.open_with(relaxed).unwrap());
-        log.append(G1, vec![Record::Promise(ballot(1)), accept(0, 0, b"a")]);
+        log.append(G1, vec![WalRecord::Promise(ballot(1)), accept(0, 0, b"a")]);
         log.handle.crash();
         // Only the process was restarted, so everything is there.
         assert_eq!(directory.open_with(relaxed).unwrap().groups[&G1].tail, ["a"]);
@@ -542,7 +543,7 @@ fn an_interval_is_synced_without_further_work() {
     log.append(G1, vec![accept(0, 0, b"a")]);
     let begun = std::time::Instant::now();
     while log.counter("log_syncs") == 0 {
-        assert!(begun.elapsed() < PATIENCE, "no sync after the interval");
+        assert!(begun.elapsed() < TIMEOUT, "no sync after the interval");
         std::thread::yield_now();
     }
     log.handle.close();
@@ -570,7 +571,7 @@ fn a_damaged_entry_is_a_hole_and_the_log_goes_on() {
     assert!(matches!(log.event(), LogEvent::LogDamaged(G1, damage) if damage.until == Slot(8)));
     assert!(matches!(log.event(), LogEvent::Fetched(G1, Slot(6), entries) if entries.is_empty()));
     assert_eq!((log.fetch(G1, 7, 9, usize::MAX).len(), log.handle.damage().status().open), (2, 1));
-    log.append(G1, vec![Record::Snapshot(Slot(8))]);
+    log.append(G1, vec![WalRecord::Snapshot(Slot(8))]);
     log.handle.clone().close();
     assert_eq!((log.handle.damage().status().repaired, directory.segment(2).exists()), (1, false));
     assert!(
@@ -615,14 +616,16 @@ fn the_summary_follows_an_idle_log_and_stands_in_for_all_its_segments() {
     let (directory, log) = second_format();
     let owner = log.handle.inventory().unwrap().owner;
     let begun = std::time::Instant::now();
-    while Summary::decode(owner, &fs::read(directory.0.join("summary")).unwrap()).unwrap().bases[0].1.chosen < Slot(8) {
-        assert!(begun.elapsed() < PATIENCE, "no summary follows the last record");
+    while SegmentSummary::decode(owner, &fs::read(directory.0.join("summary")).unwrap()).unwrap().bases[0].1.chosen
+        < Slot(8)
+    {
+        assert!(begun.elapsed() < TIMEOUT, "no summary follows the last record");
         std::thread::sleep(Duration::from_millis(10));
     }
     log.handle.crash();
     fs::remove_dir_all(directory.0.join("segments")).unwrap();
     let opened = directory.open().unwrap();
-    let Recovered { chosen, tail, maybe_truncated, lost_tail, damage, .. } = &opened.groups[&G1];
+    let RecoveredLog { chosen, tail, maybe_truncated, lost_tail, damage, .. } = &opened.groups[&G1];
     assert_eq!((*chosen, tail.len(), *maybe_truncated, *lost_tail), (Slot(8), 1, true, false));
     assert_eq!(damage.holes, Vec::from([Slot(0)..Slot(8)]));
     assert!(directory.segment(3).exists() && !directory.segment(2).exists(), "no number is used again");
@@ -651,7 +654,7 @@ fn a_read_error_costs_its_block_and_other_errors_are_no_damage() {
             Ok(into.len().min(10_000usize.saturating_sub(at as usize)))
         };
         let mut bytes = vec![7; 12_000];
-        super::device::read_around(disk, 4000, &mut bytes).map(|count| bytes[..count].to_vec())
+        super::device::read_skipping_bad_blocks(disk, 4000, &mut bytes).map(|count| bytes[..count].to_vec())
     };
     assert_eq!(read(Errno::IO).unwrap(), [vec![0; 96], vec![0xff; 4096], vec![0; 1808]].concat());
     assert!(read(Errno::MFILE).is_err() && read(Errno::NOMEM).is_err());

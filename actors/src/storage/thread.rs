@@ -21,24 +21,24 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 use drachma_config::Fsync;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::scrub::Inventory;
+use drachma_protocol::scrub::FileInventory;
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wal::store::DamagedFile;
 
 use super::fatal::{AbortOnPanic, cannot_start, fail};
-use super::handle::{Directory, LogHandle};
+use super::handle::{LogHandle, OpenDirectory};
 use super::history::{self, HistoryFiles};
 use super::open::{self, LogFiles};
-use super::shared::{Append, Fetch, Shared, Work, count};
+use super::shared::{AppendRequest, FetchRequest, LogRequest, SharedLogState, count};
 use super::snapshot_files::SnapshotFiles;
-use super::snapshot_thread::{self, Sizes};
+use super::snapshot_thread::{self, SnapshotSizes};
 use super::stamp::warn_of_change;
 use super::volume::Volume;
 use super::{LogAge, LogEvent, StorageError, aside, files, quarantine};
 
 /// Approximate number of bytes per sync, unless a single request is larger. Limited, so that a client with large
 /// batches does not delay others.
-const BATCH: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// The time between two summaries while the log changes.
 const SUMMARY_EVERY: Duration = Duration::from_secs(1);
 
@@ -48,12 +48,12 @@ impl LogFiles {
     pub fn start(mut self, sink: Arc<dyn Fn(LogEvent) + Send + Sync>) -> LogHandle {
         let (queue, work) = unbounded();
         // Do not count what opening the directory did.
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<SharedLogState>::default();
         self.store.device_mut().shared = shared.clone();
         *shared.placement() = self.placement;
         shared.counters.segments_used.store(self.store.segments().into(), Ordering::Relaxed);
 
-        let volume = self.occupy().unwrap_or_else(|error| fail(&error));
+        let volume = self.start_watching().unwrap_or_else(|error| fail(&error));
         let files = SnapshotFiles::new(self.layout.clone());
         let found = std::mem::take(&mut self.snapshots);
         let snapshots =
@@ -64,9 +64,9 @@ impl LogFiles {
 
         let layout = self.layout.clone();
         let lock = Arc::downgrade(&self.lock);
-        let directory = Arc::new(Directory {
+        let directory = Arc::new(OpenDirectory {
             layout,
-            own: self.own.clone(),
+            metadata: self.metadata.clone(),
             lock,
             volume: volume.clone(),
             damage: self.damage.clone(),
@@ -75,7 +75,7 @@ impl LogFiles {
         let thread = std::thread::Builder::new().name("log".into()).spawn(move || {
             let _guard = AbortOnPanic;
             log.run().unwrap_or_else(|error| fail(&error));
-            volume.vacate();
+            volume.release_directory();
         });
         let thread = thread.unwrap_or_else(|error| cannot_start("log", &error));
         LogHandle {
@@ -90,11 +90,11 @@ impl LogFiles {
     }
 
     /// Begins to watch the directory and its disk.
-    fn occupy(&mut self) -> Result<Arc<Volume>, StorageError> {
+    fn start_watching(&mut self) -> Result<Arc<Volume>, StorageError> {
         // Capped, because snapshots may be configured to be so rare that no disk can hold the log between two.
         let log_reserve = 2 * u64::from(self.store.segment_bytes()) + self.snapshot_every.min(1 << 28);
         let volume = Arc::new(Volume::new(self.layout.clone(), log_reserve));
-        volume.occupy(self.owner, self.lock.clone())?;
+        volume.hold_directory(self.owner, self.lock.clone())?;
         volume.measure();
         let current = self.store.position().segment;
         let groups: Vec<GroupId> = self.store.groups().keys().copied().collect();
@@ -105,30 +105,30 @@ impl LogFiles {
 
 /// How the thread ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Ending {
+enum Shutdown {
     /// After writing everything queued and closing the log gracefully.
-    InOrder,
+    Graceful,
     /// Immediately.
     Abrupt,
 }
 
 struct LogThread {
     files: LogFiles,
-    work: Receiver<Work>,
-    shared: Arc<Shared>,
-    sizes: Sizes,
+    requests: Receiver<LogRequest>,
+    shared: Arc<SharedLogState>,
+    sizes: SnapshotSizes,
     volume: Arc<Volume>,
     /// The unmirrored files that are only read at startup, with their last contents.
     start_files: Vec<(PathBuf, Vec<u8>)>,
     sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
     /// Queued requests by group; no queue is empty.
-    queued: BTreeMap<GroupId, VecDeque<Append>>,
-    fetches: VecDeque<Fetch>,
+    queued: BTreeMap<GroupId, VecDeque<AppendRequest>>,
+    fetches: VecDeque<FetchRequest>,
     /// The group that was served last.
-    turn: GroupId,
+    last_group: GroupId,
     /// When the oldest unsynced data was written.
-    dirty: Option<Instant>,
-    ending: Option<Ending>,
+    dirty_since: Option<Instant>,
+    shutdown: Option<Shutdown>,
     /// Bytes written since the free space was last measured.
     unmeasured: usize,
     /// When the next summary may be written.
@@ -140,8 +140,8 @@ struct LogThread {
 impl LogThread {
     fn new(
         files: LogFiles,
-        work: Receiver<Work>,
-        (shared, sizes): (Arc<Shared>, Sizes),
+        work: Receiver<LogRequest>,
+        (shared, sizes): (Arc<SharedLogState>, SnapshotSizes),
         volume: Arc<Volume>,
         sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
     ) -> LogThread {
@@ -152,15 +152,15 @@ impl LogThread {
             next_summary: Instant::now() + SUMMARY_EVERY,
             damaged: files.store.damaged_segments().clone(),
             files,
-            work,
+            requests: work,
             shared,
             sizes,
             sink,
             queued: BTreeMap::new(),
             fetches: VecDeque::new(),
-            turn: GroupId(u16::MAX),
-            dirty: None,
-            ending: None,
+            last_group: GroupId(u16::MAX),
+            dirty_since: None,
+            shutdown: None,
             unmeasured: 0,
         }
     }
@@ -168,7 +168,7 @@ impl LogThread {
     fn run(mut self) -> Result<(), StorageError> {
         loop {
             self.receive()?;
-            if self.ending == Some(Ending::Abrupt) {
+            if self.shutdown == Some(Shutdown::Abrupt) {
                 return Ok(());
             }
             if !self.queued.is_empty() {
@@ -179,11 +179,11 @@ impl LogThread {
             if let Some(fetch) = self.ready_fetch() {
                 self.fetch(&fetch)?;
             }
-            if self.ending.is_some() && self.queued.is_empty() && self.fetches.is_empty() {
+            if self.shutdown.is_some() && self.queued.is_empty() && self.fetches.is_empty() {
                 return self.close();
             }
             self.summarise_if_due();
-            self.tell_damage();
+            self.publish_damage();
         }
     }
 
@@ -200,7 +200,7 @@ impl LogThread {
     }
 
     /// Passes new damage to the replicas, and keeps the node's status up to date.
-    fn tell_damage(&mut self) {
+    fn publish_damage(&mut self) {
         let LogFiles { store, layout, damage, .. } = &mut self.files;
         for (group, found) in store.take_damage() {
             (self.sink)(LogEvent::LogDamaged(group, found));
@@ -208,7 +208,7 @@ impl LogThread {
         let current = store.damaged_segments();
         if *current != self.damaged {
             for segment in current.difference(&self.damaged) {
-                damage.note_found(&layout.segment(*segment));
+                damage.record_found(&layout.segment(*segment));
             }
             for segment in self.damaged.difference(current) {
                 damage.note_repaired(&layout.segment(*segment));
@@ -218,7 +218,7 @@ impl LogThread {
     }
 
     /// Repairs a file, or begins to. Returns its path, unless the damage is known or the file is no longer needed.
-    fn report(&mut self, file: DamagedFile) -> Result<Option<PathBuf>, StorageError> {
+    fn repair(&mut self, file: DamagedFile) -> Result<Option<PathBuf>, StorageError> {
         let LogFiles { store, layout, damage, .. } = &mut self.files;
         if !store.report(file)? {
             return Ok(None);
@@ -228,29 +228,29 @@ impl LogThread {
             DamagedFile::Promises(group) => (layout.promise(group), false),
             DamagedFile::Summary => (layout.summary(), false),
         };
-        damage.note_found(&path);
+        damage.record_found(&path);
         if !is_open {
             damage.note_repaired(&path);
         }
-        self.tell_damage();
+        self.publish_damage();
         Ok(Some(path))
     }
 
     /// Repairs the files that another program has deleted or changed. Afterwards a restart finds every vote. Chosen
     /// entries that were lost are holes until the groups have taken their snapshots.
     fn inspect(&mut self) -> Result<(), StorageError> {
-        self.volume.insist(|| restore_missing(&mut self.start_files))?;
-        let LogFiles { store, own: metadata, damage, .. } = &mut self.files;
+        self.volume.retry_until_written(|| restore_missing(&mut self.start_files))?;
+        let LogFiles { store, metadata, damage, .. } = &mut self.files;
         if let Some(path) = metadata.changed_copy() {
             warn_of_change(&path);
-            damage.note_found(&path);
-            self.volume.insist(|| metadata.rewrite())?;
+            damage.record_found(&path);
+            self.volume.retry_until_written(|| metadata.rewrite())?;
             damage.note_repaired(&path);
         }
         let current = store.position().segment;
         let first = current + 1 - store.segments();
         for file in store.device_mut().changed_files(first..=current) {
-            if let Some(path) = self.report(file)? {
+            if let Some(path) = self.repair(file)? {
                 warn_of_change(&path);
             }
         }
@@ -260,61 +260,61 @@ impl LogThread {
 
     /// Takes all waiting requests, or waits for one if there is nothing to do.
     fn receive(&mut self) -> Result<(), StorageError> {
-        if self.queued.is_empty() && self.fetches.is_empty() && self.ending.is_none() {
+        if self.queued.is_empty() && self.fetches.is_empty() && self.shutdown.is_none() {
             match self.wait() {
-                Ok(work) => self.take(work)?,
+                Ok(work) => self.on_request(work)?,
                 Err(RecvTimeoutError::Timeout) => {}
                 // All handles are gone without closing the log.
-                Err(RecvTimeoutError::Disconnected) => self.ending = Some(Ending::Abrupt),
+                Err(RecvTimeoutError::Disconnected) => self.shutdown = Some(Shutdown::Abrupt),
             }
         }
-        while let Ok(work) = self.work.try_recv() {
-            self.take(work)?;
+        while let Ok(work) = self.requests.try_recv() {
+            self.on_request(work)?;
         }
         Ok(())
     }
 
-    fn wait(&self) -> Result<Work, RecvTimeoutError> {
-        let sync = match (self.files.fsync, self.dirty) {
+    fn wait(&self) -> Result<LogRequest, RecvTimeoutError> {
+        let sync = match (self.files.fsync, self.dirty_since) {
             (Fsync::Interval(span), Some(since)) => Some(since + Duration::from_micros(span.0)),
             _ => None,
         };
         match sync.into_iter().chain(self.files.store.is_summary_due().then_some(self.next_summary)).min() {
-            Some(deadline) => self.work.recv_deadline(deadline),
-            None => self.work.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            Some(deadline) => self.requests.recv_deadline(deadline),
+            None => self.requests.recv().map_err(|_| RecvTimeoutError::Disconnected),
         }
     }
 
-    fn take(&mut self, request: Work) -> Result<(), StorageError> {
+    fn on_request(&mut self, request: LogRequest) -> Result<(), StorageError> {
         match request {
-            Work::Append(append) => self.queued.entry(append.group).or_default().push_back(append),
-            Work::Fetch(mut fetch) => {
+            LogRequest::Append(append) => self.queued.entry(append.group).or_default().push_back(append),
+            LogRequest::Fetch(mut fetch) => {
                 let queue = self.queued.get(&fetch.group);
                 fetch.after = queue.and_then(|queue| queue.back()).map(|append| append.token);
                 self.fetches.push_back(fetch);
             }
-            Work::Enter(group, incarnation, done) => {
-                self.files.store.enter(&[(group, incarnation)])?;
-                self.dirty = None;
+            LogRequest::CreateReplica(group, incarnation, done) => {
+                self.files.store.add_groups(&[(group, incarnation)])?;
+                self.dirty_since = None;
                 // The caller is gone if the node stops.
                 let _ = done.send(self.files.store.groups()[&group].recovered());
             }
-            Work::MoveAside(group, is_confirmed, done) => {
+            LogRequest::MoveAside(group, is_confirmed, done) => {
                 let _ = done.send(self.move_aside(group, is_confirmed)?);
             }
-            Work::Leave(group, done) => {
-                self.leave(group)?;
+            LogRequest::DeleteReplica(group, done) => {
+                self.delete_replica(group)?;
                 let _ = done.send(());
             }
-            Work::Inventory(done) => _ = done.send(Inventory::of(&self.files.store, self.files.owner)),
-            Work::Inspect => self.inspect()?,
-            Work::Report(file) => _ = self.report(file)?,
-            Work::MapSaved if self.files.own.has_new_files() => self.files.store.raise_format()?,
-            Work::MapSaved => {}
-            Work::Erase { now, period, hurries: is_urgent } => self.erase(now, period, is_urgent)?,
-            Work::Close => self.ending = self.ending.or(Some(Ending::InOrder)),
+            LogRequest::Inventory(done) => _ = done.send(FileInventory::of(&self.files.store, self.files.owner)),
+            LogRequest::Inspect => self.inspect()?,
+            LogRequest::ReportDamage(file) => _ = self.repair(file)?,
+            LogRequest::MapSaved if self.files.metadata.has_mirrors() => self.files.store.upgrade_format()?,
+            LogRequest::MapSaved => {}
+            LogRequest::Erase { now, period, is_urgent } => self.erase(now, period, is_urgent)?,
+            LogRequest::Close => self.shutdown = self.shutdown.or(Some(Shutdown::Graceful)),
             #[cfg(test)]
-            Work::Crash => self.ending = Some(Ending::Abrupt),
+            LogRequest::Crash => self.shutdown = Some(Shutdown::Abrupt),
         }
         Ok(())
     }
@@ -338,7 +338,7 @@ impl LogThread {
         let is_kept = !is_confirmed && !log.is_empty();
         let link = || aside::link(&self.files.layout, (group, log), end, !is_kept);
         if is_kept {
-            return self.volume.insist(link).map(Some);
+            return self.volume.retry_until_written(link).map(Some);
         }
         // A full disk must not keep a replica whose space is needed.
         if let Err(error) = link() {
@@ -348,13 +348,13 @@ impl LogThread {
     }
 
     /// Deletes a replica with its waiting requests, so that a later replica of the group gets none of their results.
-    fn leave(&mut self, group: GroupId) -> Result<(), StorageError> {
+    fn delete_replica(&mut self, group: GroupId) -> Result<(), StorageError> {
         let queued = self.queued.remove(&group).unwrap_or_default();
-        self.shared.give(queued.iter().map(|append| append.cost).sum());
+        self.shared.return_credit(queued.iter().map(|append| append.cost).sum());
         self.fetches.retain(|fetch| fetch.group != group);
         quarantine::forget(&self.files.layout, group)?;
-        self.files.store.leave(group)?;
-        self.dirty = None;
+        self.files.store.remove_group(group)?;
+        self.dirty_since = None;
         self.shared.counters.segments_used.store(self.files.store.segments().into(), Ordering::Relaxed);
         Ok(())
     }
@@ -364,7 +364,7 @@ impl LogThread {
         let mut tokens: BTreeMap<GroupId, PersistToken> = BTreeMap::new();
         let mut cost = 0;
         let segment = self.files.store.position().segment;
-        while let Some(append) = self.next(cost) {
+        while let Some(append) = self.next_append(cost) {
             cost += append.cost;
             count(&self.shared.counters.records, append.records.len() as u64);
             for record in &append.records {
@@ -379,7 +379,7 @@ impl LogThread {
             self.sync()?;
         }
         // Promises are stored a second time, so that a damaged log tail cannot make a replica forget one.
-        self.files.store.keep_promises(self.files.fsync == Fsync::Always)?;
+        self.files.store.write_promise_copies(self.files.fsync == Fsync::Always)?;
         // Writes to a deleted segment succeed, but vanish with the process. Nothing is confirmed until that is
         // repaired.
         while !self.files.store.device().has_current_segment() {
@@ -390,13 +390,13 @@ impl LogThread {
         let new_segments = self.files.store.position().segment - segment;
         count(&self.shared.counters.segments, u64::from(new_segments));
         self.shared.counters.segments_used.store(self.files.store.segments().into(), Ordering::Relaxed);
-        self.shared.give(cost);
+        self.shared.return_credit(cost);
         for (group, token) in tokens {
             (self.sink)(LogEvent::Persisted(group, token));
         }
 
         self.unmeasured += cost;
-        if self.unmeasured >= BATCH {
+        if self.unmeasured >= BATCH_BYTES {
             self.unmeasured = 0;
             self.volume.measure();
         }
@@ -411,18 +411,18 @@ impl LogThread {
 
     /// The next request for a batch that already has `batch` bytes. The groups take turns, so that none waits for
     /// another's backlog.
-    fn next(&mut self, batch: usize) -> Option<Append> {
-        let after = self.queued.range((std::ops::Bound::Excluded(self.turn), std::ops::Bound::Unbounded)).next();
+    fn next_append(&mut self, batch: usize) -> Option<AppendRequest> {
+        let after = self.queued.range((std::ops::Bound::Excluded(self.last_group), std::ops::Bound::Unbounded)).next();
         let group = *after.or_else(|| self.queued.first_key_value())?.0;
         let queue = self.queued.get_mut(&group)?;
-        if batch > 0 && batch + queue.front()?.cost > BATCH {
+        if batch > 0 && batch + queue.front()?.cost > BATCH_BYTES {
             return None;
         }
         let append = queue.pop_front();
         if queue.is_empty() {
             self.queued.remove(&group);
         }
-        self.turn = group;
+        self.last_group = group;
         append
     }
 
@@ -431,19 +431,19 @@ impl LogThread {
         let bytes = self.files.store.write()?;
         count(&self.shared.counters.bytes, bytes as u64);
         if !self.files.store.is_synced() {
-            self.dirty.get_or_insert_with(Instant::now);
+            self.dirty_since.get_or_insert_with(Instant::now);
         }
         Ok(())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
         self.files.store.sync()?;
-        self.dirty = None;
+        self.dirty_since = None;
         Ok(())
     }
 
     fn sync_if_due(&mut self) -> Result<(), StorageError> {
-        match (self.files.fsync, self.dirty) {
+        match (self.files.fsync, self.dirty_since) {
             (Fsync::Interval(span), Some(since)) if since.elapsed() >= Duration::from_micros(span.0) => {
                 self.files.store.sync_promises()?;
                 self.sync()
@@ -453,16 +453,16 @@ impl LogThread {
     }
 
     /// Takes the first fetch whose group has no earlier append left in the queue.
-    fn ready_fetch(&mut self) -> Option<Fetch> {
+    fn ready_fetch(&mut self) -> Option<FetchRequest> {
         let next = |group: &GroupId| self.queued.get(group).and_then(VecDeque::front).map(|append| append.token);
-        let ready = |fetch: &Fetch| next(&fetch.group).is_none_or(|next| Some(next) > fetch.after);
+        let ready = |fetch: &FetchRequest| next(&fetch.group).is_none_or(|next| Some(next) > fetch.after);
         let index = self.fetches.iter().position(ready)?;
         self.fetches.remove(index)
     }
 
-    fn fetch(&mut self, fetch: &Fetch) -> Result<(), StorageError> {
+    fn fetch(&mut self, fetch: &FetchRequest) -> Result<(), StorageError> {
         let entries = self.files.store.entries(fetch.group, fetch.range, fetch.bytes)?;
-        self.tell_damage();
+        self.publish_damage();
         count(&self.shared.counters.fetches, 1);
         count(&self.shared.counters.fetched_entries, entries.len() as u64);
         (self.sink)(LogEvent::Fetched(fetch.group, fetch.range.0, entries));

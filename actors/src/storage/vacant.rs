@@ -7,16 +7,16 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use drachma_protocol::bootstrap::Binding;
+use drachma_protocol::bootstrap::DiskBinding;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::wire::checksum;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
-use super::files::{self, Layout};
+use super::files::{self, DataLayout};
 use super::format::{BOOTSTRAP, format_with_users, sync_entry};
 use super::joining::settings_file;
-use super::{Identity, StorageError, identity, private};
+use super::{DirectoryIdentity, StorageError, identity, private};
 
 /// What an interrupted formatting can leave.
 const LEFTOVERS: [&str; 10] =
@@ -35,7 +35,7 @@ pub fn is_vacant(data: &Path) -> Result<bool, StorageError> {
     if !entries.contains(&path) {
         return Ok(entries.iter().all(|entry| *entry == path.with_extension("next")));
     }
-    let layout = Layout::new(data);
+    let layout = DataLayout::new(data);
     let is_leftover = |entry: &PathBuf| {
         LEFTOVERS.iter().map(|name| data.join(name)).any(|own| *entry == own || *entry == own.with_extension("next"))
     };
@@ -52,14 +52,14 @@ pub fn is_vacant(data: &Path) -> Result<bool, StorageError> {
 ///
 /// # Errors
 /// If it is unreadable or damaged, or belongs to another node.
-pub fn binding(data: &Path, node: NodeId) -> Result<Option<Binding>, StorageError> {
+pub fn binding(data: &Path, node: NodeId) -> Result<Option<DiskBinding>, StorageError> {
     let path = data.join(BOOTSTRAP);
     let bytes = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         bytes => bytes.map_err(StorageError::io(&path))?,
     };
     let intact = bytes.split_first_chunk().filter(|(sum, body)| u32::from_be_bytes(**sum) == checksum(body));
-    match intact.and_then(|(_, body)| from_slice::<Option<Binding>>(body).ok()) {
+    match intact.and_then(|(_, body)| from_slice::<Option<DiskBinding>>(body).ok()) {
         Some(Some(binding)) if binding.node != node => {
             Err(StorageError::OtherNode { path, found: binding.node, expected: node })
         }
@@ -70,17 +70,17 @@ pub fn binding(data: &Path, node: NodeId) -> Result<Option<Binding>, StorageErro
 
 /// A [vacant](is_vacant) directory, which no other process changes while this exists.
 #[derive(Debug)]
-pub struct Vacant {
+pub struct VacantDirectory {
     data: PathBuf,
     _lock: File,
 }
 
-impl Vacant {
+impl VacantDirectory {
     /// Creates the directory if necessary, and waits for its lock.
     ///
     /// # Errors
     /// If it is not vacant, or an operation fails.
-    pub fn lock(data: &Path) -> Result<Vacant, StorageError> {
+    pub fn lock(data: &Path) -> Result<VacantDirectory, StorageError> {
         let directory =
             private::make_directory(data).and_then(|()| File::open(data)).map_err(StorageError::io(data))?;
         // Some file systems cannot lock directories. One process at a time works there, too.
@@ -88,19 +88,19 @@ impl Vacant {
         if !is_vacant(data)? {
             return Err(StorageError::NotEmpty { path: data.to_owned() });
         }
-        Ok(Vacant { data: data.to_owned(), _lock: directory })
+        Ok(VacantDirectory { data: data.to_owned(), _lock: directory })
     }
 
     /// Stores a binding durably.
     ///
     /// # Errors
     /// If an operation fails.
-    pub fn bind(self, binding: Binding) -> Result<(), StorageError> {
+    pub fn bind(self, binding: DiskBinding) -> Result<(), StorageError> {
         self.write(Some(binding))?;
         sync_entry(&self.data)
     }
 
-    fn write(&self, binding: Option<Binding>) -> Result<(), StorageError> {
+    fn write(&self, binding: Option<DiskBinding>) -> Result<(), StorageError> {
         let body = to_vec(&binding);
         files::replace_file(&self.data.join(BOOTSTRAP), &[&checksum(&body).to_be_bytes()[..], &body].concat())
     }
@@ -112,7 +112,7 @@ impl Vacant {
     /// If an operation fails.
     pub fn format(
         self,
-        identity: &Identity,
+        identity: &DirectoryIdentity,
         map: &ClusterMap,
         users: Option<String>,
         settings: Option<&str>,
@@ -145,11 +145,12 @@ mod tests {
     fn an_interrupted_formatting_keeps_its_binding_and_is_repeated_but_data_is_never_deleted() {
         let scratch = tempfile::tempdir().unwrap();
         let data = scratch.path().join("n1");
-        let identity = Identity { cluster: ClusterId(1), node: NodeId(1), founding: String::new() };
+        let identity = DirectoryIdentity { cluster: ClusterId(1), node: NodeId(1), bootstrap: String::new() };
         let map = crate::testing::map(&[(1, "a:1".to_owned())], &[]);
-        let format = || Vacant::lock(&data)?.format(&identity, &map, Some("users".to_owned()), Some("settings"));
-        let bound = Binding::unbound(NodeId(1), 7);
-        Vacant::lock(&data).unwrap().bind(bound.clone()).unwrap();
+        let format =
+            || VacantDirectory::lock(&data)?.format(&identity, &map, Some("users".to_owned()), Some("settings"));
+        let bound = DiskBinding::unbound(NodeId(1), 7);
+        VacantDirectory::lock(&data).unwrap().bind(bound.clone()).unwrap();
         let mark = fs::read(data.join(BOOTSTRAP)).unwrap();
         for _ in 0..2 {
             assert_eq!(binding(&data, NodeId(1)).unwrap(), Some(bound.clone()));

@@ -1,9 +1,9 @@
 //! The disk under a data directory: its free space, and whether the directory is still in its place.
 //!
 //! A lack of space for a new file never ends the process. An essential write [takes space from the
-//! ballast](Volume::insist), and then waits. Background work has a [`Allowance`], and starts over when there is more
-//! space. Only whole operations are repeated, never a failed sync alone, whose next attempt could report success
-//! without having written the data.
+//! ballast](Volume::retry_until_written), and then waits. Background work has a [`SpaceBudget`], and starts over when
+//! there is more space. Only whole operations are repeated, never a failed sync alone, whose next attempt could report
+//! success without having written the data.
 
 use std::fs::{self, File, Metadata};
 use std::io::{Error, ErrorKind};
@@ -15,12 +15,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use drachma_protocol::role::FreeSpace;
-use drachma_protocol::wal::segment::Owner;
+use drachma_protocol::wal::segment::LogOwner;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use super::files::{self, Layout};
-use super::identity::Stored;
-use super::stamp::{Stamp, warn_of_change};
+use super::files::{self, DataLayout};
+use super::identity::StoredIdentity;
+use super::stamp::{FileStamp, warn_of_change};
 use super::{StorageError, private};
 
 /// The size of the ballast: a file without contents that reserves disk space for emergencies.
@@ -31,32 +31,32 @@ const BALLAST_STEP: u64 = 128 << 10;
 /// The size of a segment on a disk without space, unless a record needs more.
 const SMALLEST_SEGMENT: u64 = 256 << 10;
 /// A disk with fewer free inodes counts as having no space.
-const FEWEST_INODES: u64 = 64;
+const MIN_FREE_INODES: u64 = 64;
 /// How long the disk counts as having no space after it has refused a write. A quota shows in no other way.
-const REFUSAL_LASTS: Duration = Duration::from_secs(3);
+const FULL_AFTER_REFUSAL: Duration = Duration::from_secs(3);
 /// The shortest pause before a write that has found no space is repeated.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
 /// Background work is repeated after this time even without more space, because it may have become smaller.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// How often a write is repeated while another program keeps deleting its files.
-const DELETIONS: u32 = 100;
+const MAX_DELETION_RETRIES: u32 = 100;
 
 /// The disk of a data directory.
 pub(super) struct Volume {
-    layout: Layout,
+    layout: DataLayout,
     /// The bytes by which the log may grow before segments are deleted.
     log_reserve: u64,
     snapshot_bytes: AtomicU64,
     free: AtomicU64,
     total: AtomicU64,
     refused_at: Mutex<Option<Instant>>,
-    place: Mutex<Option<Place>>,
+    held: Mutex<Option<HeldDirectory>>,
     is_closing: AtomicBool,
 }
 
 /// The directory and the lock of a running node. They stay open, so that no other file gets their inodes.
-struct Place {
-    owner: Owner,
+struct HeldDirectory {
+    owner: LogOwner,
     directory: File,
     lock: Arc<File>,
 }
@@ -66,7 +66,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Volume {
-    pub(super) fn new(layout: Layout, log_reserve: u64) -> Volume {
+    pub(super) fn new(layout: DataLayout, log_reserve: u64) -> Volume {
         Volume {
             layout,
             log_reserve,
@@ -75,7 +75,7 @@ impl Volume {
             free: AtomicU64::new(u64::MAX),
             total: AtomicU64::new(u64::MAX),
             refused_at: Mutex::default(),
-            place: Mutex::default(),
+            held: Mutex::default(),
             is_closing: AtomicBool::new(false),
         }
     }
@@ -83,7 +83,7 @@ impl Volume {
     /// Measures the disk, which may block. Returns its size, if the file system reports one.
     pub(super) fn measure(&self) -> Option<u64> {
         let system = statvfs(&self.layout.data).ok().filter(|system| system.f_blocks > 0)?;
-        let has_inodes = system.f_files == 0 || system.f_favail >= FEWEST_INODES;
+        let has_inodes = system.f_files == 0 || system.f_favail >= MIN_FREE_INODES;
         let total = system.f_blocks.saturating_mul(system.f_frsize);
         self.free.store(if has_inodes { system.f_bavail.saturating_mul(system.f_frsize) } else { 0 }, Relaxed);
         self.total.store(total, Relaxed);
@@ -93,7 +93,7 @@ impl Volume {
     /// The space as last measured. The reserve covers the log until the next snapshot, as far as a small disk allows,
     /// and for each group a snapshot twice as large as its last one.
     pub(super) fn space(&self) -> FreeSpace {
-        let has_refused = locked(&self.refused_at).is_some_and(|at| at.elapsed() < REFUSAL_LASTS);
+        let has_refused = locked(&self.refused_at).is_some_and(|at| at.elapsed() < FULL_AFTER_REFUSAL);
         FreeSpace {
             free: if has_refused { 0 } else { self.free.load(Relaxed) },
             reserve: self.log_reserve.min(self.total.load(Relaxed) / 3) + 2 * self.snapshot_bytes.load(Relaxed),
@@ -113,7 +113,7 @@ impl Volume {
     }
 
     /// Remembers an error if the disk itself has refused a write for lack of space.
-    pub(super) fn note(&self, error: &StorageError) {
+    pub(super) fn note_error(&self, error: &StorageError) {
         if error.is_disk_full() && matches!(error, StorageError::Io { error, .. } if error.raw_os_error().is_some()) {
             *locked(&self.refused_at) = Some(Instant::now());
         }
@@ -121,20 +121,23 @@ impl Volume {
 
     /// Performs an essential write. On a full disk it shrinks the ballast, and then waits for space. It also retries if
     /// another program deletes the files meanwhile. `write` must start over on each call.
-    pub(super) fn insist<T>(&self, mut write: impl FnMut() -> Result<T, StorageError>) -> Result<T, StorageError> {
+    pub(super) fn retry_until_written<T>(
+        &self,
+        mut write: impl FnMut() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
         let mut step = BALLAST_STEP;
         let mut deletions = 0;
         let mut is_waiting = false;
         loop {
             let begun = Instant::now();
-            let error = match self.keep_place().and_then(|()| write()) {
+            let error = match self.restore_directory().and_then(|()| write()) {
                 Ok(written) => return Ok(written),
                 Err(error) => error,
             };
-            self.note(&error);
-            if error.is_not_found() && deletions < DELETIONS && locked(&self.place).is_some() {
+            self.note_error(&error);
+            if error.is_not_found() && deletions < MAX_DELETION_RETRIES && locked(&self.held).is_some() {
                 deletions += 1;
-            } else if error.is_disk_full() && self.shed_ballast(step) {
+            } else if error.is_disk_full() && self.shrink_ballast(step) {
                 step = BALLAST.min(2 * step);
             } else if error.is_disk_full() && !self.is_closing.load(Relaxed) {
                 if !std::mem::replace(&mut is_waiting, true) {
@@ -148,7 +151,7 @@ impl Volume {
     }
 
     /// Frees some bytes of the ballast, and in the end its inode. Returns false if there is none.
-    fn shed_ballast(&self, bytes: u64) -> bool {
+    fn shrink_ballast(&self, bytes: u64) -> bool {
         let path = self.layout.ballast();
         let shed = |file: File| match file.metadata()?.len().checked_sub(bytes) {
             // Some file systems reuse the blocks only once the change is durable.
@@ -167,17 +170,18 @@ impl Volume {
         }
         let file = private::options().write(true).create(true).truncate(false).open(&path);
         if let Err(error) = file.and_then(|file| Ok(fallocate(file, FallocateFlags::empty(), 0, BALLAST)?)) {
-            self.note(&StorageError::Io { path, error });
+            self.note_error(&StorageError::Io { path, error });
         }
     }
 
-    /// From now on, each [essential write](Self::insist) first makes sure that the directory and its lock exist.
-    pub(super) fn occupy(&self, owner: Owner, lock: Arc<File>) -> Result<(), StorageError> {
+    /// From now on, each [essential write](Self::retry_until_written) first makes sure that the directory and its lock
+    /// exist.
+    pub(super) fn hold_directory(&self, owner: LogOwner, lock: Arc<File>) -> Result<(), StorageError> {
         let directory = File::open(&self.layout.data).map_err(StorageError::io(&self.layout.data))?;
-        if Stamp::of(&directory).is_none() {
+        if FileStamp::of(&directory).is_none() {
             tracing::warn!("the system call statx fails, so only the scrubber notices deleted files; allow that call");
         }
-        *locked(&self.place) = Some(Place { owner, directory, lock });
+        *locked(&self.held) = Some(HeldDirectory { owner, directory, lock });
         Ok(())
     }
 
@@ -187,21 +191,21 @@ impl Volume {
     }
 
     /// Gives up the directory and its lock.
-    pub(super) fn vacate(&self) {
-        *locked(&self.place) = None;
+    pub(super) fn release_directory(&self) {
+        *locked(&self.held) = None;
     }
 
     /// Creates the directory, its lock and the folder of the log again, if they were deleted or replaced.
-    fn keep_place(&self) -> Result<(), StorageError> {
-        let mut current = locked(&self.place);
+    fn restore_directory(&self) -> Result<(), StorageError> {
+        let mut current = locked(&self.held);
         let Some(current) = current.as_mut() else { return Ok(()) };
         let data = &self.layout.data;
         let held = current.directory.metadata().map_err(StorageError::io(data))?;
         if !fs::metadata(data).is_ok_and(|found| found.dev() == held.dev() && found.ino() == held.ino()) {
-            current.directory = self.take_over(&held, current.owner)?;
+            current.directory = self.reopen_directory(&held, current.owner)?;
         }
         let path = self.layout.lock();
-        if Stamp::of(&current.lock).is_some_and(|stamp| !stamp.without_time().is_at(&path)) {
+        if FileStamp::of(&current.lock).is_some_and(|stamp| !stamp.without_time().is_at(&path)) {
             warn_of_change(&path);
             current.lock = Arc::new(files::lock(&self.layout)?);
             if self.layout.collected().exists() {
@@ -214,12 +218,12 @@ impl Volume {
     /// Reopens the data directory if the `held` one was deleted, or replaced by a copy of itself. In every other case,
     /// a repair would write to the wrong disk, destroy another node's data, or prevent a moved directory from being put
     /// back. Stopping on a copy would be worse than repairing it, because a supervisor would restart the node on it.
-    fn take_over(&self, held: &Metadata, owner: Owner) -> Result<File, StorageError> {
+    fn reopen_directory(&self, held: &Metadata, owner: LogOwner) -> Result<File, StorageError> {
         let data = &self.layout.data;
         let parent = data.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         let current = fs::metadata(data).or_else(|_| fs::metadata(parent));
         let is_same_disk = current.is_ok_and(|current| current.dev() == held.dev());
-        let is_own = Stored::read(&self.layout)?.map_or(held.nlink() == 0, |stored| stored.owner == owner);
+        let is_own = StoredIdentity::read(&self.layout)?.map_or(held.nlink() == 0, |stored| stored.owner == owner);
         if !is_same_disk || !is_own {
             return Err(StorageError::Displaced { path: data.clone() });
         }
@@ -232,18 +236,18 @@ impl Volume {
 
 /// The space that one attempt at some background work may take.
 #[derive(Clone)]
-pub(super) struct Allowance {
+pub(super) struct SpaceBudget {
     volume: Arc<Volume>,
     kept_free: fn(FreeSpace) -> u64,
-    asked: u64,
+    requested: u64,
 }
 
-impl Allowance {
-    pub(super) fn new(volume: &Arc<Volume>, kept_free: fn(FreeSpace) -> u64) -> Allowance {
-        Allowance { volume: volume.clone(), kept_free, asked: 0 }
+impl SpaceBudget {
+    pub(super) fn new(volume: &Arc<Volume>, kept_free: fn(FreeSpace) -> u64) -> SpaceBudget {
+        SpaceBudget { volume: volume.clone(), kept_free, requested: 0 }
     }
 
-    fn room(&self) -> u64 {
+    fn available(&self) -> u64 {
         self.volume.measure();
         let space = self.volume.space();
         space.free.saturating_sub((self.kept_free)(space))
@@ -251,8 +255,8 @@ impl Allowance {
 
     /// Fails like a full disk unless these bytes may be written.
     pub(super) fn take(&mut self, bytes: u64) -> Result<(), StorageError> {
-        self.asked += bytes;
-        if bytes <= self.room() {
+        self.requested += bytes;
+        if bytes <= self.available() {
             return Ok(());
         }
         let error = Error::new(ErrorKind::StorageFull, "too little free disk space");
@@ -260,28 +264,28 @@ impl Allowance {
     }
 
     /// Ends an attempt that has failed. Returns the error unless another attempt may succeed.
-    pub(super) fn postpone(self, error: StorageError) -> Result<Postponed, StorageError> {
+    pub(super) fn postpone(self, error: StorageError) -> Result<PostponedWrite, StorageError> {
         if !error.is_disk_full() && !error.is_not_found() {
             return Err(error);
         }
-        self.volume.note(&error);
+        self.volume.note_error(&error);
         tracing::warn!(%error, "cannot write a snapshot or a file of the history; trying again later");
-        Ok(Postponed { attempt: self, since: Instant::now() })
+        Ok(PostponedWrite { attempt: self, since: Instant::now() })
     }
 }
 
 /// Background work that has run out of space, or whose files were deleted meanwhile.
-pub(super) struct Postponed {
-    attempt: Allowance,
+pub(super) struct PostponedWrite {
+    attempt: SpaceBudget,
     since: Instant,
 }
 
-impl Postponed {
+impl PostponedWrite {
     /// Whether to try again: there is a quarter more space than the last attempt asked for, or the longest pause has
     /// passed.
     pub(super) fn is_due(&self) -> bool {
         let paused = self.since.elapsed();
-        paused >= LONGEST_PAUSE || paused >= SHORTEST_PAUSE && self.attempt.room() > self.attempt.asked / 4 * 5
+        paused >= LONGEST_PAUSE || paused >= SHORTEST_PAUSE && self.attempt.available() > self.attempt.requested / 4 * 5
     }
 }
 
@@ -295,12 +299,14 @@ mod tests {
     #[test]
     fn an_essential_write_takes_only_a_part_of_the_ballast_and_other_errors_are_final() {
         let directory = tempfile::tempdir().unwrap();
-        let volume = Volume::new(Layout::new(directory.path()), 1 << 20);
+        let volume = Volume::new(DataLayout::new(directory.path()), 1 << 20);
         let ballast = volume.layout.ballast();
         File::create(&ballast).unwrap().set_len(BALLAST).unwrap();
         let shed = || BALLAST - fs::metadata(&ballast).map_or(0, |file| file.len());
         let write = |bytes: u64, errno: Errno| {
-            volume.insist(|| if shed() >= bytes { Ok(()) } else { Err(StorageError::io(&ballast)(errno.into())) })
+            volume.retry_until_written(|| {
+                if shed() >= bytes { Ok(()) } else { Err(StorageError::io(&ballast)(errno.into())) }
+            })
         };
         assert!(write(1, Errno::IO).is_err());
         assert_eq!((shed(), volume.space().pressure()), (0, Pressure::None));

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::Slot;
 
-use super::files::{self, Layout};
+use super::files::{self, DataLayout};
 use super::history_tests::{self, with_snapshot};
-use super::identity::Stored;
+use super::identity::StoredIdentity;
 use super::tests::{Directory, G1, Log, accept, second_format};
 use super::volume::Volume;
 use super::{LogEvent, StorageError, check};
@@ -48,13 +48,13 @@ fn replace(path: &Path, older: &Path) {
 }
 
 /// Harms a file or folder, of which there is an older copy.
-type Harm = fn(&Path, &Path);
+type Tampering = fn(&Path, &Path);
 
 const SEGMENT: &str = "segments/00000002.segment";
 
 #[test]
 fn an_entry_is_only_acknowledged_in_a_segment_that_a_start_finds() {
-    let harms: [(&str, Harm); 7] = [
+    let harms: [(&str, Tampering); 7] = [
         (SEGMENT, |path, _| delete(path)),
         (SEGMENT, |path, _| fs::rename(path, path.with_extension("1")).unwrap()),
         (SEGMENT, |path, _| fs::write(path, "").unwrap()),
@@ -144,10 +144,12 @@ fn deleted_history_needs_a_peer_only_if_it_is_neither_open_nor_linked() {
 #[test]
 fn nothing_is_written_in_the_place_of_a_directory_that_was_moved_away() {
     let directory = Directory::formatted();
-    let layout = Layout::new(&directory.0);
+    let layout = DataLayout::new(&directory.0);
     let volume = Volume::new(layout.clone(), 0);
-    volume.occupy(Stored::read(&layout).unwrap().unwrap().owner, Arc::new(files::lock(&layout).unwrap())).unwrap();
-    let is_refused = || matches!(volume.insist(|| Ok(())), Err(StorageError::Displaced { .. }));
+    volume
+        .hold_directory(StoredIdentity::read(&layout).unwrap().unwrap().owner, Arc::new(files::lock(&layout).unwrap()))
+        .unwrap();
+    let is_refused = || matches!(volume.retry_until_written(|| Ok(())), Err(StorageError::Displaced { .. }));
     assert!(!is_refused());
     fs::rename(&directory.0, directory.0.with_file_name("moved")).unwrap();
     assert!(is_refused() && layout.make_directory(&layout.history()).is_err() && !directory.0.exists());

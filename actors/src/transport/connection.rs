@@ -10,30 +10,30 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use drachma_framing::reader::{Assembler, FrameSink, READ};
+use drachma_framing::reader::{Assembler, FrameSink, READ_BYTES};
 use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Call, Request};
-use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Goodbye, Hello};
 use drachma_protocol::message::peer;
-use drachma_protocol::placement::keeper::MapMessage;
+use drachma_protocol::placement::map_sync::MapMessage;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::codec::from_slice;
-use drachma_protocol::wire::frame::{self, Frame, FrameError, Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
-use drachma_tls::Records;
+use drachma_protocol::wire::frame::{self, Frame, FrameError, FrameKind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
+use drachma_tls::RecordLayer;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::client::{Admission, Client, Shared, repeated};
-use super::hello::{Admitted, goodbye};
-use super::owner::Usage;
-use super::places::Place;
+use super::client::{ClientResources, ConnectedClient, RequestAdmission, duplicate_correlation};
+use super::hello::{AdmittedCaller, goodbye};
+use super::owner::OwnerUsage;
+use super::slots::ConnectionSlot;
 use super::{ServerState, admission, tunnel};
 
 /// How often a connection that is not being read searches for abandoned requests.
-const SWEEP: Span = Span::from_millis(1_000);
+const EXPIRY_INTERVAL: Span = Span::from_millis(1_000);
 /// Timeout for sending the final message and for its being read.
 const LINGER: Duration = Duration::from_millis(500);
 /// Maximum number of bytes discarded meanwhile. They must be read, because a reset would lose the final message.
@@ -41,36 +41,36 @@ const LINGER_BYTES: usize = 1024 * 1024;
 
 /// The reason why a connection ends.
 #[derive(Debug)]
-enum End {
+enum CloseReason {
     /// The other side closed it, or it failed.
-    Gone,
+    Disconnected,
     /// An invalid frame.
     Frame(FrameError),
     /// With a final message.
-    Word(Goodbye),
+    Goodbye(Goodbye),
     /// Without one.
     Silent,
     /// It continues as a tunnel to this node.
     Tunnel(NodeId),
 }
 
-impl From<FrameError> for End {
-    fn from(error: FrameError) -> End {
-        End::Frame(error)
+impl From<FrameError> for CloseReason {
+    fn from(error: FrameError) -> CloseReason {
+        CloseReason::Frame(error)
     }
 }
 
-enum Side {
+enum Remote {
     Unknown,
     Peer(NodeId),
-    Client(Rc<Client>),
+    Client(Rc<ConnectedClient>),
 }
 
 /// Handles the frames of a connection.
-struct ClientSession {
+struct InboundSession {
     server: Rc<ServerState>,
-    place: Rc<Place>,
-    side: Side,
+    slot: Rc<ConnectionSlot>,
+    remote: Remote,
     // The messages of one read, which are passed on together.
     messages: Vec<(Address, Vec<Input>, usize)>,
     requests: Vec<(Origin, Request)>,
@@ -78,13 +78,13 @@ struct ClientSession {
 }
 
 struct Connection {
-    talk: ClientSession,
+    session: InboundSession,
     assembler: Assembler,
     // Bytes of the assembler that are counted in a budget.
     charged: usize,
     since: Time,
     // Since when the rest of a frame has been missing.
-    partial: Option<Time>,
+    partial_since: Option<Time>,
     // Since when the socket has accepted nothing, and the outbox's progress at that time.
     stuck: Option<(Time, u64)>,
     // A node that stops waits until every connection has sent its final message, but not until it was read.
@@ -94,13 +94,13 @@ struct Connection {
 /// Serves a connection until it ends.
 pub(crate) async fn serve(
     stream: TcpStream,
-    records: Option<Box<Records>>,
+    records: Option<Box<RecordLayer>>,
     from: SocketAddr,
-    slot: &Rc<Place>,
+    slot: &Rc<ConnectionSlot>,
     server: Rc<ServerState>,
 ) {
     let node = server.identity.node;
-    if let Err(error) = super::prepare(&stream) {
+    if let Err(error) = super::configure_socket(&stream) {
         tracing::debug!(%node, %from, %error, "cannot set a socket option");
     }
     let (mut socket, write) = stream.into_split();
@@ -118,42 +118,42 @@ pub(crate) async fn serve(
 }
 
 impl Connection {
-    fn new(server: Rc<ServerState>, slot: Rc<Place>) -> Connection {
+    fn new(server: Rc<ServerState>, slot: Rc<ConnectionSlot>) -> Connection {
         let since = server.clock.now();
         let _open = server.tasks.running.token();
-        let session = ClientSession {
+        let session = InboundSession {
             server,
-            place: slot,
-            side: Side::Unknown,
+            slot,
+            remote: Remote::Unknown,
             messages: Vec::new(),
             requests: Vec::new(),
             frames: 0,
         };
         Connection {
-            talk: session,
+            session,
             assembler: Assembler::default(),
             charged: 0,
             since,
-            partial: None,
+            partial_since: None,
             stuck: None,
             _open,
         }
     }
 
-    async fn run_or_tunnel(&mut self, socket: &mut OwnedReadHalf) -> End {
+    async fn run_or_tunnel(&mut self, socket: &mut OwnedReadHalf) -> CloseReason {
         match self.run(socket).await {
-            End::Tunnel(node) => {
+            CloseReason::Tunnel(node) => {
                 // Boxed, so that other connections do not pay for its state.
-                let tunnel = Box::pin(tunnel::serve(&self.talk.server, &self.talk.place, socket, node));
-                tunnel.await.map_or_else(End::Word, |()| End::Gone)
+                let tunnel = Box::pin(tunnel::serve(&self.session.server, &self.session.slot, socket, node));
+                tunnel.await.map_or_else(CloseReason::Goodbye, |()| CloseReason::Disconnected)
             }
             end => end,
         }
     }
 
-    async fn run(&mut self, socket: &mut OwnedReadHalf) -> End {
-        let server = self.talk.server.clone();
-        let outbox = self.talk.place.outbox.clone();
+    async fn run(&mut self, socket: &mut OwnedReadHalf) -> CloseReason {
+        let server = self.session.server.clone();
+        let outbox = self.session.slot.outbox.clone();
         // The Hello may have arrived with the end of the TLS handshake.
         if let Err(end) = self.receive(&[]) {
             return end;
@@ -162,30 +162,30 @@ impl Connection {
             if let Some(end) = self.ended() {
                 return end;
             }
-            let should_read = self.reads();
-            let paused = self.talk.usage().filter(|_| !should_read).cloned();
+            let should_read = self.should_read();
+            let paused = self.session.usage().filter(|_| !should_read).cloned();
             let deadline = self.deadline(should_read).map(|at| server.clock.instant(at).into());
             let read = std::future::poll_fn(|cx| {
                 server.scratch.poll_read(cx, socket, |bytes| (bytes.len(), self.receive(bytes)))
             });
             let wakeup = tokio::select! {
                 biased;
-                () = outbox.changed() => Woken::Changed,
-                () = outbox.writable(), if outbox.is_stuck() => Woken::Writable,
-                result = read, if should_read => Woken::Read(result),
-                () = room(paused) => Woken::Changed,
-                () = until(deadline) => Woken::Late,
+                () = outbox.changed() => Wakeup::Changed,
+                () = outbox.writable(), if outbox.is_stuck() => Wakeup::Writable,
+                result = read, if should_read => Wakeup::Read(result),
+                () = wait_for_capacity(paused) => Wakeup::Changed,
+                () = until(deadline) => Wakeup::Deadline,
             };
             match wakeup {
-                Woken::Changed => {}
-                Woken::Writable => self.talk.flush(),
-                Woken::Read(Err(_) | Ok((0, _))) => return End::Gone,
-                Woken::Read(Ok((_, Err(end)))) => return end,
+                Wakeup::Changed => {}
+                Wakeup::Writable => self.session.flush(),
+                Wakeup::Read(Err(_) | Ok((0, _))) => return CloseReason::Disconnected,
+                Wakeup::Read(Ok((_, Err(end)))) => return end,
                 // There is more to read; first give other tasks a turn.
-                Woken::Read(Ok((READ, _))) => tokio::task::yield_now().await,
-                Woken::Read(_) => {}
-                Woken::Late => {
-                    if let Some(end) = self.late() {
+                Wakeup::Read(Ok((READ_BYTES, _))) => tokio::task::yield_now().await,
+                Wakeup::Read(_) => {}
+                Wakeup::Deadline => {
+                    if let Some(end) = self.on_deadline() {
                         return end;
                     }
                 }
@@ -193,145 +193,153 @@ impl Connection {
         }
     }
 
-    fn ended(&self) -> Option<End> {
-        if matches!(&self.talk.side, Side::Client(client) if client.is_cut_off()) {
-            return Some(End::Silent);
+    fn ended(&self) -> Option<CloseReason> {
+        if matches!(&self.session.remote, Remote::Client(client) if client.is_cut_off()) {
+            return Some(CloseReason::Silent);
         }
-        self.talk.place.outbox.has_failed().then_some(End::Gone)
+        self.session.slot.outbox.has_failed().then_some(CloseReason::Disconnected)
     }
 
     // Tells clients that the node stops, so that they use another one. Peers only see that the connection ends.
-    fn stopped(&self) -> End {
-        match self.talk.side {
-            Side::Client(_) if self.talk.place.is_tunnel.get() => End::Silent,
-            Side::Client(_) => End::Word(goodbye(Refusal::Stopping, "this node is shutting down")),
-            Side::Unknown | Side::Peer(_) => End::Silent,
+    fn stopped(&self) -> CloseReason {
+        match self.session.remote {
+            Remote::Client(_) if self.session.slot.is_tunnel.get() => CloseReason::Silent,
+            Remote::Client(_) => {
+                CloseReason::Goodbye(goodbye(ConnectionRefusal::Stopping, "this node is shutting down"))
+            }
+            Remote::Unknown | Remote::Peer(_) => CloseReason::Silent,
         }
     }
 
     // A client with too many unanswered requests is not read, which creates back-pressure.
-    fn reads(&self) -> bool {
-        !matches!(&self.talk.side, Side::Client(client) if client.is_full())
+    fn should_read(&self) -> bool {
+        !matches!(&self.session.remote, Remote::Client(client) if client.is_full())
     }
 
-    fn receive(&mut self, bytes: &[u8]) -> Result<(), End> {
-        if self.talk.place.proof.is_none() {
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), CloseReason> {
+        if self.session.slot.proof.is_none() {
             return self.receive_plain(bytes, 0);
         }
-        let server = self.talk.server.clone();
+        let server = self.session.server.clone();
         let mut plain = server.decrypted.borrow_mut();
         plain.clear();
-        let mut records = self.talk.place.outbox.records().ok_or(End::Gone)?;
+        let mut records = self.session.slot.outbox.records().ok_or(CloseReason::Disconnected)?;
         if let Err(error) = records.open(bytes, &mut plain) {
-            server.counters.frames_malformed.bump();
-            tracing::debug!(connection = self.talk.place.connection, %error, "invalid TLS record");
-            return Err(End::Silent);
+            server.counters.frames_malformed.increment();
+            tracing::debug!(connection = self.session.slot.connection, %error, "invalid TLS record");
+            return Err(CloseReason::Silent);
         }
         let sealed = records.held();
         let is_closed = records.is_closed();
         drop(records);
         self.receive_plain(&plain, sealed)?;
-        if is_closed { Err(End::Gone) } else { Ok(()) }
+        if is_closed { Err(CloseReason::Disconnected) } else { Ok(()) }
     }
 
     // `sealed` is the size of an incomplete TLS record, which counts as part of an incomplete frame.
-    fn receive_plain(&mut self, bytes: &[u8], sealed: usize) -> Result<(), End> {
-        let frames = self.talk.frames;
-        let result = self.assembler.feed(bytes, &mut self.talk);
-        self.talk.pass_on();
-        let has_new_frames = self.talk.frames > frames;
-        if has_new_frames && matches!(self.talk.side, Side::Peer(_)) {
-            self.talk.place.note(self.talk.server.clock.now(), false);
+    fn receive_plain(&mut self, bytes: &[u8], sealed: usize) -> Result<(), CloseReason> {
+        let frames = self.session.frames;
+        let result = self.assembler.feed(bytes, &mut self.session);
+        self.session.dispatch();
+        let has_new_frames = self.session.frames > frames;
+        if has_new_frames && matches!(self.session.remote, Remote::Peer(_)) {
+            self.session.slot.touch(self.session.server.clock.now(), false);
         }
-        let held = self.assembler.held() + sealed;
+        let held = self.assembler.buffered_bytes() + sealed;
         if held == 0 {
-            self.partial = None;
-        } else if self.partial.is_none() || has_new_frames {
-            self.partial = Some(self.talk.server.clock.now());
+            self.partial_since = None;
+        } else if self.partial_since.is_none() || has_new_frames {
+            self.partial_since = Some(self.session.server.clock.now());
         }
         result.and_then(|()| self.charge(held))
     }
 
     // Counts the bytes of incomplete frames in the budget.
-    fn charge(&mut self, held: usize) -> Result<(), End> {
-        let Some(budget) = self.talk.budget() else { return Ok(()) };
+    fn charge(&mut self, held: usize) -> Result<(), CloseReason> {
+        let Some(budget) = self.session.budget() else { return Ok(()) };
         let before = std::mem::replace(&mut self.charged, held);
-        budget.give(before);
-        let own = self.talk.usage().map(|usage| {
+        budget.release(before);
+        let own = self.session.usage().map(|usage| {
             let other_frames = usage.partial_bytes.get() - before;
             usage.partial_bytes.set(other_frames + held);
             // Up to twice this frame is counted, so that the owner's large frames leave space for its small ones.
             other_frames + held.min(other_frames)
         });
-        let has_space = budget.admits(&self.talk.place.grant.borrow(), own, held);
+        let has_space = budget.admits(&self.session.slot.grant.borrow(), own, held);
         budget.take(held);
         if !has_space {
-            return Err(End::Word(goodbye(Refusal::Overloaded, "too many bytes of unfinished frames on this node")));
+            return Err(CloseReason::Goodbye(goodbye(
+                ConnectionRefusal::Overloaded,
+                "too many bytes of unfinished frames on this node",
+            )));
         }
         Ok(())
     }
 
     fn deadline(&mut self, should_read: bool) -> Option<Time> {
-        let limits = self.talk.server.limits;
-        let now = self.talk.server.clock.now();
-        let outbox = &self.talk.place.outbox;
+        let limits = self.session.server.limits;
+        let now = self.session.server.clock.now();
+        let outbox = &self.session.slot.outbox;
         self.stuck = outbox.is_stuck().then(|| match self.stuck {
             Some((since, progress)) if progress == outbox.progress() => (since, progress),
             _ => (now, outbox.progress()),
         });
         if !should_read {
-            self.partial = self.partial.map(|_| now); // The frame could not be completed while reading was paused.
+            self.partial_since = self.partial_since.map(|_| now); // The frame could not be completed while reading was paused.
         }
-        let hello = matches!(self.talk.side, Side::Unknown).then(|| self.since + limits.hello);
-        let frame = self.partial.map(|since| since + self.rest_of_frame());
+        let hello = matches!(self.session.remote, Remote::Unknown).then(|| self.since + limits.hello);
+        let frame = self.partial_since.map(|since| since + self.frame_timeout());
         let unread = self.stuck.map(|(since, _)| since + limits.unread);
-        let expiry = (!should_read).then(|| now + SWEEP);
+        let expiry = (!should_read).then(|| now + EXPIRY_INTERVAL);
         [hello, frame, unread, expiry].into_iter().flatten().min()
     }
 
-    fn rest_of_frame(&self) -> Span {
-        let limits = self.talk.server.limits;
-        if matches!(self.talk.side, Side::Peer(_)) { limits.peer_frame } else { limits.frame }
+    fn frame_timeout(&self) -> Span {
+        let limits = self.session.server.limits;
+        if matches!(self.session.remote, Remote::Peer(_)) { limits.peer_frame } else { limits.frame }
     }
 
     // Determines which deadline has passed.
-    fn late(&mut self) -> Option<End> {
-        let limits = self.talk.server.limits;
-        let now = self.talk.server.clock.now();
-        let counters = &self.talk.server.counters;
+    fn on_deadline(&mut self) -> Option<CloseReason> {
+        let limits = self.session.server.limits;
+        let now = self.session.server.clock.now();
+        let counters = &self.session.server.counters;
         let passed = |since: Option<Time>, span: Span| since.is_some_and(|since| since + span <= now);
-        if matches!(self.talk.side, Side::Unknown) && passed(Some(self.since), limits.hello) {
-            counters.handshakes_timed_out.bump();
-            return Some(End::Word(goodbye(Refusal::Malformed, "timed out waiting for Hello")));
+        if matches!(self.session.remote, Remote::Unknown) && passed(Some(self.since), limits.hello) {
+            counters.handshakes_timed_out.increment();
+            return Some(CloseReason::Goodbye(goodbye(ConnectionRefusal::Malformed, "timed out waiting for Hello")));
         }
-        if passed(self.partial, self.rest_of_frame()) {
-            counters.frames_late.bump();
-            return Some(End::Word(goodbye(Refusal::Malformed, "timed out waiting for the rest of a frame")));
+        if passed(self.partial_since, self.frame_timeout()) {
+            counters.frames_late.increment();
+            return Some(CloseReason::Goodbye(goodbye(
+                ConnectionRefusal::Malformed,
+                "timed out waiting for the rest of a frame",
+            )));
         }
         if passed(self.stuck.map(|(since, _)| since), limits.unread) {
-            match &self.talk.side {
-                Side::Client(client) => client.starve(),
-                _ => return Some(End::Silent),
+            match &self.session.remote {
+                Remote::Client(client) => client.disconnect_stalled(),
+                _ => return Some(CloseReason::Silent),
             }
         }
-        if let Side::Client(client) = &self.talk.side {
-            client.sweep(now);
+        if let Remote::Client(client) = &self.session.remote {
+            client.expire_requests(now);
         }
         None
     }
 
     // Sends the final message, and gives it time to arrive: closing a connection with unread input resets it.
-    async fn close(mut self, socket: &mut OwnedReadHalf, end: End) {
+    async fn close(mut self, socket: &mut OwnedReadHalf, end: CloseReason) {
         let reason = match end {
-            End::Gone | End::Silent | End::Tunnel(_) => return,
-            End::Word(reason) => reason,
-            End::Frame(error) => self.talk.refuse(error),
+            CloseReason::Disconnected | CloseReason::Silent | CloseReason::Tunnel(_) => return,
+            CloseReason::Goodbye(reason) => reason,
+            CloseReason::Frame(error) => self.session.refuse(error),
         };
         // Free its budget at once, because the final message only needs the socket.
         self.assembler = Assembler::default();
-        let outbox = self.talk.place.outbox.clone();
+        let outbox = self.session.slot.outbox.clone();
         drop(self);
-        outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, &reason));
+        outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, FrameKind::Goodbye, 0, &reason));
         let linger = async {
             outbox.flush();
             while outbox.is_stuck() && !outbox.has_failed() {
@@ -356,106 +364,106 @@ impl Drop for Connection {
     fn drop(&mut self) {
         // Holding nothing exceeds no budget.
         let _ = self.charge(0);
-        if let Side::Client(client) = &self.talk.side {
-            let server = &self.talk.server;
-            server.counters.clients_open.lower();
+        if let Remote::Client(client) = &self.session.remote {
+            let server = &self.session.server;
+            server.counters.clients_open.decrement();
             server.handler.on_client_gone(client.connection());
         }
     }
 }
 
-impl FrameSink for ClientSession {
-    type Stop = End;
+impl FrameSink for InboundSession {
+    type Stop = CloseReason;
 
     fn limit(&self) -> usize {
-        match self.side {
-            Side::Unknown => LIMIT_HELLO,
-            Side::Peer(_) => LIMIT_PEER,
-            Side::Client(_) => LIMIT_CLIENT,
+        match self.remote {
+            Remote::Unknown => LIMIT_HELLO,
+            Remote::Peer(_) => LIMIT_PEER,
+            Remote::Client(_) => LIMIT_CLIENT,
         }
     }
 
-    fn on_frame(&mut self, frame: Frame<'_>) -> Result<(), End> {
+    fn on_frame(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
         self.frames += 1;
-        if !matches!(self.side, Side::Unknown) && !frame.has_version(self.place.outbox.version()) {
+        if !matches!(self.remote, Remote::Unknown) && !frame.has_version(self.slot.outbox.version()) {
             return Err(FrameError::Version.into());
         }
-        match (&self.side, frame.kind) {
-            (Side::Unknown, Kind::Hello) => self.on_hello(frame),
-            (Side::Peer(node), Kind::Paxos | Kind::Txn) => self.on_message(*node, frame),
-            (Side::Client(client), Kind::Request) => {
+        match (&self.remote, frame.kind) {
+            (Remote::Unknown, FrameKind::Hello) => self.on_hello(frame),
+            (Remote::Peer(node), FrameKind::Paxos | FrameKind::Txn) => self.on_message(*node, frame),
+            (Remote::Client(client), FrameKind::Request) => {
                 let client = client.clone();
                 self.on_request(&client, frame)
             }
             // Only right after Hello, so that no response is outstanding.
-            (Side::Client(_), Kind::Tunnel) if self.frames == 2 => {
-                Err(End::Tunnel(from_slice(frame.body).map_err(FrameError::Body)?))
+            (Remote::Client(_), FrameKind::Tunnel) if self.frames == 2 => {
+                Err(CloseReason::Tunnel(from_slice(frame.body).map_err(FrameError::Body)?))
             }
             (
-                Side::Peer(node),
-                Kind::Cluster
-                | Kind::Digest
-                | Kind::Report
-                | Kind::Announcement
-                | Kind::News
-                | Kind::AccessWanted
-                | Kind::AccessList,
-            ) => map_in(frame).map(|message| self.server.handler.on_map(Some(*node), &message)),
-            (Side::Client(_), Kind::Cluster) if admission::may_introduce(&self.server, &self.place) => {
-                let from = admission::certified_node(&self.server, &self.place);
-                map_in(frame).map(|map| self.server.handler.on_map(from, &map))
+                Remote::Peer(node),
+                FrameKind::Cluster
+                | FrameKind::Digest
+                | FrameKind::Report
+                | FrameKind::Announcement
+                | FrameKind::News
+                | FrameKind::AccessWanted
+                | FrameKind::AccessList,
+            ) => decode_map_message(frame).map(|message| self.server.handler.on_map(Some(*node), &message)),
+            (Remote::Client(_), FrameKind::Cluster) if admission::may_introduce(&self.server, &self.slot) => {
+                let from = admission::certified_node(&self.server, &self.slot);
+                decode_map_message(frame).map(|map| self.server.handler.on_map(from, &map))
             }
-            (_, Kind::Goodbye) => Err(End::Gone),
+            (_, FrameKind::Goodbye) => Err(CloseReason::Disconnected),
             (_, kind) => Err(FrameError::Kind(kind as u16).into()),
         }
     }
 }
 
-impl ClientSession {
-    fn on_hello(&mut self, frame: Frame<'_>) -> Result<(), End> {
+impl InboundSession {
+    fn on_hello(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
         let server = self.server.clone();
         let hello: Hello = from_slice(frame.body).map_err(FrameError::Body)?;
-        let (admitted, welcome) = admission::judge(&server, &self.place, &hello).map_err(|reason| {
-            server.counters.hello_refused.bump();
+        let (admitted, welcome) = admission::authenticate(&server, &self.slot, &hello).map_err(|reason| {
+            server.counters.hello_refused.increment();
             if hello.caller == Caller::Peer && server.security.is_none() {
                 tracing::info!(node = %server.identity.node, ?hello, why = reason.text, "rejected a connection");
             }
-            End::Word(reason)
+            CloseReason::Goodbye(reason)
         })?;
-        if let (Admitted::Peer(node), Some(process)) = (admitted, hello.process) {
-            admission::judge_process(&server, node, process).map_err(End::Word)?;
+        if let (AdmittedCaller::Peer(node), Some(process)) = (admitted, hello.process) {
+            admission::check_process(&server, node, process).map_err(CloseReason::Goodbye)?;
         }
-        server.places.admit(&self.place, admitted, server.clock.now()).map_err(End::Word)?;
+        server.slots.admit(&self.slot, admitted, server.clock.now()).map_err(CloseReason::Goodbye)?;
 
-        self.place.outbox.agree(welcome.version);
-        self.place
-            .outbox
-            .append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, Kind::Welcome, frame.correlation, &welcome));
+        self.slot.outbox.set_version(welcome.version);
+        self.slot.outbox.append(LIMIT_HELLO, |out| {
+            frame::encode(out, frame::NEWEST, FrameKind::Welcome, frame.correlation, &welcome)
+        });
         match admitted {
-            Admitted::Peer(node) => {
-                self.side = Side::Peer(node);
+            AdmittedCaller::Peer(node) => {
+                self.remote = Remote::Peer(node);
                 server.handler.on_peer(node);
             }
-            Admitted::Client => {
-                let shared = Shared {
+            AdmittedCaller::Client => {
+                let shared = ClientResources {
                     limits: server.limits,
                     counters: server.counters.clone(),
                     requests: server.requests.clone(),
                     answers: server.answers.clone(),
-                    usage: server.places.usage(&self.place),
+                    usage: server.slots.usage(&self.slot),
                     faults: server.faults.clone(),
                 };
-                let client = Rc::new(Client::new(self.place.clone(), shared));
-                server.counters.clients_open.bump();
+                let client = Rc::new(ConnectedClient::new(self.slot.clone(), shared));
+                server.counters.clients_open.increment();
                 server.handler.on_client(client.clone());
-                self.side = Side::Client(client);
+                self.remote = Remote::Client(client);
             }
         }
         self.flush();
         Ok(())
     }
 
-    fn on_message(&mut self, from: NodeId, frame: Frame<'_>) -> Result<(), End> {
+    fn on_message(&mut self, from: NodeId, frame: Frame<'_>) -> Result<(), CloseReason> {
         let (from, to, message) = peer::decode(frame, from, self.server.identity.node).map_err(FrameError::Body)?;
         let input = Input::Message { from, message };
         let size = frame.body.len();
@@ -469,7 +477,7 @@ impl ClientSession {
         Ok(())
     }
 
-    fn on_request(&mut self, client: &Client, frame: Frame<'_>) -> Result<(), End> {
+    fn on_request(&mut self, client: &ConnectedClient, frame: Frame<'_>) -> Result<(), CloseReason> {
         let request: Request = from_slice(frame.body).map_err(FrameError::Body)?;
         let is_lost = self.server.faults.as_ref().is_some_and(|faults| faults.lose_requests());
         if is_lost && !matches!(request.call, Call::Operator(_)) {
@@ -477,78 +485,78 @@ impl ClientSession {
         }
         let now = self.server.clock.now();
         let admission = client.admit(frame.correlation, &request, frame.body.len(), now);
-        client.note(now);
+        client.touch(now);
         match admission {
-            Admission::Admitted => self.requests.push((client.origin(frame.correlation), request)),
-            Admission::Overloaded => {}
-            Admission::Repeated => return Err(End::Word(repeated())),
+            RequestAdmission::Admitted => self.requests.push((client.origin(frame.correlation), request)),
+            RequestAdmission::Overloaded => {}
+            RequestAdmission::Repeated => return Err(CloseReason::Goodbye(duplicate_correlation())),
         }
         Ok(())
     }
 
     // Passes on everything from one read, as one message per recipient.
-    fn pass_on(&mut self) {
+    fn dispatch(&mut self) {
         for (to, inputs, bytes) in self.messages.drain(..) {
             self.server.handler.on_messages(to, inputs, bytes);
         }
         if !self.requests.is_empty() {
             self.server.handler.on_requests(std::mem::take(&mut self.requests));
         }
-        if matches!(self.side, Side::Client(_)) && self.place.outbox.waiting() > 0 && !self.place.outbox.is_stuck() {
+        if matches!(self.remote, Remote::Client(_)) && self.slot.outbox.waiting() > 0 && !self.slot.outbox.is_stuck() {
             self.flush(); // Sends immediate refusals.
         }
     }
 
     fn flush(&self) {
-        match &self.side {
-            Side::Client(client) => client.flush(),
+        match &self.remote {
+            Remote::Client(client) => client.flush(),
             _ => {
-                self.place.outbox.flush();
+                self.slot.outbox.flush();
             }
         }
     }
 
-    fn usage(&self) -> Option<&Rc<Usage>> {
-        match &self.side {
-            Side::Client(client) => Some(client.usage()),
-            Side::Unknown | Side::Peer(_) => None,
+    fn usage(&self) -> Option<&Rc<OwnerUsage>> {
+        match &self.remote {
+            Remote::Client(client) => Some(client.usage()),
+            Remote::Unknown | Remote::Peer(_) => None,
         }
     }
 
-    fn budget(&self) -> Option<Rc<super::Budget>> {
-        match self.side {
-            Side::Unknown => None,
-            Side::Peer(_) => Some(self.server.peers.clone()),
-            Side::Client(_) => Some(self.server.partial.clone()),
+    fn budget(&self) -> Option<Rc<super::MemoryBudget>> {
+        match self.remote {
+            Remote::Unknown => None,
+            Remote::Peer(_) => Some(self.server.peers.clone()),
+            Remote::Client(_) => Some(self.server.partial.clone()),
         }
     }
 
     fn refuse(&self, error: FrameError) -> Goodbye {
         let counters = &self.server.counters;
         let (count, refusal) = match error {
-            FrameError::TooLarge { .. } => (&counters.frames_too_large, Refusal::TooLarge),
-            FrameError::Checksum => (&counters.frames_bad_checksum, Refusal::Malformed),
-            _ => (&counters.frames_malformed, Refusal::Malformed),
+            FrameError::TooLarge { .. } => (&counters.frames_too_large, ConnectionRefusal::TooLarge),
+            FrameError::Checksum => (&counters.frames_bad_checksum, ConnectionRefusal::Malformed),
+            _ => (&counters.frames_malformed, ConnectionRefusal::Malformed),
         };
-        count.bump();
+        count.increment();
         goodbye(refusal, error.to_string())
     }
 }
 
-fn map_in(frame: Frame<'_>) -> Result<MapMessage, End> {
+fn decode_map_message(frame: Frame<'_>) -> Result<MapMessage, CloseReason> {
     Ok(MapMessage::decode(frame.kind, frame.body).map_err(FrameError::Body)?)
 }
 
-enum Woken {
+enum Wakeup {
     Changed,
     Writable,
-    Read(io::Result<(usize, Result<(), End>)>),
-    Late,
+    Read(io::Result<(usize, Result<(), CloseReason>)>),
+    Deadline,
 }
 
-async fn room(of: Option<Rc<Usage>>) {
+async fn wait_for_capacity(of: Option<Rc<OwnerUsage>>) {
     match of {
-        Some(usage) => usage.room.notified().await,
+        Some(usage) => usage.has_capacity.notified().await,
         None => std::future::pending().await,
     }
 }

@@ -16,7 +16,7 @@ use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::role::Input;
 use drachma_protocol::time::Span;
 
-use crate::testing::{Builds, Line, TestNode, acts, at, config, sized};
+use crate::testing::{ClosureFactory, RawConnection, TestNode, closure_role, config, roles_with, sized};
 
 /// For each request, node 1 sends a message to the replica of node 2 and responds. Node 2 reports what it receives.
 struct Pair {
@@ -33,23 +33,23 @@ fn pair(allowed: bool) -> Pair {
     let config = |id| NodeConfig { faults: allowed, ..config(id, &nodes) };
     let (tell, got) = mpsc::channel();
     let tell = Mutex::new(tell);
-    let hears = Builds(move |_| {
+    let hears = ClosureFactory(move |_| {
         let tell = tell.lock().unwrap().clone();
-        let hear = acts(move |_, input, _, _| {
+        let hear = closure_role(move |_, input, _, _| {
             if let Input::Message { message: Message::Paxos(PaxosMessage::FetchChosen(fetch)), .. } = input {
                 let _ = tell.send(fetch.from.0);
             }
         });
-        at(RoleKind::Replica, hear)
+        roles_with(RoleKind::Replica, hear)
     });
-    let asks = Builds(|_| {
-        let ask = acts(|_, input, effects, _| {
+    let asks = ClosureFactory(|_| {
+        let ask = closure_role(|_, input, effects, _| {
             let Input::Request { origin, .. } = input else { return };
             let fetch = PaxosMessage::FetchChosen(FetchChosen { from: Slot(origin.correlation), mark: None });
             effects.send_paxos(NodeId(2), RoleKind::Replica, fetch);
             effects.reply(origin, sized(1));
         });
-        at(RoleKind::Leader, ask)
+        roles_with(RoleKind::Leader, ask)
     });
     let second = TestNode::start(config(2), NodeLimits::default(), Arc::new(hears));
     let first = TestNode::start(config(1), NodeLimits::default(), Arc::new(asks));
@@ -58,7 +58,7 @@ fn pair(allowed: bool) -> Pair {
 }
 
 /// Requests faults; returns whether the node allows them.
-fn let_fail(line: &mut Line, call: FaultsCall) -> bool {
+fn let_fail(line: &mut RawConnection, call: FaultsCall) -> bool {
     line.request(u64::MAX, GroupId::NONE.0, Call::Operator(OperatorCall::Faults(call)));
     match line.response() {
         (u64::MAX, Response::Operator(OperatorAnswer::Faults(done))) => done.allowed,

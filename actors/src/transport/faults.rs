@@ -39,7 +39,7 @@ impl Faults {
     }
 
     /// Whether to drop all frames to a node.
-    pub(crate) fn cut(&self, to: NodeId) -> bool {
+    pub(crate) fn is_cut(&self, to: NodeId) -> bool {
         self.of(to).is_some_and(|link| link.cut)
     }
 
@@ -48,7 +48,7 @@ impl Faults {
     }
 
     /// Takes the failpoint, if it is set for this step.
-    pub(crate) fn trap_at(&self, step: FailpointStep) -> Option<Failpoint> {
+    pub(crate) fn take_failpoint(&self, step: FailpointStep) -> Option<Failpoint> {
         let is_here = |call: &FaultsCall| call.trap.is_some_and(|trap| trap.step == step);
         if !is_here(&self.0.borrow()) {
             return None;
@@ -64,7 +64,7 @@ impl Faults {
 }
 
 /// Ends this process, or suspends it until it is resumed.
-pub(crate) fn spring(trap: Failpoint) {
+pub(crate) fn trigger_failpoint(trap: Failpoint) {
     tracing::warn!(?trap, "reached a failpoint");
     crate::logging::flush();
     if let Err(error) = kill_process(getpid(), if trap.pause { Signal::STOP } else { Signal::KILL }) {
@@ -77,18 +77,18 @@ pub(crate) struct FaultInjector {
     pub(crate) faults: Arc<Faults>,
     rng: RefCell<Rng>,
     // The size of delayed frames in bytes, and its maximum.
-    late: Rc<Cell<usize>>,
+    delayed_bytes: Rc<Cell<usize>>,
     budget: usize,
 }
 
 impl FaultInjector {
     /// An injector that delays at most `budget` bytes, and drops everything beyond.
     pub(crate) fn new(faults: Arc<Faults>, seed: u64, budget: usize) -> FaultInjector {
-        FaultInjector { faults, rng: RefCell::new(Rng::new(seed)), late: Rc::default(), budget }
+        FaultInjector { faults, rng: RefCell::new(Rng::new(seed)), delayed_bytes: Rc::default(), budget }
     }
 
     /// Handles a frame for a node if there are faults for it; otherwise returns false, and the caller must send it.
-    pub(crate) fn takes(&self, to: NodeId, outbox: &Rc<Outbox>, encode: impl Fn(&mut Vec<u8>)) -> bool {
+    pub(crate) fn intercept(&self, to: NodeId, outbox: &Rc<Outbox>, encode: impl Fn(&mut Vec<u8>)) -> bool {
         let Some(link) = self.faults.of(to) else { return false };
         let mut frame = Vec::new();
         encode(&mut frame);
@@ -110,24 +110,24 @@ impl FaultInjector {
         if broken {
             frame.truncate(rng.below(frame.len() as u64) as usize);
             put(outbox, &frame);
-            outbox.break_off();
+            outbox.abort();
             return true;
         }
         for _ in 0..copies {
             if !link.held && link.delay.0 == 0 {
                 put(outbox, &frame);
-            } else if self.late.get() + frame.len() <= self.budget {
+            } else if self.delayed_bytes.get() + frame.len() <= self.budget {
                 let delay = Duration::from_micros(rng.below(link.delay.0.saturating_mul(2).max(1)));
-                self.hold_up((to, delay), outbox, frame.clone());
+                self.send_later((to, delay), outbox, frame.clone());
             }
         }
         true
     }
 
     /// Sends a frame after its delay, and not while frames are held.
-    fn hold_up(&self, (to, delay): (NodeId, Duration), outbox: &Rc<Outbox>, frame: Vec<u8>) {
+    fn send_later(&self, (to, delay): (NodeId, Duration), outbox: &Rc<Outbox>, frame: Vec<u8>) {
         let outbox = outbox.clone();
-        let late = self.late.clone();
+        let late = self.delayed_bytes.clone();
         let mut calls = self.faults.0.subscribe();
         late.set(late.get() + frame.len());
         actix_rt::spawn(async move {

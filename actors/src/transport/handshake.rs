@@ -10,17 +10,17 @@ use std::sync::Arc;
 
 use drachma_config::NodeLimits;
 use drachma_protocol::ids::ClusterId;
-use drachma_protocol::message::hello::Refusal;
-use drachma_protocol::wire::frame::{self, Kind};
-use drachma_tls::{FIRST_BYTE, Incoming, Proof, Records};
+use drachma_protocol::message::hello::ConnectionRefusal;
+use drachma_protocol::wire::frame::{self, FrameKind};
+use drachma_tls::{FIRST_BYTE, Incoming, RecordLayer, VerifiedIdentity};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::handshake_queue::{HandshakePermit, HandshakeQueue};
 use super::hello::goodbye;
-use super::listener::{self, Arrival};
-use super::lobby::{Lobby, Seat};
+use super::listener::{self, AcceptedConnection};
 use crate::clock::duration;
 use crate::counters::Counters;
 use crate::security::Security;
@@ -29,45 +29,45 @@ pub(crate) const TLS_REQUIRED: &str = "this cluster requires TLS: name your iden
     `drachma up` ran, with --identity or DRACHMA_IDENTITY";
 
 /// Performs handshakes, and passes the connections on.
-pub(crate) struct Handshakes {
+pub(crate) struct TlsAcceptor {
     pub(crate) cluster: ClusterId,
     pub(crate) security: Arc<Security>,
     pub(crate) limits: NodeLimits,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) arrivals: mpsc::Sender<Arrival>,
+    pub(crate) arrivals: mpsc::Sender<AcceptedConnection>,
 }
 
-impl Handshakes {
+impl TlsAcceptor {
     /// Accepts connections until it is dropped.
     pub(crate) async fn accept(self, listener: TcpListener) {
-        let queue = Lobby::new(self.limits.before_hello);
+        let queue = HandshakeQueue::new(self.limits.before_hello);
         let this = Rc::new(self);
         let start = |stream, from: SocketAddr| {
-            actix_rt::spawn(this.clone().attend(stream, from, queue.enter(from.ip())));
+            actix_rt::spawn(this.clone().serve(stream, from, queue.enter(from.ip())));
         };
         listener::accept_each(listener, &this.counters, start).await;
     }
 
-    async fn attend(self: Rc<Self>, stream: TcpStream, from: SocketAddr, mut permit: Seat) {
+    async fn serve(self: Rc<Self>, stream: TcpStream, from: SocketAddr, mut permit: HandshakePermit) {
         let displaced = permit.displaced.clone();
         tokio::select! {
             biased;
-            () = displaced.cancelled() => self.counters.others_gave_way.bump(),
-            ended = timeout(duration(self.limits.hello), self.pass_on(stream, from, &mut permit)) => match ended {
+            () = displaced.cancelled() => self.counters.others_gave_way.increment(),
+            ended = timeout(duration(self.limits.hello), self.establish(stream, from, &mut permit)) => match ended {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::debug!(%from, %error, "connection closed during the handshake"),
-                Err(_) => self.counters.handshakes_timed_out.bump(),
+                Err(_) => self.counters.handshakes_timed_out.increment(),
             },
         }
     }
 
-    async fn pass_on(&self, mut stream: TcpStream, from: SocketAddr, permit: &mut Seat) -> io::Result<()> {
+    async fn establish(&self, mut stream: TcpStream, from: SocketAddr, permit: &mut HandshakePermit) -> io::Result<()> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
             return Ok(()); // A load balancer's health check.
         }
         let tls = match first {
-            [FIRST_BYTE] => self.shake_hands(&mut stream, permit).await.map(Some),
+            [FIRST_BYTE] => self.handshake(&mut stream, permit).await.map(Some),
             _ if self.security.allows_plain => Ok(None),
             // The first letter of a method. As the length of a frame, it would exceed every limit.
             [b'A'..=b'Z'] => Err(refuse_http(&mut stream, self.cluster).await),
@@ -75,23 +75,27 @@ impl Handshakes {
         };
         match tls {
             // Sending fails only while the node stops.
-            Ok(tls) => drop(self.arrivals.send(Arrival { stream: stream.into_std()?, from, tls }).await),
+            Ok(tls) => drop(self.arrivals.send(AcceptedConnection { stream: stream.into_std()?, from, tls }).await),
             Err(error) => {
                 self.security.audit.refused(from.ip(), None, &error.to_string());
-                self.counters.handshakes_failed.bump();
+                self.counters.handshakes_failed.increment();
                 drachma_tls::linger(stream).await;
             }
         }
         Ok(())
     }
 
-    async fn shake_hands(&self, stream: &mut TcpStream, permit: &mut Seat) -> io::Result<(Box<Records>, Proof)> {
+    async fn handshake(
+        &self,
+        stream: &mut TcpStream,
+        permit: &mut HandshakePermit,
+    ) -> io::Result<(Box<RecordLayer>, VerifiedIdentity)> {
         stream.set_nodelay(true)?;
         let incoming = Incoming::read(stream).await?;
-        permit.turn(incoming.purpose()).await;
+        permit.wait_for_turn(incoming.purpose()).await;
         let (stream, proof) = incoming.accept(&self.security.credentials()).await?;
-        self.counters.handshakes.bump();
-        Ok((Box::new(Records::new(stream.into_inner().1)), proof))
+        self.counters.handshakes.increment();
+        Ok((Box::new(RecordLayer::new(stream.into_inner().1)), proof))
     }
 }
 
@@ -115,6 +119,6 @@ async fn refuse_http(stream: &mut TcpStream, cluster: ClusterId) -> io::Error {
 /// Tells a caller without TLS why it is refused, in a frame that it can read.
 async fn refuse_plain(stream: &mut TcpStream) -> io::Error {
     let mut out = Vec::new();
-    frame::encode(&mut out, frame::NEWEST, Kind::Goodbye, 0, &goodbye(Refusal::Stranger, TLS_REQUIRED));
+    frame::encode(&mut out, frame::NEWEST, FrameKind::Goodbye, 0, &goodbye(ConnectionRefusal::Stranger, TLS_REQUIRED));
     stream.write_all(&out).await.err().unwrap_or_else(|| io::Error::other("the caller does not use TLS"))
 }

@@ -1,14 +1,14 @@
 //! Validates a connection's Hello.
 
 use drachma_protocol::ids::{ClusterId, DirectoryId, NodeId, ProcessId};
-use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Goodbye, Hello, Welcome};
 use drachma_protocol::wire::frame::VERSIONS;
 
-use crate::view::View;
+use crate::view::MapView;
 
 /// The identity of this node.
 #[derive(Clone, Debug)]
-pub(crate) struct Identity {
+pub(crate) struct LocalIdentity {
     /// The cluster.
     pub(crate) cluster: ClusterId,
     /// The node.
@@ -18,19 +18,19 @@ pub(crate) struct Identity {
     /// Its process.
     pub(crate) process: ProcessId,
     /// Its cluster map, which has the nodes that may call.
-    pub(crate) view: View,
+    pub(crate) view: MapView,
 }
 
 /// An accepted caller.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Admitted {
+pub(crate) enum AdmittedCaller {
     /// Another node.
     Peer(NodeId),
     /// A client, or the command line.
     Client,
 }
 
-impl Identity {
+impl LocalIdentity {
     /// The Hello that this node sends to a peer.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
@@ -49,26 +49,29 @@ impl Identity {
     ///
     /// # Errors
     /// The Goodbye, if the caller is refused.
-    pub(crate) fn judge(&self, hello: &Hello) -> Result<(Admitted, Welcome), Goodbye> {
+    pub(crate) fn check_hello(&self, hello: &Hello) -> Result<(AdmittedCaller, Welcome), Goodbye> {
         let version = common_version(hello.lowest, hello.highest).ok_or_else(|| {
             let low = VERSIONS.start();
             let high = VERSIONS.end();
             let advice =
                 if hello.highest < *low { "upgrade the caller" } else { "use a program of the node's version" };
-            goodbye(Refusal::Version, format!("this node supports protocol versions {low} to {high}; {advice}"))
+            goodbye(
+                ConnectionRefusal::Version,
+                format!("this node supports protocol versions {low} to {high}; {advice}"),
+            )
         })?;
         if hello.cluster.is_some_and(|cluster| cluster != self.cluster) {
-            return Err(goodbye(Refusal::Cluster, format!("this node belongs to cluster {}", self.cluster)));
+            return Err(goodbye(ConnectionRefusal::Cluster, format!("this node belongs to cluster {}", self.cluster)));
         }
         let admitted = match hello.caller {
-            Caller::Client | Caller::Operator | Caller::Init => Admitted::Client,
-            Caller::Peer => Admitted::Peer(self.judge_peer(hello)?),
+            Caller::Client | Caller::Operator | Caller::Init => AdmittedCaller::Client,
+            Caller::Peer => AdmittedCaller::Peer(self.check_peer(hello)?),
         };
         Ok((admitted, Welcome { version, cluster: self.cluster, node: self.node }))
     }
 
-    fn judge_peer(&self, hello: &Hello) -> Result<NodeId, Goodbye> {
-        let stranger = |text: String| Err(goodbye(Refusal::Stranger, text));
+    fn check_peer(&self, hello: &Hello) -> Result<NodeId, Goodbye> {
+        let stranger = |text: String| Err(goodbye(ConnectionRefusal::Stranger, text));
         let (Some(_), Some(node), Some(directory)) = (hello.cluster, hello.node, hello.directory) else {
             return stranger("the Hello of a node must contain its cluster, id and data directory".to_owned());
         };
@@ -90,7 +93,7 @@ impl Identity {
     ///
     /// # Errors
     /// A readable description, if it is another one.
-    pub(crate) fn judge_welcome(&self, called: NodeId, welcome: &Welcome) -> Result<(), String> {
+    pub(crate) fn check_welcome(&self, called: NodeId, welcome: &Welcome) -> Result<(), String> {
         if welcome.cluster != self.cluster {
             return Err(format!("connected to cluster {}", welcome.cluster));
         }
@@ -108,11 +111,11 @@ fn common_version(lowest: u8, highest: u8) -> Option<u8> {
 
 /// The error for a node that was removed.
 pub(crate) fn removed(node: NodeId) -> Goodbye {
-    goodbye(Refusal::Removed, format!("{node} was removed from this cluster"))
+    goodbye(ConnectionRefusal::Removed, format!("{node} was removed from this cluster"))
 }
 
 /// Creates a typed error.
-pub(crate) fn goodbye(refusal: Refusal, text: impl Into<String>) -> Goodbye {
+pub(crate) fn goodbye(refusal: ConnectionRefusal, text: impl Into<String>) -> Goodbye {
     Goodbye { refusal, text: text.into() }
 }
 
@@ -120,34 +123,34 @@ pub(crate) fn goodbye(refusal: Refusal, text: impl Into<String>) -> Goodbye {
 mod tests {
     use super::*;
 
-    fn identity() -> Identity {
+    fn identity() -> LocalIdentity {
         let mut map = crate::testing::map(&[1, 2, 3, 5].map(|node| (node, format!("a:{node}"))), &[]);
         map.nodes[3].is_removed = true;
-        Identity {
+        LocalIdentity {
             cluster: ClusterId(7),
             node: NodeId(1),
             directory: DirectoryId(11),
             process: ProcessId(5),
-            view: View::new(map, &[]).0,
+            view: MapView::new(map, &[]).0,
         }
     }
 
     fn peer() -> Hello {
-        Identity { node: NodeId(2), directory: DirectoryId(22), ..identity() }.hello()
+        LocalIdentity { node: NodeId(2), directory: DirectoryId(22), ..identity() }.hello()
     }
 
-    fn refusal(hello: &Hello) -> Option<Refusal> {
-        identity().judge(hello).err().map(|goodbye| goodbye.refusal)
+    fn refusal(hello: &Hello) -> Option<ConnectionRefusal> {
+        identity().check_hello(hello).err().map(|goodbye| goodbye.refusal)
     }
 
     #[test]
     fn peers_and_clients_are_welcome() {
-        let (admitted, welcome) = identity().judge(&peer()).unwrap();
-        assert_eq!(admitted, Admitted::Peer(NodeId(2)));
+        let (admitted, welcome) = identity().check_hello(&peer()).unwrap();
+        assert_eq!(admitted, AdmittedCaller::Peer(NodeId(2)));
         assert_eq!(welcome, Welcome { version: 3, cluster: ClusterId(7), node: NodeId(1) });
         for caller in [Caller::Client, Caller::Operator] {
             let hello = Hello { caller, cluster: None, node: None, directory: None, process: None, ..peer() };
-            assert_eq!(identity().judge(&hello).unwrap().0, Admitted::Client);
+            assert_eq!(identity().check_hello(&hello).unwrap().0, AdmittedCaller::Client);
         }
     }
 
@@ -155,20 +158,20 @@ mod tests {
     fn a_wrong_caller_is_refused_with_the_reason() {
         let cases = [
             // A node and a client of 0.3.0.
-            (Hello { lowest: 1, highest: 2, ..peer() }, Refusal::Version),
-            (Hello { lowest: 1, highest: 2, caller: Caller::Client, ..peer() }, Refusal::Version),
-            (Hello { lowest: 4, highest: 9, ..peer() }, Refusal::Version),
-            (Hello { lowest: 0, highest: 0, ..peer() }, Refusal::Version),
-            (Hello { lowest: 9, highest: 1, ..peer() }, Refusal::Version),
-            (Hello { cluster: Some(ClusterId(8)), ..peer() }, Refusal::Cluster),
-            (Hello { cluster: Some(ClusterId(8)), caller: Caller::Client, ..peer() }, Refusal::Cluster),
-            (Hello { cluster: None, ..peer() }, Refusal::Stranger),
-            (Hello { node: None, ..peer() }, Refusal::Stranger),
-            (Hello { directory: None, ..peer() }, Refusal::Stranger),
-            (Hello { node: Some(NodeId(4)), ..peer() }, Refusal::Stranger),
-            (Hello { node: Some(NodeId(5)), ..peer() }, Refusal::Removed),
-            (Hello { node: Some(NodeId(1)), ..peer() }, Refusal::Stranger),
-            (Hello { directory: Some(DirectoryId(11)), ..peer() }, Refusal::Stranger),
+            (Hello { lowest: 1, highest: 2, ..peer() }, ConnectionRefusal::Version),
+            (Hello { lowest: 1, highest: 2, caller: Caller::Client, ..peer() }, ConnectionRefusal::Version),
+            (Hello { lowest: 4, highest: 9, ..peer() }, ConnectionRefusal::Version),
+            (Hello { lowest: 0, highest: 0, ..peer() }, ConnectionRefusal::Version),
+            (Hello { lowest: 9, highest: 1, ..peer() }, ConnectionRefusal::Version),
+            (Hello { cluster: Some(ClusterId(8)), ..peer() }, ConnectionRefusal::Cluster),
+            (Hello { cluster: Some(ClusterId(8)), caller: Caller::Client, ..peer() }, ConnectionRefusal::Cluster),
+            (Hello { cluster: None, ..peer() }, ConnectionRefusal::Stranger),
+            (Hello { node: None, ..peer() }, ConnectionRefusal::Stranger),
+            (Hello { directory: None, ..peer() }, ConnectionRefusal::Stranger),
+            (Hello { node: Some(NodeId(4)), ..peer() }, ConnectionRefusal::Stranger),
+            (Hello { node: Some(NodeId(5)), ..peer() }, ConnectionRefusal::Removed),
+            (Hello { node: Some(NodeId(1)), ..peer() }, ConnectionRefusal::Stranger),
+            (Hello { directory: Some(DirectoryId(11)), ..peer() }, ConnectionRefusal::Stranger),
         ];
         for (hello, expected) in cases {
             assert_eq!(refusal(&hello), Some(expected), "{hello:?}");
@@ -179,9 +182,9 @@ mod tests {
     #[test]
     fn a_welcome_of_a_different_node_is_detected() {
         let good = Welcome { version: 1, cluster: ClusterId(7), node: NodeId(2) };
-        assert!(identity().judge_welcome(NodeId(2), &good).is_ok());
+        assert!(identity().check_welcome(NodeId(2), &good).is_ok());
         for bad in [Welcome { node: NodeId(3), ..good.clone() }, Welcome { cluster: ClusterId(8), ..good.clone() }] {
-            assert!(identity().judge_welcome(NodeId(2), &bad).is_err(), "{bad:?}");
+            assert!(identity().check_welcome(NodeId(2), &bad).is_err(), "{bad:?}");
         }
     }
 }

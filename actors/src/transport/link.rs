@@ -21,12 +21,12 @@ use drachma_framing::{FrameCodec, ReadError, greet};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::faults::FailpointStep;
-use drachma_protocol::message::hello::{Caller, Hello, Refusal};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Hello};
 use drachma_protocol::message::{Message, peer};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO, LIMIT_PEER};
-use drachma_tls::{Principal, Proof, Purpose, Records};
+use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_HELLO, LIMIT_PEER};
+use drachma_tls::{Principal, Purpose, RecordLayer, VerifiedIdentity};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
@@ -35,8 +35,8 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::codec::Decoder;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::faults::{FaultInjector, Faults, spring};
-use super::hello::Identity;
+use super::faults::{FaultInjector, Faults, trigger_failpoint};
+use super::hello::LocalIdentity;
 use super::resolver::Resolver;
 use super::writer::Outbox;
 use crate::counters::Counters;
@@ -44,17 +44,17 @@ use crate::security::Security;
 use crate::tasks::Tasks;
 
 /// Bytes of memory that an idle link keeps.
-const KEEP: usize = 64 * 1024;
+const IDLE_BUFFER_BYTES: usize = 64 * 1024;
 /// The shortest and the longest pause between attempts.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// Timeout for connecting and for the handshake.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a connection that lasted this long, the backoff starts over.
-const GOOD: Duration = Duration::from_secs(1);
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// Time in milliseconds after which unacknowledged bytes break the connection. By itself, the operating system would
 /// retry for a quarter of an hour, and after a partition of a minute wait for another minute.
-const SILENCE_MILLIS: u32 = 5_000;
+const TCP_USER_TIMEOUT_MILLIS: u32 = 5_000;
 
 /// The links of one thread.
 pub(crate) struct Links {
@@ -63,9 +63,9 @@ pub(crate) struct Links {
     groups: Cell<usize>,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
     // The frames for links that are being opened on demand, and the signal that another one is needed.
-    early: RefCell<BTreeMap<NodeId, Early>>,
+    pending: RefCell<BTreeMap<NodeId, PendingFrames>>,
     demand: Notify,
-    bells: Bells,
+    reconnect: ReconnectSignal,
     // Links with data to flush.
     dirty: RefCell<Vec<NodeId>>,
     is_flush_due: Cell<bool>,
@@ -87,7 +87,7 @@ struct Peer {
 
 /// Frames that wait for a connection. Its version is not known yet, so each is encoded in every version that has it.
 #[derive(Default)]
-struct Early {
+struct PendingFrames {
     frames: Vec<(u8, Vec<u8>)>,
     bytes: usize,
 }
@@ -97,7 +97,7 @@ pub(crate) trait LinkObserver {
     /// A link has gone up or down. One that is opened on demand counts as up until it fails.
     fn on_link(&self, node: NodeId, up: bool);
     /// The peers to which the node `own` stays connected.
-    fn kept(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId>;
+    fn permanent_peers(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId>;
     /// A peer has said that this node was removed from the cluster.
     fn on_removed(&self, _peer: NodeId) {}
     /// Whether these links introduce the node to peers that do not know it. Those of one thread are enough.
@@ -108,17 +108,17 @@ pub(crate) trait LinkObserver {
 
 /// Wakes up the links of all threads to a peer when it connects, because it is then reachable, too.
 #[derive(Clone, Default)]
-pub(crate) struct Bells(Arc<Mutex<BTreeMap<NodeId, watch::Sender<()>>>>);
+pub(crate) struct ReconnectSignal(Arc<Mutex<BTreeMap<NodeId, watch::Sender<()>>>>);
 
-impl Bells {
+impl ReconnectSignal {
     /// Wakes up the links to a node.
-    pub(crate) fn ring(&self, node: NodeId) {
+    pub(crate) fn notify(&self, node: NodeId) {
         if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node) {
             sender.send_replace(());
         }
     }
 
-    fn listen(&self, node: NodeId) -> watch::Receiver<()> {
+    fn subscribe(&self, node: NodeId) -> watch::Receiver<()> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(node).or_default().subscribe()
     }
 }
@@ -126,14 +126,14 @@ impl Bells {
 impl Links {
     /// Links without peers, until they are started. `budget` is the maximum number of bytes that wait for each, per
     /// group.
-    pub(crate) fn new(budget: usize, reconnect: Bells, counters: Arc<Counters>) -> Links {
+    pub(crate) fn new(budget: usize, reconnect: ReconnectSignal, counters: Arc<Counters>) -> Links {
         Links {
             group_budget: budget,
             groups: Cell::new(1),
             peers: RefCell::default(),
-            early: RefCell::default(),
+            pending: RefCell::default(),
             demand: Notify::new(),
-            bells: reconnect,
+            reconnect,
             dirty: RefCell::default(),
             is_flush_due: Cell::new(false),
             counters,
@@ -155,7 +155,7 @@ impl Links {
 
     /// Sets the number of data groups that use these links. Each has a window of entries to send, so each adds to the
     /// budget.
-    pub(crate) fn share(&self, groups: usize) {
+    pub(crate) fn set_group_count(&self, groups: usize) {
         self.groups.set(groups.max(1));
     }
 
@@ -167,29 +167,29 @@ impl Links {
     pub(crate) fn send(&self, from: Address, to: Address, message: &Message) {
         let peers = self.peers.borrow();
         let Some(peer) = peers.get(&to.node).filter(|peer| peer.outbox.is_attached()) else {
-            if !self.keep_early(to.node, |out, version| peer::encode(out, version, from, to, message)) {
-                self.counters.link_down_dropped.bump();
+            if !self.queue_pending(to.node, |out, version| peer::encode(out, version, from, to, message)) {
+                self.counters.link_down_dropped.increment();
             }
             return;
         };
         peer.is_used.set(true);
         if peer.outbox.waiting() >= self.budget() {
-            return self.counters.link_full_dropped.bump();
+            return self.counters.link_full_dropped.increment();
         }
         let version = peer.outbox.version();
         match &self.injector {
             None => self.append(peer, from, to, message),
             Some(injector) => {
-                let trap = FailpointStep::of(message).and_then(|step| injector.faults.trap_at(step));
+                let trap = FailpointStep::of(message).and_then(|step| injector.faults.take_failpoint(step));
                 if let Some(trap) = trap.filter(|trap| trap.before) {
-                    spring(trap);
+                    trigger_failpoint(trap);
                 }
-                if !injector.takes(to.node, &peer.outbox, |out| peer::encode(out, version, from, to, message)) {
+                if !injector.intercept(to.node, &peer.outbox, |out| peer::encode(out, version, from, to, message)) {
                     self.append(peer, from, to, message);
                 }
                 if let Some(trap) = trap.filter(|trap| !trap.before) {
                     self.flush();
-                    spring(trap);
+                    trigger_failpoint(trap);
                 }
             }
         }
@@ -199,7 +199,7 @@ impl Links {
         let version = peer.outbox.version();
         let added = peer.outbox.append(LIMIT_PEER, |out| peer::encode(out, version, from, to, message));
         if added > LIMIT_PEER {
-            self.counters.link_oversized_dropped.bump();
+            self.counters.link_oversized_dropped.increment();
             tracing::error!(node = %from.node, group = %from.group, to = %to.node, bytes = added, "oversized message");
             return;
         }
@@ -240,7 +240,7 @@ impl Links {
         for node in nodes {
             match self.peers.borrow().get(node).filter(|peer| peer.outbox.is_attached()) {
                 Some(peer) => self.put(*node, peer, |out| encode(out, peer.outbox.version())),
-                None => _ = self.keep_early(*node, &encode),
+                None => _ = self.queue_pending(*node, &encode),
             }
         }
     }
@@ -248,11 +248,11 @@ impl Links {
     fn put(&self, node: NodeId, Peer { outbox, is_used, .. }: &Peer, encode: impl Fn(&mut Vec<u8>)) {
         is_used.set(true);
         if outbox.waiting() >= self.budget() {
-            return self.counters.link_full_dropped.bump();
+            return self.counters.link_full_dropped.increment();
         }
-        if !self.injector.as_ref().is_some_and(|injector| injector.takes(node, outbox, &encode)) {
+        if !self.injector.as_ref().is_some_and(|injector| injector.intercept(node, outbox, &encode)) {
             if outbox.append(LIMIT_PEER, encode) > LIMIT_PEER {
-                self.counters.link_oversized_dropped.bump();
+                self.counters.link_oversized_dropped.increment();
             }
             outbox.flush();
         }
@@ -260,8 +260,8 @@ impl Links {
 
     /// Queues a frame for a node without a link, and requests one. Returns false if the link is down instead, or the
     /// queue is full.
-    fn keep_early(&self, node: NodeId, encode: impl Fn(&mut Vec<u8>, u8)) -> bool {
-        let mut early = self.early.borrow_mut();
+    fn queue_pending(&self, node: NodeId, encode: impl Fn(&mut Vec<u8>, u8)) -> bool {
+        let mut early = self.pending.borrow_mut();
         if !self.peers.borrow().contains_key(&node) {
             early.entry(node).or_default();
             self.demand.notify_one();
@@ -277,8 +277,8 @@ impl Links {
     }
 
     /// Sends the frames that have waited for an attempt to connect, or drops them if it has failed.
-    fn release_early(&self, node: NodeId) {
-        let Some(Early { frames, .. }) = self.early.borrow_mut().remove(&node) else { return };
+    fn flush_pending(&self, node: NodeId) {
+        let Some(PendingFrames { frames, .. }) = self.pending.borrow_mut().remove(&node) else { return };
         let of =
             |version: u8| frames.iter().filter(move |(encoded_for, _)| *encoded_for == version).map(|(_, frame)| frame);
         match self.peers.borrow().get(&node).filter(|peer| peer.outbox.is_attached()) {
@@ -305,7 +305,7 @@ impl Links {
     /// `idle`.
     pub(crate) fn start(
         self: &Rc<Self>,
-        identity: &Identity,
+        identity: &LocalIdentity,
         (seed, idle): (u64, Duration),
         observer: Rc<dyn LinkObserver>,
         tasks: &Tasks,
@@ -320,14 +320,14 @@ impl Links {
             idle_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 let mut addresses = view.addresses();
-                let permanent = observer.kept(&view.map(), identity.node);
+                let permanent = observer.permanent_peers(&view.map(), identity.node);
                 addresses.remove(&identity.node);
-                let closed = links.close_others(&addresses, &*observer);
+                let closed = links.close_outdated(&addresses, &*observer);
 
                 // Drop the frames for nodes that are not in the map.
-                let wanted: Vec<NodeId> = links.early.borrow().keys().copied().collect();
+                let wanted: Vec<NodeId> = links.pending.borrow().keys().copied().collect();
                 for node in wanted.iter().filter(|node| !addresses.contains_key(node)) {
-                    links.release_early(*node);
+                    links.flush_pending(*node);
                 }
 
                 addresses.retain(|node, _| !links.peers.borrow().contains_key(node));
@@ -349,7 +349,7 @@ impl Links {
     }
 
     // Closes the links to nodes that were removed, or have another address. Returns these nodes.
-    fn close_others(&self, addresses: &BTreeMap<NodeId, String>, observer: &dyn LinkObserver) -> Vec<NodeId> {
+    fn close_outdated(&self, addresses: &BTreeMap<NodeId, String>, observer: &dyn LinkObserver) -> Vec<NodeId> {
         let is_old = |node: &NodeId, peer: &mut Peer| addresses.get(node) != Some(&peer.address);
         let closed: Vec<(NodeId, Peer)> = self.peers.borrow_mut().extract_if(.., is_old).collect();
         for (node, peer) in &closed {
@@ -374,11 +374,11 @@ impl Links {
     fn open(
         self: &Rc<Self>,
         (node, address, is_watched): (NodeId, String, bool),
-        (identity, observer): (&Rc<Identity>, &Rc<dyn LinkObserver>),
+        (identity, observer): (&Rc<LocalIdentity>, &Rc<dyn LinkObserver>),
         rng: Rng,
         tasks: &Tasks,
     ) {
-        let outbox = Rc::new(Outbox::new(KEEP));
+        let outbox = Rc::new(Outbox::new(IDLE_BUFFER_BYTES));
         let up = Rc::new(Cell::new(None));
         let end = CancellationToken::new();
         let link = Link {
@@ -389,7 +389,7 @@ impl Links {
             address: address.clone(),
             resolver: Resolver::default(),
             outbox: outbox.clone(),
-            called: self.bells.listen(node),
+            reconnect: self.reconnect.subscribe(node),
             observer: observer.clone(),
             counters: self.counters.clone(),
             faults: self.injector.as_ref().map(|injector| injector.faults.clone()),
@@ -415,12 +415,12 @@ struct Link {
     links: Rc<Links>,
     // Whether the observer is notified when it first connects.
     is_watched: bool,
-    identity: Rc<Identity>,
+    identity: Rc<LocalIdentity>,
     node: NodeId,
     address: String,
     resolver: Resolver,
     outbox: Rc<Outbox>,
-    called: watch::Receiver<()>,
+    reconnect: watch::Receiver<()>,
     observer: Rc<dyn LinkObserver>,
     counters: Arc<Counters>,
     faults: Option<Arc<Faults>>,
@@ -433,7 +433,7 @@ struct Link {
 }
 
 /// The receiving side of a link, and the peer's certificate if it uses TLS.
-type Connected = (OwnedReadHalf, Option<Proof>);
+type LinkReader = (OwnedReadHalf, Option<VerifiedIdentity>);
 
 /// The reason why a link is down.
 #[derive(Debug, thiserror::Error)]
@@ -441,11 +441,11 @@ enum LinkError {
     #[error("{0}")]
     Io(#[from] std::io::Error),
     #[error("no response")]
-    Late(#[from] tokio::time::error::Elapsed),
+    Timeout(#[from] tokio::time::error::Elapsed),
     #[error("{0}")]
     Read(#[from] ReadError),
     #[error("wrong node: {0}")]
-    Wrong(String),
+    WrongPeer(String),
     #[error("{0}")]
     Certificate(String),
     #[error("disconnected by fault injection")]
@@ -458,7 +458,7 @@ impl LinkError {
         match self {
             LinkError::Io(error) | LinkError::Read(ReadError::Io(error)) => drachma_tls::explain(error),
             LinkError::Read(ReadError::Goodbye(reason))
-                if matches!(reason.refusal, Refusal::Stranger | Refusal::Removed) =>
+                if matches!(reason.refusal, ConnectionRefusal::Stranger | ConnectionRefusal::Removed) =>
             {
                 Some(reason.text.clone())
             }
@@ -473,14 +473,14 @@ impl Link {
         let mut pause = SHORTEST_PAUSE;
         loop {
             let begun = Instant::now();
-            let error = self.live().await;
+            let error = self.connect_and_run().await;
             self.outbox.detach();
             if self.up.get() == Some(true) {
-                self.counters.links_lost.bump();
+                self.counters.links_lost.increment();
             }
             self.report(false, Some(&error));
             self.on_goodbye(&error).await;
-            if begun.elapsed() >= GOOD {
+            if begun.elapsed() >= STABLE_AFTER {
                 pause = SHORTEST_PAUSE;
             }
 
@@ -488,7 +488,7 @@ impl Link {
             // together.
             let half = u64::try_from(pause.as_micros() / 2).unwrap_or(u64::MAX);
             let wait = Duration::from_micros(half + self.rng.below(half + 1));
-            let peer_has_called = tokio::time::timeout(wait, self.called.changed()).await.is_ok();
+            let peer_has_called = tokio::time::timeout(wait, self.reconnect.changed()).await.is_ok();
             pause = if peer_has_called { SHORTEST_PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
             if peer_has_called {
                 // The peer may disconnect again at once, so always pause at least this long.
@@ -502,9 +502,9 @@ impl Link {
         let map = self.identity.view.map();
         let has_joined = map.node(self.identity.node).is_some_and(|own| own.joined_with.is_some());
         match reason.refusal {
-            Refusal::Removed => self.observer.on_removed(self.node),
-            Refusal::Stranger if has_joined && self.observer.introduces() => {
-                let result = tokio::time::timeout(PATIENCE, Box::pin(self.introduce(&map))).await;
+            ConnectionRefusal::Removed => self.observer.on_removed(self.node),
+            ConnectionRefusal::Stranger if has_joined && self.observer.introduces() => {
+                let result = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.introduce(&map))).await;
                 tracing::debug!(node = %self.identity.node, peer = %self.node, ?result, "introduction");
             }
             _ => {}
@@ -518,45 +518,45 @@ impl Link {
             match drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await {
                 Ok((stream, proof)) => {
                     self.check(security, &proof)?;
-                    return self.present(stream, map).await;
+                    return self.send_map(stream, map).await;
                 }
                 Err(error) if security.allows_plain && drachma_tls::is_plain(&error) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        self.present(self.dial().await?, map).await
+        self.send_map(self.dial().await?, map).await
     }
 
-    async fn present(&self, stream: impl AsyncRead + AsyncWrite, map: &ClusterMap) -> Result<(), LinkError> {
+    async fn send_map(&self, stream: impl AsyncRead + AsyncWrite, map: &ClusterMap) -> Result<(), LinkError> {
         let hello = Hello { caller: Caller::Operator, ..self.identity.hello() };
         let mut greeted = greet(tokio::io::split(stream), &hello, LIMIT_HELLO).await?;
-        self.identity.judge_welcome(self.node, &greeted.welcome).map_err(LinkError::Wrong)?;
+        self.identity.check_welcome(self.node, &greeted.welcome).map_err(LinkError::WrongPeer)?;
         let mut out = Vec::new();
-        frame::encode(&mut out, greeted.welcome.version, Kind::Cluster, 0, map);
+        frame::encode(&mut out, greeted.welcome.version, FrameKind::Cluster, 0, map);
         greeted.writer.write_all(&out).await?;
         Ok(greeted.writer.shutdown().await?)
     }
 
     // Connects, and returns when the connection has ended.
-    async fn live(&mut self) -> LinkError {
+    async fn connect_and_run(&mut self) -> LinkError {
         // Boxed, because a handshake is large and rare.
-        let (mut socket, proof) = match tokio::time::timeout(PATIENCE, Box::pin(self.connect())).await {
+        let (mut socket, proof) = match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect())).await {
             Ok(Ok(connected)) => connected,
             Ok(Err(error)) => return error,
             Err(late) => return late.into(),
         };
-        self.counters.links_made.bump();
+        self.counters.links_made.increment();
         self.report(true, None);
         tokio::select! {
             biased;
-            Err(error) = self.last_word(&mut socket) => error.into(),
+            Err(error) = self.wait_for_goodbye(&mut socket) => error.into(),
             () = self.write() => ReadError::Closed.into(),
-            Err(error) = self.watch(proof) => error,
+            Err(error) = self.watch_certificate(proof) => error,
         }
     }
 
-    async fn connect(&self) -> Result<Connected, LinkError> {
-        if self.faults.as_ref().is_some_and(|faults| faults.cut(self.node)) {
+    async fn connect(&self) -> Result<LinkReader, LinkError> {
+        if self.faults.as_ref().is_some_and(|faults| faults.is_cut(self.node)) {
             return Err(LinkError::Cut);
         }
         if let Some(security) = &self.security {
@@ -571,37 +571,37 @@ impl Link {
         Ok((self.attach(stream, None), None))
     }
 
-    async fn connect_tls(&self, security: &Security) -> Result<Connected, LinkError> {
+    async fn connect_tls(&self, security: &Security) -> Result<LinkReader, LinkError> {
         let stream = self.dial().await?;
         let credentials = security.credentials();
         let (mut stream, proof) = drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await?;
         self.check(security, &proof)?;
         self.greet(&mut stream).await?;
         let (stream, connection) = stream.into_inner();
-        Ok((self.attach(stream, Some(Box::new(Records::new(connection)))), Some(proof)))
+        Ok((self.attach(stream, Some(Box::new(RecordLayer::new(connection)))), Some(proof)))
     }
 
     async fn dial(&self) -> std::io::Result<TcpStream> {
         let stream = TcpStream::connect(&self.resolver.resolve(&self.address).await?[..]).await?;
-        super::prepare(&stream)?;
-        rustix::net::sockopt::set_tcp_user_timeout(&stream, SILENCE_MILLIS)?;
+        super::configure_socket(&stream)?;
+        rustix::net::sockopt::set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT_MILLIS)?;
         Ok(stream)
     }
 
     async fn greet(&self, stream: impl AsyncRead + AsyncWrite) -> Result<(), LinkError> {
         let welcome = greet(tokio::io::split(stream), &self.identity.hello(), LIMIT_HELLO).await?.welcome;
-        self.identity.judge_welcome(self.node, &welcome).map_err(LinkError::Wrong)?;
-        self.outbox.agree(welcome.version);
+        self.identity.check_welcome(self.node, &welcome).map_err(LinkError::WrongPeer)?;
+        self.outbox.set_version(welcome.version);
         Ok(())
     }
 
-    fn attach(&self, stream: TcpStream, records: Option<Box<Records>>) -> OwnedReadHalf {
+    fn attach(&self, stream: TcpStream, records: Option<Box<RecordLayer>>) -> OwnedReadHalf {
         let (reader, writer) = stream.into_split();
         self.outbox.attach(writer, records);
         reader
     }
 
-    fn check(&self, security: &Security, proof: &Proof) -> Result<(), LinkError> {
+    fn check(&self, security: &Security, proof: &VerifiedIdentity) -> Result<(), LinkError> {
         match security.identify(proof).map_err(LinkError::Certificate)? {
             Principal::Node(node) if node == self.node => Ok(()),
             _ => Err(LinkError::Certificate(format!("the certificate is not that of {}", self.node))),
@@ -609,7 +609,7 @@ impl Link {
     }
 
     // Fails when the peer's certificate loses its access, so that a revoked node gets no more data.
-    async fn watch(&self, proof: Option<Proof>) -> Result<(), LinkError> {
+    async fn watch_certificate(&self, proof: Option<VerifiedIdentity>) -> Result<(), LinkError> {
         let Some((security, proof)) = self.security.as_ref().zip(proof) else { return Ok(()) };
         let mut changes = security.changes();
         changes.mark_changed();
@@ -633,7 +633,7 @@ impl Link {
     }
 
     // The peer only ever sends a Goodbye on this connection, so this waits for its end.
-    async fn last_word(&self, socket: &mut OwnedReadHalf) -> Result<std::convert::Infallible, ReadError> {
+    async fn wait_for_goodbye(&self, socket: &mut OwnedReadHalf) -> Result<std::convert::Infallible, ReadError> {
         let mut codec = FrameCodec::new(LIMIT_HELLO);
         let mut received = BytesMut::new();
         let mut buffer = [0; 512];
@@ -658,7 +658,7 @@ impl Link {
             tracing::warn!(node = %self.identity.node, peer = %self.node, why = refusal, "link refused");
         }
         self.refusal = refusal;
-        self.links.release_early(self.node);
+        self.links.flush_pending(self.node);
         let before = self.up.replace(Some(up));
         if before == Some(up) || up && before.is_none() && !self.is_watched {
             return;
@@ -687,14 +687,14 @@ mod tests {
     async fn writes(groups: u16) -> (u64, u64) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (_input, output) = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap().into_split();
-        let links = Rc::new(Links::new(KEEP, Bells::default(), Arc::default()));
-        let outbox = Rc::new(Outbox::new(KEEP));
+        let links = Rc::new(Links::new(IDLE_BUFFER_BYTES, ReconnectSignal::default(), Arc::default()));
+        let outbox = Rc::new(Outbox::new(IDLE_BUFFER_BYTES));
         outbox.attach(output, None);
-        outbox.agree(frame::NEWEST);
+        outbox.set_version(frame::NEWEST);
         let (address, up, is_used) = Default::default();
         let peer = Peer { address, outbox: outbox.clone(), up, is_used, _task: CancellationToken::new().drop_guard() };
         links.peers.borrow_mut().insert(NodeId(2), peer);
-        links.share(groups.into());
+        links.set_group_count(groups.into());
         let message = Message::Paxos(PaxosMessage::FetchChosen(FetchChosen { from: Slot(0), mark: None }));
         for group in (1..=groups).chain(1..=groups).map(GroupId) {
             let [from, to] = [1, 2].map(|node| Address { node: NodeId(node), group, role: RoleKind::Replica });

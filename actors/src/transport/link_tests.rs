@@ -10,42 +10,44 @@ use bytes::Bytes;
 use drachma_config::NodeLimits;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::hello::{Refusal, Welcome};
+use drachma_protocol::message::hello::{ConnectionRefusal, Welcome};
 use drachma_protocol::message::paxos::{Accept, FetchChosen};
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::Span;
-use drachma_protocol::wire::frame::{self, Kind};
+use drachma_protocol::wire::frame::{self, FrameKind};
 
 use crate::factory::RoleFactory;
-use crate::testing::{Builds, CLUSTER, Heard, TestNode, acts, at, config, count, map, sized};
+use crate::testing::{
+    CLUSTER, ClosureFactory, ConnectionEvent, TestNode, closure_role, config, count, map, roles_with, sized,
+};
 
 #[derive(Debug, Eq, PartialEq)]
-enum Seen {
+enum LinkEvent {
     Link(u16, bool),
     Message(Address, u64),
 }
 
 // A replica that reports what it receives, and greets the replica of a node when the link to it goes up.
-fn greeter(tell: Sender<Seen>) -> Arc<dyn RoleFactory> {
+fn greeter(tell: Sender<LinkEvent>) -> Arc<dyn RoleFactory> {
     let tell = Mutex::new(tell);
-    Arc::new(Builds(move |_| {
+    Arc::new(ClosureFactory(move |_| {
         let tell = tell.lock().unwrap().clone();
-        let greet = acts(move |_, input, effects, _| match input {
+        let greet = closure_role(move |_, input, effects, _| match input {
             Input::Link { node, up } => {
-                let _ = tell.send(Seen::Link(node.0, up));
+                let _ = tell.send(LinkEvent::Link(node.0, up));
                 if up {
                     let greeting = PaxosMessage::FetchChosen(FetchChosen { from: Slot(42), mark: None });
                     effects.send_paxos(node, RoleKind::Replica, greeting);
                 }
             }
             Input::Message { from, message: Message::Paxos(PaxosMessage::FetchChosen(fetch)) } => {
-                let _ = tell.send(Seen::Message(from, fetch.from.0));
+                let _ = tell.send(LinkEvent::Message(from, fetch.from.0));
             }
             _ => {}
         });
-        at(RoleKind::Replica, greet)
+        roles_with(RoleKind::Replica, greet)
     }))
 }
 
@@ -56,11 +58,11 @@ fn addresses() -> [(u16, String); 2] {
     [(1, address(0)), (2, address(1))]
 }
 
-fn next(seen: &Receiver<Seen>) -> Seen {
+fn next(seen: &Receiver<LinkEvent>) -> LinkEvent {
     seen.recv_timeout(Duration::from_secs(20)).expect("something is seen")
 }
 
-fn start(id: u16, nodes: &[(u16, String)]) -> (TestNode, Receiver<Seen>) {
+fn start(id: u16, nodes: &[(u16, String)]) -> (TestNode, Receiver<LinkEvent>) {
     let (tell, seen) = mpsc::channel();
     (TestNode::start(config(id, nodes), NodeLimits::default(), greeter(tell)), seen)
 }
@@ -70,33 +72,33 @@ fn start(id: u16, nodes: &[(u16, String)]) -> (TestNode, Receiver<Seen>) {
 fn links_go_up_and_down_with_the_peers_process_and_come_back() {
     let nodes = addresses();
     let (first, seen_by_first) = start(1, &nodes);
-    assert_eq!(next(&seen_by_first), Seen::Link(2, false), "an unreachable peer is reported");
+    assert_eq!(next(&seen_by_first), LinkEvent::Link(2, false), "an unreachable peer is reported");
     let replica = |node| Address { node: NodeId(node), group: GroupId(1), role: RoleKind::Replica };
     for _ in 0..2 {
         let (mut second, seen_by_second) = start(2, &nodes);
         let mut both = [next(&seen_by_first), next(&seen_by_first)];
-        both.sort_by_key(|seen| matches!(seen, Seen::Message(..)));
-        assert_eq!(both, [Seen::Link(2, true), Seen::Message(replica(2), 42)]);
+        both.sort_by_key(|seen| matches!(seen, LinkEvent::Message(..)));
+        assert_eq!(both, [LinkEvent::Link(2, true), LinkEvent::Message(replica(2), 42)]);
         let mut both = [next(&seen_by_second), next(&seen_by_second)];
-        both.sort_by_key(|seen| matches!(seen, Seen::Message(..)));
-        assert_eq!(both, [Seen::Link(1, true), Seen::Message(replica(1), 42)]);
+        both.sort_by_key(|seen| matches!(seen, LinkEvent::Message(..)));
+        assert_eq!(both, [LinkEvent::Link(1, true), LinkEvent::Message(replica(1), 42)]);
         second.stop();
-        assert_eq!(next(&seen_by_first), Seen::Link(2, false));
+        assert_eq!(next(&seen_by_first), LinkEvent::Link(2, false));
     }
     assert_eq!((first.count("links_made"), first.count("links_lost")), (2, 2));
 }
 
 // A leader that sends the replica of node 2 an accept of 1 MiB for each request.
 fn generous() -> Arc<dyn RoleFactory> {
-    Arc::new(Builds(|_| {
-        let give = acts(|_, input, effects, _| {
+    Arc::new(ClosureFactory(|_| {
+        let give = closure_role(|_, input, effects, _| {
             let Input::Request { origin, .. } = input else { return };
             let entry = Bytes::from(vec![0; 1 << 20]);
             let accept = Accept { ballot: Ballot::default(), slot: Slot(0), chosen: Slot(0), entry };
             effects.send_paxos(NodeId(2), RoleKind::Replica, PaxosMessage::Accept(accept));
             effects.reply(origin, sized(1));
         });
-        at(RoleKind::Leader, give)
+        roles_with(RoleKind::Leader, give)
     }))
 }
 
@@ -122,7 +124,7 @@ fn frames_for_a_peer_that_does_not_read_are_dropped_beyond_the_budget() {
     frame::encode(
         &mut out,
         frame::NEWEST,
-        Kind::Welcome,
+        FrameKind::Welcome,
         0,
         &Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(2) },
     );
@@ -144,14 +146,14 @@ fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
     // With two groups, each has its own thread and links. Neither has a member on n2.
     let mut map = map(&nodes, &[]);
-    map.groups.extend([1, 2].map(|group| GroupFact::founding(GroupId(group), vec![NodeId(1)], Vec::new())));
+    map.groups.extend([1, 2].map(|group| GroupFact::bootstrap(GroupId(group), vec![NodeId(1)], Vec::new())));
     let limits = NodeLimits { link_idle: Span::from_millis(20), ..NodeLimits::default() };
     let node = TestNode::start_with(map, config(1, &nodes), limits, generous());
     let accept = || {
         let mut stream = peer.accept().unwrap().0;
         let mut out = Vec::new();
         let welcome = Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(2) };
-        frame::encode(&mut out, frame::NEWEST, Kind::Welcome, 0, &welcome);
+        frame::encode(&mut out, frame::NEWEST, FrameKind::Welcome, 0, &welcome);
         stream.write_all(&out).unwrap();
         stream
     };
@@ -179,12 +181,12 @@ fn a_link_to_the_wrong_node_stays_down() {
     frame::encode(
         &mut out,
         frame::NEWEST,
-        Kind::Welcome,
+        FrameKind::Welcome,
         0,
         &Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(3) },
     );
     wrong.write_all(&out).unwrap();
-    assert_eq!(next(&seen), Seen::Link(2, false));
+    assert_eq!(next(&seen), LinkEvent::Link(2, false));
     // The link reconnects.
     let _again = peer.accept().unwrap();
     assert_eq!(node.count("links_made"), 0);
@@ -199,21 +201,21 @@ fn tunnels_are_bounded_in_number_and_memory() {
     let node = TestNode::start(config(1, &nodes), NodeLimits { tunnels: 4, ..NodeLimits::default() }, generous());
     let ask = || {
         let mut line = node.client();
-        line.say(Kind::Tunnel, 0, &NodeId(2));
+        line.send_frame(FrameKind::Tunnel, 0, &NodeId(2));
         line
     };
     let mut open = Vec::new();
     for _ in 0..2 {
         let mut line = ask();
-        assert!(matches!(line.hear(), Heard::Other));
+        assert!(matches!(line.receive(), ConnectionEvent::Other));
         open.push(line);
     }
-    assert_eq!(ask().refusal(), Refusal::Overloaded, "one owner gets half of them");
+    assert_eq!(ask().refusal(), ConnectionRefusal::Overloaded, "one owner gets half of them");
     drop(open.pop());
     while node.count("tunnels_open") > 1 {
         std::thread::yield_now();
     }
-    assert!(matches!(ask().hear(), Heard::Other), "a closed tunnel frees its place");
+    assert!(matches!(ask().receive(), ConnectionEvent::Other), "a closed tunnel frees its place");
 
     let stream = &mut open[0].stream;
     stream.set_write_timeout(Some(Duration::from_millis(200))).unwrap();

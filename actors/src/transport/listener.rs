@@ -5,12 +5,12 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
 use std::time::Duration;
 
-use drachma_tls::{Proof, Records};
+use drachma_tls::{RecordLayer, VerifiedIdentity};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 
-use super::places::Place;
-use super::{Client, ServerState, connection};
+use super::slots::ConnectionSlot;
+use super::{ConnectedClient, ServerState, connection};
 use crate::counters::Counters;
 
 /// Maximum number of connections that wait to be accepted.
@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Number of connections accepted before their Hellos are read. Far smaller than the limit for connections without a
 /// Hello, so that one which has sent its Hello is not replaced by others that arrive with it.
-pub(crate) const AT_ONCE: usize = 16;
+pub(crate) const ACCEPT_BATCH: usize = 16;
 
 /// Binds `address`, `host:port`, so that no other process can use it. Listening begins later.
 ///
@@ -51,21 +51,21 @@ pub(crate) async fn accept(listener: TcpListener, server: Rc<ServerState>) {
 }
 
 /// A connection that the handshake thread has accepted.
-pub(crate) struct Arrival {
+pub(crate) struct AcceptedConnection {
     pub(crate) stream: std::net::TcpStream,
     pub(crate) from: SocketAddr,
     /// `None` for a plain connection.
-    pub(crate) tls: Option<(Box<Records>, Proof)>,
+    pub(crate) tls: Option<(Box<RecordLayer>, VerifiedIdentity)>,
 }
 
 /// Serves the connections from the handshake thread until it is dropped. Open connections continue.
-pub(crate) async fn receive(mut arrivals: mpsc::Receiver<Arrival>, server: Rc<ServerState>) {
+pub(crate) async fn receive(mut arrivals: mpsc::Receiver<AcceptedConnection>, server: Rc<ServerState>) {
     let mut batch = Vec::new();
-    while arrivals.recv_many(&mut batch, AT_ONCE).await > 0 {
-        for Arrival { stream, from, tls } in batch.drain(..) {
+    while arrivals.recv_many(&mut batch, ACCEPT_BATCH).await > 0 {
+        for AcceptedConnection { stream, from, tls } in batch.drain(..) {
             match TcpStream::from_std(stream) {
                 Ok(stream) => admit(stream, from, tls, &server),
-                Err(_) => server.counters.accept_errors.bump(),
+                Err(_) => server.counters.accept_errors.increment(),
             }
         }
         tokio::task::yield_now().await;
@@ -77,7 +77,7 @@ pub(crate) async fn accept_each(listener: TcpListener, counters: &Counters, star
     for count in 1usize.. {
         let (stream, from) = next_connection(&listener, counters).await;
         start(stream, from);
-        if count.is_multiple_of(AT_ONCE) {
+        if count.is_multiple_of(ACCEPT_BATCH) {
             tokio::task::yield_now().await;
         }
     }
@@ -89,11 +89,11 @@ pub(crate) async fn next_connection(listener: &TcpListener, counters: &Counters)
     loop {
         match listener.accept().await {
             Ok(connection) => {
-                counters.connections_accepted.bump();
+                counters.connections_accepted.increment();
                 return connection;
             }
             Err(error) => {
-                counters.accept_errors.bump();
+                counters.accept_errors.increment();
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(LONGEST_PAUSE);
@@ -102,34 +102,41 @@ pub(crate) async fn next_connection(listener: &TcpListener, counters: &Counters)
     }
 }
 
-fn admit(stream: TcpStream, from: SocketAddr, tls: Option<(Box<Records>, Proof)>, server: &Rc<ServerState>) {
+fn admit(
+    stream: TcpStream,
+    from: SocketAddr,
+    tls: Option<(Box<RecordLayer>, VerifiedIdentity)>,
+    server: &Rc<ServerState>,
+) {
     let (records, proof) = tls.unzip();
     let now = server.clock.now();
-    let slot = Rc::new(Place::new(server.next_connection(), from.ip(), Client::outbox(), now).with_proof(proof));
-    server.places.arrive(slot.clone(), now);
-    let guard = Open::new(server.clone(), slot.clone());
+    let slot = Rc::new(
+        ConnectionSlot::new(server.next_connection(), from.ip(), ConnectedClient::outbox(), now).with_proof(proof),
+    );
+    server.slots.add(slot.clone(), now);
+    let guard = SlotGuard::new(server.clone(), slot.clone());
     let task = actix_rt::spawn(async move {
-        connection::serve(stream, records, from, &guard.place, guard.server.clone()).await;
+        connection::serve(stream, records, from, &guard.slot, guard.server.clone()).await;
     });
     slot.served_by(task.abort_handle());
 }
 
 /// Frees the slot of a connection when it ends.
-struct Open {
+struct SlotGuard {
     server: Rc<ServerState>,
-    place: Rc<Place>,
+    slot: Rc<ConnectionSlot>,
 }
 
-impl Open {
-    fn new(server: Rc<ServerState>, slot: Rc<Place>) -> Open {
-        server.counters.connections_open.bump();
-        Open { server, place: slot }
+impl SlotGuard {
+    fn new(server: Rc<ServerState>, slot: Rc<ConnectionSlot>) -> SlotGuard {
+        server.counters.connections_open.increment();
+        SlotGuard { server, slot }
     }
 }
 
-impl Drop for Open {
+impl Drop for SlotGuard {
     fn drop(&mut self) {
-        self.server.places.leave(&self.place);
-        self.server.counters.connections_open.lower();
+        self.server.slots.remove(&self.slot);
+        self.server.counters.connections_open.decrement();
     }
 }

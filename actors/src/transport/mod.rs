@@ -2,14 +2,14 @@
 //! peers ([`link`]). It handles frames, Hello, limits and budgets, and knows no roles: decoded frames go to the
 //! [`InboundHandler`].
 //!
-//! All resources are limited by [`NodeLimits`]. [`places`] decides which connection to evict at the limit.
+//! All resources are limited by [`NodeLimits`]. [`slots`] decides which connection to evict at the limit.
 //! Incoming data is limited by not reading clients with too many unanswered requests, refusing requests when the
 //! node has too many, and dropping peers' messages for a full mailbox. Outgoing data is limited by dropping frames for
 //! a peer whose link is full, and disconnecting clients that do not read. All of this is counted.
 //!
 //! With TLS, a connection first passes the [`handshake`] thread, and [`admission`] compares its Hello with its
-//! certificate. Connection slots and budgets are divided by [`owner`]. [`twins`] keeps out two processes that run as
-//! one node.
+//! certificate. Connection slots and budgets are divided by [`owner`]. [`duplicate_node`] keeps out two processes that
+//! run as one node.
 //!
 //! A client's connection may become a [`tunnel`] to another node.
 //!
@@ -18,18 +18,18 @@
 pub(crate) mod admission;
 pub(crate) mod client;
 pub(crate) mod connection;
+pub(crate) mod duplicate_node;
 pub(crate) mod faults;
 pub(crate) mod handshake;
+pub(crate) mod handshake_queue;
 pub(crate) mod hello;
 pub(crate) mod link;
 pub(crate) mod listener;
-pub(crate) mod lobby;
 pub(crate) mod owner;
-pub(crate) mod places;
 mod resolver;
 pub(crate) mod seeds;
+pub(crate) mod slots;
 pub(crate) mod tunnel;
-pub(crate) mod twins;
 pub(crate) mod writer;
 
 #[cfg(test)]
@@ -50,7 +50,7 @@ use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::Request;
 use drachma_protocol::model::Grant;
-use drachma_protocol::placement::keeper::MapMessage;
+use drachma_protocol::placement::map_sync::MapMessage;
 use drachma_protocol::role::Input;
 use drachma_protocol::share::Pool;
 
@@ -58,19 +58,19 @@ use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::security::Security;
 use crate::tasks::Tasks;
-pub(crate) use client::Client;
+pub(crate) use client::ConnectedClient;
+use duplicate_node::PeerProcesses;
 pub(crate) use faults::Faults;
-pub(crate) use hello::Identity;
-pub(crate) use link::{Bells, LinkObserver, Links};
-use places::Places;
-use twins::Processes;
+pub(crate) use hello::LocalIdentity;
+pub(crate) use link::{LinkObserver, Links, ReconnectSignal};
+use slots::ConnectionSlots;
 
 /// Configures the socket of a connection: no delayed sending, and the operating system detects when the other side has
 /// disappeared, so that the process need not wake up to check.
 ///
 /// # Errors
 /// If the operating system refuses. The connection still works.
-pub(crate) fn prepare(stream: &tokio::net::TcpStream) -> std::io::Result<()> {
+pub(crate) fn configure_socket(stream: &tokio::net::TcpStream) -> std::io::Result<()> {
     use rustix::net::sockopt;
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
@@ -89,7 +89,7 @@ pub(crate) trait InboundHandler {
     /// A node has sent a valid message about the cluster map. `from` is `None` for an introduction without TLS.
     fn on_map(&self, from: Option<NodeId>, message: &MapMessage);
     /// A client has sent a valid Hello.
-    fn on_client(&self, client: Rc<Client>);
+    fn on_client(&self, client: Rc<ConnectedClient>);
     /// Accepted requests from one read of a client's connection.
     fn on_requests(&self, requests: Vec<(Origin, Request)>);
     /// A client has disconnected.
@@ -98,15 +98,15 @@ pub(crate) trait InboundHandler {
 
 /// A limited amount of memory, shared by many users.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct MemoryBudget {
     used: Cell<usize>,
     limit: usize,
 }
 
-impl Budget {
+impl MemoryBudget {
     /// An unused budget.
-    pub(crate) fn new(limit: usize) -> Budget {
-        Budget { used: Cell::new(0), limit }
+    pub(crate) fn new(limit: usize) -> MemoryBudget {
+        MemoryBudget { used: Cell::new(0), limit }
     }
 
     /// Takes memory, even beyond the limit.
@@ -115,7 +115,7 @@ impl Budget {
     }
 
     /// Returns memory.
-    pub(crate) fn give(&self, bytes: usize) {
+    pub(crate) fn release(&self, bytes: usize) {
         let left = self.used.get().checked_sub(bytes);
         self.used.set(left.expect("only taken memory is returned"));
     }
@@ -139,7 +139,7 @@ impl Budget {
 /// State shared by all connections that others open.
 pub(crate) struct ServerState {
     /// The node's identity, and the allowed callers.
-    pub(crate) identity: Identity,
+    pub(crate) identity: LocalIdentity,
     pub(crate) limits: NodeLimits,
     pub(crate) counters: Arc<Counters>,
     pub(crate) clock: Clock,
@@ -154,29 +154,29 @@ pub(crate) struct ServerState {
     /// The read buffer of the thread.
     pub(crate) scratch: ReadBuffer,
     /// Size of clients' complete requests in bytes.
-    pub(crate) requests: Rc<Budget>,
+    pub(crate) requests: Rc<MemoryBudget>,
     /// Size of clients' incomplete frames in bytes.
-    pub(crate) partial: Rc<Budget>,
+    pub(crate) partial: Rc<MemoryBudget>,
     /// Size of peers' incomplete frames in bytes.
-    pub(crate) peers: Rc<Budget>,
+    pub(crate) peers: Rc<MemoryBudget>,
     /// Size of clients' unread responses in bytes.
-    pub(crate) answers: Rc<Budget>,
+    pub(crate) answers: Rc<MemoryBudget>,
     /// The number of tunnels.
-    pub(crate) tunnels: Budget,
+    pub(crate) tunnels: MemoryBudget,
     /// The node's tasks, including the connections.
     pub(crate) tasks: Tasks,
     /// Decides which connections stay.
-    pub(crate) places: Places,
+    pub(crate) slots: ConnectionSlots,
     /// The processes of other nodes.
-    pub(crate) processes: RefCell<Processes>,
+    pub(crate) processes: RefCell<PeerProcesses>,
     /// The number of the last connection; never reused.
-    pub(crate) last: Cell<u64>,
+    pub(crate) last_connection: Cell<u64>,
 }
 
 impl ServerState {
     /// The state without connections.
     pub(crate) fn new(
-        identity: Identity,
+        identity: LocalIdentity,
         limits: NodeLimits,
         counters: Arc<Counters>,
         clock: Clock,
@@ -184,7 +184,7 @@ impl ServerState {
         tasks: Tasks,
     ) -> ServerState {
         ServerState {
-            places: Places::new(limits, identity.view.clone(), counters.clone()),
+            slots: ConnectionSlots::new(limits, identity.view.clone(), counters.clone()),
             identity,
             limits,
             clock,
@@ -194,19 +194,19 @@ impl ServerState {
             decrypted: RefCell::default(),
             tasks,
             scratch: ReadBuffer::default(),
-            requests: Rc::new(Budget::new(limits.request_bytes)),
-            partial: Rc::new(Budget::new(limits.partial_bytes)),
-            peers: Rc::new(Budget::new(limits.peer_bytes)),
-            answers: Rc::new(Budget::new(limits.answer_bytes)),
-            tunnels: Budget::new(limits.tunnels),
+            requests: Rc::new(MemoryBudget::new(limits.request_bytes)),
+            partial: Rc::new(MemoryBudget::new(limits.partial_bytes)),
+            peers: Rc::new(MemoryBudget::new(limits.peer_bytes)),
+            answers: Rc::new(MemoryBudget::new(limits.answer_bytes)),
+            tunnels: MemoryBudget::new(limits.tunnels),
             processes: RefCell::default(),
-            last: Cell::new(0),
+            last_connection: Cell::new(0),
             counters,
         }
     }
 
     fn next_connection(&self) -> u64 {
-        self.last.set(self.last.get() + 1);
-        self.last.get()
+        self.last_connection.set(self.last_connection.get() + 1);
+        self.last_connection.get()
     }
 }

@@ -12,7 +12,7 @@ const CONNECTIONS: usize = 8;
 
 /// The owner of a client's connection.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Owner {
+pub(crate) enum ConnectionOwner {
     /// With TLS: the user, from any address.
     User(UserName),
     /// Without TLS: the [`network`] of the address.
@@ -30,7 +30,7 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
 
 /// The sums over all connections of one owner.
 #[derive(Debug, Default)]
-pub(crate) struct Usage {
+pub(crate) struct OwnerUsage {
     /// The number of unanswered requests.
     pub(crate) requests: Cell<usize>,
     /// Their size in bytes.
@@ -42,10 +42,10 @@ pub(crate) struct Usage {
     /// The number of tunnels.
     pub(crate) tunnels: Cell<usize>,
     /// Signals that the owner is no longer full.
-    pub(crate) room: Notify,
+    pub(crate) has_capacity: Notify,
 }
 
-impl Usage {
+impl OwnerUsage {
     /// Whether so much is unanswered that the owner's busy connections are not read.
     pub(crate) fn is_full(&self, limits: &NodeLimits) -> bool {
         self.requests.get() / CONNECTIONS >= limits.requests_per_client
@@ -64,7 +64,7 @@ impl Usage {
         self.requests.update(|count| count - requests);
         self.request_bytes.update(|sum| sum - bytes);
         if was_full && !self.is_full(limits) {
-            self.room.notify_waiters();
+            self.has_capacity.notify_waiters();
         }
     }
 }

@@ -13,16 +13,16 @@ use std::time::Duration;
 use drachma_config::NodeConfig;
 use drachma_framing::{ReadError, greet};
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::hello::{Caller, Hello, Refusal};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Hello};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::placement::keeper::{MapMessage, kept_peers};
+use drachma_protocol::placement::map_sync::{MapMessage, persistent_peers};
 use drachma_protocol::wire::frame::LIMIT_HELLO;
 use drachma_tls::Purpose;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
-use super::hello::Identity;
+use super::hello::LocalIdentity;
 use super::link::Links;
 use crate::security::Security;
 
@@ -32,13 +32,13 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// Timeout for one call.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of addresses of one name that are called.
-const ADDRESSES: usize = 16;
+const MAX_ADDRESSES: usize = 16;
 
-type Called = Result<(), Box<dyn Error>>;
+type CallResult = Result<(), Box<dyn Error>>;
 
 /// The seeds of a node that starts with `map`: those that it was given, and configured addresses that differ from the
 /// map's. A node that has moved also tries all addresses in the map, because nodes may have exchanged them.
-pub(crate) fn of(config: &NodeConfig, map: &ClusterMap) -> BTreeSet<String> {
+pub(crate) fn for_node(config: &NodeConfig, map: &ClusterMap) -> BTreeSet<String> {
     let differs = |(node, address): &&(NodeId, String)| {
         map.node(*node).is_none_or(|fact| fact.version > 0 && fact.address != *address)
     };
@@ -50,13 +50,13 @@ pub(crate) fn of(config: &NodeConfig, map: &ClusterMap) -> BTreeSet<String> {
 
 /// Calls seeds for a node.
 #[derive(Clone)]
-pub(crate) struct Seeker {
-    pub(crate) identity: Identity,
+pub(crate) struct PeerDiscovery {
+    pub(crate) identity: LocalIdentity,
     pub(crate) links: Rc<Links>,
     pub(crate) security: Option<Arc<Security>>,
 }
 
-impl Seeker {
+impl PeerDiscovery {
     /// Calls `seed` whenever that may help, until it is dropped.
     pub(crate) async fn run(self, seed: String) {
         let mut pause = SHORTEST_PAUSE;
@@ -67,7 +67,7 @@ impl Seeker {
                 continue;
             }
             // The name may not exist yet, or stand for several nodes.
-            for address in lookup_host(&seed).await.into_iter().flatten().take(ADDRESSES) {
+            for address in lookup_host(&seed).await.into_iter().flatten().take(MAX_ADDRESSES) {
                 let result = timeout(TIMEOUT, Box::pin(self.introduce(address))).await;
                 tracing::debug!(node = %self.identity.node, seed, %address, ?result, "called a seed");
             }
@@ -79,24 +79,24 @@ impl Seeker {
         let states = self.links.states();
         let is_found = |node: NodeId| node == self.identity.node || states.contains(&(node, true));
         let is_missing =
-            kept_peers(&self.identity.view.map(), self.identity.node).into_iter().any(|node| !is_found(node));
+            persistent_peers(&self.identity.view.map(), self.identity.node).into_iter().any(|node| !is_found(node));
         is_missing
             && self.identity.view.addresses().into_iter().all(|(node, address)| !is_found(node) || address != seed)
     }
 
-    async fn introduce(&self, address: SocketAddr) -> Called {
+    async fn introduce(&self, address: SocketAddr) -> CallResult {
         let called = self.call(address, Caller::Peer).await;
         let has_joined = self.identity.view.map().node(self.identity.node).is_some_and(|own| own.joined_with.is_some());
         match called.as_ref().err().and_then(|error| error.downcast_ref()) {
             // The other node was down while this one joined.
-            Some(ReadError::Goodbye(reason)) if reason.refusal == Refusal::Stranger && has_joined => {
+            Some(ReadError::Goodbye(reason)) if reason.refusal == ConnectionRefusal::Stranger && has_joined => {
                 self.call(address, Caller::Operator).await
             }
             _ => called,
         }
     }
 
-    async fn call(&self, address: SocketAddr, caller: Caller) -> Called {
+    async fn call(&self, address: SocketAddr, caller: Caller) -> CallResult {
         if let Some(security) = &self.security {
             let stream = TcpStream::connect(address).await?;
             let credentials = security.credentials();
@@ -113,7 +113,7 @@ impl Seeker {
         self.send_map(TcpStream::connect(address).await?, caller).await
     }
 
-    async fn send_map(&self, stream: impl AsyncRead + AsyncWrite, caller: Caller) -> Called {
+    async fn send_map(&self, stream: impl AsyncRead + AsyncWrite, caller: Caller) -> CallResult {
         let hello = Hello { caller, ..self.identity.hello() };
         let mut greeted = greet(tokio::io::split(stream), &hello, LIMIT_HELLO).await?;
         let mut out = Vec::new();

@@ -8,24 +8,24 @@ use bytes::Bytes;
 use drachma_config::NodeLimits;
 use drachma_protocol::ids::{Ballot, ClusterId, Epoch, GroupId, NodeId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::client::{Call, MapCall, Response, Why};
+use drachma_protocol::message::client::{Call, MapCall, RefusalReason, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::message::hello::{Caller, Hello, Refusal};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Hello};
 use drachma_protocol::message::paxos::{Accept, FetchChosen};
 use drachma_protocol::message::{Message, PaxosMessage, peer};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::Span;
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
+use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 
 use crate::testing::{
-    Builds, Heard, Line, TestNode, acts, at, client_hello, config, count, directory, idle, parrot, peer_hello, read,
-    sized,
+    ClosureFactory, ConnectionEvent, RawConnection, TestNode, client_hello, closure_role, config, count, directory,
+    echo_roles, idle, peer_hello, read, roles_with, sized,
 };
 
 const KIB: usize = 1024;
 
-fn refused(response: &Response) -> Option<Why> {
+fn refused(response: &Response) -> Option<RefusalReason> {
     match response {
         Response::Refused(refused) => Some(refused.why),
         _ => None,
@@ -51,7 +51,7 @@ fn command_frame(total: usize) -> Vec<u8> {
     let frame = |body| {
         let mut out = Vec::new();
         let request = drachma_protocol::message::client::Request { group: GroupId(1), call: command(body) };
-        frame::encode(&mut out, frame::NEWEST, Kind::Request, 5, &request);
+        frame::encode(&mut out, frame::NEWEST, FrameKind::Request, 5, &request);
         out
     };
     let cluster = frame(100 * KIB).len() - 100 * KIB;
@@ -79,24 +79,26 @@ fn accept_frame(total: usize) -> Vec<u8> {
 
 fn pair() -> TestNode {
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())];
-    TestNode::start(config(1, &nodes), NodeLimits::default(), parrot())
+    TestNode::start(config(1, &nodes), NodeLimits::default(), echo_roles())
 }
 
-fn peer_of(node: &TestNode) -> Line {
+fn peer_of(node: &TestNode) -> RawConnection {
     let mut peer = node.caller();
     peer.hello(&peer_hello(2));
-    assert!(matches!(peer.hear(), Heard::Welcome));
+    assert!(matches!(peer.receive(), ConnectionEvent::Welcome));
     peer
 }
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn before_hello_a_frame_has_at_most_4_kib() {
-    let node = TestNode::parrot(NodeLimits::default());
-    for (total, refusal) in [(LIMIT_HELLO, Refusal::Malformed), (LIMIT_HELLO + 1, Refusal::TooLarge)] {
+    let node = TestNode::echo(NodeLimits::default());
+    for (total, refusal) in
+        [(LIMIT_HELLO, ConnectionRefusal::Malformed), (LIMIT_HELLO + 1, ConnectionRefusal::TooLarge)]
+    {
         let mut caller = node.caller();
         let mut out = Vec::new();
-        frame::encode(&mut out, frame::NEWEST, Kind::Hello, 0, &Bytes::from(vec![0; total - 23]));
+        frame::encode(&mut out, frame::NEWEST, FrameKind::Hello, 0, &Bytes::from(vec![0; total - 23]));
         assert_eq!(out.len(), total);
         caller.send(&out);
         assert_eq!(caller.refusal(), refusal, "{total}");
@@ -108,12 +110,12 @@ fn before_hello_a_frame_has_at_most_4_kib() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_clients_frame_has_at_most_4_mib() {
-    let node = TestNode::parrot(NodeLimits::default());
+    let node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
     client.send(&command_frame(LIMIT_CLIENT));
     assert_eq!(client.response().0, 5);
     client.send(&command_frame(LIMIT_CLIENT + 1));
-    assert_eq!(client.refusal(), Refusal::TooLarge);
+    assert_eq!(client.refusal(), ConnectionRefusal::TooLarge);
     client.end();
 }
 
@@ -125,7 +127,7 @@ fn a_peers_frame_has_64_kib_more() {
     peer.send(&accept_frame(LIMIT_PEER));
     node.await_count("peer_messages", 1);
     peer.send(&accept_frame(LIMIT_PEER + 1));
-    assert_eq!(peer.refusal(), Refusal::TooLarge);
+    assert_eq!(peer.refusal(), ConnectionRefusal::TooLarge);
     peer.end();
     assert_eq!(node.count("peer_messages"), 1);
 }
@@ -135,7 +137,7 @@ fn a_peers_frame_has_64_kib_more() {
 fn too_many_bytes_of_peers_frames_in_part_are_refused() {
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())];
     let limits = NodeLimits { peer_bytes: 2048 * KIB, ..NodeLimits::default() };
-    let node = TestNode::start(config(1, &nodes), limits, parrot());
+    let node = TestNode::start(config(1, &nodes), limits, echo_roles());
     let mut peer = peer_of(&node);
     // The allocated memory counts: up to twice what has arrived.
     let fits = accept_frame(1000 * KIB);
@@ -145,7 +147,7 @@ fn too_many_bytes_of_peers_frames_in_part_are_refused() {
         node.await_count("peer_messages", sent);
     }
     peer.send(&accept_frame(3000 * KIB)[..2100 * KIB]);
-    assert_eq!(peer.refusal(), Refusal::Overloaded);
+    assert_eq!(peer.refusal(), ConnectionRefusal::Overloaded);
     peer.end();
 }
 
@@ -154,15 +156,15 @@ fn too_many_bytes_of_peers_frames_in_part_are_refused() {
 fn what_peers_say_to_a_role_that_is_behind_is_dropped_beyond_the_limit_and_counted() {
     let (tell, told) = mpsc::channel::<()>();
     let wait = Arc::new(Mutex::new(told));
-    let factory = Builds(move |_| {
+    let factory = ClosureFactory(move |_| {
         let wait = Arc::clone(&wait);
         // A role that blocks at its first message until the test continues it.
-        let slow = acts(move |_, input, _, _| {
+        let slow = closure_role(move |_, input, _, _| {
             if let Input::Message { .. } = input {
                 let _ = wait.lock().unwrap().recv();
             }
         });
-        at(RoleKind::Replica, slow)
+        roles_with(RoleKind::Replica, slow)
     });
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())];
     // With a second group, roles have their own threads, and the node continues to read.
@@ -188,14 +190,14 @@ fn what_peers_say_to_a_role_that_is_behind_is_dropped_beyond_the_limit_and_count
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_wrong_checksum_closes_the_connection_and_is_counted() {
-    let node = TestNode::parrot(NodeLimits::default());
+    let node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
     let mut bad = command_frame(200 * KIB);
     bad[150 * KIB] ^= 4;
     client.read(1, 10);
     client.send(&bad);
     assert_eq!(client.response().0, 1, "earlier requests are answered");
-    assert_eq!(client.refusal(), Refusal::Malformed);
+    assert_eq!(client.refusal(), ConnectionRefusal::Malformed);
     client.end();
     assert_eq!(node.count("frames_bad_checksum"), 1);
 }
@@ -203,7 +205,7 @@ fn a_wrong_checksum_closes_the_connection_and_is_counted() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn garbage_is_refused_at_any_point_and_the_node_serves_on() {
-    let node = TestNode::parrot(NodeLimits::default());
+    let node = TestNode::echo(NodeLimits::default());
     let seed = 1;
     let mut rng = Rng::new(seed);
     let garbage: Vec<u8> = (0..1 << 20).map(|_| rng.next_u64() as u8).collect();
@@ -223,40 +225,40 @@ fn well_formed_frames_of_another_state_are_malformed() {
     let node = pair();
     let mut early = node.caller();
     early.read(1, 1);
-    assert_eq!(early.refusal(), Refusal::Malformed, "a request before Hello");
+    assert_eq!(early.refusal(), ConnectionRefusal::Malformed, "a request before Hello");
     let mut twice = node.client();
     twice.hello(&client_hello());
-    assert_eq!(twice.refusal(), Refusal::Malformed, "Hello twice");
+    assert_eq!(twice.refusal(), ConnectionRefusal::Malformed, "Hello twice");
     let mut posing = node.client();
     posing.send(&accept_frame(200 * KIB));
-    assert_eq!(posing.refusal(), Refusal::Malformed, "a peer's message from a client");
+    assert_eq!(posing.refusal(), ConnectionRefusal::Malformed, "a peer's message from a client");
     let mut asking = peer_of(&node);
     asking.read(1, 1);
-    assert_eq!(asking.refusal(), Refusal::Malformed, "a request from a peer");
+    assert_eq!(asking.refusal(), ConnectionRefusal::Malformed, "a request from a peer");
     let mut other = node.client();
     let mut out = Vec::new();
-    frame::encode(&mut out, frame::NEWEST, Kind::Request, 1, &7u64);
+    frame::encode(&mut out, frame::NEWEST, FrameKind::Request, 1, &7u64);
     other.send(&out);
-    assert_eq!(other.refusal(), Refusal::Malformed, "a body that is not a request");
+    assert_eq!(other.refusal(), ConnectionRefusal::Malformed, "a body that is not a request");
 }
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_frame_of_another_version_than_agreed_is_malformed() {
-    let node = TestNode::parrot(NodeLimits::default());
+    let node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
     let mut out = command_frame(100 * KIB);
     out[10] = frame::NEWEST - 1;
     let checksum = {
         // A frame that is valid except for its version.
         let mut other = Vec::new();
-        frame::encode(&mut other, frame::NEWEST, Kind::Request, 5, &0u8);
+        frame::encode(&mut other, frame::NEWEST, FrameKind::Request, 5, &0u8);
         assert_eq!(other[10], frame::NEWEST);
         crc32c_of(&out[8..])
     };
     out[4..8].copy_from_slice(&checksum.to_be_bytes());
     client.send(&out);
-    assert_eq!(client.refusal(), Refusal::Malformed);
+    assert_eq!(client.refusal(), ConnectionRefusal::Malformed);
     assert_eq!(node.count("frames_bad_checksum"), 0);
 }
 
@@ -272,13 +274,13 @@ fn crc32c_of(bytes: &[u8]) -> u32 {
 fn other_clusters_other_versions_and_non_members_are_refused() {
     let node = pair();
     let cases = [
-        (Hello { cluster: Some(ClusterId(1)), ..client_hello() }, Refusal::Cluster),
-        (Hello { cluster: Some(ClusterId(1)), ..peer_hello(2) }, Refusal::Cluster),
-        (Hello { lowest: 4, highest: 5, ..client_hello() }, Refusal::Version),
-        (peer_hello(3), Refusal::Stranger),
-        (peer_hello(1), Refusal::Stranger),
-        (Hello { directory: Some(directory(1)), ..peer_hello(2) }, Refusal::Stranger),
-        (Hello { caller: Caller::Peer, ..client_hello() }, Refusal::Stranger),
+        (Hello { cluster: Some(ClusterId(1)), ..client_hello() }, ConnectionRefusal::Cluster),
+        (Hello { cluster: Some(ClusterId(1)), ..peer_hello(2) }, ConnectionRefusal::Cluster),
+        (Hello { lowest: 4, highest: 5, ..client_hello() }, ConnectionRefusal::Version),
+        (peer_hello(3), ConnectionRefusal::Stranger),
+        (peer_hello(1), ConnectionRefusal::Stranger),
+        (Hello { directory: Some(directory(1)), ..peer_hello(2) }, ConnectionRefusal::Stranger),
+        (Hello { caller: Caller::Peer, ..client_hello() }, ConnectionRefusal::Stranger),
     ];
     let count = cases.len() as u64;
     for (hello, refusal) in cases {
@@ -293,9 +295,9 @@ fn other_clusters_other_versions_and_non_members_are_refused() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn whoever_says_nothing_is_sent_away() {
-    let node = TestNode::parrot(NodeLimits { hello: Span::from_millis(500), ..NodeLimits::default() });
+    let node = TestNode::echo(NodeLimits { hello: Span::from_millis(500), ..NodeLimits::default() });
     let mut silent = node.caller();
-    assert_eq!(silent.refusal(), Refusal::Malformed);
+    assert_eq!(silent.refusal(), ConnectionRefusal::Malformed);
     silent.end();
     assert_eq!(node.count("handshakes_timed_out"), 1);
 }
@@ -303,17 +305,17 @@ fn whoever_says_nothing_is_sent_away() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_frame_that_is_not_finished_in_time_is_given_up() {
-    let node = TestNode::parrot(NodeLimits { frame: Span::from_millis(30), ..NodeLimits::default() });
+    let node = TestNode::echo(NodeLimits { frame: Span::from_millis(30), ..NodeLimits::default() });
     let mut slow = node.client();
     slow.send(&command_frame(100 * KIB)[..50 * KIB]);
-    assert_eq!(slow.refusal(), Refusal::Malformed);
+    assert_eq!(slow.refusal(), ConnectionRefusal::Malformed);
     assert_eq!(node.count("frames_late"), 1);
 }
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn one_client_more_than_the_limit_is_refused() {
-    let node = TestNode::parrot(NodeLimits { clients: 2, idle: Span(1), ..NodeLimits::default() });
+    let node = TestNode::echo(NodeLimits { clients: 2, idle: Span(1), ..NodeLimits::default() });
     let mut clients = [node.client(), node.client()];
     for client in &mut clients {
         client.read(1, 0);
@@ -321,7 +323,7 @@ fn one_client_more_than_the_limit_is_refused() {
     }
     let mut third = node.caller();
     third.hello(&client_hello());
-    assert_eq!(third.refusal(), Refusal::Overloaded);
+    assert_eq!(third.refusal(), ConnectionRefusal::Overloaded);
     third.end();
     assert_eq!(count(&clients[0].status(), "connections_refused"), 1);
 }
@@ -329,12 +331,12 @@ fn one_client_more_than_the_limit_is_refused() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn the_client_that_is_idle_for_longest_gives_way_to_a_new_one() {
-    let node = TestNode::parrot(NodeLimits { clients: 2, idle: Span(1), ..NodeLimits::default() });
+    let node = TestNode::echo(NodeLimits { clients: 2, idle: Span(1), ..NodeLimits::default() });
     let mut first = node.client();
     let mut second = node.client();
     first.status();
     let mut third = node.client();
-    assert_eq!(second.refusal(), Refusal::Overloaded);
+    assert_eq!(second.refusal(), ConnectionRefusal::Overloaded);
     second.end();
     assert_eq!(count(&first.status(), "clients_gave_way"), 1);
     assert_eq!(count(&third.status(), "clients_open"), 2);
@@ -344,12 +346,12 @@ fn the_client_that_is_idle_for_longest_gives_way_to_a_new_one() {
 #[ignore = "gate: starts whole nodes"]
 fn clients_of_one_address_do_not_keep_out_those_of_another() {
     let hour = Span::from_millis(3_600_000);
-    let node = TestNode::parrot(NodeLimits { clients: 3, idle: hour, ..NodeLimits::default() });
+    let node = TestNode::echo(NodeLimits { clients: 3, idle: hour, ..NodeLimits::default() });
     let mut crowd = [node.client(), node.client(), node.client()];
     let mut other = node.caller_from([127, 0, 0, 2]);
     other.hello(&client_hello());
-    assert!(matches!(other.hear(), Heard::Welcome));
-    assert_eq!(crowd[0].refusal(), Refusal::Overloaded);
+    assert!(matches!(other.receive(), ConnectionEvent::Welcome));
+    assert_eq!(crowd[0].refusal(), ConnectionRefusal::Overloaded);
     assert_eq!(count(&other.status(), "clients_open"), 3);
 }
 
@@ -358,14 +360,14 @@ fn clients_of_one_address_do_not_keep_out_those_of_another() {
 fn connections_that_say_nothing_keep_out_no_node_and_no_client() {
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())];
     let limits = NodeLimits { clients: 2, before_hello: 2, idle: Span(1), ..NodeLimits::default() };
-    let node = TestNode::start(config(1, &nodes), limits, parrot());
-    let mut silent: Vec<Line> = (0..10).flat_map(|_| [node.caller(), node.client(), peer_of(&node)]).collect();
+    let node = TestNode::start(config(1, &nodes), limits, echo_roles());
+    let mut silent: Vec<RawConnection> = (0..10).flat_map(|_| [node.caller(), node.client(), peer_of(&node)]).collect();
     let mut peer = peer_of(&node);
     peer.send(&accept_frame(200 * KIB));
     node.await_count("peer_messages", 1);
-    assert_eq!(silent[0].refusal(), Refusal::Overloaded, "before Hello");
-    assert_eq!(silent[1].refusal(), Refusal::Overloaded, "a client");
-    assert_eq!(silent[2].refusal(), Refusal::Overloaded, "a node's old connection");
+    assert_eq!(silent[0].refusal(), ConnectionRefusal::Overloaded, "before Hello");
+    assert_eq!(silent[1].refusal(), ConnectionRefusal::Overloaded, "a client");
+    assert_eq!(silent[2].refusal(), ConnectionRefusal::Overloaded, "a node's old connection");
     assert!(node.count("connections_open") <= 8, "two before Hello, two clients, and four of a node with one group");
 }
 
@@ -374,25 +376,25 @@ fn connections_that_say_nothing_keep_out_no_node_and_no_client() {
 fn a_connection_that_has_said_hello_does_not_give_way_to_those_that_arrive_with_it() {
     let (tell, told) = mpsc::channel::<()>();
     let told = Arc::new(Mutex::new(told));
-    let factory = Builds(move |_| {
+    let factory = ClosureFactory(move |_| {
         let told = Arc::clone(&told);
-        let stands_still = acts(move |_, input, _, _| {
+        let stands_still = closure_role(move |_, input, _, _| {
             if let Input::Request { .. } = input {
                 let _ = told.lock().unwrap().recv();
             }
         });
-        at(RoleKind::Leader, stands_still)
+        roles_with(RoleKind::Leader, stands_still)
     });
     let limits = NodeLimits { before_hello: 32, ..NodeLimits::default() };
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, Arc::new(factory));
     node.client().read(1, 1);
-    let mut callers: Vec<Line> = (0..500).map(|_| node.caller()).collect();
+    let mut callers: Vec<RawConnection> = (0..500).map(|_| node.caller()).collect();
     for caller in callers.iter_mut() {
         caller.hello(&client_hello());
     }
     drop(tell);
     for caller in &mut callers {
-        assert!(matches!(caller.hear(), Heard::Welcome));
+        assert!(matches!(caller.receive(), ConnectionEvent::Welcome));
     }
 }
 
@@ -400,7 +402,7 @@ fn a_connection_that_has_said_hello_does_not_give_way_to_those_that_arrive_with_
 #[ignore = "gate: starts whole nodes"]
 fn a_client_that_never_reads_is_cut_off() {
     let limits = NodeLimits { answer_bytes_per_client: 256 * KIB, ..NodeLimits::default() };
-    let node = TestNode::parrot(limits);
+    let node = TestNode::echo(limits);
     let mut deaf = node.client();
     // Ten times the size of the budget and of both sockets' buffers.
     for correlation in 0..400 {
@@ -413,7 +415,7 @@ fn a_client_that_never_reads_is_cut_off() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_client_whose_socket_stays_full_is_cut_off() {
-    let node = TestNode::parrot(NodeLimits { unread: Span::from_millis(50), ..NodeLimits::default() });
+    let node = TestNode::echo(NodeLimits { unread: Span::from_millis(50), ..NodeLimits::default() });
     let mut deaf = node.client();
     // Less than its budget, but more than its socket accepts.
     for correlation in 0..20 {
@@ -426,8 +428,8 @@ fn a_client_whose_socket_stays_full_is_cut_off() {
 #[ignore = "gate: starts whole nodes"]
 fn unread_answers_of_all_clients_are_bounded_together() {
     let limits = NodeLimits { answer_bytes: 512 * KIB, answer_bytes_reserved: 16 * KIB, ..NodeLimits::default() };
-    let node = TestNode::parrot(limits);
-    let mut deaf: Vec<Line> = (0..4).map(|_| node.client()).collect();
+    let node = TestNode::echo(limits);
+    let mut deaf: Vec<RawConnection> = (0..4).map(|_| node.client()).collect();
     for (correlation, client) in (0..40).flat_map(|n| (0..4).map(move |c| (n, c))) {
         deaf[client].read(correlation, 256 * KIB);
     }
@@ -435,7 +437,7 @@ fn unread_answers_of_all_clients_are_bounded_together() {
     let mut modest = node.client();
     modest.read(1, KIB);
     assert!(
-        matches!(modest.hear(), Heard::Response(1, Response::Operator(_))),
+        matches!(modest.receive(), ConnectionEvent::Response(1, Response::Operator(_))),
         "there is always room for a small response"
     );
 }
@@ -444,7 +446,7 @@ fn unread_answers_of_all_clients_are_bounded_together() {
 #[ignore = "gate: starts whole nodes"]
 fn two_thousand_clients_that_never_read_do_not_disturb_another() {
     let limits = NodeLimits { answer_bytes: 64 << 20, ..NodeLimits::default() };
-    let node = TestNode::parrot(limits);
+    let node = TestNode::echo(limits);
     let deaf = (0..2_000).map(|_| {
         let mut client = node.caller();
         client.hello(&client_hello());
@@ -453,7 +455,7 @@ fn two_thousand_clients_that_never_read_do_not_disturb_another() {
         }
         client
     });
-    let _deaf: Vec<Line> = deaf.collect();
+    let _deaf: Vec<RawConnection> = deaf.collect();
     let mut client = node.client();
     for correlation in 0..1_000 {
         client.read(correlation, 100);
@@ -467,11 +469,11 @@ fn two_thousand_clients_that_never_read_do_not_disturb_another() {
 fn a_client_with_too_much_unanswered_is_not_read() {
     let (tell, told) = mpsc::channel();
     let tell = Mutex::new(tell);
-    let factory = Builds(move |_| {
+    let factory = ClosureFactory(move |_| {
         let tell = tell.lock().unwrap().clone();
         let mut held = Vec::new();
         // Responds to none of the first ten requests before it receives one for account 99.
-        let patient = acts(move |_, input, effects, _| {
+        let patient = closure_role(move |_, input, effects, _| {
             let Input::Request { origin, request, .. } = input else { return };
             tell.send(origin.correlation).unwrap();
             if request.call == read(99) {
@@ -482,7 +484,7 @@ fn a_client_with_too_much_unanswered_is_not_read() {
                 held.push(origin)
             }
         });
-        at(RoleKind::Leader, patient)
+        roles_with(RoleKind::Leader, patient)
     });
     let limits = NodeLimits { requests_per_client: 10, ..NodeLimits::default() };
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, Arc::new(factory));
@@ -505,11 +507,11 @@ fn a_client_with_too_much_unanswered_is_not_read() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn too_many_bytes_of_requests_are_refused_early() {
-    let node = TestNode::parrot(NodeLimits { request_bytes: 100 * KIB, ..NodeLimits::default() });
+    let node = TestNode::echo(NodeLimits { request_bytes: 100 * KIB, ..NodeLimits::default() });
     let mut client = node.client();
     client.request(1, 1, command(60 * KIB));
     assert_eq!(refused(&client.response().1), None, "answering it frees its bytes");
-    let silent = Arc::new(Builds(|_| Vec::from(RoleKind::ALL.map(|role| (role, idle())))));
+    let silent = Arc::new(ClosureFactory(|_| Vec::from(RoleKind::ALL.map(|role| (role, idle())))));
     // One owner gets about half of it.
     let limits = NodeLimits { request_bytes: 170 * KIB, ..NodeLimits::default() };
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, silent);
@@ -518,7 +520,7 @@ fn too_many_bytes_of_requests_are_refused_early() {
     client.request(2, 1, command(40 * KIB));
     client.request(3, 1, command(40 * KIB));
     let (correlation, response) = client.response();
-    assert_eq!((correlation, refused(&response)), (3, Some(Why::Overloaded)));
+    assert_eq!((correlation, refused(&response)), (3, Some(RefusalReason::Overloaded)));
     drop(client);
     let mut other = node.client();
     while count(&other.status(), "clients_open") > 1 {}
@@ -529,11 +531,11 @@ fn too_many_bytes_of_requests_are_refused_early() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
-fn unfinished_frames_take_no_room_from_requests() {
+fn unfinished_frames_take_no_capacity_from_requests() {
     let limits = NodeLimits { request_bytes: 1024 * KIB, partial_bytes: 1024 * KIB, ..NodeLimits::default() };
-    let node = TestNode::parrot(limits);
+    let node = TestNode::echo(limits);
     let frame = command_frame(300 * KIB);
-    let mut slow: Vec<Line> = (0..8).map(|_| node.client()).collect();
+    let mut slow: Vec<RawConnection> = (0..8).map(|_| node.client()).collect();
     for line in slow.iter_mut() {
         line.send(&frame[..200 * KIB]);
     }
@@ -547,11 +549,11 @@ fn unfinished_frames_take_no_room_from_requests() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_correlation_id_that_is_in_use_is_malformed() {
-    let node = TestNode::parrot(NodeLimits::default());
+    let node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
     client.read(1, 0);
     client.read(1, 0);
-    assert_eq!(client.refusal(), Refusal::Malformed);
+    assert_eq!(client.refusal(), ConnectionRefusal::Malformed);
     let mut client = node.client();
     for _ in 0..3 {
         client.read(1, 10);
@@ -562,12 +564,12 @@ fn a_correlation_id_that_is_in_use_is_malformed() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn what_is_not_here_is_refused_and_the_nodes_own_is_answered() {
-    let node = TestNode::parrot(NodeLimits::default());
+    let node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
     client.request(1, 2, read(1));
-    assert_eq!(refused(&client.response().1), Some(Why::WrongNode));
+    assert_eq!(refused(&client.response().1), Some(RefusalReason::WrongNode));
     client.request(2, GroupId::NONE.0, read(1));
-    assert_eq!(refused(&client.response().1), Some(Why::WrongNode));
+    assert_eq!(refused(&client.response().1), Some(RefusalReason::WrongNode));
     client.request(3, GroupId::NONE.0, Call::Map(MapCall::default()));
     let (_, Response::Map(map)) = client.response() else { panic!("a map was asked for") };
     assert_eq!((map.map.epoch, map.groups.len(), map.nodes.len()), (Epoch(1), 1, 1));
@@ -582,7 +584,7 @@ fn what_is_not_here_is_refused_and_the_nodes_own_is_answered() {
 #[ignore = "gate: starts whole nodes"]
 fn group_0_is_a_group_and_not_the_node() {
     let config = config(1, &[(1, "127.0.0.1:0".to_owned())]);
-    let node = TestNode::start_in(&[0], config, NodeLimits::default(), parrot());
+    let node = TestNode::start_in(&[0], config, NodeLimits::default(), echo_roles());
     let mut client = node.client();
     client.request(1, 0, read(3));
     assert_eq!(client.response(), (1, sized(3)));
@@ -610,7 +612,7 @@ fn messages_for_a_group_that_is_not_here_are_counted_and_survived() {
 #[ignore = "gate: starts whole nodes"]
 fn each_of_several_groups_answers() {
     let config = config(1, &[(1, "127.0.0.1:0".to_owned())]);
-    let node = TestNode::start_in(&[1, 2], config, NodeLimits::default(), parrot());
+    let node = TestNode::start_in(&[1, 2], config, NodeLimits::default(), echo_roles());
     let mut client = node.client();
     for correlation in 0..100 {
         client.request(correlation, 1 + (correlation % 2) as u16, read(50));
@@ -622,37 +624,37 @@ fn each_of_several_groups_answers() {
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_node_that_stops_says_so() {
-    let mut node = TestNode::parrot(NodeLimits::default());
+    let mut node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
     client.read(1, 1);
     assert_eq!(client.response().0, 1);
     let waiting = std::thread::spawn(move || client.refusal());
     node.stop();
-    assert_eq!(waiting.join().unwrap(), Refusal::Stopping);
+    assert_eq!(waiting.join().unwrap(), ConnectionRefusal::Stopping);
 }
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn answers_of_a_defective_role_that_exceed_a_frame_are_refusals() {
-    let node = TestNode::parrot(NodeLimits::default());
+    let node = TestNode::echo(NodeLimits::default());
     let mut client = node.client();
     // The response is a page of the log, which may be as large as a peer's frame.
     client.read(1, LIMIT_PEER);
-    assert_eq!(refused(&client.response().1), Some(Why::Malformed));
+    assert_eq!(refused(&client.response().1), Some(RefusalReason::Malformed));
     assert_eq!(node.count("responses_oversized"), 1);
 }
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_reply_to_nobody_is_counted() {
-    let factory = Builds(|_| {
-        let twice = acts(|_, input, effects, _| {
+    let factory = ClosureFactory(|_| {
+        let twice = closure_role(|_, input, effects, _| {
             if let Input::Request { origin, .. } = input {
                 effects.reply(origin, sized(1));
                 effects.reply(origin, sized(1));
             }
         });
-        at(RoleKind::Leader, twice)
+        roles_with(RoleKind::Leader, twice)
     });
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), NodeLimits::default(), Arc::new(factory));
     let mut client = node.client();

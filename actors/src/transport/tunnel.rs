@@ -9,16 +9,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::hello::{Goodbye, Refusal};
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO};
+use drachma_protocol::message::hello::{ConnectionRefusal, Goodbye};
+use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_HELLO};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::ServerState;
 use super::hello::goodbye;
-use super::owner::Usage;
-use super::places::Place;
+use super::owner::OwnerUsage;
+use super::slots::ConnectionSlot;
 use crate::clock::duration;
 
 /// Maximum number of bytes per read, in each direction.
@@ -29,8 +29,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A tunnel from a client's connection. It counts against the limits until it is dropped.
 struct Tunnel<'a> {
     server: &'a ServerState,
-    place: &'a Place,
-    usage: Rc<Usage>,
+    slot: &'a ConnectionSlot,
+    usage: Rc<OwnerUsage>,
 }
 
 /// Connects a client to `node`, and passes bytes until either side closes or stops reading.
@@ -39,7 +39,7 @@ struct Tunnel<'a> {
 /// The Goodbye, if the tunnel is refused.
 pub(super) async fn serve(
     server: &ServerState,
-    slot: &Place,
+    slot: &ConnectionSlot,
     client: impl AsyncRead + Unpin,
     node: NodeId,
 ) -> Result<(), Goodbye> {
@@ -47,58 +47,58 @@ pub(super) async fn serve(
         let tunnel = Tunnel::admit(server, slot)?;
         Ok((tunnel, connect(server, node).await?))
     };
-    let (tunnel, mut target) = open.await.inspect_err(|_| server.counters.tunnels_refused.bump())?;
-    slot.outbox.append(LIMIT_HELLO, |out| frame::encode(out, slot.outbox.version(), Kind::Tunnel, 0, &node));
+    let (tunnel, mut target) = open.await.inspect_err(|_| server.counters.tunnels_refused.increment())?;
+    slot.outbox.append(LIMIT_HELLO, |out| frame::encode(out, slot.outbox.version(), FrameKind::Tunnel, 0, &node));
     slot.is_tunnel.set(true);
     let (from_target, to_target) = target.split();
     tokio::select! {
-        _ = tunnel.outward(client, to_target) => {}
-        _ = tunnel.homeward(from_target) => {}
+        _ = tunnel.upstream(client, to_target) => {}
+        _ = tunnel.downstream(from_target) => {}
     }
     Ok(())
 }
 
 async fn connect(server: &ServerState, node: NodeId) -> Result<TcpStream, Goodbye> {
     let own = server.identity.node;
-    let unreachable = |why: &str| goodbye(Refusal::Unreachable, format!("{own} cannot reach {node}: {why}"));
+    let unreachable = |why: &str| goodbye(ConnectionRefusal::Unreachable, format!("{own} cannot reach {node}: {why}"));
     let address = server.identity.view.addresses().remove(&node).filter(|_| node != own);
     let address = address.ok_or_else(|| unreachable("it is not another node of this cluster"))?;
-    if server.faults.as_ref().is_some_and(|faults| faults.cut(node)) {
+    if server.faults.as_ref().is_some_and(|faults| faults.is_cut(node)) {
         return Err(unreachable("disconnected by fault injection"));
     }
     let connected =
         timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| unreachable("timed out"))?;
     connected
-        .and_then(|stream| super::prepare(&stream).map(|()| stream))
+        .and_then(|stream| super::configure_socket(&stream).map(|()| stream))
         .map_err(|error| unreachable(&error.to_string()))
 }
 
 impl<'a> Tunnel<'a> {
-    fn admit(server: &'a ServerState, slot: &'a Place) -> Result<Tunnel<'a>, Goodbye> {
+    fn admit(server: &'a ServerState, slot: &'a ConnectionSlot) -> Result<Tunnel<'a>, Goodbye> {
         if server.security.is_some() && slot.proof.is_none() {
-            return Err(goodbye(Refusal::Stranger, "a tunnel needs a certificate: name your identity file"));
+            return Err(goodbye(ConnectionRefusal::Stranger, "a tunnel needs a certificate: name your identity file"));
         }
         // A joining node chooses its own address, and could so reach any port that this machine reaches.
         if server.security.as_ref().zip(slot.proof.as_ref()).is_some_and(|(tls, proof)| tls.node_of(proof).is_some()) {
-            return Err(goodbye(Refusal::Unreachable, "tunnels are only for users, not for nodes"));
+            return Err(goodbye(ConnectionRefusal::Unreachable, "tunnels are only for users, not for nodes"));
         }
-        let usage = server.places.usage(slot);
+        let usage = server.slots.usage(slot);
         if !server.tunnels.admits(&slot.grant.borrow(), Some(usage.tunnels.get()), 1) {
-            return Err(goodbye(Refusal::Overloaded, "too many tunnels through this node"));
+            return Err(goodbye(ConnectionRefusal::Overloaded, "too many tunnels through this node"));
         }
         server.tunnels.take(1);
         usage.tunnels.update(|count| count + 1);
-        server.counters.tunnels_open.bump();
-        Ok(Tunnel { server, place: slot, usage })
+        server.counters.tunnels_open.increment();
+        Ok(Tunnel { server, slot, usage })
     }
 
     /// From the client to the other node.
-    async fn outward(&self, mut client: impl AsyncRead + Unpin, mut target: impl AsyncWrite + Unpin) -> Option<()> {
+    async fn upstream(&self, mut client: impl AsyncRead + Unpin, mut target: impl AsyncWrite + Unpin) -> Option<()> {
         let mut received = vec![0; CHUNK];
         let mut plain = Vec::new();
         loop {
             let count = client.read(&mut received).await.ok().filter(|count| *count > 0)?;
-            let (bytes, is_closed) = match self.place.outbox.records() {
+            let (bytes, is_closed) = match self.slot.outbox.records() {
                 Some(mut records) => {
                     plain.clear();
                     records.open(&received[..count], &mut plain).ok()?;
@@ -110,14 +110,14 @@ impl<'a> Tunnel<'a> {
             if is_closed {
                 return None;
             }
-            self.passed(count).await;
+            self.on_relayed(count).await;
         }
     }
 
     /// From the other node to the client.
-    async fn homeward(&self, mut target: impl AsyncRead + Unpin) -> Option<()> {
+    async fn downstream(&self, mut target: impl AsyncRead + Unpin) -> Option<()> {
         let mut received = vec![0; CHUNK];
-        let outbox = &self.place.outbox;
+        let outbox = &self.slot.outbox;
         loop {
             outbox.flush();
             while outbox.is_stuck() && !outbox.has_failed() {
@@ -129,13 +129,13 @@ impl<'a> Tunnel<'a> {
             }
             let count = target.read(&mut received).await.ok().filter(|count| *count > 0)?;
             outbox.append(CHUNK, |out| out.extend_from_slice(&received[..count]));
-            self.passed(count).await;
+            self.on_relayed(count).await;
         }
     }
 
-    async fn passed(&self, bytes: usize) {
+    async fn on_relayed(&self, bytes: usize) {
         self.server.counters.tunnel_bytes.add(bytes as u64);
-        self.place.note(self.server.clock.now(), false);
+        self.slot.touch(self.server.clock.now(), false);
         // There is more to read; first give other tasks a turn, because this may be a leader's thread.
         if bytes == CHUNK {
             tokio::task::yield_now().await;
@@ -145,8 +145,8 @@ impl<'a> Tunnel<'a> {
 
 impl Drop for Tunnel<'_> {
     fn drop(&mut self) {
-        self.server.tunnels.give(1);
+        self.server.tunnels.release(1);
         self.usage.tunnels.update(|count| count - 1);
-        self.server.counters.tunnels_open.lower();
+        self.server.counters.tunnels_open.decrement();
     }
 }

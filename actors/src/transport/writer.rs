@@ -10,7 +10,7 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::io::{self, IoSlice};
 
 use drachma_protocol::wire::frame::HANDSHAKE;
-use drachma_tls::Records;
+use drachma_tls::RecordLayer;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::Notify;
 
@@ -27,7 +27,7 @@ pub(crate) struct Outbox {
 struct State {
     socket: Option<std::rc::Rc<OwnedWriteHalf>>,
     // `None` without TLS.
-    records: Option<Box<Records>>,
+    records: Option<Box<RecordLayer>>,
     // `pending[written..]` is waiting.
     pending: Vec<u8>,
     written: usize,
@@ -59,12 +59,12 @@ impl Outbox {
     }
 
     /// Sets the version, as agreed on in the handshake.
-    pub(crate) fn agree(&self, version: u8) {
+    pub(crate) fn set_version(&self, version: u8) {
         self.version.set(version);
     }
 
     /// Sets the socket with its encryption, and discards the waiting bytes.
-    pub(crate) fn attach(&self, socket: OwnedWriteHalf, records: Option<Box<Records>>) {
+    pub(crate) fn attach(&self, socket: OwnedWriteHalf, records: Option<Box<RecordLayer>>) {
         let mut state = self.state.borrow_mut();
         state.discard();
         state.socket = Some(std::rc::Rc::new(socket));
@@ -73,7 +73,7 @@ impl Outbox {
     }
 
     /// The encryption of the connection, which its reader needs, too; `None` without TLS, or without a socket.
-    pub(crate) fn records(&self) -> Option<RefMut<'_, Records>> {
+    pub(crate) fn records(&self) -> Option<RefMut<'_, RecordLayer>> {
         RefMut::filter_map(self.state.borrow_mut(), |state| state.records.as_deref_mut()).ok()
     }
 
@@ -125,7 +125,7 @@ impl Outbox {
         state.progress += u64::from(taken > 0);
         let was_stuck = state.stuck;
         state.stuck = state.waiting() > 0;
-        state.tidy(self.keep);
+        state.compact(self.keep);
         if state.failed || (state.stuck && !was_stuck) {
             self.changed.notify_one();
         }
@@ -133,7 +133,7 @@ impl Outbox {
     }
 
     /// Ends the connection, whatever is still waiting.
-    pub(crate) fn break_off(&self) {
+    pub(crate) fn abort(&self) {
         self.state.borrow_mut().failed = true;
         self.changed.notify_one();
     }
@@ -169,7 +169,7 @@ impl Outbox {
     }
 
     /// Wakes up the connection's task.
-    pub(crate) fn nudge(&self) {
+    pub(crate) fn wake(&self) {
         self.changed.notify_one();
     }
 }
@@ -216,7 +216,7 @@ impl State {
         self.stuck = false;
     }
 
-    fn tidy(&mut self, keep: usize) {
+    fn compact(&mut self, keep: usize) {
         if self.written == self.pending.len() {
             self.pending.clear();
             self.written = 0;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use drachma_framing::{FrameCodec, ReadError};
-use drachma_protocol::bootstrap::{Answer, EmptyNode, Order};
+use drachma_protocol::bootstrap::{EmptyNode, FounderState, InitOrder};
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::hello::{Caller, Hello, Refusal, Welcome};
-use drachma_protocol::wire::frame::{Kind, LIMIT_CLIENT, VERSIONS};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Hello, Welcome};
+use drachma_protocol::wire::frame::{FrameKind, LIMIT_CLIENT, VERSIONS};
 use drachma_tls::{Credentials, Purpose};
 use futures_util::{StreamExt, stream};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -19,7 +19,7 @@ use super::send;
 /// Timeout for one call.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of calls at a time.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT_CALLS: usize = 64;
 
 /// Why a founder has not answered.
 #[derive(Debug)]
@@ -33,7 +33,9 @@ pub enum CallError {
 impl From<ReadError> for CallError {
     fn from(error: ReadError) -> CallError {
         let refusal = match &error {
-            ReadError::Goodbye(reason) if matches!(reason.refusal, Refusal::Stranger | Refusal::Version) => {
+            ReadError::Goodbye(reason)
+                if matches!(reason.refusal, ConnectionRefusal::Stranger | ConnectionRefusal::Version) =>
+            {
                 Some(reason.text.clone())
             }
             ReadError::Io(cause) => drachma_tls::explain(cause),
@@ -48,36 +50,36 @@ impl From<ReadError> for CallError {
 pub async fn call_all(
     addresses: &[String],
     credentials: Option<&Credentials>,
-    orders: &[Order],
-) -> Vec<Result<(NodeId, Answer), CallError>> {
+    orders: &[InitOrder],
+) -> Vec<Result<(NodeId, FounderState), CallError>> {
     let calls = addresses.iter().map(|address| async move {
         let called = timeout(TIMEOUT, Box::pin(call(address, credentials, orders))).await;
         called.unwrap_or_else(|_| Err(CallError::Unreachable("no response".to_owned())))
     });
-    stream::iter(calls).buffered(AT_ONCE).collect().await
+    stream::iter(calls).buffered(MAX_CONCURRENT_CALLS).collect().await
 }
 
 async fn call(
     address: &str,
     credentials: Option<&Credentials>,
-    orders: &[Order],
-) -> Result<(NodeId, Answer), CallError> {
+    orders: &[InitOrder],
+) -> Result<(NodeId, FounderState), CallError> {
     let socket = TcpStream::connect(address).await.map_err(ReadError::Io)?;
     socket.set_nodelay(true).map_err(ReadError::Io)?;
-    let Some(credentials) = credentials else { return Ok(converse(socket, orders).await?) };
+    let Some(credentials) = credentials else { return Ok(exchange(socket, orders).await?) };
     let (socket, proof) =
         drachma_tls::connect(socket, credentials, None, Purpose::Client).await.map_err(ReadError::Io)?;
-    let (node, answer) = converse(socket, orders).await?;
+    let (node, answer) = exchange(socket, orders).await?;
     if !proof.names.contains(&credentials.domain().node(node)) {
         return Err(CallError::Refused(format!("claims to be {node}, but has another certificate")));
     }
     Ok((node, answer))
 }
 
-async fn converse(
+async fn exchange(
     mut socket: impl AsyncRead + AsyncWrite + Unpin,
-    orders: &[Order],
-) -> Result<(NodeId, Answer), ReadError> {
+    orders: &[InitOrder],
+) -> Result<(NodeId, FounderState), ReadError> {
     let hello = Hello {
         lowest: *VERSIONS.start(),
         highest: *VERSIONS.end(),
@@ -88,18 +90,18 @@ async fn converse(
         process: None,
         token: None,
     };
-    send(&mut socket, Kind::Hello, &hello).await?;
+    send(&mut socket, FrameKind::Hello, &hello).await?;
     let mut frames = FramedRead::new(socket, FrameCodec::new(LIMIT_CLIENT));
     let response = frames.next().await.ok_or(ReadError::Closed)??;
-    if response.kind == Kind::Welcome {
+    if response.kind == FrameKind::Welcome {
         let welcome: Welcome = response.value()?;
-        return Ok((welcome.node, Answer::Member(welcome.cluster)));
+        return Ok((welcome.node, FounderState::Member(welcome.cluster)));
     }
-    let state: EmptyNode = response.expect(Kind::Bootstrap)?.value()?;
+    let state: EmptyNode = response.expect(FrameKind::Bootstrap)?.value()?;
     if let Some(order) = orders.iter().find(|order| order.seen == state) {
-        send(frames.get_mut(), Kind::Bootstrap, order).await?;
+        send(frames.get_mut(), FrameKind::Bootstrap, order).await?;
         // The node closes the connection when it is done. The next round shows the result.
         frames.next().await;
     }
-    Ok((state.binding.node, Answer::Empty(state)))
+    Ok((state.binding.node, FounderState::Empty(state)))
 }

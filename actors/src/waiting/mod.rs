@@ -9,13 +9,13 @@ mod caller;
 mod server;
 
 pub use caller::{CallError, call_all};
-pub use server::{Call, serve};
+pub use server::{InitCall, serve};
 
 use drachma_protocol::wire::codec::Encode;
-use drachma_protocol::wire::frame::{self, Kind};
+use drachma_protocol::wire::frame::{self, FrameKind};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-async fn send(stream: &mut (impl AsyncWrite + Unpin), kind: Kind, body: &impl Encode) -> std::io::Result<()> {
+async fn send(stream: &mut (impl AsyncWrite + Unpin), kind: FrameKind, body: &impl Encode) -> std::io::Result<()> {
     let mut out = Vec::new();
     frame::encode(&mut out, frame::NEWEST, kind, 0, body);
     stream.write_all(&out).await?;

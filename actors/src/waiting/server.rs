@@ -10,11 +10,11 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use drachma_config::NodeConfig;
 use drachma_framing::{FrameCodec, ReadError};
-use drachma_protocol::bootstrap::{EmptyNode, Order};
-use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal};
+use drachma_protocol::bootstrap::{EmptyNode, InitOrder};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Goodbye, Hello};
 use drachma_protocol::model::UserRole;
-use drachma_protocol::wire::frame::{Kind, LIMIT_CLIENT, LIMIT_HELLO, NEWEST};
-use drachma_tls::{FIRST_BYTE, Incoming, Principal, Proof};
+use drachma_protocol::wire::frame::{FrameKind, LIMIT_CLIENT, LIMIT_HELLO, NEWEST};
+use drachma_tls::{FIRST_BYTE, Incoming, Principal, VerifiedIdentity};
 use futures_util::StreamExt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -28,28 +28,28 @@ use crate::counters::Counters;
 use crate::metrics::http;
 use crate::node::{NodeError, bind};
 use crate::security::Security;
-use crate::security::reload::Reloader;
+use crate::security::reload::TlsReloader;
 use crate::tasks::Tasks;
 use crate::transport::handshake::TLS_REQUIRED;
+use crate::transport::handshake_queue::{HandshakePermit, HandshakeQueue};
 use crate::transport::hello::goodbye;
 use crate::transport::listener;
-use crate::transport::lobby::{Lobby, Seat};
 use crate::web::{self, service_of};
 
 /// Maximum number of open connections.
-const CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 /// Maximum number of those that may send a large frame.
-const INITS: usize = 8;
+const MAX_INITS: usize = 8;
 /// The lifetime of a connection.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request of an authorised `init`.
 #[derive(Debug)]
-pub enum Call {
+pub enum InitCall {
     /// It asks for the node's state.
-    Ask(oneshot::Sender<EmptyNode>),
+    GetState(oneshot::Sender<EmptyNode>),
     /// It gives an order, and waits until the sender is dropped.
-    Order(Box<Order>, oneshot::Sender<()>),
+    Order(Box<InitOrder>, oneshot::Sender<()>),
 }
 
 /// Listens until it is dropped. Passes the requests of `init` to `calls`, and tells clients and probes the `reason` why
@@ -57,8 +57,8 @@ pub enum Call {
 ///
 /// # Errors
 /// If an address or the node's certificate is unusable.
-pub async fn serve(config: &NodeConfig, reason: String, calls: mpsc::Sender<Call>) -> Result<(), NodeError> {
-    let reloader = config.tls.as_ref().map(|tls| Reloader::load(tls, config.node, None)).transpose()?;
+pub async fn serve(config: &NodeConfig, reason: String, calls: mpsc::Sender<InitCall>) -> Result<(), NodeError> {
+    let reloader = config.tls.as_ref().map(|tls| TlsReloader::load(tls, config.node, None)).transpose()?;
     let security = reloader.as_ref().map(|reloader| reloader.security.clone());
     let socket = listener::bind(&config.listen).and_then(|socket| socket.listen(listener::BACKLOG));
     let socket = socket.map_err(|error| NodeError::Listen { address: config.listen.clone(), error })?;
@@ -70,20 +70,20 @@ pub async fn serve(config: &NodeConfig, reason: String, calls: mpsc::Sender<Call
     if let Some(address) = &config.metrics {
         let reason = reason.clone();
         let not_ready = move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")));
-        let probes = web::Server {
-            kind: web::Kind::Metrics,
+        let probes = web::HttpListener {
+            kind: web::ServerKind::Metrics,
             service: service_of(Router::new().route("/health", get(async || "waiting\n")).fallback(not_ready)),
-            limit: http::CONNECTIONS,
+            limit: http::MAX_CONNECTIONS,
             security: security.clone(),
             counters: counters.clone(),
             tasks: Tasks::default(),
         };
         tasks.spawn_local(probes.run(bind("metrics", address, http::BACKLOG)?()?));
     }
-    let server = Rc::new(Server { security, reason, calls, inits: Semaphore::new(INITS) });
-    let queue = Lobby::new(CONNECTIONS);
+    let server = Rc::new(Server { security, reason, calls, inits: Semaphore::new(MAX_INITS) });
+    let queue = HandshakeQueue::new(MAX_CONNECTIONS);
     let start = |stream, from: SocketAddr| {
-        spawn_local(server.clone().attend(stream, from.ip(), queue.enter(from.ip())));
+        spawn_local(server.clone().serve(stream, from.ip(), queue.enter(from.ip())));
     };
     tasks.run_until(listener::accept_each(socket, &counters, start)).await;
     Ok(())
@@ -92,15 +92,15 @@ pub async fn serve(config: &NodeConfig, reason: String, calls: mpsc::Sender<Call
 struct Server {
     security: Option<Arc<Security>>,
     reason: String,
-    calls: mpsc::Sender<Call>,
+    calls: mpsc::Sender<InitCall>,
     inits: Semaphore,
 }
 
 impl Server {
-    async fn attend(self: Rc<Self>, mut stream: TcpStream, from: IpAddr, mut permit: Seat) {
+    async fn serve(self: Rc<Self>, mut stream: TcpStream, from: IpAddr, mut permit: HandshakePermit) {
         let displaced = permit.displaced.clone();
         let served = async {
-            if let Err(error) = Box::pin(self.shake_hands(&mut stream, from, &mut permit)).await {
+            if let Err(error) = Box::pin(self.handshake(&mut stream, from, &mut permit)).await {
                 tracing::debug!(%from, %error, "connection closed");
             }
             drachma_tls::linger(stream).await;
@@ -108,65 +108,70 @@ impl Server {
         displaced.run_until_cancelled(timeout(TIMEOUT, served)).await;
     }
 
-    async fn shake_hands(&self, stream: &mut TcpStream, from: IpAddr, permit: &mut Seat) -> Result<(), ReadError> {
+    async fn handshake(
+        &self,
+        stream: &mut TcpStream,
+        from: IpAddr,
+        permit: &mut HandshakePermit,
+    ) -> Result<(), ReadError> {
         stream.set_nodelay(true)?;
         let mut first = [0];
         stream.peek(&mut first).await?;
         match &self.security {
             Some(security) if first == [FIRST_BYTE] => {
                 let incoming = Incoming::read(stream).await?;
-                permit.turn(incoming.purpose()).await;
+                permit.wait_for_turn(incoming.purpose()).await;
                 let (stream, proof) = incoming.accept(&security.credentials()).await?;
-                self.converse(stream, from, Some(&proof)).await
+                self.exchange(stream, from, Some(&proof)).await
             }
             Some(security) if !security.allows_plain => {
-                Ok(send(stream, Kind::Goodbye, &goodbye(Refusal::Stranger, TLS_REQUIRED)).await?)
+                Ok(send(stream, FrameKind::Goodbye, &goodbye(ConnectionRefusal::Stranger, TLS_REQUIRED)).await?)
             }
-            _ => self.converse(stream, from, None).await,
+            _ => self.exchange(stream, from, None).await,
         }
     }
 
-    async fn converse(
+    async fn exchange(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
         from: IpAddr,
-        proof: Option<&Proof>,
+        proof: Option<&VerifiedIdentity>,
     ) -> Result<(), ReadError> {
         let mut frames = FramedRead::new(stream, FrameCodec::new(LIMIT_HELLO));
         let first = frames.next().await.ok_or(ReadError::Closed)?;
-        let authorized = match first.and_then(|frame| frame.expect(Kind::Hello)?.value()) {
-            Ok(hello) => self.judge(&hello, from, proof),
-            Err(_) => Err(goodbye(Refusal::Malformed, "expected Hello")),
+        let authorized = match first.and_then(|frame| frame.expect(FrameKind::Hello)?.value()) {
+            Ok(hello) => self.authorize(&hello, from, proof),
+            Err(_) => Err(goodbye(ConnectionRefusal::Malformed, "expected Hello")),
         };
         if let Err(reason) = authorized {
-            return Ok(send(frames.get_mut(), Kind::Goodbye, &reason).await?);
+            return Ok(send(frames.get_mut(), FrameKind::Goodbye, &reason).await?);
         }
 
         let _turn = self.inits.acquire().await;
         let (reply, state) = oneshot::channel();
-        self.calls.send(Call::Ask(reply)).await.map_err(|_| ReadError::Closed)?;
-        send(frames.get_mut(), Kind::Bootstrap, &state.await.map_err(|_| ReadError::Closed)?).await?;
-        frames.decoder_mut().agree(LIMIT_CLIENT, NEWEST);
-        let order = frames.next().await.ok_or(ReadError::Closed)??.expect(Kind::Bootstrap)?.value()?;
+        self.calls.send(InitCall::GetState(reply)).await.map_err(|_| ReadError::Closed)?;
+        send(frames.get_mut(), FrameKind::Bootstrap, &state.await.map_err(|_| ReadError::Closed)?).await?;
+        frames.decoder_mut().set_negotiated(LIMIT_CLIENT, NEWEST);
+        let order = frames.next().await.ok_or(ReadError::Closed)??.expect(FrameKind::Bootstrap)?.value()?;
         let name = proof.and_then(|proof| proof.names.first());
         tracing::info!(target: "audit", %from, name, "received an order of `cluster init`");
         let (reply, done) = oneshot::channel();
-        self.calls.send(Call::Order(order, reply)).await.map_err(|_| ReadError::Closed)?;
+        self.calls.send(InitCall::Order(order, reply)).await.map_err(|_| ReadError::Closed)?;
         // It is dropped without a value.
         let _ = done.await;
         Ok(())
     }
 
-    fn judge(&self, hello: &Hello, from: IpAddr, proof: Option<&Proof>) -> Result<(), Goodbye> {
+    fn authorize(&self, hello: &Hello, from: IpAddr, proof: Option<&VerifiedIdentity>) -> Result<(), Goodbye> {
         if hello.caller != Caller::Init {
-            return Err(goodbye(Refusal::Waiting, self.reason.clone()));
+            return Err(goodbye(ConnectionRefusal::Waiting, self.reason.clone()));
         }
         if !(hello.lowest..=hello.highest).contains(&NEWEST) {
-            return Err(goodbye(Refusal::Version, "`cluster init` must have the same version as the nodes"));
+            return Err(goodbye(ConnectionRefusal::Version, "`cluster init` must have the same version as the nodes"));
         }
         let Some(security) = &self.security else { return Ok(()) };
         // Even where plain connections are allowed, because such a caller brings no users.
-        let proof = proof.ok_or_else(|| goodbye(Refusal::Stranger, TLS_REQUIRED))?;
+        let proof = proof.ok_or_else(|| goodbye(ConnectionRefusal::Stranger, TLS_REQUIRED))?;
         let why = match security.rules().file.access().identify(proof) {
             Ok(Principal::User(grant)) if grant.has(UserRole::Admin) && grant.has(UserRole::Operator) => return Ok(()),
             Ok(_) => {
@@ -175,6 +180,6 @@ impl Server {
             Err(why) => why,
         };
         security.audit.refused(from, Some(proof), &why);
-        Err(goodbye(Refusal::Stranger, why))
+        Err(goodbye(ConnectionRefusal::Stranger, why))
     }
 }

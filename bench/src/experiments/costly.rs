@@ -15,7 +15,7 @@ use drachma_client::{Client, Options as ClientOptions, Status};
 use drachma_config::TlsMode;
 use drachma_formats::units;
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, TransferId};
-use drachma_protocol::message::client::{Call, QueryCall, Request, Response, Why};
+use drachma_protocol::message::client::{Call, QueryCall, RefusalReason, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
     Add, BATCH_LIMIT, KEY_LIMIT, Key, OPERATIONS_LIMIT, Operation, Put, REPLIES_LIMIT, SCAN_LIMIT, Scan, Transaction,
@@ -36,9 +36,9 @@ const PLACEMENT: &str =
     r#"ranges = [{ first = 1, last = 20000, group = "g1" }, { first = 20001, last = 30000, group = "g2" }]"#;
 const SETS: [&str; 2] = ["within g1", "g1 and g2"];
 /// The timeout of a request.
-const ANSWER: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after a refusal, and between two attempts to connect.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The most values of the maximum size that a transaction may read.
 const VALUES: usize = REPLIES_LIMIT / VALUE_LIMIT - 1;
 
@@ -62,7 +62,7 @@ pub(crate) struct CostlyOptions {
 
 /// A kind of request.
 #[derive(Clone)]
-enum Costly {
+enum CostlyRequest {
     /// Transactions with these encoded operations: one, or as many as fit a request.
     Transactions(CommandKind, Vec<u8>),
     /// A request that is the same each time.
@@ -76,12 +76,12 @@ fn command(kind: CommandKind, count: usize, body: Vec<u8>) -> Call {
     Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count, body: body.into() })
 }
 
-impl Costly {
+impl CostlyRequest {
     /// The next request. Its transactions get the ids after `id`.
     fn next(&self, id: &mut u128) -> Call {
         let (kind, operations) = match self {
-            Costly::Same(call) => return call.clone(),
-            Costly::Transactions(kind, operations) => (*kind, operations),
+            CostlyRequest::Same(call) => return call.clone(),
+            CostlyRequest::Transactions(kind, operations) => (*kind, operations),
         };
         let mut body = Vec::new();
         let mut count = 1;
@@ -109,7 +109,7 @@ fn put(key: Key, bytes: usize) -> Put {
 }
 
 /// The operations that store what the requests read, and the kinds of requests with their names.
-fn kinds(map: &ShardMap) -> ([Vec<Operation>; 2], Vec<(&'static str, Costly)>) {
+fn kinds(map: &ShardMap) -> ([Vec<Operation>; 2], Vec<(&'static str, CostlyRequest)>) {
     let part = |group| (0..).map(|n| format!("{n:x}")).find(|part| map.owner_of_key(&key(part.clone())) == group);
     let [near, far] = [GROUP, GroupId(2)].map(|group| part(group).unwrap_or_default());
     let named = |name: &str| key(format!("{near}/{name}"));
@@ -132,17 +132,17 @@ fn kinds(map: &ShardMap) -> ([Vec<Operation>; 2], Vec<(&'static str, Costly)>) {
         ..Transfer::default()
     };
     let transfers = to_vec(&(0..BATCH_LIMIT).map(transfer).collect::<Vec<_>>());
-    let of = |kind, operations: Vec<Operation>| Costly::Transactions(kind, to_vec(&operations));
+    let of = |kind, operations: Vec<Operation>| CostlyRequest::Transactions(kind, to_vec(&operations));
     let [batch, one, across] =
         [CommandKind::TransactionsAtOnce, CommandKind::Transaction, CommandKind::TransactionAcross];
     let kinds = vec![
         ("batches of rejected appends", of(batch, appends)),
         ("batches of rejected scans", of(batch, vec![scan("r", SCAN_LIMIT); 8])),
         ("batches of 1,024 deletes each", of(batch, vec![Operation::Delete(key(near.clone())); OPERATIONS_LIMIT])),
-        ("batches of rejected transfers", Costly::Same(command(CommandKind::Transfers, BATCH_LIMIT, transfers))),
+        ("batches of rejected transfers", CostlyRequest::Same(command(CommandKind::Transfers, BATCH_LIMIT, transfers))),
         ("transactions that write 4 MiB", of(one, vec![value.clone(); 15])),
         ("transactions that read 2 MiB", of(one, gets.clone())),
-        ("queries that read 2 MiB", Costly::Same(Call::Query(query))),
+        ("queries that read 2 MiB", CostlyRequest::Same(Call::Query(query))),
         ("across groups: write 4 MiB", of(across, with(value, 15, far.clone()))),
         ("across groups: read 2 MiB", of(across, [gets, vec![far.clone()]].concat())),
         ("across groups: 1,023 scans", of(across, with(scan("z", 0), OPERATIONS_LIMIT - 1, far))),
@@ -151,15 +151,21 @@ fn kinds(map: &ShardMap) -> ([Vec<Operation>; 2], Vec<(&'static str, Costly)>) {
 }
 
 /// Sends one request after the other until `end`; returns the number of those that were not refused.
-async fn send(client: Client, leader: NodeId, costly: Costly, mut id: u128, end: Instant) -> Result<u64, Failure> {
+async fn send(
+    client: Client,
+    leader: NodeId,
+    costly: CostlyRequest,
+    mut id: u128,
+    end: Instant,
+) -> Result<u64, Failure> {
     let mut accepted = 0;
     while Instant::now() < end {
         let request = Request { group: GROUP, call: costly.next(&mut id) };
-        match client.request(leader, &request, ANSWER).await.map_err(Failure::failed)? {
-            Response::Refused(refused) if matches!(refused.why, Why::Malformed | Why::Denied) => {
+        match client.request(leader, &request, RESPONSE_TIMEOUT).await.map_err(Failure::failed)? {
+            Response::Refused(refused) if matches!(refused.why, RefusalReason::Malformed | RefusalReason::Denied) => {
                 return Err(Failure::failed(format!("a costly request was refused: {:?}", refused.why)));
             }
-            Response::Refused(_) => tokio::time::sleep(PAUSE).await,
+            Response::Refused(_) => tokio::time::sleep(RETRY_DELAY).await,
             _ => accepted += 1,
         }
     }
@@ -168,10 +174,10 @@ async fn send(client: Client, leader: NodeId, costly: Costly, mut id: u128, end:
 
 /// Connects as a new user, as soon as the nodes know it.
 async fn connect(client_options: &ClientOptions) -> Result<Client, Failure> {
-    let end = Instant::now() + ANSWER;
+    let end = Instant::now() + RESPONSE_TIMEOUT;
     loop {
         match Client::connect(client_options.clone()).await {
-            Err(_) if Instant::now() < end => tokio::time::sleep(20 * PAUSE).await,
+            Err(_) if Instant::now() < end => tokio::time::sleep(20 * RETRY_DELAY).await,
             result => return result.map_err(Failure::failed),
         }
     }
@@ -179,11 +185,11 @@ async fn connect(client_options: &ClientOptions) -> Result<Client, Failure> {
 
 /// The leader of the loaded group, once it has one.
 async fn leader(operator: &Client) -> Result<NodeId, Failure> {
-    let end = Instant::now() + ANSWER;
+    let end = Instant::now() + RESPONSE_TIMEOUT;
     while Instant::now() < end {
-        match operator.leader(GROUP, ANSWER).await {
+        match operator.leader(GROUP, RESPONSE_TIMEOUT).await {
             Some((node, _)) => return Ok(node),
-            None => tokio::time::sleep(20 * PAUSE).await,
+            None => tokio::time::sleep(20 * RETRY_DELAY).await,
         }
     }
     Err(Failure::failed(format!("{GROUP} has no leader")))
@@ -193,7 +199,7 @@ async fn leader(operator: &Client) -> Result<NodeId, Failure> {
 fn flood(
     client_options: &ClientOptions,
     leader: NodeId,
-    costly: &Costly,
+    costly: &CostlyRequest,
     period: usize,
     options: &CostlyOptions,
 ) -> Result<u64, Failure> {
@@ -218,7 +224,7 @@ pub(crate) async fn measure(options: &CostlyOptions) -> Outcome {
     let (stored, kinds) = kinds(&operator.map().map);
     for (id, operations) in (1..).zip(stored) {
         let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
-        let status = greedy.transact(&transaction, Some(ANSWER)).await.status;
+        let status = greedy.transact(&transaction, Some(RESPONSE_TIMEOUT)).await.status;
         if status != Status::Committed {
             return Err(Failure::failed(format!("cannot store the keys: {status:?}")));
         }

@@ -14,7 +14,7 @@ use drachma_protocol::ids::NodeId;
 
 use super::transfers::{Load, preload, verdict};
 use crate::cluster::{Cluster, configuration};
-use crate::cost::Spent;
+use crate::cost::UsageSnapshot;
 
 const EXIT: &str = "Exit status: 0 done; 1 a transfer failed, or the audit found an error; 2 wrong options.";
 /// Transfers between two checks for a complete snapshot.
@@ -50,7 +50,7 @@ fn has_snapshot(directory: &Path) -> bool {
 
 /// Prints the peak resident memory of the largest node so far.
 async fn print_peak(client: &Client, when: &str, accounts: u64) -> Result<(), Failure> {
-    let bytes = Spent::now(client).await.peak().ok_or_else(|| Failure::failed("no node reports its status"))?;
+    let bytes = UsageSnapshot::now(client).await.peak().ok_or_else(|| Failure::failed("no node reports its status"))?;
     line(format!("{when}: {} MB resident, {} bytes per account", bytes / 1_000_000, bytes / accounts))?;
     Ok(())
 }

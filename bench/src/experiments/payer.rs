@@ -3,24 +3,24 @@
 use std::rc::Rc;
 
 use drachma::cli::exit::Failure;
-use drachma_bench::http::{Connection, LEDGER, LEDGER_NUMBER, Site, account};
+use drachma_bench::http::{Connection, HttpEndpoints, LEDGER, LEDGER_NUMBER, account};
 use drachma_client::books::{AccountName, Books, Leg, Payment, TxnName};
 use drachma_client::{Answer, Status, Transfer};
 use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::Pend;
+use drachma_protocol::model::PlaceHold;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
 
 /// The transfers in a batch of raw ones.
 const RAW_BATCH: u64 = 2_000;
 /// The timeout of a raw hold: longer than a measurement, so that none expires during it.
-const HELD: Span = Span::from_millis(600_000);
+const HOLD_TIMEOUT: Span = Span::from_millis(600_000);
 /// One of this many committed transfers is kept for the audit.
-const AUDITED: u128 = 64;
+const AUDIT_ONE_IN: u128 = 64;
 
 /// What a client sends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Work {
+pub(crate) enum PaymentKind {
     /// One transfer with an id, in the binary protocol.
     Raw,
     /// A batch of them.
@@ -42,10 +42,10 @@ pub(crate) enum Home {
     Payer,
 }
 
-impl Work {
-    /// Whether it pays between the accounts of [`Site::open_accounts`].
+impl PaymentKind {
+    /// Whether it pays between the accounts of [`HttpEndpoints::open_accounts`].
     pub(crate) fn is_named(self) -> bool {
-        !matches!(self, Work::Raw | Work::RawBatch | Work::RawHold)
+        !matches!(self, PaymentKind::Raw | PaymentKind::RawBatch | PaymentKind::RawHold)
     }
 
     /// The number of its account with this index.
@@ -59,7 +59,7 @@ fn account_name(index: u64) -> AccountName {
 }
 
 /// Draws the indexes of the paying account and of another one, from 0.
-pub(crate) type Draw = Rc<dyn Fn(&mut Rng) -> [u64; 2]>;
+pub(crate) type AccountSampler = Rc<dyn Fn(&mut Rng) -> [u64; 2]>;
 
 /// Two different numbers below `count`.
 pub(crate) fn pair(rng: &mut Rng, count: u64) -> [u64; 2] {
@@ -69,12 +69,12 @@ pub(crate) fn pair(rng: &mut Rng, count: u64) -> [u64; 2] {
 
 /// One client, with one request at a time.
 pub(crate) struct Payer {
-    work: Work,
+    kind: PaymentKind,
     books: Books,
     http: Option<Connection>,
-    draw: Draw,
+    draw: AccountSampler,
     rng: Rng,
-    again: u64,
+    retries: u64,
     /// A sample of its committed raw transfers.
     pub(crate) acknowledged: Vec<Transfer>,
 }
@@ -82,30 +82,22 @@ pub(crate) struct Payer {
 impl Payer {
     /// Work over HTTP needs a `site`, where `turn` selects the node.
     pub(crate) async fn new(
-        kind: Work,
-        draw: &Draw,
+        kind: PaymentKind,
+        draw: &AccountSampler,
         books: &Books,
-        (site, turn): (Option<&Site>, u64),
+        (site, turn): (Option<&HttpEndpoints>, u64),
     ) -> Result<Payer, Failure> {
-        let http = match site.filter(|_| matches!(kind, Work::Http(_))) {
+        let http = match site.filter(|_| matches!(kind, PaymentKind::Http(_))) {
             Some(site) => Some(site.connect(turn).await?),
             None => None,
         };
         let rng = Rng::new(drachma::id::random()? as u64);
-        Ok(Payer {
-            work: kind,
-            books: books.clone(),
-            http,
-            draw: draw.clone(),
-            rng,
-            again: 0,
-            acknowledged: Vec::new(),
-        })
+        Ok(Payer { kind, books: books.clone(), http, draw: draw.clone(), rng, retries: 0, acknowledged: Vec::new() })
     }
 
     /// How often it has sent a payment again. Of named ones it sees only replays, and repeats after a 429 or 503.
-    pub(crate) fn sent_again(&self) -> u64 {
-        self.again + self.http.as_ref().map_or(0, Connection::repeats)
+    pub(crate) fn retries(&self) -> u64 {
+        self.retries + self.http.as_ref().map_or(0, Connection::repeats)
     }
 
     /// Sends one request, and returns the number of its payments.
@@ -113,31 +105,31 @@ impl Payer {
     /// # Errors
     /// Unless all of them commit.
     pub(crate) async fn send(&mut self) -> Result<u64, Failure> {
-        match self.work {
-            Work::Raw => {
+        match self.kind {
+            PaymentKind::Raw => {
                 let transfer = self.transfer();
                 let answer = self.books.client().transfer(transfer, None).await;
                 self.posted(transfer, answer).map(|()| 1)
             }
-            Work::RawBatch => {
+            PaymentKind::RawBatch => {
                 let batch: Vec<Transfer> = (0..RAW_BATCH).map(|_| self.transfer()).collect();
                 let answers = self.books.client().transfers(&batch, None).await;
                 batch.into_iter().zip(answers).try_for_each(|(transfer, answer)| self.posted(transfer, answer))?;
                 Ok(RAW_BATCH)
             }
             // The large futures are boxed, because there may be 100,000 clients of single transfers.
-            Work::RawHold => {
-                let hold = Pend { transfer: self.transfer(), timeout: Some(HELD) };
-                let answer = Box::pin(self.books.client().pend(hold, None)).await;
+            PaymentKind::RawHold => {
+                let hold = PlaceHold { transfer: self.transfer(), timeout: Some(HOLD_TIMEOUT) };
+                let answer = Box::pin(self.books.client().hold(hold, None)).await;
                 self.committed(answer).map(|()| 1)
             }
-            Work::Named(home) => {
+            PaymentKind::Named(home) => {
                 let (name, payment) = self.payment(home)?;
                 let receipt = Box::pin(self.books.pay(&name, &payment, None)).await.map_err(Failure::failed)?;
-                self.again += u64::from(receipt.replayed);
+                self.retries += u64::from(receipt.replayed);
                 Ok(1)
             }
-            Work::Http(home) => {
+            PaymentKind::Http(home) => {
                 let [from, to] = (self.draw)(&mut self.rng);
                 let name = self.name(home, from)?;
                 Box::pin(self.connection().pay(name.as_str(), from, to, 1)).await.map_err(Failure::failed).map(|()| 1)
@@ -146,13 +138,13 @@ impl Payer {
     }
 
     fn transfer(&mut self) -> Transfer {
-        let [debit, credit] = (self.draw)(&mut self.rng).map(|index| self.work.account(index));
+        let [debit, credit] = (self.draw)(&mut self.rng).map(|index| self.kind.account(index));
         let id = TransferId(self.rng.next_u128());
         Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
     }
 
     fn committed(&mut self, answer: Answer) -> Result<(), Failure> {
-        self.again += u64::from(answer.attempts.saturating_sub(1));
+        self.retries += u64::from(answer.attempts.saturating_sub(1));
         match answer.status {
             Status::Committed => Ok(()),
             status => Err(Failure::failed(format!("a transfer has not committed: {status:?}"))),
@@ -161,7 +153,7 @@ impl Payer {
 
     fn posted(&mut self, transfer: Transfer, answer: Answer) -> Result<(), Failure> {
         self.committed(answer)?;
-        if transfer.id.0.is_multiple_of(AUDITED) {
+        if transfer.id.0.is_multiple_of(AUDIT_ONE_IN) {
             self.acknowledged.push(transfer);
         }
         Ok(())

@@ -10,13 +10,13 @@ use clap::{Args, Parser};
 use drachma::cli::exit::{Exit, Failure, Outcome};
 use drachma::cli::output::line;
 use drachma::local::temporary_directory;
-use drachma_admin::audit::{self, SETTLE, Verdict};
+use drachma_admin::audit::{self, AuditVerdict, SETTLE_TIMEOUT};
 use drachma_backup::Backup;
-use drachma_bench::play::{Kind, Stage};
+use drachma_bench::driver::{OperationKind, WorkloadDriver};
 use drachma_client::{ChangeCursor, ChangeFilter, Client};
 use drachma_config::TlsMode;
 use drachma_formats::units;
-use drachma_protocol::stream::chain::FIRST;
+use drachma_protocol::stream::chain::FIRST_TIMESTAMP;
 use drachma_protocol::time::Timestamp;
 use hdrhistogram::Histogram;
 use tokio::process::Command;
@@ -24,18 +24,18 @@ use tokio::time::{sleep, timeout};
 
 use super::spread::spread;
 use super::transfers::{HEADER, row};
-use crate::clients::{Clients, play};
+use crate::clients::{Clients, select_workload};
 use crate::cluster::{Cluster, configuration, output};
-use crate::cost::{Spent, Used, used};
+use crate::cost::{ProcessUsage, UsageSnapshot, process_usage};
 use crate::options::Options;
 use crate::run::preload;
 use crate::stats::histogram;
 
 /// The interval at which a process, and the end of a backup, are looked at.
-const LOOK: Duration = Duration::from_millis(50);
-const LOOK_AT_BACKUP: Duration = Duration::from_millis(250);
+const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of a request.
-const ANSWER: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The steps that two builds are compared by, as their lines begin.
 const COMPARED: [&str; 5] = ["catching up", "backup", "backup verify", "backup restore --prepare", "backup restore"];
@@ -93,7 +93,7 @@ impl StreamOptions {
         let options = Run::try_parse_from(["run", "transfer", "--batch", "1"]).map_err(Failure::usage)?.options;
         let StreamOptions { accounts, transfers: preload, clients, duration, .. } = *self;
         let options = Options { accounts, preload, clients, rate, duration, ramp_up: duration / 10, ..options };
-        options.each().map_err(Failure::usage)?;
+        options.measurements().map_err(Failure::usage)?;
         Ok(options)
     }
 
@@ -200,10 +200,10 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     let mut bench = Bench { cluster: &mut cluster, client, seed: 0 };
     bench.command("backup restore", &[&full]).await?;
     let is_whole = bench.catch_up("catching up, restored").await? == changes;
-    let audit = audit::audit(&bench.client, bench.cluster.opening(), std::iter::empty(), SETTLE).await;
+    let audit = audit::audit(&bench.client, bench.cluster.opening(), std::iter::empty(), SETTLE_TIMEOUT).await;
     audit.findings.iter().try_for_each(line)?;
     line(format!("the restored cluster has the same number of changes: {is_whole}; audit: {:?}", audit.verdict))?;
-    Ok(if is_whole && audit.verdict == Verdict::Clean { Exit::Done } else { Exit::Failed })
+    Ok(if is_whole && audit.verdict == AuditVerdict::Clean { Exit::Done } else { Exit::Failed })
 }
 
 struct Bench<'a> {
@@ -221,7 +221,7 @@ impl Bench<'_> {
             connections.push(self.cluster.connect().await?);
         }
         self.seed += 1;
-        let stage = Arc::new(Stage::new(play(options), &self.client));
+        let stage = Arc::new(WorkloadDriver::new(select_workload(options), &self.client));
         let clients = Clients::start(options, self.seed, &stage, &connections);
         sleep(3 * options.ramp_up).await;
         clients.stats().begin();
@@ -231,14 +231,14 @@ impl Bench<'_> {
     /// Reads the stream from its start; returns the number of changes. The opening accounts are in no log, so they do
     /// not count.
     async fn catch_up(&self, name: &str) -> Result<usize, Failure> {
-        let from = ChangeCursor::before(self.client.cluster(), FIRST);
+        let from = ChangeCursor::before(self.client.cluster(), FIRST_TIMESTAMP);
         let changes = self.client.changes(from, ChangeFilter::LEDGER, None).await;
         let mut changes = changes.map_err(Failure::failed)?.read_ahead();
         changes.stop_at(Some(now(&self.client).await?));
-        let before = Spent::now(&self.client).await;
+        let before = UsageSnapshot::now(&self.client).await;
         let begun = Instant::now();
         let mut count = 0;
-        while let Some(window) = changes.next(Some(ANSWER)).await.map_err(Failure::failed)? {
+        while let Some(window) = changes.next(Some(RESPONSE_TIMEOUT)).await.map_err(Failure::failed)? {
             count += window.rows.len();
         }
         let seconds = begun.elapsed().as_secs_f64();
@@ -250,16 +250,16 @@ impl Bench<'_> {
 
     /// Runs a command, and shows its time and resources.
     async fn command(&mut self, words: &str, paths: &[&Path]) -> Result<(), Failure> {
-        let before = Spent::now(&self.client).await;
+        let before = UsageSnapshot::now(&self.client).await;
         let begun = Instant::now();
-        let mut last = Used::default();
+        let mut last = ProcessUsage::default();
         let child = self.cluster.spawn(words, paths)?;
         let process = child.id().unwrap_or_default().to_string();
         let watch = async {
             loop {
                 // A process that has ended has no memory.
-                last = used(&process).filter(|usage| usage.memory > 0).unwrap_or(last);
-                sleep(LOOK).await;
+                last = process_usage(&process).filter(|usage| usage.memory > 0).unwrap_or(last);
+                sleep(PROCESS_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -273,8 +273,8 @@ impl Bench<'_> {
         Ok(line(format!("{words}: {seconds:.2} s, {memory} MiB, {cpu:.1} s of CPU; {others}"))?)
     }
 
-    async fn cpu_since(&self, before: &Spent) -> String {
-        let cost = Spent::now(&self.client).await.since(before, None, 1);
+    async fn cpu_since(&self, before: &UsageSnapshot) -> String {
+        let cost = UsageSnapshot::now(&self.client).await.since(before, None, 1);
         let nodes = cost.of_nodes(self.client.map().nodes.iter().map(|entry| entry.node));
         format!("CPU of the nodes {:.1} s, of this process {:.1} s", nodes / 1e6, (cost.cpu_us - nodes) / 1e6)
     }
@@ -288,7 +288,7 @@ impl Bench<'_> {
             let mut caught_up = None::<Instant>;
             let mut worst = Duration::ZERO;
             while caught_up.is_none_or(|since| since.elapsed() < duration) {
-                sleep(LOOK_AT_BACKUP).await;
+                sleep(BACKUP_POLL_INTERVAL).await;
                 let end = Backup::open(&url, None).await?.end();
                 if end >= start {
                     caught_up.get_or_insert_with(Instant::now);
@@ -306,7 +306,7 @@ impl Bench<'_> {
 
 /// The cut above everything that is acknowledged.
 async fn now(client: &Client) -> Result<Timestamp, Failure> {
-    let cut = client.cut(None, Some(ANSWER)).await;
+    let cut = client.cut(None, Some(RESPONSE_TIMEOUT)).await;
     cut.map_err(|status| Failure::unavailable(format!("the cluster does not report its cut: {status:?}")))
 }
 
@@ -322,7 +322,7 @@ async fn subscribe(client: &Client, duration: Duration) -> Result<Histogram<u64>
     let begun = Instant::now();
     let mut delays = histogram();
     while begun.elapsed() < duration
-        && let Some(window) = changes.next(Some(ANSWER)).await.map_err(Failure::failed)?
+        && let Some(window) = changes.next(Some(RESPONSE_TIMEOUT)).await.map_err(Failure::failed)?
     {
         for row in &window.rows {
             delays.saturating_record(age(Duration::from_micros(row.at.date.0)).as_micros() as u64);
@@ -334,10 +334,10 @@ async fn subscribe(client: &Client, duration: Duration) -> Result<Histogram<u64>
 /// Stops clients, and shows their latencies. Returns their rate.
 async fn finish(name: &str, mut clients: Clients) -> Result<u64, Failure> {
     clients.stats().end();
-    clients.stop(ANSWER).await;
+    clients.stop(RESPONSE_TIMEOUT).await;
     let stats = clients.into_stats().await;
     match stats.counts.all() - stats.counts.committed {
-        0 => latencies(name, &stats.of_kind(Kind::Transfer), stats.wall()),
+        0 => latencies(name, &stats.of_kind(OperationKind::Transfer), stats.wall()),
         failed => Err(Failure::failed(format!("{name}: {} failed", drachma_admin::count(failed, "transfer")))),
     }
 }

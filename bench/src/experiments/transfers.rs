@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use drachma::cli::exit::{Exit, Outcome};
 use drachma::cli::output::{line, remark};
-use drachma_admin::audit::{self, SETTLE, Verdict};
+use drachma_admin::audit::{self, AuditVerdict, SETTLE_TIMEOUT};
 use drachma_client::{Client, Status};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{BATCH_LIMIT, Transfer};
@@ -22,9 +22,9 @@ use crate::stats::histogram;
 /// The titles of the columns of [`Load::row`].
 pub(crate) const HEADER: &str = "     per s    p50 ms    p99 ms    max ms";
 /// Concurrent batches that write the history.
-const PRELOADING: usize = 4;
+const PRELOAD_CONCURRENCY: usize = 4;
 /// The timeout of a batch.
-const ANSWER: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Makes transfers with unique ids.
 struct Transfers {
@@ -66,7 +66,7 @@ pub(crate) struct Load {
     is_over: bool,
 }
 
-pub(crate) type Shared = Rc<RefCell<Load>>;
+pub(crate) type SharedLoad = Rc<RefCell<Load>>;
 
 impl Load {
     /// A load with a set of clients for each range of accounts.
@@ -120,7 +120,7 @@ impl Load {
         Instant::now()
     }
 
-    fn note(&mut self, transfer: Transfer, status: Status) {
+    fn record(&mut self, transfer: Transfer, status: Status) {
         if status != Status::Committed {
             self.failed += 1;
         } else if transfer.id.0.is_multiple_of(256) {
@@ -137,27 +137,27 @@ pub(crate) fn row(micros: &Histogram<u64>, length: Duration) -> String {
 }
 
 /// Sends single transfers of a set until the load is over.
-pub(crate) async fn singles(client: Client, set: usize, load: Shared) {
+pub(crate) async fn singles(client: Client, set: usize, load: SharedLoad) {
     while !load.borrow().is_over {
         single(&client, set, &load).await;
     }
 }
 
 /// Sends one transfer of a set.
-async fn single(client: &Client, set: usize, load: &Shared) {
+async fn single(client: &Client, set: usize, load: &SharedLoad) {
     let transfer = load.borrow_mut().transfers[set].next();
     let period = load.borrow().latencies.len().checked_sub(1);
     let begun = Instant::now();
     let status = client.transfer(transfer, None).await.status;
     let mut load = load.borrow_mut();
-    load.note(transfer, status);
+    load.record(transfer, status);
     if let Some(period) = period {
         load.latencies[period][set].saturating_record(begun.elapsed().as_micros() as u64);
     }
 }
 
 /// Sends the requests of a payer, which count for a set, until the load is over or one has failed.
-pub(crate) async fn payments(mut payer: Payer, set: usize, load: Shared) {
+pub(crate) async fn payments(mut payer: Payer, set: usize, load: SharedLoad) {
     while !load.borrow().is_over {
         let period = load.borrow().latencies.len().checked_sub(1);
         let begun = Instant::now();
@@ -176,38 +176,38 @@ pub(crate) async fn payments(mut payer: Payer, set: usize, load: Shared) {
 }
 
 /// Sends batches of a set until it has sent `until` transfers, or the load is over.
-async fn batches(client: Client, set: usize, until: u128, load: Shared) {
+async fn batches(client: Client, set: usize, until: u128, load: SharedLoad) {
     while !load.borrow().is_over && load.borrow().transfers[set].last < until {
         let batch: Vec<Transfer> = {
             let transfers = &mut load.borrow_mut().transfers[set];
             (0..(until - transfers.last).min(BATCH_LIMIT as u128)).map(|_| transfers.next()).collect()
         };
-        let answers = client.transfers(&batch, Some(ANSWER)).await;
+        let answers = client.transfers(&batch, Some(RESPONSE_TIMEOUT)).await;
         for (transfer, answer) in batch.into_iter().zip(answers) {
-            load.borrow_mut().note(transfer, answer.status);
+            load.borrow_mut().record(transfer, answer.status);
         }
     }
 }
 
 /// Writes a history of `count` transfers of the first set.
-pub(crate) async fn preload(client: &Client, count: u64, load: &Shared) {
+pub(crate) async fn preload(client: &Client, count: u64, load: &SharedLoad) {
     let mut tasks = JoinSet::new();
-    for _ in 0..PRELOADING {
+    for _ in 0..PRELOAD_CONCURRENCY {
         tasks.spawn_local(batches(client.clone(), 0, count.into(), load.clone()));
     }
     while tasks.join_next().await.is_some() {}
 }
 
 /// Audits the cluster after the load, and shows whether everything went well.
-pub(crate) async fn verdict(operator: &Client, cluster: &Cluster, load: &Shared) -> Outcome {
+pub(crate) async fn verdict(operator: &Client, cluster: &Cluster, load: &SharedLoad) -> Outcome {
     let (failed, acknowledged) = {
         let mut load = load.borrow_mut();
         (load.failed, std::mem::take(&mut load.acknowledged))
     };
     line(format!("{} failed", drachma_admin::count(failed, "transfer")))?;
-    let audit = audit::audit(operator, cluster.opening(), acknowledged.into_iter(), SETTLE).await;
+    let audit = audit::audit(operator, cluster.opening(), acknowledged.into_iter(), SETTLE_TIMEOUT).await;
     audit.findings.iter().try_for_each(line)?;
-    let is_clean = audit.verdict == Verdict::Clean;
+    let is_clean = audit.verdict == AuditVerdict::Clean;
     line(format!("audit: {}", if is_clean { "clean" } else { "not clean" }))?;
     Ok(if is_clean && failed == 0 { Exit::Done } else { Exit::Failed })
 }

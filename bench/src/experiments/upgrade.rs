@@ -16,19 +16,19 @@ use drachma_protocol::placement::map::ShardMap;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::payer::{Draw, Home, Payer, Work, pair};
+use super::payer::{AccountSampler, Home, Payer, PaymentKind, pair};
 use super::transfers::{self, Load};
 use crate::cluster::{Cluster, output};
 
 /// The number of raw accounts, and of named ones.
 const ACCOUNTS: u64 = 10_000;
 /// How long the load runs undisturbed before the first step, and at the end of each.
-const REST: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// The kinds of clients, and whether their accounts are in the same group; `None` for any two accounts.
-const KINDS: [(&str, Work, Option<bool>); 3] = [
-    ("within a group", Work::Raw, Some(true)),
-    ("across groups", Work::Raw, Some(false)),
-    ("named", Work::Named(Home::Hash), None),
+const KINDS: [(&str, PaymentKind, Option<bool>); 3] = [
+    ("within a group", PaymentKind::Raw, Some(true)),
+    ("across groups", PaymentKind::Raw, Some(false)),
+    ("named", PaymentKind::Named(Home::Hash), None),
 ];
 
 /// The options of `drachma-bench upgrade`.
@@ -58,27 +58,31 @@ pub(crate) struct UpgradeOptions {
 
 /// What the operator does.
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum UpgradeStep {
     Nothing,
     Upgrade,
-    GoBack,
+    Downgrade,
     Finish,
     /// A downgrade after the upgrade is finalized. It must fail, which shows that the format version has changed. It
     /// leaves n1 down.
-    GoBackTooLate,
+    DowngradeTooLate,
 }
 
 /// The caller says whether the format version changes. If the programs were asked, a build that lacks its new format
 /// would pass.
-fn steps(same_level: bool) -> [(&'static str, Step); 7] {
+fn steps(same_level: bool) -> [(&'static str, UpgradeStep); 7] {
     [
-        ("nothing", Step::Nothing),
-        ("upgrade", Step::Upgrade),
-        ("go back", Step::GoBack),
-        ("upgrade again", Step::Upgrade),
-        ("finish", Step::Finish),
-        if same_level { ("go back again", Step::GoBack) } else { ("go back too late", Step::GoBackTooLate) },
-        ("restart", Step::Upgrade),
+        ("nothing", UpgradeStep::Nothing),
+        ("upgrade", UpgradeStep::Upgrade),
+        ("go back", UpgradeStep::Downgrade),
+        ("upgrade again", UpgradeStep::Upgrade),
+        ("finish", UpgradeStep::Finish),
+        if same_level {
+            ("go back again", UpgradeStep::Downgrade)
+        } else {
+            ("go back too late", UpgradeStep::DowngradeTooLate)
+        },
+        ("restart", UpgradeStep::Upgrade),
     ]
 }
 
@@ -107,14 +111,14 @@ async fn run(options: &UpgradeOptions) -> Outcome {
             clients.spawn_local(transfers::payments(payer, set, load.clone()));
         }
     }
-    sleep(REST).await;
+    sleep(SETTLE_TIME).await;
     let steps = steps(options.same_level);
     let mut starts = Vec::new();
     for (name, step) in steps {
         remark(format!("step: {name}"));
         starts.push(load.borrow_mut().begin_period());
         execute(step, &mut cluster, &old, &new).await?;
-        sleep(REST).await;
+        sleep(SETTLE_TIME).await;
     }
     starts.push(load.borrow_mut().begin_period());
     load.borrow_mut().end();
@@ -139,7 +143,7 @@ async fn run(options: &UpgradeOptions) -> Outcome {
 }
 
 /// Draws two accounts that are in the same group, or in different ones, or anywhere.
-fn draw(map: ShardMap, work: Work, is_local: Option<bool>) -> Draw {
+fn draw(map: ShardMap, work: PaymentKind, is_local: Option<bool>) -> AccountSampler {
     Rc::new(move |rng| {
         loop {
             let drawn = pair(rng, ACCOUNTS);
@@ -152,19 +156,22 @@ fn draw(map: ShardMap, work: Work, is_local: Option<bool>) -> Draw {
 }
 
 /// The old program runs the restarts, so it must also understand the new nodes.
-async fn execute(step: Step, cluster: &mut Cluster, old: &Path, new: &Path) -> Result<(), Failure> {
+async fn execute(step: UpgradeStep, cluster: &mut Cluster, old: &Path, new: &Path) -> Result<(), Failure> {
     const RESTART: &str = "cluster rolling-restart --wait 30s --binary";
     let child = match step {
-        Step::Nothing => return Ok(()),
-        Step::Upgrade => cluster.spawn_as(old, RESTART, &[new])?,
-        Step::GoBack | Step::GoBackTooLate => cluster.spawn_as(old, RESTART, &[old])?,
-        Step::Finish => cluster.spawn_as(new, "cluster upgrade finish", &[])?,
+        UpgradeStep::Nothing => return Ok(()),
+        UpgradeStep::Upgrade => cluster.spawn_as(old, RESTART, &[new])?,
+        UpgradeStep::Downgrade | UpgradeStep::DowngradeTooLate => cluster.spawn_as(old, RESTART, &[old])?,
+        UpgradeStep::Finish => cluster.spawn_as(new, "cluster upgrade finish", &[])?,
     };
-    match (step, output(if matches!(step, Step::Finish) { "cluster upgrade finish" } else { RESTART }, child).await) {
-        (Step::GoBackTooLate, Ok(_)) => {
+    match (
+        step,
+        output(if matches!(step, UpgradeStep::Finish) { "cluster upgrade finish" } else { RESTART }, child).await,
+    ) {
+        (UpgradeStep::DowngradeTooLate, Ok(_)) => {
             Err(Failure::failed("the old program still serves after `cluster upgrade finish`"))
         }
-        (Step::GoBackTooLate, Err(failure)) if failure.message.contains("error: n1 is not back") => Ok(()),
+        (UpgradeStep::DowngradeTooLate, Err(failure)) if failure.message.contains("error: n1 is not back") => Ok(()),
         (_, result) => result.map(drop),
     }
 }

@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 use crate::backoff::Backoff;
 use crate::batch::join_all;
-use crate::position::learn;
+use crate::position::refresh_from_leader;
 use crate::{Client, Inner, Status, single};
 
 /// Maximum number of attempts to read all groups without a concurrent move.
-const WALKS: u32 = 16;
+const MAX_WALKS: u32 = 16;
 
 impl Client {
     /// The shard map with every move that had ended before this call. Asks the leaders of all groups that have shards.
@@ -24,7 +24,7 @@ impl Client {
     /// # Errors
     /// `Unavailable` or `Unknown` if a group does not respond in time.
     pub async fn current_map(&self, deadline: Option<Duration>) -> Result<MapDone, Status> {
-        learn_all(&self.inner, self.until(deadline)).await?;
+        refresh_from_all_leaders(&self.inner, self.until(deadline)).await?;
         Ok(self.map())
     }
 
@@ -50,11 +50,11 @@ pub(crate) async fn between_moves<T, E, F: Future<Output = Result<T, E>>>(
     until: impl Fn() -> Option<Instant>,
     walk: impl Fn() -> F,
 ) -> Result<Result<T, E>, Status> {
-    for _ in 0..WALKS {
-        let map = at_rest(inner, until()).await?;
+    for _ in 0..MAX_WALKS {
+        let map = settled_map(inner, until()).await?;
         await_arrivals(inner, &map.map, until()).await?;
         let found = walk().await;
-        if found.is_err() || learn_all(inner, until()).await? == map.map.epoch {
+        if found.is_err() || refresh_from_all_leaders(inner, until()).await? == map.map.epoch {
             return Ok(found);
         }
     }
@@ -63,14 +63,14 @@ pub(crate) async fn between_moves<T, E, F: Future<Output = Result<T, E>>>(
 
 /// Waits for a shard map in which no account is in transit. Such an account has left its source group and is not yet
 /// listed by its target, so a walk could miss it although no shard's generation changes during the walk.
-async fn at_rest(inner: &Inner, until: Option<Instant>) -> Result<Arc<MapDone>, Status> {
-    let mut backoff = Backoff::of_moves();
+async fn settled_map(inner: &Inner, until: Option<Instant>) -> Result<Arc<MapDone>, Status> {
+    let mut backoff = Backoff::for_moves();
     loop {
         let map = inner.router.map().0;
         if map.map.has_each_account_once() {
             return Ok(map);
         }
-        if learn_all(inner, until).await? == map.map.epoch {
+        if refresh_from_all_leaders(inner, until).await? == map.map.epoch {
             single::pause(&mut backoff, until).await;
         }
     }
@@ -91,7 +91,7 @@ async fn await_arrivals(inner: &Inner, map: &ShardMap, until: Option<Instant>) -
 
 /// Learns the moves of every shard from the leader of its owner, and of each later owner. Returns the epoch of the
 /// resulting map.
-pub(crate) async fn learn_all(inner: &Inner, until: Option<Instant>) -> Result<Epoch, Status> {
+pub(crate) async fn refresh_from_all_leaders(inner: &Inner, until: Option<Instant>) -> Result<Epoch, Status> {
     let mut asked = BTreeSet::new();
     loop {
         let (map, seen) = inner.router.map();
@@ -102,7 +102,7 @@ pub(crate) async fn learn_all(inner: &Inner, until: Option<Instant>) -> Result<E
         if next.is_empty() {
             return Ok(seen.epoch);
         }
-        let learned = join_all(next.iter().map(|group| learn(inner, *group, until))).await;
+        let learned = join_all(next.iter().map(|group| refresh_from_leader(inner, *group, until))).await;
         learned.into_iter().collect::<Result<(), Status>>()?;
         asked.extend(next);
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 /// The pauses between attempts: each longer than the last, up to a limit.
 #[derive(Clone, Debug)]
 pub(crate) struct Backoff {
-    least: Duration,
-    most: Duration,
+    min: Duration,
+    max: Duration,
     // Each pause is longer than the last by this fraction of it.
     divisor: u32,
     nominal: Duration,
@@ -16,23 +16,23 @@ pub(crate) struct Backoff {
 impl Backoff {
     /// Pauses that double from `min` to `max`.
     pub(crate) fn new(min: Duration, max: Duration) -> Backoff {
-        Backoff { least: min, most: max, divisor: 1, nominal: min.min(max) }
+        Backoff { min, max, divisor: 1, nominal: min.min(max) }
     }
 
     /// The pauses between attempts of a request.
-    pub(crate) fn of_requests() -> Backoff {
+    pub(crate) fn for_requests() -> Backoff {
         Backoff::new(Duration::from_millis(2), Duration::from_millis(200))
     }
 
     /// The pauses while a shard is handed over. They grow slowly, so that they add at most a third to the wait.
-    pub(crate) fn of_moves() -> Backoff {
-        Backoff { divisor: 3, ..Backoff::of_requests() }
+    pub(crate) fn for_moves() -> Backoff {
+        Backoff { divisor: 3, ..Backoff::for_requests() }
     }
 
     /// The next pause: between half of its nominal length and all of it.
     pub(crate) fn pause(&mut self) -> Duration {
         let nominal = self.nominal;
-        self.nominal = nominal.saturating_add(nominal / self.divisor).min(self.most);
+        self.nominal = nominal.saturating_add(nominal / self.divisor).min(self.max);
         let half = nominal / 2;
         let spread = u64::try_from(half.as_micros()).unwrap_or(u64::MAX).saturating_add(1);
         half + Duration::from_micros(random() % spread)
@@ -40,7 +40,7 @@ impl Backoff {
 
     /// Starts over with the shortest pause, after progress.
     pub(crate) fn reset(&mut self) {
-        self.nominal = self.least.min(self.most);
+        self.nominal = self.min.min(self.max);
     }
 }
 
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn pauses_grow_to_the_limit_and_stay_within_their_bounds() {
-        let mut backoff = Backoff::of_requests();
+        let mut backoff = Backoff::for_requests();
         for nominal in [2u64, 4, 8, 16, 32, 64, 128, 200, 200, 200] {
             let pause = backoff.pause();
             let nominal = Duration::from_millis(nominal);
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn a_request_that_waits_for_a_move_adds_little_to_the_wait() {
-        let mut backoff = Backoff::of_moves();
+        let mut backoff = Backoff::for_moves();
         let mut waited = Duration::ZERO;
         while waited < Duration::from_millis(45) {
             waited += backoff.pause();
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_thousand_tries_do_not_overflow() {
-        let mut backoff = Backoff::of_requests();
+        let mut backoff = Backoff::for_requests();
         assert!((0..1000).all(|_| backoff.pause() <= Duration::from_millis(200)));
     }
 }

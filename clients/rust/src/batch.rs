@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use drachma_types::ids::{AccountId, GroupId, NodeId, TransferId};
-use drachma_types::message::client::{Call, Response, TransactionDone, TransfersDone, Why};
+use drachma_types::message::client::{Call, RefusalReason, Response, TransactionDone, TransfersDone};
 use drachma_types::message::command::{ClientCommand, CommandKind};
 use drachma_types::model::{BATCH_LIMIT, Outcome, Reason, Transfer, TransferResult};
 use drachma_types::wire::frame::LIMIT_CLIENT;
@@ -19,12 +19,12 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::task::{coop, yield_now};
 use tokio::time::Instant;
 
-use crate::batcher::{Batchable, Batcher, Lane, together};
-use crate::moves::Follower;
-use crate::race::first;
-use crate::request::{AttemptResult, RetryLoop, USUAL_BYTES, command, status};
-use crate::route::{Route, Routed, Seen};
-use crate::single::wrong_answer;
+use crate::batcher::{Batchable, Batcher, Lane, execute_batched};
+use crate::moves::Rerouter;
+use crate::race::first_completed;
+use crate::request::{AttemptResult, RetryLoop, TYPICAL_TRANSFER_BYTES, command, status};
+use crate::route::{Route, RoutingContext, RoutingVersion};
+use crate::single::on_unexpected_response;
 use crate::{Answer, Inner, Status};
 
 /// Maximum encoded size of a transfer: five 128-bit numbers of 18 bytes, numbers of 9, 5, 5 and 3, and the head.
@@ -33,12 +33,12 @@ const TRANSFER_BYTES: usize = 5 * 18 + 9 + 5 + 5 + 3 + 1;
 const _: () = assert!(BATCH_LIMIT * TRANSFER_BYTES + 1024 <= LIMIT_CLIENT);
 
 /// Maximum number of transfers per command: a node processes the first part of a batch while the next arrives.
-const PART: usize = 4096;
+const MAX_CHUNK_TRANSFERS: usize = 4096;
 /// A command with at least this many transfers waits for capacity in the group's window.
-const LARGE: usize = 256;
+const LARGE_CHUNK_TRANSFERS: usize = 256;
 
 /// In a window, a transfer across groups counts as this many transfers within a group.
-const ACROSS: usize = 4;
+const CROSS_GROUP_WEIGHT: usize = 4;
 
 /// A transfer in progress.
 struct Item {
@@ -61,12 +61,12 @@ impl Item {
 struct Chunk {
     group: GroupId,
     kind: CommandKind,
-    seen: Seen,
+    seen: RoutingVersion,
     items: Vec<Item>,
 }
 
 /// The result of a chunk: answers, and transfers that must be routed again.
-struct Report {
+struct ChunkResult {
     answers: Vec<(usize, Answer)>,
     moved: Vec<Item>,
     // The node that reported the move.
@@ -76,16 +76,16 @@ struct Report {
 /// Executes all transfers. Returns one answer for each, in order.
 pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadline: Option<Instant>) -> Vec<Answer> {
     // Boxed, because futures are moved, and the one for a separate transfer is large and rarely needed.
-    let [transfer] = transfers else { return Box::pin(all(inner, transfers, deadline)).await };
+    let [transfer] = transfers else { return Box::pin(execute_batch(inner, transfers, deadline)).await };
     let ([home, target], seen) = inner.router.groups_of([transfer.debit, transfer.credit]);
     let lane = home.zip(target).and_then(|(home, target)| Lane::of(home, [target]));
     let Some(lane) = lane.filter(|lane| transfer.id != TransferId(0) && lane.is_open(inner)) else {
-        return Box::pin(all(inner, transfers, deadline)).await;
+        return Box::pin(execute_batch(inner, transfers, deadline)).await;
     };
-    match together(inner, (lane, seen), *transfer, deadline).await {
+    match execute_batched(inner, (lane, seen), *transfer, deadline).await {
         (Some(answer), _) => vec![answer],
         (None, sent) => {
-            let mut answers = Box::pin(all(inner, transfers, deadline)).await;
+            let mut answers = Box::pin(execute_batch(inner, transfers, deadline)).await;
             for answer in answers.iter_mut() {
                 answer.attempts += sent.attempts;
             }
@@ -123,30 +123,30 @@ impl Batchable for Transfer {
         }
     }
 
-    fn over(status: Status, attempts: u32) -> Answer {
+    fn without_outcome(status: Status, attempts: u32) -> Answer {
         Answer { status, replayed: false, attempts }
     }
 }
 
 /// Executes the transfers in commands of their own, without those of other callers.
-async fn all(inner: &Inner, transfers: &[Transfer], deadline: Option<Instant>) -> Vec<Answer> {
+async fn execute_batch(inner: &Inner, transfers: &[Transfer], deadline: Option<Instant>) -> Vec<Answer> {
     let unknown = Answer { status: Status::Unknown, replayed: false, attempts: 0 };
     let mut answers = vec![unknown; transfers.len()];
     let item = |index| Item { index, credit: None, attempts: 0, unavailable: false };
     let mut open: Vec<Item> = (0..transfers.len()).map(item).collect();
-    let mut rerouter = Follower::new();
+    let mut rerouter = Rerouter::new();
     let mut running = Vec::new();
     // Each chunk follows a move on its own, so that none waits for another one's group.
     loop {
         let route = inner.router.route(accounts(transfers, &open));
-        let seen = route.routed.seen;
+        let seen = route.routed.routed_at;
         for chunk in split(&route, transfers, open, &mut answers) {
             let mut rerouter = rerouter.clone();
             running.push(Box::pin(async move {
-                let report = carry_out(inner, transfers, chunk, deadline).await;
+                let report = execute_chunk(inner, transfers, chunk, deadline).await;
                 if !report.moved.is_empty() {
-                    let routed = Routed { seen, accounts: accounts(transfers, &report.moved) };
-                    rerouter.follow(inner, &routed, report.node, deadline).await;
+                    let routed = RoutingContext { routed_at: seen, accounts: accounts(transfers, &report.moved) };
+                    rerouter.await_new_route(inner, &routed, report.node, deadline).await;
                 }
                 (report, rerouter)
             }));
@@ -155,7 +155,7 @@ async fn all(inner: &Inner, transfers: &[Transfer], deadline: Option<Instant>) -
             return answers;
         }
         let report;
-        (report, rerouter) = first(&mut running).await;
+        (report, rerouter) = first_completed(&mut running).await;
         for (index, answer) in report.answers {
             answers[index] = answer;
         }
@@ -187,10 +187,10 @@ fn split(route: &Route, transfers: &[Transfer], items: Vec<Item>, answers: &mut 
         // The debit account's group rejects and records transfers to accounts without an owner.
         let across = item.credit.is_some_and(|credit| credit != group);
         let chunk_index = filling.entry((group, across)).or_insert(usize::MAX);
-        if chunks.get(*chunk_index).is_none_or(|chunk| chunk.items.len() == PART) {
+        if chunks.get(*chunk_index).is_none_or(|chunk| chunk.items.len() == MAX_CHUNK_TRANSFERS) {
             let kind = if across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
             *chunk_index = chunks.len();
-            chunks.push(Chunk { group, kind, seen: route.routed.seen, items: Vec::new() });
+            chunks.push(Chunk { group, kind, seen: route.routed.routed_at, items: Vec::new() });
         }
         chunks[*chunk_index].items.push(item);
     }
@@ -198,21 +198,22 @@ fn split(route: &Route, transfers: &[Transfer], items: Vec<Item>, answers: &mut 
 }
 
 /// Executes a chunk. A large one first waits for capacity in the group's window.
-async fn carry_out(inner: &Inner, transfers: &[Transfer], chunk: Chunk, deadline: Option<Instant>) -> Report {
-    let is_large = chunk.items.len() >= LARGE;
+async fn execute_chunk(inner: &Inner, transfers: &[Transfer], chunk: Chunk, deadline: Option<Instant>) -> ChunkResult {
+    let is_large = chunk.items.len() >= LARGE_CHUNK_TRANSFERS;
     // Transfers to an unavailable group wait until their deadline, and would block the window for all others.
     let credits: BTreeSet<GroupId> = chunk.items.iter().filter_map(|item| item.credit).collect();
-    if !is_large || credits.iter().any(|group| inner.router.unavailable(*group)) {
+    if !is_large || credits.iter().any(|group| inner.router.is_unavailable(*group)) {
         return retry(inner, transfers, chunk, deadline, is_large).await;
     }
     let window = inner.windows.of(chunk.group, chunk.kind);
-    let weight = if chunk.kind == CommandKind::TransfersAcross { ACROSS } else { 1 };
-    let Some(permit) = window.enter(chunk.items.len() * USUAL_BYTES * weight, deadline).await else {
-        let answers = chunk.items.iter().map(|item| (item.index, over(inner, chunk.group, item))).collect();
-        return Report { answers, moved: Vec::new(), node: None };
+    let weight = if chunk.kind == CommandKind::TransfersAcross { CROSS_GROUP_WEIGHT } else { 1 };
+    let Some(permit) = window.acquire(chunk.items.len() * TYPICAL_TRANSFER_BYTES * weight, deadline).await else {
+        let answers =
+            chunk.items.iter().map(|item| (item.index, answer_at_deadline(inner, chunk.group, item))).collect();
+        return ChunkResult { answers, moved: Vec::new(), node: None };
     };
     let report = retry(inner, transfers, chunk, deadline, true).await;
-    window.leave(permit);
+    window.release(permit);
     report
 }
 
@@ -223,20 +224,21 @@ async fn retry(
     chunk: Chunk,
     deadline: Option<Instant>,
     is_large: bool,
-) -> Report {
+) -> ChunkResult {
     let Chunk { group, kind, seen, mut items } = chunk;
-    let routed = Routed { seen, accounts: accounts(transfers, &items) };
+    let routed = RoutingContext { routed_at: seen, accounts: accounts(transfers, &items) };
     let epoch = seen.epoch;
     let needed: BTreeSet<GroupId> = items.iter().filter_map(|item| item.credit).chain([group]).collect();
     let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&routed);
     if is_large {
-        retries.spare_copies();
+        retries.limit_hedging();
     }
-    let mut report = Report { answers: Vec::with_capacity(items.len()), moved: Vec::new(), node: None };
+    let mut report = ChunkResult { answers: Vec::with_capacity(items.len()), moved: Vec::new(), node: None };
     let mut counted = 0;
     let mut sent = command(inner, kind, epoch, items.iter().map(|item| &transfers[item.index]));
     loop {
-        let attempt = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..sent.clone() })).await;
+        let attempt =
+            retries.next_response(&|deadline| Call::Command(ClientCommand { deadline, ..sent.clone() })).await;
         let attempts = retries.attempts() - counted;
         counted = retries.attempts();
         for item in items.iter_mut() {
@@ -246,47 +248,47 @@ async fn retry(
             AttemptResult::Answer(Response::Transfers(done)) => match results(items.len(), &done) {
                 Some(results) => {
                     let before = items.len();
-                    items = settle(items, &results, &mut report);
+                    items = record_results(items, &results, &mut report);
                     if items.is_empty() || !report.moved.is_empty() {
                         report.moved.append(&mut items);
                         break;
                     }
                     // How soon to resend depends on why the remaining transfers have no outcome.
                     if items.len() == before && results.iter().all(|(result, _)| *result == TransferResult::Retry) {
-                        retries.again_soon();
+                        retries.retry_after_handover();
                     } else if items.len() == before && items.iter().all(|item| item.unavailable) {
-                        retries.again_with_others();
+                        retries.retry_after_outage();
                     } else {
-                        retries.again(items.len() < before);
+                        retries.retry(items.len() < before);
                     }
                     if items.len() < before {
                         sent = command(inner, kind, epoch, items.iter().map(|item| &transfers[item.index]));
                     }
                 }
-                None => wrong_answer(&mut retries, group),
+                None => on_unexpected_response(&mut retries, group),
             },
-            AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-            AttemptResult::Refused(Why::Moved) => {
+            AttemptResult::Answer(_) => on_unexpected_response(&mut retries, group),
+            AttemptResult::Refused(RefusalReason::Moved) => {
                 report.moved.append(&mut items);
                 break;
             }
-            AttemptResult::Refused(Why::Malformed) => {
+            AttemptResult::Refused(RefusalReason::Malformed) => {
                 tracing::error!(%group, ?kind, "a node rejected a command as malformed");
                 report.answers.extend(items.iter().map(|item| (item.index, item.answer(Status::Unknown, false))));
                 break;
             }
-            AttemptResult::Refused(_) => retries.again(false),
-            AttemptResult::Over if retries.status() == Status::Denied => {
+            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::GaveUp if retries.status() == Status::Denied => {
                 report.answers.extend(items.iter().map(|item| (item.index, item.answer(Status::Denied, false))));
                 break;
             }
-            AttemptResult::Over => {
-                report.answers.extend(items.iter().map(|item| (item.index, over(inner, group, item))));
+            AttemptResult::GaveUp => {
+                report.answers.extend(items.iter().map(|item| (item.index, answer_at_deadline(inner, group, item))));
                 break;
             }
         }
     }
-    report.node = retries.last().filter(|_| !report.moved.is_empty());
+    report.node = retries.last_node().filter(|_| !report.moved.is_empty());
     report
 }
 
@@ -304,7 +306,7 @@ pub(crate) fn results(count: usize, done: &TransfersDone) -> Option<Vec<(Transfe
 }
 
 /// Removes the transfers that are final or moved, and returns the others.
-fn settle(items: Vec<Item>, results: &[(TransferResult, bool)], report: &mut Report) -> Vec<Item> {
+fn record_results(items: Vec<Item>, results: &[(TransferResult, bool)], report: &mut ChunkResult) -> Vec<Item> {
     let mut rest = Vec::new();
     for (mut item, (result, replayed)) in items.into_iter().zip(results) {
         item.unavailable = *result == TransferResult::Unavailable;
@@ -323,7 +325,7 @@ fn settle(items: Vec<Item>, results: &[(TransferResult, bool)], report: &mut Rep
 }
 
 /// The answer for a transfer at the deadline.
-fn over(inner: &Inner, group: GroupId, item: &Item) -> Answer {
+fn answer_at_deadline(inner: &Inner, group: GroupId, item: &Item) -> Answer {
     let groups = [Some(group), item.credit];
     let status = if item.unavailable { Status::Unavailable } else { status(&inner.router, groups.iter().flatten()) };
     item.answer(status, false)

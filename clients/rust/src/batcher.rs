@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use drachma_types::ids::{AccountId, GroupId};
-use drachma_types::message::client::{Call, Response, TransactionDone, TransactionItem, Why};
+use drachma_types::message::client::{Call, RefusalReason, Response, TransactionDone, TransactionItem};
 use drachma_types::message::command::{ClientCommand, CommandKind};
 use drachma_types::model::TransferResult;
 use drachma_types::wire::codec::Encode;
@@ -22,30 +22,31 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::connection::LateResults;
-use crate::copies::Copies;
+use crate::other_attempts::OtherAttempts;
 use crate::race::within;
 use crate::request::{AttemptResult, RetryLoop, command, status};
-use crate::route::{Routed, Seen};
+use crate::route::{RoutingContext, RoutingVersion};
 use crate::{Inner, Status};
 
 /// Commands in progress in a lane before further transfers are collected, so that a few callers never wait for each
 /// other.
-const UNDER_WAY: usize = 4;
+const MAX_COMMANDS_IN_FLIGHT: usize = 4;
 /// The number of collected requests that is worth a command, however many are in progress.
-const PLENTY: usize = 64;
+const WORTHWHILE_BATCH: usize = 64;
 
 /// The numbers of commands and requests that are in flight in a lane.
 #[derive(Clone, Copy, Default)]
-struct UnderWay {
+struct LaneLoad {
     commands: usize,
     requests: usize,
 }
 
-impl UnderWay {
+impl LaneLoad {
     /// Whether this many collected requests are sent now. Busy callers return one by one, so with a command for the
     /// first of them, most commands would be tiny.
     fn admits(self, collected: usize) -> bool {
-        self.commands < UNDER_WAY && (self.requests < UNDER_WAY || collected >= self.requests.min(PLENTY))
+        self.commands < MAX_COMMANDS_IN_FLIGHT
+            && (self.requests < MAX_COMMANDS_IN_FLIGHT || collected >= self.requests.min(WORTHWHILE_BATCH))
     }
 }
 
@@ -77,7 +78,7 @@ impl Lane {
 
     /// Whether it can take requests. Those for an unavailable group would occupy it until their deadlines.
     pub(crate) fn is_open(self, inner: &Inner) -> bool {
-        self.others.iter().all(|other| *other == self.home || !inner.router.unavailable(*other))
+        self.others.iter().all(|other| *other == self.home || !inner.router.is_unavailable(*other))
     }
 
     fn groups(self) -> [GroupId; 3] {
@@ -108,39 +109,39 @@ pub(crate) trait Batchable: Encode + Clone + PartialEq + Send + Sync + 'static {
     fn answer(done: TransactionDone, attempts: u32) -> Option<Self::Answer>;
 
     /// The answer without an outcome.
-    fn over(status: Status, attempts: u32) -> Self::Answer;
+    fn without_outcome(status: Status, attempts: u32) -> Self::Answer;
 }
 
 /// The collected requests of each lane.
 pub(crate) struct Batcher<T: Batchable>(Mutex<HashMap<Lane, Queue<T>>>);
 
 struct Queue<T: Batchable> {
-    under_way: UnderWay,
-    waiting: Vec<Waiting<T>>,
+    in_flight: LaneLoad,
+    waiting: Vec<QueuedRequest<T>>,
 }
 
 /// A request with its waiting caller.
-struct Waiting<T: Batchable> {
+struct QueuedRequest<T: Batchable> {
     item: T,
     // The version of the map by which it was routed.
-    seen: Seen,
+    seen: RoutingVersion,
     deadline: Option<Instant>,
     caller: oneshot::Sender<BatchedAnswer<T::Answer>>,
 }
 
 /// An answer. A denial comes with the command's other attempts, and is only final if these have no effect.
-type Told<A> = (A, Option<Arc<Copies>>);
+type TentativeAnswer<A> = (A, Option<Arc<OtherAttempts>>);
 
 /// The reply to a caller.
 struct BatchedAnswer<A> {
     /// `None` if there is no outcome yet.
-    answer: Option<Told<A>>,
-    sent: Sent,
+    answer: Option<TentativeAnswer<A>>,
+    sent: PriorAttempts,
 }
 
 /// The attempts of a request so far.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Sent {
+pub(crate) struct PriorAttempts {
     pub(crate) attempts: u32,
     /// Whether one of them may have taken effect. If so, a later denial does not prove that the request has failed.
     pub(crate) is_in_doubt: bool,
@@ -150,7 +151,7 @@ pub(crate) struct Sent {
 struct Attempts {
     count: u32,
     /// Only the callers that are denied wait for these.
-    copies: Arc<Copies>,
+    copies: Arc<OtherAttempts>,
     /// Whether all attempts were refused, except for the one that got results.
     are_others_refused: bool,
 }
@@ -160,15 +161,17 @@ impl Attempts {
     fn reply<T: Batchable>(&self, done: TransactionDone) -> BatchedAnswer<T::Answer> {
         let is_in_doubt = done.result != TransferResult::Moved || !self.are_others_refused;
         let answer = match done.result {
-            TransferResult::Denied => Some((T::over(Status::Denied, self.count), Some(Arc::clone(&self.copies)))),
+            TransferResult::Denied => {
+                Some((T::without_outcome(Status::Denied, self.count), Some(Arc::clone(&self.copies))))
+            }
             _ => T::answer(done, self.count).map(|answer| (answer, None)),
         };
-        BatchedAnswer { answer, sent: Sent { attempts: self.count, is_in_doubt } }
+        BatchedAnswer { answer, sent: PriorAttempts { attempts: self.count, is_in_doubt } }
     }
 
     /// The reply for a request without a result.
     fn unknown<A>(&self) -> BatchedAnswer<A> {
-        BatchedAnswer { answer: None, sent: Sent { attempts: self.count, is_in_doubt: self.count > 0 } }
+        BatchedAnswer { answer: None, sent: PriorAttempts { attempts: self.count, is_in_doubt: self.count > 0 } }
     }
 }
 
@@ -180,13 +183,13 @@ impl<T: Batchable> Default for Batcher<T> {
 
 impl<T: Batchable> Default for Queue<T> {
     fn default() -> Queue<T> {
-        Queue { under_way: UnderWay::default(), waiting: Vec::new() }
+        Queue { in_flight: LaneLoad::default(), waiting: Vec::new() }
     }
 }
 
 impl<T: Batchable> Queue<T> {
     /// Adds a request. Those of dropped callers do not pile up while no command can be sent.
-    fn push(&mut self, waiting: Waiting<T>) {
+    fn push(&mut self, waiting: QueuedRequest<T>) {
         if self.waiting.len() == self.waiting.capacity() {
             self.forget_dropped();
             // Keeps the cost of each request constant.
@@ -216,20 +219,20 @@ impl<T: Batchable> Batcher<T> {
 }
 
 /// The right to have a command in progress. When it ends, the requests collected meanwhile are sent.
-struct Turn<T: Batchable> {
+struct SendPermit<T: Batchable> {
     inner: Arc<Inner>,
     lane: Lane,
     /// The number of its requests.
     count: usize,
-    gathered: Vec<Waiting<T>>,
+    requests: Vec<QueuedRequest<T>>,
 }
 
-impl<T: Batchable> Turn<T> {
+impl<T: Batchable> SendPermit<T> {
     /// Takes the collected requests of a lane, if another command may be sent now.
-    fn take(inner: &Arc<Inner>, lane: Lane) -> Option<Turn<T>> {
+    fn take(inner: &Arc<Inner>, lane: Lane) -> Option<SendPermit<T>> {
         let mut lanes = T::batcher(inner).lanes();
         let queue = lanes.entry(lane).or_default();
-        if !queue.under_way.admits(queue.waiting.len()) {
+        if !queue.in_flight.admits(queue.waiting.len()) {
             return None;
         }
         queue.forget_dropped();
@@ -237,30 +240,33 @@ impl<T: Batchable> Turn<T> {
             return None;
         }
         let count = queue.waiting.len().min(T::LIMIT);
-        queue.under_way.commands += 1;
-        queue.under_way.requests += count;
+        queue.in_flight.commands += 1;
+        queue.in_flight.requests += count;
         // Probably as many will be collected until the next command.
         let mut rest = Vec::with_capacity(queue.waiting.len());
         rest.extend(queue.waiting.drain(count..));
         let gathered = std::mem::replace(&mut queue.waiting, rest);
-        Some(Turn { inner: Arc::clone(inner), lane, count, gathered })
+        Some(SendPermit { inner: Arc::clone(inner), lane, count, requests: gathered })
     }
 
     /// Executes the command in its own task, so that it continues if callers are dropped.
     fn spawn(mut self) {
         // Without a runtime there are no callers either.
         if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(async move { self.carry_out().await });
+            runtime.spawn(async move { self.execute().await });
         }
     }
 
-    async fn carry_out(&mut self) {
+    async fn execute(&mut self) {
         let inner = &*self.inner;
-        let mut waiting = std::mem::take(&mut self.gathered);
+        let mut waiting = std::mem::take(&mut self.requests);
         let group = self.lane.home;
         let kind = T::kind(self.lane);
         let Some(seen) = waiting.iter().map(|waiting| waiting.seen).min_by_key(|seen| seen.version) else { return };
-        let routed = Routed { seen, accounts: waiting.iter().flat_map(|waiting| waiting.item.accounts()).collect() };
+        let routed = RoutingContext {
+            routed_at: seen,
+            accounts: waiting.iter().flat_map(|waiting| waiting.item.accounts()).collect(),
+        };
         let command = command(inner, kind, seen.epoch, waiting.iter().map(|waiting| &waiting.item));
         // The latest deadline of all callers.
         let latest_deadline =
@@ -268,25 +274,26 @@ impl<T: Batchable> Turn<T> {
         let latest_deadline = latest_deadline.flatten();
         let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from(self.lane.groups()), latest_deadline)
             .routed_by(&routed);
-        let attempt = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
+        let attempt =
+            retries.next_response(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
 
-        let copies = Arc::new(retries.take_copies());
+        let copies = Arc::new(retries.take_other_attempts());
         let mut late = BTreeSet::new();
         if let AttemptResult::Answer(response) = &attempt {
-            late.extend(response.late());
+            late.extend(response.waiting_indexes());
             // The result of each request says whether that is true for it.
-            retries.turned_away();
+            retries.count_refusal();
         }
-        let attempts = Attempts { count: retries.attempts(), copies, are_others_refused: retries.has_no_attempt() };
+        let attempts = Attempts { count: retries.attempts(), copies, are_others_refused: retries.all_refused() };
         let for_all = |result: TransferResult| vec![result.into(); waiting.len()];
         let results = match attempt {
             AttemptResult::Answer(response) => T::results(response, waiting.len()).unwrap_or_default(),
-            AttemptResult::Over if retries.status() == Status::Denied => for_all(TransferResult::Denied),
-            AttemptResult::Refused(Why::Moved) => for_all(TransferResult::Moved),
+            AttemptResult::GaveUp if retries.status() == Status::Denied => for_all(TransferResult::Denied),
+            AttemptResult::Refused(RefusalReason::Moved) => for_all(TransferResult::Moved),
             // Of several requests, each must find out separately whether it is the malformed one.
-            AttemptResult::Refused(Why::Malformed) if waiting.len() == 1 => {
+            AttemptResult::Refused(RefusalReason::Malformed) if waiting.len() == 1 => {
                 tracing::error!(%group, ?kind, "a node rejected a command as malformed");
-                let answer = Some((T::over(Status::Unknown, attempts.count), None));
+                let answer = Some((T::without_outcome(Status::Unknown, attempts.count), None));
                 let _ = waiting.remove(0).caller.send(BatchedAnswer { answer, ..attempts.unknown() });
                 return;
             }
@@ -300,7 +307,7 @@ impl<T: Batchable> Turn<T> {
         let replies = replies.chain(std::iter::repeat_with(|| attempts.unknown()));
         let mut late_callers = BTreeMap::new();
         let mut moved = Vec::new();
-        for ((index, Waiting { caller, .. }), reply) in (0..).zip(waiting).zip(replies) {
+        for ((index, QueuedRequest { caller, .. }), reply) in (0..).zip(waiting).zip(replies) {
             if late.contains(&index) {
                 late_callers.insert(index, caller);
             } else if has_moved && reply.answer.is_none() {
@@ -311,10 +318,10 @@ impl<T: Batchable> Turn<T> {
             }
         }
         if let Some(results) = retries.take_late() {
-            tokio::spawn(pass_on::<T>(results, late_callers, attempts));
+            tokio::spawn(forward_late_results::<T>(results, late_callers, attempts));
         }
         if has_moved {
-            within(latest_deadline, inner.router.refresh(&routed, retries.last())).await;
+            within(latest_deadline, inner.router.refresh(&routed, retries.last_node())).await;
             for (caller, reply) in moved {
                 let _ = caller.send(reply);
             }
@@ -323,7 +330,7 @@ impl<T: Batchable> Turn<T> {
 }
 
 /// Passes late results to the callers. Those that get none have to continue separately.
-async fn pass_on<T: Batchable>(
+async fn forward_late_results<T: Batchable>(
     mut results: LateResults,
     mut callers: BTreeMap<u32, oneshot::Sender<BatchedAnswer<T::Answer>>>,
     attempts: Attempts,
@@ -338,13 +345,13 @@ async fn pass_on<T: Batchable>(
     }
 }
 
-impl<T: Batchable> Drop for Turn<T> {
+impl<T: Batchable> Drop for SendPermit<T> {
     fn drop(&mut self) {
-        if let Some(Queue { under_way, .. }) = T::batcher(&self.inner).lanes().get_mut(&self.lane) {
+        if let Some(Queue { in_flight: under_way, .. }) = T::batcher(&self.inner).lanes().get_mut(&self.lane) {
             under_way.commands -= 1;
             under_way.requests -= self.count;
         }
-        if let Some(turn) = Turn::<T>::take(&self.inner, self.lane) {
+        if let Some(turn) = SendPermit::<T>::take(&self.inner, self.lane) {
             turn.spawn();
         }
     }
@@ -352,19 +359,19 @@ impl<T: Batchable> Drop for Turn<T> {
 
 /// Executes a request together with others of its lane. `seen` identifies the map by which it was routed. If there is
 /// no outcome, the caller has to continue separately.
-pub(crate) async fn together<T: Batchable>(
+pub(crate) async fn execute_batched<T: Batchable>(
     inner: &Arc<Inner>,
-    (lane, seen): (Lane, Seen),
+    (lane, seen): (Lane, RoutingVersion),
     item: T,
     deadline: Option<Instant>,
-) -> (Option<T::Answer>, Sent) {
+) -> (Option<T::Answer>, PriorAttempts) {
     let (caller, reply) = oneshot::channel();
-    let waiting = Waiting { item: item.clone(), seen, deadline, caller };
+    let waiting = QueuedRequest { item: item.clone(), seen, deadline, caller };
     T::batcher(inner).lanes().entry(lane).or_default().push(waiting);
-    match Turn::<T>::take(inner, lane) {
+    match SendPermit::<T>::take(inner, lane) {
         // A single request needs no task.
-        Some(mut turn) if turn.gathered.len() == 1 && turn.gathered[0].item == item => {
-            Box::pin(turn.carry_out()).await;
+        Some(mut turn) if turn.requests.len() == 1 && turn.requests[0].item == item => {
+            Box::pin(turn.execute()).await;
         }
         Some(turn) => turn.spawn(),
         None => {}
@@ -375,12 +382,12 @@ pub(crate) async fn together<T: Batchable>(
             (is_final.then_some(denial), sent)
         }
         Some(Ok(BatchedAnswer { answer, sent })) => (answer.map(|(answer, _)| answer), sent),
-        Some(Err(_)) => (None, Sent { attempts: 1, is_in_doubt: true }), // The task that executed its command ended.
+        Some(Err(_)) => (None, PriorAttempts { attempts: 1, is_in_doubt: true }), // The task that executed its command ended.
         None => {
             let attempts = u32::from(!T::batcher(inner).withdraw(lane, &item));
             (
-                Some(T::over(status(&inner.router, &lane.groups()), attempts)),
-                Sent { attempts, is_in_doubt: attempts > 0 },
+                Some(T::without_outcome(status(&inner.router, &lane.groups()), attempts)),
+                PriorAttempts { attempts, is_in_doubt: attempts > 0 },
             )
         }
     }
@@ -392,9 +399,9 @@ mod tests {
 
     #[test]
     fn a_few_callers_never_wait_and_many_wait_for_as_many() {
-        let least = |(commands, requests)| (1..1000).find(|count| UnderWay { commands, requests }.admits(*count));
+        let least = |(commands, requests)| (1..1000).find(|count| LaneLoad { commands, requests }.admits(*count));
         assert_eq!([(0, 0), (1, 1), (3, 3)].map(least), [Some(1); 3]);
-        assert_eq!([(1, 4), (2, 30), (3, 512)].map(least), [Some(4), Some(30), Some(PLENTY)]);
-        assert_eq!(least((UNDER_WAY, UNDER_WAY)), None);
+        assert_eq!([(1, 4), (2, 30), (3, 512)].map(least), [Some(4), Some(30), Some(WORTHWHILE_BATCH)]);
+        assert_eq!(least((MAX_COMMANDS_IN_FLIGHT, MAX_COMMANDS_IN_FLIGHT)), None);
     }
 }

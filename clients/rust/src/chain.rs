@@ -8,11 +8,11 @@ use drachma_types::model::{OPERATIONS_LIMIT, Operation, Outcome, Reason, Transac
 use tokio::time::Instant;
 
 use crate::batch::join_all;
-use crate::conflict::owner;
+use crate::conflict::first_with_outcome;
 use crate::{Answer, Client, Status};
 
 /// Maximum number of chains, and of single operations other than plain transfers, in progress at a time.
-const SIDE_BY_SIDE: usize = 512;
+const MAX_CONCURRENT_CHAINS: usize = 512;
 
 /// One member of a batch.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -41,12 +41,12 @@ fn chains(batch: &[Linked]) -> Vec<std::ops::Range<usize>> {
 fn culprit(members: &[Linked], reason: Reason) -> usize {
     let is_culprit = |member: &Linked| match (&member.operation, reason) {
         (Operation::Transfer(transfer), Reason::ZeroAmount) => transfer.amount == 0,
-        (Operation::Pend(hold), Reason::ZeroAmount) => hold.transfer.amount == 0,
-        (Operation::Post(capture), Reason::ZeroAmount) => capture.amount == Some(0),
+        (Operation::Hold(hold), Reason::ZeroAmount) => hold.transfer.amount == 0,
+        (Operation::Capture(capture), Reason::ZeroAmount) => capture.amount == Some(0),
         (Operation::Transfer(transfer), Reason::SameAccount) => transfer.debit == transfer.credit,
-        (Operation::Pend(hold), Reason::SameAccount) => hold.transfer.debit == hold.transfer.credit,
+        (Operation::Hold(hold), Reason::SameAccount) => hold.transfer.debit == hold.transfer.credit,
         (
-            Operation::Post(_) | Operation::Void(_),
+            Operation::Capture(_) | Operation::Release(_),
             Reason::PendingNotFound
             | Reason::PendingAlreadyPosted
             | Reason::PendingAlreadyVoided
@@ -60,17 +60,17 @@ fn culprit(members: &[Linked], reason: Reason) -> usize {
 }
 
 /// The answer for each member, given the result of the whole chain.
-fn told(members: &[Linked], answer: Answer) -> Vec<Answer> {
+fn member_answers(members: &[Linked], answer: Answer) -> Vec<Answer> {
     let culprit = match answer.status {
         Status::Rejected(reason) => culprit(members, reason),
         Status::IdConflict(_) => members.len() - 1,
         _ => return vec![answer; members.len()],
     };
-    because_of(culprit, members.len(), answer)
+    blame_member(culprit, members.len(), answer)
 }
 
 /// Gives the status to one member, and `LinkedEventFailed` to all others.
-fn because_of(culprit: usize, members: usize, answer: Answer) -> Vec<Answer> {
+fn blame_member(culprit: usize, members: usize, answer: Answer) -> Vec<Answer> {
     let failed = Status::Rejected(Reason::LinkedEventFailed);
     let status = |index| if index == culprit { answer.status } else { failed };
     (0..members).map(|index| Answer { status: status(index), ..answer }).collect()
@@ -86,7 +86,7 @@ fn refusal(members: &[Linked], transaction: &Transaction) -> Option<Reason> {
         Some(Reason::TooLarge)
     } else {
         // Missing or duplicate ids.
-        transaction.fault().map(|_| Reason::IdConflict)
+        transaction.validation_error().map(|_| Reason::IdConflict)
     }
 }
 
@@ -113,7 +113,7 @@ pub(crate) async fn linked(client: &Client, batch: &[Linked], deadline: Option<I
             }
             Some(reason) => {
                 let status = Status::from(Outcome::Rejected(reason));
-                for (index, answer) in chain.zip(told(members, Answer { status, ..unknown })) {
+                for (index, answer) in chain.zip(member_answers(members, Answer { status, ..unknown })) {
                     answers[index] = answer;
                 }
             }
@@ -125,7 +125,7 @@ pub(crate) async fn linked(client: &Client, batch: &[Linked], deadline: Option<I
     let transfers: Vec<Transfer> = plain.iter().map(|(_, transfer)| *transfer).collect();
     let chained = async {
         let mut done = Vec::with_capacity(others.len());
-        for chunk in others.chunks(SIDE_BY_SIDE) {
+        for chunk in others.chunks(MAX_CONCURRENT_CHAINS) {
             let calls = chunk.iter().map(|(_, transaction)| client.record_transaction(transaction, deadline));
             done.extend(join_all(calls).await);
         }
@@ -139,13 +139,13 @@ pub(crate) async fn linked(client: &Client, batch: &[Linked], deadline: Option<I
     for ((chain, _), done) in others.into_iter().zip(chained) {
         let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
         let members = &batch[chain.clone()];
-        let mut per_member = told(members, answer);
+        let mut per_member = member_answers(members, answer);
         if matches!(answer.status, Status::IdConflict(_)) && members.len() > 1 {
             // The conflict belongs to the member whose id has an outcome.
-            let ids = members.iter().filter_map(|member| member.operation.named()).collect();
-            if let Some((index, outcome)) = owner(&client.inner, ids, deadline).await {
+            let ids = members.iter().filter_map(|member| member.operation.own_id()).collect();
+            if let Some((index, outcome)) = first_with_outcome(&client.inner, ids, deadline).await {
                 per_member =
-                    because_of(index, members.len(), Answer { status: Status::IdConflict(Some(outcome)), ..answer });
+                    blame_member(index, members.len(), Answer { status: Status::IdConflict(Some(outcome)), ..answer });
             }
         }
         for (index, answer) in chain.zip(per_member) {
@@ -201,7 +201,7 @@ mod tests {
         let chain = [member(1, 1, true), member(2, 0, true), member(3, 1, false)];
         let reasons = |reason| {
             let answer = Answer { status: Status::Rejected(reason), replayed: false, attempts: 1 };
-            told(&chain, answer).into_iter().map(|answer| answer.status).collect::<Vec<_>>()
+            member_answers(&chain, answer).into_iter().map(|answer| answer.status).collect::<Vec<_>>()
         };
         let failed = Status::Rejected(Reason::LinkedEventFailed);
         assert_eq!(reasons(Reason::ZeroAmount), [failed, Status::Rejected(Reason::ZeroAmount), failed]);

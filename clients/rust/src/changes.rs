@@ -1,16 +1,16 @@
 //! Reads the change stream. It verifies that the cluster has the transaction before the reader's cursor, and asks the
 //! leaders to confirm that the reader has caught up.
 
-mod ahead;
 mod fetch;
+mod prefetch;
 
 use std::time::{Duration, SystemTime};
 
 use drachma_payments::{Lister, Listing};
 use drachma_types::ids::GroupId;
-use drachma_types::message::changes::{ChangesAnswer, ChangesCall, KeysQuestion, ShardKeys, StreamOrigin};
+use drachma_types::message::changes::{ChangesAnswer, ChangesCall, KeysRequest, ShardKeys, StreamOrigin};
 use drachma_types::model::{Change, ChangeFilter};
-use drachma_types::stream::{ChangeCursor, CursorError, Opening, Reader, StreamError, Window};
+use drachma_types::stream::{ChangeCursor, ChangeWindow, CursorError, OpeningWindows, StreamError, StreamReader};
 use drachma_types::time::Timestamp;
 use drachma_types::wire::codec::Nothing;
 use tokio::time::Instant;
@@ -18,9 +18,9 @@ use tokio::time::Instant;
 use crate::backoff::random;
 use crate::race::within;
 use crate::{Client, Inner};
-use ahead::Ahead;
-pub(crate) use fetch::Sighting;
-use fetch::{Fetcher, Reading, data_groups, insist};
+pub(crate) use fetch::CachedCut;
+use fetch::{Fetcher, ReaderState, ask_until_deadline, data_groups};
+use prefetch::Prefetcher;
 
 /// The memory that a window takes at most, unless the consumer chooses.
 const WINDOW_BYTES: usize = 16 << 20;
@@ -87,19 +87,19 @@ fn names(groups: &[GroupId]) -> String {
 /// ```
 pub struct Changes {
     fetcher: Fetcher,
-    reading: Reading,
+    reading: ReaderState,
     cursor: ChangeCursor,
     /// The first position that the consumer wants.
     from: ChangeCursor,
     is_proved: bool,
     /// When the reader began, or last lost a connection. Earlier confirmations by the leaders are ignored.
-    begun: Instant,
+    started_at: Instant,
     filter: ChangeFilter,
-    opening: Opening,
+    opening: OpeningWindows,
     /// A window that has been read, but not yet checked.
-    held: Option<Window>,
+    held: Option<ChangeWindow>,
     reads_ahead: bool,
-    ahead: Ahead,
+    prefetcher: Prefetcher,
     allows_gaps: bool,
     /// The gap at which it has stopped.
     trimmed: Option<Timestamp>,
@@ -115,8 +115,8 @@ impl Client {
             let groups = data_groups(inner);
             groups.get(random() as usize % groups.len().max(1)).copied().unwrap_or(GroupId::NONE)
         };
-        match insist(&self.inner, group, &ChangesCall::Origin(Nothing {}), self.until(deadline)).await? {
-            ChangesAnswer::Origin(origin) if origin.is_possible() => Ok(origin),
+        match ask_until_deadline(&self.inner, group, &ChangesCall::Origin(Nothing {}), self.until(deadline)).await? {
+            ChangesAnswer::Origin(origin) if origin.is_valid() => Ok(origin),
             _ => Err(StreamError::Protocol.into()),
         }
     }
@@ -134,20 +134,20 @@ impl Client {
     ) -> Result<Changes, ChangesError> {
         let origin = self.origin(deadline).await?;
         let cursor = from.in_stream(self.cluster(), &origin)?;
-        let mut reader = Reader::new(&origin.layout, cursor.timestamp, filter.clone(), WINDOW_BYTES);
+        let mut reader = StreamReader::new(&origin.layout, cursor.timestamp, filter.clone(), WINDOW_BYTES);
         reader.skip(&cursor);
         Ok(Changes {
-            reading: Reading::new(reader, Some(self.inner.router.disconnections())),
-            opening: Opening::new(&origin, &cursor),
+            reading: ReaderState::new(reader, Some(self.inner.router.disconnections())),
+            opening: OpeningWindows::new(&origin, &cursor),
             fetcher: Fetcher::new(self),
             cursor,
             from: cursor,
             is_proved: !cursor.needs_proof(),
-            begun: Instant::now(),
+            started_at: Instant::now(),
             filter,
             held: None,
             reads_ahead: false,
-            ahead: Ahead::default(),
+            prefetcher: Prefetcher::default(),
             allows_gaps: false,
             trimmed: None,
         })
@@ -161,7 +161,7 @@ impl Client {
     pub async fn cursor_at(&self, cut: Timestamp, deadline: Option<Duration>) -> Result<ChangeCursor, ChangesError> {
         let mut fetcher = Fetcher::new(self);
         let newest = within(self.until(deadline), fetcher.newest_before(cut)).await;
-        Ok(match newest.unwrap_or_else(|| Err(fetcher.waiting()))? {
+        Ok(match newest.unwrap_or_else(|| Err(fetcher.waiting_error()))? {
             Timestamp(0) => ChangeCursor::before(self.cluster(), cut),
             newest => ChangeCursor::through(self.cluster(), newest),
         })
@@ -173,7 +173,7 @@ impl Client {
     /// [`CursorError::Lost`] if it has not; those of [`Client::origin`].
     pub async fn prove(&self, cursor: ChangeCursor, deadline: Option<Duration>) -> Result<(), ChangesError> {
         let mut fetcher = Fetcher::new(self);
-        within(self.until(deadline), fetcher.prove(cursor)).await.unwrap_or_else(|| Err(fetcher.waiting()))
+        within(self.until(deadline), fetcher.prove(cursor)).await.unwrap_or_else(|| Err(fetcher.waiting_error()))
     }
 
     /// Checks that a cursor from outside is not in the future. If it claims no transaction, a stream would accept it,
@@ -189,7 +189,7 @@ impl Client {
         }
         let mut fetcher = Fetcher::new(self);
         let cut = within(self.until(deadline), fetcher.cut(Instant::now())).await;
-        let cut = cut.unwrap_or_else(|| Err(fetcher.waiting()))?;
+        let cut = cut.unwrap_or_else(|| Err(fetcher.waiting_error()))?;
         if cursor.timestamp > cut { Err(CursorError::Malformed.into()) } else { Ok(()) }
     }
 
@@ -199,14 +199,14 @@ impl Client {
     /// `Denied`, or `Waiting` if no replica of the shard has reached the requested watermark in time.
     pub async fn shard_keys(
         &self,
-        question: KeysQuestion,
+        question: KeysRequest,
         deadline: Option<Duration>,
     ) -> Result<ShardKeys, ChangesError> {
         let shard = question.shard;
         let group = |inner: &Inner| {
             inner.router.map().0.map.ownership(shard).map_or(GroupId::NONE, |ownership| ownership.owner)
         };
-        match insist(&self.inner, group, &ChangesCall::Keys(question), self.until(deadline)).await? {
+        match ask_until_deadline(&self.inner, group, &ChangesCall::Keys(question), self.until(deadline)).await? {
             ChangesAnswer::Keys(page) => Ok(page),
             _ => Err(StreamError::Protocol.into()),
         }
@@ -220,7 +220,7 @@ pub(crate) async fn list(
     until: Option<Instant>,
 ) -> Result<Listing, ChangesError> {
     let mut fetcher = Fetcher::new(client);
-    within(until, fetcher.list(lister)).await.unwrap_or_else(|| Err(fetcher.waiting()))
+    within(until, fetcher.list(lister)).await.unwrap_or_else(|| Err(fetcher.waiting_error()))
 }
 
 impl Changes {
@@ -253,7 +253,7 @@ impl Changes {
         self
     }
 
-    /// Continues where changes of keys are missing, and reports that in [`Window::trimmed`].
+    /// Continues where changes of keys are missing, and reports that in [`ChangeWindow::trimmed`].
     #[must_use]
     pub fn across_gaps(self) -> Changes {
         Changes { allows_gaps: true, ..self }
@@ -284,7 +284,7 @@ impl Changes {
     ///
     /// # Errors
     /// After `Waiting`, call again. The others are final.
-    pub async fn next(&mut self, deadline: Option<Duration>) -> Result<Option<Window>, ChangesError> {
+    pub async fn next(&mut self, deadline: Option<Duration>) -> Result<Option<ChangeWindow>, ChangesError> {
         if let Some(mut window) = self.opening.next() {
             self.cursor = self.cursor.past(&window, false);
             window.retain(&self.filter);
@@ -294,7 +294,7 @@ impl Changes {
             return Err(ChangesError::KeysTrimmed(trimmed));
         }
         let read = within(self.fetcher.client.until(deadline), self.read()).await;
-        let Some(mut window) = read.unwrap_or_else(|| Err(self.fetcher.waiting()))? else { return Ok(None) };
+        let Some(mut window) = read.unwrap_or_else(|| Err(self.fetcher.waiting_error()))? else { return Ok(None) };
         if let Some(trimmed) = window.trimmed.filter(|_| !self.allows_gaps) {
             self.trimmed = Some(trimmed);
             return Err(ChangesError::KeysTrimmed(trimmed));
@@ -305,14 +305,14 @@ impl Changes {
     }
 
     /// Reads a window and checks it. Each step may be interrupted, and repeated.
-    async fn read(&mut self) -> Result<Option<Window>, ChangesError> {
+    async fn read(&mut self) -> Result<Option<ChangeWindow>, ChangesError> {
         while self.held.is_none() {
             // The cluster may have restarted from older disks, and lost changes that were already delivered. So verify
             // the cursor again.
             if self.reading.restart_if_disconnected(&self.fetcher.client) {
                 self.is_proved = false;
-                self.begun = Instant::now();
-                self.ahead = Ahead::default();
+                self.started_at = Instant::now();
+                self.prefetcher = Prefetcher::default();
             }
             let has_ended = self.reading.reader.has_ended();
             // A new reader's first window usually contains the proof, which saves a request.
@@ -323,12 +323,12 @@ impl Changes {
             if has_ended {
                 return Ok(None);
             }
-            self.held = match self.ahead.next(&mut self.reading, &mut self.fetcher).await {
+            self.held = match self.prefetcher.next(&mut self.reading, &mut self.fetcher).await {
                 Some(window) => Some(window),
                 None => self.fetcher.read(&mut self.reading).await?,
             };
             if self.reads_ahead && self.held.is_some() {
-                self.ahead.begin(&self.reading.reader, &self.fetcher);
+                self.prefetcher.begin(&self.reading.reader, &self.fetcher);
             }
         }
         let Some(window) = &mut self.held else { return Ok(None) };
@@ -350,7 +350,7 @@ impl Changes {
         window.is_current &= !self.reading.reader.has_ended();
         if window.is_current {
             let now = Instant::now();
-            let oldest = now.checked_sub(CONFIRMED_FOR).map_or(self.begun, |instant| instant.max(self.begun));
+            let oldest = now.checked_sub(CONFIRMED_FOR).map_or(self.started_at, |instant| instant.max(self.started_at));
             let is_idle = window.until == window.since;
             let cut = within((!is_idle).then(|| now + CONFIRM_TIMEOUT), self.fetcher.cut(oldest)).await.transpose()?;
             if let Some(cut) = cut {

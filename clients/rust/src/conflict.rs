@@ -11,13 +11,17 @@ use crate::single::lookup;
 use crate::{Answer, Inner, Status};
 
 /// Maximum time for a lookup. The request's own deadline applies as well.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent lookups.
-const SIDE_BY_SIDE: usize = 128;
+const MAX_CONCURRENT_LOOKUPS: usize = 128;
 
 /// The index of the first id with an outcome, and the outcome.
-pub(crate) async fn owner(inner: &Inner, ids: Vec<TxnId>, until: Option<Instant>) -> Option<(usize, Outcome)> {
-    let latest = Instant::now() + PATIENCE;
+pub(crate) async fn first_with_outcome(
+    inner: &Inner,
+    ids: Vec<TxnId>,
+    until: Option<Instant>,
+) -> Option<(usize, Outcome)> {
+    let latest = Instant::now() + LOOKUP_TIMEOUT;
     let left = until.map_or(latest, |until| until.min(latest)).saturating_duration_since(Instant::now());
     for (index, txn) in ids.into_iter().enumerate() {
         if let Ok(Some(outcome)) = lookup(inner, txn, Some(left)).await {
@@ -31,8 +35,8 @@ pub(crate) async fn owner(inner: &Inner, ids: Vec<TxnId>, until: Option<Instant>
 pub(crate) async fn explain(inner: &Inner, transfers: &[Transfer], answers: &mut [Answer], until: Option<Instant>) {
     let is_conflict = |index: &usize| answers[*index].status == Status::IdConflict(None);
     let conflicts: Vec<usize> = (0..answers.len()).filter(is_conflict).collect();
-    for chunk in conflicts.chunks(SIDE_BY_SIDE) {
-        let lookups = chunk.iter().map(|index| owner(inner, vec![TxnId::from(&transfers[*index])], until));
+    for chunk in conflicts.chunks(MAX_CONCURRENT_LOOKUPS) {
+        let lookups = chunk.iter().map(|index| first_with_outcome(inner, vec![TxnId::from(&transfers[*index])], until));
         for (index, found) in chunk.iter().zip(join_all(lookups).await) {
             answers[*index].status = Status::IdConflict(found.map(|(_, outcome)| outcome));
         }
@@ -50,8 +54,8 @@ pub(crate) async fn explain_transaction(
     if *status == Status::IdConflict(None) && transaction.naming.is_none() {
         let own = transaction.txn(&inner.router.map().0.map);
         let mut ids = vec![own];
-        ids.extend(transaction.operations.iter().filter_map(|operation| operation.named()));
-        let found = owner(inner, ids, until).await;
+        ids.extend(transaction.operations.iter().filter_map(|operation| operation.own_id()));
+        let found = first_with_outcome(inner, ids, until).await;
         *status = Status::IdConflict(found.map(|(_, outcome)| outcome));
     }
 }

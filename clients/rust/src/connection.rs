@@ -17,8 +17,8 @@ use std::time::Duration;
 use drachma_framing::{FrameCodec, ReadError};
 use drachma_types::ids::GroupId;
 use drachma_types::message::client::{Call, PingCall, PingDone, Request, Response, TransactionItem};
-use drachma_types::message::hello::{Goodbye, Refusal};
-use drachma_types::wire::frame::{self, Kind, LIMIT_CLIENT};
+use drachma_types::message::hello::{ConnectionRefusal, Goodbye};
+use drachma_types::wire::frame::{self, FrameKind, LIMIT_CLIENT};
 use futures_util::StreamExt;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -28,15 +28,15 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// A connection is closed if a request has waited this long without a single byte from the node. Its machine may have
 /// lost power, which TCP would only notice after minutes.
-const SILENCE: Duration = Duration::from_secs(2);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a node is asked whether late results will still follow.
 const PING_AFTER: Duration = Duration::from_millis(500);
 /// Maximum number of bytes in flight on a connection.
 const BUDGET: usize = 64 * 1024 * 1024;
 /// Minimum share of the budget per request, so that at most 65,536 are in flight.
-const LEAST_COST: usize = 1024;
+const MIN_REQUEST_COST: usize = 1024;
 /// Larger buffers are freed when they are empty.
-const KEEP_BUFFER: usize = 1024 * 1024;
+const MAX_IDLE_BUFFER: usize = 1024 * 1024;
 
 /// The reason why a connection cannot be used.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -67,7 +67,7 @@ impl ConnectionError {
 }
 
 /// The most informative of several errors: a refusal, a waiting node's reason, or else the last one.
-pub(crate) fn worst(mut errors: Vec<ConnectionError>) -> Option<ConnectionError> {
+pub(crate) fn most_informative(mut errors: Vec<ConnectionError>) -> Option<ConnectionError> {
     let refusal =
         errors.iter().find(|error| matches!(error, ConnectionError::Protocol(_) | ConnectionError::Identity(_)));
     let waiting = errors.iter().find(|error| matches!(error, ConnectionError::Waiting(_)));
@@ -81,11 +81,13 @@ impl From<ReadError> for ConnectionError {
         match error {
             // Frames have a length, so TLS needs no final message to reveal a truncated one.
             ReadError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => ReadError::Closed.into(),
-            ReadError::Goodbye(Goodbye { refusal: Refusal::Stranger, text }) => ConnectionError::Identity(text),
-            ReadError::Goodbye(Goodbye { refusal: Refusal::Waiting, text }) => ConnectionError::Waiting(text),
+            ReadError::Goodbye(Goodbye { refusal: ConnectionRefusal::Stranger, text }) => {
+                ConnectionError::Identity(text)
+            }
+            ReadError::Goodbye(Goodbye { refusal: ConnectionRefusal::Waiting, text }) => ConnectionError::Waiting(text),
             ReadError::Io(_) | ReadError::Closed => ConnectionError::Unreachable(text),
             ReadError::Goodbye(Goodbye {
-                refusal: Refusal::Stopping | Refusal::Overloaded | Refusal::Unreachable,
+                refusal: ConnectionRefusal::Stopping | ConnectionRefusal::Overloaded | ConnectionRefusal::Unreachable,
                 ..
             }) => ConnectionError::Unreachable(text),
             _ => ConnectionError::Protocol(text),
@@ -97,13 +99,13 @@ impl From<ReadError> for ConnectionError {
 pub(crate) type Reader = Box<dyn AsyncRead + Send + Unpin>;
 pub(crate) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 /// A connection after its handshake.
-pub(crate) type Greeted = drachma_framing::Greeted<Reader, Writer>;
+pub(crate) type EstablishedConnection = drachma_framing::EstablishedConnection<Reader, Writer>;
 
 /// State that requests share with the tasks of an open connection.
 pub(crate) struct Connection {
     // The version of the protocol that was agreed on.
     version: u8,
-    flight: Mutex<InFlight>,
+    in_flight: Mutex<InFlight>,
     // Signals that the outbox is not empty.
     outbox: Notify,
     // Signals that the connection is to be closed.
@@ -113,15 +115,15 @@ pub(crate) struct Connection {
 
 struct InFlight {
     closed: bool,
-    next: u64,
+    next_correlation: u64,
     waiting: HashMap<u64, oneshot::Sender<(Response, Option<LateResults>)>>,
     // For each request with late results: how many are outstanding, and the channel to its caller.
     late: HashMap<u64, (usize, mpsc::UnboundedSender<TransactionItem>)>,
     outbox: Vec<u8>,
     // When the first request without any later response was sent.
-    unheard_since: Option<Instant>,
+    silent_since: Option<Instant>,
     // The number of responses.
-    heard: u64,
+    responses: u64,
 }
 
 /// The reason why a request was not sent.
@@ -139,24 +141,24 @@ impl Connection {
     fn new(version: u8) -> Connection {
         let flight = InFlight {
             closed: false,
-            next: 1,
+            next_correlation: 1,
             waiting: HashMap::new(),
             late: HashMap::new(),
             outbox: Vec::new(),
-            unheard_since: None,
-            heard: 0,
+            silent_since: None,
+            responses: 0,
         };
         let budget = Arc::new(Semaphore::new(BUDGET));
-        Connection { version, flight: Mutex::new(flight), outbox: Notify::new(), abandoned: Notify::new(), budget }
+        Connection { version, in_flight: Mutex::new(flight), outbox: Notify::new(), abandoned: Notify::new(), budget }
     }
 
     // No panic can leave the state inconsistent, so a poisoned lock is still usable.
-    fn flight(&self) -> MutexGuard<'_, InFlight> {
-        self.flight.lock().unwrap_or_else(PoisonError::into_inner)
+    fn in_flight(&self) -> MutexGuard<'_, InFlight> {
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a request as soon as the connection has capacity for it.
-    pub(crate) async fn send(self: Arc<Connection>, request: &Request) -> Result<Answer, SendError> {
+    pub(crate) async fn send(self: Arc<Connection>, request: &Request) -> Result<PendingResponse, SendError> {
         let cost = u32::try_from(cost(request)).map_err(|_| SendError::TooLarge)?;
         let budget = Arc::clone(&self.budget);
         let permit = budget.acquire_many_owned(cost).await.map_err(|_| SendError::Closed)?;
@@ -164,15 +166,19 @@ impl Connection {
     }
 
     /// Sends a request if the connection has capacity for it now; otherwise returns `None`.
-    pub(crate) fn send_now(self: Arc<Connection>, request: &Request) -> Option<Result<Answer, SendError>> {
+    pub(crate) fn send_now(self: Arc<Connection>, request: &Request) -> Option<Result<PendingResponse, SendError>> {
         let cost = u32::try_from(cost(request)).ok()?;
         let permit = Arc::clone(&self.budget).try_acquire_many_owned(cost).ok()?;
         Some(self.enqueue(request, permit))
     }
 
-    fn enqueue(self: Arc<Connection>, request: &Request, permit: OwnedSemaphorePermit) -> Result<Answer, SendError> {
+    fn enqueue(
+        self: Arc<Connection>,
+        request: &Request,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<PendingResponse, SendError> {
         let (sender, receiver) = oneshot::channel();
-        let mut flight = self.flight();
+        let mut flight = self.in_flight();
         if flight.closed {
             return Err(SendError::Closed);
         }
@@ -181,26 +187,26 @@ impl Connection {
             return Err(SendError::Congested);
         }
         let start = flight.outbox.len();
-        let correlation = flight.next;
+        let correlation = flight.next_correlation;
         let sent = Instant::now();
-        frame::encode(&mut flight.outbox, self.version, Kind::Request, correlation, request);
+        frame::encode(&mut flight.outbox, self.version, FrameKind::Request, correlation, request);
         if flight.outbox.len() - start > LIMIT_CLIENT {
             flight.outbox.truncate(start);
             return Err(SendError::TooLarge);
         }
         flight.waiting.insert(correlation, sender);
-        flight.unheard_since.get_or_insert(sent);
-        flight.next += 1;
-        let responses = flight.heard;
+        flight.silent_since.get_or_insert(sent);
+        flight.next_correlation += 1;
+        let responses = flight.responses;
         drop(flight);
         self.outbox.notify_one();
-        Ok(Answer {
-            pipe: self,
+        Ok(PendingResponse {
+            connection: self,
             correlation,
             sent,
-            heard: responses,
+            responses_seen: responses,
             receiver,
-            over: false,
+            is_done: false,
             late: None,
             _permit: permit,
         })
@@ -209,53 +215,53 @@ impl Connection {
     /// Asks the node whether it is still working on a request. If it is not, the request ends as if the connection was
     /// lost. Returns the number of responses so far.
     fn ping(&self, request: u64) -> u64 {
-        let mut flight = self.flight();
+        let mut flight = self.in_flight();
         if !flight.closed {
             let ping = Request { group: GroupId::NONE, call: Call::Ping(PingCall { request }) };
-            let correlation = flight.next;
-            flight.next += 1;
-            frame::encode(&mut flight.outbox, self.version, Kind::Request, correlation, &ping);
+            let correlation = flight.next_correlation;
+            flight.next_correlation += 1;
+            frame::encode(&mut flight.outbox, self.version, FrameKind::Request, correlation, &ping);
             self.outbox.notify_one();
         }
-        flight.heard
+        flight.responses
     }
 
     /// How long requests have been waiting without any response.
-    pub(crate) fn unheard_for(&self) -> Duration {
-        self.flight().unheard_since.map_or(Duration::ZERO, |since| since.elapsed())
+    pub(crate) fn silent_for(&self) -> Duration {
+        self.in_flight().silent_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Closes the connection if it has been silent for too long, after a request has waited long.
-    pub(crate) fn suspect(&self) {
-        if self.unheard_for() >= SILENCE {
+    pub(crate) fn close_if_silent(&self) {
+        if self.silent_for() >= SILENCE_TIMEOUT {
             self.abandoned.notify_one();
         }
     }
 
     /// Whether any response has ever arrived.
-    fn was_heard(&self) -> bool {
-        self.flight().heard > 0
+    fn has_responded(&self) -> bool {
+        self.in_flight().responses > 0
     }
 
-    fn answered(self: &Arc<Connection>, correlation: u64, response: Response) {
-        let mut flight = self.flight();
-        flight.unheard_since = None;
-        flight.heard += 1;
+    fn on_response(self: &Arc<Connection>, correlation: u64, response: Response) {
+        let mut flight = self.in_flight();
+        flight.silent_since = None;
+        flight.responses += 1;
         let waiting = flight.waiting.remove(&correlation);
         match &response {
-            Response::Late(item) => flight.pass_on(correlation, item.clone()),
+            Response::Late(item) => flight.forward_late_result(correlation, item.clone()),
             Response::Ping(PingDone { request, waiting: false }) => flight.end(*request),
             Response::Refused(_) => flight.end(correlation),
             _ => {}
         }
-        let late = response.late().len();
+        let late = response.waiting_indexes().len();
         let late = (late > 0 && waiting.is_some()).then(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
             flight.late.insert(correlation, (late, sender));
-            LateResults { pipe: Arc::clone(self), correlation, receiver }
+            LateResults { connection: Arc::clone(self), correlation, receiver }
         });
         if !flight.waiting.is_empty() || !flight.late.is_empty() {
-            flight.unheard_since = Some(Instant::now());
+            flight.silent_since = Some(Instant::now());
         }
         drop(flight);
         if let Some(waiting) = waiting {
@@ -266,7 +272,7 @@ impl Connection {
 
     fn close(&self) {
         self.budget.close();
-        let mut flight = self.flight();
+        let mut flight = self.in_flight();
         flight.closed = true;
         // Dropping the senders informs the waiting requests.
         flight.waiting = HashMap::new();
@@ -277,7 +283,7 @@ impl Connection {
 
 impl InFlight {
     /// Passes a late result to the request. The last one ends it.
-    fn pass_on(&mut self, correlation: u64, item: TransactionItem) {
+    fn forward_late_result(&mut self, correlation: u64, item: TransactionItem) {
         let Some((left, waiting)) = self.late.get_mut(&correlation) else { return };
         *left -= 1;
         // If the request was abandoned, the result is ignored.
@@ -297,28 +303,28 @@ impl InFlight {
 /// The budget that a request occupies: approximately its size.
 pub(crate) fn cost(request: &Request) -> usize {
     match &request.call {
-        Call::Command(command) => (command.body.len() + 128).max(LEAST_COST),
-        _ => LEAST_COST,
+        Call::Command(command) => (command.body.len() + 128).max(MIN_REQUEST_COST),
+        _ => MIN_REQUEST_COST,
     }
 }
 
 /// The future response to a request. Dropping it abandons the request, so that its response is ignored.
-pub(crate) struct Answer {
-    pipe: Arc<Connection>,
+pub(crate) struct PendingResponse {
+    connection: Arc<Connection>,
     correlation: u64,
     sent: Instant,
     // The number of responses on the connection when it was sent, or when the node was last asked about it.
-    heard: u64,
+    responses_seen: u64,
     receiver: oneshot::Receiver<(Response, Option<LateResults>)>,
-    over: bool,
+    is_done: bool,
     late: Option<LateResults>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Answer {
+impl PendingResponse {
     /// The connection on which it was sent.
-    pub(crate) fn pipe(&self) -> &Connection {
-        &self.pipe
+    pub(crate) fn connection(&self) -> &Connection {
+        &self.connection
     }
 
     /// When the request was put on the connection.
@@ -328,7 +334,7 @@ impl Answer {
 
     /// Asks the node whether it still works on the request.
     pub(crate) fn ping(&mut self) {
-        self.heard = self.pipe.ping(self.correlation);
+        self.responses_seen = self.connection.ping(self.correlation);
     }
 
     /// The results that follow the response.
@@ -338,34 +344,34 @@ impl Answer {
 
     /// Whether the node has sent no response at all since the request was sent, or since the last ping.
     pub(crate) fn is_silent(&self) -> bool {
-        self.pipe.flight().heard == self.heard
+        self.connection.in_flight().responses == self.responses_seen
     }
 }
 
-impl Future for Answer {
+impl Future for PendingResponse {
     /// `None` if the connection was lost.
     type Output = Option<Response>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Response>> {
         let result = std::task::ready!(Pin::new(&mut self.receiver).poll(context));
-        self.over = true;
+        self.is_done = true;
         let (response, late) = result.ok().unzip();
         self.late = late.flatten();
         Poll::Ready(response)
     }
 }
 
-impl Drop for Answer {
+impl Drop for PendingResponse {
     fn drop(&mut self) {
-        if !self.over {
-            self.pipe.flight().waiting.remove(&self.correlation);
+        if !self.is_done {
+            self.connection.in_flight().waiting.remove(&self.correlation);
         }
     }
 }
 
 /// The results of transfers or transactions that were `Waiting` in the response to their request.
 pub(crate) struct LateResults {
-    pipe: Arc<Connection>,
+    connection: Arc<Connection>,
     correlation: u64,
     receiver: mpsc::UnboundedReceiver<TransactionItem>,
 }
@@ -378,39 +384,39 @@ impl LateResults {
             if let Ok(next) = timeout(PING_AFTER, self.receiver.recv()).await {
                 return next;
             }
-            if responses_seen == Some(self.pipe.flight().heard) {
+            if responses_seen == Some(self.connection.in_flight().responses) {
                 return None;
             }
-            responses_seen = Some(self.pipe.ping(self.correlation));
+            responses_seen = Some(self.connection.ping(self.correlation));
         }
     }
 }
 
 impl Drop for LateResults {
     fn drop(&mut self) {
-        self.pipe.flight().late.remove(&self.correlation);
+        self.connection.in_flight().late.remove(&self.correlation);
     }
 }
 
 /// The tasks of an open connection, as one future that ends with the connection.
-pub(crate) struct Running {
+pub(crate) struct ConnectionDriver {
     frames: FramedRead<Reader, FrameCodec>,
     writer: Writer,
-    pipe: Arc<Connection>,
+    connection: Arc<Connection>,
 }
 
-impl Running {
+impl ConnectionDriver {
     /// Prepares a connection for requests.
-    pub(crate) fn new(greeted: Greeted) -> (Arc<Connection>, Running) {
-        let Greeted { welcome, frames, writer } = greeted;
+    pub(crate) fn new(greeted: EstablishedConnection) -> (Arc<Connection>, ConnectionDriver) {
+        let EstablishedConnection { welcome, frames, writer } = greeted;
         let connection = Arc::new(Connection::new(welcome.version));
-        (Arc::clone(&connection), Running { frames, writer, pipe: connection })
+        (Arc::clone(&connection), ConnectionDriver { frames, writer, connection })
     }
 
     /// Runs the connection until it ends, and returns the reason. Calls `ending` before any waiting request learns of
     /// it. The second value is whether any response has arrived.
-    pub(crate) async fn until_the_end(self, ending: impl FnOnce(&ConnectionError)) -> (ConnectionError, bool) {
-        let Running { frames, writer, pipe: connection } = self;
+    pub(crate) async fn run(self, ending: impl FnOnce(&ConnectionError)) -> (ConnectionError, bool) {
+        let ConnectionDriver { frames, writer, connection } = self;
         let mut writing = AbortOnDropHandle::new(tokio::spawn(write(writer, Arc::clone(&connection))));
         let reason = tokio::select! {
             Err(error) = read(frames, &connection) => error.into(),
@@ -422,7 +428,7 @@ impl Running {
         };
         ending(&reason);
         connection.close();
-        (reason, connection.was_heard())
+        (reason, connection.has_responded())
     }
 }
 
@@ -430,7 +436,7 @@ impl Running {
 async fn write(mut stream: Writer, connection: Arc<Connection>) -> io::Result<Infallible> {
     let mut batch = Vec::new();
     loop {
-        std::mem::swap(&mut batch, &mut connection.flight().outbox);
+        std::mem::swap(&mut batch, &mut connection.in_flight().outbox);
         if batch.is_empty() {
             connection.outbox.notified().await;
             continue;
@@ -438,7 +444,7 @@ async fn write(mut stream: Writer, connection: Arc<Connection>) -> io::Result<In
         stream.write_all(&batch).await?;
         stream.flush().await?;
         batch.clear();
-        batch.shrink_to(KEEP_BUFFER);
+        batch.shrink_to(MAX_IDLE_BUFFER);
     }
 }
 
@@ -448,7 +454,7 @@ async fn read(
     connection: &Arc<Connection>,
 ) -> Result<Infallible, ReadError> {
     loop {
-        let answer = frames.next().await.ok_or(ReadError::Closed)??.expect(Kind::Response)?;
-        connection.answered(answer.correlation, answer.value()?);
+        let answer = frames.next().await.ok_or(ReadError::Closed)??.expect(FrameKind::Response)?;
+        connection.on_response(answer.correlation, answer.value()?);
     }
 }

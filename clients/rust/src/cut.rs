@@ -4,19 +4,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use drachma_types::ids::{AccountId, GroupId};
-use drachma_types::message::client::{Call, Response, Why};
+use drachma_types::message::client::{Call, RefusalReason, Response};
 use drachma_types::message::cut::{
-    Check, CheckQuestion, CompleteQuestion, CutAnswer, CutCall, CutQuestion, SumsQuestion, TrialBalance, cut_after,
+    CheckRequest, CompletenessRequest, CutAnswer, CutCall, CutRequest, StateCheck, TrialBalance, TrialBalanceRequest,
+    cut_after,
 };
-use drachma_types::model::Cursor;
+use drachma_types::model::ListCursor;
 use drachma_types::time::{Date, Moment, Timestamp};
 use drachma_types::wire::codec::Nothing;
 use tokio::time::Instant;
 
-use crate::all_groups::learn_all;
+use crate::all_groups::refresh_from_all_leaders;
 use crate::backoff::Backoff;
 use crate::batch::join_all;
-use crate::moves::Miss;
+use crate::moves::GroupError;
 use crate::request::{AttemptResult, RetryLoop};
 use crate::route::Route;
 use crate::{Client, Inner, Status, single};
@@ -30,7 +31,7 @@ impl Client {
     /// # Errors
     /// `Denied`; `Unavailable` or `Unknown` if a group does not respond in time, or keeps a transaction in doubt.
     pub async fn trial_balance(&self, ledger: u32, deadline: Option<Duration>) -> Result<TrialBalance, Status> {
-        let question = |cut, bookmark| CutQuestion::Sums(SumsQuestion { ledger, cut, bookmark });
+        let question = |cut, bookmark| CutRequest::Sums(TrialBalanceRequest { ledger, cut, bookmark });
         let accept = |answer| if let CutAnswer::Sums(sums) = answer { Some(sums) } else { None };
         let inner = &*self.inner;
         let until = self.until(deadline);
@@ -43,13 +44,13 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::trial_balance`].
-    pub async fn check(&self, deadline: Option<Duration>) -> Result<Check, Status> {
-        let question = |cut, bookmark| CutQuestion::Check(CheckQuestion { cut, bookmark });
+    pub async fn check(&self, deadline: Option<Duration>) -> Result<StateCheck, Status> {
+        let question = |cut, bookmark| CutRequest::Check(CheckRequest { cut, bookmark });
         let accept = |answer| if let CutAnswer::Check(digests) = answer { Some(digests) } else { None };
         let inner = &*self.inner;
         let until = self.until(deadline);
         let (cut, parts) = between_moves(inner, until, || at_one_cut(inner, &question, accept, until)).await?;
-        Ok(Check::of_groups(cut, parts))
+        Ok(StateCheck::of_groups(cut, parts))
     }
 
     /// A timestamp above every change that was acknowledged before the call, and above every change that is dated
@@ -58,11 +59,13 @@ impl Client {
     /// # Errors
     /// As [`Client::trial_balance`].
     pub async fn cut(&self, date: Option<Date>, deadline: Option<Duration>) -> Result<Timestamp, Status> {
-        let question = CutQuestion::Reach(Moment { date: date.unwrap_or_default(), ..Moment::default() });
+        let question = CutRequest::Reach(Moment { date: date.unwrap_or_default(), ..Moment::default() });
         let inner = &*self.inner;
         let until = self.until(deadline);
-        between_moves(inner, until, || async { Ok(now(inner, &inner.router.route([]), &question, until).await?.0) })
-            .await
+        between_moves(inner, until, || async {
+            Ok(choose_cut(inner, &inner.router.route([]), &question, until).await?.0)
+        })
+        .await
     }
 
     /// Whether the cluster was created for a restore that has not finished. Requests for its missing shards time out. A
@@ -74,7 +77,7 @@ impl Client {
         let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
         let accept = |answer| if let CutAnswer::AwaitsRestore(awaits) = answer { Some(awaits) } else { None };
         let requests =
-            groups.iter().map(|group| ask(inner, route, *group, CutQuestion::AwaitsRestore(Nothing {}), accept, until));
+            groups.iter().map(|group| ask(inner, route, *group, CutRequest::AwaitsRestore(Nothing {}), accept, until));
         join_all(requests).await.iter().any(|answer| matches!(answer, Ok(true)))
     }
 
@@ -89,7 +92,7 @@ impl Client {
         until: Date,
         deadline: Option<Duration>,
     ) -> Result<bool, Status> {
-        let question = CutQuestion::Complete(CompleteQuestion { account, until });
+        let question = CutRequest::Complete(CompletenessRequest { account, until });
         let call = |deadline, _| Call::Cut(CutCall { question: question.clone(), deadline });
         let accept =
             |response| if let Response::Cut(CutAnswer::Complete(complete)) = response { Some(complete) } else { None };
@@ -99,68 +102,70 @@ impl Client {
 }
 
 /// Repeats an attempt until nothing moves during it.
-async fn between_moves<T, F: Future<Output = Result<T, Miss>>>(
+async fn between_moves<T, F: Future<Output = Result<T, GroupError>>>(
     inner: &Inner,
     until: Option<Instant>,
     attempt: impl Fn() -> F,
 ) -> Result<T, Status> {
-    let mut backoff = Backoff::of_moves();
+    let mut backoff = Backoff::for_moves();
     loop {
         match attempt().await {
             Ok(found) => return Ok(found),
-            Err(Miss::Over(status)) => return Err(status),
-            Err(Miss::Moved(_)) if until.is_some_and(|until| until <= Instant::now()) => return Err(Status::Unknown),
-            Err(Miss::Moved(_)) => {
+            Err(GroupError::Failed(status)) => return Err(status),
+            Err(GroupError::Moved(_)) if until.is_some_and(|until| until <= Instant::now()) => {
+                return Err(Status::Unknown);
+            }
+            Err(GroupError::Moved(_)) => {
                 single::pause(&mut backoff, until).await;
-                learn_all(inner, until).await?;
+                refresh_from_all_leaders(inner, until).await?;
             }
         }
     }
 }
 
 /// The first round: a cut, and the bookmark of each group.
-async fn now(
+async fn choose_cut(
     inner: &Inner,
     route: &Route,
-    question: &CutQuestion,
+    question: &CutRequest,
     until: Option<Instant>,
-) -> Result<(Timestamp, Vec<(GroupId, Cursor)>), Miss> {
+) -> Result<(Timestamp, Vec<(GroupId, ListCursor)>), GroupError> {
     let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
     let now = |answer| if let CutAnswer::Now(position) = answer { Some(position) } else { None };
     let requests = groups.iter().map(|group| ask(inner, route, *group, question.clone(), now, until));
-    let positions = join_all(requests).await.into_iter().collect::<Result<Vec<_>, Miss>>()?;
-    let cut = cut_after(positions.iter(), route.shards().owners.len()).ok_or(Miss::Moved(None))?;
+    let positions = join_all(requests).await.into_iter().collect::<Result<Vec<_>, GroupError>>()?;
+    let cut = cut_after(positions.iter(), route.shards().owners.len()).ok_or(GroupError::Moved(None))?;
     Ok((cut, groups.into_iter().zip(positions.into_iter().map(|now| now.bookmark)).collect()))
 }
 
 /// The answers of all groups that have shards; none if something has moved.
-pub(crate) async fn leaders(
+pub(crate) async fn ask_all_leaders(
     inner: &Inner,
-    question: &CutQuestion,
+    question: &CutRequest,
     until: Option<Instant>,
 ) -> Result<Vec<CutAnswer>, Status> {
     let route = &inner.router.route([]);
     let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
     let requests = groups.iter().map(|group| ask(inner, route, *group, question.clone(), Some, until));
-    match join_all(requests).await.into_iter().collect::<Result<Vec<_>, Miss>>() {
+    match join_all(requests).await.into_iter().collect::<Result<Vec<_>, GroupError>>() {
         Ok(answers) => Ok(answers),
-        Err(Miss::Moved(_)) => Ok(Vec::new()),
-        Err(Miss::Over(status)) => Err(status),
+        Err(GroupError::Moved(_)) => Ok(Vec::new()),
+        Err(GroupError::Failed(status)) => Err(status),
     }
 }
 
 /// Chooses a cut in a first round, and reads all groups at that cut in a second. Fails if something moves in between.
 async fn at_one_cut<T>(
     inner: &Inner,
-    question: &impl Fn(Timestamp, Cursor) -> CutQuestion,
+    question: &impl Fn(Timestamp, ListCursor) -> CutRequest,
     accept: fn(CutAnswer) -> Option<T>,
     until: Option<Instant>,
-) -> Result<(Timestamp, Vec<T>), Miss> {
+) -> Result<(Timestamp, Vec<T>), GroupError> {
     let route = &inner.router.route([]);
-    let (cut, bookmarks) = now(inner, route, &CutQuestion::Now(Nothing {}), until).await?;
+    let (cut, bookmarks) = choose_cut(inner, route, &CutRequest::Now(Nothing {}), until).await?;
     let requests =
         bookmarks.into_iter().map(|(group, bookmark)| ask(inner, route, group, question(cut, bookmark), accept, until));
-    Ok((cut, join_all(requests).await.into_iter().collect::<Result<_, Miss>>()?))
+    Ok((cut, join_all(requests).await.into_iter().collect::<Result<_, GroupError>>()?))
 }
 
 /// Asks a group until `accept` accepts an answer.
@@ -168,25 +173,25 @@ pub(crate) async fn ask<T>(
     inner: &Inner,
     route: &Route,
     group: GroupId,
-    question: CutQuestion,
+    question: CutRequest,
     accept: fn(CutAnswer) -> Option<T>,
     until: Option<Instant>,
-) -> Result<T, Miss> {
+) -> Result<T, GroupError> {
     let call = |deadline| Call::Cut(CutCall { question: question.clone(), deadline });
     // A group's watermark may wait for the commit decisions of any other group.
     let needed = route.shards().owners.iter().copied().collect();
     let mut retries = RetryLoop::new(&inner.router, group, needed, until).routed_by(&route.routed);
     loop {
-        match retries.answer(&call).await {
+        match retries.next_response(&call).await {
             AttemptResult::Answer(Response::Cut(answer)) => match accept(answer) {
                 Some(found) => return Ok(found),
-                None => single::wrong_answer(&mut retries, group),
+                None => single::on_unexpected_response(&mut retries, group),
             },
-            AttemptResult::Answer(_) => single::wrong_answer(&mut retries, group),
-            AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(None)),
-            AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
-            AttemptResult::Refused(_) => retries.again(false),
-            AttemptResult::Over => return Err(retries.status().into()),
+            AttemptResult::Answer(_) => single::on_unexpected_response(&mut retries, group),
+            AttemptResult::Refused(RefusalReason::Moved) => return Err(GroupError::Moved(None)),
+            AttemptResult::Refused(RefusalReason::Malformed) => return Err(Status::Unknown.into()),
+            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::GaveUp => return Err(retries.status().into()),
         }
     }
 }

@@ -14,7 +14,7 @@ use drachma_framing::{ReadError, greet};
 use drachma_tls::{Credentials, Purpose};
 use drachma_types::ids::NodeId;
 use drachma_types::message::hello::Hello;
-use drachma_types::wire::frame::{self, Kind, LIMIT_HELLO, LIMIT_PEER};
+use drachma_types::wire::frame::{self, FrameKind, LIMIT_HELLO, LIMIT_PEER};
 use futures_util::StreamExt;
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, Join, ReadBuf, join};
 use tokio::net::{TcpStream, lookup_host};
@@ -22,8 +22,8 @@ use tokio::sync::Notify;
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 
-use crate::connection::{ConnectionError, Greeted, Reader, Writer, worst};
-use crate::entries::Entries;
+use crate::connection::{ConnectionError, EstablishedConnection, Reader, Writer, most_informative};
+use crate::entry_points::EntryPoints;
 use crate::race::race_ok;
 
 /// Timeout for connecting. A node that takes longer is unreachable.
@@ -35,16 +35,16 @@ const TLS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the response to a request for a tunnel. The node itself tries for a second.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of bytes per read from the socket. `rustls` by itself reads 4 KiB.
-const READ: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// How long an address or an entry point may take before the next one is tried, too.
 const STAGGER: Duration = Duration::from_millis(100);
 /// Once an entry point has reported that it cannot reach a node, the others have this much time left.
-const SECOND_OPINION: Duration = Duration::from_millis(250);
+const TUNNEL_GRACE: Duration = Duration::from_millis(250);
 
 /// The beginning of every HTTP response.
 const HTTP: [u8; 4] = *b"HTTP";
 /// What to use instead of an address for HTTP.
-const OWN_PORT: &str = "The command line and the Rust client need a node's own HOST:PORT, such as 127.0.0.1:7101";
+const PORT_HINT: &str = "The command line and the Rust client need a node's own HOST:PORT, such as 127.0.0.1:7101";
 
 /// How a client introduces itself, and where it can enter the cluster.
 #[derive(Clone)]
@@ -52,14 +52,14 @@ pub(crate) struct Dialer {
     pub(crate) hello: Hello,
     /// The identity file; `None` for plain connections.
     pub(crate) identity: Option<PathBuf>,
-    pub(crate) entries: Arc<Entries>,
+    pub(crate) entry_points: Arc<EntryPoints>,
     /// The number of connections that have ended.
-    pub(crate) ended: Arc<AtomicU64>,
+    pub(crate) disconnections: Arc<AtomicU64>,
 }
 
 impl Dialer {
     pub(crate) fn new(hello: Hello, identity: Option<PathBuf>, endpoints: &[String]) -> Dialer {
-        Dialer { hello, identity, entries: Arc::new(Entries::new(endpoints)), ended: Arc::default() }
+        Dialer { hello, identity, entry_points: Arc::new(EntryPoints::new(endpoints)), disconnections: Arc::default() }
     }
 
     /// Connects to `address`, where `node` must respond, or any node if that is `None`. Sets `accepted` when the TCP
@@ -69,16 +69,19 @@ impl Dialer {
         address: &str,
         node: Option<NodeId>,
         accepted: &AtomicBool,
-    ) -> Result<Greeted, ConnectionError> {
+    ) -> Result<EstablishedConnection, ConnectionError> {
         let opened = async {
             if address.contains("://") {
-                return Err(ConnectionError::Protocol(format!("this is a URL, as for the HTTP API. {OWN_PORT}")));
+                return Err(ConnectionError::Protocol(format!("this is a URL, as for the HTTP API. {PORT_HINT}")));
             }
-            let sockets = timeout(CONNECT_TIMEOUT, lookup_host(address)).await.map_err(late)?.map_err(ReadError::Io)?;
+            let sockets = timeout(CONNECT_TIMEOUT, lookup_host(address))
+                .await
+                .map_err(connect_timed_out)?
+                .map_err(ReadError::Io)?;
             self.open_any(sockets.collect(), node, accepted).await
         };
         let opened = opened.await.map_err(|error| error.at(address));
-        self.entries.note(address, opened.is_ok());
+        self.entry_points.record(address, opened.is_ok());
         opened
     }
 
@@ -88,42 +91,48 @@ impl Dialer {
         sockets: Vec<SocketAddr>,
         node: Option<NodeId>,
         accepted: &AtomicBool,
-    ) -> Result<Greeted, ConnectionError> {
+    ) -> Result<EstablishedConnection, ConnectionError> {
         let open = |socket| async move {
-            let stream =
-                timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await.map_err(late)?.map_err(ReadError::Io)?;
+            let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(socket))
+                .await
+                .map_err(connect_timed_out)?
+                .map_err(ReadError::Io)?;
             accepted.store(true, Ordering::Relaxed);
             // Otherwise a small request would wait for the acknowledgement of the previous one.
             stream.set_nodelay(true).map_err(ReadError::Io)?;
             let (reader, writer) = stream.into_split();
-            self.introduce(Box::new(reader), Box::new(writer), node).await
+            self.handshake(Box::new(reader), Box::new(writer), node).await
         };
         let none = || ConnectionError::Unreachable("the name has no address".to_owned());
         race_ok(sockets.into_iter().map(open).collect(), STAGGER)
             .await
-            .map_err(|errors| worst(errors).unwrap_or_else(none))
+            .map_err(|errors| most_informative(errors).unwrap_or_else(none))
     }
 
     /// Connects to `node` through another one, which is not at the address `except`. On failure returns the reason if
     /// all entries refuse the client's identity.
-    pub(crate) async fn tunnel(&self, node: NodeId, except: Option<&str>) -> Result<Greeted, Option<ConnectionError>> {
+    pub(crate) async fn tunnel(
+        &self,
+        node: NodeId,
+        except: Option<&str>,
+    ) -> Result<EstablishedConnection, Option<ConnectionError>> {
         let refused = &Notify::new();
         let through = |entry: String| async move {
             let outer = self.open(&entry, None, &AtomicBool::new(false)).await?;
             if outer.welcome.node == node {
                 return Ok(outer);
             }
-            let asked = timeout(TUNNEL_TIMEOUT, ask_for_tunnel(outer, node)).await.map_err(late)?;
+            let asked = timeout(TUNNEL_TIMEOUT, ask_for_tunnel(outer, node)).await.map_err(connect_timed_out)?;
             let (reader, writer) = asked.inspect_err(|_| refused.notify_one())?;
-            self.introduce(reader, writer, Some(node)).await
+            self.handshake(reader, writer, Some(node)).await
         };
-        let tries = self.entries.best(except).into_iter().map(through).collect();
+        let tries = self.entry_points.best(except).into_iter().map(through).collect();
         let ended = tokio::select! {
             biased;
             ended = race_ok(tries, STAGGER) => ended,
-            () = async { refused.notified().await; sleep(SECOND_OPINION).await } => Err(Vec::new()),
+            () = async { refused.notified().await; sleep(TUNNEL_GRACE).await } => Err(Vec::new()),
         };
-        ended.inspect(|_| self.entries.used()).map_err(|mut errors| {
+        ended.inspect(|_| self.entry_points.set_used()).map_err(|mut errors| {
             tracing::debug!(%node, ?errors, "no tunnel");
             let is_refused = errors.iter().all(|error| matches!(error, ConnectionError::Identity(_)));
             errors.pop().filter(|_| is_refused)
@@ -131,15 +140,15 @@ impl Dialer {
     }
 
     /// Runs the TLS and Hello handshakes on a stream, and checks the cluster and the node that respond.
-    async fn introduce(
+    async fn handshake(
         &self,
         reader: Reader,
         writer: Writer,
         node: Option<NodeId>,
-    ) -> Result<Greeted, ConnectionError> {
+    ) -> Result<EstablishedConnection, ConnectionError> {
         let greeted = match &self.identity {
             Some(file) => {
-                let stream = join(NotHttp { reader, is_checked: false }, writer);
+                let stream = join(HttpDetector { reader, is_checked: false }, writer);
                 timeout(TLS_TIMEOUT, Box::pin(self.greet_tls(stream, file, node))).await
             }
             None => timeout(HELLO_TIMEOUT, self.greet(reader, writer)).await,
@@ -157,14 +166,14 @@ impl Dialer {
 
     async fn greet_tls(
         &self,
-        stream: Join<NotHttp, Writer>,
+        stream: Join<HttpDetector, Writer>,
         file: &Path,
         node: Option<NodeId>,
-    ) -> Result<Greeted, ConnectionError> {
+    ) -> Result<EstablishedConnection, ConnectionError> {
         let credentials = Credentials::load(file).map_err(|error| ConnectionError::Identity(error.to_string()))?;
-        let stream = BufReader::with_capacity(READ, stream);
+        let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
         let connected = drachma_tls::connect(stream, &credentials, node, Purpose::Client).await;
-        let (stream, proof) = connected.map_err(|error| of_handshake(error.into()))?;
+        let (stream, proof) = connected.map_err(|error| handshake_error(error.into()))?;
         let (reader, writer) = tokio::io::split(stream);
         let greeted = self.greet(Box::new(reader), Box::new(writer)).await?;
         let claimed = greeted.welcome.node;
@@ -174,30 +183,30 @@ impl Dialer {
         Ok(greeted)
     }
 
-    async fn greet(&self, reader: Reader, writer: Writer) -> Result<Greeted, ConnectionError> {
+    async fn greet(&self, reader: Reader, writer: Writer) -> Result<EstablishedConnection, ConnectionError> {
         // A page of the log may be as large as a frame between nodes.
-        greet((reader, writer), &self.hello, LIMIT_PEER).await.map_err(of_handshake)
+        greet((reader, writer), &self.hello, LIMIT_PEER).await.map_err(handshake_error)
     }
 }
 
 /// Turns a new connection into a stream to `node`.
-async fn ask_for_tunnel(outer: Greeted, node: NodeId) -> Result<(Reader, Writer), ReadError> {
-    let Greeted { welcome, mut frames, mut writer } = outer;
+async fn ask_for_tunnel(outer: EstablishedConnection, node: NodeId) -> Result<(Reader, Writer), ReadError> {
+    let EstablishedConnection { welcome, mut frames, mut writer } = outer;
     let mut out = Vec::new();
-    frame::encode(&mut out, welcome.version, Kind::Tunnel, 0, &node);
+    frame::encode(&mut out, welcome.version, FrameKind::Tunnel, 0, &node);
     writer.write_all(&out).await?;
     writer.flush().await?;
-    frames.next().await.ok_or(ReadError::Closed)??.expect(Kind::Tunnel)?;
+    frames.next().await.ok_or(ReadError::Closed)??.expect(FrameKind::Tunnel)?;
     // No bytes are lost with the buffer, because a node sends nothing before Hello.
     Ok((frames.into_inner(), writer))
 }
 
-fn late(_: Elapsed) -> ConnectionError {
+fn connect_timed_out(_: Elapsed) -> ConnectionError {
     ConnectionError::Unreachable("timed out connecting".to_owned())
 }
 
-fn of_handshake(error: ReadError) -> ConnectionError {
-    let http = || ConnectionError::Protocol(format!("this port serves HTTP. {OWN_PORT}"));
+fn handshake_error(error: ReadError) -> ConnectionError {
+    let http = || ConnectionError::Protocol(format!("this port serves HTTP. {PORT_HINT}"));
     match &error {
         // Read as a frame, the response begins with an impossible length.
         ReadError::Frame(found) if frame::length(&HTTP, LIMIT_HELLO).as_ref() == Err(found) => http(),
@@ -212,12 +221,12 @@ fn of_handshake(error: ReadError) -> ConnectionError {
 struct IsHttp;
 
 /// Fails with [`IsHttp`] if the first bytes are an HTTP response. TLS could not tell that from a node without TLS.
-struct NotHttp {
+struct HttpDetector {
     reader: Reader,
     is_checked: bool,
 }
 
-impl AsyncRead for NotHttp {
+impl AsyncRead for HttpDetector {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.reader).poll_read(cx, buffer))?;
         let is_http = !std::mem::replace(&mut self.is_checked, true) && buffer.filled().starts_with(&HTTP);
@@ -239,7 +248,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let mut out = Vec::new();
         let welcome = Welcome { version: frame::NEWEST, cluster: ClusterId(1), node: NodeId(node) };
-        frame::encode(&mut out, frame::NEWEST, Kind::Welcome, 0, &welcome);
+        frame::encode(&mut out, frame::NEWEST, FrameKind::Welcome, 0, &welcome);
         tokio::spawn(async move {
             let mut open = Vec::new();
             loop {

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use drachma_types::ids::{AccountId, GroupId, TransferId, TxnId};
-use drachma_types::model::{LIST_LIMIT, List, ListOf, ListedRows, Outcome, Recorded};
+use drachma_types::model::{IdRecord, LIST_LIMIT, List, ListOf, ListedRows, Outcome};
 use tokio::time::Instant;
 
 use crate::all_groups::between_moves;
 use crate::batch::join_all;
-use crate::position::learn;
+use crate::position::refresh_from_leader;
 use crate::race::within;
 use crate::{Client, Inner, Status, maps, single, transaction};
 
@@ -46,7 +46,7 @@ impl Client {
     /// # Errors
     /// `Unavailable` or `Unknown` if a group does not respond in time, unless another one knows that the id has
     /// committed.
-    pub async fn find(&self, id: TransferId, deadline: Option<Duration>) -> Result<Vec<Recorded>, Status> {
+    pub async fn find(&self, id: TransferId, deadline: Option<Duration>) -> Result<Vec<IdRecord>, Status> {
         find(&self.inner, id, self.until(deadline)).await
     }
 
@@ -62,7 +62,7 @@ impl Client {
         let until = self.until(deadline);
         let known = single::lookup(&self.inner, txn, left(until)).await?;
         if known.is_none() {
-            refuse_other(&self.inner, txn, until).await?;
+            check_other_accounts(&self.inner, txn, until).await?;
         }
         Ok(known)
     }
@@ -79,7 +79,7 @@ impl Client {
         if let Some(outcome) = single::lookup(&self.inner, txn, left(until)).await? {
             return Ok(outcome);
         }
-        refuse_other(&self.inner, txn, until).await?;
+        check_other_accounts(&self.inner, txn, until).await?;
         match self.settle(txn, left(until)).await.status {
             Status::Committed => Ok(Outcome::Committed),
             Status::Rejected(reason) => Ok(Outcome::Rejected(reason)),
@@ -94,7 +94,7 @@ fn left(until: Option<Instant>) -> Option<Duration> {
 }
 
 /// Checks that an id which is unknown under its account has not committed under another one.
-async fn refuse_other(inner: &Inner, txn: TxnId, until: Option<Instant>) -> Result<(), LookupError> {
+async fn check_other_accounts(inner: &Inner, txn: TxnId, until: Option<Instant>) -> Result<(), LookupError> {
     let found = find(inner, txn.id, until).await?;
     if found.iter().any(|row| row.txn == txn) {
         return Ok(()); // It has an outcome meanwhile.
@@ -103,7 +103,7 @@ async fn refuse_other(inner: &Inner, txn: TxnId, until: Option<Instant>) -> Resu
     other.map_or(Ok(()), |row| Err(LookupError::OtherAccount(row.txn.first)))
 }
 
-async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<Vec<Recorded>, Status> {
+async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<Vec<IdRecord>, Status> {
     let before = inner.router.map().1.epoch;
     let (found, is_complete) = find_once(inner, id, until).await?;
     // An id that moves meanwhile may be missed in both groups. And a hold whose shard is still arriving looks like a
@@ -123,7 +123,7 @@ async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<V
 }
 
 /// The records of an id, and whether every group has responded.
-async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<(Vec<Recorded>, bool), Status> {
+async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<(Vec<IdRecord>, bool), Status> {
     let answers = loop {
         let groups = maps::groups(&inner.router.map().0);
         let answers = join_all(groups.iter().map(|group| find_in(inner, *group, id, until))).await;
@@ -152,7 +152,7 @@ async fn find_in(
     group: GroupId,
     id: TransferId,
     until: Option<Instant>,
-) -> Result<Vec<Recorded>, Status> {
+) -> Result<Vec<IdRecord>, Status> {
     let of = ListOf::Id(id);
     let mut list = List { of, newest: false, since: None, until: None, from: None, limit: LIST_LIMIT };
     let mut found = Vec::new();
@@ -165,17 +165,17 @@ async fn find_in(
         }
         list.from = page.next;
     }
-    match inner.router.next(group, |_| false) {
+    match inner.router.next_node(group, |_| false) {
         Some(leader) if within(until, inner.router.learn_from(leader)).await == Some(true) => {}
-        _ => learn(inner, group, until).await?,
+        _ => refresh_from_leader(inner, group, until).await?,
     }
     Ok(found)
 }
 
 /// Merges the records of several groups, because a transfer between two groups has a record in both, and a move
 /// copies records.
-fn merged(found: Vec<Recorded>) -> Vec<Recorded> {
-    let mut rows: BTreeMap<(TxnId, Option<TxnId>), Recorded> = BTreeMap::new();
+fn merged(found: Vec<IdRecord>) -> Vec<IdRecord> {
+    let mut rows: BTreeMap<(TxnId, Option<TxnId>), IdRecord> = BTreeMap::new();
     for row in found {
         let known = rows.entry((row.txn, row.transfer.as_ref().map(TxnId::from))).or_insert(row);
         // One group may have been queried before the hold ended.
@@ -183,7 +183,7 @@ fn merged(found: Vec<Recorded>) -> Vec<Recorded> {
     }
     // In a group where a transaction posted nothing, there is only its outcome. Other groups may have more.
     let posted: Vec<TxnId> = rows.values().filter(|row| row.transfer.is_some()).map(|row| row.txn).collect();
-    let mut rows: Vec<Recorded> =
+    let mut rows: Vec<IdRecord> =
         rows.into_values().filter(|row| row.transfer.is_some() || posted.binary_search(&row.txn).is_err()).collect();
     rows.sort_by_key(|row| row.at);
     rows
@@ -202,7 +202,7 @@ mod tests {
         let row = |first, at, transfer: Option<u128>, state| {
             let transfer =
                 transfer.map(|id| Transfer { id: TransferId(id), debit: AccountId(7), ..Transfer::default() });
-            Recorded {
+            IdRecord {
                 txn: txn(first),
                 outcome: Outcome::Committed,
                 at: Date(at),

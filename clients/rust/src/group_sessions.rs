@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use drachma_types::ids::{AccountId, GroupId, NodeId, Session, SessionId};
-use drachma_types::message::client::{Call, Response, Why};
+use drachma_types::message::client::{Call, RefusalReason, Response};
 use drachma_types::message::command::{ClientCommand, CommandKind};
 use drachma_types::model::{BATCH_LIMIT, CreateResult, NewAccount};
 use drachma_types::wire::codec::{Encode, encode_array_len, to_vec};
@@ -19,24 +19,24 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::backoff::random;
-use crate::moves::{Follower, Miss};
-use crate::race::{first, within};
+use crate::moves::{GroupError, Rerouter};
+use crate::race::{first_completed, within};
 use crate::request::{AttemptResult, RetryLoop};
-use crate::route::{Route, Routed, Seen};
-use crate::single::wrong_answer;
+use crate::route::{Route, RoutingContext, RoutingVersion};
+use crate::single::on_unexpected_response;
 use crate::{Inner, Status};
 
 /// Maximum number of commands in flight per session.
 const WINDOW: usize = 1024;
 
-type Cell = Arc<tokio::sync::Mutex<Option<Session>>>;
+type SessionCell = Arc<tokio::sync::Mutex<Option<Session>>>;
 
 /// The sessions of this client: one id, registered in each group that needs it.
 pub(crate) struct Sessions {
     id: SessionId,
     next: AtomicU64,
     // A cell stays locked during registration, so that it happens only once.
-    groups: Mutex<BTreeMap<GroupId, Cell>>,
+    groups: Mutex<BTreeMap<GroupId, SessionCell>>,
     window: Semaphore,
 }
 
@@ -51,7 +51,7 @@ impl Sessions {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn cell(&self, group: GroupId) -> Cell {
+    fn cell(&self, group: GroupId) -> SessionCell {
         let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(groups.entry(group).or_default())
     }
@@ -60,10 +60,10 @@ impl Sessions {
     async fn in_group(
         &self,
         inner: &Inner,
-        (group, routed): (GroupId, &Routed),
+        (group, routed): (GroupId, &RoutingContext),
         lost: Option<Session>,
         deadline: Option<Instant>,
-    ) -> Result<Session, Miss> {
+    ) -> Result<Session, GroupError> {
         let cell = self.cell(group);
         let over = || crate::request::status(&inner.router, [&group]);
         let mut session = within(deadline, cell.lock()).await.ok_or_else(over)?;
@@ -79,11 +79,11 @@ impl Sessions {
     async fn register(
         &self,
         inner: &Inner,
-        (group, routed): (GroupId, &Routed),
+        (group, routed): (GroupId, &RoutingContext),
         deadline: Option<Instant>,
-    ) -> Result<Session, Miss> {
+    ) -> Result<Session, GroupError> {
         let body = Bytes::from(to_vec(&self.id));
-        let epoch = routed.seen.epoch;
+        let epoch = routed.routed_at.epoch;
         let call = |deadline| {
             let body = body.clone();
             let kind = CommandKind::Register;
@@ -91,52 +91,59 @@ impl Sessions {
         };
         let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
         loop {
-            match retries.answer(&call).await {
+            match retries.next_response(&call).await {
                 AttemptResult::Answer(Response::Registered(session)) if session.id == self.id => return Ok(session),
-                AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-                AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(None)),
-                AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
-                AttemptResult::Refused(_) => retries.again(false),
-                AttemptResult::Over => return Err(retries.status().into()),
+                AttemptResult::Answer(_) => on_unexpected_response(&mut retries, group),
+                AttemptResult::Refused(RefusalReason::Moved) => return Err(GroupError::Moved(None)),
+                AttemptResult::Refused(RefusalReason::Malformed) => return Err(Status::Unknown.into()),
+                AttemptResult::Refused(_) => retries.retry(false),
+                AttemptResult::GaveUp => return Err(retries.status().into()),
             }
         }
     }
 }
 
 /// The result for one account.
-pub(crate) type Created = Result<CreateResult, Status>;
+pub(crate) type CreationResult = Result<CreateResult, Status>;
 
 /// New accounts in one command.
 struct Chunk {
     group: GroupId,
-    seen: Seen,
+    seen: RoutingVersion,
     items: Vec<(usize, NewAccount)>,
 }
 
 /// The result of a chunk.
-struct Report {
-    results: Vec<(usize, Created)>,
+struct ChunkResult {
+    results: Vec<(usize, CreationResult)>,
     // Accounts that the group does not own.
     moved: Vec<(usize, NewAccount)>,
     node: Option<NodeId>,
 }
 
 /// Creates all accounts. Returns one result for each, in order.
-pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Option<Instant>) -> Vec<Created> {
+pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Option<Instant>) -> Vec<CreationResult> {
     let mut results = vec![Ok(CreateResult::Moved); accounts.len()];
     let mut open: Vec<(usize, NewAccount)> = accounts.iter().copied().enumerate().collect();
-    let mut rerouter = Follower::new();
+    let mut rerouter = Rerouter::new();
     let mut running = Vec::new();
     // A group's `Moved` is never final, however often it repeats: during a handover, no group has the shard.
     loop {
         let route = inner.router.route(ids(&open));
-        let seen = route.routed.seen;
+        let seen = route.routed.routed_at;
         for chunk in split(&route, open) {
             let mut rerouter = rerouter.clone();
             running.push(Box::pin(async move {
-                let report = carry_out(inner, chunk, deadline).await;
+                let report = execute_chunk(inner, chunk, deadline).await;
                 if !report.moved.is_empty() {
-                    rerouter.follow(inner, &Routed { seen, accounts: ids(&report.moved) }, report.node, deadline).await;
+                    rerouter
+                        .await_new_route(
+                            inner,
+                            &RoutingContext { routed_at: seen, accounts: ids(&report.moved) },
+                            report.node,
+                            deadline,
+                        )
+                        .await;
                 }
                 (report, rerouter)
             }));
@@ -145,7 +152,7 @@ pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Opt
             return results;
         }
         let report;
-        (report, rerouter) = first(&mut running).await;
+        (report, rerouter) = first_completed(&mut running).await;
         for (index, result) in report.results {
             results[index] = result;
         }
@@ -169,7 +176,7 @@ fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
         let chunk_index = filling.entry(group).or_insert(usize::MAX);
         if chunks.get(*chunk_index).is_none_or(|chunk| chunk.items.len() == BATCH_LIMIT) {
             *chunk_index = chunks.len();
-            chunks.push(Chunk { group, seen: route.routed.seen, items: Vec::new() });
+            chunks.push(Chunk { group, seen: route.routed.routed_at, items: Vec::new() });
         }
         chunks[*chunk_index].items.push(item);
     }
@@ -177,9 +184,9 @@ fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
 }
 
 /// Resends a chunk until there is a response, or the deadline passes.
-async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Report {
+async fn execute_chunk(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> ChunkResult {
     let Chunk { group, seen, items } = chunk;
-    let routed = Routed { seen, accounts: ids(&items) };
+    let routed = RoutingContext { routed_at: seen, accounts: ids(&items) };
     let epoch = seen.epoch;
     let mut body = Vec::with_capacity(8 + items.len() * 16);
     encode_array_len(&mut body, items.len());
@@ -188,7 +195,7 @@ async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Re
     }
     let body = Bytes::from(body);
     let count = u32::try_from(items.len()).unwrap_or(u32::MAX);
-    let all = |result: Created, node| Report {
+    let all = |result: CreationResult, node| ChunkResult {
         results: items.iter().map(|(index, _)| (*index, result)).collect(),
         moved: Vec::new(),
         node,
@@ -202,8 +209,8 @@ async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Re
     loop {
         let session = match inner.sessions.in_group(inner, (group, &routed), lost, deadline).await {
             Ok(session) => session,
-            Err(Miss::Moved(node)) => return Report { results: Vec::new(), moved: items, node },
-            Err(Miss::Over(status)) => return all(Err(status), None),
+            Err(GroupError::Moved(node)) => return ChunkResult { results: Vec::new(), moved: items, node },
+            Err(GroupError::Failed(status)) => return all(Err(status), None),
         };
         let call = |deadline| {
             let kind = CommandKind::CreateAccounts;
@@ -211,35 +218,35 @@ async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Re
             let body = body.clone();
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body })
         };
-        match retries.answer(&call).await {
+        match retries.next_response(&call).await {
             AttemptResult::Answer(Response::Created(done)) if done.results.len() == items.len() => {
-                return report(&items, &done.results, retries.last());
+                return report(&items, &done.results, retries.last_node());
             }
-            AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-            AttemptResult::Refused(Why::Moved) => {
-                return Report { results: Vec::new(), moved: items, node: retries.last() };
+            AttemptResult::Answer(_) => on_unexpected_response(&mut retries, group),
+            AttemptResult::Refused(RefusalReason::Moved) => {
+                return ChunkResult { results: Vec::new(), moved: items, node: retries.last_node() };
             }
-            AttemptResult::Refused(Why::UnknownSession) => {
+            AttemptResult::Refused(RefusalReason::UnknownSession) => {
                 lost = Some(session);
-                retries.again(false);
+                retries.retry(false);
             }
-            AttemptResult::Refused(Why::SessionWindow) => {
+            AttemptResult::Refused(RefusalReason::SessionWindow) => {
                 // Later commands have pushed this one out of the window, so it needs a new number.
                 sequence = inner.sessions.sequence();
-                retries.again(false);
+                retries.retry(false);
             }
-            AttemptResult::Refused(Why::Malformed) => {
+            AttemptResult::Refused(RefusalReason::Malformed) => {
                 tracing::error!(%group, "a node rejected a command as malformed");
                 return all(Err(Status::Unknown), None);
             }
-            AttemptResult::Refused(_) => retries.again(false),
-            AttemptResult::Over => return all(Err(retries.status()), None),
+            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::GaveUp => return all(Err(retries.status()), None),
         }
     }
 }
 
-fn report(items: &[(usize, NewAccount)], results: &[CreateResult], node: Option<NodeId>) -> Report {
-    let mut report = Report { results: Vec::new(), moved: Vec::new(), node };
+fn report(items: &[(usize, NewAccount)], results: &[CreateResult], node: Option<NodeId>) -> ChunkResult {
+    let mut report = ChunkResult { results: Vec::new(), moved: Vec::new(), node };
     for (item, result) in items.iter().zip(results) {
         match result {
             CreateResult::Moved => report.moved.push(*item),

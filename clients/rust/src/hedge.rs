@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The delay before anything was measured.
-const FIRST: Duration = Duration::from_millis(50);
+const INITIAL_DELAY: Duration = Duration::from_millis(50);
 /// The minimum delay, because a node may well pause for less.
-const LEAST: Duration = Duration::from_millis(30);
+const MIN_DELAY: Duration = Duration::from_millis(30);
 /// The maximum delay.
-const MOST: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of additional requests at once.
 const BURST: u32 = 32;
 /// Average interval between additional requests.
@@ -25,23 +25,23 @@ const INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct Hedging {
     // Mean and deviation; `None` before the first measurement.
     latency: Option<(Duration, Duration)>,
-    budget: Budget,
+    budget: RetryBudget,
 }
 
 /// A budget for additional requests.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct RetryBudget {
     // When it will be full again.
-    whole: Instant,
+    full_at: Instant,
 }
 
 impl Hedging {
     pub(crate) fn new() -> Hedging {
-        Hedging { latency: None, budget: Budget::new() }
+        Hedging { latency: None, budget: RetryBudget::new() }
     }
 
     /// Records the latency of a request.
-    pub(crate) fn measured(&mut self, latency: Duration) {
+    pub(crate) fn record_latency(&mut self, latency: Duration) {
         let (mean, deviation) = self.latency.unwrap_or((latency, latency / 2));
         let error = latency.abs_diff(mean);
         self.latency = Some(((mean * 7 + latency) / 8, (deviation * 3 + error) / 4));
@@ -49,32 +49,32 @@ impl Hedging {
 
     /// How long to wait for a node before another one gets the request, too.
     pub(crate) fn delay(&self) -> Duration {
-        self.usual().clamp(LEAST, MOST)
+        self.latency_bound().clamp(MIN_DELAY, MAX_DELAY)
     }
 
     /// A duration that hardly any response exceeds.
-    pub(crate) fn usual(&self) -> Duration {
-        self.latency.map_or(FIRST, |(mean, deviation)| mean + deviation * 4)
+    pub(crate) fn latency_bound(&self) -> Duration {
+        self.latency.map_or(INITIAL_DELAY, |(mean, deviation)| mean + deviation * 4)
     }
 
-    /// As [`Budget::take`].
+    /// As [`RetryBudget::take`].
     pub(crate) fn take(&mut self) -> bool {
         self.budget.take()
     }
 }
 
-impl Budget {
-    pub(crate) fn new() -> Budget {
-        Budget { whole: Instant::now() }
+impl RetryBudget {
+    pub(crate) fn new() -> RetryBudget {
+        RetryBudget { full_at: Instant::now() }
     }
 
     /// Takes an additional request from the budget; returns false if it is used up.
     pub(crate) fn take(&mut self) -> bool {
         let now = Instant::now();
-        let full_at = self.whole.max(now) + INTERVAL;
+        let full_at = self.full_at.max(now) + INTERVAL;
         let is_available = full_at - now <= INTERVAL * BURST;
         if is_available {
-            self.whole = full_at;
+            self.full_at = full_at;
         }
         is_available
     }
@@ -89,19 +89,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_delay_follows_the_latency_within_its_bounds() {
         let mut hedging = Hedging::new();
-        assert_eq!(hedging.delay(), FIRST);
+        assert_eq!(hedging.delay(), INITIAL_DELAY);
         for _ in 0..50 {
-            hedging.measured(Duration::from_micros(600));
+            hedging.record_latency(Duration::from_micros(600));
         }
-        assert_eq!(hedging.delay(), LEAST);
+        assert_eq!(hedging.delay(), MIN_DELAY);
         for _ in 0..50 {
-            hedging.measured(Duration::from_millis(150));
+            hedging.record_latency(Duration::from_millis(150));
         }
         assert!((150..200).contains(&hedging.delay().as_millis()), "{:?}", hedging.delay());
         for _ in 0..50 {
-            hedging.measured(Duration::from_secs(3));
+            hedging.record_latency(Duration::from_secs(3));
         }
-        assert_eq!(hedging.delay(), MOST);
+        assert_eq!(hedging.delay(), MAX_DELAY);
     }
 
     #[tokio::test(start_paused = true)]

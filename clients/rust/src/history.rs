@@ -24,16 +24,16 @@ use crate::{Answer, Client, Status, TransactionAnswer};
 
 /// Writes a history. Clones write to the same one.
 #[derive(Clone)]
-pub struct Recorder(Arc<Shared>);
+pub struct Recorder(Arc<RecorderState>);
 
-struct Shared {
+struct RecorderState {
     began: Instant,
     clients: AtomicU64,
     numbers: AtomicU64,
-    out: Mutex<Out>,
+    out: Mutex<HistorySink>,
 }
 
-struct Out {
+struct HistorySink {
     to: Box<dyn Write + Send>,
     // The first error. After it nothing more is written, so that the history has no gap.
     failed: Option<io::Error>,
@@ -51,10 +51,10 @@ impl Recorder {
 
     /// Writes to `to`. Times are relative to this call.
     pub fn new(to: impl Write + Send + 'static) -> Recorder {
-        let out = Mutex::new(Out { to: Box::new(to), failed: None });
+        let out = Mutex::new(HistorySink { to: Box::new(to), failed: None });
         let clients = AtomicU64::new(0);
         let numbers = AtomicU64::new(0);
-        Recorder(Arc::new(Shared { began: Instant::now(), clients, numbers, out }))
+        Recorder(Arc::new(RecorderState { began: Instant::now(), clients, numbers, out }))
     }
 
     /// Passes everything written so far to the operating system.
@@ -78,7 +78,7 @@ impl Recorder {
         u64::try_from(self.0.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    fn line(&self, line: &HistoryLine) {
+    fn write_line(&self, line: &HistoryLine) {
         let line = serde_json::to_string(line);
         let mut out = self.0.out.lock().unwrap_or_else(PoisonError::into_inner);
         if out.failed.is_none() {
@@ -101,18 +101,18 @@ impl Client {
     }
 
     /// Records the start of an operation, if this handle is recorded.
-    pub(crate) fn begin(&self, request: Asked<'_>, level: Level) -> Option<Begun> {
+    pub(crate) fn record_start(&self, request: Invocation<'_>, level: Level) -> Option<RecordedCall> {
         Some(self.recording.as_ref()?.begin_at(request.recorded(), level))
     }
 }
 
 impl Recording {
     /// Records the start of a linearizable operation.
-    pub fn begin(&self, request: RecordedRequest) -> Begun {
+    pub fn begin(&self, request: RecordedRequest) -> RecordedCall {
         self.begin_at(request, Level::Linearizable)
     }
 
-    fn begin_at(&self, request: RecordedRequest, level: Level) -> Begun {
+    fn begin_at(&self, request: RecordedRequest, level: Level) -> RecordedCall {
         let Recording { recorder, client } = self.clone();
         let number = recorder.0.numbers.fetch_add(1, Ordering::Relaxed);
         let operation = Some(RecordedOperation { request, level });
@@ -120,65 +120,65 @@ impl Recording {
         let kind = LineKind::Invoke;
         let start = recorder.now();
         let line = HistoryLine { client, number, kind, operation, answer: None, start, end: None };
-        recorder.line(&line);
-        Begun { recorder, line }
+        recorder.write_line(&line);
+        RecordedCall { recorder, line }
     }
 }
 
 /// The content of a request.
-pub(crate) enum Asked<'a> {
+pub(crate) enum Invocation<'a> {
     Transfer(&'a Transfer),
     Transact(&'a Transaction),
     Query(&'a [Operation]),
     Cancel(TxnId),
 }
 
-impl Asked<'_> {
+impl Invocation<'_> {
     fn recorded(self) -> RecordedRequest {
         match self {
-            Asked::Transfer(transfer) => RecordedRequest::Transfer { id: transfer.id, content: *transfer },
-            Asked::Transact(transaction) => {
+            Invocation::Transfer(transfer) => RecordedRequest::Transfer { id: transfer.id, content: *transfer },
+            Invocation::Transact(transaction) => {
                 RecordedRequest::Transact { id: transaction.id, content: transaction.clone() }
             }
-            Asked::Query(operations) => RecordedRequest::Query { content: operations.to_vec() },
-            Asked::Cancel(txn) => RecordedRequest::Cancel { id: txn.id, content: txn },
+            Invocation::Query(operations) => RecordedRequest::Query { content: operations.to_vec() },
+            Invocation::Cancel(txn) => RecordedRequest::Cancel { id: txn.id, content: txn },
         }
     }
 }
 
 /// A recorded operation in progress.
-pub struct Begun {
+pub struct RecordedCall {
     recorder: Recorder,
     // The line that recorded its start.
     line: HistoryLine,
 }
 
-impl Begun {
+impl RecordedCall {
     fn end(self, kind: LineKind, answer: RecordedAnswer) {
-        let Begun { recorder, line } = self;
+        let RecordedCall { recorder, line } = self;
         let end = Some(recorder.now());
-        recorder.line(&HistoryLine { kind, operation: None, answer: Some(answer), end, ..line });
+        recorder.write_line(&HistoryLine { kind, operation: None, answer: Some(answer), end, ..line });
     }
 
     /// Records the end of a write.
-    pub fn wrote(self, status: Status, replayed: bool, replies: Option<&Vec<Reply>>) {
-        let (kind, outcome, reason) = words(status);
+    pub fn end_write(self, status: Status, replayed: bool, replies: Option<&Vec<Reply>>) {
+        let (kind, outcome, reason) = recorded_status(status);
         let reason = reason.map(|reason| reason.to_string());
         self.end(kind, RecordedAnswer { outcome, replayed: Some(replayed), reason, replies: replies.cloned() });
     }
 
     /// Records the end of a read.
-    pub fn read(self, read: Result<&Vec<Reply>, Status>) {
+    pub fn end_read(self, read: Result<&Vec<Reply>, Status>) {
         let (kind, outcome, replies) = match read {
             Ok(replies) => (LineKind::Ok, RecordedOutcome::Ok, Some(replies.clone())),
-            Err(status) => (LineKind::Info, words(status).1, None),
+            Err(status) => (LineKind::Info, recorded_status(status).1, None),
         };
         self.end(kind, RecordedAnswer { outcome, replayed: None, reason: None, replies });
     }
 }
 
 /// Translates a status into the history format's line type, outcome and reason.
-fn words(status: Status) -> (LineKind, RecordedOutcome, Option<Reason>) {
+fn recorded_status(status: Status) -> (LineKind, RecordedOutcome, Option<Reason>) {
     match status {
         Status::Committed => (LineKind::Ok, RecordedOutcome::Committed, None),
         Status::Rejected(reason) => (LineKind::Fail, RecordedOutcome::Rejected, Some(reason)),
@@ -192,40 +192,40 @@ fn words(status: Status) -> (LineKind, RecordedOutcome, Option<Reason>) {
 }
 
 /// Records the end of an operation, if its start was recorded.
-pub(crate) trait Ended {
+pub(crate) trait RecordEnd {
     /// The end of a transfer.
-    fn transferred(self, answer: &Answer);
+    fn end_transfer(self, answer: &Answer);
     /// The end of a transaction.
-    fn transacted(self, done: &TransactionAnswer);
+    fn end_transaction(self, done: &TransactionAnswer);
     /// The end of a read of an account.
-    fn found(self, account: Result<Option<Account>, Status>);
+    fn end_account_read(self, account: Result<Option<Account>, Status>);
     /// The end of a cancel.
-    fn settled(self, outcome: Result<Outcome, Status>);
+    fn end_cancel(self, outcome: Result<Outcome, Status>);
 }
 
-impl Ended for Option<Begun> {
-    fn transferred(self, answer: &Answer) {
+impl RecordEnd for Option<RecordedCall> {
+    fn end_transfer(self, answer: &Answer) {
         if let Some(call) = self {
-            call.wrote(answer.status, answer.replayed, None);
+            call.end_write(answer.status, answer.replayed, None);
         }
     }
 
-    fn transacted(self, done: &TransactionAnswer) {
+    fn end_transaction(self, done: &TransactionAnswer) {
         if let Some(call) = self {
-            call.wrote(done.status, done.replayed, done.replies.as_ref());
+            call.end_write(done.status, done.replayed, done.replies.as_ref());
         }
     }
 
-    fn found(self, account: Result<Option<Account>, Status>) {
+    fn end_account_read(self, account: Result<Option<Account>, Status>) {
         if let Some(call) = self {
             let reply = |account: Option<Account>| account.map_or(Reply::Done(Nothing {}), Reply::Account);
-            call.read(account.map(|account| vec![reply(account)]).as_ref().map_err(|status| *status));
+            call.end_read(account.map(|account| vec![reply(account)]).as_ref().map_err(|status| *status));
         }
     }
 
-    fn settled(self, outcome: Result<Outcome, Status>) {
+    fn end_cancel(self, outcome: Result<Outcome, Status>) {
         if let Some(call) = self {
-            call.wrote(outcome.map_or_else(|status| status, Status::from), false, None);
+            call.end_write(outcome.map_or_else(|status| status, Status::from), false, None);
         }
     }
 }

@@ -104,10 +104,9 @@ mod chain;
 mod changes;
 mod conflict;
 mod connection;
-mod copies;
 mod cut;
 mod dial;
-mod entries;
+mod entry_points;
 mod find;
 mod group_sessions;
 mod hedge;
@@ -118,6 +117,7 @@ mod link;
 mod maps;
 mod moves;
 mod operators;
+mod other_attempts;
 mod outage;
 mod position;
 mod race;
@@ -141,7 +141,7 @@ use std::time::Duration;
 
 use drachma_types::message::client::{Call, CancelCall, MapCall, ReadCall, Response};
 use drachma_types::message::hello::Hello;
-use drachma_types::placement::guests::LOCATE_LIMIT;
+use drachma_types::placement::account_locations::LOCATE_LIMIT;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -154,37 +154,37 @@ use crate::connection::ConnectionError;
 use crate::dial::Dialer;
 use crate::group_sessions::Sessions;
 use crate::hedge::Hedging;
-use crate::history::{Asked, Ended};
+use crate::history::{Invocation, RecordEnd};
 use crate::link::Link;
 use crate::race::within;
 use crate::request::deadline_in;
 use crate::router::Router;
-use crate::transaction::Small;
-use crate::window::Windows;
+use crate::transaction::SmallTransaction;
+use crate::window::SendWindows;
 
 // All types that the functions here take and return.
 pub use drachma_types::ids::{AccountId, ClusterId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId, TxnId};
-pub use drachma_types::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
+pub use drachma_types::message::changes::{KeysRequest, ShardKeys, StreamOrigin};
 pub use drachma_types::message::client::MapDone;
-pub use drachma_types::message::cut::{Check, CodeTotals, TrialBalance};
+pub use drachma_types::message::cut::{CodeTotals, StateCheck, TrialBalance};
 pub use drachma_types::message::level::Level;
 pub use drachma_types::message::operator;
-pub use drachma_types::message::token::{NoToken, SessionToken};
+pub use drachma_types::message::token::{InvalidSessionToken, SessionToken};
 pub use drachma_types::model::Total;
 pub use drachma_types::model::{
-    Account, Add, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Cursor, Entry, Filter, Flags, Grant, Key,
-    KeyIs, List, ListOf, Listed, ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer,
-    PostPending, Posted, Put, Reason, Recorded, Reply, Rows, Scan, Sides, Status, Swap, Swapped, Transaction, Transfer,
-    UserName, UserRole, Value, VoidPending,
+    Account, Add, Balance, BalanceCondition, BalancesAt, CaptureHold, Condition, CreateResult, Flags, Grant, IdRecord,
+    Key, KeyCondition, List, ListCursor, ListFilter, ListOf, ListPage, ListedRows, NewAccount, Operation, Outcome,
+    PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, Reason, ReleaseHold, Reply, Scan, ScanRows, Sides,
+    StatementEntry, Status, Swap, SwappedValues, Transaction, Transfer, UserName, UserRole, Value,
 };
-pub use drachma_types::model::{Change, ChangeFilter, Changed, Decided, Posting, PostingKind, Transition};
+pub use drachma_types::model::{Change, ChangeContent, ChangeFilter, OutcomeChange, Posting, PostingKind, Transition};
 pub use drachma_types::model::{Grouping, LineKey, LineSums, Turnover};
-pub use drachma_types::stream::report::{ReportError, Sorted, SortedRequest, Summed, SumsRequest};
-pub use drachma_types::stream::{ChangeCursor, CursorError, StreamError, Window};
-pub use drachma_types::time::{Date, Dated, LogTime, Span, Timestamp};
+pub use drachma_types::stream::report::{ReportError, ReportSums, SortedAccounts, SortedRequest, SumsRequest};
+pub use drachma_types::stream::{ChangeCursor, ChangeWindow, CursorError, StreamError};
+pub use drachma_types::time::{Date, DateBasis, LogTime, Span, Timestamp};
 
 pub use crate::find::LookupError;
-pub use crate::history::{Begun, Recorder, Recording};
+pub use crate::history::{RecordedCall, Recorder, Recording};
 pub use crate::id::new_id;
 pub use crate::identity::Identity;
 pub use crate::report::ReportFailure;
@@ -197,9 +197,9 @@ const DEADLINE: Duration = Duration::from_secs(10);
 
 /// Initial timeout for getting the shard map from an endpoint. Short, so that one hanging node does not delay
 /// connecting to others that have just started.
-const FIRST_MAP: Duration = Duration::from_millis(300);
+const INITIAL_MAP_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum timeout after several attempts.
-const LAST_MAP: Duration = Duration::from_secs(2);
+const MAX_MAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How to reach a cluster. Create it from the endpoints, `"127.0.0.1:7101,127.0.0.1:7104"` or a list of them;
 /// everything else has a default.
@@ -310,14 +310,14 @@ struct Inner {
     _refreshing: AbortOnDropHandle<()>,
     sessions: Sessions,
     transfers: Batcher<Transfer>,
-    transactions: Batcher<Small>,
-    windows: Windows,
+    transactions: Batcher<SmallTransaction>,
+    windows: SendWindows,
     // The number of the next command without a session.
     sequence: AtomicU64,
     deadline: Option<Duration>,
     // The nodes that a session prefers.
-    near: BTreeSet<NodeId>,
-    sighting: changes::Sighting,
+    preferred_nodes: BTreeSet<NodeId>,
+    cached_cut: changes::CachedCut,
 }
 
 /// The answer to a write.
@@ -377,7 +377,7 @@ impl Client {
         let until = deadline_in(Some(options.deadline.unwrap_or(CONNECT_DEADLINE)));
         let reason = if options.endpoints.is_empty() { "no endpoints given" } else { "timed out" };
         let mut last_error = ClientError::Unreachable(reason.to_owned());
-        let found = within(until, search(&options, &dialer, &mut last_error)).await.flatten();
+        let found = within(until, discover(&options, &dialer, &mut last_error)).await.flatten();
         let Some((map, cluster, responder)) = found else { return Err(last_error) };
 
         // From now on, every connection must lead to the same cluster.
@@ -386,16 +386,16 @@ impl Client {
         let preferred_nodes: BTreeSet<NodeId> = named.collect();
         let router = Arc::new(Router::new(map, dialer, responder, &options.endpoints));
         let inner = Inner {
-            _refreshing: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&router).keep_fresh())),
+            _refreshing: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&router).refresh_loop())),
             router,
             sessions: Sessions::new(),
             transfers: Batcher::default(),
             transactions: Batcher::default(),
-            windows: Windows::default(),
-            sighting: changes::Sighting::default(),
+            windows: SendWindows::default(),
+            cached_cut: changes::CachedCut::default(),
             sequence: AtomicU64::new(1),
             deadline: options.deadline,
-            near: preferred_nodes,
+            preferred_nodes,
         };
         Ok(Client { inner: Arc::new(inner), recording: None })
     }
@@ -435,7 +435,7 @@ impl Client {
         let router = &self.inner.router;
         let until = self.until(deadline);
         let mut accounts = accounts.into_iter().peekable();
-        while router.has_guests() && accounts.peek().is_some() {
+        while router.has_moved_accounts() && accounts.peek().is_some() {
             let routed = router.route(accounts.by_ref().take(LOCATE_LIMIT)).routed;
             if within(until, router.refresh(&routed, None)).await.is_none() {
                 return;
@@ -449,9 +449,9 @@ impl Client {
     /// belongs to that account, which no group owns, so the transfer can never take effect. A transfer with the id 0
     /// returns `Rejected(ZeroId)`; generate ids with [`new_id`].
     pub async fn transfer(&self, transfer: Transfer, deadline: Option<Duration>) -> Answer {
-        let recording = self.begin(Asked::Transfer(&transfer), Level::Linearizable);
+        let recording = self.record_start(Invocation::Transfer(&transfer), Level::Linearizable);
         let answer = self.transfer_until(transfer, self.until(deadline)).await;
-        recording.transferred(&answer);
+        recording.end_transfer(&answer);
         answer
     }
 
@@ -469,14 +469,14 @@ impl Client {
     }
 
     async fn record_transfers(&self, transfers: &[Transfer], until: Option<Instant>) -> Vec<Answer> {
-        let begin = |transfer| self.begin(Asked::Transfer(transfer), Level::Linearizable);
-        let recording: Vec<Option<Begun>> = match self.recording {
+        let begin = |transfer| self.record_start(Invocation::Transfer(transfer), Level::Linearizable);
+        let recording: Vec<Option<RecordedCall>> = match self.recording {
             Some(_) => transfers.iter().map(begin).collect(),
             None => Vec::new(),
         };
         let mut answers = batch::transfers(&self.inner, transfers, until).await;
         for (recording, answer) in recording.into_iter().zip(&answers) {
-            recording.transferred(answer);
+            recording.end_transfer(answer);
         }
         Box::pin(conflict::explain(&self.inner, transfers, &mut answers, until)).await;
         answers
@@ -494,23 +494,23 @@ impl Client {
         chain::linked(self, batch, self.until(deadline)).await
     }
 
-    /// Places a hold, exactly once under the transfer's id. The money stays reserved until [`Client::post`] captures
-    /// it, [`Client::void`] releases it, or it expires.
-    pub async fn pend(&self, hold: Pend, deadline: Option<Duration>) -> Answer {
-        self.alone(Operation::Pend(hold), deadline).await
+    /// Places a hold, exactly once under the transfer's id. The money stays reserved until [`Client::capture`] captures
+    /// it, [`Client::release`] releases it, or it expires.
+    pub async fn hold(&self, hold: PlaceHold, deadline: Option<Duration>) -> Answer {
+        self.execute_single(Operation::Hold(hold), deadline).await
     }
 
     /// Captures a hold, fully or partially, exactly once under the capture's id.
-    pub async fn post(&self, capture: PostPending, deadline: Option<Duration>) -> Answer {
-        self.alone(Operation::Post(capture), deadline).await
+    pub async fn capture(&self, capture: CaptureHold, deadline: Option<Duration>) -> Answer {
+        self.execute_single(Operation::Capture(capture), deadline).await
     }
 
     /// Releases a hold, exactly once under the release's id.
-    pub async fn void(&self, release: VoidPending, deadline: Option<Duration>) -> Answer {
-        self.alone(Operation::Void(release), deadline).await
+    pub async fn release(&self, release: ReleaseHold, deadline: Option<Duration>) -> Answer {
+        self.execute_single(Operation::Release(release), deadline).await
     }
 
-    async fn alone(&self, operation: Operation, deadline: Option<Duration>) -> Answer {
+    async fn execute_single(&self, operation: Operation, deadline: Option<Duration>) -> Answer {
         let answers = self.linked(&[Linked { operation, linked: false }], deadline).await;
         answers[0]
     }
@@ -519,16 +519,16 @@ impl Client {
     ///
     /// Some transactions are rejected without a request: with `TooLarge` if it exceeds the size of a frame, with
     /// `NoSuchAccount` if the first account is outside all ranges, and with `ZeroId` if the id is 0. Transfers inside
-    /// the transaction may have the id 0, and then get derived ones. [`Transaction::fault`] returns what else makes a
-    /// transaction invalid, such as a duplicate id; an invalid transaction ends as `Unknown`.
+    /// the transaction may have the id 0, and then get derived ones. [`Transaction::validation_error`] returns what
+    /// else makes a transaction invalid, such as a duplicate id; an invalid transaction ends as `Unknown`.
     pub async fn transact(&self, transaction: &Transaction, deadline: Option<Duration>) -> TransactionAnswer {
         self.record_transaction(transaction, self.until(deadline)).await
     }
 
     async fn record_transaction(&self, transaction: &Transaction, until: Option<Instant>) -> TransactionAnswer {
-        let recording = self.begin(Asked::Transact(transaction), Level::Linearizable);
+        let recording = self.record_start(Invocation::Transact(transaction), Level::Linearizable);
         let done = self.transact_until(transaction, until).await;
-        recording.transacted(&done);
+        recording.end_transaction(&done);
         done
     }
 
@@ -547,10 +547,10 @@ impl Client {
     /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `too_large` if the result exceeds the size limit of a
     /// reply, and with `no_such_account` if such an account had to be read together with data in doubt.
     pub async fn query(&self, operations: &[Operation], deadline: Option<Duration>) -> Result<Vec<Reply>, Status> {
-        let recording = self.begin(Asked::Query(operations), Level::Linearizable);
+        let recording = self.record_start(Invocation::Query(operations), Level::Linearizable);
         let read = transaction::query(&self.inner, operations, self.until(deadline)).await;
         if let Some(recording) = recording {
-            recording.read(read.as_ref().map_err(|status| *status));
+            recording.end_read(read.as_ref().map_err(|status| *status));
         }
         read
     }
@@ -564,7 +564,7 @@ impl Client {
     /// # Errors
     /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `no_such_account`, or with `no_history` for the balances
     /// of an account that does not store them; [`Client::BAD_CURSOR`].
-    pub async fn list(&self, group: GroupId, list: List, deadline: Option<Duration>) -> Result<Listed, Status> {
+    pub async fn list(&self, group: GroupId, list: List, deadline: Option<Duration>) -> Result<ListPage, Status> {
         transaction::list(&self.inner, group, list, self.until(deadline)).await
     }
 
@@ -573,9 +573,9 @@ impl Client {
 
     /// Reads an account, linearizably.
     pub async fn read(&self, account: AccountId, deadline: Option<Duration>) -> ReadAnswer {
-        let recording = self.begin(Asked::Query(&[Operation::Read(account)]), Level::Linearizable);
+        let recording = self.record_start(Invocation::Query(&[Operation::Read(account)]), Level::Linearizable);
         let answer = self.read_account(account, deadline).await;
-        recording.found(answer.account);
+        recording.end_account_read(answer.account);
         answer
     }
 
@@ -616,9 +616,9 @@ impl Client {
     ///
     /// An id under an account that no group owns returns `Rejected(NoSuchAccount)`: see [`Client::transfer`].
     pub async fn settle(&self, txn: TxnId, deadline: Option<Duration>) -> Answer {
-        let recording = self.begin(Asked::Cancel(txn), Level::Linearizable);
+        let recording = self.record_start(Invocation::Cancel(txn), Level::Linearizable);
         let answer = self.settle_id(txn, deadline).await;
-        recording.settled(match answer.status {
+        recording.end_cancel(match answer.status {
             Status::Committed => Ok(Outcome::Committed),
             Status::Rejected(reason) => Ok(Outcome::Rejected(reason)),
             status => Err(status),
@@ -651,15 +651,15 @@ impl Client {
 }
 
 /// The response of an endpoint: the shard map, its cluster, and the responding node.
-type Found = (MapDone, ClusterId, NodeId);
+type Discovery = (MapDone, ClusterId, NodeId);
 
 /// Asks the endpoints for the shard map until one returns it. Returns `None` if none does and one refuses; the reason
 /// is in `last`.
-async fn search(options: &Options, dialer: &Dialer, last: &mut ClientError) -> Option<Found> {
+async fn discover(options: &Options, dialer: &Dialer, last: &mut ClientError) -> Option<Discovery> {
     let link = |endpoint: &String| Link::new(endpoint.clone(), dialer.clone(), None, Box::new(|_| {}));
     let links: Vec<Link> = options.endpoints.iter().map(link).collect();
-    let mut backoff = Backoff::of_requests();
-    let mut map_timeout = FIRST_MAP;
+    let mut backoff = Backoff::for_requests();
+    let mut map_timeout = INITIAL_MAP_TIMEOUT;
     while !links.is_empty() {
         let fetch = links.iter().map(|link| async move {
             let fetch = timeout(map_timeout, router::fetch_map(link, MapCall::default())).await;
@@ -667,13 +667,13 @@ async fn search(options: &Options, dialer: &Dialer, last: &mut ClientError) -> O
         });
         match race::race_ok(fetch.collect(), Hedging::new().delay()).await {
             Ok(found) => return Some(found),
-            Err(errors) => *last = connection::worst(errors)?.into(),
+            Err(errors) => *last = connection::most_informative(errors)?.into(),
         }
         if !matches!(last, ClientError::Unreachable(_) | ClientError::Waiting(_)) {
             return None;
         }
         // A slow node continues to connect meanwhile, and the next round waits longer for its response.
-        map_timeout = (map_timeout * 2).min(LAST_MAP);
+        map_timeout = (map_timeout * 2).min(MAX_MAP_TIMEOUT);
         sleep(backoff.pause()).await;
     }
     None

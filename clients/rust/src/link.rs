@@ -17,31 +17,31 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backoff::Backoff;
-use crate::connection::{Connection, ConnectionError, Greeted, Running};
+use crate::connection::{Connection, ConnectionDriver, ConnectionError, EstablishedConnection};
 use crate::dial::Dialer;
 
 /// How long a direct connection may take to be accepted before a tunnel is tried, too.
 const HEAD_START: Duration = Duration::from_millis(200);
 /// Time without tunnels after a direct connection has ended. A failover takes less.
-const FAILOVER: Duration = Duration::from_secs(1);
+const FAILOVER_GRACE: Duration = Duration::from_secs(1);
 
 /// Called when the node becomes reachable (true) or unreachable (false).
 pub(crate) type OnChange = Box<dyn Fn(bool) + Send + Sync>;
 
 /// The link to one node. Dropping it closes the connection.
 pub(crate) struct Link {
-    shared: Arc<Shared>,
+    shared: Arc<LinkState>,
     task: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
-struct Shared {
+struct LinkState {
     address: String,
     dialer: Dialer,
     // Why the last attempt failed, if it was because of an identity.
     refusal: Mutex<Option<String>>,
     // The node that must respond; `None` accepts any.
     node: Option<NodeId>,
-    state: watch::Sender<State>,
+    state: watch::Sender<ConnectionState>,
     backoff: Mutex<Backoff>,
     // Whether a request has needed the node since the last attempt.
     is_wanted: AtomicBool,
@@ -51,12 +51,12 @@ struct Shared {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Way {
+enum ConnectionPath {
     Direct,
     Tunnel,
 }
 
-enum State {
+enum ConnectionState {
     // With the reason, if there is one. There is no new attempt before the given time.
     Down(Option<ConnectionError>, Instant),
     Connecting,
@@ -66,12 +66,12 @@ enum State {
 impl Link {
     /// A link to `address`, without connecting yet.
     pub(crate) fn new(address: String, dialer: Dialer, node: Option<NodeId>, on_change: OnChange) -> Link {
-        let state = watch::Sender::new(State::Down(None, Instant::now()));
+        let state = watch::Sender::new(ConnectionState::Down(None, Instant::now()));
         let backoff = Mutex::new(Backoff::new(Duration::from_millis(10), Duration::from_millis(500)));
         let tunnels = Mutex::new((Instant::now(), Backoff::new(Duration::from_millis(250), Duration::from_secs(2))));
         let refusal = Mutex::new(None);
         let is_wanted = AtomicBool::new(false);
-        let shared = Shared { address, dialer, refusal, node, state, backoff, is_wanted, tunnels, on_change };
+        let shared = LinkState { address, dialer, refusal, node, state, backoff, is_wanted, tunnels, on_change };
         Link { shared: Arc::new(shared), task: Mutex::new(None) }
     }
 
@@ -80,16 +80,16 @@ impl Link {
     }
 
     /// The open connection, if there is one.
-    pub(crate) fn open(&self) -> Option<Arc<Connection>> {
+    pub(crate) fn connection(&self) -> Option<Arc<Connection>> {
         match &*self.shared.state.borrow() {
-            State::Up(connection, _) => Some(Arc::clone(connection)),
-            State::Down(..) | State::Connecting => None,
+            ConnectionState::Up(connection, _) => Some(Arc::clone(connection)),
+            ConnectionState::Down(..) | ConnectionState::Connecting => None,
         }
     }
 
     /// Whether the last attempt to connect failed.
     pub(crate) fn has_failed(&self) -> bool {
-        matches!(&*self.shared.state.borrow(), State::Down(Some(_), _))
+        matches!(&*self.shared.state.borrow(), ConnectionState::Down(Some(_), _))
     }
 
     /// Why the last completed attempt to connect failed, if it was because of an identity.
@@ -99,37 +99,41 @@ impl Link {
 
     /// The open connection, and the node at its other end. Connects if necessary. If that has just failed, returns the
     /// reason at once, unless `now` requests another attempt.
-    pub(crate) async fn pipe(&self, now: bool) -> Result<(Arc<Connection>, Welcome), ConnectionError> {
+    pub(crate) async fn connect(&self, now: bool) -> Result<(Arc<Connection>, Welcome), ConnectionError> {
         match &*self.shared.state.borrow() {
-            State::Up(connection, welcome) => return Ok((Arc::clone(connection), welcome.clone())),
-            State::Down(Some(error), until) if !now && Instant::now() < *until => {
+            ConnectionState::Up(connection, welcome) => return Ok((Arc::clone(connection), welcome.clone())),
+            ConnectionState::Down(Some(error), until) if !now && Instant::now() < *until => {
                 self.shared.is_wanted.store(true, Ordering::Relaxed);
                 return Err(error.clone());
             }
-            State::Down(..) | State::Connecting => self.shared.is_wanted.store(true, Ordering::Relaxed),
+            ConnectionState::Down(..) | ConnectionState::Connecting => {
+                self.shared.is_wanted.store(true, Ordering::Relaxed)
+            }
         }
-        if now && self.shared.dialer.entries.is_used() {
+        if now && self.shared.dialer.entry_points.is_used() {
             self.shared.tunnels().0 = Instant::now();
         }
         let mut changes = self.shared.state.subscribe();
         self.start(now);
         let gone = |_| ConnectionError::Unreachable("the client is closed".to_owned());
-        match &*changes.wait_for(|state| !matches!(state, State::Connecting)).await.map_err(gone)? {
-            State::Up(connection, welcome) => Ok((Arc::clone(connection), welcome.clone())),
-            State::Down(Some(error), _) => Err(error.clone()),
-            State::Down(None, _) | State::Connecting => Err(ConnectionError::Unreachable("not connected".to_owned())),
+        match &*changes.wait_for(|state| !matches!(state, ConnectionState::Connecting)).await.map_err(gone)? {
+            ConnectionState::Up(connection, welcome) => Ok((Arc::clone(connection), welcome.clone())),
+            ConnectionState::Down(Some(error), _) => Err(error.clone()),
+            ConnectionState::Down(None, _) | ConnectionState::Connecting => {
+                Err(ConnectionError::Unreachable("not connected".to_owned()))
+            }
         }
     }
 
     /// Begins to connect, unless that is in progress or has just failed.
-    pub(crate) fn poke(&self) {
+    pub(crate) fn start_connecting(&self) {
         self.start(false);
     }
 
     fn start(&self, now: bool) {
         let started = self.shared.state.send_if_modified(|state| match state {
-            State::Down(_, until) if now || Instant::now() >= *until => {
-                *state = State::Connecting;
+            ConnectionState::Down(_, until) if now || Instant::now() >= *until => {
+                *state = ConnectionState::Connecting;
                 true
             }
             _ => false,
@@ -142,7 +146,7 @@ impl Link {
 }
 
 /// Connects once, and runs the connection until it ends.
-async fn run(shared: Arc<Shared>) {
+async fn run(shared: Arc<LinkState>) {
     // Boxed, because handshakes are large and rare.
     let opened = Box::pin(shared.connect()).await;
     shared.is_wanted.store(false, Ordering::Relaxed);
@@ -152,27 +156,27 @@ async fn run(shared: Arc<Shared>) {
     };
     let (greeted, way) = match opened {
         Ok(opened) => opened,
-        Err(error) => return shared.down(error, true),
+        Err(error) => return shared.set_down(error, true),
     };
     tracing::debug!(address = %shared.address, node = %greeted.welcome.node, ?way, "connected");
     (shared.on_change)(true);
     let welcome = greeted.welcome.clone();
-    let (connection, driver) = Running::new(greeted);
-    shared.state.send_replace(State::Up(connection, welcome));
+    let (connection, driver) = ConnectionDriver::new(greeted);
+    shared.state.send_replace(ConnectionState::Up(connection, welcome));
     // Waiting requests immediately look for another node, so the state must change before they are informed.
     let on_end = |error: &ConnectionError| {
-        shared.dialer.ended.fetch_add(1, Ordering::Relaxed);
-        shared.note(error);
+        shared.dialer.disconnections.fetch_add(1, Ordering::Relaxed);
+        shared.record_failure(error);
     };
-    let (error, has_responded) = driver.until_the_end(on_end).await;
-    if way == Way::Direct {
-        shared.tunnels().0 = Instant::now() + FAILOVER;
+    let (error, has_responded) = driver.run(on_end).await;
+    if way == ConnectionPath::Direct {
+        shared.tunnels().0 = Instant::now() + FAILOVER_GRACE;
     }
-    shared.down(error, !has_responded);
+    shared.set_down(error, !has_responded);
 }
 
-impl Shared {
-    async fn connect(&self) -> Result<(Greeted, Way), ConnectionError> {
+impl LinkState {
+    async fn connect(&self) -> Result<(EstablishedConnection, ConnectionPath), ConnectionError> {
         let accepted = AtomicBool::new(false);
         let mut direct = pin!(self.dialer.open(&self.address, self.node, &accepted));
         let opened = match timeout(HEAD_START, &mut direct).await {
@@ -181,19 +185,19 @@ impl Shared {
             Err(_) => tokio::select! {
                 biased;
                 opened = direct => opened,
-                Ok(greeted) = self.tunnel(Some(&self.address)) => return Ok((greeted, Way::Tunnel)),
+                Ok(greeted) = self.tunnel(Some(&self.address)) => return Ok((greeted, ConnectionPath::Tunnel)),
             },
         };
         let error = match opened {
-            Ok(greeted) => return Ok((greeted, Way::Direct)),
+            Ok(greeted) => return Ok((greeted, ConnectionPath::Direct)),
             Err(error) => error,
         };
         // Requests look for another node meanwhile.
-        self.note(&error);
+        self.record_failure(&error);
         // A forwarded port may have the address of one node, and lead to another.
         let has_responded = matches!(error, ConnectionError::Protocol(_) | ConnectionError::Identity(_));
         match self.tunnel((!has_responded).then_some(&self.address)).await {
-            Ok(greeted) => Ok((greeted, Way::Tunnel)),
+            Ok(greeted) => Ok((greeted, ConnectionPath::Tunnel)),
             Err(refusal) => Err(refusal.filter(|_| !has_responded).unwrap_or(error)),
         }
     }
@@ -203,8 +207,8 @@ impl Shared {
     }
 
     /// As [`Dialer::tunnel`], if an attempt is worth its cost.
-    async fn tunnel(&self, except: Option<&str>) -> Result<Greeted, Option<ConnectionError>> {
-        let is_wanted = self.is_wanted.load(Ordering::Relaxed) || self.dialer.entries.is_used();
+    async fn tunnel(&self, except: Option<&str>) -> Result<EstablishedConnection, Option<ConnectionError>> {
+        let is_wanted = self.is_wanted.load(Ordering::Relaxed) || self.dialer.entry_points.is_used();
         let node = self.node.filter(|_| is_wanted && self.tunnels().0 <= Instant::now()).ok_or(None)?;
         let opened = self.dialer.tunnel(node, except).await;
         let (next, backoff) = &mut *self.tunnels();
@@ -216,7 +220,7 @@ impl Shared {
     }
 
     /// Records a failure. A node that is merely slow counts as reachable.
-    fn note(&self, trouble: &ConnectionError) {
+    fn record_failure(&self, trouble: &ConnectionError) {
         tracing::debug!(address = %self.address, ?trouble, "not connected");
         if !matches!(trouble, ConnectionError::Silent(_)) {
             (self.on_change)(false);
@@ -225,7 +229,7 @@ impl Shared {
 
     /// Records that the connection has ended. If it was useful, the next attempt follows at once, otherwise after a
     /// pause.
-    fn down(&self, error: ConnectionError, pause: bool) {
+    fn set_down(&self, error: ConnectionError, pause: bool) {
         let mut backoff = self.backoff.lock().unwrap_or_else(PoisonError::into_inner);
         let until = if pause {
             Instant::now() + backoff.pause()
@@ -233,6 +237,6 @@ impl Shared {
             backoff.reset();
             Instant::now()
         };
-        self.state.send_replace(State::Down(Some(error), until));
+        self.state.send_replace(ConnectionState::Down(Some(error), until));
     }
 }

@@ -9,50 +9,50 @@ use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;
 use crate::race::within;
-use crate::route::Routed;
+use crate::route::RoutingContext;
 use crate::{Inner, Status};
 
 /// The reason why a group has no answer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Miss {
+pub(crate) enum GroupError {
     /// The request must be routed again. The node may know the new owner.
     Moved(Option<NodeId>),
     /// The request has ended.
-    Over(Status),
+    Failed(Status),
 }
 
-impl From<Status> for Miss {
-    fn from(status: Status) -> Miss {
-        Miss::Over(status)
+impl From<Status> for GroupError {
+    fn from(status: Status) -> GroupError {
+        GroupError::Failed(status)
     }
 }
 
 /// For this many rounds, a request assumes that any move that the client learns of concerns its own data, and that the
 /// old owner knows the new one.
-const HOPEFUL_ROUNDS: u32 = 4;
+const OPTIMISTIC_ROUNDS: u32 = 4;
 
 /// The pauses of a request that follows its data.
 #[derive(Clone, Debug)]
-pub(crate) struct Follower {
+pub(crate) struct Rerouter {
     backoff: Backoff,
     rounds: u32,
 }
 
-impl Follower {
-    pub(crate) fn new() -> Follower {
-        Follower { backoff: Backoff::of_moves(), rounds: 0 }
+impl Rerouter {
+    pub(crate) fn new() -> Rerouter {
+        Rerouter { backoff: Backoff::for_moves(), rounds: 0 }
     }
 
     /// Waits until a request should be routed again: not at all if there is news of a move, otherwise for a short
     /// pause.
-    pub(crate) async fn follow(
+    pub(crate) async fn await_new_route(
         &mut self,
         inner: &Inner,
-        routed: &Routed,
+        routed: &RoutingContext,
         node: Option<NodeId>,
         until: Option<Instant>,
     ) {
-        let is_optimistic = self.rounds < HOPEFUL_ROUNDS;
+        let is_optimistic = self.rounds < OPTIMISTIC_ROUNDS;
         self.rounds = self.rounds.wrapping_add(1);
         // Ask other nodes, too: one that is cut off from an account's new group never learns the account's location.
         let node = node.filter(|_| is_optimistic || self.rounds.is_multiple_of(2));
@@ -60,24 +60,24 @@ impl Follower {
         // Other requests may raise the version all the time, so after the first rounds only a new epoch skips the
         // pause.
         let now = inner.router.map().1;
-        if now.epoch == routed.seen.epoch && (now.version == routed.seen.version || !is_optimistic) {
+        if now.epoch == routed.routed_at.epoch && (now.version == routed.routed_at.version || !is_optimistic) {
             within(until, sleep(self.backoff.pause())).await;
         }
     }
 
     /// Follows a move, or returns the status of a request that has ended.
-    pub(crate) async fn after(
+    pub(crate) async fn on_error(
         &mut self,
         inner: &Inner,
-        routed: &Routed,
-        error: Miss,
+        routed: &RoutingContext,
+        error: GroupError,
         until: Option<Instant>,
     ) -> Result<(), Status> {
         match error {
-            Miss::Over(status) => Err(status),
-            Miss::Moved(_) if until.is_some_and(|until| until <= Instant::now()) => Err(Status::Unknown),
-            Miss::Moved(node) => {
-                self.follow(inner, routed, node, until).await;
+            GroupError::Failed(status) => Err(status),
+            GroupError::Moved(_) if until.is_some_and(|until| until <= Instant::now()) => Err(Status::Unknown),
+            GroupError::Moved(node) => {
+                self.await_new_route(inner, routed, node, until).await;
                 Ok(())
             }
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use drachma_types::ids::{Ballot, GroupId, NodeId};
-use drachma_types::message::client::{Call, Request, Response, Why};
+use drachma_types::message::client::{Call, RefusalReason, Request, Response};
 use drachma_types::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_types::model::Grant;
 use drachma_types::placement::cluster::ClusterMap;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::connection::SendError;
 use crate::link::Link;
-use crate::race::{first, race, within};
+use crate::race::{first_completed, race, within};
 use crate::request::deadline_in;
 use crate::{Client, ClientError};
 
@@ -42,7 +42,7 @@ impl Client {
     ) -> Result<OperatorAnswer, ClientError> {
         match self.request(node, &Request { group, call: Call::Operator(call) }, timeout).await? {
             Response::Operator(answer) => Ok(answer),
-            Response::Refused(refused) if refused.why == Why::Denied => {
+            Response::Refused(refused) if refused.why == RefusalReason::Denied => {
                 Err(ClientError::Protocol(format!("{node}: denied: this needs the role operator")))
             }
             Response::Refused(refused) => Err(ClientError::Protocol(format!("{node}: refused: {:?}", refused.why))),
@@ -125,7 +125,7 @@ impl Client {
         while !running.is_empty() {
             let (index, answer) = tokio::select! {
                 biased;
-                answered = first(&mut running) => answered,
+                answered = first_completed(&mut running) => answered,
                 () = sleep_until(end) => break,
             };
             answers[index] = answer;
@@ -146,7 +146,7 @@ impl Client {
             return Some(found);
         }
         // The group may be new, or have other members.
-        timeout_at(until, router.look(group)).await.ok()?;
+        timeout_at(until, router.probe_map(group)).await.ok()?;
         let now = Some(router.voters(group)).filter(|now| *now != voters)?;
         self.leader_among(now, group, until.saturating_duration_since(Instant::now())).await
     }
@@ -167,7 +167,9 @@ impl Client {
         let mut highest = Ballot::default();
         let mut answered = 0;
         while !running.is_empty() {
-            let (node, Ok(OperatorAnswer::LeaderStatus(status))) = first(&mut running).await else { continue };
+            let (node, Ok(OperatorAnswer::LeaderStatus(status))) = first_completed(&mut running).await else {
+                continue;
+            };
             answered += 1;
             highest = highest.max(status.ballot);
             if status.phase == LeaderPhase::Serving && best.as_ref().is_none_or(|(_, best)| best.ballot < status.ballot)
@@ -188,7 +190,7 @@ fn silent(node: NodeId) -> ClientError {
 
 async fn ask(link: &Link, node: NodeId, request: &Request) -> Result<Response, ClientError> {
     let lost = || ClientError::Unreachable(format!("{node}: connection lost"));
-    let (connection, _) = link.pipe(true).await?;
+    let (connection, _) = link.connect(true).await?;
     let answer = match connection.send(request).await {
         Ok(answer) => answer.await,
         Err(SendError::TooLarge) => return Err(ClientError::Protocol("the request is larger than a frame".into())),

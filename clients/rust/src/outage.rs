@@ -2,8 +2,8 @@
 //!
 //! Each request pauses between its rounds, but thousands of them would still flood the nodes that are trying to elect a
 //! leader, or the healthy coordinator of a group that is down. So after a failed round, the next one needs a part of a
-//! shared [`Budget`]; without it, the request just pauses again. Once one of the requests is answered, all of them may
-//! try again, each at the end of its pause. No request has a special role, so any of them can end at any time.
+//! shared [`RetryBudget`]; without it, the request just pauses again. Once one of the requests is answered, all of them
+//! may try again, each at the end of its pause. No request has a special role, so any of them can end at any time.
 //!
 //! A request that has not failed never gets here, and neither do those for other groups.
 
@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use drachma_types::ids::GroupId;
 
-use crate::hedge::Budget;
+use crate::hedge::RetryBudget;
 
 /// The outages for which requests wait, by the groups that they need.
 #[derive(Default)]
 pub(crate) struct Outages(Mutex<BTreeMap<BTreeSet<GroupId>, Weak<Mutex<Outage>>>>);
 
 struct Outage {
-    rounds: Budget,
+    rounds: RetryBudget,
     // The number of its requests that have ended with an answer.
     answers: u64,
 }
@@ -43,7 +43,7 @@ impl Outages {
     pub(crate) fn join(&self, needed: &BTreeSet<GroupId>) -> Waiter {
         let mut outages = lock(&self.0);
         let outage = outages.get(needed).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let outage = Arc::new(Mutex::new(Outage { rounds: Budget::new(), answers: 0 }));
+            let outage = Arc::new(Mutex::new(Outage { rounds: RetryBudget::new(), answers: 0 }));
             outages.retain(|_, outage| outage.strong_count() > 0);
             outages.insert(needed.clone(), Arc::downgrade(&outage));
             outage

@@ -29,7 +29,7 @@ pub(crate) async fn race<T, F: Future<Output = Option<T>>>(futures: Vec<F>, dela
         let next = Instant::now() + delay;
         let ended = tokio::select! {
             biased;
-            ended = first(&mut running) => ended,
+            ended = first_completed(&mut running) => ended,
             () = sleep_until(next), if waiting.len() > 0 => None,
         };
         if ended.is_some() {
@@ -51,7 +51,7 @@ pub(crate) async fn race_ok<T, E, F: Future<Output = Result<T, E>>>(
 }
 
 /// Returns the output of the first future that ends, and removes that future.
-pub(crate) async fn first<T, F: Future<Output = T>>(running: &mut Vec<Pin<Box<F>>>) -> T {
+pub(crate) async fn first_completed<T, F: Future<Output = T>>(running: &mut Vec<Pin<Box<F>>>) -> T {
     poll_fn(|context| {
         for index in 0..running.len() {
             if let Poll::Ready(value) = running[index].as_mut().poll(context) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use drachma_types::ids::{GroupId, NodeId, Slot};
-use drachma_types::message::client::{Call, Request, Response, Why};
+use drachma_types::message::client::{Call, RefusalReason, Request, Response};
 use drachma_types::message::level::{ReplicaReadCall, ReplicaReadDone};
 use drachma_types::model::{Operation, Reason, Reply};
 use drachma_types::time::Span;
@@ -12,14 +12,14 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
-use crate::moves::Miss;
+use crate::moves::GroupError;
 use crate::race::{race, within};
-use crate::route::Routed;
+use crate::route::RoutingContext;
 use crate::single::pause;
 use crate::{Inner, Status};
 
 /// Replicas that have not responded for this long are skipped.
-const PATIENCE: Duration = Duration::from_millis(500);
+const REPLICA_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The response of a replica.
 pub(crate) struct ReplicaAnswer {
@@ -29,37 +29,41 @@ pub(crate) struct ReplicaAnswer {
 }
 
 /// The nodes of a group, in the order in which a read tries them.
-pub(crate) fn in_turn(inner: &Inner, group: GroupId) -> Vec<NodeId> {
+pub(crate) fn read_order(inner: &Inner, group: GroupId) -> Vec<NodeId> {
     let mut nodes = inner.router.readers(group);
     let turn = usize::try_from(random() % nodes.len().max(1) as u64).unwrap_or(0);
     nodes.rotate_left(turn);
-    nodes.sort_by_key(|node| !inner.near.contains(node));
-    inner.router.by_silence(&mut nodes);
+    nodes.sort_by_key(|node| !inner.preferred_nodes.contains(node));
+    inner.router.sort_responsive_first(&mut nodes);
     nodes
 }
 
 /// Asks the replicas in turn, and concurrently if one is slow, until one responds. For a session (`settled`) each is
 /// asked once. Otherwise the rounds are repeated until the deadline, because any reachable replica can respond.
 /// Returns `None` if no replica has applied enough.
-pub(crate) async fn any(
+pub(crate) async fn read_from_any(
     inner: &Inner,
-    (group, routed): (GroupId, &Routed),
+    (group, routed): (GroupId, &RoutingContext),
     operations: &[Operation],
     (after, settled): (Slot, bool),
     until: Option<Instant>,
-) -> Result<Option<ReplicaAnswer>, Miss> {
-    let mut backoff = Backoff::of_requests();
+) -> Result<Option<ReplicaAnswer>, GroupError> {
+    let mut backoff = Backoff::for_requests();
     loop {
-        let reads = in_turn(inner, group).into_iter().map(|node| async move {
+        let reads = read_order(inner, group).into_iter().map(|node| async move {
             match ask(inner, (group, node), operations, (after, settled), until).await? {
                 Response::ReplicaRead(done) if done.slot >= after => {
-                    return Some(told(done, operations.len()).map(Some).map_err(Miss::Over));
+                    return Some(to_answer(done, operations.len()).map(Some).map_err(GroupError::Failed));
                 }
-                Response::Refused(refused) if refused.why == Why::Moved => return Some(Err(Miss::Moved(Some(node)))),
-                Response::Refused(refused) if refused.why == Why::Malformed => {
+                Response::Refused(refused) if refused.why == RefusalReason::Moved => {
+                    return Some(Err(GroupError::Moved(Some(node))));
+                }
+                Response::Refused(refused) if refused.why == RefusalReason::Malformed => {
                     return Some(Err(Status::Unknown.into()));
                 }
-                Response::Refused(refused) if refused.why == Why::Denied => return Some(Err(Status::Denied.into())),
+                Response::Refused(refused) if refused.why == RefusalReason::Denied => {
+                    return Some(Err(Status::Denied.into()));
+                }
                 Response::Refused(refused) => {
                     tracing::debug!(%group, %node, why = ?refused.why, "trying the next replica");
                 }
@@ -76,18 +80,18 @@ pub(crate) async fn any(
         if settled {
             return Ok(None);
         }
-        inner.router.want(routed);
-        if inner.router.may_look() {
-            within(until, inner.router.look(group)).await;
+        inner.router.queue_locate(routed);
+        if inner.router.take_probe_turn() {
+            within(until, inner.router.probe_map(group)).await;
         }
-        if inner.router.has_lost(&BTreeSet::from([group]), routed.seen) || inner.router.is_closed(group) {
-            return Err(Miss::Moved(None));
+        if inner.router.has_lost(&BTreeSet::from([group]), routed.routed_at) || inner.router.is_closed(group) {
+            return Err(GroupError::Moved(None));
         }
         pause(&mut backoff, until).await;
     }
 }
 
-fn told(done: ReplicaReadDone, count: usize) -> Result<ReplicaAnswer, Status> {
+fn to_answer(done: ReplicaReadDone, count: usize) -> Result<ReplicaAnswer, Status> {
     let ReplicaReadDone { slot, age, found } = done;
     let found = found.ok_or(Status::Rejected(Reason::TooLarge))?;
     if found.len() != count {
@@ -98,42 +102,48 @@ fn told(done: ReplicaReadDone, count: usize) -> Result<ReplicaAnswer, Status> {
 }
 
 /// The responses of all voters of a group that have its state; `None` for those that have not applied enough in time.
-pub(crate) async fn every(
+pub(crate) async fn read_from_all(
     inner: &Inner,
     group: GroupId,
     operations: &[Operation],
     after: Slot,
     until: Option<Instant>,
-) -> Result<Vec<Option<ReplicaReadDone>>, Miss> {
+) -> Result<Vec<Option<ReplicaReadDone>>, GroupError> {
     let nodes = inner.router.nodes(group);
     if nodes.is_empty() {
-        return Err(Miss::Moved(None));
+        return Err(GroupError::Moved(None));
     }
-    join_all(nodes.into_iter().map(|node| one(inner, (group, node), operations, after, until)))
+    join_all(nodes.into_iter().map(|node| read_from_one(inner, (group, node), operations, after, until)))
         .await
         .into_iter()
         .collect()
 }
 
-async fn one(
+async fn read_from_one(
     inner: &Inner,
     at: (GroupId, NodeId),
     operations: &[Operation],
     after: Slot,
     until: Option<Instant>,
-) -> Result<Option<ReplicaReadDone>, Miss> {
-    let mut backoff = Backoff::of_requests();
+) -> Result<Option<ReplicaReadDone>, GroupError> {
+    let mut backoff = Backoff::for_requests();
     loop {
         match ask(inner, at, operations, (after, true), until).await {
             Some(Response::ReplicaRead(done)) if done.slot >= after => return Ok(Some(done)),
-            Some(Response::Refused(refused)) if refused.why == Why::Moved => return Err(Miss::Moved(Some(at.1))),
-            Some(Response::Refused(refused)) if matches!(refused.why, Why::Malformed | Why::Denied) => return Ok(None),
+            Some(Response::Refused(refused)) if refused.why == RefusalReason::Moved => {
+                return Err(GroupError::Moved(Some(at.1)));
+            }
+            Some(Response::Refused(refused))
+                if matches!(refused.why, RefusalReason::Malformed | RefusalReason::Denied) =>
+            {
+                return Ok(None);
+            }
             _ if until.is_some_and(|until| until <= Instant::now()) => return Ok(None),
             // It was replaced, so the read begins again with the new members.
-            _ if !inner.router.nodes(at.0).contains(&at.1) => return Err(Miss::Moved(None)),
+            _ if !inner.router.nodes(at.0).contains(&at.1) => return Err(GroupError::Moved(None)),
             answer => {
-                if answer.is_none() && inner.router.may_look() {
-                    inner.router.doubt(None);
+                if answer.is_none() && inner.router.take_probe_turn() {
+                    inner.router.request_refresh(None);
                 }
                 pause(&mut backoff, until).await;
             }
@@ -171,31 +181,31 @@ pub(crate) async fn ask_node(
 ) -> Option<Response> {
     let link = inner.router.link(node)?;
     let now = Instant::now();
-    let give_up_at = until.map_or(now + PATIENCE, |until| until.min(now + PATIENCE));
+    let give_up_at = until.map_or(now + REPLICA_TIMEOUT, |until| until.min(now + REPLICA_TIMEOUT));
     let deadline = Span(u64::try_from((give_up_at - now).as_micros()).unwrap_or(u64::MAX));
     let request = Request { group, call: call(deadline) };
     let asking = timeout_at(give_up_at, async {
-        let (connection, _) = link.pipe(false).await.ok()?;
+        let (connection, _) = link.connect(false).await.ok()?;
         connection.send(&request).await.ok()?.await
     });
     tokio::pin!(asking);
     let answer = match timeout_at(now + inner.router.hedge_delay(), &mut asking).await {
         Ok(answer) => answer,
         Err(_) => {
-            inner.router.silent(node);
+            inner.router.mark_silent(node);
             asking.await
         }
     };
     match answer.ok().flatten() {
         Some(answer) => {
-            inner.router.heard(node);
-            if matches!(&answer, Response::Refused(refused) if refused.why == Why::WrongNode) {
-                inner.router.doubt(Some(node));
+            inner.router.mark_responsive(node);
+            if matches!(&answer, Response::Refused(refused) if refused.why == RefusalReason::WrongNode) {
+                inner.router.request_refresh(Some(node));
             }
             Some(answer)
         }
         None => {
-            link.poke(); // This determines whether the node is reachable.
+            link.start_connecting(); // This determines whether the node is reachable.
             None
         }
     }

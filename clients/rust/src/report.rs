@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use drachma_types::ids::{GroupId, NodeId};
-use drachma_types::message::client::{Call, Response, Why};
+use drachma_types::message::client::{Call, RefusalReason, Response};
 use drachma_types::message::report::{ReportAnswer, ReportCall};
 use drachma_types::stream::report::{
-    Question, ReportError, Reporter, Sorted, SortedRequest, Step, Summed, SumsRequest,
+    ReportError, ReportSums, Reporter, ReporterRequest, ReporterStep, SortedAccounts, SortedRequest, SumsRequest,
 };
 use drachma_types::time::Date;
 use drachma_types::wire::codec::Nothing;
 use tokio::time::Instant;
 
-use crate::all_groups::learn_all;
+use crate::all_groups::refresh_from_all_leaders;
 use crate::backoff::Backoff;
 use crate::batch::join_all;
-use crate::moves::Miss;
+use crate::moves::GroupError;
 use crate::race::within;
 use crate::route::Route;
 use crate::{Client, Inner, Status, cut, replicas, request, single};
@@ -47,10 +47,10 @@ impl Client {
     ///
     /// # Errors
     /// See [`ReportFailure`].
-    pub async fn report(&self, request: &SumsRequest, deadline: Option<Duration>) -> Result<Summed, ReportFailure> {
+    pub async fn report(&self, request: &SumsRequest, deadline: Option<Duration>) -> Result<ReportSums, ReportFailure> {
         let reporter = Reporter::sums(self.inner.router.map().0.map.owners.len(), request.clone(), today());
         match drive(&self.inner, reporter, self.until(deadline)).await? {
-            Step::Summed(summed) => Ok(summed),
+            ReporterStep::Summed(summed) => Ok(summed),
             _ => Err(ReportError::Protocol.into()),
         }
     }
@@ -60,10 +60,14 @@ impl Client {
     ///
     /// # Errors
     /// See [`ReportFailure`].
-    pub async fn sorted(&self, request: &SortedRequest, deadline: Option<Duration>) -> Result<Sorted, ReportFailure> {
+    pub async fn sorted(
+        &self,
+        request: &SortedRequest,
+        deadline: Option<Duration>,
+    ) -> Result<SortedAccounts, ReportFailure> {
         let reporter = Reporter::sorted(self.inner.router.map().0.map.owners.len(), request.clone());
         match drive(&self.inner, reporter, self.until(deadline)).await? {
-            Step::Sorted(sorted) => Ok(sorted),
+            ReporterStep::Sorted(sorted) => Ok(sorted),
             _ => Err(ReportError::Protocol.into()),
         }
     }
@@ -75,15 +79,15 @@ pub(crate) fn today() -> Date {
 }
 
 /// Runs a reporter until it has its result.
-async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) -> Result<Step, ReportFailure> {
-    let mut backoff = Backoff::of_moves();
+async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) -> Result<ReporterStep, ReportFailure> {
+    let mut backoff = Backoff::for_moves();
     let mut replicas = BTreeMap::<GroupId, NodeId>::new();
     loop {
         let route = inner.router.route([]);
         let groups: Vec<_> = route.shards().owners.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
         let mut step = reporter.begin(&groups);
-        while step != Step::Remap {
-            let Step::Ask(questions) = step else { return Ok(step) };
+        while step != ReporterStep::Remap {
+            let ReporterStep::Ask(questions) = step else { return Ok(step) };
             if has_passed(until) {
                 return Err(ReportFailure::Status(Status::Unknown));
             }
@@ -100,7 +104,7 @@ async fn drive(inner: &Inner, mut reporter: Reporter, until: Option<Instant>) ->
             step = reporter.on_answers(answers)?;
         }
         single::pause(&mut backoff, until).await;
-        learn_all(inner, until).await.map_err(ReportFailure::Status)?;
+        refresh_from_all_leaders(inner, until).await.map_err(ReportFailure::Status)?;
     }
 }
 
@@ -109,57 +113,57 @@ fn has_passed(until: Option<Instant>) -> bool {
 }
 
 /// A group's response, and the replica to ask next time; `None` if something has moved.
-type Asked = Result<Option<(Response, Option<NodeId>)>, ReportFailure>;
+type GroupResponse = Result<Option<(Response, Option<NodeId>)>, ReportFailure>;
 
 async fn ask(
     inner: &Inner,
     route: &Route,
     (group, last): (GroupId, Option<NodeId>),
-    question: &Question,
+    question: &ReporterRequest,
     until: Option<Instant>,
-) -> Asked {
+) -> GroupResponse {
     match question {
-        Question::Replica(call) => any_replica(inner, route, (group, last), call, until).await,
-        Question::Leader(question) => match cut::ask(inner, route, group, question.clone(), Some, until).await {
+        ReporterRequest::Replica(call) => ask_any_replica(inner, route, (group, last), call, until).await,
+        ReporterRequest::Leader(question) => match cut::ask(inner, route, group, question.clone(), Some, until).await {
             Ok(answer) => Ok(Some((Response::Cut(answer), None))),
-            Err(Miss::Moved(_)) => Ok(None),
-            Err(Miss::Over(status)) => Err(ReportFailure::Status(status)),
+            Err(GroupError::Moved(_)) => Ok(None),
+            Err(GroupError::Failed(status)) => Err(ReportFailure::Status(status)),
         },
     }
 }
 
 /// The replicas of a group: the one that has answered last, the read-only members, the followers, and the leader.
 /// Otherwise all clients use the same order, so that only one replica keeps the names.
-fn in_turn(inner: &Inner, group: GroupId, last: Option<NodeId>) -> Vec<NodeId> {
+fn replica_order(inner: &Inner, group: GroupId, last: Option<NodeId>) -> Vec<NodeId> {
     let mut nodes = inner.router.readers(group);
     let voters = inner.router.nodes(group);
-    let leader = inner.router.next(group, |_| false);
+    let leader = inner.router.next_node(group, |_| false);
     nodes.sort_by_key(|node| (voters.contains(node), Some(*node) == leader, *node));
-    inner.router.by_silence(&mut nodes);
+    inner.router.sort_responsive_first(&mut nodes);
     nodes.sort_by_key(|node| Some(*node) != last);
     nodes
 }
 
 /// Asks the replicas of a group one after the other, until the deadline.
-async fn any_replica(
+async fn ask_any_replica(
     inner: &Inner,
     route: &Route,
     (group, last): (GroupId, Option<NodeId>),
     call: &ReportCall,
     until: Option<Instant>,
-) -> Asked {
-    let mut backoff = Backoff::of_requests();
+) -> GroupResponse {
+    let mut backoff = Backoff::for_requests();
     loop {
-        let nodes = in_turn(inner, group, last);
+        let nodes = replica_order(inner, group, last);
         let mut lacks_memory = false;
         let mut may_catch_up = false;
         for node in &nodes {
-            match one_replica(inner, (group, *node), call, until).await {
+            match ask_replica(inner, (group, *node), call, until).await {
                 Some(Response::Report(ReportAnswer::NoMemory(_))) => lacks_memory = true,
                 Some(Response::Refused(refused)) => match refused.why {
-                    Why::Moved => return Ok(None),
-                    Why::Denied => return Err(ReportFailure::Status(Status::Denied)),
-                    Why::Malformed => return Err(ReportError::Protocol.into()),
+                    RefusalReason::Moved => return Ok(None),
+                    RefusalReason::Denied => return Err(ReportFailure::Status(Status::Denied)),
+                    RefusalReason::Malformed => return Err(ReportError::Protocol.into()),
                     _ => may_catch_up = true,
                 },
                 Some(answer) => return Ok(Some((answer, Some(*node)))),
@@ -172,10 +176,10 @@ async fn any_replica(
         if has_passed(until) {
             return Err(ReportFailure::Status(request::status(&inner.router, [&group])));
         }
-        if inner.router.may_look() {
-            within(until, inner.router.look(group)).await;
+        if inner.router.take_probe_turn() {
+            within(until, inner.router.probe_map(group)).await;
         }
-        if inner.router.has_lost(&BTreeSet::from([group]), route.routed.seen) || inner.router.is_closed(group) {
+        if inner.router.has_lost(&BTreeSet::from([group]), route.routed.routed_at) || inner.router.is_closed(group) {
             return Ok(None);
         }
         single::pause(&mut backoff, until).await;
@@ -183,17 +187,17 @@ async fn any_replica(
 }
 
 /// Asks one replica, and waits a little if it lags; `None` if it does not respond.
-async fn one_replica(
+async fn ask_replica(
     inner: &Inner,
     at: (GroupId, NodeId),
     call: &ReportCall,
     until: Option<Instant>,
 ) -> Option<Response> {
-    let mut backoff = Backoff::of_requests();
+    let mut backoff = Backoff::for_requests();
     let end = Instant::now() + LAG_TIMEOUT;
     loop {
         let response = replicas::ask_node(inner, at, |_| Call::Report(call.clone()), until).await?;
-        let lags = matches!(&response, Response::Refused(refused) if refused.why == Why::Lagging);
+        let lags = matches!(&response, Response::Refused(refused) if refused.why == RefusalReason::Lagging);
         if !lags || has_passed(Some(end)) || has_passed(until) {
             return Some(response);
         }

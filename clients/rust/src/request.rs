@@ -31,41 +31,41 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use drachma_types::ids::{Epoch, GroupId, NodeId};
-use drachma_types::message::client::{Call, Refused, Request, Response, Why};
+use drachma_types::message::client::{Call, RefusalReason, Refused, Request, Response};
 use drachma_types::message::command::{ClientCommand, CommandKind};
 use drachma_types::time::Span;
 use drachma_types::wire::codec::{Encode, encode_array_len};
 use tokio::time::{Instant, sleep_until};
 
 use crate::backoff::Backoff;
-use crate::connection::{Answer, LateResults, SendError, cost};
-use crate::copies::Copies;
+use crate::connection::{LateResults, PendingResponse, SendError, cost};
 use crate::link::Link;
+use crate::other_attempts::OtherAttempts;
 use crate::outage::Waiter;
-use crate::route::Routed;
+use crate::route::RoutingContext;
 use crate::router::Router;
 use crate::succession::next_leader;
 use crate::{Inner, Status};
 
 /// Interval at which a node that responds to other requests is asked about this one. Longer if responses usually take
 /// longer.
-const PATIENCE: Duration = Duration::from_millis(500);
+const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum interval.
-const PATIENCE_LIMIT: Duration = Duration::from_secs(4);
+const MAX_PING_INTERVAL: Duration = Duration::from_secs(4);
 /// The remaining time that a request without a deadline announces to the node. It is retried after that.
 const NO_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum pause that a node may request.
-const LONGEST_WISH: Duration = Duration::from_secs(1);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Maximum pause between rounds of asking the other nodes, while one has not responded.
-const LONGEST_LOOK: Duration = Duration::from_secs(1);
+const MAX_HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// With pauses this long, the result `Retry` is not due to a handover, but to a group that does not respond to its
 /// coordinator.
-const NO_HANDOVER: Duration = Duration::from_millis(50);
+const MAX_HANDOVER_PAUSE: Duration = Duration::from_millis(50);
 /// The size in bytes from which a request waits for a leader instead of polling for one.
 const COSTLY_BYTES: usize = 8 * 1024;
 
 /// The typical encoded size of a transfer.
-pub(crate) const USUAL_BYTES: usize = 40;
+pub(crate) const TYPICAL_TRANSFER_BYTES: usize = 40;
 
 /// The deadline of a request that begins now; `None` for no limit.
 pub(crate) fn deadline_in(duration: Option<Duration>) -> Option<Instant> {
@@ -80,7 +80,7 @@ pub(crate) fn command<'a, T: Encode + 'a>(
     items: impl ExactSizeIterator<Item = &'a T>,
 ) -> ClientCommand {
     let count = items.len();
-    let mut body = Vec::with_capacity(8 + count * USUAL_BYTES);
+    let mut body = Vec::with_capacity(8 + count * TYPICAL_TRANSFER_BYTES);
     encode_array_len(&mut body, count);
     for item in items {
         item.encode(&mut body);
@@ -101,9 +101,9 @@ pub(crate) enum AttemptResult {
     /// A response, which may not be final, or not of the right kind.
     Answer(Response),
     /// `Moved`, `UnknownSession`, `SessionWindow` or `Malformed`; all others are handled here.
-    Refused(Why),
+    Refused(RefusalReason),
     /// The deadline has passed, the request was denied, or all nodes refuse the client's identity.
-    Over,
+    GaveUp,
 }
 
 /// Something that a request waits for besides its attempts.
@@ -122,12 +122,12 @@ pub(crate) struct RetryLoop<'a> {
     tries: u32,
     // The number of attempts that a node has refused without effect.
     refusals: u32,
-    outstanding: Vec<Try>,
+    outstanding: Vec<NodeAttempt>,
     // When the next attempt is due.
     due: Instant,
     // When to ask the other nodes while one has not responded; grows with each round.
-    look: Duration,
-    patience: Duration,
+    hedge_delay: Duration,
+    ping_interval: Duration,
     // Whether an attempt has taken unusually long. Only then is it worth waiting for a change of leader, too.
     has_waited: bool,
     // The last successor that got the request, so that its refusal is followed by a pause like any other.
@@ -137,31 +137,31 @@ pub(crate) struct RetryLoop<'a> {
     bytes: usize,
     is_denied: bool,
     // The nodes tried in this round.
-    asked: Vec<NodeId>,
+    tried: Vec<NodeId>,
     backoff: Backoff,
     // The node that responded last.
-    last: Option<NodeId>,
+    last_node: Option<NodeId>,
     // The results that follow the last response.
     late: Option<LateResults>,
     // How the request was routed, if the caller can route it again.
-    routed: Option<&'a Routed>,
+    routed: Option<&'a RoutingContext>,
     // Whether a whole round has failed.
     is_stuck: bool,
     // A request for another group's map.
-    looking: SideTask<'a>,
+    map_probe: SideTask<'a>,
     // Ends the current pause early, once the group has a leader.
     election: SideTask<'a>,
     // The pauses after the result `Retry`.
-    told_to_retry: Backoff,
+    handover_backoff: Backoff,
     // Its part in an outage, once a round has failed.
     waiter: Option<Waiter>,
 }
 
 /// One attempt of a request, at one node.
-struct Try {
+struct NodeAttempt {
     number: u32,
     node: NodeId,
-    begun: Instant,
+    started_at: Instant,
     // Whether the node was pinged about it, and has not responded since.
     pinged: bool,
     // Whether a response shows that the node leads. Not the case for a lookup, which any replica serves.
@@ -171,11 +171,11 @@ struct Try {
 
 enum Stage {
     // Waiting for a connection, or for capacity on it.
-    Leaving(Pin<Box<dyn Future<Output = Option<Answer>> + Send>>),
-    Sent(Answer),
+    Sending(Pin<Box<dyn Future<Output = Option<PendingResponse>> + Send>>),
+    Sent(PendingResponse),
 }
 
-impl Try {
+impl NodeAttempt {
     /// Asks the node whether it still works on the request.
     fn ping(&mut self) {
         self.pinged = true;
@@ -187,56 +187,56 @@ impl Try {
     /// Whether the node has sent nothing at all since the request or the last ping.
     fn is_silent(&self) -> bool {
         match &self.stage {
-            Stage::Leaving(_) => true,
+            Stage::Sending(_) => true,
             Stage::Sent(answer) => answer.is_silent(),
         }
     }
 
     /// How long the node has sent nothing.
-    fn unheard_for(&self) -> Duration {
+    fn silent_for(&self) -> Duration {
         match &self.stage {
-            Stage::Leaving(_) => self.begun.elapsed(),
-            Stage::Sent(answer) => answer.pipe().unheard_for(),
+            Stage::Sending(_) => self.started_at.elapsed(),
+            Stage::Sent(answer) => answer.connection().silent_for(),
         }
     }
 
     /// The results that follow its response.
     fn into_late(self) -> Option<LateResults> {
         match self.stage {
-            Stage::Leaving(_) => None,
+            Stage::Sending(_) => None,
             Stage::Sent(answer) => answer.into_late(),
         }
     }
 
     /// The latency of the response.
-    fn took(&self) -> Duration {
+    fn latency(&self) -> Duration {
         match &self.stage {
-            Stage::Leaving(_) => self.begun.elapsed(),
+            Stage::Sending(_) => self.started_at.elapsed(),
             Stage::Sent(answer) => answer.sent().elapsed(),
         }
     }
 
     /// The response, or `None` if there will be none. Counts the attempt when it is put on a connection.
     fn poll(&mut self, attempts: &mut u32, context: &mut Context<'_>) -> Poll<Option<Response>> {
-        if let Stage::Leaving(sending) = &mut self.stage {
+        if let Stage::Sending(sending) = &mut self.stage {
             let Some(answer) = std::task::ready!(sending.as_mut().poll(context)) else { return Poll::Ready(None) };
             *attempts = attempts.saturating_add(1);
             self.stage = Stage::Sent(answer);
         }
         match &mut self.stage {
             Stage::Sent(answer) => Pin::new(answer).poll(context),
-            Stage::Leaving(_) => Poll::Pending,
+            Stage::Sending(_) => Poll::Pending,
         }
     }
 }
 
 /// What wakes the retry loop.
 enum Event {
-    Over,
-    Due,
-    Looked,
-    Succeeded(NodeId),
-    Ended(Box<(Try, Option<Response>)>),
+    DeadlinePassed,
+    AttemptDue,
+    MapProbed,
+    NewLeader(NodeId),
+    AttemptEnded(Box<(NodeAttempt, Option<Response>)>),
 }
 
 impl<'a> RetryLoop<'a> {
@@ -248,7 +248,7 @@ impl<'a> RetryLoop<'a> {
         deadline: Option<Instant>,
     ) -> RetryLoop<'a> {
         // At the deadline, the reachability of nodes must not be outdated.
-        router.poke_lost(&needed);
+        router.reconnect_unavailable(&needed);
         RetryLoop {
             router,
             group,
@@ -259,45 +259,45 @@ impl<'a> RetryLoop<'a> {
             refusals: 0,
             outstanding: Vec::new(),
             due: Instant::now(),
-            look: router.hedge_delay(),
-            patience: router.usual().clamp(PATIENCE, PATIENCE_LIMIT),
+            hedge_delay: router.hedge_delay(),
+            ping_interval: router.latency_bound().clamp(PING_INTERVAL, MAX_PING_INTERVAL),
             has_waited: false,
             followed: None,
             is_large: false,
             bytes: 0,
             is_denied: false,
-            asked: Vec::new(),
-            backoff: Backoff::of_requests(),
-            last: None,
+            tried: Vec::new(),
+            backoff: Backoff::for_requests(),
+            last_node: None,
             late: None,
             routed: None,
             is_stuck: false,
-            looking: None,
+            map_probe: None,
             election: None,
-            told_to_retry: Backoff::of_moves(),
+            handover_backoff: Backoff::for_moves(),
             waiter: None,
         }
     }
 
     /// Lets the request end with `Moved` if it gets no response, and one of its groups has lost a shard or an account
     /// since it was routed. A request to a closed group ends so in any case.
-    pub(crate) fn routed_by(self, routed: &'a Routed) -> RetryLoop<'a> {
+    pub(crate) fn routed_by(self, routed: &'a RoutingContext) -> RetryLoop<'a> {
         RetryLoop { routed: Some(routed), ..self }
     }
 
     fn has_moved(&self) -> bool {
-        let has_lost = |routed: &Routed| self.router.has_lost(&self.needed, routed.seen);
+        let has_lost = |routed: &RoutingContext| self.router.has_lost(&self.needed, routed.routed_at);
         self.is_stuck && (self.routed.is_some_and(has_lost) || self.router.is_closed(self.group))
     }
 
-    /// Limits copies, because the request is large: the other nodes are asked only after [`PATIENCE`].
-    pub(crate) fn spare_copies(&mut self) {
+    /// Limits copies, because the request is large: the other nodes are asked only after [`PING_INTERVAL`].
+    pub(crate) fn limit_hedging(&mut self) {
         self.is_large = true;
     }
 
     /// How long a node may be silent before the others are asked, too.
-    fn silence(&self) -> Duration {
-        if self.is_large { self.patience } else { self.look }
+    fn silence_limit(&self) -> Duration {
+        if self.is_large { self.ping_interval } else { self.hedge_delay }
     }
 
     /// How often the request was sent.
@@ -307,31 +307,31 @@ impl<'a> RetryLoop<'a> {
 
     /// Ends the request after a response, and returns its other attempts. A denial only proves that the request had no
     /// effect if those are refused, too, because the user may have had other rights when they arrived.
-    pub(crate) fn take_copies(&mut self) -> Copies {
-        let sent = |attempt: Try| if let Stage::Sent(answer) = attempt.stage { Some(answer) } else { None };
-        let open: Vec<Answer> = self.outstanding.drain(..).filter_map(sent).collect();
+    pub(crate) fn take_other_attempts(&mut self) -> OtherAttempts {
+        let sent = |attempt: NodeAttempt| if let Stage::Sent(answer) = attempt.stage { Some(answer) } else { None };
+        let open: Vec<PendingResponse> = self.outstanding.drain(..).filter_map(sent).collect();
         // Every attempt must be refused, still open, or the one that was answered. A lost one may have been executed.
         let all_accounted_for = self.attempts.saturating_sub(self.refusals) as usize <= open.len() + 1;
-        let wait_until = Instant::now() + self.patience;
-        Copies::new(
+        let wait_until = Instant::now() + self.ping_interval;
+        OtherAttempts::new(
             all_accounted_for.then_some(open),
             self.deadline.map_or(wait_until, |deadline| deadline.min(wait_until)),
         )
     }
 
     /// Records that, according to the last response, its attempt had no effect.
-    pub(crate) fn turned_away(&mut self) {
+    pub(crate) fn count_refusal(&mut self) {
         self.refusals = self.refusals.saturating_add(1);
     }
 
     /// Whether every attempt was refused without effect.
-    pub(crate) fn has_no_attempt(&self) -> bool {
+    pub(crate) fn all_refused(&self) -> bool {
         self.attempts <= self.refusals
     }
 
     /// The node that sent the last response or refusal.
-    pub(crate) fn last(&self) -> Option<NodeId> {
-        self.last
+    pub(crate) fn last_node(&self) -> Option<NodeId> {
+        self.last_node
     }
 
     /// The results that follow the last response.
@@ -340,54 +340,56 @@ impl<'a> RetryLoop<'a> {
     }
 
     /// The next response to `call`, which is built for each attempt with the remaining time.
-    pub(crate) async fn answer(&mut self, call: &(impl Fn(Span) -> Call + Sync)) -> AttemptResult {
+    pub(crate) async fn next_response(&mut self, call: &(impl Fn(Span) -> Call + Sync)) -> AttemptResult {
         loop {
             self.set_answered(false);
-            let event = self.event().await;
+            let event = self.next_event().await;
             // Whatever ends this loop, other than the deadline, is news for the requests that wait with this one.
-            self.set_answered(!matches!(event, Event::Over));
+            self.set_answered(!matches!(event, Event::DeadlinePassed));
             match event {
-                Event::Over => return AttemptResult::Over,
-                Event::Due | Event::Looked if self.has_moved() => return AttemptResult::Refused(Why::Moved),
-                Event::Looked => {}
-                Event::Succeeded(leader) => {
+                Event::DeadlinePassed => return AttemptResult::GaveUp,
+                Event::AttemptDue | Event::MapProbed if self.has_moved() => {
+                    return AttemptResult::Refused(RefusalReason::Moved);
+                }
+                Event::MapProbed => {}
+                Event::NewLeader(leader) => {
                     self.followed = Some(leader);
                     if self.outstanding.iter().all(|waiting| waiting.node != leader) {
-                        self.asked.clear();
+                        self.tried.clear();
                         self.send_to(leader, call);
                     }
                 }
-                Event::Due => {
+                Event::AttemptDue => {
                     self.election = None;
-                    if self.may_ask() {
+                    if self.may_send() {
                         self.send(call);
                     }
                 }
-                Event::Ended(ended) => match *ended {
+                Event::AttemptEnded(ended) => match *ended {
                     (ended, None) => {
                         self.router.redirect(self.group, ended.node, None, false);
-                        self.failed(ended.number, None);
+                        self.on_failure(ended.number, None);
                         // Waiting does not help a client whose certificate is revoked or has expired.
                         if self.deadline.is_some() && self.router.refusal(self.group).is_some() {
-                            return AttemptResult::Over;
+                            return AttemptResult::GaveUp;
                         }
                     }
-                    (_, Some(Response::Refused(Refused { why: Why::Denied, .. }))) => {
+                    (_, Some(Response::Refused(Refused { why: RefusalReason::Denied, .. }))) => {
                         self.is_denied = true;
-                        return AttemptResult::Over;
+                        return AttemptResult::GaveUp;
                     }
                     (ended, Some(Response::Refused(refused))) => {
-                        if let Some(why) = self.refused(&ended, &refused) {
+                        if let Some(why) = self.on_refusal(&ended, &refused) {
                             return AttemptResult::Refused(why);
                         }
                     }
                     (ended, Some(response)) => {
                         if ended.for_leader {
-                            self.router.confirm(self.group, ended.node, ended.took());
+                            self.router.confirm_leader(self.group, ended.node, ended.latency());
                         } else {
-                            self.router.served(ended.node, ended.took());
+                            self.router.record_response(ended.node, ended.latency());
                         }
-                        self.last = Some(ended.node);
+                        self.last_node = Some(ended.node);
                         self.late = ended.into_late();
                         return AttemptResult::Answer(response);
                     }
@@ -408,37 +410,37 @@ impl<'a> RetryLoop<'a> {
     }
 
     /// Retries after the result `Unavailable`.
-    pub(crate) fn again_with_others(&mut self) {
-        self.again(false);
+    pub(crate) fn retry_after_outage(&mut self) {
+        self.retry(false);
         self.wait_with_others();
     }
 
     /// Retries after a response that was not final: after a short pause if there was `progress`, otherwise a longer
     /// one.
-    pub(crate) fn again(&mut self, progress: bool) {
+    pub(crate) fn retry(&mut self, progress: bool) {
         if progress {
             self.backoff.reset();
-            self.patience = self.router.usual().clamp(PATIENCE, PATIENCE_LIMIT);
+            self.ping_interval = self.router.latency_bound().clamp(PING_INTERVAL, MAX_PING_INTERVAL);
         }
         let pause = self.backoff.pause();
         self.start_over(pause);
     }
 
     /// Retries after the result `Retry`, which a shard returns for the few milliseconds of its handover.
-    pub(crate) fn again_soon(&mut self) {
-        let pause = self.told_to_retry.pause();
-        if pause >= NO_HANDOVER && self.needed.len() > 1 {
+    pub(crate) fn retry_after_handover(&mut self) {
+        let pause = self.handover_backoff.pause();
+        if pause >= MAX_HANDOVER_PAUSE && self.needed.len() > 1 {
             self.wait_with_others();
         }
         self.start_over(pause);
     }
 
     fn start_over(&mut self, pause: Duration) {
-        self.look = self.router.hedge_delay();
+        self.hedge_delay = self.router.hedge_delay();
         // Later responses to these attempts are irrelevant.
         self.outstanding.clear();
         self.election = None;
-        self.asked.clear();
+        self.tried.clear();
         self.is_stuck = false;
         self.followed = None;
         self.due = Instant::now() + pause;
@@ -450,17 +452,17 @@ impl<'a> RetryLoop<'a> {
     }
 
     /// Waits for the first of: the end of an attempt, a change of leader, the deadline, the time of the next attempt.
-    async fn event(&mut self) -> Event {
+    async fn next_event(&mut self) -> Event {
         let now = Instant::now();
         let is_expired = self.deadline.is_some_and(|deadline| deadline <= now);
         if self.outstanding.is_empty() && !is_expired && self.due <= now {
-            return Event::Due;
+            return Event::AttemptDue;
         }
         let wake = self.deadline.map_or(self.due, |deadline| deadline.min(self.due));
         let router = self.router;
         let group = self.group;
         let followed = self.followed;
-        let slow = self.outstanding.last().filter(|_| self.has_waited).map(|last| (last.node, last.begun));
+        let slow = self.outstanding.last().filter(|_| self.has_waited).map(|last| (last.node, last.started_at));
         let new_leader = async move {
             let Some((node, started_at)) = slow else { return pending().await };
             // Boxed, because futures are moved, and this one is rarely needed.
@@ -470,34 +472,34 @@ impl<'a> RetryLoop<'a> {
         let attempts = &mut self.attempts;
         tokio::select! {
             biased;
-            ended = poll_fn(|context| poll_tries(outstanding, attempts, context)) => Event::Ended(Box::new(ended)),
-            () = poll_fn(|context| poll_side_task(&mut self.looking, context)) => Event::Looked,
+            ended = poll_fn(|context| poll_attempts(outstanding, attempts, context)) => Event::AttemptEnded(Box::new(ended)),
+            () = poll_fn(|context| poll_side_task(&mut self.map_probe, context)) => Event::MapProbed,
             () = sleep_until(wake) => match self.deadline {
-                Some(deadline) if deadline <= Instant::now() => Event::Over,
-                _ => Event::Due,
+                Some(deadline) if deadline <= Instant::now() => Event::DeadlinePassed,
+                _ => Event::AttemptDue,
             },
-            () = poll_fn(|context| poll_side_task(&mut self.election, context)) => Event::Due,
-            leader = new_leader => Event::Succeeded(leader),
+            () = poll_fn(|context| poll_side_task(&mut self.election, context)) => Event::AttemptDue,
+            leader = new_leader => Event::NewLeader(leader),
         }
     }
 
     /// Whether another attempt may be made now, concurrently with those in progress. If not, postpones it.
-    fn may_ask(&mut self) -> bool {
+    fn may_send(&mut self) -> bool {
         let now = Instant::now();
-        let silence = self.silence();
+        let silence = self.silence_limit();
         let Some(last) = self.outstanding.last_mut() else { return true };
-        let ping_at = last.begun + self.patience;
+        let ping_at = last.started_at + self.ping_interval;
         self.has_waited = true;
         // After `ping_at`, a quiet connection is normal until a ping has no response.
-        if (last.pinged || now < ping_at) && last.unheard_for() >= self.look {
-            self.router.watch(self.group, last.node, last.begun);
+        if (last.pinged || now < ping_at) && last.silent_for() >= self.hedge_delay {
+            self.router.watch_for_successor(self.group, last.node, last.started_at);
         }
 
         // Ping the node before sending a copy anywhere else.
         if !last.pinged {
             if !last.is_silent() && now < ping_at {
                 // The node may still fall silent.
-                self.due = ping_at.min(now + self.look);
+                self.due = ping_at.min(now + self.hedge_delay);
             } else {
                 last.ping();
                 self.due = now + silence / 2;
@@ -507,120 +509,127 @@ impl<'a> RetryLoop<'a> {
         if !last.is_silent() {
             // The node works on the request; otherwise the attempt would have ended.
             last.pinged = false;
-            self.due = now + self.patience;
+            self.due = now + self.ping_interval;
             return false;
         }
 
         // The node has not answered the ping. Early copies are limited by the client's hedging budget.
-        if now < ping_at && !self.is_large && !self.router.may_hedge(self.group, last.node, last.begun) {
-            self.due = ping_at.min(now + self.look);
+        if now < ping_at && !self.is_large && !self.router.may_hedge(self.group, last.node, last.started_at) {
+            self.due = ping_at.min(now + self.hedge_delay);
             return false;
         }
 
         // Mark the unresponsive nodes, so that other requests avoid them, too.
         for waiting in &self.outstanding {
             if waiting.is_silent() {
-                self.router.silent(waiting.node);
+                self.router.mark_silent(waiting.node);
             }
-            self.router.unanswered(self.group, waiting.node, waiting.begun);
+            self.router.record_no_response(self.group, waiting.node, waiting.started_at);
             if let Stage::Sent(answer) = &waiting.stage {
-                answer.pipe().suspect();
+                answer.connection().close_if_silent();
             }
         }
-        self.router.poke(&self.needed);
+        self.router.connect_groups(&self.needed);
         true
     }
 
     /// The next node that was not tried in this round and does not have the request already.
-    fn next(&self) -> Option<NodeId> {
+    fn next_node(&self) -> Option<NodeId> {
         let has_request = |node| self.outstanding.iter().any(|attempt| attempt.node == node);
-        self.router.next(self.group, |node| self.asked.contains(&node) || has_request(node))
+        self.router.next_node(self.group, |node| self.tried.contains(&node) || has_request(node))
     }
 
     fn send(&mut self, call: &(impl Fn(Span) -> Call + Sync)) {
         if self.waiter.as_mut().is_some_and(|waiter| !waiter.may_try()) {
             return self.pause(Duration::ZERO);
         }
-        match self.next() {
+        match self.next_node() {
             Some(node) => self.send_to(node, call),
-            None => self.rest(Duration::ZERO),
+            None => self.end_round(Duration::ZERO),
         }
     }
 
     fn send_to(&mut self, node: NodeId, call: &(impl Fn(Span) -> Call + Sync)) {
-        self.asked.push(node);
-        let Some(link) = self.router.link(node) else { return self.failed(self.tries, None) };
+        self.tried.push(node);
+        let Some(link) = self.router.link(node) else { return self.on_failure(self.tries, None) };
         let request = Request { group: self.group, call: call(self.remaining()) };
         self.bytes = cost(&request);
         let for_leader = !matches!(request.call, Call::Lookup(_));
         let started_at = Instant::now();
         self.tries = self.tries.saturating_add(1);
-        let stage = match link.open().and_then(|connection| connection.send_now(&request)) {
+        let stage = match link.connection().and_then(|connection| connection.send_now(&request)) {
             Some(Ok(answer)) => {
                 self.attempts = self.attempts.saturating_add(1);
                 Stage::Sent(answer)
             }
             Some(Err(error)) => {
-                note(self.group, error);
+                log_send_error(self.group, error);
                 self.router.redirect(self.group, node, None, false);
-                return self.failed(self.tries, None);
+                return self.on_failure(self.tries, None);
             }
-            None => Stage::Leaving(Box::pin(leave(self.group, link, request))),
+            None => Stage::Sending(Box::pin(connect_and_send(self.group, link, request))),
         };
-        self.outstanding.push(Try { number: self.tries, node, begun: started_at, pinged: false, for_leader, stage });
-        self.due = started_at + self.silence() / 2;
+        self.outstanding.push(NodeAttempt { number: self.tries, node, started_at, pinged: false, for_leader, stage });
+        self.due = started_at + self.silence_limit() / 2;
     }
 
     /// Reacts to a refusal, or returns its reason if the caller must do so.
-    fn refused(&mut self, ended: &Try, refused: &Refused) -> Option<Why> {
+    fn on_refusal(&mut self, ended: &NodeAttempt, refused: &Refused) -> Option<RefusalReason> {
         tracing::trace!(group = %self.group, node = %ended.node, why = ?refused.why, "refused");
-        self.last = Some(ended.node);
-        self.router.heard(ended.node);
-        // `Malformed` ends the request like a denial, so it is the one response that `take_copies` allows for.
-        let is_counted = !matches!(refused.why, Why::Deposed | Why::Malformed);
+        self.last_node = Some(ended.node);
+        self.router.mark_responsive(ended.node);
+        // `Malformed` ends the request like a denial, so it is the one response that `take_other_attempts` allows for.
+        let is_counted = !matches!(refused.why, RefusalReason::Deposed | RefusalReason::Malformed);
         self.refusals = self.refusals.saturating_add(u32::from(is_counted));
         let retry_after = Some(Duration::from_micros(refused.after.0));
         match refused.why {
-            Why::NotLeader | Why::Deposed | Why::NoQuorum | Why::WrongNode | Why::Lagging => {
-                let no_quorum = refused.why == Why::NoQuorum;
+            RefusalReason::NotLeader
+            | RefusalReason::Deposed
+            | RefusalReason::NoQuorum
+            | RefusalReason::WrongNode
+            | RefusalReason::Lagging => {
+                let no_quorum = refused.why == RefusalReason::NoQuorum;
                 self.router.redirect(self.group, ended.node, refused.leader, no_quorum);
-                if refused.why == Why::WrongNode {
-                    self.router.doubt(Some(ended.node));
+                if refused.why == RefusalReason::WrongNode {
+                    self.router.request_refresh(Some(ended.node));
                 }
-                self.failed(ended.number, retry_after.filter(|retry_after| !retry_after.is_zero()));
+                self.on_failure(ended.number, retry_after.filter(|retry_after| !retry_after.is_zero()));
                 None
             }
-            Why::Overloaded | Why::Expired => {
+            RefusalReason::Overloaded | RefusalReason::Expired => {
                 // The same node may accept it later; the others would only redirect to it.
-                self.router.busy(self.group, ended.node);
-                self.failed(ended.number, retry_after);
+                self.router.record_overload(self.group, ended.node);
+                self.on_failure(ended.number, retry_after);
                 None
             }
-            Why::Moved | Why::UnknownSession | Why::SessionWindow | Why::Malformed | Why::Level | Why::Denied => {
-                Some(refused.why)
-            }
+            RefusalReason::Moved
+            | RefusalReason::UnknownSession
+            | RefusalReason::SessionWindow
+            | RefusalReason::Malformed
+            | RefusalReason::Level
+            | RefusalReason::Denied => Some(refused.why),
         }
     }
 
     /// Handles a failed attempt. Only the latest attempt determines when the next one is due. `retry_after` is the
     /// minimum pause that the node has requested.
-    fn failed(&mut self, number: u32, retry_after: Option<Duration>) {
+    fn on_failure(&mut self, number: u32, retry_after: Option<Duration>) {
         if number != self.tries {
             return;
         }
-        self.router.poke(&self.needed);
+        self.router.connect_groups(&self.needed);
         match retry_after {
-            None if self.next().is_some() => self.due = Instant::now(),
-            _ => self.rest(retry_after.unwrap_or_default()),
+            None if self.next_node().is_some() => self.due = Instant::now(),
+            _ => self.end_round(retry_after.unwrap_or_default()),
         }
     }
 
     /// Begins the next round after a pause of at least `retry_after`.
-    fn rest(&mut self, retry_after: Duration) {
+    fn end_round(&mut self, retry_after: Duration) {
         // A node that asks for a pause serves the group.
         self.is_stuck = retry_after.is_zero();
         self.wait_with_others();
-        let probable_leader = self.asked.first().copied();
+        let probable_leader = self.tried.first().copied();
         self.pause(retry_after);
         if let Some(node) = probable_leader
             && self.is_stuck
@@ -631,13 +640,13 @@ impl<'a> RetryLoop<'a> {
         }
     }
 
-    /// Extends the pause until a node has a new sign of a leader, or to at most [`PATIENCE`].
+    /// Extends the pause until a node has a new sign of a leader, or to at most [`PING_INTERVAL`].
     fn await_leader(&mut self, former: NodeId) {
         let nodes = self.router.nodes(self.group);
         let links = nodes.into_iter().filter_map(|node| self.router.link(node)).collect();
         let named = next_leader(self.group, former, links);
         let earliest = self.due;
-        self.due = earliest.max(Instant::now() + PATIENCE);
+        self.due = earliest.max(Instant::now() + PING_INTERVAL);
         self.election = Some(Box::pin(async move {
             named.await;
             // A node may name a leader that does not serve yet, or that this client cannot reach.
@@ -648,16 +657,16 @@ impl<'a> RetryLoop<'a> {
     /// Pauses for at least `retry_after`, and meanwhile finds out whether the data of a stuck request has moved.
     fn pause(&mut self, retry_after: Duration) {
         if let Some(routed) = self.routed.filter(|_| self.is_stuck) {
-            self.router.want(routed);
+            self.router.queue_locate(routed);
         }
-        if self.is_stuck && self.looking.is_none() && self.router.may_look() {
-            self.looking = Some(Box::pin(self.router.look(self.group)));
+        if self.is_stuck && self.map_probe.is_none() && self.router.take_probe_turn() {
+            self.map_probe = Some(Box::pin(self.router.probe_map(self.group)));
         }
-        self.asked.clear();
-        let mut pause = self.backoff.pause().max(retry_after.min(LONGEST_WISH));
+        self.tried.clear();
+        let mut pause = self.backoff.pause().max(retry_after.min(MAX_RETRY_AFTER));
         if !self.outstanding.is_empty() {
-            pause = pause.max(self.look);
-            self.look = (self.look * 3 / 2).min(LONGEST_LOOK);
+            pause = pause.max(self.hedge_delay);
+            self.hedge_delay = (self.hedge_delay * 3 / 2).min(MAX_HEDGE_DELAY);
         }
         self.due = Instant::now() + pause;
     }
@@ -670,12 +679,12 @@ impl<'a> RetryLoop<'a> {
 }
 
 /// Sends a request once there is a connection with capacity for it; returns `None` if there is none.
-async fn leave(group: GroupId, link: Arc<Link>, request: Request) -> Option<Answer> {
-    let (connection, _) = link.pipe(false).await.ok()?;
-    connection.send(&request).await.inspect_err(|error| note(group, *error)).ok()
+async fn connect_and_send(group: GroupId, link: Arc<Link>, request: Request) -> Option<PendingResponse> {
+    let (connection, _) = link.connect(false).await.ok()?;
+    connection.send(&request).await.inspect_err(|error| log_send_error(group, *error)).ok()
 }
 
-fn note(group: GroupId, error: SendError) {
+fn log_send_error(group: GroupId, error: SendError) {
     if error == SendError::TooLarge {
         tracing::error!(%group, "the request is larger than a frame");
     }
@@ -683,7 +692,7 @@ fn note(group: GroupId, error: SendError) {
 
 /// The status of a request that depends on `groups` and has no final result.
 pub(crate) fn status<'g>(router: &Router, groups: impl IntoIterator<Item = &'g GroupId>) -> Status {
-    if groups.into_iter().any(|group| router.unavailable(*group)) { Status::Unavailable } else { Status::Unknown }
+    if groups.into_iter().any(|group| router.is_unavailable(*group)) { Status::Unavailable } else { Status::Unknown }
 }
 
 /// Ready once, when the task ends.
@@ -695,7 +704,11 @@ fn poll_side_task(task: &mut SideTask<'_>, context: &mut Context<'_>) -> Poll<()
 }
 
 /// The first attempt that has ended, the latest being checked first.
-fn poll_tries(tries: &mut Vec<Try>, attempts: &mut u32, context: &mut Context<'_>) -> Poll<(Try, Option<Response>)> {
+fn poll_attempts(
+    tries: &mut Vec<NodeAttempt>,
+    attempts: &mut u32,
+    context: &mut Context<'_>,
+) -> Poll<(NodeAttempt, Option<Response>)> {
     for index in (0..tries.len()).rev() {
         if let Poll::Ready(response) = tries[index].poll(attempts, context) {
             return Poll::Ready((tries.remove(index), response));

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use drachma_types::ids::{AccountId, Epoch, GroupId, ShardId};
 use drachma_types::message::client::MapDone;
 use drachma_types::model::Subject;
-use drachma_types::placement::guests::{Hosts, LOCATE_LIMIT};
+use drachma_types::placement::account_locations::{AccountLocator, LOCATE_LIMIT};
 use drachma_types::placement::map::ShardMap;
 
 /// The version of the client's routing information when it routed a request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct RoutingVersion {
     pub(crate) epoch: Epoch,
     /// Grows whenever the client learns of a move, of a shard or an account.
     pub(crate) version: u64,
@@ -24,8 +24,8 @@ pub(crate) struct Seen {
 
 /// What a request needs in order to follow a move.
 #[derive(Clone, Debug)]
-pub(crate) struct Routed {
-    pub(crate) seen: Seen,
+pub(crate) struct RoutingContext {
+    pub(crate) routed_at: RoutingVersion,
     /// Its accounts; they may repeat.
     pub(crate) accounts: Vec<AccountId>,
 }
@@ -35,7 +35,7 @@ pub(crate) struct Route {
     pub(crate) map: Arc<MapDone>,
     /// The host shard of each of its accounts that has moved.
     pub(crate) hosts: BTreeMap<AccountId, ShardId>,
-    pub(crate) routed: Routed,
+    pub(crate) routed: RoutingContext,
 }
 
 impl Route {
@@ -56,13 +56,13 @@ impl Route {
 
 /// The accounts whose locations are to be looked up with the next requests for the map.
 #[derive(Default)]
-pub(crate) struct Wanted {
+pub(crate) struct LocateQueue {
     /// Each with the number of the first question that may name it.
     accounts: BTreeMap<AccountId, u64>,
     questions: u64,
 }
 
-impl Wanted {
+impl LocateQueue {
     /// Adds accounts, and returns the number of the next question.
     pub(crate) fn add(&mut self, accounts: &[AccountId]) -> u64 {
         for account in accounts {
@@ -98,7 +98,7 @@ mod tests {
     fn a_question_names_its_own_accounts_first_and_the_rest_waits_for_the_next() {
         let many: Vec<AccountId> = (0..LOCATE_LIMIT as u128).map(AccountId).collect();
         let own = [AccountId(u128::MAX)];
-        let mut wanted = Wanted::default();
+        let mut wanted = LocateQueue::default();
         let question = wanted.add(&many);
         wanted.add(&own);
         assert_eq!(wanted.take(&own), [&many[..LOCATE_LIMIT - 1], &own].concat());

@@ -7,8 +7,8 @@ use std::time::Duration;
 use drachma_types::ids::{AccountId, ClusterId, GroupId, NodeId};
 use drachma_types::message::client::{Call, MapCall, MapDone, Request, Response};
 use drachma_types::message::hello::{Caller, Hello};
-use drachma_types::placement::guests::{Hosts, Locations};
-use drachma_types::placement::map::GuestTally;
+use drachma_types::placement::account_locations::{AccountLocator, ClientLocationCache};
+use drachma_types::placement::map::MovedAccountTally;
 use drachma_types::placement::routes::Routes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -21,8 +21,8 @@ use crate::hedge::Hedging;
 use crate::link::Link;
 use crate::maps;
 use crate::outage::Outages;
-use crate::race::{first, race, within};
-use crate::route::{Route, Routed, Seen, Wanted};
+use crate::race::{first_completed, race, within};
+use crate::route::{LocateQueue, Route, RoutingContext, RoutingVersion};
 use crate::succession::next_leader;
 
 /// Timeout for getting the shard map from a node.
@@ -30,10 +30,10 @@ const MAP_TIMEOUT: Duration = Duration::from_millis(500);
 /// When all nodes are asked for their maps, the others have this much time left once one has responded.
 const MAP_GRACE: Duration = Duration::from_millis(100);
 /// Minimum interval at which a client looks for moves because a group does not respond.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which the map is refreshed in any case, so that an idle client still knows some nodes when it needs
 /// them.
-const REFRESH_EVERY: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum pause between two refreshes in the background.
 const REFRESH_PAUSE: Duration = Duration::from_millis(25);
 
@@ -45,7 +45,7 @@ pub(crate) struct Router {
     // Counts the refreshes. Locked during one, so that several requests that get `Moved` cause only one.
     refreshed: tokio::sync::Mutex<u64>,
     // Signals that the map seems outdated.
-    doubted: Notify,
+    refresh_requested: Notify,
     // The endpoints that are not addresses in the first map. They may lead to other nodes by now.
     endpoints: Vec<Arc<Link>>,
 }
@@ -58,29 +58,29 @@ struct State {
     // When the leader of a group last responded, or was named as the successor of a silent node.
     confirmed: BTreeMap<GroupId, (NodeId, Instant)>,
     // Signals that `confirmed` has another node for some group.
-    succeeded: Arc<Notify>,
+    leader_changed: Arc<Notify>,
     // The last search for a successor in each group.
     watches: BTreeMap<GroupId, AbortOnDropHandle<()>>,
     // Nodes that left requests without a response and have sent nothing since, in any group. They are tried last.
     silent: BTreeSet<NodeId>,
     hedging: Hedging,
     refreshes: u64,
-    // See `Seen::version`.
+    // See `RoutingVersion::version`.
     version: u64,
     // For each group, the first version without the shard or account that it lost last.
     losses: BTreeMap<GroupId, u64>,
     // Whether the map shows that any account has ever moved.
-    has_guests: bool,
-    locations: Locations,
-    wanted: Wanted,
-    next_look: Instant,
+    has_moved_accounts: bool,
+    locations: ClientLocationCache,
+    to_locate: LocateQueue,
+    next_probe: Instant,
     // The node whose response has last suggested that the map is outdated.
-    knows_more: Option<NodeId>,
+    refresh_source: Option<NodeId>,
 }
 
 impl State {
-    fn seen(&self) -> Seen {
-        Seen { epoch: self.map.map.epoch, version: self.version, refreshes: self.refreshes }
+    fn routing_version(&self) -> RoutingVersion {
+        RoutingVersion { epoch: self.map.map.epoch, version: self.version, refreshes: self.refreshes }
     }
 
     fn owner_of(&self, account: AccountId) -> Option<GroupId> {
@@ -106,15 +106,15 @@ impl State {
     }
 
     /// Whether a node is tried after the others: because it is silent, or connecting to it last failed.
-    fn is_last(&self, node: NodeId) -> bool {
+    fn is_suspect(&self, node: NodeId) -> bool {
         self.silent.contains(&node) || self.links.get(&node).is_none_or(|link| link.has_failed())
     }
 
-    fn confirm(&mut self, group: GroupId, node: NodeId) {
-        self.heard(node);
+    fn confirm_leader(&mut self, group: GroupId, node: NodeId) {
+        self.mark_responsive(node);
         self.routes.confirm(group, node);
         if self.confirmed.insert(group, (node, Instant::now())).is_none_or(|(before, _)| before != node) {
-            self.succeeded.notify_waiters();
+            self.leader_changed.notify_waiters();
         }
     }
 
@@ -123,7 +123,7 @@ impl State {
         self.confirmed.get(&group).filter(|(leader, at)| *leader != node && *at >= sent).map(|(leader, _)| *leader)
     }
 
-    fn heard(&mut self, node: NodeId) {
+    fn mark_responsive(&mut self, node: NodeId) {
         if !self.silent.is_empty() {
             self.silent.remove(&node);
         }
@@ -144,35 +144,29 @@ impl Router {
         let endpoints = others.map(link).collect();
         let state = State {
             routes,
-            has_guests: has_guests(&map),
+            has_moved_accounts: has_moved_accounts(&map),
             map: Arc::new(map),
             links: BTreeMap::new(),
             operator_links: BTreeMap::new(),
             confirmed: BTreeMap::new(),
-            succeeded: Arc::default(),
+            leader_changed: Arc::default(),
             watches: BTreeMap::new(),
             silent: BTreeSet::new(),
             hedging: Hedging::new(),
             refreshes: 0,
             version: 0,
             losses: BTreeMap::new(),
-            locations: Locations::default(),
-            wanted: Wanted::default(),
-            next_look: Instant::now(),
-            knows_more: None,
+            locations: ClientLocationCache::default(),
+            to_locate: LocateQueue::default(),
+            next_probe: Instant::now(),
+            refresh_source: None,
         };
         let refreshed = tokio::sync::Mutex::new(0);
         let refresh_requested = Notify::new();
         let outages = Outages::default();
-        let router = Router {
-            state: Arc::new(Mutex::new(state)),
-            dialer,
-            outages,
-            refreshed,
-            doubted: refresh_requested,
-            endpoints,
-        };
-        router.lay_links(&mut router.state());
+        let router =
+            Router { state: Arc::new(Mutex::new(state)), dialer, outages, refreshed, refresh_requested, endpoints };
+        router.update_links(&mut router.state());
         router
     }
 
@@ -182,43 +176,47 @@ impl Router {
     }
 
     /// The shard map, and its version.
-    pub(crate) fn map(&self) -> (Arc<MapDone>, Seen) {
+    pub(crate) fn map(&self) -> (Arc<MapDone>, RoutingVersion) {
         let state = self.state();
-        (Arc::clone(&state.map), state.seen())
+        (Arc::clone(&state.map), state.routing_version())
     }
 
     /// Routes a request with these accounts.
     pub(crate) fn route(&self, accounts: impl IntoIterator<Item = AccountId>) -> Route {
         let accounts: Vec<_> = accounts.into_iter().collect();
         let state = self.state();
-        let anchors = accounts.iter().take_while(|_| state.has_guests).map(|account| account.anchor());
+        let anchors = accounts.iter().take_while(|_| state.has_moved_accounts).map(|account| account.anchor());
         let hosts = anchors.filter_map(|account| Some((account, state.locations.host(account)?))).collect();
-        Route { map: Arc::clone(&state.map), hosts, routed: Routed { seen: state.seen(), accounts } }
+        Route {
+            map: Arc::clone(&state.map),
+            hosts,
+            routed: RoutingContext { routed_at: state.routing_version(), accounts },
+        }
     }
 
     /// The groups of a few accounts, without an allocation.
-    pub(crate) fn groups_of<const N: usize>(&self, accounts: [AccountId; N]) -> ([Option<GroupId>; N], Seen) {
+    pub(crate) fn groups_of<const N: usize>(&self, accounts: [AccountId; N]) -> ([Option<GroupId>; N], RoutingVersion) {
         let state = self.state();
-        (accounts.map(|account| state.owner_of(account)), state.seen())
+        (accounts.map(|account| state.owner_of(account)), state.routing_version())
     }
 
     /// Whether any account is known to have moved.
-    pub(crate) fn has_guests(&self) -> bool {
-        self.state().has_guests
+    pub(crate) fn has_moved_accounts(&self) -> bool {
+        self.state().has_moved_accounts
     }
 
     /// Whether one of these groups is known to have lost a shard or an account since `seen`.
-    pub(crate) fn has_lost(&self, groups: &BTreeSet<GroupId>, seen: Seen) -> bool {
+    pub(crate) fn has_lost(&self, groups: &BTreeSet<GroupId>, seen: RoutingVersion) -> bool {
         let state = self.state();
         groups.iter().any(|group| state.losses.get(group).is_some_and(|lost| *lost > seen.version))
     }
 
     /// Queues the accounts of a request that gets no response, so that the next probe of the map locates them. They may
     /// have left a group that is down.
-    pub(crate) fn want(&self, routed: &Routed) {
+    pub(crate) fn queue_locate(&self, routed: &RoutingContext) {
         let mut state = self.state();
-        if state.has_guests {
-            state.wanted.add(&routed.accounts);
+        if state.has_moved_accounts {
+            state.to_locate.add(&routed.accounts);
         }
     }
 
@@ -229,7 +227,7 @@ impl Router {
 
     /// The next node to try for `group`, except for those that are `excluded`: the probable leader, then the others in
     /// turn. Silent and unreachable nodes come last.
-    pub(crate) fn next(&self, group: GroupId, excluded: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    pub(crate) fn next_node(&self, group: GroupId, excluded: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let state = self.state();
         let target = state.routes.target(group)?;
         if !excluded(target) && !state.silent.contains(&target) {
@@ -238,19 +236,19 @@ impl Router {
         let nodes = state.routes.nodes(group);
         let (before, after) = nodes.split_at(nodes.iter().position(|node| *node == target)?);
         let in_turn = after.iter().chain(before).copied();
-        in_turn.filter(|node| !excluded(*node)).min_by_key(|node| state.is_last(*node))
+        in_turn.filter(|node| !excluded(*node)).min_by_key(|node| state.is_suspect(*node))
     }
 
     /// The number of connections that have ended. While it stays the same, no node that this client talks to has
     /// restarted.
     pub(crate) fn disconnections(&self) -> u64 {
-        self.dialer.ended.load(std::sync::atomic::Ordering::Relaxed)
+        self.dialer.disconnections.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Moves silent and unreachable nodes to the end, and keeps the order otherwise.
-    pub(crate) fn by_silence(&self, nodes: &mut [NodeId]) {
+    pub(crate) fn sort_responsive_first(&self, nodes: &mut [NodeId]) {
         let state = self.state();
-        nodes.sort_by_key(|node| state.is_last(*node));
+        nodes.sort_by_key(|node| state.is_suspect(*node));
     }
 
     /// How long to wait for a node before another one gets the request, too.
@@ -259,8 +257,8 @@ impl Router {
     }
 
     /// A duration that hardly any response exceeds, as far as measured.
-    pub(crate) fn usual(&self) -> Duration {
-        self.state().hedging.usual()
+    pub(crate) fn latency_bound(&self) -> Duration {
+        self.state().hedging.latency_bound()
     }
 
     /// Whether another node may be asked concurrently with `node`, which has not responded since `sent`: if another one
@@ -272,7 +270,7 @@ impl Router {
 
     /// Asks the other nodes of `group` to name the successor of `silent`, which has not responded since `sent`, unless
     /// that is in progress or known.
-    pub(crate) fn watch(&self, group: GroupId, silent: NodeId, sent: Instant) {
+    pub(crate) fn watch_for_successor(&self, group: GroupId, silent: NodeId, sent: Instant) {
         let mut state = self.state();
         let is_watched = state.watches.get(&group).is_some_and(|watch| !watch.is_finished());
         if is_watched || state.successor(group, silent, sent).is_some() {
@@ -285,7 +283,7 @@ impl Router {
         let watch = tokio::spawn(async move {
             let successor = next_leader(group, silent, others).await.filter(|leader| *leader != silent);
             if let Some((leader, state)) = successor.zip(weak.upgrade()) {
-                state.lock().unwrap_or_else(PoisonError::into_inner).confirm(group, leader);
+                state.lock().unwrap_or_else(PoisonError::into_inner).confirm_leader(group, leader);
             }
         });
         state.watches.insert(group, AbortOnDropHandle::new(watch));
@@ -299,7 +297,7 @@ impl Router {
         sent: Instant,
         except: Option<NodeId>,
     ) -> NodeId {
-        let leader_changed = Arc::clone(&self.state().succeeded);
+        let leader_changed = Arc::clone(&self.state().leader_changed);
         loop {
             // Before the check, so that no signal is missed.
             let signal = leader_changed.notified();
@@ -353,22 +351,22 @@ impl Router {
     }
 
     /// Records that `node` executed a request in `took`.
-    pub(crate) fn served(&self, node: NodeId, took: Duration) {
+    pub(crate) fn record_response(&self, node: NodeId, took: Duration) {
         let mut state = self.state();
-        state.hedging.measured(took);
-        state.heard(node);
+        state.hedging.record_latency(took);
+        state.mark_responsive(node);
     }
 
     /// Records that `node` has sent something.
-    pub(crate) fn heard(&self, node: NodeId) {
-        self.state().heard(node);
+    pub(crate) fn mark_responsive(&self, node: NodeId) {
+        self.state().mark_responsive(node);
     }
 
     /// Records that `node` responded as the leader of `group` after `took`.
-    pub(crate) fn confirm(&self, group: GroupId, node: NodeId, took: Duration) {
+    pub(crate) fn confirm_leader(&self, group: GroupId, node: NodeId, took: Duration) {
         let mut state = self.state();
-        state.hedging.measured(took);
-        state.confirm(group, node);
+        state.hedging.record_latency(took);
+        state.confirm_leader(group, node);
     }
 
     /// Records that `node` does not serve `group`, and that `leader` may.
@@ -378,26 +376,26 @@ impl Router {
         let is_unknown = leader.is_some_and(|leader| !state.routes.nodes(group).contains(&leader));
         drop(state);
         if is_unknown {
-            self.doubt(Some(node));
+            self.request_refresh(Some(node));
         }
     }
 
     /// Has the map refreshed in the background, from `node` if possible, because it seems outdated.
-    pub(crate) fn doubt(&self, node: Option<NodeId>) {
-        self.state().knows_more = node;
-        self.doubted.notify_one();
+    pub(crate) fn request_refresh(&self, node: Option<NodeId>) {
+        self.state().refresh_source = node;
+        self.refresh_requested.notify_one();
     }
 
     /// Refreshes the map on request, and at intervals. Never returns.
-    pub(crate) async fn keep_fresh(self: Arc<Router>) {
+    pub(crate) async fn refresh_loop(self: Arc<Router>) {
         loop {
-            let is_requested = timeout(REFRESH_EVERY, self.doubted.notified()).await.is_ok();
-            let mut nodes = self.in_turn();
+            let is_requested = timeout(REFRESH_INTERVAL, self.refresh_requested.notified()).await.is_ok();
+            let mut nodes = self.nodes_in_random_order();
             {
                 let mut state = self.state();
-                let first = state.knows_more.take();
+                let first = state.refresh_source.take();
                 // A routine refresh is not worth a new connection.
-                let is_open = |node: &NodeId| state.links.get(node).is_some_and(|link| link.open().is_some());
+                let is_open = |node: &NodeId| state.links.get(node).is_some_and(|link| link.connection().is_some());
                 nodes.sort_by_key(|node| if is_requested { Some(*node) != first } else { !is_open(node) });
             }
             self.learn_from_any(nodes, &[]).await;
@@ -406,7 +404,7 @@ impl Router {
     }
 
     /// Records that `node` is overloaded for `group`, which counts as a response.
-    pub(crate) fn busy(&self, group: GroupId, node: NodeId) {
+    pub(crate) fn record_overload(&self, group: GroupId, node: NodeId) {
         let mut state = self.state();
         if let Some((_, at)) = state.confirmed.get_mut(&group).filter(|(leader, _)| *leader == node) {
             *at = Instant::now();
@@ -414,42 +412,42 @@ impl Router {
     }
 
     /// Records that `node` has sent nothing for a while, in any group.
-    pub(crate) fn silent(&self, node: NodeId) {
+    pub(crate) fn mark_silent(&self, node: NodeId) {
         self.state().silent.insert(node);
     }
 
     /// Records that `node` has not responded to a request sent at `sent`. If it has responded to others since, only
     /// this request waits, and the node remains the group's preferred one.
-    pub(crate) fn unanswered(&self, group: GroupId, node: NodeId, sent: Instant) {
+    pub(crate) fn record_no_response(&self, group: GroupId, node: NodeId, sent: Instant) {
         let mut state = self.state();
         let served = state.confirmed.get(&group).is_some_and(|(leader, at)| *leader == node && *at >= sent);
         if !served && state.routes.target(group) == Some(node) {
-            state.routes.unanswered(group);
+            state.routes.on_timeout(group);
         }
     }
 
     /// Tries to connect to every node of these groups. Their reachability distinguishes unavailable from unknown, and a
     /// node that was down may lead by now.
-    pub(crate) fn poke(&self, groups: &BTreeSet<GroupId>) {
+    pub(crate) fn connect_groups(&self, groups: &BTreeSet<GroupId>) {
         let links = self.state().links_of(groups.iter());
         for link in links.iter() {
-            link.poke();
+            link.start_connecting();
         }
     }
 
     /// Tries to connect to every node of those groups that seemed unavailable at the last attempt.
-    pub(crate) fn poke_lost(&self, groups: &BTreeSet<GroupId>) {
+    pub(crate) fn reconnect_unavailable(&self, groups: &BTreeSet<GroupId>) {
         let links = {
             let state = self.state();
             state.links_of(groups.iter().filter(|group| state.routes.unavailable(**group)))
         };
         for link in links.iter() {
-            link.poke();
+            link.start_connecting();
         }
     }
 
     /// Whether `group` seems unavailable from here.
-    pub(crate) fn unavailable(&self, group: GroupId) -> bool {
+    pub(crate) fn is_unavailable(&self, group: GroupId) -> bool {
         self.state().routes.unavailable(group)
     }
 
@@ -461,17 +459,21 @@ impl Router {
 
     /// Refreshes the shard map and locates a request's accounts, at `first` if possible, unless another request does
     /// that meanwhile.
-    pub(crate) async fn refresh(&self, Routed { seen, accounts }: &Routed, first: Option<NodeId>) {
-        let question = self.state().wanted.add(accounts);
+    pub(crate) async fn refresh(
+        &self,
+        RoutingContext { routed_at: seen, accounts }: &RoutingContext,
+        first: Option<NodeId>,
+    ) {
+        let question = self.state().to_locate.add(accounts);
         let mut refreshed = self.refreshed.lock().await;
         let is_done = match &*self.state() {
-            state if state.has_guests && !accounts.is_empty() => state.wanted.were_asked(accounts, question),
+            state if state.has_moved_accounts && !accounts.is_empty() => state.to_locate.were_asked(accounts, question),
             state => *refreshed > seen.refreshes || state.map.map.epoch > seen.epoch,
         };
         if is_done {
             return;
         }
-        let mut nodes = self.in_turn();
+        let mut nodes = self.nodes_in_random_order();
         nodes.sort_by_key(|node| Some(*node) != first);
         self.learn_from_any(nodes, accounts).await;
         *refreshed += 1;
@@ -479,38 +481,38 @@ impl Router {
     }
 
     /// Whether it is time to probe for changes of the map again. The caller then does so for all requests.
-    pub(crate) fn may_look(&self) -> bool {
+    pub(crate) fn take_probe_turn(&self) -> bool {
         let mut state = self.state();
         let now = Instant::now();
-        let is_due = state.next_look <= now;
+        let is_due = state.next_probe <= now;
         if is_due {
-            state.next_look = now + LOOK_EVERY;
+            state.next_probe = now + PROBE_INTERVAL;
         }
         is_due
     }
 
     /// Asks whether a group that does not respond has lost shards or accounts, or has other members. Its own nodes are
     /// asked last.
-    pub(crate) async fn look(&self, silent: GroupId) {
-        let mut nodes = self.in_turn();
+    pub(crate) async fn probe_map(&self, silent: GroupId) {
+        let mut nodes = self.nodes_in_random_order();
         let members = self.nodes(silent);
         nodes.sort_by_key(|node| members.contains(node));
         self.learn_from_any(nodes, &[]).await;
     }
 
     /// All nodes, from a random one on, because any of them may have an outdated map. Silent ones come last.
-    fn in_turn(&self) -> Vec<NodeId> {
+    fn nodes_in_random_order(&self) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.map().0.nodes.iter().map(|known| known.node).collect();
         let turn = usize::try_from(random() % nodes.len().max(1) as u64).unwrap_or(0);
         nodes.rotate_left(turn);
-        self.by_silence(&mut nodes);
+        self.sort_responsive_first(&mut nodes);
         nodes
     }
 
     /// Merges the map of the first node that responds. It also locates these accounts, and those that other requests
     /// want.
     async fn learn_from_any(&self, nodes: Vec<NodeId>, own: &[AccountId]) {
-        let accounts = self.state().wanted.take(own);
+        let accounts = self.state().to_locate.take(own);
         let accounts = &accounts;
         let links = nodes.into_iter().filter_map(|node| self.link(node)).chain(self.endpoints.iter().cloned());
         let fetches = links.map(|link| async move { self.learn_at(&link, accounts).await.then_some(()) });
@@ -523,7 +525,7 @@ impl Router {
         let mut running: Vec<_> = links.iter().map(|link| Box::pin(self.learn_at(link, &[]))).collect();
         let mut until = None;
         while !running.is_empty() {
-            let Some(has_responded) = within(until, first(&mut running)).await else { return };
+            let Some(has_responded) = within(until, first_completed(&mut running)).await else { return };
             until = until.or(has_responded.then(|| Instant::now() + MAP_GRACE));
         }
     }
@@ -548,14 +550,14 @@ impl Router {
         if other.map.layout != old.map.layout {
             return;
         }
-        state.has_guests |= has_guests(&other);
+        state.has_moved_accounts |= has_moved_accounts(&other);
         state.locate(asked, &other);
         if other == *old {
             return;
         }
 
         let has_failed =
-            |node| state.is_last(node) || state.operator_links.get(&node).is_some_and(|link| link.has_failed());
+            |node| state.is_suspect(node) || state.operator_links.get(&node).is_some_and(|link| link.has_failed());
         let merged = maps::merged(&old, other, has_failed);
         if merged == *old || maps::check(&merged).is_err() {
             return;
@@ -574,17 +576,17 @@ impl Router {
             state.routes.remove(*group);
         }
         state.map = Arc::new(merged);
-        self.lay_links(&mut state);
+        self.update_links(&mut state);
     }
 
     /// Creates a link for each node of the map. Keeps those whose address has not changed.
-    fn lay_links(&self, state: &mut State) {
+    fn update_links(&self, state: &mut State) {
         let map = Arc::clone(&state.map);
         let mut old = std::mem::take(&mut state.links);
         for known in &map.nodes {
             let kept = old.remove(&known.node).filter(|link| link.address() == known.address);
             let link = kept.unwrap_or_else(|| {
-                state.routes.link(known.node, true);
+                state.routes.on_link_change(known.node, true);
                 state.silent.remove(&known.node);
                 self.new_link(known.node, known.address.clone())
             });
@@ -593,7 +595,7 @@ impl Router {
         let State { links, operator_links, routes, .. } = state;
         let voters = map.all_groups().flat_map(|group| &group.nodes);
         for node in voters.filter(|node| !links.contains_key(node)) {
-            routes.link(*node, false);
+            routes.on_link_change(*node, false);
         }
         operator_links.retain(|node, link| links.get(node).is_some_and(|new| new.address() == link.address()));
     }
@@ -603,15 +605,15 @@ impl Router {
         let state = Arc::downgrade(&self.state);
         let on_change = move |up| {
             if let Some(state) = state.upgrade() {
-                state.lock().unwrap_or_else(PoisonError::into_inner).routes.link(node, up);
+                state.lock().unwrap_or_else(PoisonError::into_inner).routes.on_link_change(node, up);
             }
         };
         Arc::new(Link::new(address, self.dialer.clone(), Some(node), Box::new(on_change)))
     }
 }
 
-fn has_guests(map: &MapDone) -> bool {
-    !map.located.is_empty() || map.map.guests.iter().any(|tally| *tally != GuestTally::default())
+fn has_moved_accounts(map: &MapDone) -> bool {
+    !map.located.is_empty() || map.map.moved_accounts.iter().any(|tally| *tally != MovedAccountTally::default())
 }
 
 /// Gets the shard map of a node.
@@ -625,7 +627,7 @@ async fn ask_map(link: &Link, call: MapCall, until: Instant) -> Result<MapDone, 
 /// Gets the shard map from the node at the end of `link`, with the ids of its cluster and of the node.
 pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, ClusterId, NodeId), ConnectionError> {
     let address = link.address();
-    let (connection, welcome) = link.pipe(false).await?;
+    let (connection, welcome) = link.connect(false).await?;
     let request = Request { group: GroupId::NONE, call: Call::Map(call) };
     let lost = || ConnectionError::Unreachable(format!("{address}: connection lost"));
     let answer = connection.send(&request).await.map_err(|_| lost())?.await;
@@ -661,7 +663,7 @@ pub(crate) fn hello() -> Hello {
 
 #[cfg(test)]
 mod tests {
-    use drachma_types::ids::{ShardId, Term};
+    use drachma_types::ids::{ShardGeneration, ShardId};
     use drachma_types::placement::map::Ownership;
 
     use super::*;
@@ -672,8 +674,13 @@ mod tests {
         let router = Router::new(first.clone(), Dialer::new(hello(), None, &[]), NodeId(1), &[]);
         let after = |shard, owner| {
             let mut map = first.clone();
-            let guests = GuestTally::default();
-            map.map.learn([Ownership { shard: ShardId(shard), term: Term(2), owner: GroupId(owner), guests }]);
+            let guests = MovedAccountTally::default();
+            map.map.learn([Ownership {
+                shard: ShardId(shard),
+                generation: ShardGeneration(2),
+                owner: GroupId(owner),
+                moved_accounts: guests,
+            }]);
             map
         };
         router.merge(after(0, 2), &[]);

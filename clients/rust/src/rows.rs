@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use drachma_types::ids::{AccountId, GroupId, TxnId};
 use drachma_types::model::{
-    BalancesAt, Label, List, ListOf, ListedRows, OPERATIONS_LIMIT, Operation, PendingTransfer, RecordReply, Recorded,
+    BalancesAt, IdRecord, Label, List, ListOf, ListedRows, OPERATIONS_LIMIT, Operation, PendingTransfer, RecordReply,
     Reply,
 };
-use drachma_types::time::{Date, Dated};
+use drachma_types::time::{Date, DateBasis};
 use tokio::time::Instant;
 
 use crate::batch::join_all;
-use crate::moves::Follower;
-use crate::transaction::{self, route, settled, shares, subjects_of};
+use crate::moves::Rerouter;
+use crate::transaction::{self, read_when_settled, route, split_by_group, subjects_of};
 use crate::{Client, Inner, Status};
 
 impl Client {
@@ -52,7 +52,7 @@ impl Client {
         txns: &[TxnId],
         deadline: Option<Duration>,
     ) -> Result<Vec<Option<PendingTransfer>>, Status> {
-        let replies = read(&self.inner, txns.iter().copied().map(Operation::Hold).collect(), self.until(deadline));
+        let replies = read(&self.inner, txns.iter().copied().map(Operation::ReadHold).collect(), self.until(deadline));
         let hold = |reply| if let Reply::Hold(Some(hold)) = reply { Some(*hold) } else { None };
         Ok(replies.await?.into_iter().map(hold).collect())
     }
@@ -62,7 +62,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::labels`].
-    pub async fn outcomes(&self, txns: &[TxnId], deadline: Option<Duration>) -> Result<Vec<Option<Recorded>>, Status> {
+    pub async fn outcomes(&self, txns: &[TxnId], deadline: Option<Duration>) -> Result<Vec<Option<IdRecord>>, Status> {
         let replies = read(&self.inner, txns.iter().copied().map(Operation::Outcome).collect(), self.until(deadline));
         let recorded = |reply| if let Reply::Recorded(Some(recorded)) = reply { Some(*recorded) } else { None };
         Ok(replies.await?.into_iter().map(recorded).collect())
@@ -77,7 +77,7 @@ impl Client {
         &self,
         account: AccountId,
         date: Option<Date>,
-        dated: Dated,
+        dated: DateBasis,
         deadline: Option<Duration>,
     ) -> Result<BalancesAt, Status> {
         let of = ListOf::BalanceAt((account, dated));
@@ -98,7 +98,7 @@ impl Client {
 /// One reply for each read; `Done` if no group can have its account.
 async fn read(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> Result<Vec<Reply>, Status> {
     let mut replies = vec![None; reads.len()];
-    let mut rerouter = Follower::new();
+    let mut rerouter = Rerouter::new();
     loop {
         let unanswered: Vec<usize> =
             (0..reads.len()).filter(|at| replies[*at].is_none()).take(OPERATIONS_LIMIT).collect();
@@ -109,8 +109,9 @@ async fn read(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> R
         let route = route(inner, subjects_of(&batch));
         let mut found = vec![None; batch.len()];
         let mut missed = None;
-        let shares = shares(&route, &batch, &mut found);
-        let answers = shares.iter().map(|(group, (_, share))| settled(inner, (*group, &route.routed), share, until));
+        let shares = split_by_group(&route, &batch, &mut found);
+        let answers =
+            shares.iter().map(|(group, (_, share))| read_when_settled(inner, (*group, &route.routed), share, until));
         for ((indexes, _), answer) in shares.values().zip(join_all(answers).await) {
             match answer {
                 Ok(answer) => {
@@ -125,7 +126,7 @@ async fn read(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> R
             replies[at] = reply.filter(|reply| !matches!(reply, Reply::Later(_)));
         }
         if let Some(miss) = missed {
-            rerouter.after(inner, &route.routed, miss, until).await?;
+            rerouter.on_error(inner, &route.routed, miss, until).await?;
         }
     }
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use drachma_types::ids::{AccountId, GroupId, ShardId, Slot, TransferId};
-use drachma_types::message::client::{Call, Response, TransactionDone, Why};
+use drachma_types::message::client::{Call, RefusalReason, Response, TransactionDone};
 use drachma_types::message::command::{ClientCommand, CommandKind};
 use drachma_types::message::level::{Level, WriteCall, WriteResult};
 use drachma_types::message::token::SessionToken;
@@ -34,15 +34,15 @@ use tokio::time::Instant;
 
 use crate::batch::{join_all, results};
 use crate::conflict::{explain, explain_transaction};
-use crate::history::{Asked, Ended};
-use crate::moves::{Follower, Miss};
-use crate::position::{learn, position};
+use crate::history::{Invocation, RecordEnd};
+use crate::moves::{GroupError, Rerouter};
+use crate::position::{leader_position, refresh_from_leader};
 use crate::race::within;
 use crate::replicas;
 use crate::request::{AttemptResult, RetryLoop};
 use crate::route::Route;
-use crate::single::wrong_answer;
-use crate::transaction::{ENVELOPE_BYTES, ask, plain, route, shares, subjects_of};
+use crate::single::on_unexpected_response;
+use crate::transaction::{ENVELOPE_BYTES, default_replies, read_group, route, split_by_group, subjects_of};
 use crate::{Answer, Client, Inner, Status, TransactionAnswer};
 
 /// The reason why a level is impossible.
@@ -106,7 +106,7 @@ pub struct Session {
 }
 
 /// A write within one group.
-struct OneGroup {
+struct SingleGroupWrite {
     kind: CommandKind,
     body: Bytes,
 }
@@ -133,11 +133,11 @@ impl Client {
 impl Session {
     /// A token with everything that the session has seen so far.
     pub fn token(&self) -> SessionToken {
-        self.known(|token| token.clone())
+        self.with_token(|token| token.clone())
     }
 
     // No panic can leave the state inconsistent, so a poisoned lock is still usable.
-    fn known<T>(&self, with: impl FnOnce(&mut SessionToken) -> T) -> T {
+    fn with_token<T>(&self, with: impl FnOnce(&mut SessionToken) -> T) -> T {
         with(&mut self.token.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -155,11 +155,11 @@ impl Session {
         level: Level,
         deadline: Option<Duration>,
     ) -> Result<WithLevel<Answer>, LevelError> {
-        let recording = self.client.begin(Asked::Transfer(&transfer), level);
+        let recording = self.client.record_start(Invocation::Transfer(&transfer), level);
         let mut done = self.send_transfer(transfer, level, deadline).await;
         match &done {
-            Ok(done) => recording.transferred(&done.answer),
-            Err(_) => recording.settled(Err(Status::Unknown)), // Nothing was sent, so there is no outcome.
+            Ok(done) => recording.end_transfer(&done.answer),
+            Err(_) => recording.end_cancel(Err(Status::Unknown)), // Nothing was sent, so there is no outcome.
         }
         if let Ok(done) = &mut done {
             let until = self.client.until(deadline);
@@ -180,11 +180,11 @@ impl Session {
         let is_sent = map.map.shard_of(transfer.debit).is_some() && transfer.id != TransferId(0);
         let subjects: Vec<_> =
             [transfer.debit, transfer.credit].map(Subject::Account).into_iter().filter(|_| is_sent).collect();
-        let write = OneGroup { kind: CommandKind::Transfers, body: Bytes::from(to_vec(&vec![transfer])) };
+        let write = SingleGroupWrite { kind: CommandKind::Transfers, body: Bytes::from(to_vec(&vec![transfer])) };
         let ended = self.write(&subjects, &write, level, until).await?;
         let Some((done, level_met)) = ended else {
             let answer = self.client.transfer_until(transfer, until).await;
-            let level_met = self.see_after(answer.status, &subjects, level, until).await;
+            let level_met = self.observe_after_write(answer.status, &subjects, level, until).await;
             return Ok(WithLevel { answer, level_met });
         };
         let TransactionAnswer { status, replayed, attempts, .. } = done;
@@ -201,11 +201,11 @@ impl Session {
         level: Level,
         deadline: Option<Duration>,
     ) -> Result<WithLevel<TransactionAnswer>, LevelError> {
-        let recording = self.client.begin(Asked::Transact(transaction), level);
+        let recording = self.client.record_start(Invocation::Transact(transaction), level);
         let mut done = self.send_transaction(transaction, level, deadline).await;
         match &done {
-            Ok(done) => recording.transacted(&done.answer),
-            Err(_) => recording.settled(Err(Status::Unknown)), // Nothing was sent, so there is no outcome.
+            Ok(done) => recording.end_transaction(&done.answer),
+            Err(_) => recording.end_cancel(Err(Status::Unknown)), // Nothing was sent, so there is no outcome.
         }
         if let Ok(done) = &mut done {
             explain_transaction(self.inner(), transaction, &mut done.answer.status, self.client.until(deadline)).await;
@@ -224,15 +224,15 @@ impl Session {
         let is_sent = map.map.shard_of(transaction.txn(&map.map).first).is_some() && transaction.id != TransferId(0);
         let subjects: Vec<Subject<'_>> = transaction.subjects().filter(|_| is_sent).collect();
         let body = Bytes::from(to_vec(transaction));
-        let write = OneGroup { kind: CommandKind::Transaction, body };
+        let write = SingleGroupWrite { kind: CommandKind::Transaction, body };
         let fits = write.body.len() <= LIMIT_CLIENT - ENVELOPE_BYTES;
         let ended = if fits { self.write(&subjects, &write, level, until).await? } else { None };
         let Some((done, level_met)) = ended else {
             let answer = self.client.transact_until(transaction, until).await;
-            let level_met = self.see_after(answer.status, &subjects, level, until).await;
+            let level_met = self.observe_after_write(answer.status, &subjects, level, until).await;
             return Ok(WithLevel { answer, level_met });
         };
-        let replies = done.replies.or_else(|| plain(transaction, done.status));
+        let replies = done.replies.or_else(|| default_replies(transaction, done.status));
         Ok(WithLevel { answer: TransactionAnswer { replies, ..done }, level_met })
     }
 
@@ -240,18 +240,18 @@ impl Session {
     async fn write(
         &self,
         subjects: &[Subject<'_>],
-        write: &OneGroup,
+        write: &SingleGroupWrite,
         level: Level,
         until: Option<Instant>,
     ) -> Result<Option<(TransactionAnswer, bool)>, LevelError> {
         let router = &self.inner().router;
-        let mut rerouter = Follower::new();
+        let mut rerouter = Rerouter::new();
         let mut attempts = 0;
         let mut is_first = true;
         let mut has_refreshed = false;
         loop {
             let route = route(self.inner(), subjects.iter().copied());
-            let groups = used(&route, subjects.iter().copied());
+            let groups = shards_by_group(&route, subjects.iter().copied());
             let Some((group, shards)) = groups.first_key_value() else { return Ok(None) };
             if groups.len() > 1 {
                 // If a move has separated them meanwhile, the write continues at a stronger level.
@@ -259,7 +259,9 @@ impl Session {
                     return Ok(None);
                 }
                 // A move may have brought them together.
-                if std::mem::replace(&mut has_refreshed, true) || !(router.has_guests() || router.may_look()) {
+                if std::mem::replace(&mut has_refreshed, true)
+                    || !(router.has_moved_accounts() || router.take_probe_turn())
+                {
                     return Err(LevelError::SeveralGroups);
                 }
                 within(until, router.refresh(&route.routed, None)).await;
@@ -272,7 +274,7 @@ impl Session {
             if let Some((done, level_met)) = ended {
                 return Ok(Some((TransactionAnswer { attempts, ..done }, level_met)));
             }
-            rerouter.follow(self.inner(), &route.routed, retries.last(), until).await;
+            rerouter.await_new_route(self.inner(), &route.routed, retries.last_node(), until).await;
         }
     }
 
@@ -281,7 +283,7 @@ impl Session {
         &self,
         retries: &mut RetryLoop<'_>,
         (group, shards): (GroupId, &BTreeSet<ShardId>),
-        write: &OneGroup,
+        write: &SingleGroupWrite,
         level: Level,
     ) -> Option<(TransactionAnswer, bool)> {
         let inner = self.inner();
@@ -295,11 +297,11 @@ impl Session {
         };
         let mut unavailable = false;
         loop {
-            match retries.answer(&call).await {
+            match retries.next_response(&call).await {
                 AttemptResult::Answer(Response::Written(done)) => {
                     let TransactionDone { result, replayed, replies, decision } = match done.result {
                         WriteResult::Accepted(_) if level == Level::Any => {
-                            return Some((TransactionAnswer::without(Status::Accepted), true));
+                            return Some((TransactionAnswer::without_outcome(Status::Accepted), true));
                         }
                         WriteResult::Transaction(answer) => answer,
                         WriteResult::Transfers(answer) => match results(1, &answer).as_deref() {
@@ -310,53 +312,61 @@ impl Session {
                     };
                     match result {
                         TransferResult::Done(outcome) => {
-                            self.saw(group, done.slot, shards.iter().copied());
+                            self.record_position(group, done.slot, shards.iter().copied());
                             let answer =
                                 TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 };
                             return Some((answer, done.level_met || level != Level::All));
                         }
                         TransferResult::Moved => return None,
-                        TransferResult::Denied => return Some((TransactionAnswer::without(Status::Denied), false)),
+                        TransferResult::Denied => {
+                            return Some((TransactionAnswer::without_outcome(Status::Denied), false));
+                        }
                         TransferResult::Retry => {
                             unavailable = false;
-                            retries.again_soon();
+                            retries.retry_after_handover();
                         }
                         result => {
                             unavailable = result == TransferResult::Unavailable;
-                            retries.again(false);
+                            retries.retry(false);
                         }
                     }
                 }
-                AttemptResult::Answer(_) => wrong_answer(retries, group),
-                AttemptResult::Refused(Why::Moved) => return None,
-                AttemptResult::Refused(why @ (Why::Malformed | Why::Level)) => {
+                AttemptResult::Answer(_) => on_unexpected_response(retries, group),
+                AttemptResult::Refused(RefusalReason::Moved) => return None,
+                AttemptResult::Refused(why @ (RefusalReason::Malformed | RefusalReason::Level)) => {
                     tracing::error!(%group, ?why, "a node refused a write");
-                    return Some((TransactionAnswer::without(Status::Unknown), false));
+                    return Some((TransactionAnswer::without_outcome(Status::Unknown), false));
                 }
-                AttemptResult::Refused(_) => retries.again(false),
-                AttemptResult::Over => {
+                AttemptResult::Refused(_) => retries.retry(false),
+                AttemptResult::GaveUp => {
                     let status = if unavailable { Status::Unavailable } else { retries.status() };
-                    return Some((TransactionAnswer::without(status), false));
+                    return Some((TransactionAnswer::without_outcome(status), false));
                 }
             }
         }
     }
 
     /// Records that the session has used these shards in a group, at this position.
-    fn saw(&self, group: GroupId, slot: Slot, shards: impl IntoIterator<Item = ShardId>) {
-        self.known(|token| {
-            token.see(group, slot);
+    fn record_position(&self, group: GroupId, slot: Slot, shards: impl IntoIterator<Item = ShardId>) {
+        self.with_token(|token| {
+            token.observe(group, slot);
             for shard in shards {
-                token.see_shard(shard, group);
+                token.observe_shard(shard, group);
             }
         });
     }
 
     /// Gets the positions of the owners of these accounts and keys after a write. Returns whether the level is met.
-    async fn see_after(&self, status: Status, subjects: &[Subject<'_>], level: Level, until: Option<Instant>) -> bool {
+    async fn observe_after_write(
+        &self,
+        status: Status,
+        subjects: &[Subject<'_>],
+        level: Level,
+        until: Option<Instant>,
+    ) -> bool {
         match status {
             Status::Unavailable | Status::Unknown | Status::Denied => false,
-            _ => !status.is_final() || self.see(subjects, level == Level::All, until).await.is_some(),
+            _ => !status.is_final() || self.observe_positions(subjects, level == Level::All, until).await.is_some(),
         }
     }
 
@@ -364,42 +374,43 @@ impl Session {
     /// and, if requested, every replica has reached its group's position.
     ///
     /// The map may be outdated: a replica at the current position of an earlier owner says that the data has moved.
-    async fn see(
+    async fn observe_positions(
         &self,
         subjects: &[Subject<'_>],
         everywhere: bool,
         until: Option<Instant>,
     ) -> Option<BTreeMap<GroupId, Slot>> {
         let inner = self.inner();
-        let mut rerouter = Follower::new();
+        let mut rerouter = Rerouter::new();
         loop {
-            let has_moved_accounts = inner.router.has_guests();
+            let has_moved_accounts = inner.router.has_moved_accounts();
             let before = route(inner, subjects.iter().copied());
-            let groups = used(&before, subjects.iter().copied());
+            let groups = shards_by_group(&before, subjects.iter().copied());
             let before = &before;
             let requests = groups.iter().map(|(group, shards)| async move {
                 if everywhere && has_moved_accounts {
-                    confirm(inner, before, *group, until).await?;
+                    confirm_owner(inner, before, *group, until).await?;
                 }
-                let (reached, leader) = position(inner, *group, everywhere, Some(&before.routed), until).await?;
-                self.saw(*group, reached.slot, shards.iter().copied());
+                let (reached, leader) = leader_position(inner, *group, everywhere, Some(&before.routed), until).await?;
+                self.record_position(*group, reached.slot, shards.iter().copied());
                 // The replicas of an earlier owner do not count.
                 if let Some(leader) = leader.filter(|_| everywhere && reached.everywhere)
                     && within(until, inner.router.learn_from(leader)).await != Some(true)
                 {
-                    learn(inner, *group, until).await?;
+                    refresh_from_leader(inner, *group, until).await?;
                 }
                 if everywhere && !reached.everywhere {
-                    Err(Miss::Over(Status::Unknown))
+                    Err(GroupError::Failed(Status::Unknown))
                 } else {
                     Ok((*group, reached.slot))
                 }
             });
-            let now = || used(&route(inner, subjects.iter().copied()), subjects.iter().copied());
+            let now = || shards_by_group(&route(inner, subjects.iter().copied()), subjects.iter().copied());
             match join_all(requests).await.into_iter().collect() {
-                Ok(_) if everywhere && (now() != groups || inner.router.has_guests() != has_moved_accounts) => {}
+                Ok(_) if everywhere && (now() != groups || inner.router.has_moved_accounts() != has_moved_accounts) => {
+                }
                 Ok(slots) => return Some(slots),
-                Err(miss) => rerouter.after(inner, &before.routed, miss, until).await.ok()?,
+                Err(miss) => rerouter.on_error(inner, &before.routed, miss, until).await.ok()?,
             }
         }
     }
@@ -434,7 +445,7 @@ impl Session {
         level: Level,
         deadline: Option<Duration>,
     ) -> Result<ReadAtLevel, ReadError> {
-        let recording = self.client.begin(Asked::Query(operations), level);
+        let recording = self.client.record_start(Invocation::Query(operations), level);
         let until = self.client.until(deadline);
         let read = match level {
             Level::Linearizable => self.query_leaders(operations, until).await,
@@ -442,7 +453,7 @@ impl Session {
             Level::Session | Level::Any => self.query_replicas(operations, level == Level::Session, until).await,
         };
         if let Some(recording) = recording {
-            recording.read(match &read {
+            recording.end_read(match &read {
                 Ok(read) => Ok(&read.replies),
                 Err(ReadError::Status(status)) => Err(*status),
                 Err(ReadError::Differ(_)) => Err(Status::Unknown),
@@ -455,7 +466,7 @@ impl Session {
     async fn query_leaders(&self, operations: &[Operation], until: Option<Instant>) -> Result<ReadAtLevel, ReadError> {
         let replies = crate::transaction::query(self.inner(), operations, until).await?;
         let subjects: Vec<Subject<'_>> = subjects_of(operations).collect();
-        let slots = self.see(&subjects, false, until).await.ok_or(Status::Unknown)?;
+        let slots = self.observe_positions(&subjects, false, until).await.ok_or(Status::Unknown)?;
         Ok(ReadAtLevel { replies, slots, age: None, level_met: true })
     }
 
@@ -465,20 +476,20 @@ impl Session {
         operations: &[Operation],
         until: Option<Instant>,
     ) -> Result<ReadAtLevel, ReadError> {
-        let mut rerouter = Follower::new();
+        let mut rerouter = Rerouter::new();
         loop {
             let mut read = self.query_leaders(operations, until).await?;
             let route = route(self.inner(), subjects_of(operations));
-            let shares = shares(&route, operations, &mut vec![None; operations.len()]);
+            let shares = split_by_group(&route, operations, &mut vec![None; operations.len()]);
             let slots = &read.slots;
             let requests = shares.iter().map(|(group, (_, share))| async move {
-                let after = slots.get(group).copied().ok_or(Miss::Moved(None))?;
-                Ok((*group, replicas::every(self.inner(), *group, share, after, until).await?))
+                let after = slots.get(group).copied().ok_or(GroupError::Moved(None))?;
+                Ok((*group, replicas::read_from_all(self.inner(), *group, share, after, until).await?))
             });
             let responses: Vec<_> = match join_all(requests).await.into_iter().collect() {
                 Ok(responses) => responses,
                 Err(miss) => {
-                    rerouter.after(self.inner(), &route.routed, miss, until).await?;
+                    rerouter.on_error(self.inner(), &route.routed, miss, until).await?;
                     continue;
                 }
             };
@@ -499,17 +510,17 @@ impl Session {
         settled: bool,
         until: Option<Instant>,
     ) -> Result<ReadAtLevel, ReadError> {
-        let mut rerouter = Follower::new();
+        let mut rerouter = Rerouter::new();
         loop {
             let mut replies = vec![None; operations.len()];
             let route = route(self.inner(), subjects_of(operations));
-            let shares = shares(&route, operations, &mut replies);
+            let shares = split_by_group(&route, operations, &mut replies);
             let requests =
                 shares.iter().map(|(group, (_, share))| self.query_one(&route, *group, share, settled, until));
             let response: Vec<_> = match join_all(requests).await.into_iter().collect() {
                 Ok(response) => response,
                 Err(miss) => {
-                    rerouter.after(self.inner(), &route.routed, miss, until).await?;
+                    rerouter.on_error(self.inner(), &route.routed, miss, until).await?;
                     continue;
                 }
             };
@@ -539,29 +550,30 @@ impl Session {
         share: &[Operation],
         settled: bool,
         until: Option<Instant>,
-    ) -> Result<replicas::ReplicaAnswer, Miss> {
+    ) -> Result<replicas::ReplicaAnswer, GroupError> {
         let inner = self.inner();
         let routed = &route.routed;
-        let shards = used(route, subjects_of(share)).remove(&group).unwrap_or_default();
-        let (mut after, before) = self.known(|token| {
+        let shards = shards_by_group(route, subjects_of(share)).remove(&group).unwrap_or_default();
+        let (mut after, before) = self.with_token(|token| {
             let has_moved = settled && shards.iter().any(|shard| token.needs_position(*shard, group));
             (if settled { token.slot(group) } else { Slot(0) }, has_moved.then(|| token.clone()))
         });
         // After a move, the token's slot does not cover the shard. The owner's current position does.
         if before.is_some() {
-            after = after.max(position(inner, group, false, Some(routed), until).await?.0.slot);
+            after = after.max(leader_position(inner, group, false, Some(routed), until).await?.0.slot);
         }
-        let Some(answer) = replicas::any(inner, (group, routed), share, (after, settled), until).await? else {
+        let Some(answer) = replicas::read_from_any(inner, (group, routed), share, (after, settled), until).await?
+        else {
             let replies = crate::transaction::query(inner, share, until).await?;
-            let slot = position(inner, group, false, Some(routed), until).await?.0.slot;
-            self.saw(group, slot, shards);
+            let slot = leader_position(inner, group, false, Some(routed), until).await?.0.slot;
+            self.record_position(group, slot, shards);
             return Ok(replicas::ReplicaAnswer { replies, slot, age: None });
         };
-        self.saw(group, answer.slot, shards.iter().copied());
+        self.record_position(group, answer.slot, shards.iter().copied());
         if let Some(before) = before {
-            self.known(|token| {
+            self.with_token(|token| {
                 for shard in shards.iter() {
-                    token.settle(*shard, group, &before);
+                    token.confirm_shard(*shard, group, &before);
                 }
             });
         }
@@ -570,7 +582,10 @@ impl Session {
 }
 
 /// The groups of some accounts and keys, each with the shards by which a token names those that it has.
-fn used<'a>(route: &Route, subjects: impl Iterator<Item = Subject<'a>>) -> BTreeMap<GroupId, BTreeSet<ShardId>> {
+fn shards_by_group<'a>(
+    route: &Route,
+    subjects: impl Iterator<Item = Subject<'a>>,
+) -> BTreeMap<GroupId, BTreeSet<ShardId>> {
     let mut groups: BTreeMap<GroupId, BTreeSet<ShardId>> = BTreeMap::new();
     for subject in subjects {
         let shard = match subject {
@@ -587,13 +602,15 @@ fn used<'a>(route: &Route, subjects: impl Iterator<Item = Subject<'a>>) -> BTree
 
 /// Checks that a group has the accounts that a route expects there. A coordinator finds a moved partner by itself, so
 /// even a write that has committed does not prove that.
-async fn confirm(inner: &Inner, route: &Route, group: GroupId, until: Option<Instant>) -> Result<(), Miss> {
+async fn confirm_owner(inner: &Inner, route: &Route, group: GroupId, until: Option<Instant>) -> Result<(), GroupError> {
     let own = route.routed.accounts.iter().filter(|account| route.owner_of(**account) == Some(group));
     let reads: Vec<Operation> = own.map(|account| Operation::Read(*account)).collect();
     for reads in reads.chunks(OPERATIONS_LIMIT) {
-        match ask(inner, group, reads, (false, &route.routed), until).await {
+        match read_group(inner, group, reads, (false, &route.routed), until).await {
             // A user who may not read them has to rely on the account locations that the nodes report.
-            Err(Miss::Over(Status::Denied)) => _ = within(until, inner.router.refresh(&route.routed, None)).await,
+            Err(GroupError::Failed(Status::Denied)) => {
+                _ = within(until, inner.router.refresh(&route.routed, None)).await
+            }
             read => _ = read?,
         }
     }

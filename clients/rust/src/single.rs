@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use drachma_types::ids::{AccountId, Epoch, GroupId, TxnId};
-use drachma_types::message::client::{Call, CancelCall, Response, Why};
+use drachma_types::message::client::{Call, CancelCall, RefusalReason, Response};
 use drachma_types::model::{Outcome, Reason};
 use drachma_types::time::Span;
 use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;
-use crate::moves::Follower;
+use crate::moves::Rerouter;
 use crate::race::within;
 use crate::request::{AttemptResult, RetryLoop, deadline_in};
 use crate::{Inner, Status};
 
 /// The result of a request about one account.
-pub(crate) struct Asked<T> {
+pub(crate) struct AccountResponse<T> {
     /// `None` if no group owns the account.
     pub(crate) result: Option<Result<T, Status>>,
     /// How often the request was sent.
@@ -32,45 +32,55 @@ pub(crate) async fn ask<T>(
     deadline: Option<Instant>,
     call: impl Fn(Span, Epoch) -> Call + Sync,
     accept: impl Fn(Response) -> Option<T>,
-) -> Asked<T> {
-    let mut rerouter = Follower::new();
+) -> AccountResponse<T> {
+    let mut rerouter = Rerouter::new();
     let mut attempts = 0;
     let mut is_in_doubt = false;
     loop {
         let route = inner.router.route([account]);
-        let Some(group) = route.owner_of(account) else { return Asked { result: None, attempts, is_in_doubt } };
+        let Some(group) = route.owner_of(account) else {
+            return AccountResponse { result: None, attempts, is_in_doubt };
+        };
         let routed = &route.routed;
-        let epoch = route.routed.seen.epoch;
+        let epoch = route.routed.routed_at.epoch;
         let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
         let moved = loop {
-            match retries.answer(&|remaining| call(remaining, epoch)).await {
+            match retries.next_response(&|remaining| call(remaining, epoch)).await {
                 AttemptResult::Answer(response) => match accept(response) {
                     Some(value) => {
-                        return Asked { result: Some(Ok(value)), attempts: attempts + retries.attempts(), is_in_doubt };
+                        return AccountResponse {
+                            result: Some(Ok(value)),
+                            attempts: attempts + retries.attempts(),
+                            is_in_doubt,
+                        };
                     }
-                    None => wrong_answer(&mut retries, group),
+                    None => on_unexpected_response(&mut retries, group),
                 },
-                AttemptResult::Refused(Why::Moved) => break retries.last(),
-                AttemptResult::Refused(Why::Malformed) => {
+                AttemptResult::Refused(RefusalReason::Moved) => break retries.last_node(),
+                AttemptResult::Refused(RefusalReason::Malformed) => {
                     tracing::error!(%group, "a node rejected a request as malformed");
-                    return Asked {
+                    return AccountResponse {
                         result: Some(Err(Status::Unknown)),
                         attempts: attempts + retries.attempts(),
                         is_in_doubt,
                     };
                 }
-                AttemptResult::Refused(_) => retries.again(false),
-                AttemptResult::Over => {
+                AttemptResult::Refused(_) => retries.retry(false),
+                AttemptResult::GaveUp => {
                     let status = retries.status();
-                    let copies = retries.take_copies();
+                    let copies = retries.take_other_attempts();
                     is_in_doubt |= status != Status::Denied || !Box::pin(copies.have_no_effect()).await;
-                    return Asked { result: Some(Err(status)), attempts: attempts + retries.attempts(), is_in_doubt };
+                    return AccountResponse {
+                        result: Some(Err(status)),
+                        attempts: attempts + retries.attempts(),
+                        is_in_doubt,
+                    };
                 }
             }
         };
         attempts += retries.attempts();
-        is_in_doubt |= !retries.has_no_attempt();
-        rerouter.follow(inner, routed, moved, deadline).await;
+        is_in_doubt |= !retries.all_refused();
+        rerouter.await_new_route(inner, routed, moved, deadline).await;
     }
 }
 
@@ -86,9 +96,9 @@ pub(crate) async fn lookup(inner: &Inner, txn: TxnId, deadline: Option<Duration>
 }
 
 /// Handles an unexpected response, as if there were none.
-pub(crate) fn wrong_answer(retries: &mut RetryLoop<'_>, group: GroupId) {
-    tracing::error!(%group, node = ?retries.last(), "unexpected response");
-    retries.again(false);
+pub(crate) fn on_unexpected_response(retries: &mut RetryLoop<'_>, group: GroupId) {
+    tracing::error!(%group, node = ?retries.last_node(), "unexpected response");
+    retries.retry(false);
 }
 
 /// Pauses before the next attempt, but not beyond the deadline.

@@ -16,12 +16,12 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use drachma_types::ids::{AccountId, GroupId, TransferId};
 use drachma_types::message::client::{
-    Call, Found, QueryCall, QueryDone, Response, TransactionDone, TransactionItem, Why,
+    Call, QueryCall, QueryDone, RefusalReason, Response, TransactionDone, TransactionItem, VersionedReply,
 };
 use drachma_types::message::command::{ClientCommand, CommandKind};
 use drachma_types::model::{
-    List, Listed, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, SMALL_TRANSACTIONS_LIMIT, Subject, Transaction,
-    TransferResult,
+    List, ListPage, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, SMALL_TRANSACTIONS_LIMIT, Subject,
+    Transaction, TransferResult,
 };
 use drachma_types::wire::codec::{Encode, Nothing, to_vec};
 use drachma_types::wire::frame::LIMIT_CLIENT;
@@ -29,35 +29,35 @@ use tokio::time::Instant;
 
 use crate::backoff::random;
 use crate::batch::join_all;
-use crate::batcher::{Batchable, Batcher, Lane, Sent, together};
+use crate::batcher::{Batchable, Batcher, Lane, PriorAttempts, execute_batched};
 use crate::maps;
-use crate::moves::{Follower, Miss};
+use crate::moves::{GroupError, Rerouter};
 use crate::request::{AttemptResult, RetryLoop};
-use crate::route::{Route, Routed};
-use crate::single::wrong_answer;
+use crate::route::{Route, RoutingContext};
+use crate::single::on_unexpected_response;
 use crate::{Inner, Status, TransactionAnswer};
 
 /// Maximum difference in bytes between a request and its body.
 pub(crate) const ENVELOPE_BYTES: usize = 1024;
 /// Maximum number of optimistic attempts before a read across groups takes locks.
-const TRIES: u32 = 3;
+const OPTIMISTIC_READ_ATTEMPTS: u32 = 3;
 
 /// A small encoded transaction, with its accounts.
 #[derive(Clone, PartialEq)]
-pub(crate) struct Small(Bytes, Vec<AccountId>);
+pub(crate) struct SmallTransaction(Bytes, Vec<AccountId>);
 
 /// Maximum encoded size of a transaction that is combined with others. Such a transaction cannot exceed the limit of
 /// operations.
-const SMALL: usize = 1000;
-const _: () = assert!(SMALL / 3 < OPERATIONS_LIMIT); // An array of two, a tag, and a number.
+const SMALL_TRANSACTION_BYTES: usize = 1000;
+const _: () = assert!(SMALL_TRANSACTION_BYTES / 3 < OPERATIONS_LIMIT); // An array of two, a tag, and a number.
 
-impl Encode for Small {
+impl Encode for SmallTransaction {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0);
     }
 }
 
-impl Batchable for Small {
+impl Batchable for SmallTransaction {
     // Together they have at most the usual size of an entry in the log.
     const LIMIT: usize = SMALL_TRANSACTIONS_LIMIT;
     type Answer = TransactionAnswer;
@@ -70,7 +70,7 @@ impl Batchable for Small {
         self.1.iter().copied()
     }
 
-    fn batcher(inner: &Inner) -> &Batcher<Small> {
+    fn batcher(inner: &Inner) -> &Batcher<SmallTransaction> {
         &inner.transactions
     }
 
@@ -92,8 +92,8 @@ impl Batchable for Small {
         }
     }
 
-    fn over(status: Status, attempts: u32) -> TransactionAnswer {
-        TransactionAnswer { attempts, ..TransactionAnswer::without(status) }
+    fn without_outcome(status: Status, attempts: u32) -> TransactionAnswer {
+        TransactionAnswer { attempts, ..TransactionAnswer::without_outcome(status) }
     }
 }
 
@@ -107,22 +107,22 @@ pub(crate) async fn transact(
         return TransactionAnswer::unsent(Reason::ZeroId);
     }
     let body = Bytes::from(to_vec(transaction));
-    let mut sent = Sent::default();
+    let mut sent = PriorAttempts::default();
     // A malformed one would invalidate the whole command.
-    if body.len() <= SMALL
-        && transaction.fault().is_none()
-        && let Some((lane, Routed { seen, accounts })) = lane_of(inner, transaction)
+    if body.len() <= SMALL_TRANSACTION_BYTES
+        && transaction.validation_error().is_none()
+        && let Some((lane, RoutingContext { routed_at: seen, accounts })) = lane_of(inner, transaction)
     {
-        match together(inner, (lane, seen), Small(body.clone(), accounts), deadline).await {
+        match execute_batched(inner, (lane, seen), SmallTransaction(body.clone(), accounts), deadline).await {
             (Some(done), _) => {
-                let replies = done.replies.or_else(|| plain(transaction, done.status));
+                let replies = done.replies.or_else(|| default_replies(transaction, done.status));
                 return TransactionAnswer { replies, ..done };
             }
             (None, attempts) => sent = attempts,
         }
     }
     // Boxed, because futures are moved, and the one for a separate transaction is large and rarely needed.
-    Box::pin(alone(inner, transaction, (body, sent), deadline)).await
+    Box::pin(execute_unbatched(inner, transaction, (body, sent), deadline)).await
 }
 
 /// Routes a request with these accounts, keys and names.
@@ -136,7 +136,7 @@ pub(crate) fn subjects_of(reads: &[Operation]) -> impl Iterator<Item = Subject<'
 }
 
 /// The lane in which a transaction can be combined with others, if there is one.
-fn lane_of(inner: &Inner, transaction: &Transaction) -> Option<(Lane, Routed)> {
+fn lane_of(inner: &Inner, transaction: &Transaction) -> Option<(Lane, RoutingContext)> {
     let route = route(inner, transaction.subjects());
     let group = route.owner(transaction.subjects().next()?)?;
     let lane = Lane::of(group, transaction.subjects().filter_map(|subject| route.owner(subject)))?;
@@ -144,17 +144,17 @@ fn lane_of(inner: &Inner, transaction: &Transaction) -> Option<(Lane, Routed)> {
 }
 
 /// Sends a transaction in a command of its own, after it was `sent` together with others.
-async fn alone(
+async fn execute_unbatched(
     inner: &Inner,
     transaction: &Transaction,
-    (body, sent): (Bytes, Sent),
+    (body, sent): (Bytes, PriorAttempts),
     deadline: Option<Instant>,
 ) -> TransactionAnswer {
     if body.len() > LIMIT_CLIENT - ENVELOPE_BYTES {
         return TransactionAnswer::unsent(Reason::TooLarge);
     }
     let sequence = inner.sequence.fetch_add(1, Ordering::Relaxed);
-    let mut rerouter = Follower::new();
+    let mut rerouter = Rerouter::new();
     let mut attempts = sent.attempts;
     let mut had_no_effect = !sent.is_in_doubt;
     loop {
@@ -165,33 +165,33 @@ async fn alone(
             transaction.subjects().filter_map(|subject| route.owner(subject)).chain([group]).collect();
         let kind = if needed.len() > 1 { CommandKind::TransactionAcross } else { CommandKind::Transaction };
         let session = None;
-        let epoch = route.routed.seen.epoch;
+        let epoch = route.routed.routed_at.epoch;
         let count = 1;
         let call = |deadline| {
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body: body.clone() })
         };
         let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&route.routed);
-        let ended = settle(&mut retries, group, &call).await;
+        let ended = send_until_final(&mut retries, group, &call).await;
         attempts += retries.attempts();
         let Some(ended) = ended else {
-            had_no_effect &= retries.has_no_attempt();
-            rerouter.follow(inner, &route.routed, retries.last(), deadline).await;
+            had_no_effect &= retries.all_refused();
+            rerouter.await_new_route(inner, &route.routed, retries.last_node(), deadline).await;
             continue;
         };
 
         // A denial is only reported if no other attempt can have committed while the user still had the right.
-        let copies = retries.take_copies();
-        let claims_no_effect = ended.status == Status::Denied && is_of_books(transaction);
+        let copies = retries.take_other_attempts();
+        let claims_no_effect = ended.status == Status::Denied && needs_final_denial(transaction);
         if claims_no_effect && !(had_no_effect && copies.have_no_effect().await) {
-            return TransactionAnswer { attempts, ..TransactionAnswer::without(Status::Unknown) };
+            return TransactionAnswer { attempts, ..TransactionAnswer::without_outcome(Status::Unknown) };
         }
-        let replies = ended.replies.or_else(|| plain(transaction, ended.status));
+        let replies = ended.replies.or_else(|| default_replies(transaction, ended.status));
         return TransactionAnswer { attempts, replies, ..ended };
     }
 }
 
 /// Whether a transaction has a name or manages accounts. Callers take its denial to mean that this call had no effect.
-fn is_of_books(transaction: &Transaction) -> bool {
+fn needs_final_denial(transaction: &Transaction) -> bool {
     let manages = |operation: &Operation| {
         matches!(operation, Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_))
     };
@@ -199,51 +199,51 @@ fn is_of_books(transaction: &Transaction) -> bool {
 }
 
 /// The replies of a commit whose operations all return `Done`. Groups do not store these, so a retry gets none.
-pub(crate) fn plain(transaction: &Transaction, status: Status) -> Option<Vec<Reply>> {
+pub(crate) fn default_replies(transaction: &Transaction, status: Status) -> Option<Vec<Reply>> {
     let all = status == Status::Committed && !transaction.operations.iter().any(Operation::has_reply);
     all.then(|| vec![Reply::Done(Nothing {}); transaction.operations.len()])
 }
 
 /// Resends a transaction to one group until it is final; returns `None` if the data has moved.
-async fn settle(
+async fn send_until_final(
     retries: &mut RetryLoop<'_>,
     group: GroupId,
     call: &(impl Fn(drachma_types::time::Span) -> Call + Sync),
 ) -> Option<TransactionAnswer> {
     let mut unavailable = false;
     loop {
-        match retries.answer(call).await {
+        match retries.next_response(call).await {
             AttemptResult::Answer(Response::Transaction(done)) => match done.result {
                 TransferResult::Done(outcome) => return Some(TransactionAnswer::of(outcome, done)),
                 TransferResult::Moved => {
-                    retries.turned_away();
+                    retries.count_refusal();
                     return None;
                 }
-                TransferResult::Denied => return Some(TransactionAnswer::without(Status::Denied)),
+                TransferResult::Denied => return Some(TransactionAnswer::without_outcome(Status::Denied)),
                 TransferResult::Retry => {
                     unavailable = false;
-                    retries.turned_away();
-                    retries.again_soon();
+                    retries.count_refusal();
+                    retries.retry_after_handover();
                 }
                 TransferResult::Unavailable => {
                     unavailable = true;
-                    retries.again_with_others();
+                    retries.retry_after_outage();
                 }
                 _ => {
                     unavailable = false;
-                    retries.again(false);
+                    retries.retry(false);
                 }
             },
-            AttemptResult::Answer(_) => wrong_answer(retries, group),
-            AttemptResult::Refused(Why::Moved) => return None,
-            AttemptResult::Refused(Why::Malformed) => {
+            AttemptResult::Answer(_) => on_unexpected_response(retries, group),
+            AttemptResult::Refused(RefusalReason::Moved) => return None,
+            AttemptResult::Refused(RefusalReason::Malformed) => {
                 tracing::error!(%group, "a node rejected a transaction as malformed");
-                return Some(TransactionAnswer::without(Status::Unknown));
+                return Some(TransactionAnswer::without_outcome(Status::Unknown));
             }
-            AttemptResult::Refused(_) => retries.again(false),
-            AttemptResult::Over => {
+            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::GaveUp => {
                 let status = if unavailable { Status::Unavailable } else { retries.status() };
-                return Some(TransactionAnswer::without(status));
+                return Some(TransactionAnswer::without_outcome(status));
             }
         }
     }
@@ -255,21 +255,21 @@ impl TransactionAnswer {
         TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 }
     }
 
-    pub(crate) fn without(status: Status) -> TransactionAnswer {
+    pub(crate) fn without_outcome(status: Status) -> TransactionAnswer {
         TransactionAnswer { status, replayed: false, replies: None, decision: None, attempts: 0 }
     }
 
     fn unsent(reason: Reason) -> TransactionAnswer {
-        TransactionAnswer::without(Status::Rejected(reason))
+        TransactionAnswer::without_outcome(Status::Rejected(reason))
     }
 }
 
 /// The reads of each group: the indexes of the operations, and the operations.
-pub(crate) type Shares = BTreeMap<GroupId, (Vec<usize>, Vec<Operation>)>;
+pub(crate) type ReadsByGroup = BTreeMap<GroupId, (Vec<usize>, Vec<Operation>)>;
 
 /// Splits reads by owner. Accounts without an owner do not exist, and get their reply here.
-pub(crate) fn shares(route: &Route, operations: &[Operation], replies: &mut [Option<Reply>]) -> Shares {
-    let mut shares = Shares::new();
+pub(crate) fn split_by_group(route: &Route, operations: &[Operation], replies: &mut [Option<Reply>]) -> ReadsByGroup {
+    let mut shares = ReadsByGroup::new();
     for (index, operation) in operations.iter().enumerate() {
         let owner = operation.subjects()[0].and_then(|subject| route.owner(subject));
         match owner {
@@ -290,34 +290,34 @@ pub(crate) async fn query(
     operations: &[Operation],
     deadline: Option<Instant>,
 ) -> Result<Vec<Reply>, Status> {
-    let mut rerouter = Follower::new();
+    let mut rerouter = Rerouter::new();
     loop {
         let route = route(inner, subjects_of(operations));
-        match unlocked(inner, &route, operations, deadline).await {
+        match read_optimistically(inner, &route, operations, deadline).await {
             Ok(Some(replies)) => return Ok(replies),
-            Ok(None) => return locked(inner, operations, deadline).await,
-            Err(miss) => rerouter.after(inner, &route.routed, miss, deadline).await?,
+            Ok(None) => return read_with_locks(inner, operations, deadline).await,
+            Err(miss) => rerouter.on_error(inner, &route.routed, miss, deadline).await?,
         }
     }
 }
 
 /// Reads without a transaction; returns `None` if some of the data is in doubt, or keeps changing.
-async fn unlocked(
+async fn read_optimistically(
     inner: &Inner,
     route: &Route,
     operations: &[Operation],
     deadline: Option<Instant>,
-) -> Result<Option<Vec<Reply>>, Miss> {
+) -> Result<Option<Vec<Reply>>, GroupError> {
     let mut replies = vec![None; operations.len()];
-    let shares = shares(route, operations, &mut replies);
+    let shares = split_by_group(route, operations, &mut replies);
     let routed = &route.routed;
-    let read = async |confirmed: bool| -> Result<Option<Vec<Vec<Found>>>, Miss> {
+    let read = async |confirmed: bool| -> Result<Option<Vec<Vec<VersionedReply>>>, GroupError> {
         let requests =
-            shares.iter().map(|(group, (_, share))| ask(inner, *group, share, (confirmed, routed), deadline));
+            shares.iter().map(|(group, (_, share))| read_group(inner, *group, share, (confirmed, routed), deadline));
         join_all(requests).await.into_iter().collect()
     };
     let mut before = if shares.len() > 1 { read(false).await? } else { None };
-    for _ in 0..TRIES {
+    for _ in 0..OPTIMISTIC_READ_ATTEMPTS {
         let Some(found) = read(true).await? else { break };
         // A single group's read is a snapshot by itself. Several groups must return the same versions twice in a row.
         if shares.len() > 1 && before.as_ref() != Some(&found) {
@@ -335,27 +335,27 @@ async fn unlocked(
 }
 
 /// Reads the data of one group; returns `None` if some of it is in doubt.
-pub(crate) async fn ask(
+pub(crate) async fn read_group(
     inner: &Inner,
     group: GroupId,
     share: &[Operation],
-    (confirmed, routed): (bool, &Routed),
+    (confirmed, routed): (bool, &RoutingContext),
     deadline: Option<Instant>,
-) -> Result<Option<Vec<Found>>, Miss> {
+) -> Result<Option<Vec<VersionedReply>>, GroupError> {
     let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
-    let epoch = routed.seen.epoch;
+    let epoch = routed.routed_at.epoch;
     let call = |deadline| Call::Query(QueryCall { operations: share.to_vec(), confirmed, deadline, epoch });
     loop {
-        match retries.answer(&call).await {
+        match retries.next_response(&call).await {
             AttemptResult::Answer(Response::Queried(done)) => match done.found {
-                Some(found) if found.len() != share.len() => wrong_answer(&mut retries, group),
+                Some(found) if found.len() != share.len() => on_unexpected_response(&mut retries, group),
                 found => return Ok(found),
             },
-            AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-            AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(retries.last())),
-            AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
-            AttemptResult::Refused(_) => retries.again(false),
-            AttemptResult::Over => return Err(retries.status().into()),
+            AttemptResult::Answer(_) => on_unexpected_response(&mut retries, group),
+            AttemptResult::Refused(RefusalReason::Moved) => return Err(GroupError::Moved(retries.last_node())),
+            AttemptResult::Refused(RefusalReason::Malformed) => return Err(Status::Unknown.into()),
+            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::GaveUp => return Err(retries.status().into()),
         }
     }
 }
@@ -366,26 +366,31 @@ pub(crate) async fn list(
     group: GroupId,
     list: List,
     deadline: Option<Instant>,
-) -> Result<Listed, Status> {
-    let mut rerouter = Follower::new();
+) -> Result<ListPage, Status> {
+    let mut rerouter = Rerouter::new();
     loop {
         let route = inner.router.route(list.of.account());
         let group = list.of.account().and_then(|account| route.owner_of(account)).unwrap_or(group);
         if maps::is_gone(&route.map, group) {
             return match list.of.account() {
                 Some(_) => Err(Status::Rejected(Reason::NoSuchAccount)),
-                None => Ok(Listed { rows: list.of.no_rows(), next: None, by: Vec::new() }),
+                None => Ok(ListPage { rows: list.of.no_rows(), next: None, by: Vec::new() }),
             };
         }
         match list_in(inner, (group, &route.routed), list.clone(), deadline).await {
             Ok(listed) => return Ok(listed),
-            Err(miss) => rerouter.after(inner, &route.routed, miss, deadline).await?,
+            Err(miss) => rerouter.on_error(inner, &route.routed, miss, deadline).await?,
         }
     }
 }
 
-async fn list_in(inner: &Inner, at: (GroupId, &Routed), list: List, deadline: Option<Instant>) -> Result<Listed, Miss> {
-    let found = settled(inner, at, &[Operation::List(list)], deadline).await?.pop();
+async fn list_in(
+    inner: &Inner,
+    at: (GroupId, &RoutingContext),
+    list: List,
+    deadline: Option<Instant>,
+) -> Result<ListPage, GroupError> {
+    let found = read_when_settled(inner, at, &[Operation::List(list)], deadline).await?.pop();
     match found.map(|found| found.reply) {
         Some(Reply::Listed(listed)) => Ok(listed),
         Some(Reply::Done(_)) => Err(Status::Rejected(Reason::NoSuchAccount).into()),
@@ -396,38 +401,42 @@ async fn list_in(inner: &Inner, at: (GroupId, &Routed), list: List, deadline: Op
 
 /// Reads the history of one group, and repeats that while some of the data is in doubt. The first read is always
 /// answered.
-pub(crate) async fn settled(
+pub(crate) async fn read_when_settled(
     inner: &Inner,
-    (group, routed): (GroupId, &Routed),
+    (group, routed): (GroupId, &RoutingContext),
     reads: &[Operation],
     deadline: Option<Instant>,
-) -> Result<Vec<Found>, Miss> {
+) -> Result<Vec<VersionedReply>, GroupError> {
     let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
-    let epoch = routed.seen.epoch;
+    let epoch = routed.routed_at.epoch;
     let call = |deadline| Call::Query(QueryCall { operations: reads.to_vec(), confirmed: true, deadline, epoch });
-    let fits = |found: &[Found]| found.len() == reads.len() && !matches!(found[0].reply, Reply::Later(_));
+    let fits = |found: &[VersionedReply]| found.len() == reads.len() && !matches!(found[0].reply, Reply::Later(_));
     loop {
-        match retries.answer(&call).await {
-            AttemptResult::Answer(Response::Queried(QueryDone { found: None, .. })) => retries.again(false),
+        match retries.next_response(&call).await {
+            AttemptResult::Answer(Response::Queried(QueryDone { found: None, .. })) => retries.retry(false),
             AttemptResult::Answer(Response::Queried(QueryDone { found: Some(found), .. })) if fits(&found) => {
                 return Ok(found);
             }
-            AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-            AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(retries.last())),
-            AttemptResult::Refused(Why::Malformed)
+            AttemptResult::Answer(_) => on_unexpected_response(&mut retries, group),
+            AttemptResult::Refused(RefusalReason::Moved) => return Err(GroupError::Moved(retries.last_node())),
+            AttemptResult::Refused(RefusalReason::Malformed)
                 if matches!(reads, [Operation::List(List { from: Some(_), .. })]) =>
             {
                 return Err(crate::Client::BAD_CURSOR.into());
             }
-            AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
-            AttemptResult::Refused(_) => retries.again(false),
-            AttemptResult::Over => return Err(retries.status().into()),
+            AttemptResult::Refused(RefusalReason::Malformed) => return Err(Status::Unknown.into()),
+            AttemptResult::Refused(_) => retries.retry(false),
+            AttemptResult::GaveUp => return Err(retries.status().into()),
         }
     }
 }
 
 /// Reads in a transaction, under locks. An account that does not exist rejects the whole transaction.
-async fn locked(inner: &Arc<Inner>, operations: &[Operation], deadline: Option<Instant>) -> Result<Vec<Reply>, Status> {
+async fn read_with_locks(
+    inner: &Arc<Inner>,
+    operations: &[Operation],
+    deadline: Option<Instant>,
+) -> Result<Vec<Reply>, Status> {
     let id = TransferId(u128::from(random()) << 64 | u128::from(random()));
     let transaction = Transaction::new(id, Vec::new(), operations.to_vec());
     let done = transact(inner, &transaction, deadline).await;

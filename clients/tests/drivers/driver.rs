@@ -9,9 +9,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use drachma_client::books::{
-    AccountRef, AccountType, AccountUpdate, Action, Amounts, Books, By, Cancellation, Chart, ChartLine, Date, Dated,
-    Error, Figures, Happened, Hold, LedgerRef, Leg, Line, Outcomes, Page, Paging, Payment, Period, Receipt,
-    ReportRequest, Selector, TransactionFilter,
+    AccountRef, AccountSelector, AccountType, AccountUpdate, Action, Amounts, Books, Cancellation, Chart, ChartLine,
+    Date, DateBasis, Error, EventContent, Figures, GroupBy, Hold, LedgerRef, Leg, Line, Outcomes, Page, Paging,
+    Payment, Period, Receipt, ReportRequest, TransactionFilter,
 };
 use drachma_client::{Client, Options, Outcome};
 use serde_json::{Value, json};
@@ -53,7 +53,7 @@ async fn main() {
 
 async fn answer(books: &Books, line: &Value) -> Value {
     call(books, line).await.unwrap_or_else(|error| match error {
-        Error::Rejected(receipt) => shown(&receipt),
+        Error::Rejected(receipt) => receipt_json(&receipt),
         Error::Conflict(_) => json!({"outcome": "conflict"}),
         Error::Refused(refusal) => json!({"outcome": "refused", "code": refusal.code.name()}),
         Error::Unknown(_) => json!({"outcome": "unknown"}),
@@ -76,8 +76,8 @@ fn day(date: Date) -> String {
     drachma_formats::date::show(date.0)
 }
 
-fn selector(value: &Value) -> Selector {
-    Selector { pattern: parsed(&value["match"]), code: value["code"].as_u64().map(|code| code as u16) }
+fn selector(value: &Value) -> AccountSelector {
+    AccountSelector { pattern: parsed(&value["match"]), code: value["code"].as_u64().map(|code| code as u16) }
 }
 
 fn ledger(line: &Value) -> LedgerRef {
@@ -100,7 +100,7 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
         "capture" => Action::Capture { of, amounts },
         "release" => Action::Release { of },
         "reverse" => Action::Reverse { of, amounts },
-        "get" => return Ok(shown(&books.get(&name, deadline).await?.receipt)),
+        "get" => return Ok(receipt_json(&books.get(&name, deadline).await?.receipt)),
         "cancel" => {
             return Ok(match books.cancel(&name, deadline).await? {
                 Cancellation::Never(reason) => json!({"outcome": "rejected", "code": reason.to_string()}),
@@ -146,11 +146,11 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
         effective_at: date(&body["effective_at"]),
         ..action.into()
     };
-    Ok(shown(&books.pay(&name, &payment, deadline).await?))
+    Ok(receipt_json(&books.pay(&name, &payment, deadline).await?))
 }
 
 /// The rows of a list, read in pages of two.
-async fn all<R, F: Future<Output = Result<Page<R>, Error>>>(page: impl Fn(Paging) -> F) -> Result<Vec<R>, Error> {
+async fn all_rows<R, F: Future<Output = Result<Page<R>, Error>>>(page: impl Fn(Paging) -> F) -> Result<Vec<R>, Error> {
     let mut rows = Vec::new();
     let mut cursor = None;
     loop {
@@ -174,7 +174,7 @@ async fn statement(books: &Books, ledger: &LedgerRef, account: &str) -> Result<V
         books.statement(ledger, account, period, &paging, None).await.map(|statement| statement.page)
     };
     let (amounts, forced): (Vec<_>, Vec<_>) =
-        all(page).await?.iter().map(|entry| (entry.amount.to_string(), entry.forced)).unzip();
+        all_rows(page).await?.iter().map(|entry| (entry.amount.to_string(), entry.forced)).unzip();
     Ok(json!({"outcome": "read", "amounts": amounts, "forced": forced}))
 }
 
@@ -189,7 +189,8 @@ async fn account(books: &Books, ledger: &LedgerRef, name: &str) -> Result<Value,
 async fn updates(books: &Books, ledger: &LedgerRef, account: &str) -> Result<Value, Error> {
     let account: &AccountRef = &account.parse().unwrap();
     let found =
-        all(|paging| async move { books.updates(ledger, account, Period::default(), &paging, None).await }).await?;
+        all_rows(|paging| async move { books.updates(ledger, account, Period::default(), &paging, None).await })
+            .await?;
     Ok(read(found.into_iter().map(|update| {
         format!(
             "{} {} {} {}",
@@ -224,16 +225,22 @@ async fn list(books: &Books, query: &Value) -> Result<Value, Error> {
         max_amount: parsed(query.get("amount").unwrap_or(&query["max_amount"])),
     };
     let found =
-        all(|paging| async move { books.transactions(filter, &paging, None).await.map(|found| found.page) }).await?;
+        all_rows(|paging| async move { books.transactions(filter, &paging, None).await.map(|found| found.page) })
+            .await?;
     Ok(read(found.iter().map(|receipt| {
         let (outcome, code) = outcome(receipt);
         format!("{} {}{}", receipt.name, code.as_deref().unwrap_or(outcome), amounts(&receipt.transfers))
     })))
 }
 
-async fn accounts(books: &Books, ledger: &LedgerRef, Selector { pattern, code }: Selector) -> Result<Value, Error> {
+async fn accounts(
+    books: &Books,
+    ledger: &LedgerRef,
+    AccountSelector { pattern, code }: AccountSelector,
+) -> Result<Value, Error> {
     let pattern = pattern.as_ref();
-    let found = all(|paging| async move { books.accounts_by_name(ledger, pattern, code, &paging, None).await }).await?;
+    let found =
+        all_rows(|paging| async move { books.accounts_by_name(ledger, pattern, code, &paging, None).await }).await?;
     Ok(read(found.iter().map(|account| format!("{} {}", account.name, account.balance))))
 }
 
@@ -253,16 +260,16 @@ async fn events(books: &Books, line: &Value) -> Result<Value, Error> {
     };
     let balances: BTreeSet<_> =
         accounts.iter().map(|account| format!("{} {}", account.name, account.balance)).collect();
-    let content = |what: &Happened| match what {
-        Happened::Named(receipt) => {
+    let content = |what: &EventContent| match what {
+        EventContent::Named(receipt) => {
             format!("{} {}{}", receipt.name, cell(receipt.reference.as_ref()), amounts(&receipt.transfers))
         }
-        Happened::Expired { transfer, title: Some(title), .. } => {
+        EventContent::Expired { transfer, title: Some(title), .. } => {
             format!("{} {} {}", title.name, cell(title.reference.as_ref()), transfer.amount)
         }
-        Happened::Created { name, .. } => format!("{name} -"),
-        Happened::Updated { change, .. } => format!("{} -", cell(change.transaction.as_ref())),
-        Happened::PeriodClosed { .. } => "- -".to_owned(),
+        EventContent::Created { name, .. } => format!("{name} -"),
+        EventContent::Updated { change, .. } => format!("{} -", cell(change.transaction.as_ref())),
+        EventContent::PeriodClosed { .. } => "- -".to_owned(),
         other => format!("{other:?}"),
     };
     let rows: Vec<_> = events.iter().map(|event| format!("{} {}", event.kind().name(), content(&event.what))).collect();
@@ -288,15 +295,15 @@ async fn chart(books: &Books, ledger: &LedgerRef, lines: &Value) -> Result<Value
 async fn report(books: &Books, ledger: &LedgerRef, query: &Value) -> Result<Value, Error> {
     let request = ReportRequest {
         by: match query["by"].as_str() {
-            Some("code") => By::Code,
-            Some("name") => By::Name(query["depth"].as_u64().map_or(u8::MAX, |depth| depth as u8)),
-            _ => By::Chart,
+            Some("code") => GroupBy::Code,
+            Some("name") => GroupBy::Name(query["depth"].as_u64().map_or(u8::MAX, |depth| depth as u8)),
+            _ => GroupBy::Chart,
         },
         pattern: parsed(&query["match"]),
         line: parsed(&query["line"]),
         since: date(&query["since"]),
         until: date(&query["until"]),
-        dates: if query["dates"] == "effective" { Dated::Effective } else { Dated::Posted },
+        dates: if query["dates"] == "effective" { DateBasis::Effective } else { DateBasis::Posted },
         balances: query["balances"] != false,
         recompute: query["recompute"] == true,
     };
@@ -329,7 +336,7 @@ fn outcome(receipt: &Receipt) -> (&'static str, Option<String>) {
     }
 }
 
-fn shown(receipt: &Receipt) -> Value {
+fn receipt_json(receipt: &Receipt) -> Value {
     let (outcome, code) = outcome(receipt);
     let (amounts, forced): (Vec<_>, Vec<_>) =
         receipt.transfers.iter().map(|line| (line.amount.to_string(), line.forced)).unzip();

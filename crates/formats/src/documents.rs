@@ -7,7 +7,7 @@ use crate::text_file::position;
 /// An invalid document.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{line}:{column}: {message}")]
-pub struct BadDocument {
+pub struct DocumentError {
     /// The line number, from 1.
     pub line: usize,
     /// The column in bytes, from 1.
@@ -20,9 +20,9 @@ pub struct BadDocument {
 ///
 /// # Errors
 /// At the first document that is not JSON, or not a `T`.
-pub fn documents<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, BadDocument> {
+pub fn documents<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, DocumentError> {
     if text.trim_start().starts_with('[') {
-        return serde_json::from_str(text).map_err(|error| bad(&error, (1, 1)));
+        return serde_json::from_str(text).map_err(|error| document_error(&error, (1, 1)));
     }
     let mut found = Vec::new();
     let mut stream = serde_json::Deserializer::from_str(text).into_iter();
@@ -32,17 +32,17 @@ pub fn documents<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, BadDocument>
         match stream.next() {
             None => return Ok(found),
             Some(Ok(document)) => found.push(document),
-            Some(Err(error)) => return Err(bad(&error, position(text, start))),
+            Some(Err(error)) => return Err(document_error(&error, position(text, start))),
         }
     }
 }
 
 /// `start` is the position of the document, used for errors that concern the whole of it.
-fn bad(error: &serde_json::Error, start: (usize, usize)) -> BadDocument {
+fn document_error(error: &serde_json::Error, start: (usize, usize)) -> DocumentError {
     let text = error.to_string();
     let (line, column) = if error.line() == 0 { start } else { (error.line(), error.column().max(1)) };
     let message = text.strip_suffix(&format!(" at line {} column {}", error.line(), error.column()));
-    BadDocument { line, column, message: message.unwrap_or(&text).to_owned() }
+    DocumentError { line, column, message: message.unwrap_or(&text).to_owned() }
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub fn escape(text: &str, is_escaped: fn(char) -> bool) -> Cow<'_, str> {
 
 /// Prevents formula injection: puts a `'` wherever a spreadsheet might take the text for a formula. The caller still
 /// has to quote it.
-pub fn defuse(text: &str) -> String {
+pub fn escape_formulas(text: &str) -> String {
     let mut defused = String::from(if text.starts_with(char::is_alphanumeric) { "" } else { "'" });
     // A spreadsheet that splits at another separator ignores the quotes, so a cell may begin after each of these.
     for (index, part) in text.split_inclusive([';', '\t', '\r', '\n']).enumerate() {

@@ -25,31 +25,35 @@ pub trait Literal: Sized {
 /// A parse error, with a description of the allowed values.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("expected {0}")]
-pub struct Expected(pub &'static str);
+pub struct InvalidLiteral(pub &'static str);
 
 /// Reads a value.
 ///
 /// # Errors
 /// If the text is invalid. The error describes the allowed values.
-pub fn read<T: Literal>(text: &str) -> Result<T, Expected> {
-    T::parse(text).ok_or(Expected(T::EXPECTED))
+pub fn read<T: Literal>(text: &str) -> Result<T, InvalidLiteral> {
+    T::parse(text).ok_or(InvalidLiteral(T::EXPECTED))
 }
 
 /// Reads an argument that may begin with `-`, as a random key does. Its option needs `allow_hyphen_values`.
 ///
 /// # Errors
 /// If the word looks like an option. With an unset variable, `--name $UNSET --hold=7d` would otherwise pay at once.
-pub fn not_an_option(text: &str) -> Result<String, Expected> {
+pub fn not_an_option(text: &str) -> Result<String, InvalidLiteral> {
     let long = text.strip_prefix("--").map(|rest| rest.split('=').next().unwrap_or_default());
     let is_option = long.is_some_and(|name| name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-'));
-    if is_option || text == "-h" { Err(Expected("a name, but this looks like an option")) } else { Ok(text.to_owned()) }
+    if is_option || text == "-h" {
+        Err(InvalidLiteral("a name, but this looks like an option"))
+    } else {
+        Ok(text.to_owned())
+    }
 }
 
 /// Reads the name of a transaction from an argument that [may begin with `-`](not_an_option).
 ///
 /// # Errors
 /// If the word is not a valid name, or looks like an option.
-pub fn name_argument(text: &str) -> Result<TxnName, Expected> {
+pub fn name_argument(text: &str) -> Result<TxnName, InvalidLiteral> {
     read(&not_an_option(text)?)
 }
 
@@ -118,8 +122,8 @@ impl Literal for Amount {
 /// The digits of `1 000 000`, `1'000'000` or `1_000_000`, whose separators cannot be mistaken for a decimal point;
 /// nothing for other texts.
 fn ungrouped(text: &str) -> Option<String> {
-    const MARKS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\'', '\u{2019}', '_'];
-    let separator = text.chars().find(|c| MARKS.contains(c))?;
+    const SEPARATORS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\'', '\u{2019}', '_'];
+    let separator = text.chars().find(|c| SEPARATORS.contains(c))?;
     let mut groups = text.split(separator);
     let has_valid_start = groups.next().is_some_and(|first| (1..=3).contains(&first.len()));
     (has_valid_start && groups.all(|group| group.len() == 3)).then(|| text.replace(separator, ""))
@@ -148,11 +152,11 @@ impl Literal for TxnName {
 
 /// A [`Literal`] for `serde`.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Written<T>(pub T);
+pub struct SerdeLiteral<T>(pub T);
 
-impl<'de, T: Literal> Deserialize<'de> for Written<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Written<T>, D::Error> {
-        deserializer.deserialize_any(LiteralVisitor(PhantomData)).map(Written)
+impl<'de, T: Literal> Deserialize<'de> for SerdeLiteral<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SerdeLiteral<T>, D::Error> {
+        deserializer.deserialize_any(LiteralVisitor(PhantomData)).map(SerdeLiteral)
     }
 }
 
@@ -198,7 +202,7 @@ mod tests {
             assert_eq!(read(text), Ok(Amount(1_000_000)), "{text}");
         }
         for text in ["", "5.00", "5,00", "1,000", "1.000", "1e3", "-5", "5 EUR", "10 00", "1 000'000", "1 000_0"] {
-            assert_eq!(read::<Amount>(text).unwrap_err(), Expected(Amount::EXPECTED), "{text}");
+            assert_eq!(read::<Amount>(text).unwrap_err(), InvalidLiteral(Amount::EXPECTED), "{text}");
         }
     }
 
@@ -222,8 +226,8 @@ mod tests {
 
     #[test]
     fn an_id_in_a_file_is_a_string() {
-        let read = serde_json::from_str::<Written<TransferId>>;
-        assert_eq!(read("\"10\"").unwrap(), Written(TransferId(0x10)));
+        let read = serde_json::from_str::<SerdeLiteral<TransferId>>;
+        assert_eq!(read("\"10\"").unwrap(), SerdeLiteral(TransferId(0x10)));
         assert!(read("10").unwrap_err().to_string().contains("invalid type: integer `10`, expected an id of"));
         assert!(read("\"0\"").unwrap_err().to_string().contains("but not 0"));
     }

@@ -15,7 +15,7 @@ use std::fmt::Write;
 use std::str::FromStr;
 
 use drachma_types::ids::{AccountId, GroupId, ShardId};
-use drachma_types::placement::plan::reshard::{PLAN_LIMIT, PlannedMove, Present};
+use drachma_types::placement::plan::reshard::{CurrentPlacement, PLAN_LIMIT, PlannedMove};
 
 use crate::literals::Literal;
 use crate::text_file::{TextError, excerpt, position};
@@ -46,10 +46,10 @@ pub struct PlanFile {
 }
 
 /// Both groups of a line that names only a host. No other line has the same group twice.
-const OPEN: GroupId = GroupId::NONE;
+const UNSPECIFIED: GroupId = GroupId::NONE;
 
 /// A byte offset, and what is wrong there.
-type Wrong = (usize, String);
+type ParseError = (usize, String);
 
 impl PlanFile {
     /// Reads the text of a file. It may have no moves.
@@ -57,7 +57,7 @@ impl PlanFile {
     /// # Errors
     /// At the first word that is wrong.
     pub fn parse(name: &str, text: String) -> Result<PlanFile, TextError> {
-        match lines(&text) {
+        match parse_lines(&text) {
             Ok((moves, starts)) => Ok(PlanFile { name: name.to_owned(), text, moves, starts }),
             Err((at, message)) => Err(TextError { file: name.to_owned(), at: Some(position(&text, at)), message }),
         }
@@ -65,16 +65,19 @@ impl PlanFile {
 
     /// Whether a line names only a host, so that [`PlanFile::fill_groups`] must be called.
     pub fn lacks_groups(&self) -> bool {
-        self.moves.iter().any(|planned| planned.from == OPEN && planned.to == OPEN)
+        self.moves.iter().any(|planned| planned.from == UNSPECIFIED && planned.to == UNSPECIFIED)
     }
 
     /// Completes the lines that name only a host with the present groups of the account and the host.
     ///
     /// # Errors
     /// If there is no such host.
-    pub fn fill_groups(&mut self, present: &Present) -> Result<(), TextError> {
+    pub fn fill_groups(&mut self, present: &CurrentPlacement) -> Result<(), TextError> {
         for index in 0..self.moves.len() {
-            let PlannedMove { account, from: OPEN, to: OPEN, host: Some(host) } = self.moves[index] else { continue };
+            let PlannedMove { account, from: UNSPECIFIED, to: UNSPECIFIED, host: Some(host) } = self.moves[index]
+            else {
+                continue;
+            };
             let unknown = || self.error(index, Column::Host, format!("there is no shard {host}"));
             let to = present.map.ownership(host).ok_or_else(unknown)?.owner;
             self.moves[index].from = present.group_of(account).unwrap_or(to);
@@ -99,7 +102,7 @@ impl PlanFile {
     }
 }
 
-fn lines(text: &str) -> Result<(Vec<PlannedMove>, Vec<usize>), Wrong> {
+fn parse_lines(text: &str) -> Result<(Vec<PlannedMove>, Vec<usize>), ParseError> {
     let mut moves = Vec::new();
     let mut starts = Vec::new();
     let mut seen = BTreeMap::new();
@@ -109,7 +112,7 @@ fn lines(text: &str) -> Result<(Vec<PlannedMove>, Vec<usize>), Wrong> {
             if moves.len() == PLAN_LIMIT {
                 return Err((at, format!("a plan has at most {PLAN_LIMIT} moves; split it")));
             }
-            let planned = line(text, start)?;
+            let planned = parse_line(text, start)?;
             if let Some(first) = seen.insert(planned.account, number) {
                 return Err((
                     at,
@@ -132,7 +135,7 @@ fn words(text: &str, start: usize) -> impl Iterator<Item = (usize, &str)> {
     pieces.filter(|(_, word)| !word.is_empty())
 }
 
-fn line(text: &str, start: usize) -> Result<PlannedMove, Wrong> {
+fn parse_line(text: &str, start: usize) -> Result<PlannedMove, ParseError> {
     let found: Vec<(usize, &str)> = words(text, start).take(6).collect();
     let end = found.last().map_or(start, |(at, word)| at + word.len());
     let word = |column: usize| found.get(column).copied().unwrap_or((end, ""));
@@ -142,7 +145,11 @@ fn line(text: &str, start: usize) -> Result<PlannedMove, Wrong> {
     let account = AccountId::parse(word(0).1).ok_or_else(|| invalid(0, AccountId::EXPECTED))?;
     let is_unspecified = word(1).1 == "-" && word(2).1 == "-";
     let group = |column: usize, expected| {
-        if is_unspecified { Ok(OPEN) } else { GroupId::from_str(word(column).1).map_err(|_| invalid(column, expected)) }
+        if is_unspecified {
+            Ok(UNSPECIFIED)
+        } else {
+            GroupId::from_str(word(column).1).map_err(|_| invalid(column, expected))
+        }
     };
     let from = group(1, "the account's present group, such as g1")?;
     let to = group(2, "the account's new group, such as g2")?;
@@ -173,7 +180,8 @@ pub fn write(comment: &str, moves: &[(PlannedMove, u64)]) -> String {
     let _ = writeln!(text, "{TITLE:width$}  from  to    host   transfers");
     for (PlannedMove { account, from, to, host }, transfers) in moves {
         let host = host.map_or_else(|| "-".to_owned(), |host| host.to_string());
-        let group = |id: &GroupId| if (*from, *to) == (OPEN, OPEN) { "-".to_owned() } else { id.to_string() };
+        let group =
+            |id: &GroupId| if (*from, *to) == (UNSPECIFIED, UNSPECIFIED) { "-".to_owned() } else { id.to_string() };
         let account = account.to_string();
         let from = group(from);
         let to = group(to);

@@ -10,11 +10,11 @@ use std::path::Path;
 /// The largest file with data, in bytes: transactions, results, histories.
 pub const LIMIT: usize = 1 << 30;
 /// The largest other file, in bytes: configurations, shard files, scripts, session tokens.
-const SMALL: usize = 4 << 20;
+const SMALL_FILE_LIMIT: usize = 4 << 20;
 /// The number of bytes that must be text before the rest of a file is read.
-const HEAD: usize = 64 * 1024;
+const PROBE_BYTES: usize = 64 * 1024;
 
-const MARK: &[u8] = b"\xef\xbb\xbf";
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A file that cannot be read or is not valid text.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -33,7 +33,7 @@ pub struct TextError {
 /// # Errors
 /// If it cannot be read, is larger, or is not UTF-8.
 pub fn read(path: &Path) -> Result<String, TextError> {
-    read_at_most(path, SMALL)
+    read_at_most(path, SMALL_FILE_LIMIT)
 }
 
 /// Reads a text file of at most [`LIMIT`] bytes.
@@ -76,7 +76,7 @@ fn read_stream(name: &str, stream: impl Read, limit: usize) -> Result<String, Te
     // The size of a pipe or device is not known in advance.
     let mut file = stream.take(limit as u64 + 1);
     let mut bytes = Vec::new();
-    (&mut file).take(HEAD as u64).read_to_end(&mut bytes).map_err(failed)?;
+    (&mut file).take(PROBE_BYTES as u64).read_to_end(&mut bytes).map_err(failed)?;
     let is_invalid = str::from_utf8(&bytes).is_err_and(|error| error.error_len().is_some());
     if !is_invalid && !is_utf16(&bytes) {
         file.read_to_end(&mut bytes).map_err(failed)?;
@@ -97,10 +97,10 @@ pub fn decode(file: &str, mut bytes: Vec<u8>) -> Result<String, TextError> {
         };
         return Err(TextError { file: file.to_owned(), at: None, message: message.to_owned() });
     }
-    if bytes.starts_with(MARK) {
-        bytes.drain(..MARK.len());
+    if bytes.starts_with(BYTE_ORDER_MARK) {
+        bytes.drain(..BYTE_ORDER_MARK.len());
     }
-    end_lines(&mut bytes);
+    normalize_line_endings(&mut bytes);
     String::from_utf8(bytes).map_err(|error| {
         let at = error.utf8_error().valid_up_to();
         let byte = error.as_bytes()[at];
@@ -116,7 +116,7 @@ fn is_utf16(bytes: &[u8]) -> bool {
 }
 
 /// Converts each CR LF and each lone CR to a line feed.
-fn end_lines(bytes: &mut Vec<u8>) {
+fn normalize_line_endings(bytes: &mut Vec<u8>) {
     let Some(first) = bytes.iter().position(|byte| *byte == b'\r') else { return };
     let mut end = first;
     for at in first..bytes.len() {

@@ -5,13 +5,13 @@ use std::io::{self, Read};
 use bytes::{Buf, Bytes, BytesMut};
 use drachma_types::message::hello::Goodbye;
 use drachma_types::wire::codec::{Decode, Encode, from_slice};
-use drachma_types::wire::frame::{self, FrameError, HEADER, Kind};
+use drachma_types::wire::frame::{self, FrameError, FrameKind, HEADER};
 use tokio_util::codec::{Decoder, Encoder};
 
 /// Maximum number of bytes per read from the socket.
-const READ: usize = 64 * 1024;
+const READ_BYTES: usize = 64 * 1024;
 /// Larger buffers, in bytes, are freed when they are empty.
-const KEEP: usize = 1024 * 1024;
+const RETAINED_BUFFER_BYTES: usize = 1024 * 1024;
 
 /// The reason why no more frames follow.
 #[derive(Debug, thiserror::Error)]
@@ -33,21 +33,21 @@ pub enum ReadError {
     Goodbye(Goodbye),
     /// A valid frame of a kind that is not allowed here.
     #[error("unexpected frame of kind {0:?}")]
-    Unexpected(Kind),
+    Unexpected(FrameKind),
 }
 
 /// A complete frame with the right checksum.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Received {
+pub struct ReceivedFrame {
     /// The type of the body.
-    pub kind: Kind,
+    pub kind: FrameKind,
     /// The correlation id of the request.
     pub correlation: u64,
     /// The encoded body. It is a slice of the read buffer, and keeps the whole buffer in memory.
     pub body: Bytes,
 }
 
-impl Received {
+impl ReceivedFrame {
     /// Decodes the body.
     ///
     /// # Errors
@@ -59,15 +59,15 @@ impl Received {
     /// Returns the frame if it is of the `expected` kind.
     ///
     /// # Errors
-    /// As [`Received::unexpected`].
-    pub fn expect(self, expected: Kind) -> Result<Received, ReadError> {
+    /// As [`ReceivedFrame::unexpected`].
+    pub fn expect(self, expected: FrameKind) -> Result<ReceivedFrame, ReadError> {
         if self.kind == expected { Ok(self) } else { Err(self.unexpected()) }
     }
 
     /// The error for a frame that is not allowed here: the reason in a `Goodbye`, or the frame's kind.
     pub fn unexpected(&self) -> ReadError {
         match self.kind {
-            Kind::Goodbye => self.value().map_or_else(|error| error, ReadError::Goodbye),
+            FrameKind::Goodbye => self.value().map_or_else(|error| error, ReadError::Goodbye),
             kind => ReadError::Unexpected(kind),
         }
     }
@@ -90,16 +90,16 @@ impl FrameCodec {
     }
 
     /// After the handshake: from now on reads frames of at most `limit` bytes, and only of the negotiated `version`.
-    pub fn agree(&mut self, limit: usize, version: u8) {
+    pub fn set_negotiated(&mut self, limit: usize, version: u8) {
         *self = FrameCodec { limit, version: Some(version) };
     }
 }
 
 impl Decoder for FrameCodec {
-    type Item = Received;
+    type Item = ReceivedFrame;
     type Error = ReadError;
 
-    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Received>, ReadError> {
+    fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<ReceivedFrame>, ReadError> {
         if let Some(length) = frame::length(buffer, self.limit)?.filter(|length| *length <= buffer.len()) {
             let mut body = buffer.split_to(length).freeze();
             let frame = frame::decode(&body)?;
@@ -108,27 +108,27 @@ impl Decoder for FrameCodec {
                 return Err(FrameError::Version.into());
             }
             body.advance(HEADER);
-            return Ok(Some(Received { kind, correlation, body }));
+            return Ok(Some(ReceivedFrame { kind, correlation, body }));
         }
-        if buffer.is_empty() && buffer.capacity() > KEEP {
+        if buffer.is_empty() && buffer.capacity() > RETAINED_BUFFER_BYTES {
             *buffer = BytesMut::new();
         }
         // Otherwise the next read would only use what is left of the buffer, perhaps a few bytes.
-        buffer.reserve(READ.min(self.limit));
+        buffer.reserve(READ_BYTES.min(self.limit));
         Ok(None)
     }
 
-    fn decode_eof(&mut self, buffer: &mut BytesMut) -> Result<Option<Received>, ReadError> {
+    fn decode_eof(&mut self, buffer: &mut BytesMut) -> Result<Option<ReceivedFrame>, ReadError> {
         self.decode(buffer)
     }
 }
 
 /// Encodes a frame's kind, correlation id and body. To send many frames, use [`frame::encode`], which writes them into
 /// one buffer without copying.
-impl<T: Encode + ?Sized> Encoder<(Kind, u64, &T)> for FrameCodec {
+impl<T: Encode + ?Sized> Encoder<(FrameKind, u64, &T)> for FrameCodec {
     type Error = io::Error;
 
-    fn encode(&mut self, (kind, correlation, body): (Kind, u64, &T), out: &mut BytesMut) -> io::Result<()> {
+    fn encode(&mut self, (kind, correlation, body): (FrameKind, u64, &T), out: &mut BytesMut) -> io::Result<()> {
         let mut frame = Vec::new();
         frame::encode(&mut frame, self.version.unwrap_or(frame::HANDSHAKE), kind, correlation, body);
         out.extend_from_slice(&frame);
@@ -145,7 +145,7 @@ pub fn read_blocking(
     stream: &mut impl Read,
     codec: &mut FrameCodec,
     buffer: &mut BytesMut,
-) -> Result<Received, ReadError> {
+) -> Result<ReceivedFrame, ReadError> {
     let mut piece = [0; 8 * 1024];
     loop {
         if let Some(received) = codec.decode(buffer)? {
@@ -170,7 +170,7 @@ mod tests {
     fn stream(count: u64) -> BytesMut {
         let mut out = BytesMut::new();
         for n in 0..count {
-            FrameCodec::new(0).encode((Kind::Request, n, &vec![n; 100]), &mut out).unwrap();
+            FrameCodec::new(0).encode((FrameKind::Request, n, &vec![n; 100]), &mut out).unwrap();
         }
         out
     }
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn after_hello_only_the_version_that_was_agreed_on_is_read() {
         let mut codec = FrameCodec::new(LIMIT_HELLO);
-        codec.agree(LIMIT_CLIENT, 2);
+        codec.set_negotiated(LIMIT_CLIENT, 2);
         let refused = codec.decode(&mut stream(1));
         assert!(matches!(refused, Err(ReadError::Frame(FrameError::Version))), "{refused:?}");
     }

@@ -1,7 +1,7 @@
 //! The handshake: the caller sends Hello, and the node responds.
 
 use drachma_types::message::hello::{Hello, Welcome};
-use drachma_types::wire::frame::{Kind, LIMIT_HELLO, VERSIONS};
+use drachma_types::wire::frame::{FrameKind, LIMIT_HELLO, VERSIONS};
 use futures_util::StreamExt;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Encoder, FramedRead};
@@ -10,7 +10,7 @@ use crate::{FrameCodec, ReadError};
 
 /// A connection after a successful handshake.
 #[derive(Debug)]
-pub struct Greeted<R, W> {
+pub struct EstablishedConnection<R, W> {
     /// The node's response.
     pub welcome: Welcome,
     /// The frames received from the node.
@@ -27,18 +27,18 @@ pub async fn greet<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     (reader, mut writer): (R, W),
     hello: &Hello,
     limit: usize,
-) -> Result<Greeted<R, W>, ReadError> {
+) -> Result<EstablishedConnection<R, W>, ReadError> {
     let mut codec = FrameCodec::new(LIMIT_HELLO);
     let mut out = bytes::BytesMut::new();
-    codec.encode((Kind::Hello, 0, hello), &mut out)?;
+    codec.encode((FrameKind::Hello, 0, hello), &mut out)?;
     writer.write_all(&out).await?;
     writer.flush().await?;
     let mut frames = FramedRead::new(reader, codec);
     let answer = frames.next().await.ok_or(ReadError::Closed)??;
-    let welcome: Welcome = answer.expect(Kind::Welcome)?.value()?;
+    let welcome: Welcome = answer.expect(FrameKind::Welcome)?.value()?;
     if !VERSIONS.contains(&welcome.version) {
         return Err(ReadError::Version(welcome.version));
     }
-    frames.decoder_mut().agree(limit, welcome.version);
-    Ok(Greeted { welcome, frames, writer })
+    frames.decoder_mut().set_negotiated(limit, welcome.version);
+    Ok(EstablishedConnection { welcome, frames, writer })
 }

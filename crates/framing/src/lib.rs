@@ -7,5 +7,5 @@ mod codec;
 mod greeting;
 pub mod reader;
 
-pub use codec::{FrameCodec, ReadError, Received, read_blocking};
-pub use greeting::{Greeted, greet};
+pub use codec::{FrameCodec, ReadError, ReceivedFrame, read_blocking};
+pub use greeting::{EstablishedConnection, greet};

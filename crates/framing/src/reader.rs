@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::tcp::OwnedReadHalf;
 
 /// Maximum number of bytes per read from a socket.
-pub const READ: usize = 256 * 1024;
+pub const READ_BYTES: usize = 256 * 1024;
 
 /// The read buffer shared by the connections of a thread, allocated at the first read.
 /// Its contents are processed before the next read.
@@ -32,7 +32,7 @@ impl ReadBuffer {
     ) -> Poll<io::Result<T>> {
         let mut buffer = self.0.borrow_mut();
         if buffer.is_empty() {
-            buffer.resize(READ, 0);
+            buffer.resize(READ_BYTES, 0);
         }
         let mut window = ReadBuf::new(&mut buffer);
         ready!(Pin::new(socket).poll_read(cx, &mut window))?;
@@ -82,7 +82,7 @@ impl Assembler {
     }
 
     /// The memory that the incomplete frame takes, in bytes.
-    pub fn held(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.partial.capacity()
     }
 
@@ -105,7 +105,7 @@ impl Assembler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use drachma_types::wire::frame::{Kind, LIMIT_HELLO};
+    use drachma_types::wire::frame::{FrameKind, LIMIT_HELLO};
 
     struct Collected {
         limit: usize,
@@ -130,7 +130,13 @@ mod tests {
     fn frame_of(total: usize, correlation: u64) -> Vec<u8> {
         let mut out = Vec::new();
         // A byte string of 256 to 65,535 bytes has a head of 3 bytes, the frame one of 20.
-        frame::encode(&mut out, frame::NEWEST, Kind::Request, correlation, &bytes::Bytes::from(vec![7; total - 23]));
+        frame::encode(
+            &mut out,
+            frame::NEWEST,
+            FrameKind::Request,
+            correlation,
+            &bytes::Bytes::from(vec![7; total - 23]),
+        );
         assert_eq!(out.len(), total);
         out
     }
@@ -146,7 +152,7 @@ mod tests {
             }
             let correlations: Vec<u64> = sink.frames.iter().map(|(correlation, _)| *correlation).collect();
             assert_eq!(correlations, [0, 1, 2, 3, 4], "pieces of {size}");
-            assert_eq!(assembler.held(), 0, "nothing is kept between frames");
+            assert_eq!(assembler.buffered_bytes(), 0, "nothing is kept between frames");
         }
     }
 
@@ -160,7 +166,7 @@ mod tests {
         // The length is refused as soon as it has arrived, not after the whole frame.
         let error = assembler.feed(&over[..4], &mut sink).unwrap_err();
         assert_eq!(error, FrameError::TooLarge { announced: LIMIT_HELLO + 1, limit: LIMIT_HELLO });
-        assert_eq!(assembler.held(), 0);
+        assert_eq!(assembler.buffered_bytes(), 0);
     }
 
     #[test]
@@ -174,7 +180,7 @@ mod tests {
         assembler.feed(&announced[..4], &mut sink).unwrap();
         assembler.feed(&announced[4..], &mut sink).unwrap();
         assembler.feed(&[0; 700], &mut sink).unwrap();
-        assert!(assembler.held() < 3000, "{} bytes held for 1000", assembler.held());
+        assert!(assembler.buffered_bytes() < 3000, "{} bytes held for 1000", assembler.buffered_bytes());
     }
 
     #[test]
@@ -196,7 +202,7 @@ mod tests {
             });
             assert!(refused, "seed {seed}");
             assert!(sink.frames.is_empty(), "seed {seed}");
-            assert!(assembler.held() <= 2 * LIMIT_HELLO, "seed {seed}");
+            assert!(assembler.buffered_bytes() <= 2 * LIMIT_HELLO, "seed {seed}");
         }
     }
 }

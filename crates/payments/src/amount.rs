@@ -87,7 +87,7 @@ impl Amount {
     }
 
     /// The digits and places without zeros at the end: the same for all spellings of a number.
-    pub(crate) fn shortest(self) -> (u128, u8) {
+    pub(crate) fn normalized(self) -> (u128, u8) {
         let mut digits = self.digits;
         let mut places = self.places;
         while places > 0 && digits.is_multiple_of(10) {

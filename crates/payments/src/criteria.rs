@@ -3,23 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_types::ids::AccountId;
-use drachma_types::model::{Facets, RecordFilter, Tag, TxnName};
-use drachma_types::time::{Date, Dated};
+use drachma_types::model::{RecordFilter, RecordIndexKeys, Tag, TxnName};
+use drachma_types::time::{Date, DateBasis};
 use drachma_types::wire::codec::{to_vec, wire_struct};
 
 use crate::amount::Amount;
 use crate::error::{Code, Error};
-use crate::note::{hash128, parts};
+use crate::note::{hash128, kind_parts};
 use crate::plan::check_reference;
 use crate::request::{AccountRef, LEGS_LIMIT, LedgerRef, METADATA_ENTRIES_LIMIT, METADATA_LIMIT};
-use crate::stored::Stored;
+use crate::stored::VerifiedRecord;
 use crate::view::{Ledger, Ledgers, Line};
 
 /// Maximum number of pairs of metadata in a filter.
 pub const METADATA_FILTERS_LIMIT: usize = 8;
 
 const _: () = assert!(
-    3 * LEGS_LIMIT <= Facets::STEPS_LIMIT && METADATA_ENTRIES_LIMIT <= Facets::METADATA_LIMIT,
+    3 * LEGS_LIMIT <= RecordIndexKeys::STEPS_LIMIT && METADATA_ENTRIES_LIMIT <= RecordIndexKeys::METADATA_LIMIT,
     "nodes must tag the largest payment"
 );
 
@@ -147,7 +147,7 @@ impl Criteria {
             },
             since: request.since,
             until: request.until,
-            dated: if request.effective { Dated::Effective } else { Dated::Posted },
+            dated: if request.effective { DateBasis::Effective } else { DateBasis::Posted },
             amounts: request.amounts(ledger)?,
         };
         let texts = text.map(hash_of_text).into_iter().chain(reference.map(hash_of_reference));
@@ -166,7 +166,7 @@ impl Criteria {
 
     /// Whether a candidate really matches. Nodes search by hashes, which may collide, and by notes, which may be
     /// forged.
-    pub(crate) fn confirm(&self, stored: &Stored) -> bool {
+    pub(crate) fn confirm(&self, stored: &VerifiedRecord) -> bool {
         let has_account = |account: AccountId| {
             let mut subjects =
                 stored.record.operations.iter().flat_map(|(_, operation)| operation.subjects()).flatten();
@@ -187,14 +187,14 @@ impl Criteria {
 }
 
 /// The hashes of all texts by which a record can be found.
-fn hashes(Stored { record, note }: &Stored) -> BTreeSet<u128> {
+fn hashes(VerifiedRecord { record, note }: &VerifiedRecord) -> BTreeSet<u128> {
     let of_name = |name: &TxnName| {
         let whole = name.as_str();
         [whole, whole.split_once('@').map_or(whole, |(local, _)| local)].map(hash_of_text)
     };
     let mut all = BTreeSet::from(of_name(&record.name));
     let Some(note) = note else { return all };
-    all.extend(parts(&note.kind).1.into_iter().flat_map(of_name));
+    all.extend(kind_parts(&note.kind).1.into_iter().flat_map(of_name));
     all.extend(note.reference.iter().flat_map(|text| [hash_of_text(text), hash_of_reference(text)]));
     all.extend(note.metadata.iter().flat_map(|pair| [hash_of_text(pair.1), hash_of_pair(pair)]));
     all

@@ -14,7 +14,7 @@ const CHECKSUM: usize = 4;
 
 /// The kind of list to which a cursor belongs.
 #[derive(Clone, Copy)]
-pub enum Of {
+pub enum CursorKind {
     /// The defined ledgers.
     Ledgers = 1,
     /// The accounts of a ledger.
@@ -39,19 +39,19 @@ pub struct Cursor(Vec<u8>);
 
 impl Cursor {
     /// The cursor of a list with this filter, at this position.
-    pub fn new(kind: Of, filter: &impl Encode, position: &impl Encode) -> Cursor {
+    pub fn new(kind: CursorKind, filter: &impl Encode, position: &impl Encode) -> Cursor {
         let mut bytes = to_vec(&(kind as u8, filter, position));
         bytes.extend_from_slice(&Sha256::digest(&bytes)[..CHECKSUM]);
         Cursor(bytes)
     }
 
     /// Whether it belongs to this kind of list.
-    pub fn is_of(&self, kind: Of) -> bool {
+    pub fn has_kind(&self, kind: CursorKind) -> bool {
         self.0.get(1) == Some(&(kind as u8))
     }
 
     /// Its filter and position; `None` if it belongs to another kind of list.
-    pub fn open<F: Decode, P: Decode>(&self, kind: Of) -> Option<(F, P)> {
+    pub fn open<F: Decode, P: Decode>(&self, kind: CursorKind) -> Option<(F, P)> {
         let (tag, filter, position): (u8, F, P) = from_slice(&self.0[..self.0.len() - CHECKSUM]).ok()?;
         (tag == kind as u8).then_some((filter, position))
     }

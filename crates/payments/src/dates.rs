@@ -4,13 +4,13 @@ use drachma_types::time::{Date, Span};
 
 use crate::error::{Code, Error};
 use crate::request::{Action, Payment};
-use crate::stored::Stored;
+use crate::stored::VerifiedRecord;
 
 /// How far ahead a payment may be dated: a leap year.
 const AHEAD_LIMIT: Span = Span::from_millis(366 * 86_400_000);
 
 /// The refusal of a payment's effective date, if there is one. `original` is the record that its action refers to.
-pub(crate) fn refusal(payment: &Payment, original: Option<&Stored>, now: Date) -> Option<Error> {
+pub(crate) fn refusal(payment: &Payment, original: Option<&VerifiedRecord>, now: Date) -> Option<Error> {
     let effective_at = payment.effective_at?;
     let reversed = original.filter(|_| matches!(payment.action, Action::Reverse { .. }));
     let paid_at = reversed.and_then(|paid| Some(paid.committed()?.effective_at.unwrap_or(paid.record.decision.at)));

@@ -1,7 +1,7 @@
 //! Turns the transactions of the change stream into events, which have names and decimal amounts.
 //!
 //! A record has all that its event needs. Other rows only have numbers, so an [`EventBatch`] collects the transactions
-//! of a page, says what it [needs](EventBatch::needs), and gets that in one round of lookups.
+//! of a page, says what it [needs](EventBatch::lookups), and gets that in one round of lookups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,8 +9,8 @@ use std::str::FromStr;
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{
-    Change, ChangeFilter, Changed, Fence, Grant, NewAccount, Outcome, PendingState, PendingTransfer, Record, Switch,
-    Transfer, Transition, TxnName, UpdatedAt, UserName,
+    AccountClosure, Change, ChangeContent, ChangeFilter, Grant, NewAccount, Outcome, PendingState, PendingTransfer,
+    PeriodFence, Record, Transfer, Transition, TxnName, UpdateRecord, UserName,
 };
 use drachma_types::stream::ChangeCursor;
 use drachma_types::time::{Date, Timestamp};
@@ -19,8 +19,8 @@ use drachma_types::wire::codec::to_vec;
 use crate::note::{Fields, hash128};
 use crate::question::Titles;
 use crate::request::AccountRef;
-use crate::stored::Stored;
-use crate::view::{Effect, Ledger, Ledgers, Line, Receipt, TermsChange, Title};
+use crate::stored::VerifiedRecord;
+use crate::view::{ControlsChange, Effect, Ledger, Ledgers, Line, Receipt, Title};
 
 /// Identifies an event in its cluster, and in those that are restored from it. Its text is `evt_` and 32 hexadecimal
 /// digits.
@@ -115,12 +115,12 @@ pub struct Event {
     /// When it happened.
     pub at: Date,
     /// What happened.
-    pub what: Happened,
+    pub what: EventContent,
 }
 
 /// The content of an [`Event`].
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Happened {
+pub enum EventContent {
     /// A named transaction has its outcome. It appears whole, whatever the filter.
     Named(Box<Receipt>),
     /// A transaction has committed that has no name, or whose record the user may not see.
@@ -164,7 +164,7 @@ pub enum Happened {
         /// Its name, or its number if it has none.
         name: AccountRef,
         /// What has changed, and who did it.
-        change: Box<TermsChange>,
+        change: Box<ControlsChange>,
     },
     /// A ledger's periods were closed. All their transfers come before this event.
     PeriodClosed {
@@ -181,25 +181,25 @@ impl Event {
     /// Its type.
     pub fn kind(&self) -> EventKind {
         match &self.what {
-            Happened::Named(receipt) => of_outcome(receipt.outcome),
-            Happened::Raw { .. } => EventKind::TransactionCommitted,
-            Happened::Expired { .. } => EventKind::HoldExpired,
-            Happened::Created { .. } => EventKind::AccountCreated,
-            Happened::Switched { .. } | Happened::Updated { .. } => EventKind::AccountUpdated,
-            Happened::PeriodClosed { .. } => EventKind::PeriodClosed,
+            EventContent::Named(receipt) => outcome_kind(receipt.outcome),
+            EventContent::Raw { .. } => EventKind::TransactionCommitted,
+            EventContent::Expired { .. } => EventKind::HoldExpired,
+            EventContent::Created { .. } => EventKind::AccountCreated,
+            EventContent::Switched { .. } | EventContent::Updated { .. } => EventKind::AccountUpdated,
+            EventContent::PeriodClosed { .. } => EventKind::PeriodClosed,
         }
     }
 
     /// The accounts that it is about, with repetitions. Those of a rejection may not exist.
     pub fn accounts(&self) -> Vec<(&Ledger, &AccountRef)> {
         let lines: &[Line] = match &self.what {
-            Happened::Named(receipt) => &receipt.transfers,
-            Happened::Raw { transfers, .. } => transfers,
-            Happened::Expired { transfer, .. } => std::slice::from_ref(&**transfer),
-            Happened::PeriodClosed { .. } => &[],
-            Happened::Created { ledger, name, .. }
-            | Happened::Switched { ledger, name, .. }
-            | Happened::Updated { ledger, name, .. } => {
+            EventContent::Named(receipt) => &receipt.transfers,
+            EventContent::Raw { transfers, .. } => transfers,
+            EventContent::Expired { transfer, .. } => std::slice::from_ref(&**transfer),
+            EventContent::PeriodClosed { .. } => &[],
+            EventContent::Created { ledger, name, .. }
+            | EventContent::Switched { ledger, name, .. }
+            | EventContent::Updated { ledger, name, .. } => {
                 return vec![(ledger, name)];
             }
         };
@@ -207,13 +207,13 @@ impl Event {
     }
 }
 
-fn of_outcome(outcome: Outcome) -> EventKind {
+fn outcome_kind(outcome: Outcome) -> EventKind {
     if outcome == Outcome::Committed { EventKind::TransactionCommitted } else { EventKind::TransactionRejected }
 }
 
 /// The lookups that the events of a batch need. Each list is sorted, and has no duplicates.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Needs {
+pub struct EventLookups {
     /// The definitions of these ledgers.
     pub ledgers: Vec<u32>,
     /// The names of these accounts.
@@ -222,9 +222,9 @@ pub struct Needs {
     pub records: Vec<TxnId>,
 }
 
-/// The answers to [`Needs`]. Whatever is missing appears as a number.
+/// The answers to [`EventLookups`]. Whatever is missing appears as a number.
 #[derive(Default)]
-pub struct Known {
+pub struct EventLookupResults {
     /// The ledgers.
     pub ledgers: Ledgers,
     /// The names of accounts.
@@ -233,7 +233,7 @@ pub struct Known {
     pub titles: Titles,
 }
 
-impl Known {
+impl EventLookupResults {
     fn name(&self, id: AccountId) -> AccountRef {
         self.names.get(&id).cloned().unwrap_or(AccountRef::Raw(id))
     }
@@ -248,20 +248,20 @@ impl Known {
 
 /// An event before the lookups.
 enum Draft {
-    Named(Box<Stored>),
+    Named(Box<VerifiedRecord>),
     /// With the accounts whose debits are forced.
     Raw(TxnId, Vec<(Effect, Transfer)>, Vec<AccountId>),
     Expired(Box<PendingTransfer>),
     Created(NewAccount, AccountRef),
-    Switched(Switch),
-    Updated(Box<(UpdatedAt, Option<TxnName>)>),
-    Closed(Fence, Option<UserName>),
+    Switched(AccountClosure),
+    Updated(Box<(UpdateRecord, Option<TxnName>)>),
+    Closed(PeriodFence, Option<UserName>),
 }
 
 impl Draft {
     fn kind(&self) -> EventKind {
         match self {
-            Draft::Named(stored) => of_outcome(stored.record.decision.outcome),
+            Draft::Named(stored) => outcome_kind(stored.record.decision.outcome),
             Draft::Raw(..) => EventKind::TransactionCommitted,
             Draft::Expired(_) => EventKind::HoldExpired,
             Draft::Created(..) => EventKind::AccountCreated,
@@ -278,7 +278,7 @@ impl Draft {
             Draft::Created(new, _) => (Some(new.id), None),
             Draft::Switched(switch) => (Some(switch.account), Some(txn)),
             // After a restore, another transaction may close the same period.
-            Draft::Closed(Fence { ledger, before }, _) => {
+            Draft::Closed(PeriodFence { ledger, before }, _) => {
                 (None, Some(TxnId { id: TransferId(before.0.into()), first: AccountId::of_ledger(*ledger) }))
             }
             // A transaction may close an account and update it, so the type alone would give both one id.
@@ -287,35 +287,35 @@ impl Draft {
         EventId::of(self.kind().name(), account, txn)
     }
 
-    fn finish(self, known: &Known) -> Happened {
+    fn finish(self, known: &EventLookupResults) -> EventContent {
         match self {
-            Draft::Named(stored) => Happened::Named(Box::new(stored.receipt(&known.ledgers, false))),
+            Draft::Named(stored) => EventContent::Named(Box::new(stored.receipt(&known.ledgers, false))),
             Draft::Raw(txn, moves, forced) => {
                 let line = |(effect, transfer): &(Effect, Transfer)| Line {
                     forced: *effect != Effect::Released && forced.contains(&transfer.debit),
                     ..known.line(*effect, transfer)
                 };
-                Happened::Raw { txn, transfers: moves.iter().map(line).collect() }
+                EventContent::Raw { txn, transfers: moves.iter().map(line).collect() }
             }
             Draft::Updated(update) => {
                 let (raw, transaction) = *update;
                 let ledger = known.ledgers.by_number(raw.updated.ledger);
                 let name = known.name(raw.updated.account);
-                Happened::Updated { change: Box::new(TermsChange::of(&ledger, raw, transaction)), ledger, name }
+                EventContent::Updated { change: Box::new(ControlsChange::of(&ledger, raw, transaction)), ledger, name }
             }
-            Draft::Closed(Fence { ledger, before }, by) => {
-                Happened::PeriodClosed { ledger: known.ledgers.by_number(ledger), before, by }
+            Draft::Closed(PeriodFence { ledger, before }, by) => {
+                EventContent::PeriodClosed { ledger: known.ledgers.by_number(ledger), before, by }
             }
-            Draft::Expired(hold) => Happened::Expired {
+            Draft::Expired(hold) => EventContent::Expired {
                 hold: TxnId::from(&hold.transfer),
                 transfer: Box::new(known.line(Effect::Released, &hold.transfer)),
                 title: known.titles.get(&hold.begun_by).cloned(),
             },
             Draft::Created(account, name) => {
-                Happened::Created { ledger: known.ledgers.by_number(account.ledger), name, account }
+                EventContent::Created { ledger: known.ledgers.by_number(account.ledger), name, account }
             }
-            Draft::Switched(Switch { account, ledger, is_closed }) => {
-                Happened::Switched { ledger: known.ledgers.by_number(ledger), name: known.name(account), is_closed }
+            Draft::Switched(AccountClosure { account, ledger, is_closed }) => {
+                EventContent::Switched { ledger: known.ledgers.by_number(ledger), name: known.name(account), is_closed }
             }
         }
     }
@@ -356,7 +356,7 @@ impl EventBatch {
     /// The ledger, the accounts and the code of each transfer and creation in the event of a record. A filter that
     /// matches one selects it.
     pub fn subjects(record: Record) -> Vec<(u32, [AccountId; 2], u16)> {
-        let stored = Stored::from(record);
+        let stored = VerifiedRecord::from(record);
         stored.subjects().collect()
     }
 
@@ -398,9 +398,9 @@ impl EventBatch {
             let updated =
                 *row.what.updated().filter(|update| !update.only_forces() && self.filter.selects(&row.what))?;
             if updated.account.is_definition() {
-                return Fence::of(&updated).map(|closing| Draft::Closed(closing, row.by.clone()));
+                return PeriodFence::of(&updated).map(|closing| Draft::Closed(closing, row.by.clone()));
             }
-            let raw = UpdatedAt { updated, at: row.at.date, transaction: row.txn, by: row.by.clone() };
+            let raw = UpdateRecord { updated, at: row.at.date, transaction: row.txn, by: row.by.clone() };
             Some(Draft::Updated(Box::new((raw, name.cloned()))))
         };
         rows.iter().filter_map(draft).collect()
@@ -408,14 +408,14 @@ impl EventBatch {
 
     /// A rejection without a name is no event. It stores no content, and an expiry that loses against a capture leaves
     /// one, too.
-    fn transaction(&self, txn: TxnId, rows: &[Change], selected: &[&Changed]) -> Option<Draft> {
+    fn transaction(&self, txn: TxnId, rows: &[Change], selected: &[&ChangeContent]) -> Option<Draft> {
         let record = rows.iter().find_map(|row| match &row.what {
-            Changed::Outcome(decided) if decided.id == txn => decided.decoded(),
+            ChangeContent::Outcome(decided) if decided.id == txn => decided.decode_record(),
             _ => None,
         });
         match record.filter(|record| record.is_listed_for(&self.grant)) {
             Some(record) => {
-                let stored = Stored::from(record);
+                let stored = VerifiedRecord::from(record);
                 (!selected.is_empty() || stored.matches(&self.filter)).then(|| Draft::Named(Box::new(stored)))
             }
             None => Some(moves(selected)).filter(|moves| !moves.is_empty()).map(|moves| {
@@ -426,7 +426,7 @@ impl EventBatch {
     }
 
     /// What [`EventBatch::finish`] needs to know.
-    pub fn needs(&self) -> Needs {
+    pub fn lookups(&self) -> EventLookups {
         let mut ledgers = BTreeSet::new();
         let mut names = BTreeSet::new();
         let mut records = BTreeSet::new();
@@ -453,7 +453,7 @@ impl EventBatch {
         }
         ledgers.extend(transfers.iter().map(|transfer| transfer.ledger));
         names.extend(transfers.iter().flat_map(|transfer| [transfer.debit, transfer.credit]));
-        Needs {
+        EventLookups {
             ledgers: ledgers.into_iter().collect(),
             names: names.into_iter().filter(|id| id.is_named()).collect(),
             records: records.into_iter().filter(|txn| txn.first.is_name_home()).collect(),
@@ -461,7 +461,7 @@ impl EventBatch {
     }
 
     /// Its events, in the order of the stream.
-    pub fn finish(self, known: &Known) -> Vec<Event> {
+    pub fn finish(self, known: &EventLookupResults) -> Vec<Event> {
         self.drafts
             .into_iter()
             .map(|(id, cursor, at, draft)| Event { id, cursor, at, what: draft.finish(known) })
@@ -470,12 +470,12 @@ impl EventBatch {
 }
 
 /// The events of a transaction besides its own: new accounts, changed ones, and expiries.
-fn transitions(rows: &[&Changed]) -> Vec<Draft> {
+fn transitions(rows: &[&ChangeContent]) -> Vec<Draft> {
     let mut created = Vec::new();
     let mut switched = BTreeMap::new();
     let mut expired = Vec::new();
     for row in rows {
-        let Changed::Transition(transition) = row else { continue };
+        let ChangeContent::Transition(transition) = row else { continue };
         match &**transition {
             Transition::Created((new, _)) if new.id.is_definition() => {}
             Transition::Created((new, label)) => {
@@ -493,14 +493,14 @@ fn transitions(rows: &[&Changed]) -> Vec<Draft> {
 }
 
 /// What a transaction has done with money, by its rows alone.
-fn moves(rows: &[&Changed]) -> Vec<(Effect, Transfer)> {
+fn moves(rows: &[&ChangeContent]) -> Vec<(Effect, Transfer)> {
     let content = |transfer: &Transfer| (transfer.debit, transfer.credit, transfer.amount);
     // A capture is also a posting, which comes after it, and must not count twice.
     let mut moves = Vec::new();
     let mut captures = BTreeMap::<_, Vec<usize>>::new();
     for row in rows {
         match row {
-            Changed::Transition(transition) => {
+            ChangeContent::Transition(transition) => {
                 let Transition::Hold(hold) = &**transition else { continue };
                 match hold.state {
                     PendingState::Open => moves.push((Effect::Held, hold.transfer)),
@@ -513,11 +513,11 @@ fn moves(rows: &[&Changed]) -> Vec<(Effect, Transfer)> {
                     }
                 }
             }
-            Changed::Posted(posting) => match captures.get_mut(&content(&posting.transfer)).and_then(Vec::pop) {
+            ChangeContent::Posted(posting) => match captures.get_mut(&content(&posting.transfer)).and_then(Vec::pop) {
                 Some(index) => moves[index].1 = posting.transfer,
                 None => moves.push((Effect::Posted, posting.transfer)),
             },
-            Changed::Outcome(_) | Changed::Key(_) => {}
+            ChangeContent::Outcome(_) | ChangeContent::Key(_) => {}
         }
     }
     moves

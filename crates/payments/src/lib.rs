@@ -2,8 +2,8 @@
 //! through `drachma_client::books`.
 //!
 //! The crate is pure: it has no clock, socket or randomness. [`Payer`] and [`Lookup`] are state machines that return
-//! their next [`Question`] and take its [`Answer`]. The client library drives them against a cluster, and the simulator
-//! drives the same code under faults.
+//! their next [`DriverRequest`] and take its [`DriverResponse`]. The client library drives them against a cluster, and
+//! the simulator drives the same code under faults.
 //!
 //! | file | content |
 //! |---|---|
@@ -43,18 +43,18 @@ mod view;
 
 pub use amount::{Amount, Sum};
 pub use criteria::{METADATA_FILTERS_LIMIT, Outcomes, TransactionFilter};
-pub use cursor::{Cursor, Of};
+pub use cursor::{Cursor, CursorKind};
 pub use error::{Code, Error, Refusal};
-pub use event::{Event, EventBatch, EventId, EventKind, Happened, Known, Needs};
+pub use event::{Event, EventBatch, EventContent, EventId, EventKind, EventLookupResults, EventLookups};
 pub use lister::{ListStep, Lister, Listing};
 pub use lookup::Lookup;
 pub use note::reference_hash;
 pub use payer::Payer;
 pub use period::{
-    Closer, PeriodAnswer, PeriodMachine, PeriodQuestion, PeriodStep, Reporting, TotalsKeeper, stored_chart,
+    PeriodAnswer, PeriodCloser, PeriodMachine, PeriodQuestion, PeriodStep, ReportMachine, TotalsWriter, stored_chart,
 };
 pub use plan::check_reference;
-pub use question::{Answer, Question, Titles};
+pub use question::{DriverRequest, DriverResponse, Titles};
 pub use report::{Figures, Report, ReportLine, ReportRequest};
 pub use request::{
     AccountRef, AccountUpdate, Action, Amounts, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg,
@@ -62,8 +62,9 @@ pub use request::{
     REFERENCE_LIMIT, Read, Rule, Write, with_home,
 };
 pub use slots::REVERSALS_LIMIT;
-pub use stored::{Stored, preview, reference, title};
+pub use stored::{VerifiedRecord, preview, reference, title};
 pub use view::{
-    Account, Cancellation, Culprit, Details, Effect, Entry, Found, HoldState, Kind, Ledger, Ledgers, Line, Made,
-    Metadata, OpenHold, Page, Receipt, Statement, Sums, Terms, TermsChange, Title, Transactions, TrialBalance,
+    Account, Cancellation, Controls, ControlsChange, CreateOutcome, Culprit, Details, Effect, Entry, HoldState, Ledger,
+    Ledgers, Line, Metadata, OpenHold, Page, ReadValue, Receipt, ReceiptKind, Statement, Sums, Title, Transactions,
+    TrialBalance,
 };

@@ -12,21 +12,21 @@ use std::collections::BTreeMap;
 
 use drachma_types::ids::{ClusterId, GroupId, TxnId};
 use drachma_types::message::changes::{
-    ChangesAnswer, ChangesCall, ListedRecord, RecordsQuestion, ReplicaMark, all_holdings,
+    ChangesAnswer, ChangesCall, ListedRecord, RecordsRequest, ReplicaWatermark, full_ownership_checksum,
 };
 use drachma_types::message::client::Response;
-use drachma_types::message::cut::{CutAnswer, CutQuestion, cut_after};
+use drachma_types::message::cut::{CutAnswer, CutRequest, cut_after};
 use drachma_types::model::{self, Record};
 use drachma_types::placement::layout::Layout;
-use drachma_types::stream::{Question, StreamError};
-use drachma_types::time::{Date, Dated, Moment, Timestamp};
+use drachma_types::stream::{StreamError, StreamRequest};
+use drachma_types::time::{Date, DateBasis, Moment, Timestamp};
 use drachma_types::wire::codec::{Nothing, from_slice};
 
 use crate::criteria::{Criteria, TransactionFilter};
-use crate::cursor::{Cursor, Of};
+use crate::cursor::{Cursor, CursorKind};
 use crate::error::{Code, Error};
 use crate::request::{PAGE_LIMIT, Paging};
-use crate::stored::Stored;
+use crate::stored::VerifiedRecord;
 use crate::view::Ledger;
 
 /// After this many requests to a group, a page ends where the search has got to.
@@ -35,12 +35,12 @@ const ROUNDS: u32 = 64;
 const PAGE_BYTES: usize = 1 << 20;
 
 /// A position in the change stream.
-type Place = (Timestamp, TxnId);
+type ListPosition = (Timestamp, TxnId);
 
 /// What the driver of a [`Lister`] does next.
 pub enum ListStep {
     /// Ask these groups, and pass their answers to [`Lister::on_answers`].
-    Ask(Vec<(GroupId, Question)>),
+    Ask(Vec<(GroupId, StreamRequest)>),
     /// Pause, get a newer shard map, and call [`Lister::begin`].
     Remap,
     /// The page is complete.
@@ -50,7 +50,7 @@ pub enum ListStep {
 /// A page of records.
 pub struct Listing {
     /// The records with their positions in the change stream, newest first.
-    pub rows: Vec<(Place, Stored)>,
+    pub rows: Vec<(ListPosition, VerifiedRecord)>,
     /// No record of this timestamp or a later one was looked for. On a first page, it is the cut.
     pub below: Timestamp,
     /// Where the list continues; only `None` ends it.
@@ -70,44 +70,44 @@ pub struct Lister {
     limit: u32,
     /// The candidates that did not match. Each request may return as many more, or a short page could take a request
     /// for each.
-    refuted: u32,
+    false_positives: u32,
     rounds: u32,
     /// The page has the records before this position.
-    start: Place,
+    start: ListPosition,
     /// All records from this position on have been found.
-    searched: Place,
+    searched: ListPosition,
     has_cut: bool,
     /// The newest records so far, with their sizes.
-    found: BTreeMap<Place, (Stored, usize)>,
+    found: BTreeMap<ListPosition, (VerifiedRecord, usize)>,
     /// Whether `found` has no capacity for an older record.
     is_full: bool,
-    groups: BTreeMap<GroupId, Group>,
+    groups: BTreeMap<GroupId, GroupSearch>,
     phase: Phase,
 }
 
 #[derive(Default)]
-struct Group {
-    mark: Option<ReplicaMark>,
+struct GroupSearch {
+    watermark: Option<ReplicaWatermark>,
     /// All its records from this timestamp on have been found.
     searched: Timestamp,
-    position: Option<model::Cursor>,
+    position: Option<model::ListCursor>,
 }
 
 enum Phase {
     Cut,
-    Marks,
+    Watermarks,
     Advancing,
     /// The groups that were asked, and the end of their search.
     Records(Vec<GroupId>, Timestamp),
 }
 
 /// The position before all transactions of a timestamp.
-fn before(timestamp: Timestamp) -> Place {
+fn before(timestamp: Timestamp) -> ListPosition {
     (timestamp, TxnId::default())
 }
 
 /// The least timestamp of which no transaction is before a position.
-fn end_of(place: Place) -> Timestamp {
+fn end_of(place: ListPosition) -> Timestamp {
     if place == before(place.0) { place.0 } else { place.0.next() }
 }
 
@@ -131,22 +131,22 @@ impl Lister {
         let mut criteria = Criteria::new(filter, ledger)?;
         let mut start = before(Timestamp(u64::MAX));
         if let Some(cursor) = &paging.cursor {
-            let fits = |(stored, (of, _)): &(Criteria, (ClusterId, Place))| {
+            let fits = |(stored, (of, _)): &(Criteria, (ClusterId, ListPosition))| {
                 *of == cluster && stored.is_valid() && (*stored == criteria || *filter == TransactionFilter::default())
             };
             let foreign =
                 || Error::refused(Code::Invalid, "the cursor belongs to another list, filter or cluster").at("cursor");
-            let (stored, (_, place)) = cursor.open(Of::Transactions).filter(fits).ok_or_else(foreign)?;
+            let (stored, (_, place)) = cursor.open(CursorKind::Transactions).filter(fits).ok_or_else(foreign)?;
             criteria = stored;
             start = place;
         }
         Ok(Lister {
             cluster,
-            ownership_checksum: all_holdings(layout),
+            ownership_checksum: full_ownership_checksum(layout),
             shards: layout.shards(),
             criteria,
             limit: paging.limit,
-            refuted: 0,
+            false_positives: 0,
             rounds: ROUNDS,
             start,
             searched: start,
@@ -154,7 +154,7 @@ impl Lister {
             found: BTreeMap::new(),
             is_full: false,
             groups: BTreeMap::new(),
-            phase: Phase::Marks,
+            phase: Phase::Watermarks,
         })
     }
 
@@ -166,10 +166,12 @@ impl Lister {
 
     /// Begins, or continues after [`ListStep::Remap`]. `groups` are those that own shards, as far as the driver knows.
     pub fn begin(&mut self, groups: &[GroupId]) -> ListStep {
-        let known =
-            |group: &GroupId| Group { mark: self.groups.get(group).and_then(|search| search.mark), ..Group::default() };
+        let known = |group: &GroupId| GroupSearch {
+            watermark: self.groups.get(group).and_then(|search| search.watermark),
+            ..GroupSearch::default()
+        };
         self.groups = groups.iter().map(|group| (*group, known(group))).collect();
-        if self.start.0 == Timestamp(u64::MAX) { self.ask_cut() } else { self.ask_marks() }
+        if self.start.0 == Timestamp(u64::MAX) { self.request_cut() } else { self.request_watermarks() }
     }
 
     /// Takes the answers to the last [`ListStep::Ask`], in its order; `None` after `Moved`, or if the driver has given
@@ -179,32 +181,32 @@ impl Lister {
     /// If an answer does not fit its question.
     pub fn on_answers(&mut self, answers: Vec<Option<Response>>) -> Result<ListStep, StreamError> {
         let Some(answers) = answers.into_iter().collect::<Option<Vec<Response>>>() else { return Ok(ListStep::Remap) };
-        match std::mem::replace(&mut self.phase, Phase::Marks) {
+        match std::mem::replace(&mut self.phase, Phase::Watermarks) {
             Phase::Cut => Ok(self.on_cut(answers)),
-            Phase::Marks => self.on_marks(answers),
-            Phase::Advancing => Ok(self.ask_marks()),
+            Phase::Watermarks => self.on_watermarks(answers),
+            Phase::Advancing => Ok(self.request_watermarks()),
             Phase::Records(asked, until) => {
                 asked.into_iter().zip(answers).try_for_each(|(group, answer)| self.on_page(group, until, answer))?;
                 self.rounds = self.rounds.saturating_sub(1);
                 let searched = self.groups.values().map(|group| group.searched).max().unwrap_or_default();
                 self.searched = self.searched.min(before(searched));
-                Ok(self.ask_records(until))
+                Ok(self.request_records(until))
             }
         }
     }
 
-    fn ask_all(&self, question: &Question) -> ListStep {
+    fn request_from_all(&self, question: &StreamRequest) -> ListStep {
         ListStep::Ask(self.groups.keys().map(|group| (*group, question.clone())).collect())
     }
 
-    fn ask_cut(&mut self) -> ListStep {
+    fn request_cut(&mut self) -> ListStep {
         self.phase = Phase::Cut;
-        self.ask_all(&Question::Leader(CutQuestion::Reach(Moment::default())))
+        self.request_from_all(&StreamRequest::Leader(CutRequest::Reach(Moment::default())))
     }
 
-    fn ask_marks(&mut self) -> ListStep {
-        self.phase = Phase::Marks;
-        self.ask_all(&Question::Replica(ChangesCall::Mark(Nothing {})))
+    fn request_watermarks(&mut self) -> ListStep {
+        self.phase = Phase::Watermarks;
+        self.request_from_all(&StreamRequest::Replica(ChangesCall::Watermark(Nothing {})))
     }
 
     fn on_cut(&mut self, answers: Vec<Response>) -> ListStep {
@@ -215,33 +217,35 @@ impl Lister {
         self.start = self.start.min(before(cut));
         self.searched = self.searched.min(before(cut));
         self.has_cut = true;
-        self.ask_marks()
+        self.request_watermarks()
     }
 
-    fn on_marks(&mut self, answers: Vec<Response>) -> Result<ListStep, StreamError> {
+    fn on_watermarks(&mut self, answers: Vec<Response>) -> Result<ListStep, StreamError> {
         let until = end_of(self.searched);
         let mut checksum = 0u64;
         let mut behind = Vec::new();
         for ((id, group), answer) in self.groups.iter_mut().zip(answers) {
-            let Response::Changes(ChangesAnswer::Mark(new)) = answer else { return Err(StreamError::Protocol) };
+            let Response::Changes(ChangesAnswer::Watermark(new)) = answer else { return Err(StreamError::Protocol) };
             // A watermark stays true, so a stale replica does no harm.
-            let best = group.mark.filter(|old| (old.epoch, old.mark.timestamp) > (new.epoch, new.mark.timestamp));
+            let best = group
+                .watermark
+                .filter(|old| (old.epoch, old.watermark.timestamp) > (new.epoch, new.watermark.timestamp));
             let latest = best.unwrap_or(new);
-            *group = Group { mark: Some(latest), searched: until, position: None };
-            checksum = checksum.wrapping_add(latest.holdings);
-            behind.extend((latest.mark.timestamp < until).then_some(*id));
+            *group = GroupSearch { watermark: Some(latest), searched: until, position: None };
+            checksum = checksum.wrapping_add(latest.ownership_checksum);
+            behind.extend((latest.watermark.timestamp < until).then_some(*id));
         }
         Ok(if checksum != self.ownership_checksum {
             ListStep::Remap
         } else if behind.is_empty() {
-            self.ask_records(until)
+            self.request_records(until)
         } else if self.has_cut {
             self.phase = Phase::Advancing;
-            let reach = Question::Leader(CutQuestion::Reach(Moment { timestamp: until, date: Date(0) }));
+            let reach = StreamRequest::Leader(CutRequest::Reach(Moment { timestamp: until, date: Date(0) }));
             ListStep::Ask(behind.into_iter().map(|group| (group, reach.clone())).collect())
         } else {
             // A cursor may be made up, and must not advance the groups beyond the present.
-            self.ask_cut()
+            self.request_cut()
         })
     }
 
@@ -249,16 +253,16 @@ impl Lister {
     fn since(&self) -> Timestamp {
         let filter = self.criteria.filter();
         // No timestamp is below its date.
-        let first = filter.since.filter(|_| filter.dated == Dated::Posted).map_or(Timestamp(0), Timestamp::from);
+        let first = filter.since.filter(|_| filter.dated == DateBasis::Posted).map_or(Timestamp(0), Timestamp::from);
         self.oldest().map_or(first, |(timestamp, _)| timestamp)
     }
 
     /// The position of the last row, if the page is full.
-    fn oldest(&self) -> Option<Place> {
+    fn oldest(&self) -> Option<ListPosition> {
         self.found.keys().next().copied().filter(|_| self.is_full)
     }
 
-    fn ask_records(&mut self, until: Timestamp) -> ListStep {
+    fn request_records(&mut self, until: Timestamp) -> ListStep {
         let since = self.since();
         if self.searched <= before(since) {
             return self.finish(self.oldest());
@@ -266,13 +270,13 @@ impl Lister {
         if self.rounds == 0 && self.searched < self.start {
             return self.finish(Some(self.oldest().map_or(self.searched, |oldest| oldest.max(self.searched))));
         }
-        let limit = self.limit.saturating_add(self.refuted).min(PAGE_LIMIT);
-        let question = |(id, group): (&GroupId, &Group)| {
-            let epoch = group.mark.filter(|_| group.searched > since)?.epoch;
+        let limit = self.limit.saturating_add(self.false_positives).min(PAGE_LIMIT);
+        let question = |(id, group): (&GroupId, &GroupSearch)| {
+            let epoch = group.watermark.filter(|_| group.searched > since)?.epoch;
             let filter = self.criteria.filter().clone();
             let position = group.position.clone();
-            let question = RecordsQuestion { epoch, since, until, filter, limit, position };
-            Some((*id, Question::Replica(ChangesCall::Records(question))))
+            let question = RecordsRequest { epoch, since, until, filter, limit, position };
+            Some((*id, StreamRequest::Replica(ChangesCall::Records(question))))
         };
         let questions: Vec<_> = self.groups.iter().filter_map(question).collect();
         self.phase = Phase::Records(questions.iter().map(|(group, _)| *group).collect(), until);
@@ -287,11 +291,11 @@ impl Lister {
                 return Err(StreamError::Protocol);
             }
             if (oldest..self.start).contains(&(timestamp, txn)) {
-                let stored = Stored::from(from_slice::<Record>(&record).map_err(|_| StreamError::Protocol)?);
+                let stored = VerifiedRecord::from(from_slice::<Record>(&record).map_err(|_| StreamError::Protocol)?);
                 if self.criteria.confirm(&stored) {
                     self.found.insert((timestamp, txn), (stored, record.len()));
                 } else {
-                    self.refuted = self.refuted.saturating_add(1);
+                    self.false_positives = self.false_positives.saturating_add(1);
                 }
             }
         }
@@ -309,12 +313,12 @@ impl Lister {
     }
 
     /// Ends the page at a position, or with the list.
-    fn finish(&mut self, next: Option<Place>) -> ListStep {
+    fn finish(&mut self, next: Option<ListPosition>) -> ListStep {
         let rows = self.found.split_off(&next.unwrap_or_default());
         ListStep::Done(Listing {
             rows: rows.into_iter().rev().map(|(place, (stored, _))| (place, stored)).collect(),
             below: end_of(self.start),
-            next: next.map(|place| Cursor::new(Of::Transactions, &self.criteria, &(self.cluster, place))),
+            next: next.map(|place| Cursor::new(CursorKind::Transactions, &self.criteria, &(self.cluster, place))),
             searched_to: next.map(|(timestamp, _)| Date(timestamp.0 / 1000)),
         })
     }

@@ -7,11 +7,11 @@ use drachma_types::model::{PendingState, PendingTransfer, RecordReply, TxnName, 
 use drachma_types::time::Date;
 
 use crate::error::Error;
-use crate::note::Step;
-use crate::question::{Answer, Question, Titles, UNKNOWN, required};
+use crate::note::NoteStep;
+use crate::question::{DriverRequest, DriverResponse, Titles, UNKNOWN, required_record};
 use crate::request::LedgerRef;
-use crate::slots::{SlotScan, Slots};
-use crate::stored::Stored;
+use crate::slots::{ReversalSlots, SlotScan};
+use crate::stored::VerifiedRecord;
 use crate::view::{Details, HoldState, Ledgers};
 
 /// One call that looks up a name. It is driven like a [`Payer`](crate::Payer).
@@ -19,16 +19,16 @@ pub struct Lookup {
     name: TxnName,
     accounts: Vec<AccountId>,
     /// `None` until it has the record.
-    found: Option<(Found, Phase)>,
+    found: Option<(LookupState, Phase)>,
 }
 
 /// The record, and what has been read about it so far.
-struct Found {
-    stored: Box<Stored>,
+struct LookupState {
+    stored: Box<VerifiedRecord>,
     by: Option<UserName>,
     /// The reversals of each transfer that can have any.
-    slots: Vec<Slots>,
-    /// The pending transfer of each of [`Found::reserved`].
+    slots: Vec<ReversalSlots>,
+    /// The pending transfer of each of [`LookupState::reserved`].
     holds: Vec<PendingTransfer>,
     titles: Titles,
     ledgers: Ledgers,
@@ -49,20 +49,20 @@ impl Lookup {
     }
 
     /// What it needs next. This stays the same until it gets an answer.
-    pub fn question(&self) -> Question<'_> {
-        let Some((found, phase)) = &self.found else { return Question::Record(&self.name) };
+    pub fn question(&self) -> DriverRequest<'_> {
+        let Some((found, phase)) = &self.found else { return DriverRequest::Record(&self.name) };
         match phase {
-            Phase::Slots(scan) => Question::Outcomes(scan.ids(&found.slots)),
+            Phase::Slots(scan) => DriverRequest::Outcomes(scan.ids(&found.slots)),
             // A record that a recovery by version 0.3.0 has rebuilt does not have the true name.
-            Phase::Holds => Question::Holds(found.reserved().map(|step| step.hold(&self.name)).collect()),
-            Phase::Titles => Question::Titles(found.reversals().chain(found.ended_by()).collect()),
-            Phase::Ledger(wanted) => Question::Ledger(wanted.clone()),
+            Phase::Holds => DriverRequest::Holds(found.reserved().map(|step| step.hold(&self.name)).collect()),
+            Phase::Titles => DriverRequest::Titles(found.reversals().chain(found.ended_by()).collect()),
+            Phase::Ledger(wanted) => DriverRequest::Ledger(wanted.clone()),
         }
     }
 
     /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has
     /// ended. [`Details::groups`] is empty, because only the driver knows where [`Lookup::accounts`] are.
-    pub fn on_answer(&mut self, answer: Result<Answer, Error>) -> Option<Result<Details, Error>> {
+    pub fn on_answer(&mut self, answer: Result<DriverResponse, Error>) -> Option<Result<Details, Error>> {
         answer.and_then(|answer| self.advance(answer)).transpose()
     }
 
@@ -71,24 +71,24 @@ impl Lookup {
         &self.accounts
     }
 
-    fn advance(&mut self, answer: Answer) -> Result<Option<Details>, Error> {
+    fn advance(&mut self, answer: DriverResponse) -> Result<Option<Details>, Error> {
         let Some((mut found, phase)) = self.found.take() else {
-            let Answer::Record(reply) = answer else { return Err(UNKNOWN) };
+            let DriverResponse::Record(reply) = answer else { return Err(UNKNOWN) };
             return self.begin(reply).map(|()| None);
         };
         let phase = match (phase, answer) {
-            (Phase::Slots(scan), Answer::Outcomes(outcomes)) => {
+            (Phase::Slots(scan), DriverResponse::Outcomes(outcomes)) => {
                 Some(scan.take(&mut found.slots, &outcomes)?.map_or(Phase::Holds, Phase::Slots))
             }
-            (Phase::Holds, Answer::Holds(holds)) if holds.len() == found.reserved().count() => {
+            (Phase::Holds, DriverResponse::Holds(holds)) if holds.len() == found.reserved().count() => {
                 found.holds = holds.into_iter().collect::<Option<_>>().ok_or(UNKNOWN)?;
                 Some(Phase::Titles)
             }
-            (Phase::Titles, Answer::Titles(titles)) => {
+            (Phase::Titles, DriverResponse::Titles(titles)) => {
                 found.titles = titles;
                 found.missing_ledger()
             }
-            (Phase::Ledger(_), Answer::Ledger(ledger)) => {
+            (Phase::Ledger(_), DriverResponse::Ledger(ledger)) => {
                 found.ledgers.0.push(ledger);
                 found.missing_ledger()
             }
@@ -101,21 +101,27 @@ impl Lookup {
 
     fn begin(&mut self, reply: RecordReply) -> Result<(), Error> {
         let by = if let RecordReply::Found(_, by) = &reply { by.clone() } else { None };
-        let stored = required(&self.name, reply)?;
+        let stored = required_record(&self.name, reply)?;
         let subjects = stored.record.operations.iter().flat_map(|(_, operation)| operation.subjects());
         self.accounts = subjects.filter_map(|subject| subject?.account()).collect();
-        let slots: Vec<_> = stored.reversible().map(|(leg, step)| Slots::new(&self.name, leg, step)).collect();
+        let slots: Vec<_> = stored.reversible().map(|(leg, step)| ReversalSlots::new(&self.name, leg, step)).collect();
         let phase = SlotScan::new(&slots).map_or(Phase::Holds, Phase::Slots);
-        let found =
-            Found { stored, by, slots, holds: Vec::new(), titles: Titles::default(), ledgers: Ledgers::default() };
+        let found = LookupState {
+            stored,
+            by,
+            slots,
+            holds: Vec::new(),
+            titles: Titles::default(),
+            ledgers: Ledgers::default(),
+        };
         self.found = Some((found, phase));
         Ok(())
     }
 }
 
-impl Found {
+impl LookupState {
     /// The held steps that have a pending transfer.
-    fn reserved(&self) -> impl Iterator<Item = &Step> {
+    fn reserved(&self) -> impl Iterator<Item = &NoteStep> {
         self.stored.held().unwrap_or_default().iter().filter(|step| step.amount > 0)
     }
 

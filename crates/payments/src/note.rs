@@ -10,14 +10,14 @@
 use std::collections::BTreeMap;
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
-use drachma_types::model::{Operation, Pend, PostPending, Transfer, TxnName, VoidPending};
+use drachma_types::model::{CaptureHold, Operation, PlaceHold, ReleaseHold, Transfer, TxnName};
 use drachma_types::planted::{Bug, is_planted};
 use drachma_types::time::{Date, Span};
 use drachma_types::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, encode_bin, to_vec};
 use sha2::{Digest, Sha256};
 
 use crate::request::{AccountRef, Hold, LEGS_LIMIT};
-use crate::view::{Effect, Kind};
+use crate::view::{Effect, ReceiptKind};
 
 const VERSION: u8 = 1;
 /// A reversal of a capture has that one's captured and further transfers, and its own.
@@ -97,7 +97,7 @@ impl Encode for Party {
 
 /// One transfer of a payment, in smallest units. It may be zero.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Step {
+pub(crate) struct NoteStep {
     pub(crate) effect: Effect,
     pub(crate) ledger: u32,
     pub(crate) from: Party,
@@ -110,7 +110,7 @@ pub(crate) struct Step {
     pub(crate) slot: u32,
 }
 
-impl Step {
+impl NoteStep {
     /// Whether a reversal can pay it back. A hold is only reversed through its capture, so that it cannot be refunded
     /// twice.
     pub(crate) fn is_posted(&self) -> bool {
@@ -129,16 +129,16 @@ impl Step {
     }
 }
 
-impl Encode for Step {
+impl Encode for NoteStep {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Step { effect, ledger, from, to, amount, code, leg, slot } = self;
+        let NoteStep { effect, ledger, from, to, amount, code, leg, slot } = self;
         let tag = (1u8..).zip(EFFECTS).find_map(|(tag, known)| (known == *effect).then_some(tag));
         Fields(&[&tag, ledger, from, to, amount, code, leg, slot]).encode(out);
     }
 }
 
-impl Decode for Step {
-    fn decode(reader: &mut Reader<'_>) -> Result<Step, DecodeError> {
+impl Decode for NoteStep {
+    fn decode(reader: &mut Reader<'_>) -> Result<NoteStep, DecodeError> {
         reader.array_of(8)?;
         let tag = u8::decode(reader)?;
         let effect = *EFFECTS.get(usize::from(tag).wrapping_sub(1)).ok_or(DecodeError::Tag(tag.into()))?;
@@ -151,7 +151,16 @@ impl Decode for Step {
         let to = party()?;
         let amount = Decode::decode(reader)?;
         let code = Decode::decode(reader)?;
-        Ok(Step { effect, ledger, from, to, amount, code, leg: Decode::decode(reader)?, slot: Decode::decode(reader)? })
+        Ok(NoteStep {
+            effect,
+            ledger,
+            from,
+            to,
+            amount,
+            code,
+            leg: Decode::decode(reader)?,
+            slot: Decode::decode(reader)?,
+        })
     }
 }
 
@@ -160,9 +169,9 @@ impl Decode for Step {
 pub(crate) struct Note {
     /// The SHA-256 of the canonical request.
     pub(crate) digest: [u8; 32],
-    pub(crate) kind: Kind,
+    pub(crate) kind: ReceiptKind,
     /// The derived steps, then its own.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<NoteStep>,
     pub(crate) hold: Option<Hold>,
     pub(crate) reference: Option<String>,
     pub(crate) metadata: BTreeMap<String, String>,
@@ -176,13 +185,13 @@ pub(crate) struct Note {
 }
 
 /// The tag of a kind, the earlier payment, and the effect of its derived steps.
-pub(crate) fn parts(kind: &Kind) -> (u8, Option<&TxnName>, Option<Effect>) {
+pub(crate) fn kind_parts(kind: &ReceiptKind) -> (u8, Option<&TxnName>, Option<Effect>) {
     match kind {
-        Kind::Other => (0, None, None),
-        Kind::Payment => (1, None, None),
-        Kind::Capture(of) => (2, Some(of), Some(Effect::Captured)),
-        Kind::Release(of) => (3, Some(of), Some(Effect::Released)),
-        Kind::Reversal(of) => (4, Some(of), Some(Effect::Reversed)),
+        ReceiptKind::Other => (0, None, None),
+        ReceiptKind::Payment => (1, None, None),
+        ReceiptKind::Capture(of) => (2, Some(of), Some(Effect::Captured)),
+        ReceiptKind::Release(of) => (3, Some(of), Some(Effect::Released)),
+        ReceiptKind::Reversal(of) => (4, Some(of), Some(Effect::Reversed)),
     }
 }
 
@@ -193,7 +202,7 @@ pub(crate) fn seconds(hold: Option<Hold>) -> Option<u32> {
 
 impl Note {
     /// The steps that this payment holds or posts itself.
-    pub(crate) fn own(&self) -> &[Step] {
+    pub(crate) fn own_steps(&self) -> &[NoteStep] {
         &self.steps[self.steps.iter().take_while(|step| step.is_derived()).count()..]
     }
 
@@ -204,29 +213,29 @@ impl Note {
         steps.filter_map(|(index, step)| Some((index, self.operation(name, step, user_data_128)?))).collect()
     }
 
-    fn operation(&self, name: &TxnName, step: &Step, user_data_128: u128) -> Option<Operation> {
-        let Step { ledger, amount, code, .. } = *step;
+    fn operation(&self, name: &TxnName, step: &NoteStep, user_data_128: u128) -> Option<Operation> {
+        let NoteStep { ledger, amount, code, .. } = *step;
         let debit = step.from.id;
         let credit = step.to.id;
         let effective_at = self.effective_at.unwrap_or_default();
         let transfer =
             Transfer { debit, credit, amount, ledger, code, user_data_128, effective_at, ..Transfer::default() };
-        let earlier = parts(&self.kind).1;
+        let earlier = kind_parts(&self.kind).1;
         let id = TransferId(0);
         Some(match step.effect {
             Effect::Captured | Effect::Released if step.slot == NOT_HELD => return None,
-            Effect::Captured if amount > 0 => Operation::Post(PostPending {
+            Effect::Captured if amount > 0 => Operation::Capture(CaptureHold {
                 pending: step.hold(earlier?).id,
                 debit,
                 credit,
                 amount: Some(amount),
                 code: Some(code),
                 user_data_128: Some(user_data_128),
-                ..PostPending::default()
+                ..CaptureHold::default()
             }),
             Effect::Captured if is_planted(Bug::CaptureLeavesRest) => return None,
             Effect::Captured | Effect::Released => {
-                Operation::Void(VoidPending { id, pending: step.hold(earlier?).id, debit, credit })
+                Operation::Release(ReleaseHold { id, pending: step.hold(earlier?).id, debit, credit })
             }
             _ if amount == 0 => return None,
             Effect::Posted => Operation::Transfer(transfer),
@@ -235,20 +244,21 @@ impl Note {
             }
             Effect::Held => {
                 let timeout = self.hold?.seconds().map(|seconds| Span(u64::from(seconds) * 1_000_000));
-                Operation::Pend(Pend { transfer: Transfer { id: step.hold(name).id, ..transfer }, timeout })
+                Operation::Hold(PlaceHold { transfer: Transfer { id: step.hold(name).id, ..transfer }, timeout })
             }
         })
     }
 
     /// Whether the steps fit the kind. Otherwise a step could claim an amount that no operation has moved.
     fn is_consistent(&self) -> bool {
-        let own = self.own();
-        let derived = parts(&self.kind).2;
+        let own = self.own_steps();
+        let derived = kind_parts(&self.kind).2;
         let first = self.steps.len() - own.len();
         let effect = if self.hold.is_some() { Effect::Held } else { Effect::Posted };
-        let is_derived =
-            |step: &Step| Some(step.effect) == derived && (step.slot != NOT_HELD || step.amount == 0 || self.is_doomed);
-        let is_own = |(step, index): (&Step, usize)| {
+        let is_derived = |step: &NoteStep| {
+            Some(step.effect) == derived && (step.slot != NOT_HELD || step.amount == 0 || self.is_doomed)
+        };
+        let is_own = |(step, index): (&NoteStep, usize)| {
             step.effect == effect && step.leg as usize == index && step.slot != NOT_HELD
         };
         self.steps[..first].iter().all(is_derived)
@@ -260,7 +270,7 @@ impl Note {
 impl Encode for Note {
     fn encode(&self, out: &mut Vec<u8>) {
         let Note { digest, kind, steps, hold, reference, metadata, effective_at, is_doomed, culprit } = self;
-        let (tag, of, _) = parts(kind);
+        let (tag, of, _) = kind_parts(kind);
         let metadata: Vec<_> = metadata.into_iter().collect();
         let digest = Bin(digest);
         let hold = seconds(*hold);
@@ -278,10 +288,10 @@ impl Decode for Note {
         }
         let digest = reader.bin()?.try_into().map_err(|_| FOREIGN)?;
         let kind = match (u8::decode(reader)?, Option::decode(reader)?) {
-            (1, None) => Kind::Payment,
-            (2, Some(of)) => Kind::Capture(of),
-            (3, Some(of)) => Kind::Release(of),
-            (4, Some(of)) => Kind::Reversal(of),
+            (1, None) => ReceiptKind::Payment,
+            (2, Some(of)) => ReceiptKind::Capture(of),
+            (3, Some(of)) => ReceiptKind::Release(of),
+            (4, Some(of)) => ReceiptKind::Reversal(of),
             _ => return Err(FOREIGN),
         };
         let note = Note {

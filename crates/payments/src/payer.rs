@@ -11,11 +11,11 @@ use drachma_types::time::Date;
 use crate::dates;
 use crate::error::{Code, Error};
 use crate::note::{NOT_HELD, Note};
-use crate::plan::{self, Facts, Plan};
-use crate::question::{Answer, Question, UNKNOWN, required};
+use crate::plan::{self, PaymentPlan, PlanInputs};
+use crate::question::{DriverRequest, DriverResponse, UNKNOWN, required_record};
 use crate::request::{AccountRef, Bound, LedgerRef, Payment};
 use crate::slots::{REVERSALS_LIMIT, SlotScan};
-use crate::stored::Stored;
+use crate::stored::VerifiedRecord;
 use crate::view::{Ledgers, Receipt};
 
 /// One call that makes a payment, a hold, a capture, a release or a reversal.
@@ -39,7 +39,7 @@ struct Call<'a> {
 /// What a payer waits for. The large parts are boxed, because it is moved at every step, and with its driver's future.
 enum Stage {
     /// A ledger of the request, or else of the earlier payment, whose record it then has.
-    Ledger(LedgerRef, Option<Box<Stored>>),
+    Ledger(LedgerRef, Option<Box<VerifiedRecord>>),
     /// The record of the earlier payment.
     Original(TxnName),
     Planned(Box<Attempt>, Phase),
@@ -48,8 +48,8 @@ enum Stage {
 
 /// A plan with the state that it has read.
 struct Attempt {
-    plan: Plan,
-    facts: Facts,
+    plan: PaymentPlan,
+    facts: PlanInputs,
 }
 
 /// What an attempt waits for.
@@ -63,9 +63,9 @@ enum Phase {
     /// The result of this transaction.
     Sent(Box<(Transaction, Note)>),
     /// The record of its own name. Without one, it ends with this refusal, or else tries again.
-    Rival(Option<Error>),
+    ExistingRecord(Option<Error>),
     /// A ledger of that record.
-    RivalLedger(LedgerRef, Box<Stored>),
+    ExistingRecordLedger(LedgerRef, Box<VerifiedRecord>),
     Pause,
 }
 
@@ -101,24 +101,24 @@ impl<'a> Payer<'a> {
     }
 
     /// What it needs next. This stays the same until it gets an answer.
-    pub fn question(&self) -> Question<'_> {
+    pub fn question(&self) -> DriverRequest<'_> {
         match &self.stage {
-            Stage::Ledger(wanted, _) | Stage::Planned(_, Phase::RivalLedger(wanted, _)) => {
-                Question::Ledger(wanted.clone())
+            Stage::Ledger(wanted, _) | Stage::Planned(_, Phase::ExistingRecordLedger(wanted, _)) => {
+                DriverRequest::Ledger(wanted.clone())
             }
-            Stage::Original(of) => Question::Record(of),
-            Stage::Planned(_, Phase::Bound(_, account)) => Question::Accounts(vec![*account]),
-            Stage::Planned(attempt, Phase::Slots(scan)) => Question::Outcomes(scan.ids(&attempt.facts.slots)),
-            Stage::Planned(attempt, Phase::Swept) => Question::Accounts(attempt.plan.sweeps().collect()),
-            Stage::Planned(_, Phase::Sent(sent)) => Question::Transact(&sent.0),
-            Stage::Planned(_, Phase::Rival(_)) => Question::Rival(&self.call.name),
-            Stage::Planned(_, Phase::Pause) | Stage::Ended => Question::Pause,
+            Stage::Original(of) => DriverRequest::Record(of),
+            Stage::Planned(_, Phase::Bound(_, account)) => DriverRequest::Accounts(vec![*account]),
+            Stage::Planned(attempt, Phase::Slots(scan)) => DriverRequest::Outcomes(scan.ids(&attempt.facts.slots)),
+            Stage::Planned(attempt, Phase::Swept) => DriverRequest::Accounts(attempt.plan.sweeps().collect()),
+            Stage::Planned(_, Phase::Sent(sent)) => DriverRequest::Transact(&sent.0),
+            Stage::Planned(_, Phase::ExistingRecord(_)) => DriverRequest::ExistingRecord(&self.call.name),
+            Stage::Planned(_, Phase::Pause) | Stage::Ended => DriverRequest::Pause,
         }
     }
 
     /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has
     /// ended. An answer that does not fit the question ends it as [`Error::Unknown`].
-    pub fn on_answer(&mut self, answer: Result<Answer, Error>) -> Option<Result<Receipt, Error>> {
+    pub fn on_answer(&mut self, answer: Result<DriverResponse, Error>) -> Option<Result<Receipt, Error>> {
         match self.call.advance(mem::replace(&mut self.stage, Stage::Ended), answer) {
             Ok(Next::Wait(stage)) => self.stage = stage,
             Ok(Next::Paid(receipt)) => return Some(Ok(receipt)),
@@ -129,15 +129,15 @@ impl<'a> Payer<'a> {
 }
 
 impl Call<'_> {
-    fn advance(&mut self, stage: Stage, answer: Result<Answer, Error>) -> Result<Next<Stage>, Error> {
+    fn advance(&mut self, stage: Stage, answer: Result<DriverResponse, Error>) -> Result<Next<Stage>, Error> {
         let stage = match (stage, answer) {
             (Stage::Planned(mut attempt, phase), answer) => match attempt.advance(self, phase, answer)? {
                 Next::Wait(phase) => Stage::Planned(attempt, phase),
                 Next::Paid(receipt) => return Ok(Next::Paid(receipt)),
             },
-            (Stage::Ledger(_, original), Ok(Answer::Ledger(ledger))) => {
+            (Stage::Ledger(_, original), Ok(DriverResponse::Ledger(ledger))) => {
                 self.ledgers.0.push(ledger);
-                original.map_or_else(|| self.resolve(), |original| self.follow(original))?
+                original.map_or_else(|| self.resolve(), |original| self.on_original(original))?
             }
             (Stage::Ledger(wanted, None), Err(error)) => {
                 return Err(match self.payment.ledgers().find(|(ledger, ..)| **ledger == wanted) {
@@ -145,7 +145,9 @@ impl Call<'_> {
                     None => error,
                 });
             }
-            (Stage::Original(of), Ok(Answer::Record(reply))) => self.follow(required(&of, reply)?)?,
+            (Stage::Original(of), Ok(DriverResponse::Record(reply))) => {
+                self.on_original(required_record(&of, reply)?)?
+            }
             (_, answer) => return Err(answer.err().unwrap_or(UNKNOWN)),
         };
         Ok(Next::Wait(stage))
@@ -160,7 +162,7 @@ impl Call<'_> {
     }
 
     /// Continues with the record of the earlier payment.
-    fn follow(&self, original: Box<Stored>) -> Result<Stage, Error> {
+    fn on_original(&self, original: Box<VerifiedRecord>) -> Result<Stage, Error> {
         if let Some(wanted) = self.ledgers.missing(&original.record.ledgers) {
             return Ok(Stage::Ledger(wanted, Some(original)));
         }
@@ -173,16 +175,16 @@ impl Call<'_> {
         Err(if is_cancelled { Error::Rejected(receipt) } else { Error::Conflict(Some(receipt)) })
     }
 
-    fn plan(&self, original: Option<&Stored>) -> Result<Stage, Error> {
-        let plan = Plan::new(&self.name, &self.payment, &self.ledgers, original)?;
+    fn plan(&self, original: Option<&VerifiedRecord>) -> Result<Stage, Error> {
+        let plan = PaymentPlan::new(&self.name, &self.payment, &self.ledgers, original)?;
         let attempt = Box::new(Attempt {
-            facts: Facts { bounds_pending_debits: true, guards_sweeps: true, ..plan.facts() },
+            facts: PlanInputs { bounds_pending_debits: true, guards_sweeps: true, ..plan.facts() },
             plan,
         });
         let phase = match dates::refusal(&self.payment, original, self.now) {
             None => attempt.check_bounds(self, 0)?,
             // A retry must get its outcome: the first attempt may have had another clock, or an older version.
-            refusal => Phase::Rival(refusal),
+            refusal => Phase::ExistingRecord(refusal),
         };
         Ok(Stage::Planned(attempt, phase))
     }
@@ -198,7 +200,7 @@ impl Call<'_> {
     /// The engine compares smallest units, so it cannot tell that a raw account in a condition is in another ledger.
     fn check_ledger(&self, index: usize, ledger: Option<u32>) -> Result<(), Error> {
         match self.raw_bounds(index).next().zip(ledger) {
-            Some(((.., bound), ledger)) if ledger != self.ledgers.terms(&bound.ledger).0 => {
+            Some(((.., bound), ledger)) if ledger != self.ledgers.number_and_scale(&bound.ledger).0 => {
                 let detail = format!("{} is not in ledger {}", bound.account, bound.ledger);
                 Err(Error::refused(Code::Invalid, detail).at(format_args!("/conditions/{index}/account")))
             }
@@ -212,45 +214,49 @@ impl Attempt {
         &mut self,
         call: &mut Call<'_>,
         phase: Phase,
-        answer: Result<Answer, Error>,
+        answer: Result<DriverResponse, Error>,
     ) -> Result<Next<Phase>, Error> {
         let phase = match (phase, answer) {
-            (Phase::Bound(index, _), Ok(Answer::Accounts(found))) if found.len() == 1 => {
+            (Phase::Bound(index, _), Ok(DriverResponse::Accounts(found))) if found.len() == 1 => {
                 call.check_ledger(index, found[0].map(|account| account.ledger))?;
                 self.check_bounds(call, index + 1)?
             }
-            (Phase::Slots(scan), Ok(Answer::Outcomes(found))) => match scan.take(&mut self.facts.slots, &found)? {
-                Some(scan) => Phase::Slots(scan),
-                None => self.read_swept()?,
-            },
-            (Phase::Swept, Ok(Answer::Accounts(found))) if found.len() == self.plan.sweeps().count() => {
+            (Phase::Slots(scan), Ok(DriverResponse::Outcomes(found))) => {
+                match scan.take(&mut self.facts.slots, &found)? {
+                    Some(scan) => Phase::Slots(scan),
+                    None => self.read_swept()?,
+                }
+            }
+            (Phase::Swept, Ok(DriverResponse::Accounts(found))) if found.len() == self.plan.sweeps().count() => {
                 self.facts.swept = found;
                 // An earlier attempt may have seen other balances, and committed. So only refuse if the name has no
                 // record.
-                self.send().unwrap_or_else(|refusal| Phase::Rival(Some(refusal)))
+                self.send().unwrap_or_else(|refusal| Phase::ExistingRecord(Some(refusal)))
             }
-            (Phase::Sent(sent), Ok(Answer::Transacted { status, replayed, decision })) => {
+            (Phase::Sent(sent), Ok(DriverResponse::Transacted { status, replayed, decision })) => {
                 let (transaction, note) = *sent;
                 return match decision.and_then(|decision| decided(&transaction, note, decision)) {
                     Some(stored) => ended(stored.receipt(&call.ledgers, replayed)),
                     None => undecided(status, &call.payment).map(Next::Wait),
                 };
             }
-            (Phase::Rival(refusal), Ok(Answer::Record(reply))) => match reply {
-                RecordReply::Found(record, _) => return self.show(call, Box::new(Stored::from(*record))),
+            (Phase::ExistingRecord(refusal), Ok(DriverResponse::Record(reply))) => match reply {
+                RecordReply::Found(record, _) => {
+                    return self.finish_with_record(call, Box::new(VerifiedRecord::from(*record)));
+                }
                 RecordReply::Hidden => return Err(refusal.unwrap_or(Error::Conflict(None))),
-                RecordReply::Absent => refusal.map_or_else(|| self.lose_race(), Err)?,
+                RecordReply::Absent => refusal.map_or_else(|| self.retry_after_race(), Err)?,
             },
-            (Phase::Rival(Some(refusal)), Err(Error::Refused(_))) => return Err(refusal),
-            (Phase::Rival(_), Err(error)) => return Err(in_doubt(error)),
-            (Phase::RivalLedger(_, stored), Ok(Answer::Ledger(ledger))) => {
+            (Phase::ExistingRecord(Some(refusal)), Err(Error::Refused(_))) => return Err(refusal),
+            (Phase::ExistingRecord(_), Err(error)) => return Err(in_doubt(error)),
+            (Phase::ExistingRecordLedger(_, stored), Ok(DriverResponse::Ledger(ledger))) => {
                 call.ledgers.0.push(ledger);
-                return self.show(call, stored);
+                return self.finish_with_record(call, stored);
             }
-            (Phase::RivalLedger(_, stored), Err(error)) => {
-                return Err(if self.owns(&stored) { in_doubt(error) } else { Error::Conflict(None) });
+            (Phase::ExistingRecordLedger(_, stored), Err(error)) => {
+                return Err(if self.is_own_record(&stored) { in_doubt(error) } else { Error::Conflict(None) });
             }
-            (Phase::Pause, Ok(Answer::Paused(random))) => {
+            (Phase::Pause, Ok(DriverResponse::Paused(random))) => {
                 self.facts.slot = random % NOT_HELD;
                 self.read_slots()?
             }
@@ -278,33 +284,33 @@ impl Attempt {
     }
 
     /// The name is free after a conflict, so another transaction has taken a slot.
-    fn lose_race(&mut self) -> Result<Phase, Error> {
+    fn retry_after_race(&mut self) -> Result<Phase, Error> {
         self.facts.round += 1;
         let next = if self.facts.round > REVERSALS_LIMIT { Err(UNKNOWN) } else { Ok(Phase::Pause) };
         planted!(Bug::TakenSlotConflicts => Err(Error::Conflict(None)), else next)
     }
 
     /// Whether the record of its name answers this request. That of a cancel answers every request.
-    fn owns(&self, stored: &Stored) -> bool {
+    fn is_own_record(&self, stored: &VerifiedRecord) -> bool {
         planted!(Bug::ReusedNameReplayed => true, else self.plan.is_answered_by(stored) || stored.is_cancelled())
     }
 
     /// Ends with the record of its name, as a replay or a conflict.
-    fn show(&self, call: &Call<'_>, stored: Box<Stored>) -> Result<Next<Phase>, Error> {
+    fn finish_with_record(&self, call: &Call<'_>, stored: Box<VerifiedRecord>) -> Result<Next<Phase>, Error> {
         if let Some(wanted) = call.ledgers.missing(&stored.record.ledgers) {
-            return Ok(Next::Wait(Phase::RivalLedger(wanted, stored)));
+            return Ok(Next::Wait(Phase::ExistingRecordLedger(wanted, stored)));
         }
-        let is_own = self.owns(&stored);
+        let is_own = self.is_own_record(&stored);
         let receipt = stored.receipt(&call.ledgers, true);
         if is_own { ended(receipt) } else { Err(Error::Conflict(Some(Box::new(receipt)))) }
     }
 }
 
 /// The record that a transaction has left.
-fn decided(transaction: &Transaction, note: Note, decision: Decision) -> Option<Stored> {
+fn decided(transaction: &Transaction, note: Note, decision: Decision) -> Option<VerifiedRecord> {
     let record = Record::of(transaction, decision)?;
     // The engine has compared the content, so the record has this note, unless it is that of a cancel.
-    Some(Stored { note: Some(note).filter(|_| !record.note.is_empty()), record })
+    Some(VerifiedRecord { note: Some(note).filter(|_| !record.note.is_empty()), record })
 }
 
 /// A group does not say which right is missing, so this begins with the special roles that the payment needs.
@@ -324,7 +330,7 @@ fn denied(payment: &Payment) -> Error {
 /// What follows a transaction that has got no decision.
 fn undecided(status: Status, payment: &Payment) -> Result<Phase, Error> {
     match status {
-        Status::IdConflict(_) => Ok(Phase::Rival(None)),
+        Status::IdConflict(_) => Ok(Phase::ExistingRecord(None)),
         Status::Denied => Err(denied(payment)),
         Status::Rejected(Reason::TooLarge) => {
             Err(Error::refused(Code::Invalid, "the conditions and writes exceed the size of a request"))

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use drachma_types::ids::{AccountId, TransferId};
-use drachma_types::message::cut::{CutAnswer, CutQuestion, Unfenced, cut_after};
+use drachma_types::message::cut::{CutAnswer, CutRequest, FenceRefusal, cut_after};
 use drachma_types::model::{
-    Account, By, Chart, Fence, KeptTotals, Key, LEDGERS_LIMIT, LineKey, LineSums, Operation, Put, Reason, Status,
-    Transaction, Turnover, Value,
+    Account, Chart, ClosingTotals, GroupBy, Key, LEDGERS_LIMIT, LineKey, LineSums, Operation, PeriodFence, Put, Reason,
+    Status, Transaction, Turnover, Value,
 };
 use drachma_types::planted::{Bug, is_planted, planted};
-use drachma_types::stream::report::{Summed, SumsRequest};
-use drachma_types::time::{Date, Dated, Moment, Timestamp};
+use drachma_types::stream::report::{ReportSums, SumsRequest};
+use drachma_types::time::{Date, DateBasis, Moment, Timestamp};
 
 use crate::error::{Code, Error};
 use crate::question::UNKNOWN;
@@ -28,7 +28,7 @@ pub enum PeriodQuestion {
     /// Read keys.
     Keys(Vec<Key>),
     /// Ask the leader of every group that has shards.
-    Leaders(CutQuestion),
+    Leaders(CutRequest),
     /// Pause, and get a newer shard map.
     Remap,
     /// Run a [`Reporter`](drachma_types::stream::report::Reporter).
@@ -49,7 +49,7 @@ pub enum PeriodAnswer {
     /// The driver has the newer map.
     Remapped,
     /// The sums.
-    Sums(Summed),
+    Sums(ReportSums),
     /// The result of the transaction.
     Transacted(Status),
 }
@@ -57,7 +57,7 @@ pub enum PeriodAnswer {
 /// The next question of a [`PeriodMachine`], or its result.
 pub type PeriodStep<T> = ControlFlow<Result<T, Error>, PeriodQuestion>;
 
-/// A [`Closer`], a [`TotalsKeeper`] or a [`Reporting`].
+/// A [`PeriodCloser`], a [`TotalsWriter`] or a [`ReportMachine`].
 pub trait PeriodMachine {
     /// Its result.
     type Output;
@@ -78,7 +78,7 @@ fn read_definition<T>(ledger: u32) -> PeriodStep<T> {
 }
 
 fn closed_before(definition: Option<Account>) -> Date {
-    definition.map_or(Date(0), |account| account.terms.closed_before)
+    definition.map_or(Date(0), |account| account.controls.closed_before)
 }
 
 /// The chart in the value of a ledger's key.
@@ -92,9 +92,9 @@ pub fn stored_chart(value: Option<&Value>) -> Result<Option<Chart>, Error> {
 
 /// Closes a ledger's periods before a date. Its result says whether they were open when it began.
 #[derive(Clone, Debug)]
-pub struct Closer {
+pub struct PeriodCloser {
     shards: usize,
-    fence: Fence,
+    fence: PeriodFence,
     today: Date,
     id: TransferId,
     stage: Stage,
@@ -119,24 +119,24 @@ enum Stage {
     Record,
 }
 
-impl Closer {
+impl PeriodCloser {
     /// A closing in a cluster with this many shards. `today` is the driver's date, and `id` must be new.
-    pub fn new(shards: usize, ledger: u32, before: Date, today: Date, id: TransferId) -> Closer {
-        Closer { shards, fence: Fence { ledger, before }, today, id, stage: Stage::Ledger }
+    pub fn new(shards: usize, ledger: u32, before: Date, today: Date, id: TransferId) -> PeriodCloser {
+        PeriodCloser { shards, fence: PeriodFence { ledger, before }, today, id, stage: Stage::Ledger }
     }
 
     fn enter(&mut self, stage: Stage) -> PeriodStep<bool> {
         self.stage = stage;
-        let Fence { ledger, before } = self.fence;
-        let reach = |moment| PeriodQuestion::Leaders(CutQuestion::Reach(moment));
+        let PeriodFence { ledger, before } = self.fence;
+        let reach = |moment| PeriodQuestion::Leaders(CutRequest::Reach(moment));
         Continue(match stage {
             Stage::Ledger => {
                 PeriodQuestion::Transact(Transaction::of_ledger(TransferId(!self.id.0), ledger, Vec::new()))
             }
-            Stage::Probe => PeriodQuestion::Leaders(CutQuestion::Fence(Fence { ledger, before: Date(0) })),
+            Stage::Probe => PeriodQuestion::Leaders(CutRequest::Fence(PeriodFence { ledger, before: Date(0) })),
             Stage::Definition => return read_definition(ledger),
             Stage::Ended => reach(Moment { date: before, ..Moment::default() }),
-            Stage::Fence => PeriodQuestion::Leaders(CutQuestion::Fence(self.fence)),
+            Stage::Fence => PeriodQuestion::Leaders(CutRequest::Fence(self.fence)),
             Stage::Drain(timestamp) | Stage::Advance(timestamp) => reach(Moment { timestamp, ..Moment::default() }),
             Stage::Record => PeriodQuestion::Transact(self.fence.record(self.id)),
         })
@@ -161,7 +161,7 @@ impl Closer {
         for answer in answers {
             match answer {
                 CutAnswer::Now(position) => positions.push(position),
-                CutAnswer::Unfenced(Unfenced::Full) => {
+                CutAnswer::Unfenced(FenceRefusal::Full) => {
                     return refused(Code::Invalid, format!("at most {LEDGERS_LIMIT} ledgers can have closed periods"));
                 }
                 _ => return Break(Err(UNKNOWN)),
@@ -183,7 +183,7 @@ fn already_closed() -> PeriodStep<bool> {
     refused(Code::AlreadyClosed, "the ledger is closed up to a later date already, and a period cannot be opened again")
 }
 
-impl PeriodMachine for Closer {
+impl PeriodMachine for PeriodCloser {
     type Output = bool;
 
     fn begin(&mut self) -> PeriodStep<bool> {
@@ -210,30 +210,30 @@ impl PeriodMachine for Closer {
 /// Computes and stores the totals of a ledger's chart at its closing date. Its result is false if the ledger lacks
 /// either.
 #[derive(Clone, Debug)]
-pub struct TotalsKeeper {
-    closing: Fence,
+pub struct TotalsWriter {
+    closing: PeriodFence,
     id: TransferId,
     key: Option<Key>,
 }
 
-impl TotalsKeeper {
+impl TotalsWriter {
     /// `id` must be new.
-    pub fn new(ledger: u32, id: TransferId) -> TotalsKeeper {
-        TotalsKeeper { closing: Fence { ledger, before: Date(0) }, id, key: None }
+    pub fn new(ledger: u32, id: TransferId) -> TotalsWriter {
+        TotalsWriter { closing: PeriodFence { ledger, before: Date(0) }, id, key: None }
     }
 
     fn on_chart(&mut self, value: Option<&Value>) -> Result<PeriodStep<bool>, Error> {
         let Some(chart) = stored_chart(value)? else { return Ok(Break(Ok(false))) };
         let until = Some(self.closing.before);
-        let dates = Dated::Effective;
-        let request = ReportRequest { until, dates, ..ReportRequest::new(By::Chart) };
+        let dates = DateBasis::Effective;
+        let request = ReportRequest { until, dates, ..ReportRequest::new(GroupBy::Chart) };
         let sums = request.sums(self.closing.ledger, Some(&chart))?;
-        self.key = Some(KeptTotals::key(self.closing, &sums.grouping.chart));
+        self.key = Some(ClosingTotals::key(self.closing, &sums.grouping.chart));
         Ok(Continue(PeriodQuestion::Sums(sums)))
     }
 }
 
-impl PeriodMachine for TotalsKeeper {
+impl PeriodMachine for TotalsWriter {
     type Output = bool;
 
     fn begin(&mut self) -> PeriodStep<bool> {
@@ -253,7 +253,7 @@ impl PeriodMachine for TotalsKeeper {
                 self.on_chart(values.iter().flatten().next()).unwrap_or_else(|error| Break(Err(error)))
             }
             PeriodAnswer::Sums(summed) => {
-                let totals = KeptTotals(summed.lines.into_iter().map(|(key, sums)| (key, sums.during)).collect());
+                let totals = ClosingTotals(summed.lines.into_iter().map(|(key, sums)| (key, sums.during)).collect());
                 let Some((key, value)) = self.key.take().zip(totals.to_value()) else { return Break(Err(UNKNOWN)) };
                 let put = vec![Operation::Put(Put { key, value })];
                 Continue(PeriodQuestion::Transact(Transaction::of_ledger(self.id, self.closing.ledger, put)))
@@ -270,7 +270,7 @@ impl PeriodMachine for TotalsKeeper {
 
 /// Makes a report: from closing totals if it begins and ends at closings, and otherwise from the accounts and postings.
 #[derive(Clone, Debug)]
-pub struct Reporting {
+pub struct ReportMachine {
     ledger: Ledger,
     request: ReportRequest,
     /// Whether its period was closed before anything else was read. A closing during the report does not count, because
@@ -278,38 +278,38 @@ pub struct Reporting {
     is_closed: bool,
     chart: Option<Chart>,
     /// What to ask for if the closing totals, which are being read, are missing.
-    instead: Option<SumsRequest>,
+    fallback: Option<SumsRequest>,
     /// Its sums, while [`Bug::ClosingReadLast`] reads the closing date.
-    early: Option<Summed>,
+    early: Option<ReportSums>,
 }
 
-impl Reporting {
+impl ReportMachine {
     /// A report on a ledger.
-    pub fn new(ledger: Ledger, request: ReportRequest) -> Reporting {
-        Reporting { ledger, request, is_closed: false, chart: None, instead: None, early: None }
+    pub fn new(ledger: Ledger, request: ReportRequest) -> ReportMachine {
+        ReportMachine { ledger, request, is_closed: false, chart: None, fallback: None, early: None }
     }
 
-    fn ask_chart(&mut self) -> PeriodStep<Report> {
+    fn request_chart(&mut self) -> PeriodStep<Report> {
         if self.request.needs_chart() {
             Continue(PeriodQuestion::Keys(vec![Chart::key(self.ledger.number)]))
         } else {
-            self.ask_sums()
+            self.request_sums()
         }
     }
 
-    fn ask_sums(&mut self) -> PeriodStep<Report> {
+    fn request_sums(&mut self) -> PeriodStep<Report> {
         let sums = match self.request.sums(self.ledger.number, self.chart.as_ref()) {
             Ok(sums) => sums,
             Err(error) => return Break(Err(error)),
         };
-        let may_be_kept = self.is_closed && self.request.by == By::Chart && sums.grouping.selects_all();
+        let may_be_kept = self.is_closed && self.request.by == GroupBy::Chart && sums.grouping.selects_all();
         if !may_be_kept || self.request.recompute {
             return Continue(PeriodQuestion::Sums(sums));
         }
         let dates = sums.until.into_iter().chain(sums.since.filter(|since| *since > Date(0)));
-        let key = |before| KeptTotals::key(Fence { ledger: sums.ledger, before }, &sums.grouping.chart);
+        let key = |before| ClosingTotals::key(PeriodFence { ledger: sums.ledger, before }, &sums.grouping.chart);
         let keys = dates.map(key).collect();
-        self.instead = Some(sums);
+        self.fallback = Some(sums);
         Continue(PeriodQuestion::Keys(keys))
     }
 
@@ -321,10 +321,10 @@ impl Reporting {
 
 /// The sums of a period, from the totals at its end and perhaps at its start; `None` if they are missing or contradict
 /// each other.
-fn between(values: &[Option<Value>], lines: usize) -> Option<BTreeMap<LineKey, LineSums>> {
-    let mut totals = values.iter().map(|value| KeptTotals::from_value(value.as_ref()?, lines));
-    let KeptTotals(end) = totals.next()??;
-    let KeptTotals(start) = totals.next().unwrap_or(Some(KeptTotals::default()))?;
+fn sums_between(values: &[Option<Value>], lines: usize) -> Option<BTreeMap<LineKey, LineSums>> {
+    let mut totals = values.iter().map(|value| ClosingTotals::from_value(value.as_ref()?, lines));
+    let ClosingTotals(end) = totals.next()??;
+    let ClosingTotals(start) = totals.next().unwrap_or(Some(ClosingTotals::default()))?;
     let of_line = |(key, during)| (key, LineSums { before: Turnover::default(), during });
     let mut sums: BTreeMap<_, _> = end.into_iter().map(of_line).collect();
     for (key, before) in start {
@@ -337,33 +337,33 @@ fn between(values: &[Option<Value>], lines: usize) -> Option<BTreeMap<LineKey, L
     Some(sums)
 }
 
-impl PeriodMachine for Reporting {
+impl PeriodMachine for ReportMachine {
     type Output = Report;
 
     fn begin(&mut self) -> PeriodStep<Report> {
         let ReportRequest { dates, until, .. } = self.request;
-        let may_be_closed = dates == Dated::Effective && until.is_some() && self.ledger.name.is_some();
-        if may_be_closed { read_definition(self.ledger.number) } else { self.ask_chart() }
+        let may_be_closed = dates == DateBasis::Effective && until.is_some() && self.ledger.name.is_some();
+        if may_be_closed { read_definition(self.ledger.number) } else { self.request_chart() }
     }
 
     fn on_answer(&mut self, answer: PeriodAnswer) -> PeriodStep<Report> {
-        match (answer, self.instead.take()) {
+        match (answer, self.fallback.take()) {
             (PeriodAnswer::Account(definition), _) => {
                 let closed = closed_before(definition);
                 self.is_closed = closed > Date(0) && self.request.until.is_some_and(|until| until <= closed);
                 match self.early.take() {
                     Some(summed) => self.finish(summed.lines, summed.is_complete),
-                    None => self.ask_chart(),
+                    None => self.request_chart(),
                 }
             }
-            (PeriodAnswer::Keys(values), Some(sums)) => match between(&values, sums.grouping.chart.len()) {
+            (PeriodAnswer::Keys(values), Some(sums)) => match sums_between(&values, sums.grouping.chart.len()) {
                 Some(lines) => self.finish(lines, false),
                 None => Continue(PeriodQuestion::Sums(sums)),
             },
             (PeriodAnswer::Keys(values), None) => match stored_chart(values.iter().flatten().next()) {
                 Ok(chart) => {
                     self.chart = chart;
-                    self.ask_sums()
+                    self.request_sums()
                 }
                 Err(error) => Break(Err(error)),
             },

@@ -1,16 +1,16 @@
 //! Turns a payment into a transaction, and decides whether a stored record belongs to it. No I/O.
 //!
-//! A [`Plan`] has everything that follows from the request and from facts that never change. [`Facts`] are the rest:
-//! available amounts, and earlier reversals. They may be out of date when the transaction arrives, and that is safe. A
-//! sweep that has read too much is rejected by a condition. A reversal that has missed another one finds its slot
-//! taken.
+//! A [`PaymentPlan`] has everything that follows from the request and from facts that never change. [`PlanInputs`] are
+//! the rest: available amounts, and earlier reversals. They may be out of date when the transaction arrives, and that
+//! is safe. A sweep that has read too much is rejected by a condition. A reversal that has missed another one finds its
+//! slot taken.
 
 use std::collections::BTreeSet;
 
 use drachma_types::ids::AccountId;
 use drachma_types::model::{
-    Account, Balance, BalanceIs, Condition, Flags, HeldIs, Label, Naming, NewAccount, OPERATIONS_LIMIT, Operation,
-    Reason, Transaction, TxnName,
+    Account, Balance, BalanceCondition, Condition, Flags, HeldCondition, Label, Naming, NewAccount, OPERATIONS_LIMIT,
+    Operation, Reason, Transaction, TxnName,
 };
 use drachma_types::planted::{Bug, planted};
 use drachma_types::time::Date;
@@ -18,22 +18,22 @@ use drachma_types::wire::codec::{Encode, encode_array_len, to_vec};
 
 use crate::amount::Amount;
 use crate::error::{Code, Error};
-use crate::note::{Fields, NOT_HELD, Note, Party, Step, parts, seconds, sha256};
+use crate::note::{Fields, NOT_HELD, Note, NoteStep, Party, kind_parts, seconds, sha256};
 use crate::request::{
     Action, Amounts, Bound, Check, Hold, LEGS_LIMIT, METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Measure, Payment,
     Quantity, REFERENCE_LIMIT, Write,
 };
-use crate::slots::{REVERSALS_LIMIT, Slots};
-use crate::stored::Stored;
+use crate::slots::{REVERSALS_LIMIT, ReversalSlots};
+use crate::stored::VerifiedRecord;
 use crate::update;
-use crate::view::{Effect, Kind, Ledgers};
+use crate::view::{Effect, Ledgers, ReceiptKind};
 
 /// The state on which a plan depends.
-pub(crate) struct Facts {
-    /// The account of each of [`Plan::sweeps`], if it exists.
+pub(crate) struct PlanInputs {
+    /// The account of each of [`PaymentPlan::sweeps`], if it exists.
     pub(crate) swept: Vec<Option<Account>>,
     /// For a reversal: the slots of each derived step.
-    pub(crate) slots: Vec<Slots>,
+    pub(crate) slots: Vec<ReversalSlots>,
     /// The number of earlier attempts that found an id taken.
     pub(crate) round: u32,
     /// The slot of its holds: 0 at first, and a random one after each such attempt.
@@ -46,17 +46,17 @@ pub(crate) struct Facts {
 }
 
 /// A reason to reject, and the step that has it.
-type Doom = (Reason, Option<usize>);
+type ClientRejection = (Reason, Option<usize>);
 
 /// A valid request in smallest units.
-pub(crate) struct Plan {
+pub(crate) struct PaymentPlan {
     name: TxnName,
     // The amounts that depend on the state are 0 here.
     note: Note,
     // The indexes of the steps that sweep.
     sweeps: Vec<usize>,
     is_full_reversal: bool,
-    slots: Vec<Slots>,
+    slots: Vec<ReversalSlots>,
     creations: Vec<NewAccount>,
     labels: Vec<Label>,
     conditions: Vec<Condition>,
@@ -64,7 +64,7 @@ pub(crate) struct Plan {
     // The `Update`s, and the writes of accounts' metadata.
     updates: Vec<Operation>,
     ledgers: Vec<u32>,
-    doom: Option<Doom>,
+    rejection: Option<ClientRejection>,
 }
 
 pub(crate) fn invalid(field: impl std::fmt::Display, detail: impl Into<String>) -> Error {
@@ -132,20 +132,20 @@ fn bad_amount(field: String) -> impl FnOnce(String) -> Error {
     move |detail| Error::refused(Code::InvalidAmount, detail).at(field)
 }
 
-impl Plan {
+impl PaymentPlan {
     /// Plans a payment that has passed [`check`]. `original` is the record that its action refers to, and `ledgers` has
     /// the ledgers of both.
     pub(crate) fn new(
         name: &TxnName,
         payment: &Payment,
         ledgers: &Ledgers,
-        original: Option<&Stored>,
-    ) -> Result<Plan, Error> {
+        original: Option<&VerifiedRecord>,
+    ) -> Result<PaymentPlan, Error> {
         let (kind, amounts) = match &payment.action {
-            Action::Pay => (Kind::Payment, None),
-            Action::Capture { of, amounts } => (Kind::Capture(of.clone()), amounts.each()),
-            Action::Release { of } => (Kind::Release(of.clone()), None),
-            Action::Reverse { of, amounts } => (Kind::Reversal(of.clone()), amounts.each()),
+            Action::Pay => (ReceiptKind::Payment, None),
+            Action::Capture { of, amounts } => (ReceiptKind::Capture(of.clone()), amounts.each()),
+            Action::Release { of } => (ReceiptKind::Release(of.clone()), None),
+            Action::Reverse { of, amounts } => (ReceiptKind::Reversal(of.clone()), amounts.each()),
         };
         let inherited = || original?.note.as_ref()?.reference.clone();
         let note = Note {
@@ -159,7 +159,7 @@ impl Plan {
             is_doomed: false,
             culprit: None,
         };
-        let mut plan = Plan {
+        let mut plan = PaymentPlan {
             name: name.clone(),
             note,
             sweeps: Vec::new(),
@@ -171,12 +171,12 @@ impl Plan {
             writes: payment.writes.iter().cloned().map(write).collect(),
             updates: Vec::new(),
             ledgers: ledgers.0.iter().map(|ledger| ledger.number).collect(),
-            doom: None,
+            rejection: None,
         };
         plan.ledgers.sort_unstable();
         plan.ledgers.dedup();
         if let Some(original) = original {
-            plan.derive(original, amounts, ledgers)?;
+            plan.add_derived_steps(original, amounts, ledgers)?;
         }
         plan.add_transfers(payment, ledgers)?;
         plan.add_accounts(payment, ledgers)?;
@@ -188,12 +188,17 @@ impl Plan {
     }
 
     /// Adds the steps of a capture, release or reversal.
-    fn derive(&mut self, original: &Stored, amounts: Option<&[Amount]>, ledgers: &Ledgers) -> Result<(), Error> {
-        let effect = parts(&self.note.kind).2.expect("only payments have no original");
+    fn add_derived_steps(
+        &mut self,
+        original: &VerifiedRecord,
+        amounts: Option<&[Amount]>,
+        ledgers: &Ledgers,
+    ) -> Result<(), Error> {
+        let effect = kind_parts(&self.note.kind).2.expect("only payments have no original");
         let of = &original.record.name;
         let (steps, reason) = if effect == Effect::Reversed {
-            self.slots = original.reversible().map(|(leg, step)| Slots::new(of, leg, step)).collect();
-            let back = |(leg, step): (u32, &Step)| Step {
+            self.slots = original.reversible().map(|(leg, step)| ReversalSlots::new(of, leg, step)).collect();
+            let back = |(leg, step): (u32, &NoteStep)| NoteStep {
                 effect,
                 from: step.to.clone(),
                 to: step.from.clone(),
@@ -204,14 +209,17 @@ impl Plan {
             };
             (original.reversible().map(back).collect(), Reason::NotReversible)
         } else {
-            let end =
-                |step: &Step| Step { effect, slot: if step.amount > 0 { step.slot } else { NOT_HELD }, ..step.clone() };
+            let end = |step: &NoteStep| NoteStep {
+                effect,
+                slot: if step.amount > 0 { step.slot } else { NOT_HELD },
+                ..step.clone()
+            };
             (original.held().unwrap_or_default().iter().map(end).collect(), Reason::NotAHold)
         };
         self.note.steps = steps;
         let count = self.note.steps.len();
         if count == 0 {
-            self.doom = Some((reason, None));
+            self.rejection = Some((reason, None));
             return Ok(());
         }
         let Some(amounts) = amounts else { return Ok(()) };
@@ -224,7 +232,7 @@ impl Plan {
             let scale = ledgers.by_number(step.ledger).scale;
             step.amount = amount.units(scale).map_err(bad_amount(format!("/amounts/{index}")))?;
             if step.slot == NOT_HELD && step.amount > 0 {
-                self.doom.get_or_insert((Reason::ExceedsPendingAmount, Some(index)));
+                self.rejection.get_or_insert((Reason::ExceedsPendingAmount, Some(index)));
             }
         }
         Ok(())
@@ -234,7 +242,7 @@ impl Plan {
         let effect = if payment.hold.is_some() { Effect::Held } else { Effect::Posted };
         for (index, transfer) in payment.transfers.iter().enumerate() {
             let bad = |detail| bad_amount(format!("/transfers/{index}/amount"))(detail);
-            let (ledger, scale) = ledgers.terms(&transfer.ledger);
+            let (ledger, scale) = ledgers.number_and_scale(&transfer.ledger);
             let leg = self.note.steps.len();
             let from = Party::new(transfer.from.clone(), ledger);
             let to = Party::new(transfer.to.clone(), ledger);
@@ -248,7 +256,7 @@ impl Plan {
                     0
                 }
             };
-            self.note.steps.push(Step {
+            self.note.steps.push(NoteStep {
                 effect,
                 ledger,
                 from,
@@ -266,7 +274,7 @@ impl Plan {
     fn add_accounts(&mut self, payment: &Payment, ledgers: &Ledgers) -> Result<(), Error> {
         let mut labels = BTreeSet::new();
         for (index, create) in payment.create.iter().enumerate() {
-            let new = create.in_ledger(ledgers.terms(&create.ledger).0);
+            let new = create.in_ledger(ledgers.number_and_scale(&create.ledger).0);
             if self.creations.iter().any(|other| other.id == new.id) {
                 return Err(invalid(format_args!("/create/{index}"), format!("{} is created twice", create.account)));
             }
@@ -276,21 +284,24 @@ impl Plan {
         for (index, check) in payment.conditions.iter().enumerate() {
             self.conditions.push(condition(check, ledgers).map_err(bad_amount(format!("/conditions/{index}")))?);
             // So that a rejection can name the account.
-            labels.extend(check.bound().and_then(|bound| bound.account.label(ledgers.terms(&bound.ledger).0)));
+            labels
+                .extend(check.bound().and_then(|bound| bound.account.label(ledgers.number_and_scale(&bound.ledger).0)));
         }
-        labels.extend(payment.update.iter().filter_map(|update| update.account.label(ledgers.terms(&update.ledger).0)));
+        labels.extend(
+            payment.update.iter().filter_map(|update| update.account.label(ledgers.number_and_scale(&update.ledger).0)),
+        );
         self.labels = labels.into_iter().collect::<Vec<_>>();
         Ok(())
     }
 
     /// The SHA-256 of the request, with numbers instead of names, so that all spellings of it are the same.
     fn digest(&self, payment: &Payment, amounts: Option<&[Amount]>) -> [u8; 32] {
-        let (tag, of, _) = parts(&self.note.kind);
+        let (tag, of, _) = kind_parts(&self.note.kind);
         let amounts: Option<Vec<(u128, u8)>> =
-            amounts.map(|amounts| amounts.iter().map(|amount| amount.shortest()).collect());
+            amounts.map(|amounts| amounts.iter().map(|amount| amount.normalized()).collect());
         let hold = seconds(payment.hold);
         let metadata: Vec<_> = payment.metadata.iter().collect();
-        let Plan { creations, conditions, writes, .. } = self;
+        let PaymentPlan { creations, conditions, writes, .. } = self;
         let rest = [
             &tag as &dyn Encode,
             &of,
@@ -307,8 +318,8 @@ impl Plan {
         // Updates count only if there are any, so that stored digests stay the same.
         let updates = self.has_updates().then_some(&self.updates);
         encode_array_len(&mut bytes, 1 + rest.len() + usize::from(updates.is_some()));
-        encode_array_len(&mut bytes, self.note.own().len());
-        for step in self.note.own() {
+        encode_array_len(&mut bytes, self.note.own_steps().len());
+        for step in self.note.own_steps() {
             let amount = Some(step.amount).filter(|_| !self.sweeps.contains(&(step.leg as usize)));
             Fields(&[&step.ledger, &step.from.id, &step.to.id, &amount, &step.code]).encode(&mut bytes);
         }
@@ -332,19 +343,21 @@ impl Plan {
     }
 
     /// The facts before anything is read.
-    pub(crate) fn facts(&self) -> Facts {
+    pub(crate) fn facts(&self) -> PlanInputs {
         let slots = self.slots.clone();
-        Facts { swept: Vec::new(), slots, round: 0, slot: 0, bounds_pending_debits: false, guards_sweeps: false }
+        PlanInputs { swept: Vec::new(), slots, round: 0, slot: 0, bounds_pending_debits: false, guards_sweeps: false }
     }
 
     /// The transaction to send, and its note.
-    pub(crate) fn transaction(&self, facts: &Facts) -> Result<(Transaction, Note), Error> {
+    pub(crate) fn transaction(&self, facts: &PlanInputs) -> Result<(Transaction, Note), Error> {
         let mut note = self.note.clone();
         for step in note.steps.iter_mut().filter(|step| step.effect == Effect::Held) {
             step.slot = facts.slot;
         }
-        let rejection =
-            self.doom.or(self.reverse(&mut note.steps, &facts.slots)).or(self.sweep(&mut note.steps, &facts.swept)?);
+        let rejection = self
+            .rejection
+            .or(self.reverse(&mut note.steps, &facts.slots))
+            .or(self.sweep(&mut note.steps, &facts.swept)?);
 
         // An impossible payment is still sent, so that its name gets a permanent outcome.
         let mut transaction = Transaction::default();
@@ -377,14 +390,14 @@ impl Plan {
         }
         let naming = Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: to_vec(&note).into() };
         let transaction = transaction.named(naming);
-        match transaction.fault() {
+        match transaction.validation_error() {
             Some(fault) => Err(Error::refused(Code::Invalid, format!("a transaction needs {fault}"))),
             None => Ok((transaction, note)),
         }
     }
 
     /// Gives each step of a reversal its slot and amount.
-    fn reverse(&self, steps: &mut [Step], slots: &[Slots]) -> Option<Doom> {
+    fn reverse(&self, steps: &mut [NoteStep], slots: &[ReversalSlots]) -> Option<ClientRejection> {
         let mut rejection = None;
         for (index, (step, slots)) in steps.iter_mut().zip(slots).enumerate() {
             let left = slots.cap.saturating_sub(slots.reversed);
@@ -402,10 +415,10 @@ impl Plan {
     }
 
     /// Gives each sweep its amount.
-    fn sweep(&self, steps: &mut [Step], accounts: &[Option<Account>]) -> Result<Option<Doom>, Error> {
+    fn sweep(&self, steps: &mut [NoteStep], accounts: &[Option<Account>]) -> Result<Option<ClientRejection>, Error> {
         let mut rejection = None;
         for (&index, account) in self.sweeps.iter().zip(accounts) {
-            let Step { ref from, ledger, .. } = steps[index];
+            let NoteStep { ref from, ledger, .. } = steps[index];
             let new = self.creations.iter().find(|new| new.id == from.id).map(|new| Account::from(*new));
             let Some(account) = account.or(new).filter(|account| account.ledger == ledger) else {
                 // The engine would not notice: a transfer of zero is not sent.
@@ -414,7 +427,7 @@ impl Plan {
                 continue;
             };
             if !account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) {
-                let own = index - (steps.len() - self.note.own().len());
+                let own = index - (steps.len() - self.note.own_steps().len());
                 let detail = format!(
                     "a sweep needs an account without overdraft, or two sweeps could both pay; {} allows it",
                     from.name
@@ -422,8 +435,9 @@ impl Plan {
                 return Err(bad_amount(format!("/transfers/{own}/amount"))(detail));
             }
             // Holds that end here were not available before.
-            let takes =
-                |step: &&Step| step.from.id == from.id && !matches!(step.effect, Effect::Captured | Effect::Released);
+            let takes = |step: &&NoteStep| {
+                step.from.id == from.id && !matches!(step.effect, Effect::Captured | Effect::Released)
+            };
             let held = planted!(Bug::SweepIgnoresHolds => 0, else account.debits_pending);
             let others = steps.iter().filter(takes).fold(held, |sum, step| sum.saturating_add(step.amount));
             steps[index].amount = account.credits_posted.saturating_sub(account.debits_posted).saturating_sub(others);
@@ -441,8 +455,8 @@ impl Plan {
         let mut guards = Vec::new();
         for (&index, account) in self.sweeps.iter().zip(accounts) {
             let Some(account) = account.filter(|_| note.steps[index].amount > 0) else { continue };
-            let at_least = |balance| Condition::AvailableAtLeast(BalanceIs { account: account.id, balance });
-            guards.resize(index - (note.steps.len() - note.own().len()), at_least(LEAST));
+            let at_least = |balance| Condition::AvailableAtLeast(BalanceCondition { account: account.id, balance });
+            guards.resize(index - (note.steps.len() - note.own_steps().len()), at_least(LEAST));
             guards.push(at_least(account.available()));
         }
         guards
@@ -450,12 +464,12 @@ impl Plan {
 
     /// Whether a record is that of this request, although an amount that depends on the state may differ. The
     /// digest alone proves nothing, because anybody can put it into a note.
-    pub(crate) fn is_answered_by(&self, stored: &Stored) -> bool {
+    pub(crate) fn is_answered_by(&self, stored: &VerifiedRecord) -> bool {
         let Some(other) = &stored.note else { return false };
-        let is_same = |(index, (own, recorded)): (usize, (&Step, &Step))| {
+        let is_same = |(index, (own, recorded)): (usize, (&NoteStep, &NoteStep))| {
             let is_swept = planted!(Bug::SweepReplayConflicts => false, else self.sweeps.contains(&index));
             let is_free = is_swept || (self.is_full_reversal && own.is_derived());
-            let identity = |step: &Step| (step.effect, step.ledger, step.from.id, step.to.id, step.code, step.leg);
+            let identity = |step: &NoteStep| (step.effect, step.ledger, step.from.id, step.to.id, step.code, step.leg);
             identity(own) == identity(recorded) && (is_free || own.amount == recorded.amount)
         };
         let own = &self.note;
@@ -489,9 +503,9 @@ fn condition(check: &Check, ledgers: &Ledgers) -> Result<Condition, String> {
         Check::IsNot(is) => return Ok(Condition::IsNot(is.clone())),
         Check::Committed(name) => return Ok(Condition::Committed(name.clone())),
     };
-    let (ledger, scale) = ledgers.terms(ledger);
-    let is = BalanceIs { account: account.id(ledger), balance: amount.signed_units(scale)? };
-    let held = HeldIs { account: is.account, amount: is.balance.magnitude };
+    let (ledger, scale) = ledgers.number_and_scale(ledger);
+    let is = BalanceCondition { account: account.id(ledger), balance: amount.signed_units(scale)? };
+    let held = HeldCondition { account: is.account, amount: is.balance.magnitude };
     Ok(match (measure, is_least) {
         (Measure::Balance, true) => Condition::AtLeast(is),
         (Measure::Balance, false) => Condition::AtMost(is),

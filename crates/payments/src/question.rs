@@ -3,28 +3,28 @@
 use std::collections::BTreeMap;
 
 use drachma_types::ids::{AccountId, TxnId};
-use drachma_types::model::{Account, Decision, PendingTransfer, RecordReply, Recorded, Status, Transaction, TxnName};
+use drachma_types::model::{Account, Decision, IdRecord, PendingTransfer, RecordReply, Status, Transaction, TxnName};
 
 use crate::error::{Code, Error};
 use crate::request::LedgerRef;
-use crate::stored::Stored;
+use crate::stored::VerifiedRecord;
 use crate::view::{Ledger, Title};
 
 /// The title of each transaction that has a visible record.
 pub type Titles = BTreeMap<TxnId, Title>;
 
-/// What the driver does next. It routes and retries until it has the [`Answer`], or until its deadline.
+/// What the driver does next. It routes and retries until it has the [`DriverResponse`], or until its deadline.
 ///
 /// Every read must be linearizable, but the reads of a list need not be a snapshot. A list may be empty.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Question<'a> {
+pub enum DriverRequest<'a> {
     /// Look up a ledger. A definition never changes, so the driver may cache it.
     Ledger(LedgerRef),
     /// Read the record of a name.
     Record(&'a TxnName),
     /// Read the record of the payment's own name, which may belong to a far larger transaction. The payer keeps that
     /// record until it ends or pauses, so a driver of many payments limits how many do this at once.
-    Rival(&'a TxnName),
+    ExistingRecord(&'a TxnName),
     /// Read accounts.
     Accounts(Vec<AccountId>),
     /// Read the outcomes of ids.
@@ -39,17 +39,17 @@ pub enum Question<'a> {
     Pause,
 }
 
-/// The answer to a [`Question`]. A list has one item for each that was asked for, in order.
+/// The answer to a [`DriverRequest`]. A list has one item for each that was asked for, in order.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum DriverResponse {
     /// The ledger.
     Ledger(Ledger),
-    /// The record, for [`Question::Record`] and [`Question::Rival`].
+    /// The record, for [`DriverRequest::Record`] and [`DriverRequest::ExistingRecord`].
     Record(RecordReply),
     /// The accounts that exist.
     Accounts(Vec<Option<Account>>),
     /// The outcomes of the ids that have one.
-    Outcomes(Vec<Option<Recorded>>),
+    Outcomes(Vec<Option<IdRecord>>),
     /// The pending transfers that exist.
     Holds(Vec<Option<PendingTransfer>>),
     /// The titles.
@@ -71,10 +71,10 @@ pub enum Answer {
 pub(crate) const UNKNOWN: Error = Error::Unknown(Status::Unknown);
 
 /// The record of a name that must have one.
-pub(crate) fn required(name: &TxnName, reply: RecordReply) -> Result<Box<Stored>, Error> {
+pub(crate) fn required_record(name: &TxnName, reply: RecordReply) -> Result<Box<VerifiedRecord>, Error> {
     let RecordReply::Found(record, _) = reply else {
         let detail = format!("{name} has no record that this user may see; it may still arrive");
         return Err(Error::refused(Code::NoSuchTransaction, detail));
     };
-    Ok(Box::new(Stored::from(*record)))
+    Ok(Box::new(VerifiedRecord::from(*record)))
 }

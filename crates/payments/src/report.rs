@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use drachma_types::model::{
-    AccountType, By, Chart, Grouping, LineKey, LineSums, Pattern, Selector, Turnover, UNASSIGNED,
+    AccountSelector, AccountType, Chart, GroupBy, Grouping, LineKey, LineSums, Pattern, Turnover, UNASSIGNED,
 };
 use drachma_types::stream::report::SumsRequest;
-use drachma_types::time::{Date, Dated};
+use drachma_types::time::{Date, DateBasis};
 
 use crate::amount::Sum;
 use crate::error::{Code, Error};
@@ -19,7 +19,7 @@ const UNNAMED: &str = "unnamed accounts";
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReportRequest {
     /// How accounts are grouped into lines.
-    pub by: By,
+    pub by: GroupBy,
     /// Only the accounts with a matching name.
     pub pattern: Option<Pattern>,
     /// Only the accounts of the chart's line with this label, or `unassigned`. All amounts then have the sign of that
@@ -30,7 +30,7 @@ pub struct ReportRequest {
     /// Its end, exclusive; `None` for everything that is posted.
     pub until: Option<Date>,
     /// Which date of a transfer counts.
-    pub dates: Dated,
+    pub dates: DateBasis,
     /// Whether it has opening and closing amounts. Without them, only the period's postings are read.
     pub balances: bool,
     /// Whether to add up the postings even if the totals of a closed period are kept.
@@ -39,14 +39,14 @@ pub struct ReportRequest {
 
 impl ReportRequest {
     /// A report of all accounts as they are now.
-    pub fn new(by: By) -> ReportRequest {
+    pub fn new(by: GroupBy) -> ReportRequest {
         ReportRequest {
             by,
             pattern: None,
             line: None,
             since: None,
             until: None,
-            dates: Dated::Posted,
+            dates: DateBasis::Posted,
             balances: true,
             recompute: false,
         }
@@ -54,7 +54,7 @@ impl ReportRequest {
 
     /// Whether it depends on the ledger's chart.
     pub fn needs_chart(&self) -> bool {
-        self.by == By::Chart || self.line.is_some()
+        self.by == GroupBy::Chart || self.line.is_some()
     }
 
     /// Checks the request, and returns the rule for its lines.
@@ -67,7 +67,7 @@ impl ReportRequest {
         if self.since.zip(self.until).is_some_and(|(since, until)| since > until) {
             return Err(invalid("the period ends before it begins: `since` is after `until`"));
         }
-        if self.by == By::Name(0) {
+        if self.by == GroupBy::Name(0) {
             return Err(invalid("the depth is at least 1"));
         }
         let lines = match chart {
@@ -120,7 +120,7 @@ pub struct ReportLine {
     /// Its type, if it belongs to a line of the chart.
     pub kind: Option<AccountType>,
     /// By chart, what the line selects; by code, the code.
-    pub selector: Selector,
+    pub selector: AccountSelector,
     /// Its amounts.
     pub figures: Figures,
 }
@@ -154,7 +154,7 @@ impl Report {
         complete: bool,
     ) -> Report {
         let chart = chart.map_or(&[][..], Chart::lines);
-        let is_by_chart = request.by == By::Chart;
+        let is_by_chart = request.by == GroupBy::Chart;
         let only = chart.iter().find(|line| Some(&line.label) == request.line.as_ref()).map(|line| line.kind);
         // An account that is created later must not change a past report.
         sums.retain(|_, line| !line.during.is_zero() || (request.balances && !line.before.is_zero()));
@@ -165,7 +165,7 @@ impl Report {
         }
         let figures = |sums, kind| Figures::of(sums, kind, ledger.scale, request.balances);
         let line = |(key, sums): (&LineKey, &LineSums)| {
-            let other = |label: &str, code| (label.to_owned(), only, Selector { pattern: None, code });
+            let other = |label: &str, code| (label.to_owned(), only, AccountSelector { pattern: None, code });
             let (label, kind, selector) = match key {
                 LineKey::Chart(index) if usize::from(*index) < chart.len() => {
                     let line = &chart[usize::from(*index)];
@@ -220,7 +220,7 @@ mod tests {
         let line = |(label, kind): (&str, AccountType)| ChartLine {
             label: label.to_uppercase(),
             kind,
-            selector: Selector { pattern: format!("{label}*").parse().ok(), code: None },
+            selector: AccountSelector { pattern: format!("{label}*").parse().ok(), code: None },
         };
         let lines = [("bank", Asset), ("customer", Liability), ("owner", Equity), ("fees", Income), ("rent", Expense)];
         Chart::new(lines.map(line).into()).unwrap()
@@ -257,20 +257,21 @@ mod tests {
     #[test]
     fn assets_and_expenses_grow_by_debits() {
         assert_eq!(
-            report(&ReportRequest::new(By::Chart)).join(", "),
+            report(&ReportRequest::new(GroupBy::Chart)).join(", "),
             "BANK 100 850 950, CUSTOMER 100 875 975, OWNER 0 0 0, FEES 0 20 20, RENT 0 50 50, unassigned 0 5 5, \
              asset 100 850 950, liability 100 875 975, equity 0 0 0, income 0 20 20, expense 0 50 50, \
              earnings 0 -30 -30, all 0 0 0"
         );
-        let of_line =
-            |label: &str| report(&ReportRequest { line: Some(label.to_owned()), ..ReportRequest::new(By::Name(1)) });
+        let of_line = |label: &str| {
+            report(&ReportRequest { line: Some(label.to_owned()), ..ReportRequest::new(GroupBy::Name(1)) })
+        };
         assert_eq!(of_line("BANK"), ["bank 100 850 950", "all 100 850 950"]);
         assert_eq!(of_line("unassigned"), ["suspense 0 5 5", "all 0 5 5"]);
     }
 
     #[test]
     fn a_name_without_postings_has_no_line() {
-        let request = ReportRequest { pattern: "customer:*".parse().ok(), ..ReportRequest::new(By::Name(2)) };
+        let request = ReportRequest { pattern: "customer:*".parse().ok(), ..ReportRequest::new(GroupBy::Name(2)) };
         assert_eq!(report(&request), ["customer:a 100 875 975", "customer:b 0 0 0", "all 100 875 975"]);
         assert_eq!(report(&ReportRequest { balances: false, ..request }), ["customer:a - 875 -", "all - 875 -"]);
     }
@@ -278,9 +279,9 @@ mod tests {
     #[test]
     fn an_impossible_request_is_refused() {
         let code = |request: ReportRequest, chart: Option<&Chart>| request.grouping(chart).unwrap_err().code().unwrap();
-        let by_code = ReportRequest::new(By::Code);
-        assert_eq!(code(ReportRequest::new(By::Chart), None), Code::NoSuchChart);
-        assert_eq!(code(ReportRequest::new(By::Name(0)), None), Code::Invalid);
+        let by_code = ReportRequest::new(GroupBy::Code);
+        assert_eq!(code(ReportRequest::new(GroupBy::Chart), None), Code::NoSuchChart);
+        assert_eq!(code(ReportRequest::new(GroupBy::Name(0)), None), Code::Invalid);
         assert_eq!(
             code(ReportRequest { line: Some("bank".to_owned()), ..by_code.clone() }, Some(&chart())),
             Code::Invalid

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use drachma_types::ids::AccountId;
 use drachma_types::model::{
-    AccountName, Add, Flags, Freeze, Key, KeyIs, Label, LedgerName, NameError, NewAccount, Put, Scan, TxnName,
+    AccountName, Add, Flags, Freeze, Key, KeyCondition, Label, LedgerName, NameError, NewAccount, Put, Scan, TxnName,
 };
 use drachma_types::time::Date;
 
@@ -390,9 +390,9 @@ pub enum Check {
     /// An account's amount is at most this.
     AtMost(Bound),
     /// The key has exactly this value; `None`: it does not exist.
-    Is(KeyIs),
+    Is(KeyCondition),
     /// The key has another value; `None`: it exists.
-    IsNot(KeyIs),
+    IsNot(KeyCondition),
     /// The transaction with this name has committed.
     Committed(TxnName),
 }

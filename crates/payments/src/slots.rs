@@ -4,12 +4,12 @@
 //! the first free one. An id commits only once, so a reversal that commits has seen all earlier ones.
 
 use drachma_types::ids::{AccountId, TxnId};
-use drachma_types::model::{Outcome, Recorded, TxnName};
+use drachma_types::model::{IdRecord, Outcome, TxnName};
 use drachma_types::planted::{Bug, is_planted, planted};
 use drachma_types::time::Date;
 
 use crate::error::Error;
-use crate::note::{Step, reversal_id};
+use crate::note::{NoteStep, reversal_id};
 use crate::question::UNKNOWN;
 
 /// Maximum number of reversals of one transfer. Each further one reads them all. Slots that raw clients have used for
@@ -20,7 +20,7 @@ const SLOTS_AT_ONCE: (u32, u32) = (2, 128);
 
 /// The reversals of one posted transfer, as far as they have been read.
 #[derive(Clone, Debug)]
-pub(crate) struct Slots {
+pub(crate) struct ReversalSlots {
     payment: TxnName,
     /// The index of the transfer in its payment.
     pub(crate) leg: u32,
@@ -39,12 +39,22 @@ pub(crate) struct Slots {
     pub(crate) by: Vec<(Date, TxnId)>,
 }
 
-impl Slots {
-    pub(crate) fn new(payment: &TxnName, leg: u32, step: &Step) -> Slots {
+impl ReversalSlots {
+    pub(crate) fn new(payment: &TxnName, leg: u32, step: &NoteStep) -> ReversalSlots {
         let debit = step.to.id;
         let credit = step.from.id;
         let cap = step.amount;
-        Slots { payment: payment.clone(), leg, debit, credit, cap, reversed: 0, count: 0, next: 0, by: Vec::new() }
+        ReversalSlots {
+            payment: payment.clone(),
+            leg,
+            debit,
+            credit,
+            cap,
+            reversed: 0,
+            count: 0,
+            next: 0,
+            by: Vec::new(),
+        }
     }
 
     /// Whether a further slot could matter.
@@ -57,7 +67,7 @@ impl Slots {
     }
 
     /// Counts the outcome of the slot `next`. A raw client may have cancelled its id, or used it for something else.
-    pub(crate) fn take(&mut self, used: &Recorded) {
+    pub(crate) fn take(&mut self, used: &IdRecord) {
         let id = self.id(self.next).id;
         self.next += 1;
         let is_named = used.transaction.is_some_and(|txn| txn.first.is_name_home());
@@ -88,19 +98,23 @@ pub(crate) struct SlotScan {
 
 impl SlotScan {
     /// `None` if no further slot could matter.
-    pub(crate) fn new(all: &[Slots]) -> Option<SlotScan> {
+    pub(crate) fn new(all: &[ReversalSlots]) -> Option<SlotScan> {
         let open: Vec<_> = (0..all.len()).filter(|index| all[*index].is_open()).collect();
         (!open.is_empty()).then_some(SlotScan { open, count: SLOTS_AT_ONCE.0 })
     }
 
     /// The ids to read next.
-    pub(crate) fn ids(&self, all: &[Slots]) -> Vec<TxnId> {
+    pub(crate) fn ids(&self, all: &[ReversalSlots]) -> Vec<TxnId> {
         let open = self.open.iter().map(|index| &all[*index]);
         open.flat_map(|slots| (0..self.count).map(|more| slots.id(slots.next + more))).collect()
     }
 
     /// Takes their outcomes; returns `None` if the scan is complete.
-    pub(crate) fn take(mut self, all: &mut [Slots], found: &[Option<Recorded>]) -> Result<Option<SlotScan>, Error> {
+    pub(crate) fn take(
+        mut self,
+        all: &mut [ReversalSlots],
+        found: &[Option<IdRecord>],
+    ) -> Result<Option<SlotScan>, Error> {
         if found.len() != self.open.len() * self.count as usize {
             return Err(UNKNOWN);
         }

@@ -4,27 +4,27 @@ use std::collections::BTreeMap;
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{
-    Blame, ChangeFilter, Decision, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record, RecordReply,
-    Transaction, Update,
+    ChangeFilter, Decision, Flags, NewAccount, Operation, Outcome, PlaceHold, Reason, Record, RecordReply,
+    RejectionCause, Transaction, Update,
 };
 use drachma_types::time::Date;
 use drachma_types::wire::codec::from_slice;
 
-use crate::note::{Note, Step};
+use crate::note::{Note, NoteStep};
 use crate::request::{AccountRef, AccountUpdate, Create, Rule};
-use crate::view::{Culprit, Effect, Kind, Ledgers, Line, Receipt, Title};
+use crate::view::{Culprit, Effect, Ledgers, Line, Receipt, ReceiptKind, Title};
 
 /// The reference of the payment that has left this record, as in the change stream.
 pub fn reference(record: Record) -> Option<String> {
-    Stored::from(record).note?.reference
+    VerifiedRecord::from(record).note?.reference
 }
 
 /// The title in a record, if the user may see it.
 pub fn title(reply: RecordReply) -> Option<Title> {
     let RecordReply::Found(record, _) = reply else { return None };
-    let stored = Stored::from(*record);
+    let stored = VerifiedRecord::from(*record);
     let forced = stored.forced();
-    let Stored { record, note } = stored;
+    let VerifiedRecord { record, note } = stored;
     let (reference, metadata) = note.map(|note| (note.reference, note.metadata)).unwrap_or_default();
     Some(Title { name: record.name, reference, metadata, forced })
 }
@@ -32,17 +32,17 @@ pub fn title(reply: RecordReply) -> Option<Title> {
 /// The transfers of a transaction that has no outcome yet, as its receipt will show them. Empty if it has no name.
 pub fn preview(transaction: &Transaction, ledgers: &Ledgers) -> Vec<Line> {
     let undecided = Decision { outcome: Outcome::Rejected(Reason::Condition), blame: None, at: Date(0) };
-    Record::of(transaction, undecided).map_or_else(Vec::new, |record| Stored::from(record).lines(ledgers))
+    Record::of(transaction, undecided).map_or_else(Vec::new, |record| VerifiedRecord::from(record).lines(ledgers))
 }
 
 /// A record, with its note if that matches the record's operations.
-pub struct Stored {
+pub struct VerifiedRecord {
     pub(crate) record: Record,
     pub(crate) note: Option<Note>,
 }
 
-impl From<Record> for Stored {
-    fn from(record: Record) -> Stored {
+impl From<Record> for VerifiedRecord {
+    fn from(record: Record) -> VerifiedRecord {
         let is_genuine = |note: &Note| {
             let operations = record.operations.iter().map(|(_, operation)| operation);
             let moves =
@@ -51,11 +51,11 @@ impl From<Record> for Stored {
                 && note.steps.iter().all(|step| record.ledgers.contains(&step.ledger))
                 && !(note.is_doomed && record.decision.outcome == Outcome::Committed)
         };
-        Stored { note: from_slice(&record.note).ok().filter(is_genuine), record }
+        VerifiedRecord { note: from_slice(&record.note).ok().filter(is_genuine), record }
     }
 }
 
-impl Stored {
+impl VerifiedRecord {
     /// The numbers of its ledgers.
     pub fn ledgers(&self) -> &[u32] {
         &self.record.ledgers
@@ -65,10 +65,10 @@ impl Stored {
     /// or holds. A transaction has rows in several groups and pages, and must appear only once. `txn` is its identity.
     pub fn listed_at(&self, txn: TxnId, reference: &str) -> Option<TransferId> {
         let moves = |(_, operation): &&(u32, Operation)| {
-            matches!(operation, Operation::Transfer(_) | Operation::Post(_) | Operation::Pend(_))
+            matches!(operation, Operation::Transfer(_) | Operation::Capture(_) | Operation::Hold(_))
         };
         let (index, operation) = self.record.operations.iter().find(moves)?;
-        let id = operation.named().map_or_else(|| txn.posting(*index as usize), |own| own.id);
+        let id = operation.own_id().map_or_else(|| txn.posting_id(*index as usize), |own| own.id);
         (self.note.as_ref()?.reference.as_deref() == Some(reference)).then_some(id)
     }
 
@@ -82,14 +82,14 @@ impl Stored {
     }
 
     /// The held steps, if there is a hold: transfers of zero alone hold nothing.
-    pub(crate) fn held(&self) -> Option<&[Step]> {
-        let steps = self.committed().filter(|note| note.hold.is_some())?.own();
+    pub(crate) fn held(&self) -> Option<&[NoteStep]> {
+        let steps = self.committed().filter(|note| note.hold.is_some())?.own_steps();
         steps.iter().any(|step| step.amount > 0).then_some(steps)
     }
 
     /// The steps that can be reversed, each with its index.
-    pub(crate) fn reversible(&self) -> impl Iterator<Item = (u32, &Step)> {
-        let note = self.committed().filter(|note| !matches!(note.kind, Kind::Reversal(_)));
+    pub(crate) fn reversible(&self) -> impl Iterator<Item = (u32, &NoteStep)> {
+        let note = self.committed().filter(|note| !matches!(note.kind, ReceiptKind::Reversal(_)));
         (0..).zip(note.into_iter().flat_map(|note| &note.steps)).filter(|(_, step)| step.is_posted())
     }
 
@@ -118,20 +118,23 @@ impl Stored {
 
     /// The step of the sweep that has found less than it had read, if that has rejected it.
     fn failed_sweep(&self) -> Option<usize> {
-        let Decision { outcome: Outcome::Rejected(Reason::Condition), blame: Some(Blame::Condition(index)), .. } =
-            self.record.decision
+        let Decision {
+            outcome: Outcome::Rejected(Reason::Condition),
+            blame: Some(RejectionCause::Condition(index)),
+            ..
+        } = self.record.decision
         else {
             return None;
         };
         let note = self.note.as_ref().filter(|note| !note.is_doomed)?;
-        Some(note.own().get(index.checked_sub(note.culprit?)? as usize)?.leg as usize)
+        Some(note.own_steps().get(index.checked_sub(note.culprit?)? as usize)?.leg as usize)
     }
 
     /// The ledger, the accounts and the code of each transfer and creation that its receipt shows.
     pub(crate) fn subjects(&self) -> impl Iterator<Item = (u32, [AccountId; 2], u16)> {
         let steps = self.note.iter().flat_map(|note| &note.steps);
         let operations = self.record.operations.iter().filter_map(|(_, operation)| match operation {
-            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => {
+            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => {
                 Some((transfer.ledger, [transfer.debit, transfer.credit], transfer.code))
             }
             Operation::Create(new) => Some((new.ledger, [new.id; 2], new.code)),
@@ -154,7 +157,7 @@ impl Stored {
         move |id| AccountRef::of(id, labels.get(&id).copied())
     }
 
-    /// Its receipt. `ledgers` should have those of [`Stored::ledgers`]; any other appears as undefined.
+    /// Its receipt. `ledgers` should have those of [`VerifiedRecord::ledgers`]; any other appears as undefined.
     pub fn receipt(self, ledgers: &Ledgers, replayed: bool) -> Receipt {
         let decision = self.record.decision;
         // The caller has asked for no condition, so it gets the reason of an account without a limit.
@@ -168,7 +171,7 @@ impl Stored {
             outcome,
             at: decision.at,
             replayed,
-            kind: Kind::Other,
+            kind: ReceiptKind::Other,
             hold: None,
             reference: None,
             metadata: Default::default(),
@@ -214,7 +217,7 @@ impl Stored {
             Line { amount: ledger.amount(amount), ledger, from, to, code, effect, forced }
         };
         if let Some(note) = &self.note {
-            let names = |step: &Step| (step.from.id, step.from.name.clone(), step.to.name.clone());
+            let names = |step: &NoteStep| (step.from.id, step.from.name.clone(), step.to.name.clone());
             return note
                 .steps
                 .iter()
@@ -225,7 +228,7 @@ impl Stored {
         let foreign = |(_, operation): &(u32, Operation)| {
             let (effect, moved) = match operation {
                 Operation::Transfer(transfer) => (Effect::Posted, transfer),
-                Operation::Pend(Pend { transfer, .. }) => (Effect::Held, transfer),
+                Operation::Hold(PlaceHold { transfer, .. }) => (Effect::Held, transfer),
                 _ => return None,
             };
             Some(line(
@@ -245,7 +248,7 @@ impl Stored {
         let Outcome::Rejected(reason) = self.record.decision.outcome else { return Culprit::default() };
         let blame = self.record.decision.blame;
         let name_of = self.names();
-        let account = if let Some(Blame::Account(id)) = blame { Some(id) } else { None };
+        let account = if let Some(RejectionCause::Account(id)) = blame { Some(id) } else { None };
         let unplaced = Culprit { account: account.map(&name_of), ..Culprit::default() };
         let Some(note) = &self.note else { return unplaced };
         let at = |list: &str, index: usize| Some(format!("/{list}/{index}"));
@@ -266,8 +269,10 @@ impl Stored {
             _ if note.is_doomed => note.culprit.map(|step| step as usize),
             _ if swept.is_some() => swept,
             None => None,
-            Some(Blame::Condition(index)) => return Culprit { field: at("conditions", index as usize), ..unplaced },
-            Some(Blame::Operation(index)) => match (index as usize).checked_sub(self.creations().count()) {
+            Some(RejectionCause::Condition(index)) => {
+                return Culprit { field: at("conditions", index as usize), ..unplaced };
+            }
+            Some(RejectionCause::Operation(index)) => match (index as usize).checked_sub(self.creations().count()) {
                 None => return creation(index as usize),
                 Some(index) if index < moving.len() => Some(moving[index]),
                 // The updates follow the writes. The record has the former, but not the keys of metadata.
@@ -281,8 +286,8 @@ impl Stored {
                     _ => return Culprit { field: at("writes", own - moving.len()), ..unplaced },
                 },
             },
-            Some(Blame::Account(id)) => {
-                let is_at_fault = |step: &Step| match reason {
+            Some(RejectionCause::Account(id)) => {
+                let is_at_fault = |step: &NoteStep| match reason {
                     Reason::ExceedsCredits => step.from.id == id,
                     Reason::ExceedsDebits => step.to.id == id,
                     Reason::ExistsDifferent | Reason::AccountsLimit | Reason::NoFloor => false,
@@ -304,7 +309,7 @@ impl Stored {
 
         // The request lists its own steps under `transfers`, and the derived ones under `amounts`.
         let Some((index, step)) = step.and_then(|index| Some((index, note.steps.get(index)?))) else { return unplaced };
-        let field = match index.checked_sub(note.steps.len() - note.own().len()) {
+        let field = match index.checked_sub(note.steps.len() - note.own_steps().len()) {
             Some(own) => at("transfers", own),
             None => at("amounts", index).filter(|_| step.effect != Effect::Released),
         };

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use drachma_types::ids::{AccountId, ShardId, TransferId, TxnId};
 use drachma_types::model::{
-    self, AccountName, Add, Blame, Condition, Decision, Key, KeyIs, Operation, Outcome, PendingState, Reason, Record,
-    Recorded, Transaction, Transfer, TxnName,
+    self, AccountName, Add, Condition, Decision, IdRecord, Key, KeyCondition, Operation, Outcome, PendingState, Reason,
+    Record, RejectionCause, Transaction, Transfer, TxnName,
 };
 use drachma_types::time::Date;
 use drachma_types::wire::codec::{from_slice, to_vec};
@@ -19,7 +19,7 @@ use drachma_types::wire::hex::to_hex;
 use serde_json::json;
 
 use crate::note::Note;
-use crate::plan::{self, Facts, Plan};
+use crate::plan::{self, PaymentPlan, PlanInputs};
 use crate::*;
 
 fn parse<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
@@ -63,18 +63,18 @@ fn reverse(of: &str, text: &str) -> Payment {
     Action::Reverse { of: parse(of), amounts: amounts(text) }.into()
 }
 
-fn try_plan(name: &str, payment: &Payment, original: Option<&Stored>) -> Result<Plan, Error> {
+fn try_plan(name: &str, payment: &Payment, original: Option<&VerifiedRecord>) -> Result<PaymentPlan, Error> {
     let has_yen = payment.ledgers().any(|ledger| *ledger.0 == parse("JPY"));
     plan::check(&parse(name), payment)?;
-    Plan::new(&parse(name), payment, &ledgers(if has_yen { &["EUR", "JPY"] } else { &["EUR"] }), original)
+    PaymentPlan::new(&parse(name), payment, &ledgers(if has_yen { &["EUR", "JPY"] } else { &["EUR"] }), original)
 }
 
-fn plan(name: &str, payment: &Payment, original: Option<&Stored>) -> Plan {
+fn plan(name: &str, payment: &Payment, original: Option<&VerifiedRecord>) -> PaymentPlan {
     try_plan(name, payment, original).unwrap()
 }
 
 /// The transaction of a plan, as a node decodes it.
-fn sent(plan: &Plan, learn: impl FnOnce(&mut Facts)) -> Transaction {
+fn sent(plan: &PaymentPlan, learn: impl FnOnce(&mut PlanInputs)) -> Transaction {
     let mut facts = plan.facts();
     learn(&mut facts);
     let (transaction, note) = plan.transaction(&facts).unwrap();
@@ -82,28 +82,30 @@ fn sent(plan: &Plan, learn: impl FnOnce(&mut Facts)) -> Transaction {
     from_slice(&to_vec(&transaction)).unwrap()
 }
 
-fn decided(transaction: &Transaction, outcome: Outcome, blame: Option<Blame>) -> Stored {
+fn decided(transaction: &Transaction, outcome: Outcome, blame: Option<RejectionCause>) -> VerifiedRecord {
     Record::of(transaction, Decision { outcome, blame, at: Date(7) }).unwrap().into()
 }
 
 /// The record of a transaction whose conditions hold, unless one never does.
-fn stored(transaction: &Transaction) -> Stored {
+fn stored(transaction: &Transaction) -> VerifiedRecord {
     match transaction.conditions[..] {
-        [Condition::Never(reason)] => decided(transaction, Outcome::Rejected(reason), Some(Blame::Condition(0))),
+        [Condition::Never(reason)] => {
+            decided(transaction, Outcome::Rejected(reason), Some(RejectionCause::Condition(0)))
+        }
         _ => decided(transaction, Outcome::Committed, None),
     }
 }
 
-fn made(name: &str, payment: &Payment, original: Option<&Stored>) -> Stored {
+fn made(name: &str, payment: &Payment, original: Option<&VerifiedRecord>) -> VerifiedRecord {
     stored(&sent(&plan(name, payment, original), |_| {}))
 }
 
-fn receipt(stored: Stored) -> Receipt {
+fn receipt(stored: VerifiedRecord) -> Receipt {
     stored.receipt(&ledgers(&["EUR", "JPY"]), false)
 }
 
 /// The outcome and the transfers of a record, as text.
-fn shown(stored: Stored) -> String {
+fn shown(stored: VerifiedRecord) -> String {
     let Receipt { outcome, transfers, culprit, .. } = receipt(stored);
     match outcome {
         Outcome::Committed => transfers
@@ -124,19 +126,19 @@ fn account(name: &str, rule: Rule, balance: u128, held: u128) -> Option<model::A
 }
 
 /// Lets the facts of a reversal see the transfers of an earlier one.
-fn see(facts: &mut Facts, earlier: &Transaction) {
+fn see(facts: &mut PlanInputs, earlier: &Transaction) {
     let transaction = Some(TxnId { id: earlier.id, first: AccountId::name_home(ShardId(0)) });
     for transfer in earlier.transfers() {
         let slots = facts.slots.iter_mut().find(|leg| leg.id(leg.next) == transfer.into()).unwrap();
         let record = Record::of(earlier, Decision::of(None, Date(7))).unwrap();
         assert!(slots.next == 0 || record.earlier_reversals().contains(&slots.id(slots.next - 1)));
-        slots.take(&Recorded { transaction, ..used(Outcome::Committed, Some(*transfer)) });
+        slots.take(&IdRecord { transaction, ..used(Outcome::Committed, Some(*transfer)) });
     }
 }
 
-fn used(outcome: Outcome, transfer: Option<Transfer>) -> Recorded {
+fn used(outcome: Outcome, transfer: Option<Transfer>) -> IdRecord {
     let txn = TxnId { id: TransferId(1), first: AccountId(1) };
-    Recorded { txn, outcome, at: Date(7), transfer, state: None, blame: None, transaction: None }
+    IdRecord { txn, outcome, at: Date(7), transfer, state: None, blame: None, transaction: None }
 }
 
 fn refusal<T>(result: Result<T, Error>) -> String {
@@ -207,7 +209,7 @@ fn everything() -> Payment {
         conditions: vec![
             Check::AtLeast(bound(Measure::Available, "-5.00")),
             Check::AtMost(bound(Measure::Held, "0.00")),
-            Check::Is(KeyIs { key: key("order/1"), value: None }),
+            Check::Is(KeyCondition { key: key("order/1"), value: None }),
             Check::Committed(parse("kyc-1")),
         ],
         writes: vec![Write::Add(Add { key: key("stock/apple"), delta: -1 }), Write::Delete(key("cart/1"))],
@@ -302,8 +304,11 @@ fn no_damaged_note_panics() {
     for (place, byte) in (0..record.note.len()).flat_map(|place| [0, 3, 0x90, 0xc0, 0xc3].map(|byte| (place, byte))) {
         let mut note = record.note.to_vec();
         note[place] = byte;
-        let decision =
-            Decision { outcome: Outcome::Rejected(Reason::Closed), blame: Some(Blame::Operation(2)), at: Date(7) };
+        let decision = Decision {
+            outcome: Outcome::Rejected(Reason::Closed),
+            blame: Some(RejectionCause::Operation(2)),
+            at: Date(7),
+        };
         receipt(Record { note: note.into(), decision, ..record.clone() }.into());
     }
 }
@@ -317,7 +322,7 @@ fn a_sweep_takes_what_is_available_and_is_replayed_with_its_first_amount() {
     assert_eq!([swept(10_000, 2500), swept(100, 0), swept(50, 0)], [7400, 0, 0]);
     assert!(plan.is_answered_by(&sweep(account("bob", Rule::NoOverdraft, 10_000, 0))));
     assert_eq!(shown(sweep(None)), "no_such_account /transfers/1 bob");
-    let overdraft = Facts { swept: vec![account("bob", Rule::None, 10_000, 0)], ..plan.facts() };
+    let overdraft = PlanInputs { swept: vec![account("bob", Rule::None, 10_000, 0)], ..plan.facts() };
     assert_eq!(refusal(plan.transaction(&overdraft)), "invalid_amount /transfers/1/amount");
     assert_eq!(refusal(try_plan("a", &pay("bob a sweep, bob b sweep"), None)), "invalid_amount /transfers/1/amount");
 }
@@ -331,8 +336,8 @@ fn a_capture_ends_every_transfer_of_a_hold() {
         "Captured alice bob 15.00, Captured alice fees 1.00, Captured alice tip 0.00"
     );
     let partial = end(&capture("h", "12.00 0.00 0.00")).record.operations;
-    let ids: Vec<_> = held.record.operations.iter().map(|(_, operation)| operation.named().unwrap().id).collect();
-    assert!(matches!(&partial[..], [(_, Operation::Post(post)), (_, Operation::Void(void))]
+    let ids: Vec<_> = held.record.operations.iter().map(|(_, operation)| operation.own_id().unwrap().id).collect();
+    assert!(matches!(&partial[..], [(_, Operation::Capture(post)), (_, Operation::Release(void))]
         if (post.pending, post.amount, void.pending) == (ids[0], Some(1200), ids[1])));
     assert_eq!(shown(end(&capture("h", "1.00 1.00 1.00"))), "exceeds_pending_amount /amounts/2");
     assert_eq!(refusal(try_plan("c", &capture("h", "1.00"), Some(&held))), "invalid /amounts");
@@ -377,7 +382,7 @@ fn a_slot_that_holds_no_reversal_is_skipped() {
         used(Outcome::Rejected(Reason::Cancelled), None),
         used(Outcome::Committed, None),
         used(Outcome::Committed, Some(Transfer { credit: AccountId(9), ..genuine })),
-        Recorded { state: Some(PendingState::Open), ..used(Outcome::Committed, Some(genuine)) },
+        IdRecord { state: Some(PendingState::Open), ..used(Outcome::Committed, Some(genuine)) },
     ] {
         let next = *sent(&plan, |facts| facts.slots[0].take(&other)).transfers().next().unwrap();
         assert!(next.id != genuine.id && next.amount == 2000);
@@ -410,14 +415,14 @@ fn a_rejection_points_at_its_part_of_the_request() {
     let transaction = sent(&plan("a", &everything(), None), |_| {});
     let id = |name| parse::<AccountName>(name).account(978);
     for (reason, blame, expected) in [
-        (Reason::ExceedsCredits, Blame::Account(id("bob")), "exceeds_credits /transfers/2 bob"),
-        (Reason::Closed, Blame::Account(id("bob")), "closed /transfers/0 bob"),
-        (Reason::ExistsDifferent, Blame::Account(id("fees")), "exists_different /create/0 fees"),
-        (Reason::ExistsDifferent, Blame::Operation(0), "exists_different /create/0 fees"),
-        (Reason::NoSuchAccount, Blame::Account(id("guarantor")), "no_such_account guarantor"),
-        (Reason::Condition, Blame::Condition(3), "condition /conditions/3"),
-        (Reason::SameAccount, Blame::Operation(2), "same_account /transfers/2"),
-        (Reason::NotANumber, Blame::Operation(4), "not_a_number /writes/0"),
+        (Reason::ExceedsCredits, RejectionCause::Account(id("bob")), "exceeds_credits /transfers/2 bob"),
+        (Reason::Closed, RejectionCause::Account(id("bob")), "closed /transfers/0 bob"),
+        (Reason::ExistsDifferent, RejectionCause::Account(id("fees")), "exists_different /create/0 fees"),
+        (Reason::ExistsDifferent, RejectionCause::Operation(0), "exists_different /create/0 fees"),
+        (Reason::NoSuchAccount, RejectionCause::Account(id("guarantor")), "no_such_account guarantor"),
+        (Reason::Condition, RejectionCause::Condition(3), "condition /conditions/3"),
+        (Reason::SameAccount, RejectionCause::Operation(2), "same_account /transfers/2"),
+        (Reason::NotANumber, RejectionCause::Operation(4), "not_a_number /writes/0"),
     ] {
         assert_eq!(shown(decided(&transaction, Outcome::Rejected(reason), Some(blame))), expected);
     }
@@ -457,16 +462,16 @@ fn limits_are_refused_with_their_field_and_the_largest_payments_fit() {
 
 #[test]
 fn a_cursor_is_only_accepted_whole_and_by_its_list() {
-    let text = Cursor::new(Of::Search, &"r".repeat(REFERENCE_LIMIT), &7u8).to_string();
-    assert_eq!(parse::<Cursor>(&text).open(Of::Search), Some(("r".repeat(REFERENCE_LIMIT), 7u8)));
-    assert_eq!(parse::<Cursor>(&text).open::<String, u8>(Of::Holds), None);
+    let text = Cursor::new(CursorKind::Search, &"r".repeat(REFERENCE_LIMIT), &7u8).to_string();
+    assert_eq!(parse::<Cursor>(&text).open(CursorKind::Search), Some(("r".repeat(REFERENCE_LIMIT), 7u8)));
+    assert_eq!(parse::<Cursor>(&text).open::<String, u8>(CursorKind::Holds), None);
     assert!(["", "00", &text[2..], &text.replace("72", "73")].iter().all(|text| text.parse::<Cursor>().is_err()));
 }
 
 /// Records are kept for good, and other clients must replay them. So no existing vector may ever change.
 #[test]
 fn the_vectors_are_current() {
-    let mut records = BTreeMap::<&str, Stored>::new();
+    let mut records = BTreeMap::<&str, VerifiedRecord>::new();
     let mut transactions = Vec::new();
     let mut earlier = None;
     let release = Payment { action: Action::Release { of: parse("capture") }, ..pay("alice fees 0.50") };

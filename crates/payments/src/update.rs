@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use drachma_types::model::{Key, Operation, Put, Update, Value};
 
 use crate::error::{Code, Error};
-use crate::note::Step;
+use crate::note::NoteStep;
 use crate::plan::invalid;
 use crate::request::{AccountUpdate, METADATA_ENTRIES_LIMIT, METADATA_KEY_LIMIT, METADATA_LIMIT, Payment};
 use crate::view::{Effect, Ledgers};
@@ -37,11 +37,11 @@ pub(crate) fn check(payment: &Payment) -> Result<(), Error> {
 
 /// The operations for a payment that has passed [`check`], and has these steps: an `Update` for each entry of its
 /// `update`, in order; one for each other forced payer; and the writes of metadata.
-pub(crate) fn operations(payment: &Payment, steps: &[Step], ledgers: &Ledgers) -> Result<Vec<Operation>, Error> {
+pub(crate) fn operations(payment: &Payment, steps: &[NoteStep], ledgers: &Ledgers) -> Result<Vec<Operation>, Error> {
     let mut updates = Vec::<Update>::new();
     let mut writes = Vec::new();
     for (index, request) in payment.update.iter().enumerate() {
-        let (ledger, scale) = ledgers.terms(&request.ledger);
+        let (ledger, scale) = ledgers.number_and_scale(&request.ledger);
         let account = request.account.id(ledger);
         if updates.iter().any(|other| other.account == account) {
             return Err(invalid(format_args!("/update/{index}"), format!("{} is updated twice", request.account)));
@@ -72,7 +72,7 @@ pub(crate) fn operations(payment: &Payment, steps: &[Step], ledgers: &Ledgers) -
 
 /// Marks the payers of forced transfers. The exemption covers the account, so no unforced transfer may leave it. A
 /// capture may: its money was reserved before.
-fn force(payment: &Payment, steps: &[Step], updates: &mut Vec<Update>) -> Result<(), Error> {
+fn force(payment: &Payment, steps: &[NoteStep], updates: &mut Vec<Update>) -> Result<(), Error> {
     let (derived, own) = steps.split_at(steps.len() - payment.transfers.len());
     let reversed = derived.iter().filter(|step| step.effect == Effect::Reversed);
     let mut payers: BTreeMap<_, _> = reversed.map(|step| (step.from.id, false)).collect();

@@ -6,7 +6,8 @@ use std::fmt;
 use drachma_types::ids::{AccountId, GroupId, TransferId};
 use drachma_types::message::cut;
 use drachma_types::model::{
-    self, Flags, Freeze, LedgerDefinition, LedgerName, Outcome, PendingState, Rows, TxnName, UpdatedAt, UserName, Value,
+    self, Flags, Freeze, LedgerDefinition, LedgerName, Outcome, PendingState, ScanRows, TxnName, UpdateRecord,
+    UserName, Value,
 };
 use drachma_types::time::Date;
 
@@ -57,7 +58,7 @@ impl Ledgers {
     }
 
     /// The number of a ledger in a request, and the scale of the amounts there.
-    pub(crate) fn terms(&self, wanted: &LedgerRef) -> (u32, u8) {
+    pub(crate) fn number_and_scale(&self, wanted: &LedgerRef) -> (u32, u8) {
         match wanted {
             LedgerRef::Name(_) => {
                 self.find(wanted).map(|ledger| (ledger.number, ledger.scale)).expect("resolved before planning")
@@ -88,7 +89,7 @@ impl fmt::Display for Ledger {
 
 /// The result of defining a ledger or creating an account.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Made<T> {
+pub struct CreateOutcome<T> {
     /// The ledger or account.
     pub value: T,
     /// Whether it was missing when the call began. Several concurrent calls may all see that.
@@ -130,7 +131,7 @@ impl Account {
         let held = ledger.amount(raw.debits_pending);
         let incoming = ledger.amount(raw.credits_pending);
         let rule = Rule::of(raw.flags);
-        let Terms { frozen, overdraft_limit } = Terms::of(&ledger, raw.terms);
+        let Controls { frozen, overdraft_limit } = Controls::of(&ledger, raw.controls);
         let [overdraft_limit, spendable] = [overdraft_limit, Amount::signed(raw.spendable(), ledger.scale)]
             .map(|amount| (rule == Rule::NoOverdraft).then_some(amount));
         Account { ledger, name, rule, balance, available, held, incoming, frozen, overdraft_limit, spendable, raw }
@@ -149,22 +150,22 @@ impl Account {
 
 /// What an update of an account can change, besides its metadata.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Terms {
+pub struct Controls {
     /// Which transfers the account rejects.
     pub frozen: Freeze,
     /// How far its available amount may fall below zero.
     pub overdraft_limit: Amount,
 }
 
-impl Terms {
-    fn of(ledger: &Ledger, raw: model::Terms) -> Terms {
-        Terms { frozen: raw.frozen, overdraft_limit: ledger.amount(raw.overdraft_limit) }
+impl Controls {
+    fn of(ledger: &Ledger, raw: model::AccountControls) -> Controls {
+        Controls { frozen: raw.frozen, overdraft_limit: ledger.amount(raw.overdraft_limit) }
     }
 }
 
 /// A committed update of an account.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct TermsChange {
+pub struct ControlsChange {
     /// When it took effect.
     pub at: Date,
     /// Its transaction, if that has a name that the user may see.
@@ -172,19 +173,19 @@ pub struct TermsChange {
     /// The user who sent it. Only the ledger's managers, and users who may read everything, get it.
     pub by: Option<UserName>,
     /// The controls before it.
-    pub before: Terms,
+    pub before: Controls,
     /// The controls after it. They may be the same.
-    pub after: Terms,
+    pub after: Controls,
     /// Whether it has set or deleted metadata. The pairs are not recorded, so that they can be erased.
     pub metadata_changed: bool,
 }
 
-impl TermsChange {
+impl ControlsChange {
     /// A raw update with the name of its transaction, in the scale of its ledger.
-    pub fn of(ledger: &Ledger, raw: UpdatedAt, transaction: Option<TxnName>) -> TermsChange {
-        let UpdatedAt { updated, at, by, .. } = raw;
-        let [before, after] = [updated.before, updated.after].map(|controls| Terms::of(ledger, controls));
-        TermsChange { at, transaction, by, before, after, metadata_changed: updated.metadata }
+    pub fn of(ledger: &Ledger, raw: UpdateRecord, transaction: Option<TxnName>) -> ControlsChange {
+        let UpdateRecord { updated, at, by, .. } = raw;
+        let [before, after] = [updated.before, updated.after].map(|controls| Controls::of(ledger, controls));
+        ControlsChange { at, transaction, by, before, after, metadata_changed: updated.metadata }
     }
 }
 
@@ -199,7 +200,7 @@ pub struct Metadata {
 
 /// What a transaction is.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Kind {
+pub enum ReceiptKind {
     /// An ordinary payment, or a hold.
     Payment,
     /// A capture of this hold.
@@ -272,7 +273,7 @@ pub struct Receipt {
     /// replay.
     pub replayed: bool,
     /// What it is.
-    pub kind: Kind,
+    pub kind: ReceiptKind,
     /// The transfers that it captures, releases or reverses, then its own.
     pub transfers: Vec<Line>,
     /// The accounts in its `create`. Their ledger is given by name if it has one.
@@ -432,7 +433,7 @@ pub struct Statement {
     pub page: Page<Entry>,
     /// In the first page: the account's updates in the period, by their own dates. Their cursor is for the list of
     /// updates.
-    pub updates: Page<TermsChange>,
+    pub updates: Page<ControlsChange>,
 }
 
 /// The sums of some accounts.
@@ -477,11 +478,11 @@ impl TrialBalance {
 
 /// The result of one read of a snapshot.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Found {
+pub enum ReadValue {
     /// An account; `None` if the ledger has no such account.
     Account(Option<Box<Account>>),
     /// A key's value; `None` if it does not exist.
     Value(Option<Value>),
     /// A range of keys.
-    Rows(Rows),
+    Rows(ScanRows),
 }

@@ -5,7 +5,7 @@
 use std::error::Error;
 use std::time::Instant;
 
-use drachma_tls::{Authority, Credentials, Domain, Incoming, Purpose, Records, connect};
+use drachma_tls::{Authority, Credentials, Domain, Incoming, Purpose, RecordLayer, connect};
 use drachma_types::ids::NodeId;
 
 #[tokio::main(flavor = "current_thread")]
@@ -16,8 +16,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (near, far) = tokio::io::duplex(1 << 16);
     let accept = async { Incoming::read(far).await?.accept(&node).await };
     let ((client, _), (server, _)) = tokio::try_join!(connect(near, &node, None, Purpose::Peer), accept)?;
-    let mut sender = Records::new(client.into_inner().1);
-    let mut receiver = Records::new(server.into_inner().1);
+    let mut sender = RecordLayer::new(client.into_inner().1);
+    let mut receiver = RecordLayer::new(server.into_inner().1);
 
     let mut sealed = Vec::new();
     let mut plain = Vec::new();

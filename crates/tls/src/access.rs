@@ -12,7 +12,7 @@ use rustls::pki_types::DnsName;
 use serde::Deserialize;
 use toml::{Spanned, Value};
 
-use crate::credentials::Proof;
+use crate::credentials::VerifiedIdentity;
 use crate::error::FileError;
 use crate::names::Domain;
 use crate::token::{Token, TokenHash};
@@ -33,7 +33,7 @@ pub struct Access {
     // By the name in the certificate.
     grants: BTreeMap<String, Grant>,
     // With the places where another token and another serial number go.
-    users: BTreeMap<UserName, [Gap; 2]>,
+    users: BTreeMap<UserName, [InsertionPoint; 2]>,
     rescuers: BTreeSet<UserName>,
     // With their places in the text.
     tokens: BTreeMap<TokenHash, (Grant, Range<usize>)>,
@@ -48,20 +48,22 @@ pub struct Access {
 
 /// Where another item of a user's list goes in the text, and what goes before and after it.
 #[derive(Clone, Debug)]
-struct Gap(usize, String, &'static str);
+struct InsertionPoint(usize, String, &'static str);
 
-impl Gap {
-    fn new(text: &str, user: &User, key: &str, list: Option<&Spanned<Vec<Text>>>) -> Gap {
+impl InsertionPoint {
+    fn new(text: &str, user: &User, key: &str, list: Option<&Spanned<Vec<Text>>>) -> InsertionPoint {
         let after_name = user.name.span().end;
         let next_line = text[after_name..].find(['\r', '\n']).map_or(text.len(), |end| after_name + end);
         match list {
-            Some(list) => Gap(list.span().start + 1, String::new(), if list.get_ref().is_empty() { "" } else { ", " }),
-            None => Gap(next_line, format!("\n{key} = ["), "]"),
+            Some(list) => {
+                InsertionPoint(list.span().start + 1, String::new(), if list.get_ref().is_empty() { "" } else { ", " })
+            }
+            None => InsertionPoint(next_line, format!("\n{key} = ["), "]"),
         }
     }
 
-    fn fill(&self, text: &str, item: impl fmt::Display) -> String {
-        let Gap(at, before, after) = self;
+    fn insert(&self, text: &str, item: impl fmt::Display) -> String {
+        let InsertionPoint(at, before, after) = self;
         format!("{}{before}\"{item}\"{after}{}", &text[..*at], &text[*at..])
     }
 }
@@ -99,7 +101,7 @@ impl fmt::Display for Serial {
 /// The tables of `access.toml`, before they are checked.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct RawAccess {
     #[serde(default)]
     user: Vec<User>,
     #[serde(default)]
@@ -125,7 +127,7 @@ pub fn ledger_entry(name: &str, number: u32) -> String {
 
 /// The names of ledgers in a text, each with its number if the text has one. A malformed text has none.
 pub fn named_ledgers(text: &str) -> BTreeMap<String, Option<u32>> {
-    let Ok(written) = toml::from_str::<Written>(text) else { return BTreeMap::new() };
+    let Ok(written) = toml::from_str::<RawAccess>(text) else { return BTreeMap::new() };
     let used = written.user.iter().flat_map(|user| &user.ledgers).flatten();
     let mut ledgers: BTreeMap<_, _> =
         used.filter_map(|ledger| Some((ledger.get_ref().as_str()?.to_owned(), None))).collect();
@@ -142,7 +144,7 @@ struct Revoked {
 
 type Text = Spanned<String>;
 /// An error, with its position in the text.
-type Mistake = (Range<usize>, String);
+type SpannedError = (Range<usize>, String);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -181,8 +183,8 @@ impl Access {
         })
     }
 
-    fn checked(text: &str, domain: &Domain) -> Result<Access, Mistake> {
-        let written: Written =
+    fn checked(text: &str, domain: &Domain) -> Result<Access, SpannedError> {
+        let written: RawAccess =
             toml::from_str(text).map_err(|error| (error.span().unwrap_or(0..0), error.message().to_owned()))?;
         for node in &written.node {
             node.id.get_ref().parse::<NodeId>().map_err(|_| expected("a node such as n1", &node.id))?;
@@ -211,7 +213,7 @@ impl Access {
         Ok(access)
     }
 
-    fn add(&mut self, user: &User, text: &str) -> Result<(), Mistake> {
+    fn add(&mut self, user: &User, text: &str) -> Result<(), SpannedError> {
         let wrong = |message: String| (user.name.span(), message);
         let name = user_name(&user.name)?;
         let roles = user.roles.iter().map(|role| role.get_ref().parse().map_err(|form| expected(form, role)));
@@ -234,7 +236,11 @@ impl Access {
         }
         self.rescuers.extend(user.rescue.then(|| name.clone()));
         let gaps = [("tokens", &user.tokens), ("revoked", &user.revoked)];
-        if self.users.insert(name.clone(), gaps.map(|(key, list)| Gap::new(text, user, key, list.as_ref()))).is_some() {
+        if self
+            .users
+            .insert(name.clone(), gaps.map(|(key, list)| InsertionPoint::new(text, user, key, list.as_ref())))
+            .is_some()
+        {
             return Err(wrong(format!("{name} is defined twice")));
         }
 
@@ -251,7 +257,7 @@ impl Access {
         }
     }
 
-    fn other_name(&self, written: &Text) -> Result<String, Mistake> {
+    fn other_name(&self, written: &Text) -> Result<String, SpannedError> {
         let name = written.get_ref().to_ascii_lowercase();
         let is_of_node = self.domain.node_of(&name).is_some() || name == self.domain.any_node();
         if is_of_node || DnsName::try_from(name.as_str()).is_err() {
@@ -264,12 +270,12 @@ impl Access {
     ///
     /// # Errors
     /// The reason, if the certificate is revoked, or does not name exactly one node or listed user.
-    pub fn identify(&self, proof: &Proof) -> Result<Principal, String> {
+    pub fn identify(&self, proof: &VerifiedIdentity) -> Result<Principal, String> {
         self.identify_in(proof, "access.toml")
     }
 
     /// The same, for contents that the reasons call `place`.
-    pub(crate) fn identify_in(&self, proof: &Proof, place: &str) -> Result<Principal, String> {
+    pub(crate) fn identify_in(&self, proof: &VerifiedIdentity, place: &str) -> Result<Principal, String> {
         let Some(first) = proof.names.first() else {
             return Err("the certificate has no DNS name; its common name does not count".to_owned());
         };
@@ -356,7 +362,7 @@ impl Access {
 
     /// The `text` that this was parsed from, with another token for a user; `None` if the user is not listed.
     pub(crate) fn with_token(&self, text: &str, user: &UserName, token: TokenHash) -> Option<String> {
-        Some(self.users.get(user)?[0].fill(text, token))
+        Some(self.users.get(user)?[0].insert(text, token))
     }
 
     /// The `text` that this was parsed from, with a revoked certificate of a node or user; `None` if the user is not
@@ -364,7 +370,7 @@ impl Access {
     pub(crate) fn with_revoked(&self, text: &str, owner: &UserName, serial: &Serial) -> Option<String> {
         match owner.as_str().parse::<NodeId>() {
             Ok(node) => Some(format!("{text}\n[[node]]\nid = \"{node}\"\nrevoked = [\"{serial}\"]\n")),
-            Err(_) => Some(self.users.get(owner)?[1].fill(text, serial)),
+            Err(_) => Some(self.users.get(owner)?[1].insert(text, serial)),
         }
     }
 
@@ -427,11 +433,11 @@ fn ineffective_bound(grant: &Grant) -> Option<String> {
     ))
 }
 
-fn expected(form: &str, got: &Text) -> Mistake {
+fn expected(form: &str, got: &Text) -> SpannedError {
     (got.span(), format!("expected {form}; got {:?}", got.get_ref()))
 }
 
-fn user_name(written: &Text) -> Result<UserName, Mistake> {
+fn user_name(written: &Text) -> Result<UserName, SpannedError> {
     let name = written.get_ref();
     // Their files are in the same directory, and a node's requests are logged under its id.
     if name == "ca" || name.parse::<NodeId>().is_ok() {
@@ -440,7 +446,7 @@ fn user_name(written: &Text) -> Result<UserName, Mistake> {
     name.parse().map_err(|form| expected(form, written))
 }
 
-fn ledger(written: &Spanned<Value>, numbers: &BTreeMap<String, u32>) -> Result<u32, Mistake> {
+fn ledger(written: &Spanned<Value>, numbers: &BTreeMap<String, u32>) -> Result<u32, SpannedError> {
     let number = match written.get_ref() {
         Value::String(name) => numbers
             .get(name)
@@ -453,7 +459,7 @@ fn ledger(written: &Spanned<Value>, numbers: &BTreeMap<String, u32>) -> Result<u
     number.map_err(|message| (written.span(), message.to_owned()))
 }
 
-fn keys(written: &Spanned<Value>) -> Result<Option<Vec<String>>, Mistake> {
+fn keys(written: &Spanned<Value>) -> Result<Option<Vec<String>>, SpannedError> {
     if written.get_ref().as_str() == Some("all") {
         return Ok(None);
     }
@@ -462,19 +468,19 @@ fn keys(written: &Spanned<Value>) -> Result<Option<Vec<String>>, Mistake> {
 }
 
 /// TOML's integers have only 64 bits, so larger amounts are strings.
-fn max_amount(written: &Spanned<Value>) -> Result<MaxAmount, Mistake> {
+fn max_amount(written: &Spanned<Value>) -> Result<MaxAmount, SpannedError> {
     let value = written.get_ref();
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     text.parse().map_err(|form| (written.span(), format!("max_amount must be {form}")))
 }
 
-fn serial(written: &Text) -> Result<String, Mistake> {
+fn serial(written: &Text) -> Result<String, SpannedError> {
     written.get_ref().parse().map(|Serial(digits)| digits).map_err(|form| expected(form, written))
 }
 
 /// The keys that a user may access.
 #[derive(Clone, Debug)]
-pub enum Keys {
+pub enum AllowedKeys {
     /// All keys.
     All,
     /// Keys with one of these parts before the first `/`.
@@ -518,7 +524,7 @@ pub struct NewUser {
     /// The numbers of the user's ledgers, each with any name to write instead; `None` for all.
     pub ledgers: Option<Vec<(u32, Option<String>)>>,
     /// The user's keys.
-    pub keys: Keys,
+    pub keys: AllowedKeys,
     /// The prefixes of the user's transaction names; `None` for all names.
     pub names: Option<Vec<String>>,
     /// `None` omits the setting, which leaves the user unbounded.
@@ -533,18 +539,25 @@ impl NewUser {
     pub(crate) fn owner() -> NewUser {
         let name = NewUser::OWNER.parse().expect("a valid name");
         let roles = vec![UserRole::Manager, UserRole::Importer, UserRole::Operator, UserRole::Forcer, UserRole::Admin];
-        NewUser { name, roles, ledgers: None, keys: Keys::All, names: None, max_amount: Some(MaxAmount::DEFAULT) }
+        NewUser {
+            name,
+            roles,
+            ledgers: None,
+            keys: AllowedKeys::All,
+            names: None,
+            max_amount: Some(MaxAmount::DEFAULT),
+        }
     }
 
     pub(crate) fn to_toml(&self) -> String {
-        let roles: Vec<&str> = self.roles.iter().map(|role| role.word()).collect();
+        let roles: Vec<&str> = self.roles.iter().map(|role| role.as_str()).collect();
         let written =
             |(number, name): &(u32, Option<String>)| name.as_deref().map_or(Value::from(*number), Value::from);
         let ledgers = self.ledgers.as_ref().map(|ledgers| Value::Array(ledgers.iter().map(written).collect()));
         let ledgers = ledgers.map(|ledgers| format!("ledgers = {ledgers}\n")).unwrap_or_default();
         let keys = match &self.keys {
-            Keys::All => Value::from("all"),
-            Keys::Parts(parts) => Value::from(parts.clone()),
+            AllowedKeys::All => Value::from("all"),
+            AllowedKeys::Parts(parts) => Value::from(parts.clone()),
         };
         let names = self.names.clone().map(|names| format!("names = {}\n", Value::from(names))).unwrap_or_default();
         let most = self.max_amount.map(|most| format!("max_amount = \"{most}\"\n")).unwrap_or_default();

@@ -12,7 +12,7 @@ use crate::certificate::{Certificate, DAY, now};
 use crate::names::Domain;
 
 /// Validity of a CA in days: 20 years.
-const DAYS: u16 = 7305;
+const CA_DAYS: u16 = 7305;
 
 /// A CA with its key.
 pub struct Authority {
@@ -29,7 +29,7 @@ impl Authority {
         let key = new_key()?;
         // A unique name tells the old CA from the new one during a rotation.
         let title = format!("Drachma CA {:016x}", xxhash_rust::xxh3::xxh3_64(key.der_bytes()));
-        let mut params = params(&title, Vec::new(), DAYS)?;
+        let mut params = params(&title, Vec::new(), CA_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let certificates = params.self_signed(&key)?.pem();

@@ -9,7 +9,7 @@ use x509_parser::extensions::GeneralName;
 /// Seconds in a day.
 pub const DAY: i64 = 86_400;
 /// Warnings begin at most this many seconds before a certificate expires.
-const WARNING: i64 = 60 * DAY;
+const EXPIRY_WARNING_SECS: i64 = 60 * DAY;
 
 /// The time in seconds since 1970.
 pub fn now() -> i64 {
@@ -17,7 +17,7 @@ pub fn now() -> i64 {
 }
 
 /// The warning for a certificate that is due for renewal, and has this many seconds left.
-pub fn expiry(left: u64) -> String {
+pub fn expiry_warning(left: u64) -> String {
     match left.div_ceil(DAY.unsigned_abs()) {
         0 => "has expired".to_owned(),
         1 => "expires within a day".to_owned(),
@@ -35,7 +35,7 @@ pub struct Certificate {
     /// Its serial number, in hexadecimal without leading zeros.
     pub serial: String,
     /// The start of its validity, in seconds since 1970.
-    pub begins: i64,
+    pub not_before: i64,
     /// The end of its validity, in seconds since 1970.
     pub expires: i64,
     /// Whether it may sign other certificates.
@@ -73,7 +73,7 @@ impl Certificate {
             names: names.collect(),
             title: parsed.subject().to_string(),
             serial: format!("{:x}", parsed.serial),
-            begins: parsed.validity().not_before.timestamp(),
+            not_before: parsed.validity().not_before.timestamp(),
             expires: parsed.validity().not_after.timestamp(),
             is_authority: parsed.is_ca(),
             subject: parsed.subject().as_raw().to_vec(),
@@ -85,8 +85,8 @@ impl Certificate {
 
     /// When renewal becomes due, in seconds since 1970: in the last quarter of its lifetime, but at most 60 days ahead.
     /// Automatic issuers renew when a third or half is left, so a warning means that they have failed.
-    pub fn due(&self) -> i64 {
-        self.expires - WARNING.min((self.expires - self.begins) / 4)
+    pub fn renewal_due_at(&self) -> i64 {
+        self.expires - EXPIRY_WARNING_SECS.min((self.expires - self.not_before) / 4)
     }
 
     /// This certificate, its issuer among `others`, and so on up to the root. Of several certificates of one issuer,

@@ -26,7 +26,7 @@ use crate::directory::JOIN_DAYS;
 use crate::error::FileError;
 use crate::files::{self, Protection};
 use crate::names::Domain;
-use crate::verifier::ShortChains;
+use crate::verifier::ChainLimitVerifier;
 
 /// The contents of an identity file.
 pub struct Credentials {
@@ -39,25 +39,25 @@ pub struct Credentials {
 
 /// The identity that the other side of a connection has proven in the handshake.
 #[derive(Clone, Debug)]
-pub struct Proof {
+pub struct VerifiedIdentity {
     /// The DNS names in its certificate.
     pub names: Vec<String>,
     /// The certificate's serial number.
     pub serial: String,
     /// The start of the certificate's validity, in seconds since 1970.
-    pub begins: i64,
+    pub not_before: i64,
     /// When the certificate expires, in seconds since 1970.
     pub expires: i64,
-    /// When its renewal becomes [due](Certificate::due), in seconds since 1970.
+    /// When its renewal becomes [due](Certificate::renewal_due_at), in seconds since 1970.
     pub due: i64,
     // The trusted CAs that may have signed its chain, so that it can be checked again without cryptography.
     authorities: Vec<u128>,
 }
 
-impl Proof {
+impl VerifiedIdentity {
     /// Whether the certificate is new enough for its node to join a cluster. It begins a day before it is created.
     pub fn may_join(&self) -> bool {
-        now() - self.begins <= (i64::from(JOIN_DAYS) + 1) * DAY
+        now() - self.not_before <= (i64::from(JOIN_DAYS) + 1) * DAY
     }
 }
 
@@ -106,8 +106,8 @@ impl Credentials {
         }
         let others: Vec<_> = self.chain[1..].iter().map(|other| other.der.clone()).collect();
         let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
-        let as_server = self.configs.of_servers.verify_server_cert(&own.der, &others, &name, &[], UnixTime::now());
-        let as_client = self.configs.of_clients.verify_client_cert(&own.der, &others, UnixTime::now());
+        let as_server = self.configs.server_verifier.verify_server_cert(&own.der, &others, &name, &[], UnixTime::now());
+        let as_client = self.configs.client_verifier.verify_client_cert(&own.der, &others, UnixTime::now());
         as_server.and(as_client).map_err(|error| {
             format!("the certificate must be from a CA in this file, for server and client authentication ({error})")
         })?;
@@ -134,12 +134,12 @@ impl Credentials {
         self.in_use().map(|certificate| certificate.expires).min().unwrap_or(0)
     }
 
-    /// The seconds left of the most urgent certificate in use that is [due](Certificate::due), if any; 0 if it has
-    /// expired.
+    /// The seconds left of the most urgent certificate in use that is [due](Certificate::renewal_due_at), if any; 0 if
+    /// it has expired.
     pub fn due(&self) -> Option<u64> {
         let now = now();
         self.in_use()
-            .filter(|certificate| certificate.due() <= now)
+            .filter(|certificate| certificate.renewal_due_at() <= now)
             .map(|certificate| u64::try_from(certificate.expires - now).unwrap_or(0))
             .min()
     }
@@ -172,19 +172,19 @@ impl Credentials {
     }
 
     /// The result of a handshake with one of these configurations; `None` unless it is complete.
-    pub fn proof(&self, connection: &CommonState) -> Option<Proof> {
+    pub fn proof(&self, connection: &CommonState) -> Option<VerifiedIdentity> {
         let chain = connection.peer_certificates().filter(|_| !connection.is_handshaking())?;
         let mut chain = chain.iter().map(Certificate::parse).collect::<Result<Vec<_>, _>>().ok()?.into_iter();
         let own = chain.next()?;
-        let due = own.due();
-        let Certificate { names, serial, begins: not_before, expires, issuer, .. } = own;
+        let due = own.renewal_due_at();
+        let Certificate { names, serial, not_before, expires, issuer, .. } = own;
         let issuers: Vec<_> =
             chain.filter(|other| !other.is_root()).map(|other| other.issuer).chain([issuer]).collect();
         let signers = self.authorities.iter().filter(|authority| issuers.contains(&authority.subject));
-        Some(Proof {
+        Some(VerifiedIdentity {
             names,
             serial,
-            begins: not_before,
+            not_before,
             expires,
             due,
             authorities: signers.map(Certificate::key_hash).collect(),
@@ -192,7 +192,7 @@ impl Credentials {
     }
 
     /// Whether the CA behind a proof, which may be from an earlier version of the file, is still trusted.
-    pub fn still_trusts(&self, proof: &Proof) -> bool {
+    pub fn still_trusts(&self, proof: &VerifiedIdentity) -> bool {
         let is_trusted = |hash: &u128| self.authorities.iter().any(|authority| authority.key_hash() == *hash);
         !proof.authorities.is_empty() && proof.authorities.iter().all(is_trusted)
     }
@@ -203,7 +203,7 @@ pub(crate) fn check_dates(certificate: &Certificate) -> Result<(), &'static str>
         now if now > certificate.expires => {
             Err("the certificate has expired: get a new one; see `drachma access cert --help`")
         }
-        now if now < certificate.begins => Err("the certificate is not valid yet: check this machine's clock"),
+        now if now < certificate.not_before => Err("the certificate is not valid yet: check this machine's clock"),
         _ => Ok(()),
     }
 }
@@ -212,8 +212,8 @@ pub(crate) fn check_dates(certificate: &Certificate) -> Result<(), &'static str>
 struct Configs {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
-    of_clients: Arc<ShortChains>,
-    of_servers: Arc<WebPkiServerVerifier>,
+    client_verifier: Arc<ChainLimitVerifier>,
+    server_verifier: Arc<WebPkiServerVerifier>,
 }
 
 impl Configs {
@@ -238,18 +238,13 @@ impl Configs {
         client.resumption = Resumption::disabled();
 
         let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?;
-        let client_verifier = Arc::new(ShortChains(client_verifier));
+        let client_verifier = Arc::new(ChainLimitVerifier(client_verifier));
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(client_verifier.clone())
             .with_cert_resolver(own);
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(Configs {
-            client: Arc::new(client),
-            server: Arc::new(server),
-            of_clients: client_verifier,
-            of_servers: server_verifier,
-        })
+        Ok(Configs { client: Arc::new(client), server: Arc::new(server), client_verifier, server_verifier })
     }
 }

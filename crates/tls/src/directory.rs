@@ -89,16 +89,16 @@ impl Directory {
     }
 
     /// Writes [that file](Directory::last_list), if it can.
-    pub fn remember(&self, list: &str) {
+    pub fn save_last_list(&self, list: &str) {
         // The directory may be missing or read-only. Such a machine has no access.toml that a command could edit by
         // mistake.
         let _ = files::write(&self.last_list(), list);
     }
 
     /// The same for a cluster's first list, which must not replace a later one when `cluster init` is repeated.
-    pub fn remember_first(&self, list: &str) {
+    pub fn save_first_list(&self, list: &str) {
         if !self.last_list().exists() {
-            self.remember(list);
+            self.save_last_list(list);
         }
     }
 
@@ -112,7 +112,7 @@ impl Directory {
     ///
     /// # Errors
     /// If a node's file is missing and the CA's key is elsewhere, or a file operation fails.
-    pub fn complete(&self, nodes: &[NodeId], users: Option<&str>) -> Result<Vec<PathBuf>, FileError> {
+    pub fn create_missing(&self, nodes: &[NodeId], users: Option<&str>) -> Result<Vec<PathBuf>, FileError> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
         made.map_err(|error| FileError::new(&self.path, format!("cannot create it: {error}")))?;
         let _lock = self.lock()?;
@@ -165,7 +165,7 @@ impl Directory {
     ///
     /// # Errors
     /// If a file operation fails.
-    pub fn complete_token(&self) -> Result<(), FileError> {
+    pub fn create_owner_token(&self) -> Result<(), FileError> {
         let owner = NewUser::OWNER.parse().expect("a valid name");
         if self.owner_token().exists() || self.last_list().exists() || !self.read_access()?.access().has(&owner) {
             return Ok(());

@@ -64,7 +64,7 @@ pub(crate) fn check(protection: Protection, mode: u32, owner: u32, user: u32) ->
 /// Takes the group's rights away from a file of this user in a set-group-id directory. Kubernetes makes a volume like
 /// that whenever it mounts it with `fsGroup`, and opens every file in it to the group. [`read`] reports what remains
 /// wrong.
-pub fn close_to_group(path: &Path) {
+pub fn remove_group_access(path: &Path) {
     const SET_GROUP_ID: u32 = 0o2000;
     let (Ok(file), Ok(directory)) = (fs::symlink_metadata(path), fs::metadata(path.with_file_name("."))) else {
         return;

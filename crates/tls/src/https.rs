@@ -11,17 +11,17 @@ use crate::certificate::{Certificate, now};
 use crate::credentials::check_dates;
 
 /// The contents of `[http] certificate`: a key, its certificate, and any intermediates, in PEM format.
-pub struct Https {
+pub struct HttpsCertificate {
     certificate: Certificate,
     pub(crate) config: Arc<ServerConfig>,
 }
 
-impl Https {
+impl HttpsCertificate {
     /// Parses the text of the file.
     ///
     /// # Errors
     /// If a part is missing or malformed, or the certificate is not valid now.
-    pub fn parse(text: &str) -> Result<Https, String> {
+    pub fn parse(text: &str) -> Result<HttpsCertificate, String> {
         const PARTS: &str = "the file needs an unencrypted key, its certificate, and then any intermediates";
         let chain = Certificate::all_in(text)?;
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| format!("no private key: {PARTS}"))?;
@@ -31,7 +31,7 @@ impl Https {
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(encoded, key))
             .map_err(|error| format!("{error}: {PARTS}"))?;
-        Ok(Https { certificate: chain[0].clone(), config: Arc::new(config) })
+        Ok(HttpsCertificate { certificate: chain[0].clone(), config: Arc::new(config) })
     }
 
     /// When the certificate expires, in seconds since 1970.
@@ -39,8 +39,8 @@ impl Https {
         self.certificate.expires
     }
 
-    /// The seconds left if the certificate is [due](Certificate::due); 0 if it has expired.
+    /// The seconds left if the certificate is [due](Certificate::renewal_due_at); 0 if it has expired.
     pub fn due(&self) -> Option<u64> {
-        (self.certificate.due() <= now()).then(|| u64::try_from(self.expires() - now()).unwrap_or(0))
+        (self.certificate.renewal_due_at() <= now()).then(|| u64::try_from(self.expires() - now()).unwrap_or(0))
     }
 }

@@ -1,10 +1,10 @@
 //! Identities, certificates and encrypted connections: TLS 1.3 with a certificate on both sides.
 //!
 //! A node or user is identified by one exact DNS name in its certificate ([`Domain`]), and keeps its key, its
-//! certificate and the CAs that it trusts in one file ([`Credentials`]). A handshake yields a [`Proof`] of the other
-//! side's names. [`Access`], the contents of an access list, turns that into a [`Principal`]: a node, or a user with
-//! rights. Over HTTP, a [`Token`] identifies a user. [`Rules`] combine the list with a node's own exceptions.
-//! [`Directory`] creates all these files.
+//! certificate and the CAs that it trusts in one file ([`Credentials`]). A handshake yields a [`VerifiedIdentity`] of
+//! the other side's names. [`Access`], the contents of an access list, turns that into a [`Principal`]: a node, or a
+//! user with rights. Over HTTP, a [`Token`] identifies a user. [`AccessRules`] combine the list with a node's own
+//! exceptions. [`Directory`] creates all these files.
 //!
 //! TLS and X.509 themselves are left to `rustls`, `rcgen` and `x509-parser`. `docs/operations/security.md` has the
 //! threat model.
@@ -28,16 +28,16 @@ mod verifier;
 #[cfg(test)]
 mod tests;
 
-pub use access::{Access, Keys, MaxAmount, NewUser, Principal, Serial, ledger_entry, named_ledgers};
+pub use access::{Access, AllowedKeys, MaxAmount, NewUser, Principal, Serial, ledger_entry, named_ledgers};
 pub use authority::Authority;
-pub use certificate::{Certificate, DAY, expiry, now};
-pub use credentials::{Credentials, Proof};
+pub use certificate::{Certificate, DAY, expiry_warning, now};
+pub use credentials::{Credentials, VerifiedIdentity};
 pub use directory::{Directory, JOIN_DAYS, NODE_DAYS, USER_DAYS};
 pub use error::{FileError, explain, is_plain};
-pub use https::Https;
+pub use https::HttpsCertificate;
 pub use names::Domain;
-pub use records::Records;
-pub use rules::{DENIALS_LIMIT, Denial, LIST, Presented, Rules};
+pub use records::RecordLayer;
+pub use rules::{AccessRules, CallerCredentials, DENIALS_LIMIT, Denial, LIST};
 pub use stream::{ClientStream, FIRST_BYTE, Incoming, PEER_PROTOCOL, Purpose, ServerStream, connect, linger};
 pub use text::AccessText;
 pub use token::{Token, TokenHash, TokenRefusal};

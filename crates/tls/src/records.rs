@@ -7,25 +7,25 @@ use std::io::{self, BufRead, Read, Write};
 use rustls::Connection;
 
 /// Maximum number of bytes that are encrypted for one write.
-pub(crate) const SEAL: usize = 256 * 1024;
+pub(crate) const MAX_SEAL_BYTES: usize = 256 * 1024;
 /// The size of the read buffer that `rustls` always keeps.
-const KEPT: usize = 4096;
+const RUSTLS_BUFFER_BYTES: usize = 4096;
 
 /// The encryption of one connection.
 #[derive(Debug)]
-pub struct Records {
+pub struct RecordLayer {
     connection: Connection,
     held: usize,
     unsent: usize,
     is_closed: bool,
 }
 
-impl Records {
+impl RecordLayer {
     /// Takes over a connection whose handshake is complete.
-    pub fn new(connection: impl Into<Connection>) -> Records {
+    pub fn new(connection: impl Into<Connection>) -> RecordLayer {
         let mut connection = connection.into();
         connection.set_buffer_limit(None);
-        Records { connection, held: 0, unsent: 0, is_closed: false }
+        RecordLayer { connection, held: 0, unsent: 0, is_closed: false }
     }
 
     /// Decrypts received bytes, and appends the contents of all complete records to `plain`. The first call also yields
@@ -34,21 +34,21 @@ impl Records {
     /// # Errors
     /// If a record is forged, damaged, replayed or not allowed. The connection must then be closed.
     pub fn open(&mut self, mut sealed: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
-        let has_grown = self.held + sealed.len() > KEPT;
-        self.take(plain);
+        let has_grown = self.held + sealed.len() > RUSTLS_BUFFER_BYTES;
+        self.drain_plaintext(plain);
         while !sealed.is_empty() && !self.is_closed {
             self.held += self.connection.read_tls(&mut sealed)?;
             self.connection.process_new_packets().map_err(io::Error::other)?;
-            self.take(plain);
+            self.drain_plaintext(plain);
         }
         if has_grown && self.held == 0 {
             // `rustls` shrinks its buffer before a read, which on an idle connection would never come.
-            let _ = self.connection.read_tls(&mut NothingYet);
+            let _ = self.connection.read_tls(&mut WouldBlockReader);
         }
         Ok(())
     }
 
-    fn take(&mut self, plain: &mut Vec<u8>) {
+    fn drain_plaintext(&mut self, plain: &mut Vec<u8>) {
         let mut reader = self.connection.reader();
         while !self.is_closed {
             let Ok(chunk) = reader.fill_buf() else { return };
@@ -78,7 +78,7 @@ impl Records {
         if self.unsent > 0 {
             return Ok(0);
         }
-        self.unsent = self.connection.writer().write(&plain[..plain.len().min(SEAL)])?;
+        self.unsent = self.connection.writer().write(&plain[..plain.len().min(MAX_SEAL_BYTES)])?;
         Ok(self.unsent)
     }
 
@@ -94,16 +94,16 @@ impl Records {
         Ok(count)
     }
 
-    /// The number of bytes taken by [`seal`](Records::seal), until all of them are sent.
+    /// The number of bytes taken by [`seal`](RecordLayer::seal), until all of them are sent.
     pub fn unsent(&self) -> usize {
         self.unsent
     }
 }
 
 /// A reader that never has data.
-struct NothingYet;
+struct WouldBlockReader;
 
-impl Read for NothingYet {
+impl Read for WouldBlockReader {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         Err(io::ErrorKind::WouldBlock.into())
     }

@@ -10,7 +10,7 @@ use drachma_types::model::{Grant, UserName, UserRole};
 use drachma_types::placement::access::ACCESS_LIMIT;
 
 use crate::access::{Principal, Serial};
-use crate::credentials::Proof;
+use crate::credentials::VerifiedIdentity;
 use crate::error::FileError;
 use crate::text::AccessText;
 use crate::token::TokenHash;
@@ -20,7 +20,8 @@ pub const LIST: &str = "the access list";
 /// Maximum number of denials of one node.
 pub const DENIALS_LIMIT: usize = 10_000;
 
-/// A token or certificate that one node refuses, whatever the list says. As text: `token ID` or `certificate SERIAL`.
+/// A token or certificate that one node refuses, whatever the list says. As text: `token ID_BYTES` or
+/// `certificate SERIAL`.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Denial {
     /// The token with this [id](TokenHash::id).
@@ -52,11 +53,11 @@ impl fmt::Display for Denial {
 }
 
 /// What a connection has presented: a certificate, and from an HTTP API also a token.
-pub type Presented<'a> = (&'a Proof, Option<TokenHash>);
+pub type CallerCredentials<'a> = (&'a VerifiedIdentity, Option<TokenHash>);
 
 /// The rules in force on a node. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Rules {
+pub struct AccessRules {
     /// The node's `access.toml`. Only its `revoked` counts, and the certificates of its users with `rescue = true`.
     pub file: Arc<AccessText>,
     /// The cluster's access list. Without it the node admits no users, because its file may still have revoked ones.
@@ -65,10 +66,10 @@ pub struct Rules {
     pub denials: Arc<BTreeSet<Denial>>,
 }
 
-impl Rules {
+impl AccessRules {
     /// The rules of a node that has only its file.
-    pub fn new(file: Arc<AccessText>) -> Rules {
-        Rules { file, list: None, denials: Arc::default() }
+    pub fn new(file: Arc<AccessText>) -> AccessRules {
+        AccessRules { file, list: None, denials: Arc::default() }
     }
 
     /// The node's denials, and the certificates that only its file revokes.
@@ -93,7 +94,7 @@ impl Rules {
     ///
     /// # Errors
     /// The reason, if the certificate is revoked, or does not name exactly one node or listed user.
-    pub fn identify(&self, proof: &Proof) -> Result<Principal, String> {
+    pub fn identify(&self, proof: &VerifiedIdentity) -> Result<Principal, String> {
         let file = self.file.access();
         if self.denials.contains(&Denial::Certificate(Serial(proof.serial.clone()))) {
             return Err(format!("certificate {} is revoked on this node", proof.serial));
@@ -126,9 +127,9 @@ impl Rules {
     ///
     /// # Errors
     /// The first mistake of the text.
-    pub fn with_list(&self, text: String) -> Result<Rules, FileError> {
+    pub fn with_list(&self, text: String) -> Result<AccessRules, FileError> {
         let list = AccessText::parse(text, Path::new(LIST), self.file.access().domain())?;
-        Ok(Rules { list: Some(Arc::new(list)), ..self.clone() })
+        Ok(AccessRules { list: Some(Arc::new(list)), ..self.clone() })
     }
 
     /// Checks a list that a caller submits.
@@ -136,7 +137,7 @@ impl Rules {
     /// # Errors
     /// The reason, if the list is invalid, or the caller is not an admin both now and under that list. So admins cannot
     /// lock themselves out.
-    pub fn check_list(&self, text: &str, caller: Presented<'_>) -> Result<(), String> {
+    pub fn check_list(&self, text: &str, caller: CallerCredentials<'_>) -> Result<(), String> {
         if text.len() > ACCESS_LIMIT {
             return Err(format!("{LIST} would have {} bytes; the limit is {ACCESS_LIMIT}", text.len()));
         }
@@ -151,7 +152,7 @@ impl Rules {
     ///
     /// # Errors
     /// The reason, if there are too many, or the caller is no admin now or with that denial.
-    pub fn check_denial(&self, denial: &Denial, caller: Presented<'_>) -> Result<(), String> {
+    pub fn check_denial(&self, denial: &Denial, caller: CallerCredentials<'_>) -> Result<(), String> {
         let mut next = self.clone();
         Arc::make_mut(&mut next.denials).insert(denial.clone());
         if next.denials.len() > DENIALS_LIMIT {
@@ -160,7 +161,7 @@ impl Rules {
         self.check_admin(&next, caller)
     }
 
-    fn check_admin(&self, next: &Rules, caller: Presented<'_>) -> Result<(), String> {
+    fn check_admin(&self, next: &AccessRules, caller: CallerCredentials<'_>) -> Result<(), String> {
         if !self.is_admin(caller) {
             return Err("this needs the role admin".to_owned());
         }
@@ -172,7 +173,7 @@ impl Rules {
         Ok(())
     }
 
-    fn is_admin(&self, (proof, token): Presented<'_>) -> bool {
+    fn is_admin(&self, (proof, token): CallerCredentials<'_>) -> bool {
         let grant = match (self.identify(proof), token) {
             (Ok(Principal::User(grant)), None) => Some(grant),
             (Ok(Principal::Node(_)), Some(token)) => self.bearer(token),

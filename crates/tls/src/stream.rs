@@ -11,9 +11,9 @@ pub use tokio_rustls::client::TlsStream as ClientStream;
 pub use tokio_rustls::server::TlsStream as ServerStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector};
 
-use crate::credentials::{Credentials, Proof};
-use crate::https::Https;
-use crate::records::SEAL;
+use crate::credentials::{Credentials, VerifiedIdentity};
+use crate::https::HttpsCertificate;
+use crate::records::MAX_SEAL_BYTES;
 
 /// The first byte of a TLS connection. That of a plain Hello is 0.
 pub const FIRST_BYTE: u8 = 22;
@@ -45,13 +45,13 @@ pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
     credentials: &Credentials,
     node: Option<NodeId>,
     purpose: Purpose,
-) -> io::Result<(ClientStream<S>, Proof)> {
+) -> io::Result<(ClientStream<S>, VerifiedIdentity)> {
     let domain = credentials.domain();
     let name = node.map_or_else(|| domain.any_node(), |node| domain.node(node));
     let server = ServerName::try_from(name.clone()).map_err(|_| invalid(CertificateError::NotValidForName))?;
     let protocols = if purpose == Purpose::Peer { vec![PEER_PROTOCOL.to_vec()] } else { Vec::new() };
     let mut stream = TlsConnector::from(credentials.client()).with_alpn(protocols).connect(server, stream).await?;
-    stream.get_mut().1.set_buffer_limit(Some(SEAL));
+    stream.get_mut().1.set_buffer_limit(Some(MAX_SEAL_BYTES));
     // `rustls` also accepts wildcards.
     let proof = credentials.proof(stream.get_ref().1).filter(|proof| proof.names.contains(&name));
     Ok((stream, proof.ok_or_else(|| invalid(CertificateError::NotValidForName))?))
@@ -79,7 +79,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Incoming<S> {
     ///
     /// # Errors
     /// If the caller has no valid certificate of a trusted CA, or the connection ends.
-    pub async fn accept(self, credentials: &Credentials) -> io::Result<(ServerStream<S>, Proof)> {
+    pub async fn accept(self, credentials: &Credentials) -> io::Result<(ServerStream<S>, VerifiedIdentity)> {
         let stream = self.0.into_stream(credentials.server()).await?;
         let proof = credentials.proof(stream.get_ref().1).ok_or_else(|| invalid(CertificateError::BadEncoding))?;
         Ok((stream, proof))
@@ -89,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Incoming<S> {
     ///
     /// # Errors
     /// If the caller refuses this certificate, or the connection ends.
-    pub async fn accept_https(self, https: &Https) -> io::Result<ServerStream<S>> {
+    pub async fn accept_https(self, https: &HttpsCertificate) -> io::Result<ServerStream<S>> {
         self.0.into_stream(https.config.clone()).await
     }
 }

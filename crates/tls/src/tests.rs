@@ -10,8 +10,8 @@ use tokio::io::AsyncReadExt;
 
 use crate::files::{Protection, check};
 use crate::{
-    Access, AccessText, Authority, ClientStream, Credentials, DENIALS_LIMIT, Denial, Domain, Incoming, Principal,
-    Proof, Purpose, Records, Rules, Token,
+    Access, AccessRules, AccessText, Authority, ClientStream, Credentials, DENIALS_LIMIT, Denial, Domain, Incoming,
+    Principal, Purpose, RecordLayer, Token, VerifiedIdentity,
 };
 
 const USER: &str = "[[user]]\nname = 'pay'\nroles = ['poster']\n";
@@ -23,7 +23,7 @@ fn access(text: &str) -> Result<Access, String> {
 type Pipe = tokio::io::DuplexStream;
 
 /// Connects the user `pay` to n1. Returns the user's side, the node's side, and what the node has learned.
-async fn connected() -> (ClientStream<Pipe>, (Pipe, Records), Proof) {
+async fn connected() -> (ClientStream<Pipe>, (Pipe, RecordLayer), VerifiedIdentity) {
     let authority = Authority::generate().unwrap();
     let domain = Domain::default();
     let user = Credentials::parse(&authority.user(&domain, "pay.user.drachma", 1).unwrap()).unwrap();
@@ -33,7 +33,7 @@ async fn connected() -> (ClientStream<Pipe>, (Pipe, Records), Proof) {
     let ((client, _), (server, proof)) =
         tokio::try_join!(crate::connect(near, &user, Some(NodeId(1)), Purpose::Client), accept).unwrap();
     let (pipe, connection) = server.into_inner();
-    (client, (pipe, Records::new(connection)), proof)
+    (client, (pipe, RecordLayer::new(connection)), proof)
 }
 
 #[tokio::test]
@@ -117,7 +117,7 @@ async fn a_truncated_response_is_no_response() {
 #[tokio::test]
 async fn data_arrives_whole_through_a_socket_that_accepts_little() {
     let (client, (_, mut sender), _) = connected().await;
-    let mut receiver = Records::new(client.into_inner().1);
+    let mut receiver = RecordLayer::new(client.into_inner().1);
     let data: Vec<u8> = (0..150_000u32).flat_map(u32::to_le_bytes).collect();
     let mut taken = 0;
     let mut received = Vec::new();
@@ -183,8 +183,8 @@ fn tenants_that_can_use_up_each_others_names_are_found() {
     assert!(!shares("ledgers = [1]", "ledgers = [1, 2]") && !shares("ledgers = [1]", ""));
 }
 
-fn rules(file: &str) -> Rules {
-    Rules::new(AccessText::parse(file.to_owned(), Path::new("access.toml"), &Domain::default()).unwrap().into())
+fn rules(file: &str) -> AccessRules {
+    AccessRules::new(AccessText::parse(file.to_owned(), Path::new("access.toml"), &Domain::default()).unwrap().into())
 }
 
 #[tokio::test]
@@ -193,7 +193,7 @@ async fn beside_a_list_the_file_only_revokes_and_rescues() {
     let token = Token::generate().unwrap().digest();
     let user = format!("{USER}tokens = ['{token}']\n");
     let revoked = format!("revoked = ['{}']\n", proof.serial);
-    let admits = |rules: Rules| [rules.identify(&proof).is_ok(), rules.bearer(token).is_some()];
+    let admits = |rules: AccessRules| [rules.identify(&proof).is_ok(), rules.bearer(token).is_some()];
     let with = |file: &str, list: &str| rules(file).with_list(list.to_owned()).unwrap();
     assert_eq!(admits(with("", &user)), [true; 2]);
     assert_eq!(admits(with(&user, "")), [false; 2]);
@@ -206,7 +206,7 @@ async fn beside_a_list_the_file_only_revokes_and_rescues() {
     assert_eq!(admits(with(&rescuer, &format!("{USER}{revoked}"))), [false; 2]);
     let denials = [format!("token {}", token.id()), format!("certificate {}", proof.serial)];
     let denials = Arc::new(denials.iter().map(|denial| denial.parse().unwrap()).collect());
-    assert_eq!(admits(Rules { denials, ..with(&rescuer, &user) }), [false; 2]);
+    assert_eq!(admits(AccessRules { denials, ..with(&rescuer, &user) }), [false; 2]);
 }
 
 #[tokio::test]
@@ -236,7 +236,7 @@ async fn a_change_must_leave_its_caller_an_admin() {
         assert!(why.contains(expected) && why.is_empty() == expected.is_empty(), "`{expected}`: {why}");
     }
     let denial = |number: usize| Denial::Token(format!("{number:012}"));
-    let full = Rules { denials: Arc::new((0..DENIALS_LIMIT).map(denial).collect()), ..now.clone() };
+    let full = AccessRules { denials: Arc::new((0..DENIALS_LIMIT).map(denial).collect()), ..now.clone() };
     assert_eq!(
         [0, DENIALS_LIMIT].map(|number| full.check_denial(&denial(number), (&proof, None)).is_ok()),
         [true, false]

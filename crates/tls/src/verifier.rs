@@ -15,9 +15,9 @@ const CHAIN_BYTES: usize = 16 * 1024;
 
 /// Refuses long chains, and leaves everything else to another verifier.
 #[derive(Debug)]
-pub(crate) struct ShortChains(pub(crate) Arc<dyn ClientCertVerifier>);
+pub(crate) struct ChainLimitVerifier(pub(crate) Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for ShortChains {
+impl ClientCertVerifier for ChainLimitVerifier {
     // A caller has only one certificate to choose from, and strangers need not learn the CAs' names.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]

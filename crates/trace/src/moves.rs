@@ -1,14 +1,14 @@
 //! Readable descriptions of the commands and messages that move shards and accounts.
 
 use drachma_types::message::moves::{
-    AccountOrder, CopyProgress, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOrder, MoveOutput, Piece,
+    AccountOrder, CopyProgress, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOrder, MoveOutput, MovePiece,
 };
-use drachma_types::placement::guests::GuestList;
+use drachma_types::placement::account_locations::MovedAccountList;
 use drachma_types::placement::map::Ownership;
 
 pub(crate) fn command(command: &MoveCommand) -> String {
     match command {
-        MoveCommand::Order((_, MoveOrder { shard, term, action })) => match action {
+        MoveCommand::Order((_, MoveOrder { shard, generation: term, action })) => match action {
             MoveAction::Start(to) => format!("move {shard} {term} to {}", to.target),
             MoveAction::Pause(_) => format!("pause the move of {shard} {term}"),
             MoveAction::Cancel(_) => format!("cancel the move of {shard} {term}"),
@@ -19,7 +19,7 @@ pub(crate) fn command(command: &MoveCommand) -> String {
             MoveAction::Cancel(_) => format!("cancel order {number}"),
         },
         MoveCommand::Skip((id, refusal)) => {
-            format!("skip the accounts of {id} for {}: {:?}", refusal.host, refusal.why)
+            format!("skip the accounts of {id} for {}: {:?}", refusal.host, refusal.reason)
         }
         MoveCommand::Drain(handover) => format!("drain {}, attempt {}", handover.id, handover.number),
         MoveCommand::Reopen(handover) => format!("reopen {}, attempt {}", handover.id, handover.number),
@@ -50,26 +50,26 @@ pub(crate) fn output(output: &MoveOutput) -> String {
         MoveOutput::Forgotten(id) => format!("forgotten {id}"),
         MoveOutput::Progress(copy) => progress(copy),
         MoveOutput::Ended(id) => format!("ended {id}"),
-        MoveOutput::Raised(level) => format!("raised to level {level}"),
+        MoveOutput::Upgraded(level) => format!("raised to level {level}"),
         MoveOutput::Closed(_, result) => format!("close: {result:?}"),
     }
 }
 
-pub(crate) fn piece(piece: &Piece) -> String {
+pub(crate) fn piece(piece: &MovePiece) -> String {
     let seal = piece.seal.as_ref().map_or(String::new(), |seal| format!(", sealed in attempt {}", seal.attempt));
     format!("piece {} of {}, {} bytes{seal}", piece.number, piece.stream.id, piece.rows.len())
 }
 
 pub(crate) fn owners(owners: &[Ownership]) -> String {
     let all: Vec<String> =
-        owners.iter().map(|owned| format!("{} {} at {}", owned.shard, owned.term, owned.owner)).collect();
+        owners.iter().map(|owned| format!("{} {} at {}", owned.shard, owned.generation, owned.owner)).collect();
     all.join(", ")
 }
 
-pub(crate) fn guests(lists: &[GuestList]) -> String {
+pub(crate) fn moved_accounts(lists: &[MovedAccountList]) -> String {
     let all: Vec<String> = lists
         .iter()
-        .map(|list| format!("{} guests in {} {}", list.accounts.len(), list.of.shard, list.of.term))
+        .map(|list| format!("{} guests in {} {}", list.accounts.len(), list.of.shard, list.of.generation))
         .collect();
     all.join(", ")
 }

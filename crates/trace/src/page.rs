@@ -16,7 +16,7 @@ const SCRIPTS: [&str; 5] = [
     include_str!("page/main.js"),
 ];
 /// Compression level of the rows: higher levels take much longer and save little.
-const LEVEL: u8 = 6;
+const COMPRESSION_LEVEL: u8 = 6;
 
 /// The content of a page.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ impl Page {
         let head = json!({ "title": title, "facts": facts, "verdict": verdict, "note": note });
         // In a script, `</script>` ends it, and `<!--<script>` hides its end. Without `<` neither can occur.
         let head = head.to_string().replace('<', "\\u003c");
-        let rows = base64(&compress_to_vec_zlib(rows.join("\n").as_bytes(), LEVEL));
+        let rows = base64(&compress_to_vec_zlib(rows.join("\n").as_bytes(), COMPRESSION_LEVEL));
         let mut rest = PAGE;
         while let Some((before, (name, after))) =
             rest.split_once("{{").and_then(|(before, rest)| Some((before, rest.split_once("}}")?)))

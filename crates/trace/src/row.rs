@@ -3,11 +3,11 @@
 use drachma_types::ids::TransferId;
 use serde_json::{Value, json};
 
-use crate::words::Words;
+use crate::description::Description;
 
 /// The kind of an event. The page draws each in its own way.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Sort {
+pub enum RowKind {
     /// A message is sent.
     Sent,
     /// The message with this `number` arrives.
@@ -15,9 +15,9 @@ pub enum Sort {
     /// The message with this `number` is lost. Placed where it would have arrived, or where it was sent.
     Lost,
     /// A message between two roles of the same node, which cannot be lost.
-    Handed,
+    LocalMessage,
     /// An event in one place.
-    Happened,
+    Event,
     /// A fault is injected or repaired.
     Fault,
     /// A node goes down.
@@ -31,20 +31,20 @@ pub enum Sort {
     Violated,
 }
 
-impl Sort {
+impl RowKind {
     /// Its name in the page's data.
     fn name(self) -> &'static str {
         match self {
-            Sort::Sent => "sent",
-            Sort::Arrived => "arrived",
-            Sort::Lost => "lost",
-            Sort::Handed => "handed",
-            Sort::Happened => "happened",
-            Sort::Fault => "fault",
-            Sort::Down => "down",
-            Sort::Up => "up",
-            Sort::State => "state",
-            Sort::Violated => "violated",
+            RowKind::Sent => "sent",
+            RowKind::Arrived => "arrived",
+            RowKind::Lost => "lost",
+            RowKind::LocalMessage => "handed",
+            RowKind::Event => "happened",
+            RowKind::Fault => "fault",
+            RowKind::Down => "down",
+            RowKind::Up => "up",
+            RowKind::State => "state",
+            RowKind::Violated => "violated",
         }
     }
 }
@@ -55,7 +55,7 @@ pub struct Row {
     /// The time in microseconds.
     pub at: u64,
     /// Its kind.
-    pub sort: Sort,
+    pub kind: RowKind,
     /// The place: `g1/n2/Replica`, a node (`n2`), any other name (`client 3`), or nothing for everywhere.
     pub place: String,
     /// Its name: the kind of a message, an event.
@@ -65,7 +65,7 @@ pub struct Row {
     /// The number of the message if one is sent, arrives or is lost; otherwise 0.
     pub number: u64,
     /// A short description.
-    pub words: Words,
+    pub words: Description,
     /// The full debug output, which the page parses.
     pub detail: String,
     /// An id shared only by a request and its response.
@@ -74,18 +74,18 @@ pub struct Row {
 
 impl Row {
     /// An event of this kind without further data.
-    pub fn new(at: u64, kind: Sort, place: impl ToString, name: impl ToString) -> Row {
+    pub fn new(at: u64, kind: RowKind, place: impl ToString, name: impl ToString) -> Row {
         let place = place.to_string();
         let name = name.to_string();
         let to = String::new();
         let detail = String::new();
         let request = String::new();
-        Row { at, sort: kind, place, name, to, number: 0, words: Words::default(), detail, request }
+        Row { at, kind, place, name, to, number: 0, words: Description::default(), detail, request }
     }
 
     /// A line of the page's data: an array without its trailing empty fields.
     pub fn to_line(&self) -> String {
-        let Row { at, sort, place, name, to, number, words, detail, request } = self;
+        let Row { at, kind: sort, place, name, to, number, words, detail, request } = self;
         let txns: Vec<String> = words.txns.iter().map(|TransferId(id)| format!("{id:x}")).collect();
         let mut cells: Vec<Value> =
             vec![json!(at), json!(sort.name()), json!(place), json!(name), json!(to), json!(number), json!(words.text)];
@@ -107,10 +107,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_said_takes_no_room() {
-        assert_eq!(Row::new(7, Sort::Up, "n1", "starts").to_line(), r#"[7,"up","n1","starts"]"#);
-        let words = Words { text: "a \"b\"".to_owned(), parts: Vec::new(), txns: vec![TransferId(0xab)] };
-        let row = Row { to: "n2".to_owned(), number: 5, words, ..Row::new(7, Sort::Sent, "n1", "Accept") };
+    fn trailing_empty_fields_are_omitted() {
+        assert_eq!(Row::new(7, RowKind::Up, "n1", "starts").to_line(), r#"[7,"up","n1","starts"]"#);
+        let words = Description { text: "a \"b\"".to_owned(), parts: Vec::new(), txns: vec![TransferId(0xab)] };
+        let row = Row { to: "n2".to_owned(), number: 5, words, ..Row::new(7, RowKind::Sent, "n1", "Accept") };
         assert_eq!(row.to_line(), r#"[7,"sent","n1","Accept","n2",5,"a \"b\"",[],["ab"]]"#);
     }
 }

@@ -1,8 +1,8 @@
 //! Uses types to ensure that a message is sent only after its disk write is durable.
 //!
 //! Paxos is only safe if a replica remembers its promises and accepted entries after a crash. So the messages that
-//! report them contain a [`Durable`], which only a [`Gate`] can create. A role starts the write and hands the message
-//! to the gate, which releases it once the write is on disk.
+//! report them contain a [`Durable`], which only a [`DurabilityGate`] can create. A role starts the write and hands the
+//! message to the gate, which releases it once the write is on disk.
 
 use std::collections::VecDeque;
 
@@ -13,8 +13,8 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct PersistToken(pub u64);
 
-/// A message that may be sent, because the state that it reports is on disk. Only a [`Gate`] and the decoder of
-/// received messages create one.
+/// A message that may be sent, because the state that it reports is on disk. Only a [`DurabilityGate`] and the decoder
+/// of received messages create one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Durable<T>(T);
 
@@ -44,28 +44,32 @@ impl<T: Decode> Decode for Durable<T> {
 
 /// Holds messages back until the writes before them are on disk.
 #[derive(Clone, Debug)]
-pub struct Gate<M> {
-    last: PersistToken,
+pub struct DurabilityGate<M> {
+    last_issued: PersistToken,
     persisted: PersistToken,
     held: VecDeque<(PersistToken, NodeId, M)>,
 }
 
-impl<M> Default for Gate<M> {
-    fn default() -> Gate<M> {
-        Gate { last: PersistToken::default(), persisted: PersistToken::default(), held: VecDeque::new() }
+impl<M> Default for DurabilityGate<M> {
+    fn default() -> DurabilityGate<M> {
+        DurabilityGate {
+            last_issued: PersistToken::default(),
+            persisted: PersistToken::default(),
+            held: VecDeque::new(),
+        }
     }
 }
 
-impl<M> Gate<M> {
+impl<M> DurabilityGate<M> {
     /// Issues the token for the next write.
     pub fn next_token(&mut self) -> PersistToken {
-        self.last = PersistToken(self.last.0 + 1);
-        self.last
+        self.last_issued = PersistToken(self.last_issued.0 + 1);
+        self.last_issued
     }
 
     /// Holds a message for `to` until all writes that were started so far are on disk.
     pub fn hold<T>(&mut self, to: NodeId, value: T, message: impl FnOnce(Durable<T>) -> M) {
-        self.held.push_back((self.last, to, message(Durable(value))));
+        self.held.push_back((self.last_issued, to, message(Durable(value))));
     }
 
     /// Records that everything up to `token` is on disk.
@@ -74,14 +78,14 @@ impl<M> Gate<M> {
     /// If `token` was never issued, or is lower than an earlier one.
     pub fn on_persisted(&mut self, token: PersistToken) {
         assert!(
-            token <= self.last && token >= self.persisted,
+            token <= self.last_issued && token >= self.persisted,
             "tokens must be issued before they are confirmed, in ascending order"
         );
         self.persisted = token;
     }
 
-    /// The next message that may be sent, in the order of [`Gate::hold`]. `early` selects messages that skip the wait,
-    /// which only planted bugs do.
+    /// The next message that may be sent, in the order of [`DurabilityGate::hold`]. `early` selects messages that skip
+    /// the wait, which only planted bugs do.
     pub fn release(&mut self, early: impl Fn(&M) -> bool) -> Option<(NodeId, M)> {
         let (token, _, message) = self.held.front()?;
         if *token > self.persisted && !early(message) {
@@ -90,7 +94,7 @@ impl<M> Gate<M> {
         self.held.pop_front().map(|(_, to, message)| (to, message))
     }
 
-    /// The message that [`Gate::release`] returns next, if its writes are on disk.
+    /// The message that [`DurabilityGate::release`] returns next, if its writes are on disk.
     pub fn ready(&self) -> Option<(NodeId, &M)> {
         self.held.front().filter(|(token, ..)| *token <= self.persisted).map(|(_, to, message)| (*to, message))
     }

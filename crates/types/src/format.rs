@@ -20,8 +20,8 @@ pub const STREAM: u8 = 2;
 /// A format version for tests. It stands in for that of the next release, so that tests can upgrade from this one. No
 /// released node supports it. It differs in two results:
 ///
-/// - A group that is full of holds gives [another rejection](crate::model::Rejection::OF_TEST_LEVEL), which must not
+/// - A group that is full of holds gives [another rejection](crate::model::Rejection::OF_TEST_VERSION), which must not
 ///   reach a group with an older format version.
-/// - The ledger accepts [misleading](crate::model::Transaction::misleading) requests. Old backups may have their rows,
-///   so tests need a way to write them.
+/// - The ledger accepts [misleading](crate::model::Transaction::reject_if_misleading) requests. Old backups may have
+///   their rows, so tests need a way to write them.
 pub const NEXT: u8 = FORMAT + 1;

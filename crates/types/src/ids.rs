@@ -50,7 +50,7 @@ number! {
     Epoch(u64) "e",
     /// The version of a shard's placement, from 1. It grows when the shard moves, and when accounts move to or from it.
     /// Written `t1`.
-    Term(u64) "t",
+    ShardGeneration(u64) "t",
     /// A position in a group's log, from 0. Also used as a length: the number of entries before it.
     Slot(u64) "",
     /// An account of the ledger.
@@ -217,7 +217,7 @@ impl fmt::Display for TxnId {
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Attempt {
     /// The generation of the shard of the transaction's first account.
-    pub term: Term,
+    pub generation: ShardGeneration,
     /// The group that coordinates the attempt. Votes, acknowledgements and inquiries go there, even if the shard has
     /// moved since.
     pub home: GroupId,
@@ -226,7 +226,7 @@ pub struct Attempt {
     /// The number of the attempt among those of that leader.
     pub number: u64,
 }
-wire_struct!(Attempt { term, home, ballot, number });
+wire_struct!(Attempt { generation, home, ballot, number });
 strict_field!(Ballot, TxnId, Attempt);
 
 /// A bundle: plain transfers from one group to another that are prepared and end together.
@@ -248,7 +248,7 @@ wire_struct!(BundleId { home, target, ballot, number });
 impl BundleId {
     /// Represents the bundle as an attempt, for lists of the transactions in progress.
     pub fn as_attempt(self) -> Attempt {
-        Attempt { term: Term(0), home: self.home, ballot: self.ballot, number: self.number }
+        Attempt { generation: ShardGeneration(0), home: self.home, ballot: self.ballot, number: self.number }
     }
 }
 
@@ -266,7 +266,7 @@ pub struct MoveId {
     /// The shard; [`ShardId::NONE`] for a move of accounts.
     pub shard: ShardId,
     /// The shard's generation before the move; 0 for a move of accounts.
-    pub term: Term,
+    pub generation: ShardGeneration,
     /// The group that the data leaves. It decides whether the move commits.
     pub source: GroupId,
     /// The slot of the order in that group's log.
@@ -274,21 +274,21 @@ pub struct MoveId {
     /// For a move of accounts: the number of its order; otherwise 0.
     pub order: u64,
 }
-wire_struct!(MoveId { shard, term, source, slot, order });
+wire_struct!(MoveId { shard, generation, source, slot, order });
 
 impl MoveId {
     /// Whether it moves accounts, instead of a shard.
-    pub fn is_of_accounts(self) -> bool {
+    pub fn is_account_move(self) -> bool {
         self.shard == ShardId::NONE
     }
 }
 
 impl fmt::Display for MoveId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_of_accounts() {
+        if self.is_account_move() {
             write!(f, "accounts of order {} of {}#{}", self.order, self.source, self.slot)
         } else {
-            write!(f, "{} {} of {}#{}", self.shard, self.term, self.source, self.slot)
+            write!(f, "{} {} of {}#{}", self.shard, self.generation, self.source, self.slot)
         }
     }
 }

@@ -11,7 +11,7 @@
 
 /// The consequences of a bug.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub enum Harm {
+pub enum BugImpact {
     /// A safety property is violated. An assertion may end the role, or contradicting replicas may stop.
     Safety,
     /// Progress stops. Only the components that wait can notice.
@@ -43,8 +43,8 @@ macro_rules! bugs {
             }
 
             /// The consequence by which it must be found.
-            pub const fn harm(self) -> Harm {
-                match self { $(Bug::$variant => Harm::$harm),+ }
+            pub const fn harm(self) -> BugImpact {
+                match self { $(Bug::$variant => BugImpact::$harm),+ }
             }
         }
     };

@@ -2,7 +2,7 @@
 
 /// The number of rounds of a random test: `all` in a release build, an eighth in a debug build, where each takes ten
 /// times as long. `check.sh full` also runs the tests in a release build.
-pub const fn rounds(all: u64) -> u64 {
+pub const fn test_rounds(all: u64) -> u64 {
     if cfg!(debug_assertions) { all.div_ceil(8) } else { all }
 }
 

@@ -60,7 +60,7 @@ impl Pool {
 
 /// Chooses whom to evict when a user that holds `own` units finds the resource full: the largest holder, unless the two
 /// would only swap ranks. This is for long-lived resources, such as connections.
-pub fn gives_way<H>(holders: impl IntoIterator<Item = (H, usize)>, own: usize) -> Option<H> {
+pub fn eviction_victim<H>(holders: impl IntoIterator<Item = (H, usize)>, own: usize) -> Option<H> {
     let (holder, most) = holders.into_iter().max_by_key(|(_, places)| *places)?;
     (most > own + 1).then_some(holder)
 }

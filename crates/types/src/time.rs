@@ -24,14 +24,14 @@ pub struct Date(pub u64);
 
 /// Selects which of a transfer's two dates a list or report uses.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub enum Dated {
+pub enum DateBasis {
     /// The date of its posting.
     #[default]
     Posted,
     /// Its effective date; for a transfer without one, the date of its posting.
     Effective,
 }
-wire_tags!(Dated { 1 => Posted, 2 => Effective });
+wire_tags!(DateBasis { 1 => Posted, 2 => Effective });
 
 /// The place of a change in the order of all changes of a cluster: a hybrid logical clock, in nanoseconds since 1970.
 ///

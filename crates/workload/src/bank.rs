@@ -6,14 +6,14 @@ use drachma_types::ids::{AccountId, TransferId};
 use drachma_types::model::{Account, CreateResult, Flags, NewAccount, Outcome, Transfer};
 use drachma_types::rng::Rng;
 
-use crate::{Answer, Observed, Operation, Workload};
+use crate::{Answer, Observation, Operation, Workload};
 
 /// The number of accounts in Jepsen's bank.
 pub const ACCOUNTS: usize = 8;
 /// Their total balance.
 pub const TOTAL: u128 = 100;
 /// The largest amount of a transfer.
-const LARGEST: u64 = 5;
+const MAX_AMOUNT: u64 = 5;
 
 /// The settings of a bank, the same for all of its clients.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ impl Settings {
     }
 
     /// The accounts to create, including the source.
-    pub fn opening(&self) -> Vec<NewAccount> {
+    pub fn new_accounts(&self) -> Vec<NewAccount> {
         let ledger = self.ledger;
         let code = self.code;
         let limited = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
@@ -106,7 +106,7 @@ impl Bank {
             id: TransferId(self.rng.next_u128()),
             debit: self.settings.accounts[from as usize],
             credit: self.settings.accounts[to as usize],
-            amount: u128::from(self.rng.below(LARGEST) + 1),
+            amount: u128::from(self.rng.below(MAX_AMOUNT) + 1),
             ledger: self.settings.ledger,
             code: self.settings.code,
             ..Transfer::default()
@@ -125,12 +125,12 @@ impl Workload for Bank {
             return None;
         }
         Some(match self.phase {
-            Phase::Opening => Operation::CreateAccounts(self.settings.opening()),
+            Phase::Opening => Operation::CreateAccounts(self.settings.new_accounts()),
             Phase::Funding | Phase::Open => Operation::Transfers(self.settings.funding()),
         })
     }
 
-    fn ended(&mut self, observed: &Observed) {
+    fn on_result(&mut self, observed: &Observation) {
         if self.phase == Phase::Open {
             return;
         }
@@ -178,15 +178,15 @@ mod tests {
         Settings::new((1..=8).map(AccountId).collect(), AccountId(9), 1000)
     }
 
-    fn observed(operation: Operation, answer: Answer) -> Observed {
-        Observed { operation, answer }
+    fn observed(operation: Operation, answer: Answer) -> Observation {
+        Observation { operation, answer }
     }
 
     fn open(bank: &mut Bank) {
         let create = bank.next().unwrap();
-        bank.ended(&observed(create, Answer::Created(vec![Some(CreateResult::Created); 9])));
+        bank.on_result(&observed(create, Answer::Created(vec![Some(CreateResult::Created); 9])));
         let fund = bank.next().unwrap();
-        bank.ended(&observed(fund, Answer::Transfers(vec![Some(Outcome::Committed); 8])));
+        bank.on_result(&observed(fund, Answer::Transfers(vec![Some(Outcome::Committed); 8])));
     }
 
     fn read(balances: &[(u128, u128)]) -> Vec<(AccountId, Option<Account>)> {
@@ -203,9 +203,9 @@ mod tests {
         let create = bank.next().unwrap();
         assert!(matches!(&create, Operation::CreateAccounts(accounts) if accounts.len() == 9));
         assert_eq!(bank.next(), None, "nothing before that is done");
-        bank.ended(&observed(create.clone(), Answer::Unknown));
+        bank.on_result(&observed(create.clone(), Answer::Unknown));
         assert_eq!(bank.next(), Some(create.clone()), "retried, as the outcome is unknown");
-        bank.ended(&observed(create, Answer::Created(vec![Some(CreateResult::Exists); 9])));
+        bank.on_result(&observed(create, Answer::Created(vec![Some(CreateResult::Exists); 9])));
         let Some(Operation::Transfers(funding)) = bank.next() else { panic!("they are funded") };
         assert_eq!(funding.iter().map(|transfer| transfer.amount).sum::<u128>(), TOTAL);
         assert_eq!(funding, Bank::new(settings(), 2).settings.funding(), "the same for every client");

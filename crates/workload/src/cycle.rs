@@ -4,10 +4,10 @@
 //! that none of them has changed. Under any interleaving the ring stays one ring of full length. A write that is lost,
 //! partly visible, or based on a stale read breaks it.
 
-use drachma_types::model::{Condition, Key, KeyIs, Operation, Reply, Value};
+use drachma_types::model::{Condition, Key, KeyCondition, Operation, Reply, Value};
 use drachma_types::rng::Rng;
 
-use crate::jobs::{Ended, Job, Jobs, key, put, transaction};
+use crate::jobs::{Job, JobGenerator, JobResult, key, put, transaction};
 
 /// The settings of a ring, the same for all of its clients.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ impl Settings {
 
     /// The operations that create the ring, in which each node's successor is the next one. In batches of at most
     /// `at_once`.
-    pub fn opening(&self, at_once: usize) -> Vec<Vec<Operation>> {
+    pub fn setup(&self, at_once: usize) -> Vec<Vec<Operation>> {
         let puts: Vec<Operation> =
             (0..self.length).map(|node| put(self.key(node), number((node + 1) % self.length))).collect();
         puts.chunks(at_once.max(1)).map(<[_]>::to_vec).collect()
@@ -57,18 +57,22 @@ impl Cycle {
         Cycle { settings, rng: Rng::new(seed), path: Vec::new(), busy: false }
     }
 
-    fn is(&self, from: u64, to: u64) -> Condition {
-        Condition::Is(KeyIs { key: self.settings.key(from), value: Some(number(to)) })
+    fn successor_is(&self, from: u64, to: u64) -> Condition {
+        Condition::Is(KeyCondition { key: self.settings.key(from), value: Some(number(to)) })
     }
 }
 
-impl Jobs for Cycle {
+impl JobGenerator for Cycle {
     fn next(&mut self) -> Option<Job> {
         if std::mem::replace(&mut self.busy, true) {
             return None;
         }
         if let [first, second, third, fourth] = self.path[..] {
-            let conditions = vec![self.is(first, second), self.is(second, third), self.is(third, fourth)];
+            let conditions = vec![
+                self.successor_is(first, second),
+                self.successor_is(second, third),
+                self.successor_is(third, fourth),
+            ];
             let rewire = |from, to| put(self.settings.key(from), number(to));
             let operations = vec![rewire(first, third), rewire(third, second), rewire(second, fourth)];
             return Some(transaction(&mut self.rng, conditions, operations));
@@ -79,11 +83,11 @@ impl Jobs for Cycle {
         Some(Job::Query(vec![Operation::Get(self.settings.key(self.path[self.path.len() - 1]))]))
     }
 
-    fn ended(&mut self, ended: &Ended) {
+    fn on_result(&mut self, ended: &JobResult) {
         self.busy = false;
         let complete = self.path.len() == 4;
         match ended {
-            Ended::Replies(replies) if !complete => match successor(replies.first()) {
+            JobResult::Replies(replies) if !complete => match successor(replies.first()) {
                 // Reads at different times may go round in a circle; then the client starts again.
                 Some(next) if next < self.settings.length && !self.path.contains(&next) => self.path.push(next),
                 _ => self.path.clear(),
@@ -146,7 +150,7 @@ mod tests {
         let settings = settings();
         let mut store = BTreeMap::new();
         let mut committed = 0;
-        for piece in settings.opening(3).iter() {
+        for piece in settings.setup(3).iter() {
             write(&mut store, piece);
         }
         assert_eq!(check(&settings, &all(&settings, &store)), Ok(()));
@@ -157,24 +161,24 @@ mod tests {
             let ended = match client.next().expect("the last one has ended") {
                 Job::Query(reads) => {
                     let [Operation::Get(key)] = &reads[..] else { panic!("{reads:?}") };
-                    Ended::Replies(vec![Reply::Value(store.get(key).cloned())])
+                    JobResult::Replies(vec![Reply::Value(store.get(key).cloned())])
                 }
                 Job::Transact(transaction) => {
-                    assert_eq!(transaction.fault(), None);
+                    assert_eq!(transaction.validation_error(), None);
                     let holds = |condition: &Condition| match condition {
                         Condition::Is(is) => store.get(&is.key) == is.value.as_ref(),
                         other => panic!("{other:?}"),
                     };
                     if checked && !transaction.conditions.iter().all(holds) {
-                        Ended::Rejected(Reason::Condition)
+                        JobResult::Rejected(Reason::Condition)
                     } else {
                         committed += 1;
                         write(&mut store, &transaction.operations);
-                        Ended::Replies(Vec::new())
+                        JobResult::Replies(Vec::new())
                     }
                 }
             };
-            client.ended(&ended);
+            client.on_result(&ended);
         }
         (check(&settings, &all(&settings, &store)), committed)
     }

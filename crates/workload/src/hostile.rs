@@ -6,9 +6,9 @@
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
 use drachma_types::model::{
-    AccountName, Balance, BalanceIs, Condition, Flags, HeldIs, KEY_LIMIT, Key, LONGEST_NAME, Label, LedgerDefinition,
-    Naming, NewAccount, Operation, Pend, PostPending, Put, Reason, SCALE_LIMIT, Transaction, Transfer, TxnName, Value,
-    VoidPending,
+    AccountName, Balance, BalanceCondition, CaptureHold, Condition, Flags, HeldCondition, KEY_LIMIT, Key, Label,
+    LedgerDefinition, MAX_NAME_LENGTH, Naming, NewAccount, Operation, PlaceHold, Put, Reason, ReleaseHold, SCALE_LIMIT,
+    Transaction, Transfer, TxnName, Value,
 };
 use drachma_types::placement::map::ShardMap;
 use drachma_types::time::{Date, Span};
@@ -21,11 +21,11 @@ const YEAR: u64 = 31_556_952_000_000;
 /// The shortest timeout that no run outlasts.
 pub const CENTURY: Span = Span(100 * YEAR);
 /// Its longest timeout that still ends within the calendar.
-const LONGEST: Span = Span(7_800 * YEAR);
+const LONGEST_TIMEOUT: Span = Span(7_800 * YEAR);
 /// The timeout of the holds whose expiries it aims at.
-const SHORT: Span = Span::from_millis(300);
+const SHORT_TIMEOUT: Span = Span::from_millis(300);
 /// The first microsecond of the year 10000.
-const BEYOND: Date = Date(253_402_300_800_000_000);
+const YEAR_10000: Date = Date(253_402_300_800_000_000);
 
 /// The rule of each account.
 const RULES: [Flags; 9] = [
@@ -40,7 +40,7 @@ const RULES: [Flags; 9] = [
     Flags::DEBITS_MUST_NOT_EXCEED_CREDITS.with(Flags::HISTORY),
 ];
 /// Only the accounts from this index on get huge amounts, so that the totals of the others never overflow.
-const HUGE: usize = 5;
+const FIRST_HUGE_ACCOUNT: usize = 5;
 
 /// A request of the hostile client.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -59,7 +59,7 @@ pub enum Request {
 /// The definition of its ledger.
 pub fn definition() -> LedgerDefinition {
     LedgerDefinition {
-        name: "L".repeat(LONGEST_NAME).parse().expect("a valid name"),
+        name: "L".repeat(MAX_NAME_LENGTH).parse().expect("a valid name"),
         number: LEDGER,
         scale: SCALE_LIMIT,
     }
@@ -68,7 +68,7 @@ pub fn definition() -> LedgerDefinition {
 /// Its accounts, with their names.
 pub fn accounts() -> [(NewAccount, AccountName); RULES.len()] {
     std::array::from_fn(|index| {
-        let width = if index == 0 { LONGEST_NAME } else { 1 };
+        let width = if index == 0 { MAX_NAME_LENGTH } else { 1 };
         let name: AccountName = format!("{index:@<width$}").parse().expect("a valid name");
         let plain =
             NewAccount { id: name.account(LEDGER), ledger: LEDGER, flags: RULES[index], ..NewAccount::default() };
@@ -91,14 +91,16 @@ pub fn accounts() -> [(NewAccount, AccountName); RULES.len()] {
 /// then. This shares no code with the ledger's own check.
 pub fn excess(txn: TxnId, operations: &[Operation]) -> Option<&'static str> {
     let posts = |operation: &Operation| {
-        matches!(operation, Operation::Transfer(_) | Operation::Post(_)) && operation.named().is_none()
+        matches!(operation, Operation::Transfer(_) | Operation::Capture(_)) && operation.own_id().is_none()
     };
     let is_derived =
-        |id| operations.iter().enumerate().any(|(index, operation)| posts(operation) && txn.posting(index) == id);
+        |id| operations.iter().enumerate().any(|(index, operation)| posts(operation) && txn.posting_id(index) == id);
     operations.iter().find_map(|operation| match operation {
-        _ if operation.named().is_some_and(|own| is_derived(own.id)) => Some("two operations with one derived id"),
-        Operation::Pend(pend) if pend.timeout > Some(LONGEST) => Some("a hold that expires beyond the calendar"),
-        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. })
+        _ if operation.own_id().is_some_and(|own| is_derived(own.id)) => Some("two operations with one derived id"),
+        Operation::Hold(pend) if pend.timeout > Some(LONGEST_TIMEOUT) => {
+            Some("a hold that expires beyond the calendar")
+        }
+        Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. })
             if transfer.effective_at > Date::LAST =>
         {
             Some("an effective date beyond the calendar")
@@ -140,7 +142,7 @@ impl<'a> Hostile<'a> {
     }
 
     /// Defines the ledger, and creates the accounts. It may be repeated.
-    pub fn opening(&mut self) -> Request {
+    pub fn setup(&mut self) -> Request {
         let mut transaction = Transaction::define(self.id(), definition());
         for (new, name) in &self.accounts {
             transaction.operations.push(Operation::Create(*new));
@@ -159,7 +161,7 @@ impl<'a> Hostile<'a> {
             }
             3 | 4 => {
                 let victim = self.transfer();
-                vec![self.twins(Operation::Transfer(victim), victim)]
+                vec![self.colliding_ids(Operation::Transfer(victim), victim)]
             }
             5..8 => {
                 let id = self.id();
@@ -202,34 +204,34 @@ impl<'a> Hostile<'a> {
 
     /// The requests that follow a committed hold: its capture or release, or a theft of the id under which it will
     /// expire. The theft needs `at`, the date of the commit.
-    pub fn sequel(&mut self, operations: &[Operation], at: Option<Date>) -> Vec<Request> {
+    pub fn follow_ups(&mut self, operations: &[Operation], at: Option<Date>) -> Vec<Request> {
         let hold = operations.iter().find_map(|operation| {
-            if let Operation::Pend(hold_operation) = operation { Some(*hold_operation) } else { None }
+            if let Operation::Hold(hold_operation) = operation { Some(*hold_operation) } else { None }
         });
-        let Some(Pend { transfer, timeout }) = hold else { return Vec::new() };
+        let Some(PlaceHold { transfer, timeout }) = hold else { return Vec::new() };
         let Transfer { id: pending, debit, credit, amount, .. } = transfer;
-        if let Some(at) = at.filter(|_| timeout == Some(SHORT)) {
-            return vec![self.theft(Transfer { id: TxnId::from(&transfer).expiry(at + SHORT), ..transfer })];
+        if let Some(at) = at.filter(|_| timeout == Some(SHORT_TIMEOUT)) {
+            return vec![self.theft(Transfer { id: TxnId::from(&transfer).expiry_id(at + SHORT_TIMEOUT), ..transfer })];
         }
-        let posting = PostPending {
+        let posting = CaptureHold {
             pending,
             debit,
             credit,
             amount: self.pick(&[None, None, Some(1), Some(amount), Some(amount.saturating_add(1))]),
             code: self.pick(&[None, Some(0), Some(u16::MAX)]),
             user_data_128: self.pick(&[None, Some(u128::MAX)]),
-            ..PostPending::default()
+            ..CaptureHold::default()
         };
-        let release = Operation::Void(VoidPending { id: TransferId(0), pending, debit, credit });
+        let release = Operation::Release(ReleaseHold { id: TransferId(0), pending, debit, credit });
         match self.below(6) {
             0 => Vec::new(),
             1 => {
-                let capture = self.transaction(vec![Operation::Post(posting)]);
-                let id = capture.txn(self.map).posting(0);
+                let capture = self.transaction(vec![Operation::Capture(posting)]);
+                let id = capture.txn(self.map).posting_id(0);
                 let theft = self.theft(Transfer { id, ..posting.posted(&transfer) });
                 self.in_any_order(Request::Honest(capture), theft)
             }
-            2 => vec![self.twins(Operation::Post(posting), posting.posted(&transfer))],
+            2 => vec![self.colliding_ids(Operation::Capture(posting), posting.posted(&transfer))],
             3 => {
                 let id = self.id();
                 let again = self.hold(Transfer { id, ..transfer });
@@ -257,12 +259,12 @@ impl<'a> Hostile<'a> {
     fn extreme_transfer(&mut self) -> Transfer {
         let mut transfer = self.transfer();
         if self.once_in(3) {
-            [transfer.debit, transfer.credit] = self.pair(HUGE);
+            [transfer.debit, transfer.credit] = self.pair(FIRST_HUGE_ACCOUNT);
             transfer.amount = self.pick(&[1 << 64, 1 << 126, (1 << 127) - 1, 1 << 127, u128::MAX - 9, u128::MAX]);
         }
         if self.once_in(2) {
             let Date(last) = Date::LAST;
-            transfer.effective_at = Date(self.pick(&[1, last, last, last + 1, BEYOND.0, 1 << 63, u64::MAX]));
+            transfer.effective_at = Date(self.pick(&[1, last, last, last + 1, YEAR_10000.0, 1 << 63, u64::MAX]));
         }
         let ones = self.pick(&[0, u128::MAX]);
         let code = ones as u16;
@@ -272,9 +274,10 @@ impl<'a> Hostile<'a> {
     }
 
     fn hold(&mut self, transfer: Transfer) -> Operation {
-        let timeouts = [SHORT.0, SHORT.0, 0, 1, CENTURY.0, LONGEST.0, 8_100 * YEAR, 1 << 63, u64::MAX];
+        let timeouts =
+            [SHORT_TIMEOUT.0, SHORT_TIMEOUT.0, 0, 1, CENTURY.0, LONGEST_TIMEOUT.0, 8_100 * YEAR, 1 << 63, u64::MAX];
         let timeout = (!self.once_in(4)).then(|| Span(self.pick(&timeouts)));
-        Operation::Pend(Pend { transfer, timeout })
+        Operation::Hold(PlaceHold { transfer, timeout })
     }
 
     /// A new name: short, of the maximum length, or with a home.
@@ -283,7 +286,7 @@ impl<'a> Hostile<'a> {
         let home = 1 + self.below(RULES.len() - 1);
         let name = match self.below(3) {
             0 => format!("{id:x}"),
-            1 => format!("{id:=<LONGEST_NAME$x}"),
+            1 => format!("{id:=<MAX_NAME_LENGTH$x}"),
             _ => format!("{id:x}@{LEDGER}:{home}"),
         };
         name.parse().expect("a valid name")
@@ -342,8 +345,8 @@ impl<'a> Hostile<'a> {
         let key = Key::new(key).expect("a valid key");
         let value = Value::new(value).expect("a short value");
         match self.below(6) {
-            0 => transaction.conditions.push(Condition::AvailableAtLeast(BalanceIs { account, balance })),
-            1 => transaction.conditions.push(Condition::HeldAtMost(HeldIs { account, amount: magnitude })),
+            0 => transaction.conditions.push(Condition::AvailableAtLeast(BalanceCondition { account, balance })),
+            1 => transaction.conditions.push(Condition::HeldAtMost(HeldCondition { account, amount: magnitude })),
             2 if transaction.naming.is_some() => transaction.conditions.push(Condition::Never(Reason::Overflow)),
             2 | 3 => transaction.operations.push(Operation::Delete(key)),
             _ => transaction.operations.push(Operation::Put(Put { key, value })),
@@ -361,13 +364,13 @@ impl<'a> Hostile<'a> {
     }
 
     /// A transaction of an operation without an id, which posts `victim`, and of another one with its derived id.
-    fn twins(&mut self, operation: Operation, victim: Transfer) -> Request {
+    fn colliding_ids(&mut self, operation: Operation, victim: Transfer) -> Request {
         let duplicate = if self.once_in(5) { self.transfer() } else { self.imitation(victim) };
         let mut operations = vec![operation];
         let index = self.below(2);
         operations.insert(index, Operation::Transfer(duplicate));
         let mut transaction = self.transaction(operations);
-        let duplicate = Transfer { id: transaction.txn(self.map).posting(1 - index), ..duplicate };
+        let duplicate = Transfer { id: transaction.txn(self.map).posting_id(1 - index), ..duplicate };
         transaction.operations[index] =
             if self.once_in(4) { self.hold(duplicate) } else { Operation::Transfer(duplicate) };
         Request::Transaction(transaction)
@@ -377,7 +380,7 @@ impl<'a> Hostile<'a> {
     fn with_theft(&mut self, payment: Transaction) -> Vec<Request> {
         let legs: Vec<_> = payment.transfers().copied().into_iter().collect();
         let index = self.below(legs.len());
-        let theft = self.theft(Transfer { id: payment.txn(self.map).posting(index), ..legs[index] });
+        let theft = self.theft(Transfer { id: payment.txn(self.map).posting_id(index), ..legs[index] });
         self.in_any_order(Request::Honest(payment), theft)
     }
 
@@ -416,16 +419,16 @@ mod tests {
         let mut rng = Rng::new(1);
         let mut below = |bound| rng.below(bound);
         let mut hostile = Hostile::new(&map, 1, &mut below);
-        let mut requests = vec![hostile.opening()];
+        let mut requests = vec![hostile.setup()];
         let mut excesses = BTreeSet::new();
         for _ in 0..300 {
             requests.extend(hostile.draw());
         }
         while let Some(request) = requests.pop() {
             let (Request::Honest(transaction) | Request::Transaction(transaction)) = request else { continue };
-            assert_eq!(transaction.fault(), None, "{transaction:?}");
+            assert_eq!(transaction.validation_error(), None, "{transaction:?}");
             excesses.insert(excess(transaction.txn(&map), &transaction.operations));
-            requests.extend(hostile.sequel(&transaction.operations, Some(Date(1))));
+            requests.extend(hostile.follow_ups(&transaction.operations, Some(Date(1))));
         }
         assert_eq!(excesses.len(), 4, "{excesses:?}");
     }

@@ -15,7 +15,7 @@ pub enum Job {
 
 /// The result of a [`Job`].
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Ended {
+pub enum JobResult {
     /// The reply of each operation.
     Replies(Vec<Reply>),
     /// Rejected. This is final.
@@ -26,12 +26,12 @@ pub enum Ended {
 
 /// A generator of jobs that depends on the results of earlier ones. Several clients may each run one with the same
 /// settings.
-pub trait Jobs {
+pub trait JobGenerator {
     /// The next job, or nothing if the current one has to end first.
     fn next(&mut self) -> Option<Job>;
 
-    /// Passes in the result of the job that [`Jobs::next`] returned last. Called once for each.
-    fn ended(&mut self, ended: &Ended);
+    /// Passes in the result of the job that [`JobGenerator::next`] returned last. Called once for each.
+    fn on_result(&mut self, ended: &JobResult);
 }
 
 /// A transaction with a random id.

@@ -10,16 +10,16 @@ use drachma_types::ids::{AccountId, TransferId};
 use drachma_types::model::{CreateResult, Flags, NewAccount, Outcome, Transfer};
 use drachma_types::rng::Rng;
 
-use crate::{Answer, Observed, Operation, Workload};
+use crate::{Answer, Observation, Operation, Workload};
 
 /// The amount of a deposit.
 pub const DEPOSIT: u128 = 10;
 /// The amount of a withdrawal.
 pub const WITHDRAWAL: u128 = 9;
 /// The maximum number of withdrawals after one deposit.
-const MOST: u64 = 16;
+const MAX_WITHDRAWALS: u64 = 16;
 /// Percentage of rounds that end with a read of the account.
-const READS: u64 = 50;
+const READ_PERCENT: u64 = 50;
 
 /// The settings of a ledger. Clients may share one.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ impl Settings {
     }
 
     /// The accounts to create, including `outside`.
-    pub fn opening(&self) -> Vec<NewAccount> {
+    pub fn new_accounts(&self) -> Vec<NewAccount> {
         let ledger = self.ledger;
         let code = self.code;
         let limited = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
@@ -106,11 +106,11 @@ impl Ledger {
     }
 
     fn withdrawals(&mut self) {
-        for _ in 0..=self.rng.below(MOST) {
+        for _ in 0..=self.rng.below(MAX_WITHDRAWALS) {
             let withdrawal = self.transfer(self.account, self.settings.outside, WITHDRAWAL);
             self.rest.push_back(withdrawal);
         }
-        if self.rng.chance(READS) {
+        if self.rng.chance(READ_PERCENT) {
             self.rest.push_back(Operation::Read(self.account));
         }
     }
@@ -129,12 +129,12 @@ impl Workload for Ledger {
         }
         self.busy = true;
         Some(match self.phase {
-            Phase::Opening => Operation::CreateAccounts(self.settings.opening()),
+            Phase::Opening => Operation::CreateAccounts(self.settings.new_accounts()),
             Phase::Depositing | Phase::Withdrawing => self.deposit(),
         })
     }
 
-    fn ended(&mut self, observed: &Observed) {
+    fn on_result(&mut self, observed: &Observation) {
         let exists =
             |result: &Option<CreateResult>| matches!(result, Some(CreateResult::Created | CreateResult::Exists));
         match self.phase {
@@ -207,7 +207,10 @@ mod tests {
     fn a_round_is_a_deposit_and_then_withdrawals_that_wait_for_nothing() {
         let mut ledger = Ledger::new(settings(), 4);
         let create = ledger.next().unwrap();
-        ledger.ended(&Observed { operation: create, answer: Answer::Created(vec![Some(CreateResult::Created); 3]) });
+        ledger.on_result(&Observation {
+            operation: create,
+            answer: Answer::Created(vec![Some(CreateResult::Created); 3]),
+        });
         let mut sizes = Vec::new();
         for _ in 0..200 {
             let deposit = ledger.next().unwrap();
@@ -215,7 +218,7 @@ mod tests {
             assert_eq!((items[0].debit, items[0].amount), (AccountId(9), DEPOSIT));
             let account = items[0].credit;
             assert_eq!(ledger.next(), None, "withdrawals wait for the deposit");
-            ledger.ended(&Observed { operation: deposit, answer: Answer::Unknown });
+            ledger.on_result(&Observation { operation: deposit, answer: Answer::Unknown });
             let mut withdrawals = 0;
             while let Some(operation) = (!ledger.rest.is_empty()).then(|| ledger.next()).flatten() {
                 match operation {

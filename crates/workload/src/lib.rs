@@ -2,7 +2,7 @@
 //!
 //! A generator has settings and a seed and returns an endless sequence of operations; it knows neither clocks nor
 //! connections. The caller sends the operations and passes in the results. It may keep both, since each workload has an
-//! invariant that is a function of everything [`Observed`].
+//! invariant that is a function of everything [`Observation`].
 //!
 //! | file | workload | invariant |
 //! |---|---|---|
@@ -14,7 +14,7 @@
 //! | [`tpcb`] | TPC-B: account, teller, branch and history together | the four sums are equal |
 //! | [`smallbank`] | SmallBank, conserving: two accounts per customer | all accounts add up to zero, no savings below it |
 //!
-//! The last four generate [`jobs`]: transactions, and reads of several things at once. [`play`] wraps all seven in one
+//! The last four generate [`jobs`]: transactions, and reads of several things at once. [`spec`] wraps all seven in one
 //! interface, from the setup to the final check.
 //!
 //! [`hostile`] attacks derived ids and the extremes of every field, to test the readers of the history. [`communities`]
@@ -23,12 +23,12 @@
 pub mod bank;
 pub mod communities;
 pub mod cycle;
-pub mod draw;
+pub mod distributions;
 pub mod hostile;
 pub mod jobs;
 pub mod ledger;
-pub mod play;
 pub mod smallbank;
+pub mod spec;
 pub mod tpcb;
 pub mod transfer;
 pub mod ycsb;
@@ -66,7 +66,7 @@ pub enum Answer {
 
 /// An operation with its result.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Observed {
+pub struct Observation {
     /// The operation.
     pub operation: Operation,
     /// The result.
@@ -80,10 +80,10 @@ pub trait Workload {
     fn next(&mut self) -> Option<Operation>;
 
     /// Passes in the result of an operation that [`Workload::next`] has returned. Called once for each.
-    fn ended(&mut self, observed: &Observed);
+    fn on_result(&mut self, observed: &Observation);
 }
 
-impl Observed {
+impl Observation {
     /// Every transfer of the operation with its outcome. Empty if it has no transfers.
     pub fn transfers(&self) -> impl Iterator<Item = (&Transfer, Option<Outcome>)> {
         let transfers = match &self.operation {

@@ -8,11 +8,11 @@
 
 use drachma_types::ids::{AccountId, TransferId};
 use drachma_types::model::{
-    Account, Balance, BalanceIs, Condition, Flags, NewAccount, Operation, Reason, Reply, Transfer,
+    Account, Balance, BalanceCondition, Condition, Flags, NewAccount, Operation, Reason, Reply, Transfer,
 };
 use drachma_types::rng::Rng;
 
-use crate::jobs::{Ended, Job, Jobs, transaction, weighted};
+use crate::jobs::{Job, JobGenerator, JobResult, transaction, weighted};
 
 /// The amount of a deposit, in cents.
 pub const DEPOSIT: u128 = 130;
@@ -25,15 +25,15 @@ pub const CHECK: u128 = 500;
 /// The penalty of an overdraft, in cents.
 pub const PENALTY: u128 = 100;
 /// The smallest initial balance, in cents.
-pub const LEAST: u64 = 1_000_000;
+pub const MIN_BALANCE: u64 = 1_000_000;
 /// The largest initial balance, in cents.
-pub const MOST: u64 = 5_000_000;
+pub const MAX_BALANCE: u64 = 5_000_000;
 /// Percentages of Amalgamate, Balance, DepositChecking, SendPayment, TransactSavings, WriteCheck.
 pub const MIX: [u64; 6] = [15, 15, 15, 25, 15, 15];
 
 /// The type of a transaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Kind {
+pub enum TransactionKind {
     /// Moves the total balance of a customer to another one's checking account.
     Amalgamate,
     /// Reads both accounts of a customer.
@@ -48,13 +48,13 @@ pub enum Kind {
     WriteCheck,
 }
 
-const KINDS: [Kind; 6] = [
-    Kind::Amalgamate,
-    Kind::Balance,
-    Kind::DepositChecking,
-    Kind::SendPayment,
-    Kind::TransactSavings,
-    Kind::WriteCheck,
+const KINDS: [TransactionKind; 6] = [
+    TransactionKind::Amalgamate,
+    TransactionKind::Balance,
+    TransactionKind::DepositChecking,
+    TransactionKind::SendPayment,
+    TransactionKind::TransactSavings,
+    TransactionKind::WriteCheck,
 ];
 
 /// The settings of a bank, the same for all of its clients.
@@ -110,7 +110,7 @@ impl Settings {
     }
 
     /// All accounts: the bank's own, then those of each customer.
-    pub fn opening(&self) -> Vec<NewAccount> {
+    pub fn new_accounts(&self) -> Vec<NewAccount> {
         let own = [self.cash(), self.fees()].map(|id| self.account(id, Flags::NONE));
         own.into_iter().chain((0..self.customers).flat_map(|customer| self.accounts(customer))).collect()
     }
@@ -129,7 +129,7 @@ impl Settings {
     pub fn funding(&self, customer: u64) -> [Transfer; 2] {
         let mut rng = Rng::new(customer);
         [self.savings(customer), self.checking(customer)].map(|account| {
-            let amount = u128::from(LEAST + rng.below(MOST - LEAST + 1));
+            let amount = u128::from(MIN_BALANCE + rng.below(MAX_BALANCE - MIN_BALANCE + 1));
             Transfer { id: TransferId(account.0), ..self.transfer(self.cash(), account, amount) }
         })
     }
@@ -143,7 +143,7 @@ impl Settings {
 /// The data read for a transaction.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
-    kind: Kind,
+    kind: TransactionKind,
     from: u64,
     to: u64,
     /// Savings and checking of the first customer.
@@ -170,7 +170,7 @@ impl Smallbank {
     }
 
     /// The type of the current transaction, between a job and its end.
-    pub fn kind(&self) -> Option<Kind> {
+    pub fn kind(&self) -> Option<TransactionKind> {
         self.plan.map(|plan| plan.kind)
     }
 
@@ -193,7 +193,7 @@ impl Smallbank {
         Plan { kind, from, to, seen: None }
     }
 
-    fn both(&self, customer: u64) -> Job {
+    fn read_balances(&self, customer: u64) -> Job {
         let accounts = [self.settings.savings(customer), self.settings.checking(customer)];
         Job::Query(accounts.map(Operation::Read).to_vec())
     }
@@ -205,14 +205,20 @@ impl Smallbank {
         let mut conditions = Vec::new();
         let mut transfers = Vec::new();
         match (plan.kind, plan.seen) {
-            (Kind::Balance, _) | (Kind::Amalgamate | Kind::WriteCheck, None) => return self.both(plan.from),
-            (Kind::DepositChecking, _) => transfers.push(settings.transfer(settings.cash(), checking, DEPOSIT)),
-            (Kind::SendPayment, _) => {
+            (TransactionKind::Balance, _) | (TransactionKind::Amalgamate | TransactionKind::WriteCheck, None) => {
+                return self.read_balances(plan.from);
+            }
+            (TransactionKind::DepositChecking, _) => {
+                transfers.push(settings.transfer(settings.cash(), checking, DEPOSIT))
+            }
+            (TransactionKind::SendPayment, _) => {
                 conditions.push(at_least(checking, balance(PAYMENT)));
                 transfers.push(settings.transfer(checking, settings.checking(plan.to), PAYMENT));
             }
-            (Kind::TransactSavings, _) => transfers.push(settings.transfer(savings, settings.cash(), SAVINGS)),
-            (Kind::WriteCheck, Some(seen)) => {
+            (TransactionKind::TransactSavings, _) => {
+                transfers.push(settings.transfer(savings, settings.cash(), SAVINGS))
+            }
+            (TransactionKind::WriteCheck, Some(seen)) => {
                 transfers.push(settings.transfer(checking, settings.cash(), CHECK));
                 let pairs = [savings, checking].into_iter().zip(seen);
                 if sum(&seen) < CHECK as i128 {
@@ -222,7 +228,7 @@ impl Smallbank {
                     conditions.extend(pairs.map(|(account, seen)| at_least(account, seen)));
                 }
             }
-            (Kind::Amalgamate, Some(seen)) => {
+            (TransactionKind::Amalgamate, Some(seen)) => {
                 let to = settings.checking(plan.to);
                 for (account, seen) in [savings, checking].into_iter().zip(seen) {
                     conditions.extend([at_least(account, seen), at_most(account, seen)]);
@@ -237,7 +243,7 @@ impl Smallbank {
     }
 }
 
-impl Jobs for Smallbank {
+impl JobGenerator for Smallbank {
     fn next(&mut self) -> Option<Job> {
         if std::mem::replace(&mut self.busy, true) {
             return None;
@@ -245,7 +251,7 @@ impl Jobs for Smallbank {
         let plan = match self.plan.take() {
             // There is nothing to move.
             Some(Plan {
-                kind: Kind::Amalgamate,
+                kind: TransactionKind::Amalgamate,
                 seen: Some([Balance { magnitude: 0, .. }, Balance { magnitude: 0, .. }]),
                 ..
             })
@@ -256,18 +262,18 @@ impl Jobs for Smallbank {
         Some(self.job(plan))
     }
 
-    fn ended(&mut self, ended: &Ended) {
+    fn on_result(&mut self, ended: &JobResult) {
         self.busy = false;
         let Some(plan) = self.plan.take() else { return };
-        let depends = matches!(plan.kind, Kind::Amalgamate | Kind::WriteCheck);
+        let depends = matches!(plan.kind, TransactionKind::Amalgamate | TransactionKind::WriteCheck);
         self.plan = match (ended, plan.seen) {
-            (Ended::Replies(replies), None) if depends => match replies[..] {
+            (JobResult::Replies(replies), None) if depends => match replies[..] {
                 [Reply::Account(savings), Reply::Account(checking)] => {
                     Some(Plan { seen: Some([savings.balance(), checking.balance()]), ..plan })
                 }
                 _ => None,
             },
-            (Ended::Rejected(Reason::Condition), Some(_)) => Some(Plan { seen: None, ..plan }),
+            (JobResult::Rejected(Reason::Condition), Some(_)) => Some(Plan { seen: None, ..plan }),
             _ => None,
         };
     }
@@ -278,11 +284,11 @@ fn balance(magnitude: u128) -> Balance {
 }
 
 fn at_least(account: AccountId, balance: Balance) -> Condition {
-    Condition::AtLeast(BalanceIs { account, balance })
+    Condition::AtLeast(BalanceCondition { account, balance })
 }
 
 fn at_most(account: AccountId, balance: Balance) -> Condition {
-    Condition::AtMost(BalanceIs { account, balance })
+    Condition::AtMost(BalanceCondition { account, balance })
 }
 
 fn signed(balance: Balance) -> i128 {
@@ -328,7 +334,7 @@ mod tests {
     }
 
     fn open(settings: &Settings) -> BTreeMap<AccountId, Account> {
-        let all = settings.opening().into_iter();
+        let all = settings.new_accounts().into_iter();
         let mut bank: BTreeMap<AccountId, Account> =
             all.map(|new| (new.id, Account { id: new.id, flags: new.flags, ..Account::default() })).collect();
         for t in (0..settings.customers).flat_map(|customer| settings.funding(customer)) {
@@ -337,25 +343,25 @@ mod tests {
         bank
     }
 
-    fn carry_out(bank: &mut BTreeMap<AccountId, Account>, job: &Job) -> Ended {
+    fn carry_out(bank: &mut BTreeMap<AccountId, Account>, job: &Job) -> JobResult {
         let transaction = match job {
             Job::Query(reads) => {
                 let read = |operation: &Operation| match operation {
                     Operation::Read(account) => Reply::Account(bank[account]),
                     other => panic!("{other:?}"),
                 };
-                return Ended::Replies(reads.iter().map(read).collect());
+                return JobResult::Replies(reads.iter().map(read).collect());
             }
             Job::Transact(transaction) => transaction,
         };
-        assert_eq!(transaction.fault(), None);
+        assert_eq!(transaction.validation_error(), None);
         let holds = |condition: &Condition| match condition {
             Condition::AtLeast(is) => bank[&is.account].balance().is_at_least(is.balance),
             Condition::AtMost(is) => is.balance.is_at_least(bank[&is.account].balance()),
             other => panic!("{other:?}"),
         };
         if !transaction.conditions.iter().all(holds) {
-            return Ended::Rejected(Reason::Condition);
+            return JobResult::Rejected(Reason::Condition);
         }
         let mut after = bank.clone();
         for transfer in transaction.transfers() {
@@ -363,10 +369,10 @@ mod tests {
         }
         let limited = |account: &Account| account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
         if after.values().any(|account| limited(account) && account.balance().negative) {
-            return Ended::Rejected(Reason::ExceedsCredits);
+            return JobResult::Rejected(Reason::ExceedsCredits);
         }
         *bank = after;
-        Ended::Replies(Vec::new())
+        JobResult::Replies(Vec::new())
     }
 
     #[test]
@@ -387,8 +393,8 @@ mod tests {
             }
             let seen = client.plan.is_some_and(|plan| plan.seen.is_some());
             let ended = carry_out(&mut bank, &job);
-            stale += u64::from(seen && ended == Ended::Rejected(Reason::Condition));
-            client.ended(&ended);
+            stale += u64::from(seen && ended == JobResult::Rejected(Reason::Condition));
+            client.on_result(&ended);
             check(&settings, bank.values().copied()).expect("money is conserved");
         }
         // Five degrees of freedom: 20.5 is exceeded once in a thousand.
@@ -404,7 +410,10 @@ mod tests {
         let hot = (0..20_000).filter(|_| client.customer() < 4_000).count();
         assert!((17_800..18_200).contains(&hot), "{hot} of 20,000");
         let funding = client.settings.funding(99_999);
-        assert!(funding.iter().all(|t| (u128::from(LEAST)..=u128::from(MOST)).contains(&t.amount)), "{funding:?}");
+        assert!(
+            funding.iter().all(|t| (u128::from(MIN_BALANCE)..=u128::from(MAX_BALANCE)).contains(&t.amount)),
+            "{funding:?}"
+        );
     }
 
     #[test]

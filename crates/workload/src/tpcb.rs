@@ -7,14 +7,14 @@
 use drachma_types::model::{Add, Key, Operation, Value};
 use drachma_types::rng::Rng;
 
-use crate::jobs::{Ended, Job, Jobs, key, put, transaction};
+use crate::jobs::{Job, JobGenerator, JobResult, key, put, transaction};
 
 /// Tellers per branch.
 pub const TELLERS: u64 = 10;
 /// Accounts per branch.
 pub const ACCOUNTS: u64 = 100_000;
 /// Amounts are uniform between minus this and this.
-pub const LARGEST: i64 = 5_000;
+pub const MAX_DELTA: i64 = 5_000;
 
 /// The settings of a bank, the same for all of its clients.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ impl Tpcb {
     }
 }
 
-impl Jobs for Tpcb {
+impl JobGenerator for Tpcb {
     fn next(&mut self) -> Option<Job> {
         let settings = &self.settings;
         let rng = &mut self.rng;
@@ -77,7 +77,7 @@ impl Jobs for Tpcb {
         let home = if remote { (branch + 1 + rng.below(settings.branches - 1)) % settings.branches } else { branch };
         let teller = rng.below(settings.tellers);
         let account = rng.below(settings.accounts);
-        let delta = rng.below(2 * LARGEST as u64 + 1) as i64 - LARGEST;
+        let delta = rng.below(2 * MAX_DELTA as u64 + 1) as i64 - MAX_DELTA;
         let add = |key| Operation::Add(Add { key, delta });
         let row = settings.key(branch, &format!("h/{:032x}", rng.next_u128()));
         let operations = vec![
@@ -89,7 +89,7 @@ impl Jobs for Tpcb {
         Some(transaction(rng, Vec::new(), operations))
     }
 
-    fn ended(&mut self, _ended: &Ended) {}
+    fn on_result(&mut self, _ended: &JobResult) {}
 }
 
 /// The sums over accounts, tellers, branches and history.
@@ -150,7 +150,7 @@ mod tests {
         let mut deltas = Vec::new();
         for _ in 0..5000 {
             let Some(Job::Transact(transaction)) = stream.next() else { panic!("transactions without end") };
-            assert_eq!((transaction.fault(), transaction.operations.len()), (None, 4));
+            assert_eq!((transaction.validation_error(), transaction.operations.len()), (None, 4));
             let parts: Vec<&[u8]> = transaction
                 .operations
                 .iter()
@@ -172,7 +172,7 @@ mod tests {
         }
         assert!((650..850).contains(&remote), "{remote} of 5000 are of another branch, not 15 %");
         assert!(deltas.iter().any(|delta| *delta < -4_900) && deltas.iter().any(|delta| *delta > 4_900));
-        assert!(deltas.iter().all(|delta| delta.abs() <= LARGEST));
+        assert!(deltas.iter().all(|delta| delta.abs() <= MAX_DELTA));
         let sums = |store: &BTreeMap<Key, i64>| {
             let mut sums = Sums::default();
             for (key, number) in store.iter() {

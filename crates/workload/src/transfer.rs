@@ -8,11 +8,11 @@ use drachma_types::model::{Account, Outcome, Transfer};
 use drachma_types::placement::map::ShardMap;
 use drachma_types::rng::Rng;
 
-use crate::draw::{Zipfian, exponential, scrambled_zipfian};
-use crate::{Observed, Operation, Workload};
+use crate::distributions::{Zipfian, exponential, scrambled_zipfian};
+use crate::{Observation, Operation, Workload};
 
 /// The code of two-phase transfers: the client only reserves the amount.
-pub const RESERVED: u16 = 2;
+pub const HOLD_CODE: u16 = 2;
 
 /// How often an account is drawn again to find one in the wanted group; after that the last draw is used.
 const TRIES: usize = 64;
@@ -81,7 +81,7 @@ pub struct Settings {
     /// Percentage of transfers with the id of an earlier one under a different debit account, which is allowed: an id
     /// is unique per debit account.
     pub shared_id_percent: u64,
-    /// Percentage of transfers with the code [`RESERVED`].
+    /// Percentage of transfers with the code [`HOLD_CODE`].
     pub pending_percent: u64,
     /// The currency.
     pub ledger: u32,
@@ -119,9 +119,9 @@ pub struct Transfers {
     rng: Rng,
     zipfian: Option<Zipfian>,
     // The number of ids generated; the time in milliseconds; the last id by time.
-    made: u128,
+    ids_generated: u128,
     time: u64,
-    newest: u128,
+    last_time_id: u128,
     // The last id with its debit account, if the id was new.
     fresh: Option<(TransferId, AccountId)>,
 }
@@ -136,17 +136,17 @@ impl Transfers {
         assert!(settings.largest_amount > 0, "an amount is not zero");
         let zipfian = (settings.distribution == Distribution::Zipfian).then(|| Zipfian::new(settings.accounts));
         let rng = Rng::new(seed);
-        Transfers { settings, map, rng, zipfian, made: 0, time: 0, newest: 0, fresh: None }
+        Transfers { settings, map, rng, zipfian, ids_generated: 0, time: 0, last_time_id: 0, fresh: None }
     }
 
     /// Another client's stream with the same settings. Its sequential ids begin at `first_id`.
     #[must_use]
-    pub fn another(&self, seed: u64, first_id: u128) -> Transfers {
+    pub fn for_other_client(&self, seed: u64, first_id: u128) -> Transfers {
         let settings = Settings { first_id, ..self.settings.clone() };
         let map = self.map.clone();
         let zipfian = self.zipfian.clone();
         let rng = Rng::new(seed);
-        Transfers { settings, map, rng, zipfian, made: 0, time: 0, newest: 0, fresh: None }
+        Transfers { settings, map, rng, zipfian, ids_generated: 0, time: 0, last_time_id: 0, fresh: None }
     }
 
     /// Sets the time for [`Ids::ByTime`], in milliseconds since any fixed point. It should not go back.
@@ -236,7 +236,7 @@ impl Transfers {
             credit,
             amount: u128::from(self.amount()),
             ledger: self.settings.ledger,
-            code: if is_reserved { RESERVED } else { code },
+            code: if is_reserved { HOLD_CODE } else { code },
             ..Transfer::default()
         }
     }
@@ -249,14 +249,14 @@ impl Transfers {
     }
 
     fn new_id(&mut self) -> TransferId {
-        self.made += 1;
+        self.ids_generated += 1;
         TransferId(match self.settings.ids {
             Ids::Random => self.rng.next_u128(),
-            Ids::Sequential => self.settings.first_id + self.made - 1,
+            Ids::Sequential => self.settings.first_id + self.ids_generated - 1,
             Ids::ByTime => {
                 let drawn = u128::from(self.time) << 80 | self.rng.next_u128() >> 48;
-                self.newest = drawn.max(self.newest + 1);
-                self.newest
+                self.last_time_id = drawn.max(self.last_time_id + 1);
+                self.last_time_id
             }
         })
     }
@@ -282,7 +282,7 @@ impl Workload for Transfers {
         Some(if reads { Operation::Read(self.account()) } else { Operation::Transfers(self.batch(batch)) })
     }
 
-    fn ended(&mut self, _observed: &Observed) {}
+    fn on_result(&mut self, _observed: &Observation) {}
 }
 
 /// Checks the totals of accounts after all writes have ended: each must be the initial total, plus all committed
@@ -383,7 +383,7 @@ mod tests {
     #[test]
     fn the_share_of_two_phases_is_kept() {
         let mut stream = transfers(Settings { pending_percent: 30, ..Settings::default() });
-        let reserved = stream.batch(1000).iter().filter(|transfer| transfer.code == RESERVED).count();
+        let reserved = stream.batch(1000).iter().filter(|transfer| transfer.code == HOLD_CODE).count();
         assert!((250..350).contains(&reserved), "{reserved} of 1000");
     }
 

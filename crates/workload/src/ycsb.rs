@@ -5,18 +5,18 @@
 //! the groups. "Zipfian" means YCSB's scrambled distribution: the hottest record has 3.78 % of the draws for any number
 //! of records. Workload D uses an unscrambled zipfian over the latest records: mention this with every result.
 
-use drachma_types::model::{Key, Operation, Reply, Rows, Scan, Value};
+use drachma_types::model::{Key, Operation, Reply, Scan, ScanRows, Value};
 use drachma_types::rng::Rng;
 
-use crate::draw::{Zipfian, scrambled_zipfian};
-use crate::jobs::{Ended, Job, Jobs, key, put, transaction, weighted};
+use crate::distributions::{Zipfian, scrambled_zipfian};
+use crate::jobs::{Job, JobGenerator, JobResult, key, put, transaction, weighted};
 
 /// Fields per record.
 pub const FIELDS: u64 = 10;
 /// Size of a field in bytes.
 pub const FIELD_BYTES: usize = 100;
 /// The maximum number of records in a scan.
-pub const SCAN: u64 = 100;
+pub const MAX_SCAN: u64 = 100;
 
 /// Which workload.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -150,7 +150,7 @@ impl Ycsb {
     }
 }
 
-impl Jobs for Ycsb {
+impl JobGenerator for Ycsb {
     fn next(&mut self) -> Option<Job> {
         if std::mem::replace(&mut self.busy, true) {
             return None;
@@ -170,7 +170,7 @@ impl Jobs for Ycsb {
             }
             Kind::Scan => {
                 let record = self.record();
-                let records = 1 + self.rng.below(SCAN);
+                let records = 1 + self.rng.below(MAX_SCAN);
                 Job::Query(vec![self.settings.read(record, records)])
             }
             Kind::ReadModifyWrite => {
@@ -187,9 +187,9 @@ impl Jobs for Ycsb {
         })
     }
 
-    fn ended(&mut self, ended: &Ended) {
+    fn on_result(&mut self, ended: &JobResult) {
         self.busy = false;
-        if !matches!(ended, Ended::Replies(_)) {
+        if !matches!(ended, JobResult::Replies(_)) {
             self.modifies = None; // Not written, because the read failed.
         }
     }
@@ -200,7 +200,9 @@ impl Jobs for Ycsb {
 /// # Errors
 /// What is wrong.
 pub fn check(settings: &Settings, reply: &Reply) -> Result<(), String> {
-    let Reply::Rows(Rows { rows, .. }) = reply else { return Err(format!("unexpected response to a scan: {reply:?}")) };
+    let Reply::Rows(ScanRows { rows, .. }) = reply else {
+        return Err(format!("unexpected response to a scan: {reply:?}"));
+    };
     if rows.is_empty() || !rows.len().is_multiple_of(FIELDS as usize) {
         return Err(format!("{} rows are not complete records", rows.len()));
     }
@@ -229,23 +231,23 @@ mod tests {
     }
 
     /// Executes a job; returns the number of rows read, or nothing for a write.
-    fn carry_out(settings: &Settings, store: &mut BTreeMap<Key, Value>, job: &Job) -> (Ended, Option<usize>) {
+    fn carry_out(settings: &Settings, store: &mut BTreeMap<Key, Value>, job: &Job) -> (JobResult, Option<usize>) {
         match job {
             Job::Query(reads) => {
                 let [Operation::Scan(scan)] = &reads[..] else { panic!("{reads:?}") };
                 let rows = store.range(&scan.from..).filter(|(key, _)| scan.covers(key)).take(scan.limit as usize);
                 let rows: Vec<_> = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
                 let count = rows.len();
-                let reply = Reply::Rows(Rows { rows, next: None });
+                let reply = Reply::Rows(ScanRows { rows, next: None });
                 assert_eq!(check(settings, &reply), Ok(()));
-                (Ended::Replies(vec![reply]), Some(count))
+                (JobResult::Replies(vec![reply]), Some(count))
             }
             Job::Transact(transaction) => {
                 for operation in &transaction.operations {
                     let Operation::Put(put) = operation else { panic!("{operation:?}") };
                     store.insert(put.key.clone(), put.value.clone());
                 }
-                (Ended::Replies(Vec::new()), None)
+                (JobResult::Replies(Vec::new()), None)
             }
         }
     }
@@ -268,11 +270,11 @@ mod tests {
             let modifies = client.modifies.is_some();
             let (ended, read) = carry_out(&settings, &mut store, &job);
             assert_eq!(client.next(), None, "one after the other");
-            client.ended(&ended);
+            client.on_result(&ended);
             counts[usize::from(read.is_none() || modifies)] += 1;
             if modifies {
                 let write = client.next().expect("what was read is written");
-                client.ended(&carry_out(&settings, &mut store, &write).0);
+                client.on_result(&carry_out(&settings, &mut store, &write).0);
                 assert!(matches!(write, Job::Transact(transaction) if transaction.operations.len() == 1));
             }
         }
@@ -323,7 +325,7 @@ mod tests {
                 other => panic!("{other:?}"),
             })
             .collect();
-        let reply = |rows: &[(Key, Value)]| Reply::Rows(Rows { rows: rows.to_vec(), next: None });
+        let reply = |rows: &[(Key, Value)]| Reply::Rows(ScanRows { rows: rows.to_vec(), next: None });
         assert_eq!(check(&settings, &reply(&rows)), Ok(()));
         assert!(check(&settings, &reply(&rows[..9])).unwrap_err().contains("complete records"));
         assert!(check(&settings, &reply(&[])).is_err());

@@ -17,7 +17,7 @@ use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wal::record::RecoveredLog;
 
 use crate::genesis_of;
 
@@ -52,9 +52,9 @@ pub(crate) fn replica(index: usize, genesis: Genesis) -> Replica {
         snapshot_every: u64::MAX,
         parts: 1024,
         seed,
-        known_level: FORMAT,
+        supported_format: FORMAT,
     };
-    Replica::new(config, Recovered::default())
+    Replica::new(config, RecoveredLog::default())
 }
 
 impl Cluster {
@@ -80,8 +80,8 @@ impl Cluster {
                     promise: Ballot::default(),
                     capacity: Capacity::default(),
                     seed,
-                    known_level: FORMAT,
-                    first_level: FORMAT,
+                    supported_format: FORMAT,
+                    initial_format: FORMAT,
                     first_members: None,
                 };
                 let mut add = |role, machine| roles.insert(Address { node, group: *group, role }, machine);
@@ -132,11 +132,11 @@ impl Cluster {
                 Effect::Reply { response, .. } => self.committed += usize::from(is_committed(&response)),
                 Effect::Continue => drop(self.awake.insert(to)),
                 Effect::RunTask(task) => {
-                    let Ok(()) = task.carry_out(&mut MemoryDevice::default());
+                    let Ok(()) = task.execute(&mut MemoryDevice::default());
                     self.inbox.push_back((to, Input::TaskDone));
                 }
                 Effect::Trace(_) => {}
-                Effect::Group(_) | Effect::Owners(_) | Effect::Guests(_) | Effect::Access(_) => {} // No cluster map is kept here.
+                Effect::Group(_) | Effect::Owners(_) | Effect::AccountLocations(_) | Effect::Access(_) => {} // No cluster map is kept here.
                 other => panic!("nothing is read back: {other:?}"),
             }
         }

@@ -16,21 +16,23 @@ use cluster::Cluster;
 use drachma_protocol::ids::{
     AccountId, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Slot, TransferId,
 };
-use drachma_protocol::ledger::{Genesis, Ledger, Limits};
+use drachma_protocol::ledger::{Genesis, Ledger, LedgerLimits};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{
-    BUNDLE_LIMIT, Bundle, BundleEnd, ClientCommand, Command, CommandKind, Content, Entry, FORMAT,
+    BUNDLE_LIMIT, Bundle, BundleEnd, ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT,
 };
 use drachma_protocol::message::paxos::{Accept, Prepare, Synchronise};
 use drachma_protocol::message::{Message, PaxosMessage};
-use drachma_protocol::model::{Condition, Grant, Key, KeyIs, Operation, Pend, Put, Transaction, Transfer, Value};
+use drachma_protocol::model::{
+    Condition, Grant, Key, KeyCondition, Operation, PlaceHold, Put, Transaction, Transfer, Value,
+};
 use drachma_protocol::paxos::Replica;
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Date, LogTime, Moment, Span, Time};
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 use named::Shape;
 
@@ -42,14 +44,14 @@ const BATCH: usize = 8189;
 const SINGLES: usize = 1024;
 
 /// Generates transfers between random accounts, with ascending ids.
-struct Source {
+struct TransferSource {
     rng: Rng,
     next: u128,
 }
 
-impl Source {
-    fn new() -> Source {
-        Source { rng: Rng::new(1), next: 1 << 64 }
+impl TransferSource {
+    fn new() -> TransferSource {
+        TransferSource { rng: Rng::new(1), next: 1 << 64 }
     }
 
     fn transfer(&mut self) -> Transfer {
@@ -68,7 +70,7 @@ impl Source {
 
     fn entry(&mut self, commands: usize, transfers: usize) -> Bytes {
         let commands = (0..commands).map(|_| Command::client(self.command(transfers), Grant::UNRESTRICTED)).collect();
-        let content = Content::Commands(commands);
+        let content = EntryContent::Commands(commands);
         to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }).into()
     }
 }
@@ -95,13 +97,13 @@ fn genesis_of(group: GroupId, groups: u64) -> Genesis {
         map,
         accounts: groups * ACCOUNTS,
         initial_balance: 1 << 60,
-        limits: Limits::default(),
+        limits: LedgerLimits::default(),
         ancestors: Vec::new(),
     }
 }
 
 fn codec(rounds: usize) -> usize {
-    let body = Source::new().command(BATCH).body;
+    let body = TransferSource::new().command(BATCH).body;
     for _ in 0..rounds {
         let transfers: Vec<Transfer> = from_slice(black_box(&body)).expect("it was just encoded");
         assert_eq!(black_box(to_vec(&transfers)).len(), body.len());
@@ -111,7 +113,7 @@ fn codec(rounds: usize) -> usize {
 
 fn apply(rounds: usize, commands: usize, transfers: usize) -> usize {
     let mut ledger = Ledger::new(1, &genesis());
-    let mut source = Source::new();
+    let mut source = TransferSource::new();
     let mut outputs = Vec::new();
     for _ in 0..rounds {
         ledger.begin(ledger.applied(), source.entry(commands, transfers));
@@ -125,10 +127,10 @@ fn apply(rounds: usize, commands: usize, transfers: usize) -> usize {
 /// Two groups that prepare and end a bundle of transfers from one to the other.
 fn bundles(rounds: usize) -> usize {
     let mut ledgers = [GROUP, OTHER].map(|group| Ledger::new(1, &genesis_of(group, 2)));
-    let mut source = Source::new();
+    let mut source = TransferSource::new();
     let mut outputs = Vec::new();
     for number in 0..rounds as u64 {
-        let transfer = |source: &mut Source| {
+        let transfer = |source: &mut TransferSource| {
             let transfer = source.transfer();
             Transfer { credit: AccountId(transfer.credit.0 + u128::from(ACCOUNTS)), ..transfer }
         };
@@ -138,7 +140,7 @@ fn bundles(rounds: usize) -> usize {
         let end =
             BundleEnd { id, count: bundle.count, at: Some(Moment::default()), refused: Vec::new(), body: Bytes::new() };
         for command in [Command::Bundle(bundle), Command::BundleEnd(end)] {
-            let content = Content::Commands(vec![command]);
+            let content = EntryContent::Commands(vec![command]);
             let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content });
             for ledger in &mut ledgers {
                 ledger.begin(ledger.applied(), entry.clone());
@@ -160,11 +162,12 @@ fn append(rounds: usize) -> usize {
     let ballot = Ballot { round: 1, replica: ReplicaId(2) };
     let from = address(NodeId(2), RoleKind::Leader);
     let start = Slot(0);
-    let sync = Synchronise { ballot, from: start, start, entries: Vec::new(), last: true, chosen: start, life: 1 };
+    let sync =
+        Synchronise { ballot, from: start, start, entries: Vec::new(), last: true, chosen: start, process_nonce: 1 };
     let accepted = Ballot::default();
     let incarnation = Incarnation(2);
     let reached = Some(start);
-    let prepare = Prepare { ballot, accepted, length: start, chosen: start, incarnation, reached, question: 1 };
+    let prepare = Prepare { ballot, accepted, length: start, chosen: start, incarnation, reached, request_number: 1 };
     let mut now = Time(0);
     let mut appended = 0;
     let mut step = |replica: &mut Replica, message| {
@@ -172,14 +175,14 @@ fn append(rounds: usize) -> usize {
         replica.step(now, Input::Message { from, message: Message::Paxos(message) }, &mut effects);
         while let Some(effect) = effects.pop() {
             if let Effect::Persist { token, records } = effect {
-                appended += records.iter().filter(|record| matches!(record, Record::Accept(_))).count();
+                appended += records.iter().filter(|record| matches!(record, WalRecord::Accept(_))).count();
                 replica.step(now, Input::Persisted(token), &mut effects);
             }
         }
     };
     step(&mut replica, PaxosMessage::Prepare(prepare));
     step(&mut replica, PaxosMessage::Synchronise(sync));
-    let entry = Source::new().entry(1, BATCH);
+    let entry = TransferSource::new().entry(1, BATCH);
     for slot in 0..rounds as u64 {
         let accept = Accept { ballot, slot: Slot(slot), chosen: Slot(0), entry: entry.clone() };
         step(&mut replica, PaxosMessage::Accept(accept));
@@ -191,7 +194,7 @@ fn append(rounds: usize) -> usize {
 /// Everything that a group does for its clients.
 fn group(rounds: usize, commands: usize, transfers: usize) -> usize {
     let mut cluster = Cluster::new(vec![GROUP]);
-    let mut source = Source::new();
+    let mut source = TransferSource::new();
     for _ in 0..rounds {
         cluster.request(GROUP, RoleKind::Leader, (0..commands).map(|_| source.command(transfers)));
     }
@@ -213,7 +216,7 @@ fn transactions(rounds: usize) -> usize {
         let command = |(number, keys): (usize, &[Key; 2])| {
             let put = |key: &Key| Operation::Put(Put { key: key.clone(), value: Value::from(round as i64) });
             let before = round.checked_sub(1).map(|before| Value::from(before as i64));
-            let is = |key: &Key| Condition::Is(KeyIs { key: key.clone(), value: before.clone() });
+            let is = |key: &Key| Condition::Is(KeyCondition { key: key.clone(), value: before.clone() });
             let id = TransferId((1 << 64) + (round * SINGLES + number) as u128);
             let operations = keys.iter().map(put).collect();
             let transaction = Transaction::new(id, keys.iter().map(is).collect(), operations);
@@ -235,7 +238,10 @@ fn holds_across(rounds: usize) -> usize {
             let [debit, credit] = [1, ACCOUNTS + 1].map(|first| AccountId((first + 2 * number as u64).into()));
             let id = TransferId((1 << 64) + (round * SINGLES + number) as u128);
             let transfer = Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() };
-            Transaction::of_chain(vec![Operation::Pend(Pend { transfer, timeout: Some(Span::from_millis(600_000)) })])
+            Transaction::of_chain(vec![Operation::Hold(PlaceHold {
+                transfer,
+                timeout: Some(Span::from_millis(600_000)),
+            })])
         };
         let all: Vec<_> = (0..SINGLES).map(hold).collect();
         let command =
@@ -246,10 +252,10 @@ fn holds_across(rounds: usize) -> usize {
     rounds * SINGLES
 }
 
-type Part = (&'static str, usize, fn(usize) -> usize);
+type Benchmark = (&'static str, usize, fn(usize) -> usize);
 
 /// The parts, each with a number of rounds that takes a moment.
-const PARTS: &[Part] = &[
+const BENCHMARKS: &[Benchmark] = &[
     ("codec", 300, codec),
     ("apply-batch", 300, |rounds| apply(rounds, 1, BATCH)),
     ("apply-singles", 1000, |rounds| apply(rounds, SINGLES, 1)),
@@ -270,8 +276,8 @@ const PARTS: &[Part] = &[
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
     let rounds = arguments.get(1).map(|rounds| rounds.parse().expect("the second argument is a number of rounds"));
-    let wanted = |(name, ..): &&Part| arguments.first().is_none_or(|wanted| wanted == name);
-    for (name, usual, part) in PARTS.iter().filter(wanted) {
+    let wanted = |(name, ..): &&Benchmark| arguments.first().is_none_or(|wanted| wanted == name);
+    for (name, usual, part) in BENCHMARKS.iter().filter(wanted) {
         let begin = Instant::now();
         let transfers = part(rounds.unwrap_or(*usual));
         println!("{name:14} {:8.1} ns a transfer", begin.elapsed().as_nanos() as f64 / transfers as f64);

@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use drachma_payments::{AccountRef, Answer, Create, Ledger, Leg, Payer, Payment, Question, Rule, with_home};
+use drachma_payments::{
+    AccountRef, Create, DriverRequest, DriverResponse, Ledger, Leg, Payer, Payment, Rule, with_home,
+};
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::command::CommandKind;
@@ -81,8 +83,8 @@ fn leg(from: &AccountRef, to: &AccountRef, amount: &str) -> Leg {
 fn plan(name: &str, home: &AccountRef, payment: &Payment) -> Transaction {
     let name = with_home(&name.parse().expect("it is valid"), LEDGER, home).expect("it is short");
     let mut payer = Payer::new(&name, Cow::Borrowed(payment), Date(0)).expect("it is valid");
-    payer.on_answer(Ok(Answer::Ledger(Ledger { name: "EUR".parse().ok(), number: LEDGER, scale: 2 })));
-    let Question::Transact(transaction) = payer.question() else { panic!("a payment only needs its ledger") };
+    payer.on_answer(Ok(DriverResponse::Ledger(Ledger { name: "EUR".parse().ok(), number: LEDGER, scale: 2 })));
+    let DriverRequest::Transact(transaction) = payer.question() else { panic!("a payment only needs its ledger") };
     transaction.clone()
 }
 

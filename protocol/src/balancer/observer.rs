@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Situation;
-use super::period::{Period, Slice};
+use super::BalancerInput;
+use super::period::{LoadPeriod, LoadSlice};
 use crate::format::OLDEST;
 use crate::ids::{Ballot, GroupId, NodeId};
 use crate::message::load::{DiskUse, GroupReport, NodeReport, PAIRS_LIMIT, ShardSize};
@@ -22,7 +22,7 @@ fn report_timeout(policy: &Policy) -> Span {
 
 /// The reports of nodes and groups that a placer has collected during one leadership.
 #[derive(Clone, Debug, Default)]
-pub struct Observer {
+pub struct LoadObserver {
     /// When all nodes were last polled; `None` before the first time.
     polled: Option<Time>,
     nodes: BTreeMap<NodeId, NodeState>,
@@ -32,17 +32,17 @@ pub struct Observer {
 #[derive(Clone, Debug)]
 pub(super) struct NodeState {
     /// When it was first polled, or again after the placer has stalled.
-    watched: Time,
-    /// The last time that it reported, or that a leader had heard it; at least `watched`.
-    pub(super) heard: Time,
+    watched_since: Time,
+    /// The last time that it reported, or that a leader had heard it; at least `watched_since`.
+    pub(super) last_heard: Time,
     /// When it last reported.
     reported: Option<Time>,
     /// How long it had been up and answering by then.
-    up: Span,
+    uptime: Span,
     disk: Option<DiskUse>,
     pub(super) is_disk_failing: bool,
     /// The highest format version that it supported by then.
-    pub(super) known_level: u8,
+    pub(super) supported_format: u8,
     /// When an open event was last seen to replace it.
     pub(super) was_replaced: Option<Time>,
 }
@@ -51,13 +51,13 @@ impl NodeState {
     fn new(now: Time) -> NodeState {
         let heard = planted!(Bug::SilenceInherited => Time(0), else now);
         NodeState {
-            watched: now,
-            heard,
+            watched_since: now,
+            last_heard: heard,
             reported: None,
-            up: Span(0),
+            uptime: Span(0),
             disk: None,
             is_disk_failing: false,
-            known_level: OLDEST,
+            supported_format: OLDEST,
             was_replaced: None,
         }
     }
@@ -76,18 +76,18 @@ pub(super) struct GroupState {
     continues: bool,
     /// How busy it was, and its load, in the last report that had a measurement.
     pub(super) latest: Option<(f64, f64)>,
-    pub(super) period: Period,
+    pub(super) period: LoadPeriod,
 }
 
-impl Observer {
+impl LoadObserver {
     /// When all nodes are polled next.
     pub fn next_poll(&self, policy: &Policy) -> Time {
         self.polled.map_or(Time(0), |polled| polled + policy.span(Setting::ReportEvery))
     }
 
     /// The nodes to ask for a report now: all of them at the [next poll](Self::next_poll), and new ones at once.
-    pub fn poll(&mut self, input: &Situation<'_>) -> Vec<NodeId> {
-        let Situation { now, map, policy, .. } = *input;
+    pub fn poll(&mut self, input: &BalancerInput<'_>) -> Vec<NodeId> {
+        let BalancerInput { now, map, policy, .. } = *input;
         if self.polled.is_some_and(|polled| now.since(polled) > report_timeout(policy)) {
             // The others may have been silent only because this node did not ask, or did not listen.
             self.groups.clear();
@@ -120,25 +120,25 @@ impl Observer {
     /// Discards the measured load, because an event has changed it, or may have.
     pub fn restart_periods(&mut self) {
         for state in self.groups.values_mut() {
-            state.period = Period::default();
+            state.period = LoadPeriod::default();
             state.continues = false;
         }
     }
 
     /// Takes in a node's report. About a group, only a voter with a full replica is believed.
-    pub fn on_report(&mut self, from: NodeId, report: &NodeReport, input: &Situation<'_>) {
-        let Situation { now, map, policy, .. } = *input;
+    pub fn on_report(&mut self, from: NodeId, report: &NodeReport, input: &BalancerInput<'_>) {
+        let BalancerInput { now, map, policy, .. } = *input;
         let Some(state) = self.nodes.get_mut(&from) else { return };
         // A node that was unreachable is as new as one that has restarted.
-        state.up = match (state.reported, now.since(state.reported.unwrap_or(state.watched))) {
+        state.uptime = match (state.reported, now.since(state.reported.unwrap_or(state.watched_since))) {
             (_, gap) if gap > report_timeout(policy) => Span(0),
-            (Some(_), gap) => report.uptime.min(Span(state.up.0.saturating_add(gap.0))),
+            (Some(_), gap) => report.uptime.min(Span(state.uptime.0.saturating_add(gap.0))),
             (None, _) => report.uptime,
         };
-        state.heard = now;
+        state.last_heard = now;
         state.reported = Some(now);
         state.disk = report.disk;
-        state.known_level = report.known_level;
+        state.supported_format = report.supported_format;
         state.is_disk_failing = report.is_disk_failing;
         for report in report.groups.iter().take(GROUPS_PER_NODE_LIMIT + 1) {
             let may_lead = |fact: &&GroupFact| {
@@ -150,8 +150,8 @@ impl Observer {
         }
     }
 
-    fn on_group(&mut self, from: NodeId, fact: &GroupFact, report: &GroupReport, input: &Situation<'_>) {
-        let Situation { now, policy, shards, .. } = *input;
+    fn on_group(&mut self, from: NodeId, fact: &GroupFact, report: &GroupReport, input: &BalancerInput<'_>) {
+        let BalancerInput { now, policy, shards, .. } = *input;
         if self.group(fact.group, input).is_some_and(|known| known.ballot > report.ballot) {
             return; // A leader that has not noticed its successor.
         }
@@ -163,7 +163,7 @@ impl Observer {
             if node != from && report.silent.contains(&node) {
                 silent.insert(node, last.as_ref().and_then(|last| last.silent.get(&node).copied()).unwrap_or(now));
             } else if let Some(state) = self.nodes.get_mut(&node) {
-                state.heard = now;
+                state.last_heard = now;
             }
         }
 
@@ -172,7 +172,8 @@ impl Observer {
         let matches_map = load.pairs.len() <= PAIRS_LIMIT
             && load.shards.iter().map(|size| size.shard).eq(shards.shards_of(fact.group))
             && load.pairs.iter().all(|(_, other)| shards.ownership(*other).is_some());
-        let generations = |shards: &[ShardSize]| shards.iter().map(|size| (size.shard, size.term)).collect::<Vec<_>>();
+        let generations =
+            |shards: &[ShardSize]| shards.iter().map(|size| (size.shard, size.generation)).collect::<Vec<_>>();
         let mut state = GroupState {
             leader: from,
             ballot: report.ballot,
@@ -181,13 +182,13 @@ impl Observer {
             shards: if matches_map { load.shards.clone() } else { known_shards },
             continues: matches_map,
             latest: None,
-            period: Period::default(),
+            period: LoadPeriod::default(),
         };
 
         // A leader's first report, and the first one after a move, include earlier traffic, so they restart the
         // period.
         if let Some(last) = last.filter(|last| last.ballot == report.ballot && matches_map && load.span > Span(0)) {
-            let slice = Slice::of(report, now.since(last.reported));
+            let slice = LoadSlice::of(report, now.since(last.reported));
             state.latest = Some((slice.busy, slice.load));
             if last.continues && generations(&last.shards) == generations(&load.shards) {
                 state.period = last.period;
@@ -213,7 +214,7 @@ impl Observer {
     }
 
     /// A group with a current report. A missing report is not a load of zero.
-    pub(super) fn group(&self, group: GroupId, input: &Situation<'_>) -> Option<&GroupState> {
+    pub(super) fn group(&self, group: GroupId, input: &BalancerInput<'_>) -> Option<&GroupState> {
         self.groups.get(&group).filter(|state| input.now.since(state.reported) <= report_timeout(input.policy))
     }
 
@@ -223,18 +224,18 @@ impl Observer {
 
     /// The deadline for the first report of newly polled nodes, if one is outstanding. No copy may begin before then,
     /// because their disk usage is unknown.
-    pub fn awaits(&self, now: Time) -> Option<Time> {
+    pub fn first_report_deadline(&self, now: Time) -> Option<Time> {
         let new = self.nodes.values().filter(|state| state.reported.is_none());
-        new.map(|state| state.watched + ANSWER_TIMEOUT).max().filter(|end| now < *end)
+        new.map(|state| state.watched_since + ANSWER_TIMEOUT).max().filter(|end| now < *end)
     }
 
     /// How long neither the placer nor a leader has heard a node.
     pub(super) fn silence(&self, node: NodeId, now: Time) -> Span {
-        self.node(node).map_or(Span(0), |state| now.since(state.heard))
+        self.node(node).map_or(Span(0), |state| now.since(state.last_heard))
     }
 
     /// Whether a node has missed several polls, and no leader hears it.
-    pub(super) fn is_silent(&self, node: NodeId, input: &Situation<'_>) -> bool {
+    pub(super) fn is_silent(&self, node: NodeId, input: &BalancerInput<'_>) -> bool {
         self.silence(node, input.now) > report_timeout(input.policy)
     }
 
@@ -244,11 +245,11 @@ impl Observer {
     }
 
     /// Whether a node has been up for `up_for`, still reports, and is not in maintenance.
-    pub(super) fn is_steady(&self, node: NodeId, input: &Situation<'_>) -> bool {
-        let Situation { now, policy, .. } = *input;
+    pub(super) fn is_stable(&self, node: NodeId, input: &BalancerInput<'_>) -> bool {
+        let BalancerInput { now, policy, .. } = *input;
         let is_current = |reported: Time| now.since(reported) <= report_timeout(policy);
         let is_up =
-            |state: &NodeState| state.reported.is_some_and(is_current) && state.up >= policy.span(Setting::UpFor);
+            |state: &NodeState| state.reported.is_some_and(is_current) && state.uptime >= policy.span(Setting::UpFor);
         self.node(node).is_some_and(is_up) && !self.is_silent(node, input) && !input.maintenance.contains(&node)
     }
 }

@@ -15,7 +15,7 @@ pub(super) const SIDE_COST: f64 = COST_OF_SINGLES / 2.0;
 
 /// A group's mean load over an interval.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Slice {
+pub(super) struct LoadSlice {
     span: Span,
     /// How busy the thread was, in percent.
     pub(super) busy: f64,
@@ -29,9 +29,9 @@ pub(super) struct Slice {
     hottest: Option<(AccountId, u32)>,
 }
 
-impl Slice {
+impl LoadSlice {
     /// The slice of one report, which covers `span` of the placer's time.
-    pub(super) fn of(report: &GroupReport, span: Span) -> Slice {
+    pub(super) fn of(report: &GroupReport, span: Span) -> LoadSlice {
         let load = &report.load;
         let is_own = |shard: &ShardId| load.shards.binary_search_by_key(shard, |size| size.shard).is_ok();
         let pairs: Vec<_> = load.pairs.iter().copied().filter(|(own, _)| is_own(own)).collect();
@@ -39,10 +39,10 @@ impl Slice {
         let rate = load.operations as f64 * 1e6 / load.span.0.max(1) as f64;
         let busy = report.busy.min(100).into();
         let hottest = load.hottest;
-        Slice { span, busy, rate, load: rate * (1.0 + across * (SIDE_COST - 1.0)), pairs, hottest }
+        LoadSlice { span, busy, rate, load: rate * (1.0 + across * (SIDE_COST - 1.0)), pairs, hottest }
     }
 
-    fn merge(&mut self, next: Slice) {
+    fn merge(&mut self, next: LoadSlice) {
         self.span = Span(self.span.0.saturating_add(next.span.0));
         let share = next.span.0 as f64 / self.span.0.max(1) as f64;
         for (mean, value) in [(&mut self.busy, next.busy), (&mut self.rate, next.rate), (&mut self.load, next.load)] {
@@ -57,14 +57,14 @@ impl Slice {
 
 /// Consecutive reports of one leader about the same shards.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Period {
-    slices: VecDeque<Slice>,
-    open: Slice,
+pub(super) struct LoadPeriod {
+    slices: VecDeque<LoadSlice>,
+    open: LoadSlice,
 }
 
-impl Period {
+impl LoadPeriod {
     /// Adds a report, and forgets what is older than `length`.
-    pub(super) fn push(&mut self, slice: Slice, length: Span) {
+    pub(super) fn push(&mut self, slice: LoadSlice, length: Span) {
         self.open.merge(slice);
         // Reports arrive a little early or late, which must not decide whether a slice has one or two.
         if self.open.span.0 >= length.0 / (SLICES + 1) {
@@ -82,19 +82,19 @@ impl Period {
         Span(self.slices.iter().map(|slice| slice.span.0).sum())
     }
 
-    pub(super) fn slices(&self) -> impl Iterator<Item = &Slice> {
+    pub(super) fn slices(&self) -> impl Iterator<Item = &LoadSlice> {
         self.slices.iter()
     }
 
-    pub(super) fn lowest(&self, value: fn(&Slice) -> f64) -> f64 {
+    pub(super) fn lowest(&self, value: fn(&LoadSlice) -> f64) -> f64 {
         self.slices().map(value).fold(f64::INFINITY, f64::min)
     }
 
-    pub(super) fn highest(&self, value: fn(&Slice) -> f64) -> f64 {
+    pub(super) fn highest(&self, value: fn(&LoadSlice) -> f64) -> f64 {
         self.slices().map(value).fold(0.0, f64::max)
     }
 
-    pub(super) fn mean(&self, value: fn(&Slice) -> f64) -> f64 {
+    pub(super) fn mean(&self, value: fn(&LoadSlice) -> f64) -> f64 {
         self.slices().map(|slice| value(slice) * slice.span.0 as f64).sum::<f64>() / self.covered().0.max(1) as f64
     }
 

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::rules::check_zones;
-use super::{Action, Observer, Proposal, Situation, rough};
+use super::{BalancerAction, BalancerInput, BalancerProposal, LoadObserver, format_span};
 use crate::ids::NodeId;
-use crate::message::load::{DeadNode, Outlook};
+use crate::message::load::{DeadNode, PlacementStatus};
 use crate::placement::cluster::{ClusterMap, GroupFact};
 use crate::placement::policy::Setting;
 use crate::planted::{Bug, planted};
@@ -21,9 +21,14 @@ fn groups_of(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = &GroupFact>
 }
 
 /// Lists the dead nodes, the failing ones and the free spares in `status`, and proposes the next replacement.
-pub(super) fn propose(observer: &Observer, input: &Situation<'_>, status: &mut Outlook) -> Option<Proposal> {
-    let Situation { now, map, policy, .. } = *input;
-    let is_free = |node: &NodeId| is_fit(observer, *node, input) && !map.open_groups().any(|group| group.has(*node));
+pub(super) fn propose(
+    observer: &LoadObserver,
+    input: &BalancerInput<'_>,
+    status: &mut PlacementStatus,
+) -> Option<BalancerProposal> {
+    let BalancerInput { now, map, policy, .. } = *input;
+    let is_free =
+        |node: &NodeId| is_eligible(observer, *node, input) && !map.open_groups().any(|group| group.has(*node));
     status.spares = input.spares.iter().copied().filter(is_free).collect();
     // A node that was replaced, but is not removed from the cluster yet, is no sign of an outage.
     let in_use: BTreeSet<NodeId> = map.open_groups().flat_map(members).collect();
@@ -51,7 +56,7 @@ pub(super) fn propose(observer: &Observer, input: &Situation<'_>, status: &mut O
             observer.node(dead).and_then(|state| state.was_replaced).is_none_or(|at| now.since(at) >= dead_after);
         let is_next = proposal.is_none() && has_waited && input.replaced.values().all(|is_paused| *is_paused);
         let (list, cause) = if all_dead.contains(&dead) {
-            (&mut status.dead, format!("silent for {}", rough(observer.silence(dead, now))))
+            (&mut status.dead, format!("silent for {}", format_span(observer.silence(dead, now))))
         } else {
             (&mut status.failing, "has a failing disk".to_owned())
         };
@@ -61,7 +66,7 @@ pub(super) fn propose(observer: &Observer, input: &Situation<'_>, status: &mut O
                 "the spare is already in a group that it joins"
             );
             let reason = format!("{dead} {cause}; spare {spare}");
-            proposal = Some(Proposal { action: Action::Replace { dead, spare: *spare }, reason });
+            proposal = Some(BalancerProposal { action: BalancerAction::Replace { dead, spare: *spare }, reason });
         }
         list.push(DeadNode { node: dead, obstacle: spare.err() });
     }
@@ -69,13 +74,13 @@ pub(super) fn propose(observer: &Observer, input: &Situation<'_>, status: &mut O
 }
 
 /// Whether a spare may take replicas.
-fn is_fit(observer: &Observer, node: NodeId, input: &Situation<'_>) -> bool {
-    observer.is_steady(node, input) && !observer.is_failing(node)
+fn is_eligible(observer: &LoadObserver, node: NodeId, input: &BalancerInput<'_>) -> bool {
+    observer.is_stable(node, input) && !observer.is_failing(node)
 }
 
 /// Whether the placer, and each of the node's groups that has a leader, have not heard it for `dead_after`.
-fn is_dead(observer: &Observer, node: NodeId, input: &Situation<'_>) -> bool {
-    let Situation { now, map, policy, .. } = *input;
+fn is_dead(observer: &LoadObserver, node: NodeId, input: &BalancerInput<'_>) -> bool {
+    let BalancerInput { now, map, policy, .. } = *input;
     let dead_after = policy.span(Setting::DeadAfter);
     let mut leaders = groups_of(map, node).filter_map(|fact| observer.group(fact.group, input));
     let has_waited = |since| planted!(Bug::SilenceInherited => true, else now.since(since) >= dead_after);
@@ -86,7 +91,12 @@ fn is_dead(observer: &Observer, node: NodeId, input: &Situation<'_>) -> bool {
 
 /// The spare that fits all groups of a dead node: preferably one that has replaced it in others already, then one in
 /// its zone, then the one with the most free disk space.
-fn choose_spare(observer: &Observer, dead: NodeId, spares: &[NodeId], input: &Situation<'_>) -> Result<NodeId, String> {
+fn choose_spare(
+    observer: &LoadObserver,
+    dead: NodeId,
+    spares: &[NodeId],
+    input: &BalancerInput<'_>,
+) -> Result<NodeId, String> {
     let map = input.map;
     if let Some(fact) = groups_of(map, dead).find(|fact| observer.group(fact.group, input).is_none()) {
         return Err(format!("{} has no leader", fact.group));
@@ -95,7 +105,7 @@ fn choose_spare(observer: &Observer, dead: NodeId, spares: &[NodeId], input: &Si
     let bytes = full.map(|fact| observer.bytes(fact.group)).fold(0, u64::saturating_add);
     let check = |spare: NodeId| {
         for fact in groups_of(map, dead) {
-            if observer.node(spare).is_some_and(|state| state.known_level < fact.level) {
+            if observer.node(spare).is_some_and(|state| state.supported_format < fact.format_version) {
                 return Err(format!("spare {spare} runs a version that is too old for {}", fact.group));
             }
             let after: Vec<NodeId> = fact.voters.iter().map(|node| if *node == dead { spare } else { *node }).collect();
@@ -105,7 +115,7 @@ fn choose_spare(observer: &Observer, dead: NodeId, spares: &[NodeId], input: &Si
     };
     let may_continue = |spare: &NodeId| {
         input.unfinished.contains(&(dead, *spare))
-            && is_fit(observer, *spare, input)
+            && is_eligible(observer, *spare, input)
             && !groups_of(map, dead).any(|fact| fact.has(*spare))
     };
     let mut spares: Vec<_> =
@@ -115,7 +125,7 @@ fn choose_spare(observer: &Observer, dead: NodeId, spares: &[NodeId], input: &Si
     let none = if input.spares.is_empty() {
         "there is no spare".to_owned()
     } else {
-        format!("no spare is free, and has been up for {}", rough(input.policy.span(Setting::UpFor)))
+        format!("no spare is free, and has been up for {}", format_span(input.policy.span(Setting::UpFor)))
     };
     // Take the first spare that passes, or else report why the preferred one does not.
     spares.into_iter().map(check).reduce(|first, next| first.or_else(|why| next.or(Err(why)))).unwrap_or(Err(none))

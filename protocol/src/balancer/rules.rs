@@ -1,18 +1,18 @@
 //! The rules of disks and zones, which apply to the steps of operators and of the placer alike.
 
-use super::{Observer, Situation};
+use super::{BalancerInput, LoadObserver};
 use crate::ids::{GroupId, NodeId};
 use crate::placement::cluster::ClusterMap;
 use crate::placement::policy::Setting;
 use crate::planted::{Bug, planted};
 
-impl Observer {
+impl LoadObserver {
     /// Checks, before a copy begins, that the disks of `nodes` stay within `disk_limit` with `bytes` more. A node whose
     /// disk usage is unknown passes.
     ///
     /// # Errors
     /// Which disk would be too full.
-    pub fn check_copy(&self, nodes: &[NodeId], bytes: u64, input: &Situation<'_>) -> Result<(), String> {
+    pub fn check_copy(&self, nodes: &[NodeId], bytes: u64, input: &BalancerInput<'_>) -> Result<(), String> {
         let limit = planted!(Bug::DiskLimitIgnored => 100, else input.policy.get(Setting::DiskLimit));
         match self.fullest(nodes, bytes).filter(|(_, percent)| *percent > limit) {
             Some((node, percent)) => {
@@ -23,7 +23,7 @@ impl Observer {
     }
 
     /// Why a running copy to these nodes must be cancelled, if a disk is beyond `disk_cancel`.
-    pub fn overflow(&self, nodes: &[NodeId], input: &Situation<'_>) -> Option<String> {
+    pub fn overflow(&self, nodes: &[NodeId], input: &BalancerInput<'_>) -> Option<String> {
         let limit = input.policy.get(Setting::DiskCancel).max(input.policy.get(Setting::DiskLimit));
         let (node, percent) = self.fullest(nodes, 0).filter(|(_, percent)| *percent > limit)?;
         Some(format!("the disk of {node} is {percent} % full; disk_cancel is {limit} %"))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::format::{FORMAT, NEXT};
-use crate::ids::{AccountId, Ballot, ReplicaId, Term};
+use crate::ids::{AccountId, Ballot, ReplicaId, ShardGeneration};
 use crate::message::load::{DiskUse, GroupLoad, GroupReport, NodeReport, PAIRS_LIMIT, ShardSize};
 use crate::placement::cluster::GroupFact;
 use crate::placement::layout::Layout;
@@ -53,12 +53,12 @@ struct Cluster {
     replaced: Vec<NodeId>,
     unfinished: BTreeSet<(NodeId, NodeId)>,
     has_events: bool,
-    rests: BTreeMap<ShardId, Rest>,
+    rests: BTreeMap<ShardId, Cooldown>,
     leader_moves: BTreeMap<GroupId, Date>,
-    observer: Observer,
-    outlook: Outlook,
+    observer: LoadObserver,
+    outlook: PlacementStatus,
     /// The events, with their second.
-    done: Vec<(u64, Proposal)>,
+    done: Vec<(u64, BalancerProposal)>,
     /// Maximum size of a report's sample.
     sample: usize,
     rng: Rng,
@@ -66,8 +66,8 @@ struct Cluster {
 
 impl Cluster {
     fn of(groups: &[[u16; 3]]) -> Cluster {
-        let facts = (1..).zip(groups).map(|(id, nodes)| GroupFact::founding(GroupId(id), ids(*nodes), Vec::new()));
-        let map = ClusterMap::founding((1..=11).map(|node| (NodeId(node), format!("host:{node}"))), facts);
+        let facts = (1..).zip(groups).map(|(id, nodes)| GroupFact::bootstrap(GroupId(id), ids(*nodes), Vec::new()));
+        let map = ClusterMap::bootstrap((1..=11).map(|node| (NodeId(node), format!("host:{node}"))), facts);
         let map = map.with_placement_group();
         let mut policy = Policy::default();
         policy.set(Setting::Balance, 2);
@@ -94,8 +94,8 @@ impl Cluster {
             has_events: false,
             rests: BTreeMap::new(),
             leader_moves: BTreeMap::new(),
-            observer: Observer::default(),
-            outlook: Outlook::default(),
+            observer: LoadObserver::default(),
+            outlook: PlacementStatus::default(),
             done: Vec::new(),
             sample: PAIRS_LIMIT / 2,
             rng: Rng::new(7),
@@ -168,7 +168,8 @@ impl Cluster {
             (own, other)
         };
         let pairs = (0..self.sample.min(operations as usize)).map(draw).collect();
-        let size = |shard: ShardId| ShardSize { shard, term: self.shards.terms[usize::from(shard.0)], bytes: GIB };
+        let size =
+            |shard: ShardId| ShardSize { shard, generation: self.shards.generations[usize::from(shard.0)], bytes: GIB };
         let shards = self.shards.shards_of(group).into_iter().map(size).collect();
         GroupReport {
             group,
@@ -187,14 +188,14 @@ impl Cluster {
             uptime: Span((self.seconds - self.started.get(&node).unwrap_or(&0)) * SECOND),
             disk: Some(DiskUse { free: (100 - used) * GIB, total: 100 * GIB }),
             groups: led.into_iter().map(|group| self.group_report(group)).collect(),
-            known_level: if self.old.contains(&node) { FORMAT } else { NEXT },
+            supported_format: if self.old.contains(&node) { FORMAT } else { NEXT },
             is_disk_failing: self.failing.contains(&node),
         }
     }
 
-    fn with<T>(&mut self, work: impl FnOnce(&mut Observer, &Situation<'_>) -> T) -> T {
+    fn with<T>(&mut self, work: impl FnOnce(&mut LoadObserver, &BalancerInput<'_>) -> T) -> T {
         let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
-        let situation = Situation {
+        let situation = BalancerInput {
             now: Time(self.seconds * SECOND),
             date: Date(self.seconds * SECOND),
             policy: &self.policy,
@@ -212,7 +213,7 @@ impl Cluster {
     }
 
     /// Lets time pass. Returns the actions of that time.
-    fn run(&mut self, seconds: u64) -> Vec<Action> {
+    fn run(&mut self, seconds: u64) -> Vec<BalancerAction> {
         let end = self.seconds + seconds;
         let before = self.done.len();
         while self.seconds < end {
@@ -232,21 +233,21 @@ impl Cluster {
         self.done[before..].iter().map(|(_, proposal)| proposal.action.clone()).collect()
     }
 
-    fn execute(&mut self, proposal: Proposal) {
+    fn execute(&mut self, proposal: BalancerProposal) {
         let date = Date(self.seconds * SECOND);
         match &proposal.action {
-            Action::MoveShards(moves) => {
+            BalancerAction::MoveShards(moves) => {
                 for (shard, to) in moves.iter().copied() {
                     let way = (self.shards.owner(shard), to);
-                    self.rests.insert(shard, Rest::after(self.rests.get(&shard).copied(), way, date, &self.policy));
+                    self.rests.insert(shard, Cooldown::after(self.rests.get(&shard).copied(), way, date, &self.policy));
                     self.move_shard(shard, to);
                 }
             }
-            Action::MoveLeader(group, node) => {
+            BalancerAction::MoveLeader(group, node) => {
                 self.leaders.insert(*group, (*node, self.leaders[group].1 + 1));
                 self.leader_moves.insert(*group, date);
             }
-            Action::Replace { dead, spare } => {
+            BalancerAction::Replace { dead, spare } => {
                 let voters = self.map.groups.iter_mut().flat_map(|fact| &mut fact.voters);
                 for node in voters.filter(|node| *node == dead) {
                     *node = *spare;
@@ -260,13 +261,13 @@ impl Cluster {
     fn move_shard(&mut self, shard: ShardId, to: GroupId) {
         let at = usize::from(shard.0);
         self.shards.owners[at] = to;
-        self.shards.terms[at] = Term(self.shards.terms[at].0 + 1);
+        self.shards.generations[at] = ShardGeneration(self.shards.generations[at].0 + 1);
     }
 
     /// The shards of all events, each with its second and its target.
     fn moves(&self) -> Vec<(u64, ShardId, GroupId)> {
-        let moves = |(second, proposal): &(u64, Proposal)| match &proposal.action {
-            Action::MoveShards(moves) => moves.iter().map(|(shard, to)| (*second, *shard, *to)).collect(),
+        let moves = |(second, proposal): &(u64, BalancerProposal)| match &proposal.action {
+            BalancerAction::MoveShards(moves) => moves.iter().map(|(shard, to)| (*second, *shard, *to)).collect(),
             _ => Vec::new(),
         };
         self.done.iter().flat_map(moves).collect()
@@ -281,8 +282,8 @@ impl Cluster {
     }
 }
 
-fn replace(dead: u16, spare: u16) -> Vec<Action> {
-    vec![Action::Replace { dead: NodeId(dead), spare: NodeId(spare) }]
+fn replace(dead: u16, spare: u16) -> Vec<BalancerAction> {
+    vec![BalancerAction::Replace { dead: NodeId(dead), spare: NodeId(spare) }]
 }
 
 #[test]
@@ -416,7 +417,7 @@ fn a_new_leader_a_move_or_an_event_begins_the_period_again() {
     let changes: [fn(&mut Cluster); 4] = [
         |cluster| _ = cluster.leaders.insert(G2, (NodeId(5), 2)),
         |cluster| cluster.move_shard(ShardId(1), G3),
-        |cluster| cluster.observer = Observer::default(),
+        |cluster| cluster.observer = LoadObserver::default(),
         |cluster| {
             cluster.has_events = true;
             assert_eq!(cluster.run(5 * MINUTE), []);
@@ -463,11 +464,11 @@ fn no_copy_fills_a_disk() {
         cluster.with(|observer, situation| observer.overflow(&ids([8, 9]), situation))
     });
     assert_eq!(overflows, [None, Some("the disk of n9 is 91 % full; disk_cancel is 90 %".to_owned())]);
-    cluster.observer = Observer::default();
+    cluster.observer = LoadObserver::default();
     cluster.down = ids([9]);
     cluster.run(5);
     let now = Time(cluster.seconds * SECOND);
-    let awaited = [now, now + Span(SECOND)].map(|now| cluster.observer.awaits(now).is_some());
+    let awaited = [now, now + Span(SECOND)].map(|now| cluster.observer.first_report_deadline(now).is_some());
     assert_eq!(awaited, [true, false], "a new placer waits a second for the disks");
 }
 
@@ -499,8 +500,8 @@ fn leaders_are_spread_before_shards_move_unless_an_operator_has_chosen_them() {
     cluster.heat(G1, 0.8);
     cluster.leader_moves.insert(G1, Date(cluster.seconds * SECOND));
     let actions = cluster.run(4 * MINUTE);
-    assert_eq!(actions[..2], [Action::MoveLeader(G2, NodeId(2)), Action::MoveLeader(G3, NodeId(3))]);
-    assert!(matches!(actions[2..], [Action::MoveShards(_)]));
+    assert_eq!(actions[..2], [BalancerAction::MoveLeader(G2, NodeId(2)), BalancerAction::MoveLeader(G3, NodeId(3))]);
+    assert!(matches!(actions[2..], [BalancerAction::MoveShards(_)]));
     assert_eq!(cluster.done[0].1.reason, "n1 leads 3 groups, n2 leads 0");
     let mut cluster = Cluster::of(&[[1, 2, 3]; 2]);
     cluster.leader_moves = [G1, G2].map(|group| (group, Date(cluster.seconds * SECOND))).into();
@@ -524,11 +525,11 @@ fn a_dead_node_is_replaced_in_all_its_groups_after_dead_after() {
 }
 
 #[test]
-fn a_spare_must_know_the_format_level_of_its_groups() {
+fn a_spare_must_know_the_format_version_of_its_groups() {
     let repair = |level, old| {
         let mut cluster = Cluster::new();
         for fact in cluster.map.groups.iter_mut() {
-            fact.level = level;
+            fact.format_version = level;
         }
         cluster.disks.insert(NodeId(10), 40);
         cluster.down = ids([6]);
@@ -592,7 +593,7 @@ fn one_observer_a_reboot_or_maintenance_is_no_death() {
 #[test]
 fn a_new_or_stalled_placer_counts_from_zero() {
     let changes: [fn(&mut Cluster); 2] =
-        [|cluster| cluster.observer = Observer::default(), |cluster| cluster.seconds += 20 * MINUTE];
+        [|cluster| cluster.observer = LoadObserver::default(), |cluster| cluster.seconds += 20 * MINUTE];
     for change in changes {
         let mut cluster = Cluster::new();
         cluster.down = ids([5]);
@@ -713,7 +714,7 @@ fn only_a_full_voter_is_believed_about_a_group_and_no_report_panics() {
                 uptime: Span(u64::MAX),
                 disk,
                 groups: vec![report.clone()],
-                known_level: u8::MAX,
+                supported_format: u8::MAX,
                 is_disk_failing: false,
             };
             cluster.with(|observer, situation| observer.on_report(NodeId(from), &report, situation));

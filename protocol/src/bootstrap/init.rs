@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::node::{Charter, EmptyNode, Order};
+use super::node::{ClusterSpec, EmptyNode, InitOrder};
 use crate::ids::{ClusterId, NodeId};
 use crate::planted::{Bug, planted};
 use crate::wire::checksum;
 
 /// What a founder says about itself.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Answer {
+pub enum FounderState {
     /// It has no data.
     Empty(EmptyNode),
     /// It belongs to this cluster.
@@ -18,22 +18,22 @@ pub enum Answer {
 
 /// What `init` does next. Unless that ends it, it then asks all founders again.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Step {
+pub enum InitStep {
     /// Pause, because these founders have not answered.
     Wait(Vec<NodeId>),
     /// Send these orders, if any. They may be lost, delayed or duplicated.
-    Send(Vec<Order>),
+    Send(Vec<InitOrder>),
     /// Record this cluster's id durably, and only then send the orders, which create it.
-    Create(Charter, Vec<Order>),
+    Create(ClusterSpec, Vec<InitOrder>),
     /// The cluster exists, and no founder that has answered needs an order. Record its id.
     Done(ClusterId),
     /// Give up.
-    Refuse(Refusal),
+    Refuse(InitRefusal),
 }
 
 /// Why `init` creates no cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Refusal {
+pub enum InitRefusal {
     /// All founders are empty, but this cluster is recorded.
     Recorded(ClusterId),
     /// This founder still belongs to the cluster that is to be replaced.
@@ -59,7 +59,7 @@ pub struct Init {
     users: Option<String>,
     recorded: Option<ClusterId>,
     replaces: Option<ClusterId>,
-    previous: BTreeMap<NodeId, Answer>,
+    previous: BTreeMap<NodeId, FounderState>,
 }
 
 impl Init {
@@ -76,9 +76,9 @@ impl Init {
     }
 
     /// Decides on the answers to one round of questions, all of which were asked after the previous step.
-    pub fn step(&mut self, answers: BTreeMap<NodeId, Answer>) -> Step {
-        let step = self.decide(&answers).unwrap_or_else(Step::Refuse);
-        if let Step::Create(spec, _) = &step {
+    pub fn step(&mut self, answers: BTreeMap<NodeId, FounderState>) -> InitStep {
+        let step = self.decide(&answers).unwrap_or_else(InitStep::Refuse);
+        if let InitStep::Create(spec, _) = &step {
             self.recorded = Some(spec.cluster);
             // The cluster that was given up may never have left the state of being bound.
             self.replaces = None;
@@ -87,71 +87,69 @@ impl Init {
         step
     }
 
-    fn decide(&self, answers: &BTreeMap<NodeId, Answer>) -> Result<Step, Refusal> {
+    fn decide(&self, answers: &BTreeMap<NodeId, FounderState>) -> Result<InitStep, InitRefusal> {
         let mut empty = Vec::new();
         let mut silent = Vec::new();
         let mut existing = None;
         for node in &self.founders {
             match answers.get(node) {
-                Some(Answer::Empty(founder)) => empty.push(founder),
-                Some(Answer::Member(found)) => existing = Some(self.check_member(*node, *found, existing)?),
+                Some(FounderState::Empty(founder)) => empty.push(founder),
+                Some(FounderState::Member(found)) => existing = Some(self.check_member(*node, *found, existing)?),
                 None => silent.push(*node),
             }
         }
 
         if let Some(cluster) = existing {
             // A founder whose configuration was edited since it was bound takes the right one from its peers instead.
-            empty.retain(|founder| {
-                founder.binding.charter_of(cluster).is_some_and(|bound| bound.shape == founder.shape)
-            });
-            return Ok(if empty.is_empty() { Step::Done(cluster) } else { Step::Send(orders(&empty, None)) });
+            empty.retain(|founder| founder.binding.spec_of(cluster).is_some_and(|bound| bound.shape == founder.shape));
+            return Ok(if empty.is_empty() { InitStep::Done(cluster) } else { InitStep::Send(orders(&empty, None)) });
         }
 
         if let Some(other) = empty.iter().find(|founder| founder.shape != self.shape) {
-            return Err(Refusal::OtherShape(other.binding.node, other.shape.clone()));
+            return Err(InitRefusal::OtherShape(other.binding.node, other.shape.clone()));
         }
         if !silent.is_empty() || empty.is_empty() {
-            return Ok(Step::Wait(silent));
+            return Ok(InitStep::Wait(silent));
         }
         // A founder never returns to an earlier state, so two equal rounds show all founders at one instant.
         if *answers != self.previous {
-            return Ok(Step::Send(Vec::new()));
+            return Ok(InitStep::Send(Vec::new()));
         }
         self.bind_or_create(empty)
     }
 
-    fn check_member(&self, node: NodeId, found: ClusterId, other: Option<ClusterId>) -> Result<ClusterId, Refusal> {
+    fn check_member(&self, node: NodeId, found: ClusterId, other: Option<ClusterId>) -> Result<ClusterId, InitRefusal> {
         match self.recorded.or(other) {
-            _ if self.replaces == Some(found) => Err(Refusal::NotEmpty(node, found)),
-            Some(expected) if expected != found => Err(Refusal::OtherCluster { node, found, expected }),
+            _ if self.replaces == Some(found) => Err(InitRefusal::NotEmpty(node, found)),
+            Some(expected) if expected != found => Err(InitRefusal::OtherCluster { node, found, expected }),
             _ => Ok(found),
         }
     }
 
-    fn bind_or_create(&self, founders: Vec<&EmptyNode>) -> Result<Step, Refusal> {
+    fn bind_or_create(&self, founders: Vec<&EmptyNode>) -> Result<InitStep, InitRefusal> {
         // As random as the disks' numbers. Runs that see the same disks and shape work on the same cluster.
         let disks = founders.iter().map(|founder| founder.binding.disk);
         let cluster = tagged_id(disks.fold(checksum(self.shape.as_bytes()).into(), u128::wrapping_add));
         let recorded = planted!(Bug::InitIgnoresRecord => None, else self.recorded);
         if let Some(recorded) = recorded.filter(|recorded| *recorded != cluster) {
-            return Err(Refusal::Recorded(recorded));
+            return Err(InitRefusal::Recorded(recorded));
         }
         // Runs may bring different users, so the first founder decides between them.
-        let Some(spec) = founders[0].binding.charter_of(cluster) else {
-            let spec = Charter { cluster, shape: self.shape.clone(), users: self.users.clone() };
-            return Ok(Step::Send(orders(&founders[..1], Some(&spec))));
+        let Some(spec) = founders[0].binding.spec_of(cluster) else {
+            let spec = ClusterSpec { cluster, shape: self.shape.clone(), users: self.users.clone() };
+            return Ok(InitStep::Send(orders(&founders[..1], Some(&spec))));
         };
         let mut unbound = founders.clone();
-        unbound.retain(|founder| founder.binding.charter.as_ref() != Some(spec));
+        unbound.retain(|founder| founder.binding.spec.as_ref() != Some(spec));
         if unbound.is_empty() {
-            return Ok(Step::Create(spec.clone(), orders(&founders, None)));
+            return Ok(InitStep::Create(spec.clone(), orders(&founders, None)));
         }
-        Ok(Step::Send(orders(&unbound, Some(spec))))
+        Ok(InitStep::Send(orders(&unbound, Some(spec))))
     }
 }
 
-fn orders(founders: &[&EmptyNode], bind: Option<&Charter>) -> Vec<Order> {
-    founders.iter().map(|founder| Order { seen: (*founder).clone(), bind: bind.cloned() }).collect()
+fn orders(founders: &[&EmptyNode], bind: Option<&ClusterSpec>) -> Vec<InitOrder> {
+    founders.iter().map(|founder| InitOrder { seen: (*founder).clone(), bind: bind.cloned() }).collect()
 }
 
 /// The fixed bits of every id that `init` chooses, like the version of a UUID. The other 96 bits are random.

@@ -4,7 +4,7 @@
 //! each founder that is bound to the cluster takes such an id, and only when it is formatted, which ends the binding.
 //! All other replicas have random ids.
 
-use super::node::Binding;
+use super::node::DiskBinding;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::model::Member;
 use crate::placement::cluster::GroupFact;
@@ -21,10 +21,10 @@ pub fn first_members(cluster: ClusterId, fact: &GroupFact) -> Vec<Member> {
     members
 }
 
-impl Binding {
+impl DiskBinding {
     /// The id of a replica with which this disk is formatted for `cluster`; `None` if it must be random.
     pub fn replica(&self, cluster: ClusterId, group: GroupId, is_witness: bool) -> Option<Incarnation> {
-        let is_bound = planted!(Bug::EmptiedFounderVotes => true, else self.charter_of(cluster).is_some());
+        let is_bound = planted!(Bug::EmptiedFounderVotes => true, else self.spec_of(cluster).is_some());
         is_bound.then(|| bound_replica(cluster, group, self.node, is_witness))
     }
 }

@@ -1,8 +1,8 @@
 //! Creates a cluster: the decisions of `drachma cluster init` ([`Init`]), and those of a node without data
 //! ([`EmptyNode`]).
 //!
-//! `init` first binds the disk of every founder to one [`Charter`], then records the cluster's id, and only then lets
-//! the founders create their replicas. It keeps no state besides that record, and acts only on what the founders
+//! `init` first binds the disk of every founder to one [`ClusterSpec`], then records the cluster's id, and only then
+//! lets the founders create their replicas. It keeps no state besides that record, and acts only on what the founders
 //! report, so it can be killed, repeated and raced. `docs/internals/replication.md#bootstrapping-a-cluster` explains
 //! why this never yields two clusters.
 
@@ -12,6 +12,6 @@ mod node;
 #[cfg(test)]
 mod tests;
 
-pub use init::{Answer, Init, Refusal, Step, is_from_init};
+pub use init::{FounderState, Init, InitRefusal, InitStep, is_from_init};
 pub use members::first_members;
-pub use node::{Action, Admission, Binding, Charter, EmptyNode, Order};
+pub use node::{ClusterSpec, DiskBinding, EmptyNode, FounderAction, InitOrder, JoinMode};

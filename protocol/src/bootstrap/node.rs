@@ -7,7 +7,7 @@ use crate::wire::codec::wire_struct;
 
 /// What all founders must agree on.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Charter {
+pub struct ClusterSpec {
     /// The id of the new cluster.
     pub cluster: ClusterId,
     /// Its shape; see [`EmptyNode::shape`].
@@ -15,12 +15,12 @@ pub struct Charter {
     /// Its first access list; `None` without TLS.
     pub users: Option<String>,
 }
-wire_struct!(Charter { cluster, shape, users });
+wire_struct!(ClusterSpec { cluster, shape, users });
 
 /// The state of a disk without data. It is only stored once it is bound to a cluster, so that a machine image taken
 /// earlier cannot duplicate its random number.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Binding {
+pub struct DiskBinding {
     /// The node.
     pub node: NodeId,
     /// A random number, which is lost with the disk's contents.
@@ -28,19 +28,19 @@ pub struct Binding {
     /// How often the disk was bound.
     pub generation: u64,
     /// The cluster that this disk may help to create.
-    pub charter: Option<Charter>,
+    pub spec: Option<ClusterSpec>,
 }
-wire_struct!(Binding { node, disk, generation, charter });
+wire_struct!(DiskBinding { node, disk, generation, spec });
 
-impl Binding {
+impl DiskBinding {
     /// An empty disk. `random` must never have been used for a disk that was bound.
-    pub fn unbound(node: NodeId, random: u128) -> Binding {
-        Binding { node, disk: random, generation: 0, charter: None }
+    pub fn unbound(node: NodeId, random: u128) -> DiskBinding {
+        DiskBinding { node, disk: random, generation: 0, spec: None }
     }
 
     /// The specification that this disk is bound to, if it is that of `cluster`.
-    pub fn charter_of(&self, cluster: ClusterId) -> Option<&Charter> {
-        self.charter.as_ref().filter(|spec| spec.cluster == cluster)
+    pub fn spec_of(&self, cluster: ClusterId) -> Option<&ClusterSpec> {
+        self.spec.as_ref().filter(|spec| spec.cluster == cluster)
     }
 }
 
@@ -48,7 +48,7 @@ impl Binding {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EmptyNode {
     /// Its disk.
-    pub binding: Binding,
+    pub binding: DiskBinding,
     /// The part of its configuration that never changes once the cluster exists.
     pub shape: String,
 }
@@ -56,28 +56,28 @@ wire_struct!(EmptyNode { binding, shape });
 
 /// An order of `init` to one founder.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Order {
+pub struct InitOrder {
     /// The founder as `init` has seen it. It ignores the order if it has changed since.
     pub seen: EmptyNode,
     /// The specification to bind the disk to. With `None`, the founder creates the cluster to which it is bound.
-    pub bind: Option<Charter>,
+    pub bind: Option<ClusterSpec>,
 }
-wire_struct!(Order { seen, bind });
+wire_struct!(InitOrder { seen, bind });
 
 /// What a founder must make durable before it answers anything else.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Action {
+pub enum FounderAction {
     /// Store this binding.
-    Store(Binding),
+    Store(DiskBinding),
     /// Create the data directory of this cluster, with the groups of the configuration.
-    Create(Charter),
+    Create(ClusterSpec),
 }
 
 /// How an empty node enters a cluster that it has found.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Admission {
+pub enum JoinMode {
     /// Its disk is bound to this cluster, and has only missed the order to create it.
-    Founder(Charter),
+    Founder(ClusterSpec),
     /// It has lost its disk. Its new replicas have no vote until their groups admit them.
     WithoutVote,
     /// The cluster does not know it, so it asks to join.
@@ -88,26 +88,26 @@ pub enum Admission {
 
 impl EmptyNode {
     /// Decides on an order; `None` if it is outdated, or was meant for another disk.
-    pub fn on_order(&self, order: Order) -> Option<Action> {
+    pub fn on_order(&self, order: InitOrder) -> Option<FounderAction> {
         if planted!(Bug::OutdatedInitObeyed => false, else order.seen != *self) {
             return None;
         }
         match order.bind {
             Some(spec) => {
                 let generation = self.binding.generation.checked_add(1)?;
-                Some(Action::Store(Binding { generation, charter: Some(spec), ..self.binding }))
+                Some(FounderAction::Store(DiskBinding { generation, spec: Some(spec), ..self.binding }))
             }
-            None => self.binding.charter.clone().filter(|spec| spec.shape == self.shape).map(Action::Create),
+            None => self.binding.spec.clone().filter(|spec| spec.shape == self.shape).map(FounderAction::Create),
         }
     }
 
     /// Decides how to enter a running cluster, which has the map `present`.
-    pub fn on_cluster(&self, cluster: ClusterId, present: &ClusterMap) -> Admission {
-        match (present.node(self.binding.node), self.binding.charter_of(cluster)) {
-            (None, _) => Admission::NewNode,
-            (Some(fact), _) if fact.is_removed => Admission::Removed,
-            (Some(_), Some(spec)) => Admission::Founder(spec.clone()),
-            (Some(_), None) => Admission::WithoutVote,
+    pub fn on_cluster(&self, cluster: ClusterId, present: &ClusterMap) -> JoinMode {
+        match (present.node(self.binding.node), self.binding.spec_of(cluster)) {
+            (None, _) => JoinMode::NewNode,
+            (Some(fact), _) if fact.is_removed => JoinMode::Removed,
+            (Some(_), Some(spec)) => JoinMode::Founder(spec.clone()),
+            (Some(_), None) => JoinMode::WithoutVote,
         }
     }
 }

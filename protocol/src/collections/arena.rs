@@ -29,7 +29,7 @@ impl<T: Clone, const CHUNK: usize> Arena<T, CHUNK> {
         if self.len.is_multiple_of(CHUNK) {
             self.chunks.push(Chunk::with_capacity(CHUNK));
         }
-        let chunk = self.chunks[self.len / CHUNK].own();
+        let chunk = self.chunks[self.len / CHUNK].make_mut();
         if chunk.len() == chunk.capacity() {
             chunk.reserve_exact(CHUNK - chunk.len()); // A copy of a shared chunk has no spare capacity.
         }
@@ -44,7 +44,7 @@ impl<T: Clone, const CHUNK: usize> Arena<T, CHUNK> {
         if self.len.is_multiple_of(CHUNK) {
             drop(self.chunks.pop())
         } else {
-            drop(self.chunks[self.len / CHUNK].own().pop())
+            drop(self.chunks[self.len / CHUNK].make_mut().pop())
         }
     }
 
@@ -55,7 +55,7 @@ impl<T: Clone, const CHUNK: usize> Arena<T, CHUNK> {
 
     /// The row at `position`, which must exist, for changing it.
     pub(crate) fn at_mut(&mut self, position: usize) -> &mut T {
-        &mut self.chunks[position / CHUNK].own()[position % CHUNK]
+        &mut self.chunks[position / CHUNK].make_mut()[position % CHUNK]
     }
 
     /// Frees the full chunk with this number, and uses `rows` in its place until one of them changes.
@@ -75,25 +75,25 @@ impl<T: Clone, const CHUNK: usize> Arena<T, CHUNK> {
     }
 
     /// A copy of the current rows, which shares their chunks.
-    pub(crate) fn freeze(&mut self) -> Frozen<T, CHUNK> {
-        Frozen { chunks: self.chunks.iter_mut().map(Chunk::share).collect(), len: self.len }
+    pub(crate) fn freeze(&mut self) -> FrozenArena<T, CHUNK> {
+        FrozenArena { chunks: self.chunks.iter_mut().map(Chunk::share).collect(), len: self.len }
     }
 }
 
 /// The rows of an arena as of one moment.
 #[derive(Clone)]
-pub(crate) struct Frozen<T, const CHUNK: usize> {
+pub(crate) struct FrozenArena<T, const CHUNK: usize> {
     chunks: Vec<Arc<Vec<T>>>,
     len: usize,
 }
 
-impl<T, const CHUNK: usize> Default for Frozen<T, CHUNK> {
-    fn default() -> Frozen<T, CHUNK> {
-        Frozen { chunks: Vec::new(), len: 0 }
+impl<T, const CHUNK: usize> Default for FrozenArena<T, CHUNK> {
+    fn default() -> FrozenArena<T, CHUNK> {
+        FrozenArena { chunks: Vec::new(), len: 0 }
     }
 }
 
-impl<T, const CHUNK: usize> Frozen<T, CHUNK> {
+impl<T, const CHUNK: usize> FrozenArena<T, CHUNK> {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -105,7 +105,7 @@ impl<T, const CHUNK: usize> Frozen<T, CHUNK> {
 
     /// The first position from `position` on whose chunk this copy does not share with an `older` one of the same
     /// arena. Compares at most `chunks` pointers.
-    pub(crate) fn skip_shared(&self, older: &Frozen<T, CHUNK>, position: usize, chunks: usize) -> usize {
+    pub(crate) fn skip_shared(&self, older: &FrozenArena<T, CHUNK>, position: usize, chunks: usize) -> usize {
         let first = position / CHUNK;
         let pairs = self.chunks.iter().zip(&older.chunks).skip(first).take(chunks);
         let shared = pairs.take_while(|(new, old)| Arc::ptr_eq(new, old)).count();
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_picture_stays_as_it_was() {
+    fn a_frozen_copy_stays_as_it_was() {
         let mut arena: Arena<usize, 4> = Arena::new();
         for row in 0..6 {
             assert_eq!(arena.push(row), row);
@@ -157,7 +157,8 @@ mod tests {
         for row in 7..10 {
             assert_eq!(arena.push(row), row);
         }
-        let rows = |frozen: &super::Frozen<usize, 4>| (0..frozen.len()).map(|row| *frozen.at(row)).collect::<Vec<_>>();
+        let rows =
+            |frozen: &super::FrozenArena<usize, 4>| (0..frozen.len()).map(|row| *frozen.at(row)).collect::<Vec<_>>();
         assert_eq!(rows(&first), [0, 1, 2, 3, 4, 5]);
         assert_eq!(rows(&second), [0, 10, 2, 3, 4, 5, 6]);
         assert_eq!(arena.from(0).copied().collect::<Vec<_>>(), [0, 100, 2, 3, 4, 50, 6, 7, 8, 9]);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(crate) enum Chunk<T> {
     /// No frozen copy uses them.
-    Own(Vec<T>),
+    Owned(Vec<T>),
     /// Frozen copies may still use them.
     Shared(Arc<Vec<T>>),
 }
@@ -17,35 +17,35 @@ pub(crate) enum Chunk<T> {
 impl<T: Clone> Chunk<T> {
     /// An empty chunk with capacity for `rows` rows.
     pub(crate) fn with_capacity(rows: usize) -> Chunk<T> {
-        Chunk::Own(Vec::with_capacity(rows))
+        Chunk::Owned(Vec::with_capacity(rows))
     }
 
     pub(crate) fn rows(&self) -> &[T] {
         match self {
-            Chunk::Own(rows) => rows,
+            Chunk::Owned(rows) => rows,
             Chunk::Shared(rows) => rows,
         }
     }
 
     /// The rows, for changing them. Copies them first if a frozen copy uses them.
-    pub(crate) fn own(&mut self) -> &mut Vec<T> {
+    pub(crate) fn make_mut(&mut self) -> &mut Vec<T> {
         if let Chunk::Shared(rows) = self {
-            *self = Chunk::Own(Arc::unwrap_or_clone(std::mem::take(rows)));
+            *self = Chunk::Owned(Arc::unwrap_or_clone(std::mem::take(rows)));
         }
         match self {
-            Chunk::Own(rows) => rows,
+            Chunk::Owned(rows) => rows,
             Chunk::Shared(_) => unreachable!("the chunk was just made `Own`"),
         }
     }
 
     /// Shares the rows with a frozen copy.
     pub(crate) fn share(&mut self) -> Arc<Vec<T>> {
-        if let Chunk::Own(rows) = self {
+        if let Chunk::Owned(rows) = self {
             *self = Chunk::Shared(Arc::new(std::mem::take(rows)));
         }
         match self {
             Chunk::Shared(rows) => Arc::clone(rows),
-            Chunk::Own(_) => unreachable!("the chunk was just made `Shared`"),
+            Chunk::Owned(_) => unreachable!("the chunk was just made `Shared`"),
         }
     }
 }

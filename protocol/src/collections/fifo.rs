@@ -57,7 +57,7 @@ impl<T: Clone> Fifo<T> {
         }
         let segment = self.segments.partition_point(|(first, _)| *first <= number) - 1;
         let (first, rows) = &mut self.segments[segment];
-        rows.own().get_mut((number - *first) as usize)
+        rows.make_mut().get_mut((number - *first) as usize)
     }
 
     /// The oldest row.
@@ -74,7 +74,7 @@ impl<T: Clone> Fifo<T> {
             self.segments.push_back((number, Chunk::with_capacity(1)));
             self.last_bytes = 0;
         }
-        self.segments.back_mut().expect("there is a segment").1.own().push(row);
+        self.segments.back_mut().expect("there is a segment").1.make_mut().push(row);
         self.last_bytes += bytes;
         self.numbers.end = number + 1;
         number

@@ -8,25 +8,25 @@ use foldhash::quality::FixedState;
 /// Eight words in one cache line, so reading them waits for memory once.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(align(64))]
-pub(crate) struct Line(pub(crate) [u64; 8]);
+pub(crate) struct CacheLine(pub(crate) [u64; 8]);
 
 /// An index from keys to rows that are stored elsewhere. Each entry is one word: the row's number in the lower `BITS`
 /// bits, and as much of the key's hash as fits above them.
 #[derive(Clone)]
-pub struct Index<const BITS: u32> {
+pub struct HashIndex<const BITS: u32> {
     hasher: FixedState,
-    parts: Vec<Part<BITS>>,
+    parts: Vec<Partition<BITS>>,
 }
 
 /// Words are in the line given by the hash, or in a following one if that was full. Free words are 0 and come last in
 /// their line.
 #[derive(Clone, Default)]
-struct Part<const BITS: u32> {
-    lines: Vec<Line>,
+struct Partition<const BITS: u32> {
+    lines: Vec<CacheLine>,
     len: usize,
 }
 
-impl<const BITS: u32> Part<BITS> {
+impl<const BITS: u32> Partition<BITS> {
     /// The lines that may contain a hash, the most likely one first.
     fn lines_of(&self, upper: u64) -> impl Iterator<Item = usize> + use<BITS> {
         let lines = self.lines.len();
@@ -35,7 +35,7 @@ impl<const BITS: u32> Part<BITS> {
     }
 
     fn insert(&mut self, word: u64) {
-        let free = |line: &Line| line.0.iter().position(|word| *word == 0);
+        let free = |line: &CacheLine| line.0.iter().position(|word| *word == 0);
         let found = self.lines_of(word >> BITS).find_map(|at| Some((at, free(&self.lines[at])?)));
         let (line, at) = found.expect("a quarter of the words is free");
         self.lines[line].0[at] = word;
@@ -44,8 +44,8 @@ impl<const BITS: u32> Part<BITS> {
     /// Counts one more entry, and doubles the capacity once three quarters are used.
     fn reserve(&mut self) {
         self.len += 1;
-        if self.len * 4 > self.lines.len() * Line::default().0.len() * 3 {
-            let larger = vec![Line::default(); (self.lines.len() * 2).max(1)];
+        if self.len * 4 > self.lines.len() * CacheLine::default().0.len() * 3 {
+            let larger = vec![CacheLine::default(); (self.lines.len() * 2).max(1)];
             let before = std::mem::replace(&mut self.lines, larger);
             for word in before.iter().flat_map(|line| line.0).filter(|word| *word != 0) {
                 self.insert(word);
@@ -54,19 +54,19 @@ impl<const BITS: u32> Part<BITS> {
     }
 }
 
-impl<const BITS: u32> Index<BITS> {
+impl<const BITS: u32> HashIndex<BITS> {
     /// An empty index of `parts` parts.
     ///
     /// # Panics
     /// If `parts` is not a power of two.
-    pub fn new(seed: u64, parts: usize) -> Index<BITS> {
+    pub fn new(seed: u64, parts: usize) -> HashIndex<BITS> {
         const { assert!(BITS >= 32 && BITS <= 48, "an entry has room for bits of the hash") };
         assert!(parts.is_power_of_two(), "the number of parts must be a power of two");
-        Index { hasher: FixedState::with_seed(seed), parts: vec![Part::default(); parts] }
+        HashIndex { hasher: FixedState::with_seed(seed), parts: vec![Partition::default(); parts] }
     }
 
     /// The part for a hash (from its lowest bits), and the upper bits, which its entry stores.
-    fn place(&self, hash: u64) -> (usize, u64) {
+    fn locate(&self, hash: u64) -> (usize, u64) {
         (hash as usize & (self.parts.len() - 1), hash >> BITS)
     }
 
@@ -78,7 +78,7 @@ impl<const BITS: u32> Index<BITS> {
 
     /// The same for a key's hash, which all indexes with one seed share: that of [`FixedState`].
     pub(crate) fn peek_hash(&self, hash: u64) -> u64 {
-        let (part, upper) = self.place(hash);
+        let (part, upper) = self.locate(hash);
         let part = &self.parts[part];
         part.lines_of(upper).next().map_or(0, |line| part.lines[line].0[0])
     }
@@ -88,12 +88,12 @@ impl<const BITS: u32> Index<BITS> {
         self.find_hash(self.hasher.hash_one(key), has_key)
     }
 
-    /// The same for a key's [hash](Index::peek_hash).
+    /// The same for a key's [hash](HashIndex::peek_hash).
     pub(crate) fn find_hash(&self, hash: u64, mut has_key: impl FnMut(u64) -> bool) -> Option<u64> {
-        let (part, upper) = self.place(hash);
+        let (part, upper) = self.locate(hash);
         let part = &self.parts[part];
         for line in part.lines_of(upper) {
-            let Line(words) = &part.lines[line];
+            let CacheLine(words) = &part.lines[line];
             // No branch per word, because most lines do not contain the key.
             if words.iter().fold(false, |any_match, word| any_match | (word >> BITS == upper)) {
                 let numbers = words.iter().filter(|word| *word >> BITS == upper && **word != 0);
@@ -117,10 +117,10 @@ impl<const BITS: u32> Index<BITS> {
         self.insert_hash(self.hasher.hash_one(key), number);
     }
 
-    /// The same for a key's [hash](Index::peek_hash).
+    /// The same for a key's [hash](HashIndex::peek_hash).
     pub(crate) fn insert_hash(&mut self, hash: u64, number: u64) {
         assert!(number < (1 << BITS) - 1, "{number} does not fit {BITS} bits");
-        let (part, upper) = self.place(hash);
+        let (part, upper) = self.locate(hash);
         self.parts[part].reserve();
         self.parts[part].insert(upper << BITS | (number + 1));
     }
@@ -128,14 +128,14 @@ impl<const BITS: u32> Index<BITS> {
 
 #[cfg(test)]
 mod tests {
-    use super::Index;
+    use super::HashIndex;
 
     #[test]
     fn what_was_added_is_found_and_nothing_else() {
         fn check<const BITS: u32>(rows: u64, parts: usize) {
             let key = |row: u64| row * 7;
-            let mut index = Index::<BITS>::new(5, parts);
-            let find = |index: &Index<BITS>, of: u64| index.find(&of, |row| key(row) == of);
+            let mut index = HashIndex::<BITS>::new(5, parts);
+            let find = |index: &HashIndex<BITS>, of: u64| index.find(&of, |row| key(row) == of);
             for row in 0..rows {
                 assert_eq!(find(&index, key(row)), None, "{row} of {rows}");
                 index.insert(&key(row), row);
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn what_has_one_hash_is_told_apart() {
-        let mut index = Index::<44>::new(5, 1);
+        let mut index = HashIndex::<44>::new(5, 1);
         for row in 0..100 {
             index.insert(&1, row);
         }

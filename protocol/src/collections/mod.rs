@@ -5,9 +5,9 @@ pub(crate) mod chunk;
 pub(crate) mod fifo;
 pub mod index;
 pub(crate) mod ordered;
+pub(crate) mod round_robin;
 pub(crate) mod small_map;
-pub(crate) mod tally;
-pub(crate) mod turns;
+pub(crate) mod usage;
 
 pub use drachma_types::table;
 

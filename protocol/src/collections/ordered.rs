@@ -6,14 +6,14 @@ const CHUNK: usize = if cfg!(test) { 4 } else { 256 };
 /// Numbers of rows that are stored elsewhere, sorted by a key that the caller derives from each. An entry takes 4 to 8
 /// bytes, however long its key is. A key must not change while its number is here, and no two may be equal.
 #[derive(Clone, Default)]
-pub(crate) struct Ordered {
+pub(crate) struct SortedIndex {
     /// No chunk is empty.
     chunks: Vec<Vec<u32>>,
 }
 
-impl Ordered {
+impl SortedIndex {
     /// The chunk and the index of the first number that is not `is_before`; after the last one if there is none.
-    fn place(&self, is_before: impl Fn(u32) -> bool) -> (usize, usize) {
+    fn locate(&self, is_before: impl Fn(u32) -> bool) -> (usize, usize) {
         let chunk = self.chunks.partition_point(|chunk| is_before(chunk[0])).saturating_sub(1);
         (chunk, self.chunks.get(chunk).map_or(0, |numbers| numbers.partition_point(|number| is_before(*number))))
     }
@@ -25,7 +25,7 @@ impl Ordered {
 
     pub(crate) fn insert<K: Ord>(&mut self, number: u32, key: impl Fn(u32) -> K) {
         let own = key(number);
-        let (chunk, index) = self.place(|other| key(other) < own);
+        let (chunk, index) = self.locate(|other| key(other) < own);
         let Some(numbers) = self.chunks.get_mut(chunk) else { return self.chunks.push(vec![number]) };
         numbers.insert(index, number);
         if numbers.len() == CHUNK {
@@ -39,7 +39,7 @@ impl Ordered {
     /// If the number is not here.
     pub(crate) fn remove<K: Ord>(&mut self, number: u32, key: impl Fn(u32) -> K) {
         let own = key(number);
-        let (chunk, after) = self.place(|other| key(other) <= own);
+        let (chunk, after) = self.locate(|other| key(other) <= own);
         let numbers = &mut self.chunks[chunk];
         assert_eq!(numbers.remove(after - 1), number, "only what was inserted is removed");
         if numbers.is_empty() {
@@ -55,8 +55,8 @@ impl Ordered {
         (first, last): (K, K),
         key: F,
     ) -> impl DoubleEndedIterator<Item = u32> + use<'_, K, F> {
-        let start = self.place(|number| key(number) < first);
-        let end = self.place(|number| key(number) <= last).max(start);
+        let start = self.locate(|number| key(number) < first);
+        let end = self.locate(|number| key(number) <= last).max(start);
         (start.0..self.chunks.len().min(end.0 + 1)).flat_map(move |chunk| {
             let numbers = &self.chunks[chunk];
             let from = if chunk == start.0 { start.1 } else { 0 };
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn it_agrees_with_an_ordered_map_while_it_grows_and_shrinks() {
         let key = |number: u32| u64::from(number) * 37 % 101;
-        let mut ordered = Ordered::default();
+        let mut ordered = SortedIndex::default();
         let mut map = BTreeMap::new();
         let mut rng = Rng::new(1);
         for step in 0..4_000 {

@@ -22,21 +22,21 @@
 
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::admission::locks::Lock;
-use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::scope::seen;
+use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::shards::scope::visible_to;
 use crate::ledger::state::LedgerState;
-use crate::message::client::Why;
+use crate::message::client::RefusalReason;
 use crate::message::txn::VoteKind;
 use crate::model::UserRole::{Manager, Poster, Reader};
 use crate::model::{
-    Action, Condition, Grant, Operation, Pend, PostPending, Recorded, Reply, Subject, Transaction, Transfer,
-    TransferResult, TxnName, UserRole, VoidPending,
+    Action, CaptureHold, Condition, Grant, IdRecord, Operation, PlaceHold, ReleaseHold, Reply, Subject, Transaction,
+    Transfer, TransferResult, TxnName, UserRole,
 };
 use crate::planted::{Bug, planted};
 
 /// The reason why an operation is not allowed here and now.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Barred {
+pub(super) enum AccessError {
     /// The user lacks a right.
     Denied,
     /// It depends on an account or a hold that a transaction in doubt creates.
@@ -45,43 +45,43 @@ pub(super) enum Barred {
     Elsewhere,
 }
 
-impl From<Barred> for TransferResult {
-    fn from(barred: Barred) -> TransferResult {
+impl From<AccessError> for TransferResult {
+    fn from(barred: AccessError) -> TransferResult {
         match barred {
-            Barred::Denied => TransferResult::Denied,
-            Barred::Undecided => TransferResult::Retry,
-            Barred::Elsewhere => TransferResult::Moved,
+            AccessError::Denied => TransferResult::Denied,
+            AccessError::Undecided => TransferResult::Retry,
+            AccessError::Elsewhere => TransferResult::Moved,
         }
     }
 }
 
-impl From<Barred> for VoteKind {
-    fn from(barred: Barred) -> VoteKind {
+impl From<AccessError> for VoteKind {
+    fn from(barred: AccessError) -> VoteKind {
         match barred {
-            Barred::Denied => VoteKind::Denied,
-            Barred::Undecided => VoteKind::Expired,
-            Barred::Elsewhere => VoteKind::Moved,
+            AccessError::Denied => VoteKind::Denied,
+            AccessError::Undecided => VoteKind::Expired,
+            AccessError::Elsewhere => VoteKind::Moved,
         }
     }
 }
 
-impl From<Barred> for Why {
-    fn from(barred: Barred) -> Why {
+impl From<AccessError> for RefusalReason {
+    fn from(barred: AccessError) -> RefusalReason {
         match barred {
-            Barred::Denied => Why::Denied,
-            Barred::Undecided => Why::Overloaded,
-            Barred::Elsewhere => Why::Moved,
+            AccessError::Denied => RefusalReason::Denied,
+            AccessError::Undecided => RefusalReason::Overloaded,
+            AccessError::Elsewhere => RefusalReason::Moved,
         }
     }
 }
 
-fn require(is_allowed: bool) -> Result<(), Barred> {
-    if is_allowed { Ok(()) } else { Err(Barred::Denied) }
+fn require(is_allowed: bool) -> Result<(), AccessError> {
+    if is_allowed { Ok(()) } else { Err(AccessError::Denied) }
 }
 
 /// Whether the ids under an account may only be used with their names.
 #[inline]
-fn is_barred(account: AccountId) -> bool {
+fn requires_name(account: AccountId) -> bool {
     planted!(
         Bug::NameHomeOpen => false,
         Bug::AccountHomeOpen => account.is_name_home() && account.anchor() == account,
@@ -96,31 +96,31 @@ fn raw_home(name: &TxnName) -> Option<AccountId> {
 
 /// A user's rights in the current state.
 ///
-/// An operation that passes must look its accounts up through [`seen`], which hides the named accounts of other
+/// An operation that passes must look its accounts up through [`visible_to`], which hides the named accounts of other
 /// ledgers.
 #[derive(Clone, Copy)]
-pub(super) struct Access<'a> {
+pub(super) struct AccessCheck<'a> {
     state: &'a LedgerState,
     grant: &'a Grant,
     /// Whether other groups check their own accounts.
-    is_part: bool,
+    is_cross_group: bool,
 }
 
-impl<'a> Access<'a> {
+impl<'a> AccessCheck<'a> {
     /// For an operation within this group.
-    pub(super) fn whole(state: &'a LedgerState, grant: &'a Grant) -> Access<'a> {
-        Access { state, grant, is_part: false }
+    pub(super) fn single_group(state: &'a LedgerState, grant: &'a Grant) -> AccessCheck<'a> {
+        AccessCheck { state, grant, is_cross_group: false }
     }
 
     /// For this group's part of an operation across groups.
-    pub(super) fn part(state: &'a LedgerState, grant: &'a Grant) -> Access<'a> {
-        Access { state, grant, is_part: true }
+    pub(super) fn cross_group(state: &'a LedgerState, grant: &'a Grant) -> AccessCheck<'a> {
+        AccessCheck { state, grant, is_cross_group: true }
     }
 
     /// Checks a transfer whose debit and credit accounts are looked up already.
     #[inline]
-    pub(super) fn transfer(self, transfer: &Transfer, [debit, credit]: [Lookup; 2]) -> Result<(), Barred> {
-        require(!is_barred(transfer.debit) && self.grant.may_move(transfer.amount))?;
+    pub(super) fn transfer(self, transfer: &Transfer, [debit, credit]: [AccountLookup; 2]) -> Result<(), AccessError> {
+        require(!requires_name(transfer.debit) && self.grant.may_move(transfer.amount))?;
         if self.grant.has_everywhere(transfer.role()) {
             return Ok(());
         }
@@ -131,7 +131,7 @@ impl<'a> Access<'a> {
     }
 
     /// Checks an action under its id.
-    pub(super) fn action(self, txn: TxnId, action: &Action) -> Result<(), Barred> {
+    pub(super) fn action(self, txn: TxnId, action: &Action) -> Result<(), AccessError> {
         match action {
             Action::Transfer(transfer) => {
                 self.transfer(transfer, [transfer.debit, transfer.credit].map(|id| self.state.shards.lookup(id)))
@@ -142,9 +142,9 @@ impl<'a> Access<'a> {
     }
 
     /// Checks a transaction under its id.
-    pub(super) fn transaction(self, txn: TxnId, transaction: &Transaction) -> Result<(), Barred> {
-        require(!transaction.subjects().filter_map(Subject::account).any(is_barred))?;
-        require(transaction.has_names_within(self.grant))?;
+    pub(super) fn transaction(self, txn: TxnId, transaction: &Transaction) -> Result<(), AccessError> {
+        require(!transaction.subjects().filter_map(Subject::account).any(requires_name))?;
+        require(transaction.names_allowed_by(self.grant))?;
         let mut conditions = transaction.conditions.iter().filter_map(Condition::subject);
         conditions.try_for_each(|subject| self.subject(Reader, subject))?;
         if self.grant.has_everywhere(Manager) {
@@ -160,40 +160,44 @@ impl<'a> Access<'a> {
     }
 
     /// Checks the amount of an operation. For a full capture, the debit account's group checks the amount of the hold.
-    fn amount(self, operation: &Operation) -> Result<(), Barred> {
-        let Operation::Post(post @ PostPending { amount: None, .. }) = operation else {
+    fn amount(self, operation: &Operation) -> Result<(), AccessError> {
+        let Operation::Capture(post @ CaptureHold { amount: None, .. }) = operation else {
             return require(operation.amount().is_none_or(|amount| self.grant.may_move(amount)));
         };
         let LedgerState { shards, admission, .. } = self.state;
         let hold = post.named().txn;
-        if !matches!(seen(shards, Some(self.grant), hold.first, shards.lookup(hold.first)), Lookup::Local(_)) {
+        if !matches!(
+            visible_to(shards, Some(self.grant), hold.first, shards.lookup(hold.first)),
+            AccountLookup::Local(_)
+        ) {
             return Ok(());
         }
         match shards.scope(None).pending(post.named()) {
             Some(row) => require(self.grant.may_move(row.pending.transfer.amount)),
             // The capture would wait for the hold, and waiting operations are not checked again.
-            None if admission.is_locked(&Lock::Pending(hold)) || admission.queue().named(hold).is_some() => {
-                Err(Barred::Undecided)
+            None if admission.is_locked(&Lock::Pending(hold)) || admission.queue().position_of(hold).is_some() => {
+                Err(AccessError::Undecided)
             }
             None => Ok(()),
         }
     }
 
     /// Checks the accounts whose ids a transaction uses.
-    fn owners(self, txn: TxnId, transaction: &Transaction) -> Result<(), Barred> {
+    fn owners(self, txn: TxnId, transaction: &Transaction) -> Result<(), AccessError> {
         let owner = transaction.name().map_or_else(|| transaction.writes().then_some(txn.first), raw_home);
         let mut owners: Vec<_> = owner.into_iter().collect();
         let mut created = Vec::new();
         for operation in &transaction.operations {
-            if let Operation::Post(PostPending { credit, .. }) | Operation::Void(VoidPending { credit, .. }) = operation
+            if let Operation::Capture(CaptureHold { credit, .. }) | Operation::Release(ReleaseHold { credit, .. }) =
+                operation
             {
                 self.existing(Poster, *credit)?;
             }
             match operation {
                 Operation::Transfer(Transfer { debit, .. })
-                | Operation::Pend(Pend { transfer: Transfer { debit, .. }, .. })
-                | Operation::Post(PostPending { debit, .. })
-                | Operation::Void(VoidPending { debit, .. }) => owners.push(*debit),
+                | Operation::Hold(PlaceHold { transfer: Transfer { debit, .. }, .. })
+                | Operation::Capture(CaptureHold { debit, .. })
+                | Operation::Release(ReleaseHold { debit, .. }) => owners.push(*debit),
                 Operation::Create(new) if !self.state.shards.is_reserved(new.id) => created.push(new.id),
                 _ => {}
             }
@@ -204,11 +208,11 @@ impl<'a> Access<'a> {
     }
 
     /// Checks the ledgers, accounts and keys that operations name.
-    pub(super) fn operations(self, operations: &[Operation]) -> Result<(), Barred> {
+    pub(super) fn operations(self, operations: &[Operation]) -> Result<(), AccessError> {
         operations.iter().try_for_each(|operation| {
             let role = operation.role();
-            require(operation.is_within(self.grant))?;
-            if let Operation::Hold(txn) | Operation::Outcome(txn) = operation {
+            require(operation.is_allowed_by(self.grant))?;
+            if let Operation::ReadHold(txn) | Operation::Outcome(txn) = operation {
                 self.existing(role, txn.first)?;
             }
             operation.subjects().into_iter().flatten().try_for_each(|subject| self.subject(role, subject))
@@ -217,11 +221,11 @@ impl<'a> Access<'a> {
 
     /// Whether any of these reads is denied. Each is checked separately, so that an undecided account hides no denial.
     pub(super) fn denies_any(self, reads: &[Operation]) -> bool {
-        reads.chunks(1).any(|read| self.operations(read) == Err(Barred::Denied))
+        reads.chunks(1).any(|read| self.operations(read) == Err(AccessError::Denied))
     }
 
     /// Checks the stored replies of a transaction that is repeated. The other groups are not asked then.
-    pub(super) fn replies(self, replies: &[Reply]) -> Result<(), Barred> {
+    pub(super) fn replies(self, replies: &[Reply]) -> Result<(), AccessError> {
         let is_hidden = |reply: &Reply| match reply {
             Reply::Account(account) => !self.grant.has_in_ledger(Reader, account.ledger),
             _ => false,
@@ -230,7 +234,7 @@ impl<'a> Access<'a> {
     }
 
     /// Checks a cancel (`Poster`) or a lookup (`Reader`) of an id, or of the name that is given with it.
-    pub(super) fn id(self, role: UserRole, txn: TxnId, name: Option<&TxnName>) -> Result<(), Barred> {
+    pub(super) fn id(self, role: UserRole, txn: TxnId, name: Option<&TxnName>) -> Result<(), AccessError> {
         let Some(name) = name else { return self.ids(role, txn.first) };
         require(name.txn(self.state.shards.map()) == txn)?;
         self.subject(role, Subject::Name(name))?;
@@ -238,8 +242,8 @@ impl<'a> Access<'a> {
     }
 
     /// Checks the use of the ids under an account.
-    fn ids(self, role: UserRole, account: AccountId) -> Result<(), Barred> {
-        if is_barred(account) {
+    fn ids(self, role: UserRole, account: AccountId) -> Result<(), AccessError> {
+        if requires_name(account) {
             return require(role == Reader && self.grant.sees_all_names() && self.grant.has_in_all_ledgers(Reader));
         }
         self.owner(role, account, self.state.shards.lookup(account))
@@ -247,12 +251,12 @@ impl<'a> Access<'a> {
 
     /// Checks an account that only has a history if it exists. If it has a name, a missing one is denied like a hidden
     /// one.
-    fn existing(self, role: UserRole, account: AccountId) -> Result<(), Barred> {
+    fn existing(self, role: UserRole, account: AccountId) -> Result<(), AccessError> {
         if account.is_from_name() { self.ids(role, account) } else { Ok(()) }
     }
 
     /// Whether the user may see the record of an id.
-    pub(super) fn sees(self, record: &Recorded) -> bool {
+    pub(super) fn sees(self, record: &IdRecord) -> bool {
         match record.transfer {
             // A transfer must not reveal the outcome of a name that the user may not use.
             Some(transfer) if !record.txn.first.is_name_home() => self.grant.has_in_ledger(Reader, transfer.ledger),
@@ -261,7 +265,7 @@ impl<'a> Access<'a> {
     }
 
     /// Checks the use of an account or key.
-    pub(super) fn subject(self, role: UserRole, subject: Subject<'_>) -> Result<(), Barred> {
+    pub(super) fn subject(self, role: UserRole, subject: Subject<'_>) -> Result<(), AccessError> {
         match subject {
             Subject::Account(_) if self.grant.has_in_all_ledgers(role) => Ok(()),
             Subject::Account(account) => self.account(role, account, self.state.shards.lookup(account)),
@@ -273,26 +277,26 @@ impl<'a> Access<'a> {
         }
     }
 
-    fn owner(self, role: UserRole, account: AccountId, found: Lookup) -> Result<(), Barred> {
+    fn owner(self, role: UserRole, account: AccountId, found: AccountLookup) -> Result<(), AccessError> {
         let map = self.state.shards.map();
-        if !matches!(found, Lookup::Local(_)) && self.state.shards.is_reserved(account) {
+        if !matches!(found, AccountLookup::Local(_)) && self.state.shards.is_reserved(account) {
             return require(
                 self.grant.has_for_any_key(role, |key| Some(map.shard_of_key(key)) == map.shard_of(account)),
             );
         }
         self.account(role, account, found)?;
-        let found = seen(&self.state.shards, Some(self.grant), account, found);
-        require(matches!(found, Lookup::Local(_) | Lookup::Remote) || self.grant.has_in_all_ledgers(role))
+        let found = visible_to(&self.state.shards, Some(self.grant), account, found);
+        require(matches!(found, AccountLookup::Local(_) | AccountLookup::Remote) || self.grant.has_in_all_ledgers(role))
     }
 
-    fn account(self, role: UserRole, account: AccountId, found: Lookup) -> Result<(), Barred> {
+    fn account(self, role: UserRole, account: AccountId, found: AccountLookup) -> Result<(), AccessError> {
         require(self.grant.has(role))?;
-        match seen(&self.state.shards, Some(self.grant), account, found) {
+        match visible_to(&self.state.shards, Some(self.grant), account, found) {
             _ if self.grant.has_in_all_ledgers(role) => Ok(()),
-            Lookup::Local(place) => require(self.grant.has_in_ledger(role, self.state.shards.row(place).ledger)),
-            Lookup::NotFound if self.state.is_being_created(account) => Err(Barred::Undecided),
-            Lookup::Remote if !self.is_part => Err(Barred::Elsewhere),
-            Lookup::NotFound | Lookup::Unowned | Lookup::Remote => Ok(()),
+            AccountLookup::Local(place) => require(self.grant.has_in_ledger(role, self.state.shards.row(place).ledger)),
+            AccountLookup::NotFound if self.state.is_being_created(account) => Err(AccessError::Undecided),
+            AccountLookup::Remote if !self.is_cross_group => Err(AccessError::Elsewhere),
+            AccountLookup::NotFound | AccountLookup::Unowned | AccountLookup::Remote => Ok(()),
         }
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::restore::Restore;
 use crate::ids::ShardId;
-use crate::message::moves::{CopyProgress, CopyState, MoveMessage, Piece};
+use crate::message::moves::{CopyProgress, CopyState, MoveMessage, MovePiece};
 use crate::planted::{Bug, planted};
 
 /// A message for the group that gets the shard. Repeat it until it is answered; those of a shard take effect in order.
@@ -14,7 +14,7 @@ pub type ShardMessage = (ShardId, MoveMessage);
 
 /// Why a restore cannot continue.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Obstacle {
+pub enum RestoreBlocker {
     /// An earlier run has copied other rows into this shard.
     OtherRows(ShardId),
     /// This copy cannot be completed.
@@ -27,13 +27,13 @@ pub enum Obstacle {
 /// [repeated seals](RestoreProgress::repeat_seals) and the [ends](RestoreProgress::ends). Each step begins once the
 /// previous one is fully answered.
 #[derive(Debug, Default)]
-pub struct Copies {
+pub struct RestoreProgress {
     copies: BTreeMap<ShardId, CopyProgress>,
     /// The last piece of each shard, without its rows.
-    sealed: Vec<Piece>,
+    sealed: Vec<MovePiece>,
 }
 
-impl Copies {
+impl RestoreProgress {
     /// Offers every shard. The answers show what an earlier run has copied.
     pub fn offers(shards: usize) -> Vec<ShardMessage> {
         (0..shards as u16).map(ShardId).map(|shard| (shard, MoveMessage::Offer(Restore::offer(shard)))).collect()
@@ -48,11 +48,11 @@ impl Copies {
     ///
     /// # Errors
     /// If the copy differs from its seal, a disk is full, or the group has another format version.
-    pub fn on_progress(&mut self, shard: ShardId, progress: Option<CopyProgress>) -> Result<(), Obstacle> {
+    pub fn on_progress(&mut self, shard: ShardId, progress: Option<CopyProgress>) -> Result<(), RestoreBlocker> {
         match progress {
             None => drop(self.copies.remove(&shard)),
             Some(copy) if matches!(copy.state, CopyState::Differs | CopyState::DiskFull | CopyState::LevelsDiffer) => {
-                return Err(Obstacle::Copy(Box::new(copy)));
+                return Err(RestoreBlocker::Copy(Box::new(copy)));
             }
             Some(copy) if self.copies.get(&shard).is_some_and(|known| known.pieces > copy.pieces) => {}
             Some(copy) => drop(self.copies.insert(shard, copy)),
@@ -64,17 +64,17 @@ impl Copies {
     ///
     /// # Errors
     /// If an earlier run has sent different pieces.
-    pub fn lacking(&mut self, restore: &mut Restore) -> Result<Vec<ShardMessage>, Obstacle> {
+    pub fn missing_pieces(&mut self, restore: &mut Restore) -> Result<Vec<ShardMessage>, RestoreBlocker> {
         let mut messages = Vec::new();
         for piece in restore.pieces() {
             let shard = piece.stream.id.shard;
             let is_last = piece.seal.is_some();
             let Some(copy) = self.copies.get(&shard) else { continue };
-            self.sealed.extend(is_last.then(|| Piece { rows: Bytes::new(), ..piece.clone() }));
+            self.sealed.extend(is_last.then(|| MovePiece { rows: Bytes::new(), ..piece.clone() }));
             if piece.number >= copy.pieces {
                 messages.push((shard, MoveMessage::Piece(piece)));
             } else if piece.number + 1 == copy.pieces && piece.history != copy.history {
-                return Err(Obstacle::OtherRows(shard));
+                return Err(RestoreBlocker::OtherRows(shard));
             }
             if planted!(Bug::ServedBeforeAllCopies => is_last, else false) {
                 messages.push((shard, MoveMessage::End(restore.end(shard))));
@@ -87,14 +87,14 @@ impl Copies {
     ///
     /// # Errors
     /// If a copy has other rows than this run has made.
-    pub fn seals_again(&mut self) -> Result<Vec<ShardMessage>, Obstacle> {
+    pub fn repeat_seals(&mut self) -> Result<Vec<ShardMessage>, RestoreBlocker> {
         let mut again = Vec::new();
         for last in std::mem::take(&mut self.sealed) {
             let shard = last.stream.id.shard;
             match self.copies.get(&shard) {
-                Some(copy) if copy.history != last.history => return Err(Obstacle::OtherRows(shard)),
+                Some(copy) if copy.history != last.history => return Err(RestoreBlocker::OtherRows(shard)),
                 Some(copy) if copy.state != CopyState::Complete => {
-                    again.push((shard, MoveMessage::Piece(Piece { number: copy.pieces, ..last })));
+                    again.push((shard, MoveMessage::Piece(MovePiece { number: copy.pieces, ..last })));
                 }
                 _ => {}
             }
@@ -107,9 +107,9 @@ impl Copies {
     ///
     /// # Errors
     /// If a copy is not complete.
-    pub fn ends(&self, restore: &Restore) -> Result<Vec<ShardMessage>, Obstacle> {
+    pub fn ends(&self, restore: &Restore) -> Result<Vec<ShardMessage>, RestoreBlocker> {
         match self.copies.values().find(|copy| copy.state != CopyState::Complete) {
-            Some(copy) => Err(Obstacle::Copy(Box::new(*copy))),
+            Some(copy) => Err(RestoreBlocker::Copy(Box::new(*copy))),
             None => Ok(self.copies.keys().map(|shard| (*shard, MoveMessage::End(restore.end(*shard)))).collect()),
         }
     }

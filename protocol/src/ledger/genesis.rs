@@ -17,7 +17,7 @@ pub struct Genesis {
     /// The initial balance of each of them. The shard's reserved account has the opposite balance.
     pub initial_balance: u128,
     /// The limits that apply uses.
-    pub limits: Limits,
+    pub limits: LedgerLimits,
     /// For a restored cluster: the clusters from which it descends, each with its cut; that of the backup is the last.
     pub ancestors: Vec<(ClusterId, Timestamp)>,
 }
@@ -25,7 +25,7 @@ pub struct Genesis {
 impl Genesis {
     /// The map of the group's first state. In a restored cluster its shards belong to [`GroupId::NONE`] until they
     /// arrive from the backup, with their opening accounts.
-    pub(crate) fn first_map(&self) -> ShardMap {
+    pub(crate) fn initial_map(&self) -> ShardMap {
         let mut map = self.map.clone();
         let awaited = map.owners.iter_mut().filter(|owner| **owner == self.group && !self.ancestors.is_empty());
         for owner in awaited {
@@ -37,7 +37,7 @@ impl Genesis {
 
 /// Limits used when applying entries. They are the same on all replicas, and part of the cluster's identity.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Limits {
+pub struct LedgerLimits {
     /// Maximum number of waiting operations in a group.
     pub waiting: usize,
     /// Maximum number of sessions in a group.
@@ -48,9 +48,9 @@ pub struct Limits {
     pub in_doubt_per_group: usize,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
+impl Default for LedgerLimits {
+    fn default() -> LedgerLimits {
+        LedgerLimits {
             waiting: 65_536,
             sessions: 100_000,
             session_lifetime: Span::from_millis(3_600_000),
@@ -59,20 +59,20 @@ impl Default for Limits {
     }
 }
 
-impl Encode for Limits {
+impl Encode for LedgerLimits {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Limits { waiting, sessions, session_lifetime, in_doubt_per_group } = self;
+        let LedgerLimits { waiting, sessions, session_lifetime, in_doubt_per_group } = self;
         let counts = vec![*waiting as u64, *sessions as u64, *in_doubt_per_group as u64];
         (counts, *session_lifetime).encode(out);
     }
 }
 
-impl Decode for Limits {
-    fn decode(reader: &mut Reader<'_>) -> Result<Limits, DecodeError> {
+impl Decode for LedgerLimits {
+    fn decode(reader: &mut Reader<'_>) -> Result<LedgerLimits, DecodeError> {
         let (counts, session_lifetime): (Vec<u64>, Span) = Decode::decode(reader)?;
         let size = |number: u64| usize::try_from(number).map_err(|_| DecodeError::Number);
         match counts[..] {
-            [waiting, sessions, in_doubt] => Ok(Limits {
+            [waiting, sessions, in_doubt] => Ok(LedgerLimits {
                 waiting: size(waiting)?,
                 sessions: size(sessions)?,
                 session_lifetime,

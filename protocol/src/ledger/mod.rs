@@ -2,7 +2,7 @@
 //!
 //! This is state machine replication (Schneider, "Implementing Fault-Tolerant Services Using the State Machine
 //! Approach", 1990). All replicas of a group apply the same log entries in the same order, so they have the same state
-//! after each entry and produce the same [`Output`]s. Only the leader's node acts on the outputs.
+//! after each entry and produce the same [`ApplyOutput`]s. Only the leader's node acts on the outputs.
 //!
 //! **Invariants.**
 //!
@@ -68,43 +68,43 @@ use crate::collections::table::PARTS;
 use crate::ids::{Slot, TxnId};
 use crate::lsm::StorageTask;
 use crate::lsm::file::reads;
-use crate::lsm::sweep::SweepStep;
-use crate::message::client::Why;
-use crate::message::output::Output;
+use crate::lsm::gc::GcStep;
+use crate::message::client::RefusalReason;
+use crate::message::output::ApplyOutput;
 use crate::model::{Grant, Operation, Outcome, TxnName, UserRole};
 use crate::placement::catalog::Catalog;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wal::lineage::Lineage;
-use access::Access;
-use apply::batch::Buffers;
+use access::AccessCheck;
+use apply::batch::BatchBuffers;
 use apply::decoded::Lookahead;
 use apply::entry::EntryCursor;
-use shards::accounts::Lookup;
+use shards::accounts::AccountLookup;
 use snapshot::Snapshot;
 
 pub use commit::bundles::Bundles;
-pub use copies::{Copies, Obstacle, ShardMessage};
-pub use genesis::{Genesis, Limits};
-pub use history::holes::{Files, Repairs};
-pub use history::outcomes::Known;
-pub(crate) use query::check::Checking;
-pub use query::export::Export;
-pub(crate) use query::export::Unfinished;
-pub use query::guests::Tenancy;
+pub use copies::{RestoreBlocker, RestoreProgress, ShardMessage};
+pub use genesis::{Genesis, LedgerLimits};
+pub use history::holes::{HistoryFileSet, HistoryRepairs};
+pub use history::outcomes::PriorOutcome;
+pub use query::account_locations::LocationView;
+pub(crate) use query::check::ChecksumScan;
+pub use query::export::MoveExport;
+pub(crate) use query::export::PieceNotReady;
 pub(crate) use query::holds_status;
-pub(crate) use query::names::Names;
-pub(crate) use query::pass::Pass;
-pub use query::read::{QueryState, ReadState};
+pub(crate) use query::names::AccountNameCache;
+pub use query::read::{AccountReadResult, LedgerQueryResult};
 pub(crate) use query::report::answer_report;
 pub(crate) use query::retention::next_erasure;
 pub use query::retention::retained_since;
-pub(crate) use query::sums::{Summing, since_bookmark};
+pub(crate) use query::shared_scan::SharedScan;
+pub(crate) use query::sums::{TrialBalanceScan, since_bookmark};
 pub use query::timeline::{KeyQueue, Timeline};
 pub use query::totals::TotalsScan;
 pub use restore::{Restore, RestoreError, ShardTables};
-pub(crate) use shards::evaluate::{replies_of, swapped_of};
-pub use state::{LedgerState, View};
+pub(crate) use shards::evaluate::{merge_replies, swap_replies};
+pub use state::{LedgerState, LedgerView};
 
 /// Cost of reading one page of the history, in operations.
 const READ_WORK: usize = 16;
@@ -116,7 +116,7 @@ pub struct Ledger {
     state: LedgerState,
     entry: Option<Box<EntryCursor>>,
     lookahead: Lookahead,
-    buffers: Buffers,
+    buffers: BatchBuffers,
     last_work: usize,
     /// The peak cost of recent entries. It decays by half with each entry.
     recent_cost: usize,
@@ -185,7 +185,7 @@ impl Ledger {
     /// # Panics
     /// As [`Ledger::new`], and if `parts` is not a power of two.
     pub fn with_parts(seed: u64, genesis: &Genesis, parts: usize) -> Ledger {
-        LedgerState::first(seed, genesis, parts).into()
+        LedgerState::initial(seed, genesis, parts).into()
     }
 
     /// Begins to apply the entry at `slot`. `entry` is an encoded `command::Entry`.
@@ -213,7 +213,7 @@ impl Ledger {
     ///
     /// # Panics
     /// If no entry was begun.
-    pub fn apply(&mut self, budget: usize, outputs: &mut Vec<Output>) -> bool {
+    pub fn apply(&mut self, budget: usize, outputs: &mut Vec<ApplyOutput>) -> bool {
         let mut entry = self.entry.take().expect("no entry was begun");
         let mut steps = 0;
         let reads_before = reads();
@@ -254,8 +254,8 @@ impl Ledger {
     }
 
     /// The group's [format version](crate::format).
-    pub fn level(&self) -> u8 {
-        self.state.clock.level()
+    pub fn format_version(&self) -> u8 {
+        self.state.clock.format_version()
     }
 
     /// Whether the group has been closed permanently, so that it can be removed from the cluster.
@@ -282,13 +282,13 @@ impl Ledger {
 
     /// The files of the history. If they may have holes, every query must run within
     /// [`readable`](crate::lsm::readable).
-    pub fn files(&self) -> Files<'_> {
-        Files(&self.state.history)
+    pub fn files(&self) -> HistoryFileSet<'_> {
+        HistoryFileSet(&self.state.history)
     }
 
     /// Mutable access to the files of the history, for repairs.
-    pub fn repairs(&mut self) -> Repairs<'_> {
-        Repairs(&mut self.state.history)
+    pub fn repairs(&mut self) -> HistoryRepairs<'_> {
+        HistoryRepairs(&mut self.state.history)
     }
 
     /// Frees the memory of rows that have been flushed.
@@ -297,7 +297,7 @@ impl Ledger {
     }
 
     /// The state, which must be between two entries.
-    fn whole(&mut self) -> &mut LedgerState {
+    fn between_entries(&mut self) -> &mut LedgerState {
         assert!(self.entry.is_none(), "the current entry is unfinished");
         &mut self.state
     }
@@ -306,43 +306,48 @@ impl Ledger {
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub fn query(&self, operations: &[Operation], by: &Grant) -> QueryState {
-        self.look(operations, by, Some(self.date()))
+    pub fn query(&self, operations: &[Operation], by: &Grant) -> LedgerQueryResult {
+        self.run_query(operations, by, Some(self.date()))
     }
 
     /// Like [`Ledger::query`], but lists do not wait for transactions that were prepared after `requested_at`.
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub fn query_as_of(&self, operations: &[Operation], by: &Grant, requested_at: Date) -> QueryState {
-        self.look(operations, by, Some(requested_at))
+    pub fn query_as_of(&self, operations: &[Operation], by: &Grant, requested_at: Date) -> LedgerQueryResult {
+        self.run_query(operations, by, Some(requested_at))
     }
 
     /// As [`Ledger::query`], but ignores in-doubt transactions: returns the values from before they were prepared.
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub fn peek(&self, operations: &[Operation], by: &Grant) -> QueryState {
-        self.look(operations, by, None)
+    pub fn peek(&self, operations: &[Operation], by: &Grant) -> LedgerQueryResult {
+        self.run_query(operations, by, None)
     }
 
-    fn look(&self, operations: &[Operation], by: &Grant, requested_at: Option<Date>) -> QueryState {
+    fn run_query(&self, operations: &[Operation], by: &Grant, requested_at: Option<Date>) -> LedgerQueryResult {
         assert!(self.entry.is_none(), "a state is read between two entries");
-        if planted!(Bug::ReadUnchecked => false, else Access::part(self, by).denies_any(operations)) {
-            return QueryState::Denied;
+        if planted!(Bug::ReadUnchecked => false, else AccessCheck::cross_group(self, by).denies_any(operations)) {
+            return LedgerQueryResult::Denied;
         }
-        self.state.view().look(operations, by, requested_at)
+        self.state.view().run_query(operations, by, requested_at)
     }
 
     /// The outcome of an id or name, for a user.
     ///
     /// # Errors
     /// If the id belongs to another group, or the user may not know it.
-    pub(crate) fn outcome_for(&self, txn: TxnId, name: Option<&TxnName>, by: &Grant) -> Result<Option<Outcome>, Why> {
-        if self.shards.lookup(txn.first) == Lookup::Remote {
-            return Err(Why::Moved);
+    pub(crate) fn outcome_for(
+        &self,
+        txn: TxnId,
+        name: Option<&TxnName>,
+        by: &Grant,
+    ) -> Result<Option<Outcome>, RefusalReason> {
+        if self.shards.lookup(txn.first) == AccountLookup::Remote {
+            return Err(RefusalReason::Moved);
         }
-        Access::whole(self, by).id(UserRole::Reader, txn, name)?;
+        AccessCheck::single_group(self, by).id(UserRole::Reader, txn, name)?;
         Ok(self.view().outcome(txn))
     }
 
@@ -350,8 +355,8 @@ impl Ledger {
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub fn scan(&mut self) -> Box<TotalsScan> {
-        self.whole().scan()
+    pub fn scan_totals(&mut self) -> Box<TotalsScan> {
+        self.between_entries().scan_totals()
     }
 
     /// Freezes the current state. Costs a few instructions per chunk of rows; while the snapshot exists, a chunk is
@@ -360,12 +365,12 @@ impl Ledger {
     /// # Panics
     /// If an entry is partly applied.
     pub fn snapshot(&mut self) -> Snapshot {
-        self.whole().snapshot()
+        self.between_entries().snapshot()
     }
 
     /// Whether the history has obsolete rows that garbage collection has yet to remove.
-    pub fn needs_sweep(&self) -> bool {
-        history::sweep::is_needed(&self.state.history)
+    pub fn needs_gc(&self) -> bool {
+        history::gc::is_needed(&self.state.history)
     }
 
     /// Whether the group is the source or the target of a move.
@@ -374,15 +379,15 @@ impl Ledger {
     }
 
     /// Starts garbage collection of the history if it is due and not yet running.
-    pub(crate) fn begin_sweep(&mut self) {
+    pub(crate) fn begin_gc(&mut self) {
         let end = self.state.history.end();
-        history::sweep::begin(&mut self.state.history, end);
+        history::gc::begin(&mut self.state.history, end);
     }
 
     /// Takes one step of garbage collection, or returns `None` if none is running. Writes no file larger than
     /// `free_bytes`.
-    pub(crate) fn sweep(&mut self, free_bytes: u64) -> Option<SweepStep> {
-        history::sweep::step(&mut self.state.history, self.state.clock.applied, free_bytes)
+    pub(crate) fn gc_step(&mut self, free_bytes: u64) -> Option<GcStep> {
+        history::gc::step(&mut self.state.history, self.state.clock.applied, free_bytes)
     }
 
     /// Begins the next round of copying a shard, with its current state.
@@ -390,8 +395,8 @@ impl Ledger {
     /// # Panics
     /// If an entry is partly applied, the export is [within a round](MoveExport::is_in_round), or the shard is not
     /// here.
-    pub fn begin_round(&mut self, export: &mut Export) {
-        export.begin_round(self.whole());
+    pub fn begin_round(&mut self, export: &mut MoveExport) {
+        export.begin_round(self.between_entries());
     }
 
     /// Flips a bit of the first account's balance, like faulty memory: for tests of the checks that must detect it.

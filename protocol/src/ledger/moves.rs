@@ -1,7 +1,7 @@
 //! Records of outgoing and incoming shards and accounts. [`txn::mover`](crate::txn::mover) explains the protocol.
 //!
 //! History rows are immutable, so they are copied instead of moved: the target appends them to its own logs, and the
-//! source [garbage-collects](crate::ledger::history::gc) them later. [`Residents`] decides which copy of a row counts.
+//! source [garbage-collects](crate::ledger::history::gc) them later. [`RowOwners`] decides which copy of a row counts.
 
 pub(crate) mod orders;
 
@@ -14,24 +14,24 @@ use crate::ledger::digest::DigestSum;
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::outcomes::OutcomeRow;
 use crate::ledger::history::posted::PostedRow;
-use crate::ledger::history::residents::{Residents, Stay};
+use crate::ledger::history::row_owners::{OwnershipPeriod, RowOwners};
 use crate::ledger::history::transitions::TransitionRow;
-use crate::ledger::shards::{Shards, tenants};
+use crate::ledger::shards::{Shards, moved_accounts};
 
 use crate::ledger::replies::StoredReplies;
-use crate::ledger::section::{Fault, Row};
-use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::section::{InvalidRow, SectionRow};
+use crate::ledger::shards::accounts::AccountLookup;
 use crate::ledger::shards::copy::{CopiesSnapshot, ShardCopy, TableRow};
-use crate::ledger::shards::moves::{self, Cargo, Closing};
+use crate::ledger::shards::moves::{self, MovePayload, MoveRestriction};
 use crate::ledger::users::UserNumber;
 use crate::lsm::StorageTask;
 use crate::message::command::Capacity;
-use crate::message::moves::{CopyProgress, Departure, DeparturePhase, Skip};
+use crate::message::moves::{AccountSkipReason, CopyProgress, Departure, DeparturePhase};
 use crate::model::UserName;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
-use orders::{Order, Orders};
+use orders::{AccountOrderRecord, AccountOrderRecords};
 
 /// A row in a piece of a move. Users are identified by their numbers at the source.
 #[derive(Clone)]
@@ -69,10 +69,10 @@ pub(crate) struct Arrival {
 pub(crate) struct ArrivalHead {
     progress: CopyProgress,
     size: Capacity,
-    stay: Stay,
+    period: OwnershipPeriod,
     begun: Date,
 }
-wire_struct!(ArrivalHead { progress, size, stay; begun });
+wire_struct!(ArrivalHead { progress, size, period; begun });
 
 /// A record in a snapshot.
 pub(crate) enum MoveRecord {
@@ -80,16 +80,16 @@ pub(crate) enum MoveRecord {
     Arrival(ArrivalHead),
     Cancelled(MoveId),
     Closed(Nothing),
-    Order(Order),
+    Order(AccountOrderRecord),
     Ended(MoveId),
-    Stays(u64),
+    LastPeriod(u64),
 }
 wire_enum!(MoveRecord {
-    1 => Departure, 2 => Arrival, 3 => Cancelled, 4 => Closed, 5 => Order, 6 => Ended, 7 => Stays,
+    1 => Departure, 2 => Arrival, 3 => Cancelled, 4 => Closed, 5 => Order, 6 => Ended, 7 => LastPeriod,
 });
 
 /// [`Moves::sum`] covers the records.
-impl Row for MoveRecord {
+impl SectionRow for MoveRecord {
     fn digest(&self, _sum: &mut DigestSum) {}
 }
 
@@ -99,11 +99,11 @@ pub(crate) struct Moves {
     /// As source. Each shard has at most one undecided move, so it cannot get two targets.
     pub(crate) departures: BTreeMap<MoveId, Departure>,
     /// As source: the accounts of each account move.
-    pub(crate) orders: Orders,
-    /// As target, by the [`lane`] of their moves.
+    pub(crate) orders: AccountOrderRecords,
+    /// As target, by the [`arrival_key`] of their moves.
     pub(crate) arrivals: BTreeMap<MoveId, Arrival>,
     /// As target: the number of the last ownership period.
-    pub(crate) stays: u64,
+    pub(crate) last_period: u64,
     /// As target: every account move that has ended, so that a late offer cannot revive an account that has left since.
     pub(crate) ended: BTreeSet<MoveId>,
     /// As target: the last move of each shard that was cancelled, so that a late offer begins no copy.
@@ -116,15 +116,15 @@ pub(crate) struct Moves {
 
 /// The key of a move in `arrivals`. Moves of the same shard share a key, so a later one replaces an earlier one. Each
 /// account move has its own.
-pub(crate) fn lane(id: MoveId) -> MoveId {
-    if id.is_of_accounts() { id } else { MoveId { shard: id.shard, ..MoveId::default() } }
+pub(crate) fn arrival_key(id: MoveId) -> MoveId {
+    if id.is_account_move() { id } else { MoveId { shard: id.shard, ..MoveId::default() } }
 }
 
 /// The restriction on the moving data in a phase of its move.
-pub(crate) fn closing(phase: DeparturePhase) -> Option<Closing> {
+pub(crate) fn restriction_in(phase: DeparturePhase) -> Option<MoveRestriction> {
     match phase {
-        DeparturePhase::Draining(_) => Some(Closing::Draining),
-        DeparturePhase::Frozen(_) => Some(Closing::Frozen),
+        DeparturePhase::Draining(_) => Some(MoveRestriction::Draining),
+        DeparturePhase::Frozen(_) => Some(MoveRestriction::Frozen),
         _ => None,
     }
 }
@@ -141,19 +141,19 @@ impl Moves {
     }
 
     /// The shards and accounts that are here or arriving, for the history.
-    pub(crate) fn residents(&self, shards: &Shards) -> Residents {
+    pub(crate) fn row_owners(&self, shards: &Shards) -> RowOwners {
         let copy = |(id, arrival): (&MoveId, &Arrival)| {
-            (arrival.copy.stay().number, (!id.is_of_accounts()).then_some(id.shard))
+            (arrival.copy.period().number, (!id.is_account_move()).then_some(id.shard))
         };
-        tenants::residents(shards, self.arrivals.iter().map(copy).collect())
+        moved_accounts::row_owners(shards, self.arrivals.iter().map(copy).collect())
     }
 
     /// What an undecided move from this group takes along.
-    pub(crate) fn cargo(&self, id: MoveId) -> Cargo<'_> {
-        if id.is_of_accounts() {
-            Cargo::Accounts(self.orders.get(id.order).map_or(&[], |order| &order.accounts))
+    pub(crate) fn payload(&self, id: MoveId) -> MovePayload<'_> {
+        if id.is_account_move() {
+            MovePayload::Accounts(self.orders.get(id.order).map_or(&[], |order| &order.accounts))
         } else {
-            Cargo::Shard(id.shard)
+            MovePayload::Shard(id.shard)
         }
     }
 
@@ -163,19 +163,19 @@ impl Moves {
     }
 
     /// The reason why an account cannot move now, if any. Its holds are checked separately.
-    pub(crate) fn obstacle(&self, shards: &Shards, account: AccountId) -> Option<Skip> {
+    pub(crate) fn skip_reason(&self, shards: &Shards, account: AccountId) -> Option<AccountSkipReason> {
         match shards.lookup(account) {
-            _ if shards.is_reserved(account) => Some(Skip::Reserved),
-            Lookup::Local(place) => {
-                (self.is_leaving(place.shard) || self.orders.has_account(account)).then_some(Skip::Moving)
+            _ if shards.is_reserved(account) => Some(AccountSkipReason::Reserved),
+            AccountLookup::Local(place) => {
+                (self.is_leaving(place.shard) || self.orders.has_account(account)).then_some(AccountSkipReason::Moving)
             }
-            Lookup::NotFound | Lookup::Unowned => Some(Skip::Missing),
-            Lookup::Remote => Some(Skip::NotHere),
+            AccountLookup::NotFound | AccountLookup::Unowned => Some(AccountSkipReason::Missing),
+            AccountLookup::Remote => Some(AccountSkipReason::NotHere),
         }
     }
 
     /// Whether accounts are moving to or from a shard. The shard itself must not move meanwhile.
-    pub(crate) fn needs(&self, shard: ShardId) -> bool {
+    pub(crate) fn has_account_moves(&self, shard: ShardId) -> bool {
         let mut hosts = self.arrivals.values().flat_map(|arrival| arrival.copy.hosts());
         planted!(
             Bug::HostMovesAway => false,
@@ -185,13 +185,14 @@ impl Moves {
 
     /// Drops the copy with the arrival key of a move, if there is one.
     pub(crate) fn drop_copy(&mut self, id: MoveId) {
-        self.garbage.extend(self.arrivals.remove(&lane(id)).map(StorageTask::free));
+        self.garbage.extend(self.arrivals.remove(&arrival_key(id)).map(StorageTask::free));
     }
 
     fn records(&self) -> Vec<MoveRecord> {
-        let Moves { departures, orders, arrivals, stays: periods, ended, cancelled, is_closed, garbage: _ } = self;
+        let Moves { departures, orders, arrivals, last_period: periods, ended, cancelled, is_closed, garbage: _ } =
+            self;
         let head = |Arrival { progress, size, copy, begun }: &Arrival| {
-            MoveRecord::Arrival(ArrivalHead { progress: *progress, size: *size, stay: copy.stay(), begun: *begun })
+            MoveRecord::Arrival(ArrivalHead { progress: *progress, size: *size, period: copy.period(), begun: *begun })
         };
         let departures = departures.values().copied().map(MoveRecord::Departure);
         orders
@@ -199,7 +200,7 @@ impl Moves {
             .cloned()
             .map(MoveRecord::Order)
             .chain(departures)
-            .chain((*periods > 0).then_some(MoveRecord::Stays(*periods)))
+            .chain((*periods > 0).then_some(MoveRecord::LastPeriod(*periods)))
             .chain(arrivals.values().map(head))
             .chain(ended.iter().copied().map(MoveRecord::Ended))
             .chain(cancelled.values().copied().map(MoveRecord::Cancelled))
@@ -229,7 +230,7 @@ impl Moves {
     }
 
     /// Loads the next record of a snapshot.
-    pub(crate) fn load(&mut self, shards: &mut Shards, record: MoveRecord) -> Result<(), Fault> {
+    pub(crate) fn load(&mut self, shards: &mut Shards, record: MoveRecord) -> Result<(), InvalidRow> {
         if self.is_closed {
             return Err("a record of a move in a closed group");
         }
@@ -240,14 +241,14 @@ impl Moves {
             MoveRecord::Closed(_) => !std::mem::replace(&mut self.is_closed, true),
             MoveRecord::Order(order) => self.load_order(shards, order)?,
             MoveRecord::Departure(departure) => self.load_departure(shards, departure)?,
-            MoveRecord::Stays(periods) => std::mem::replace(&mut self.stays, periods) == 0,
-            MoveRecord::Arrival(ArrivalHead { progress, size, stay: period, begun }) => {
+            MoveRecord::LastPeriod(periods) => std::mem::replace(&mut self.last_period, periods) == 0,
+            MoveRecord::Arrival(ArrivalHead { progress, size, period, begun }) => {
                 let id = progress.stream.id;
                 if !may_arrive(shards, id) {
                     return Err("a copy of a shard that is here, or has been since");
                 }
                 let copy = ShardCopy::new(shards, id.shard, period);
-                self.arrivals.insert(lane(id), Arrival { progress, size, copy, begun }).is_none()
+                self.arrivals.insert(arrival_key(id), Arrival { progress, size, copy, begun }).is_none()
             }
             MoveRecord::Ended(id) => self.ended.insert(id),
             MoveRecord::Cancelled(id) => self.cancelled.insert(id.shard, id).is_none(),
@@ -255,13 +256,13 @@ impl Moves {
         if is_new { Ok(()) } else { Err("the record of a move twice") }
     }
 
-    fn load_order(&mut self, shards: &Shards, order: Order) -> Result<bool, Fault> {
+    fn load_order(&mut self, shards: &Shards, order: AccountOrderRecord) -> Result<bool, InvalidRow> {
         let is_free = |account, from| {
-            matches!(shards.lookup(account), Lookup::Local(place) if place.shard == from)
+            matches!(shards.lookup(account), AccountLookup::Local(place) if place.shard == from)
                 && !self.orders.has_account(account)
         };
         let is_sorted = order.accounts.is_sorted_by(|one, next| one.account < next.account);
-        if !order.id.is_of_accounts()
+        if !order.id.is_account_move()
             || !is_sorted
             || !order.accounts.iter().all(|moving| is_free(moving.account, moving.from))
         {
@@ -272,25 +273,26 @@ impl Moves {
         Ok(is_new)
     }
 
-    fn load_departure(&mut self, shards: &mut Shards, departure: Departure) -> Result<bool, Fault> {
+    fn load_departure(&mut self, shards: &mut Shards, departure: Departure) -> Result<bool, InvalidRow> {
         let Departure { id, phase, .. } = departure;
-        let is_possible = if id.is_of_accounts() {
+        let is_possible = if id.is_account_move() {
             self.orders.get(id.order).is_some_and(|order| order.id == id && order.end.is_none())
         } else {
-            phase.is_decided() || (!self.is_leaving(id.shard) && moves::term(shards, id.shard) == Some(id.term))
+            phase.is_decided()
+                || (!self.is_leaving(id.shard) && moves::generation_of(shards, id.shard) == Some(id.generation))
         };
         if !is_possible {
             return Err("a move without its order, or of a shard that is not here, or moves already");
         }
         if !phase.is_decided() {
-            moves::close(shards, self.cargo(id), closing(phase));
+            moves::restrict(shards, self.payload(id), restriction_in(phase));
         }
         Ok(self.departures.insert(id, departure).is_none())
     }
 
     /// Loads the next row of a copy, from a snapshot taken before `slot`.
-    pub(crate) fn load_row(&mut self, shards: &mut Shards, row: (u64, TableRow), slot: Slot) -> Result<(), Fault> {
-        let arrival = self.arrivals.values_mut().find(|arrival| arrival.copy.stay().number == row.0);
+    pub(crate) fn load_row(&mut self, shards: &mut Shards, row: (u64, TableRow), slot: Slot) -> Result<(), InvalidRow> {
+        let arrival = self.arrivals.values_mut().find(|arrival| arrival.copy.period().number == row.0);
         let arrival = arrival.ok_or("a row of a shard that is not arriving")?;
         arrival.copy.import(shards, row.1, slot)
     }
@@ -298,13 +300,22 @@ impl Moves {
     /// Asserts the invariants that hold between two entries.
     pub(crate) fn check(&self, shards: &Shards) {
         for Departure { id, phase, .. } in self.undecided() {
-            if let Cargo::Accounts(all) = self.cargo(*id) {
-                let is_closed = all.iter().all(|moving| shards.closing_at([moving.account]) == closing(*phase));
+            if let MovePayload::Accounts(all) = self.payload(*id) {
+                let is_closed =
+                    all.iter().all(|moving| shards.account_restriction([moving.account]) == restriction_in(*phase));
                 assert!(!all.is_empty() && is_closed, "accounts are closed as their move says");
                 continue;
             }
-            assert_eq!(moves::term(shards, id.shard), Some(id.term), "a shard stays until its move is committed");
-            assert_eq!(shards.closing([id.shard]), closing(*phase), "a shard is closed as its move says");
+            assert_eq!(
+                moves::generation_of(shards, id.shard),
+                Some(id.generation),
+                "a shard stays until its move is committed"
+            );
+            assert_eq!(
+                shards.shard_restriction([id.shard]),
+                restriction_in(*phase),
+                "a shard is closed as its move says"
+            );
         }
         assert!(self.arrivals.keys().all(|id| !shards.own().has(id.shard)), "a shard that is here does not arrive");
         assert!(!self.is_closed || !self.has_shards(shards), "a closed group gets no shard");
@@ -314,9 +325,10 @@ impl Moves {
 /// Whether the generations allow a move to bring its shard here. A delayed move from before the shard last left this
 /// group would bring outdated data.
 pub(crate) fn may_arrive(shards: &Shards, id: MoveId) -> bool {
-    if id.is_of_accounts() {
+    if id.is_account_move() {
         return id.source != shards.group();
     }
     let known = shards.map().ownership(id.shard);
-    id.term.0 < u64::MAX && known.is_some_and(|known| known.owner != shards.group() && known.term <= id.term)
+    id.generation.0 < u64::MAX
+        && known.is_some_and(|known| known.owner != shards.group() && known.generation <= id.generation)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::collections::fifo::Fifo;
 use crate::collections::table::Table;
 use crate::ids::TxnId;
-use crate::ledger::section::{Fault, Rows};
+use crate::ledger::section::{InvalidRow, SectionRows};
 use crate::model::Reply;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -39,7 +39,7 @@ impl StoredReplies {
 
 /// The replies of recent transactions. Once they are removed, a retry gets the outcome without replies.
 #[derive(Clone)]
-pub(super) struct Replies {
+pub(super) struct ReplyCache {
     /// The number of each row.
     index: Table<TxnId, u64>,
     rows: Fifo<StoredReplies>,
@@ -47,20 +47,20 @@ pub(super) struct Replies {
     newest: Date,
     /// The dates and numbers of rows that were added after newer ones, as happens in a move. They may expire before
     /// they reach the front.
-    overtaken: BTreeSet<(Date, u64)>,
+    out_of_order: BTreeSet<(Date, u64)>,
     bytes: usize,
     sum: u128,
 }
 
-impl Replies {
-    pub(super) fn new(seed: u64) -> Replies {
+impl ReplyCache {
+    pub(super) fn new(seed: u64) -> ReplyCache {
         let index = Table::new(seed, 64);
         let rows = Fifo::default();
-        Replies { index, rows, newest: Date(0), overtaken: BTreeSet::new(), bytes: 0, sum: 0 }
+        ReplyCache { index, rows, newest: Date(0), out_of_order: BTreeSet::new(), bytes: 0, sum: 0 }
     }
 
     /// Stores the replies of a transaction, unless they contain no data.
-    pub(super) fn keep(&mut self, txn: TxnId, replies: &[Reply], at: Date) {
+    pub(super) fn insert(&mut self, txn: TxnId, replies: &[Reply], at: Date) {
         let is_empty = replies.iter().all(|reply| matches!(reply, Reply::Done(_)));
         if !planted!(Bug::RepliesForgotten => true, else is_empty) {
             self.push(StoredReplies { txn, replies: replies.to_vec(), at });
@@ -71,7 +71,7 @@ impl Replies {
         let txn = row.txn;
         let bytes = row.bytes();
         if row.at < self.newest && !row.replies.is_empty() {
-            self.overtaken.insert((row.at, self.end()));
+            self.out_of_order.insert((row.at, self.end()));
         }
         self.bytes += bytes;
         self.newest = self.newest.max(row.at);
@@ -86,7 +86,7 @@ impl Replies {
     /// Stores the replies of a transaction whose shard is arriving, unless they are here from an earlier copy.
     pub(super) fn import(&mut self, row: &StoredReplies) {
         if self.index.get(&row.txn).is_none() {
-            self.keep(row.txn, &row.replies, row.at);
+            self.insert(row.txn, &row.replies, row.at);
         }
     }
 
@@ -95,14 +95,14 @@ impl Replies {
         self.bytes -= gone.bytes();
         self.sum = self.sum.wrapping_sub(gone.hash());
         let number = self.index.remove(&gone.txn).expect("every stored row is in the index");
-        self.overtaken.remove(&(gone.at, number));
+        self.out_of_order.remove(&(gone.at, number));
         self.rows.drop_front();
     }
 
     /// The earliest date of a row that [`expire_one`](Self::expire_one) would change.
     pub(super) fn oldest(&self) -> Option<Date> {
         let first = self.rows.front()?.at;
-        Some(self.overtaken.first().map_or(first, |(at, _)| first.min(*at)))
+        Some(self.out_of_order.first().map_or(first, |(at, _)| first.min(*at)))
     }
 
     /// Removes the replies of a transaction whose date is `until` or earlier; returns whether there was one.
@@ -114,8 +114,10 @@ impl Replies {
             self.drop_oldest();
             return true;
         }
-        let Some((at, number)) = self.overtaken.first().copied().filter(|(at, _)| *at <= until) else { return false };
-        self.overtaken.remove(&(at, number));
+        let Some((at, number)) = self.out_of_order.first().copied().filter(|(at, _)| *at <= until) else {
+            return false;
+        };
+        self.out_of_order.remove(&(at, number));
         let row = self.rows.get_mut(number).expect("only stored rows are overtaken");
         self.bytes -= row.bytes();
         self.sum = self.sum.wrapping_sub(row.hash());
@@ -126,7 +128,7 @@ impl Replies {
     }
 
     /// The replies of a transaction, if they are still stored.
-    pub(super) fn of(&self, txn: TxnId) -> Option<Vec<Reply>> {
+    pub(super) fn get(&self, txn: TxnId) -> Option<Vec<Reply>> {
         if self.index.is_empty() {
             return None;
         }
@@ -157,12 +159,12 @@ impl Replies {
 
     /// Captures the current replies, oldest first.
     pub(super) fn snapshot(&mut self) -> RepliesSnapshot {
-        let Replies { index: _, rows, newest: _, overtaken: _, bytes: _, sum: _ } = self;
+        let ReplyCache { index: _, rows, newest: _, out_of_order: _, bytes: _, sum: _ } = self;
         RepliesSnapshot(rows.freeze())
     }
 
     /// Loads the next row of a snapshot.
-    pub(super) fn load(&mut self, row: StoredReplies) -> Result<(), Fault> {
+    pub(super) fn load(&mut self, row: StoredReplies) -> Result<(), InvalidRow> {
         if self.index.get(&row.txn).is_some() {
             return Err("the replies to a transaction twice");
         }
@@ -174,7 +176,7 @@ impl Replies {
 /// The replies in a snapshot.
 pub(super) struct RepliesSnapshot(Fifo<StoredReplies>);
 
-impl Rows for RepliesSnapshot {
+impl SectionRows for RepliesSnapshot {
     fn len(&self, _part: usize) -> usize {
         self.0.len()
     }
@@ -186,7 +188,7 @@ impl Rows for RepliesSnapshot {
 
 #[cfg(test)]
 mod tests {
-    use super::{LIMIT, Replies};
+    use super::{LIMIT, ReplyCache};
     use crate::ids::{AccountId, TransferId, TxnId};
     use crate::model::{Reply, Value};
     use crate::time::Date;
@@ -195,9 +197,9 @@ mod tests {
         TxnId { id: TransferId(number), first: AccountId(1) }
     }
 
-    fn reloaded(replies: &mut Replies) -> Replies {
+    fn reloaded(replies: &mut ReplyCache) -> ReplyCache {
         let snapshot = replies.snapshot();
-        let mut loaded = Replies::new(2);
+        let mut loaded = ReplyCache::new(2);
         let rows = snapshot.0.numbers().filter_map(|number| snapshot.0.get(number));
         for row in rows {
             loaded.load(row.clone()).expect("a row");
@@ -209,23 +211,23 @@ mod tests {
     #[test]
     fn replies_expire_by_their_dates_in_any_order_and_also_after_a_snapshot() {
         let date = |number: u64| Date(1 + number + number * 37 % 101);
-        let mut own = Replies::new(1);
-        let mut loaded = Replies::new(1);
+        let mut own = ReplyCache::new(1);
+        let mut loaded = ReplyCache::new(1);
         for number in 0..300 {
             for replies in [&mut own, &mut loaded] {
-                replies.keep(txn(number.into()), &[Reply::Length(number)], date(number));
+                replies.insert(txn(number.into()), &[Reply::Length(number)], date(number));
                 while replies.expire_one(Date(number)) {}
                 assert!(replies.oldest() > Some(Date(number)));
                 for earlier in 0..=number {
                     let expected = (date(earlier) > Date(number)).then(|| vec![Reply::Length(earlier)]);
-                    assert_eq!(replies.of(txn(earlier.into())), expected);
+                    assert_eq!(replies.get(txn(earlier.into())), expected);
                 }
             }
             assert_eq!(own.sum(), loaded.sum());
             loaded = reloaded(&mut loaded);
         }
         while own.expire_one(Date(1_000)) {}
-        assert_eq!((own.bytes, own.sum(), own.oldest(), own.overtaken.len()), (0, 0, None, 0));
+        assert_eq!((own.bytes, own.sum(), own.oldest(), own.out_of_order.len()), (0, 0, None, 0));
     }
 
     #[test]
@@ -234,15 +236,15 @@ mod tests {
             let size = if number.is_multiple_of(100) { 200_000 } else { 5_000 };
             vec![Reply::Value(Value::new(vec![number as u8; size]))]
         };
-        let mut replies = Replies::new(1);
+        let mut replies = ReplyCache::new(1);
         for number in 0..6000 {
-            replies.keep(txn(number), &reply(number), Date(0));
+            replies.insert(txn(number), &reply(number), Date(0));
             if number % 1000 == 999 {
                 replies = reloaded(&mut replies);
             }
         }
-        let kept: Vec<u128> = (0..6000).filter(|number| replies.of(txn(*number)).is_some()).collect();
-        assert!(kept.iter().all(|number| replies.of(txn(*number)) == Some(reply(*number))));
+        let kept: Vec<u128> = (0..6000).filter(|number| replies.get(txn(*number)).is_some()).collect();
+        assert!(kept.iter().all(|number| replies.get(txn(*number)) == Some(reply(*number))));
         assert_eq!(kept, (6000 - kept.len() as u128..6000).collect::<Vec<_>>(), "the oldest go first");
         assert!((LIMIT - 300_000..=LIMIT).contains(&replies.bytes), "{}", replies.bytes);
     }

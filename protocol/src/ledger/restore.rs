@@ -10,25 +10,25 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::history::balances::{AccountTotals, BalanceChange, BalanceRow, Cause};
+use super::history::balances::{AccountTotals, BalanceCause, BalanceChange, BalanceRow};
 use super::history::outcomes::OutcomeRow;
 use super::history::posted::{PostedRow, with_sides};
-use super::history::residents::Stay;
+use super::history::row_owners::OwnershipPeriod;
 use super::history::transitions::TransitionRow;
 use super::moves::ShardRow;
 use super::shards::Shards;
-use super::shards::accounts::Standing;
+use super::shards::accounts::AccountRowStatus;
 use super::shards::copy::{ShardCopy, TableRow};
 use super::shards::key_changes::KeyChangeRow;
 use super::shards::pending::PendingRow;
 use super::users::{Stamp, UserNumber, Users};
 use crate::format::FORMAT;
-use crate::ids::{AccountId, GroupId, MoveId, ShardId, Slot, Term, TransferId};
+use crate::ids::{AccountId, GroupId, MoveId, ShardGeneration, ShardId, Slot, TransferId};
 use crate::message::command::Capacity;
-use crate::message::moves::{HistoryCursor, MoveEnd, Offer, Piece, Seal, StreamId};
+use crate::message::moves::{HistoryCursor, MoveEnd, MoveOffer, MovePiece, MoveSeal, StreamId};
 use crate::model::{
-    Account, BalancesAt, Change, Changed, Decided, Fence, Flags, Key, PendingState, PendingTransfer, Posted, Posting,
-    PostingKind, Transfer, Transition, UserName, Value,
+    Account, BalancesAt, Change, ChangeContent, Flags, Key, OutcomeChange, PendingState, PendingTransfer, PeriodFence,
+    PostedTransfer, Posting, PostingKind, Transfer, Transition, UserName, Value,
 };
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
@@ -48,15 +48,15 @@ pub struct Restore {
     /// The latest date so far.
     date: Date,
     users: Users,
-    lanes: Vec<Lane>,
+    streams: Vec<ShardStream>,
     /// The shards whose next piece is full.
     full: BTreeSet<ShardId>,
-    ready: Vec<Piece>,
+    ready: Vec<MovePiece>,
 }
 
 /// The stream of one shard.
 #[derive(Clone, Default)]
-struct Lane {
+struct ShardStream {
     /// The number of finished pieces, and the hash of their rows.
     pieces: u64,
     hash: u64,
@@ -68,12 +68,12 @@ struct Lane {
 /// One shard's part of the state at the cut.
 pub struct ShardTables<'a> {
     shard: ShardId,
-    accounts: Vec<(&'a Account, Standing)>,
+    accounts: Vec<(&'a Account, AccountRowStatus)>,
     holds: Vec<(PendingTransfer, Option<&'a UserName>)>,
     keys: Vec<(&'a Key, &'a Value)>,
     outcome_sum: u128,
     /// The closing dates of all ledgers. A closing that was not recorded leaves no fence.
-    fences: Arc<[Fence]>,
+    fences: Arc<[PeriodFence]>,
 }
 
 /// The backup contains a row that a shard cannot accept.
@@ -92,7 +92,7 @@ impl Restore {
             cut,
             date: Date(0),
             users: Users::default(),
-            lanes: vec![Lane::default(); layout.shards()],
+            streams: vec![ShardStream::default(); layout.shards()],
             full: BTreeSet::new(),
             ready: Vec::new(),
         }
@@ -100,19 +100,19 @@ impl Restore {
 
     /// The offer that begins the copy of a shard, or asks for its progress. The target checks the size when it gets the
     /// seal. The pieces have the format version of a new cluster, whatever the backup's version.
-    pub fn offer(shard: ShardId) -> Offer {
-        let id = MoveId { shard, term: Term(1), source: GroupId::NONE, ..MoveId::default() };
-        Offer { stream: StreamId { id, level: FORMAT, ..StreamId::default() }, size: Capacity::ZERO }
+    pub fn offer(shard: ShardId) -> MoveOffer {
+        let id = MoveId { shard, generation: ShardGeneration(1), source: GroupId::NONE, ..MoveId::default() };
+        MoveOffer { stream: StreamId { id, format_version: FORMAT, ..StreamId::default() }, size: Capacity::ZERO }
     }
 
     /// Makes a complete copy serve. Send the first one when all copies are complete.
     pub fn end(&self, shard: ShardId) -> MoveEnd {
         let committed = Some(Moment { date: self.date, timestamp: self.cut });
-        MoveEnd { id: Restore::offer(shard).stream.id, committed, term: Term(0) }
+        MoveEnd { id: Restore::offer(shard).stream.id, committed, generation: ShardGeneration(0) }
     }
 
     /// The pieces that were finished since the last call, in order for each shard.
-    pub fn pieces(&mut self) -> Vec<Piece> {
+    pub fn pieces(&mut self) -> Vec<MovePiece> {
         std::mem::take(&mut self.ready)
     }
 
@@ -134,15 +134,19 @@ impl Restore {
         self.date = self.date.max(stamp.date);
         for change in transaction {
             match &change.what {
-                Changed::Posted(posting) => self.add_posting(posting, stamp),
-                Changed::Outcome(decided) => self.add_outcome(decided, stamp),
-                Changed::Transition(transition) => {
+                ChangeContent::Posted(posting) => self.add_posting(posting, stamp),
+                ChangeContent::Outcome(decided) => self.add_outcome(decided, stamp),
+                ChangeContent::Transition(transition) => {
                     for shard in self.shards_of(transition.accounts()) {
-                        let Some(transition) = transition.among(self.is_in(shard)) else { continue };
-                        self.push(shard, stamp.by, &ShardRow::Transition(TransitionRow { transition, stamp, stay: 0 }));
+                        let Some(transition) = transition.restricted_to(self.is_in(shard)) else { continue };
+                        self.push(
+                            shard,
+                            stamp.by,
+                            &ShardRow::Transition(TransitionRow { transition, stamp, period: 0 }),
+                        );
                     }
                 }
-                Changed::Key(_) => {}
+                ChangeContent::Key(_) => {}
             }
         }
         for row in balance_rows(transaction, after, stamp) {
@@ -156,20 +160,24 @@ impl Restore {
 
     fn add_posting(&mut self, &Posting { transfer, sides, kind }: &Posting, stamp: Stamp) {
         let transaction = (kind == PostingKind::Within).then_some(stamp.txn);
-        let whole = Posted { transfer, sides, posted_at: stamp.date, transaction };
+        let whole = PostedTransfer { transfer, sides, posted_at: stamp.date, transaction };
         let named = kind == PostingKind::Alone;
         let lead = stamp.moment().lead();
         for shard in self.shards_of([transfer.debit, transfer.credit]) {
             let Some(posted) = with_sides(whole, self.is_in(shard)) else { continue };
-            self.push(shard, stamp.by, &ShardRow::Posted(PostedRow { posted, named, by: stamp.by, stay: 0, lead }));
+            self.push(
+                shard,
+                stamp.by,
+                &ShardRow::Posted(PostedRow { posted, is_outcome: named, by: stamp.by, period: 0, lead }),
+            );
         }
     }
 
-    fn add_outcome(&mut self, decided: &Decided, stamp: Stamp) {
+    fn add_outcome(&mut self, decided: &OutcomeChange, stamp: Stamp) {
         let Some(shard) = self.map.shard_of(decided.id.first) else { return };
         let row = OutcomeRow {
             digest: decided.digest.unwrap_or_default(),
-            any: decided.digest.is_none(),
+            matches_any: decided.digest.is_none(),
             outcome: decided.outcome,
             at: stamp.moment(),
             within: Some(stamp.txn).filter(|whole| *whole != decided.id),
@@ -177,7 +185,7 @@ impl Restore {
             records: 0,
             by: stamp.by,
             is_pinned: false,
-            stay: 0,
+            period: 0,
             blame: decided.blame,
             footprint: None,
         };
@@ -203,20 +211,20 @@ impl Restore {
                 fences: Arc::default(),
             }
         };
-        let mut all: Vec<_> = (0..self.lanes.len() as u16).map(empty).collect();
+        let mut all: Vec<_> = (0..self.streams.len() as u16).map(empty).collect();
 
         let mut fences = Vec::new();
         for (account, has_posted) in accounts {
-            let before = account.terms.closed_before;
-            fences.extend((before > Date(0)).then_some(Fence { ledger: account.ledger, before }));
+            let before = account.controls.closed_before;
+            fences.extend((before > Date(0)).then_some(PeriodFence { ledger: account.ledger, before }));
             let Some(shard) = self.map.shard_of(account.id) else { continue };
-            let status = if has_posted { Standing::Posted } else { Standing::Unused };
+            let status = if has_posted { AccountRowStatus::Posted } else { AccountRowStatus::Unused };
             all[usize::from(shard.0)].accounts.push((account, status));
         }
 
         for (hold, by) in holds {
             for shard in self.shards_of([hold.transfer.debit, hold.transfer.credit]) {
-                let sides = hold.sides.among(&hold.transfer, self.is_in(shard));
+                let sides = hold.sides.restricted_to(&hold.transfer, self.is_in(shard));
                 all[usize::from(shard.0)].holds.extend(sides.map(|sides| (hold.with_sides(sides), by)));
             }
         }
@@ -224,7 +232,7 @@ impl Restore {
             all[usize::from(self.map.shard_of_key(key).0)].keys.push((key, value));
         }
 
-        let fences = Arc::<[Fence]>::from(fences);
+        let fences = Arc::<[PeriodFence]>::from(fences);
         for tables in all.iter_mut() {
             tables.fences = Arc::clone(&fences);
         }
@@ -241,7 +249,7 @@ impl Restore {
         let holds: Vec<_> = (0..)
             .zip(holds)
             .map(|(at, (pending, by))| {
-                let row = PendingRow { pending, look_at: pending.expires_at, by: self.users.number(by) };
+                let row = PendingRow { pending, due_at: pending.expires_at, by: self.users.number(by) };
                 TableRow::Pending((at, Some(row)))
             })
             .collect();
@@ -251,7 +259,7 @@ impl Restore {
 
         // The seal is the summary of a copy that is made here from the same rows.
         let mut shards = Shards::empty(0, GroupId(0), self.map.clone(), &[], Slot(0), 16);
-        let mut copy = ShardCopy::new(&shards, shard, Stay::default());
+        let mut copy = ShardCopy::new(&shards, shard, OwnershipPeriod::default());
         for mut row in accounts.chain(holds).chain(keys).chain([dropped, TableRow::Outcomes(outcome_sum)]) {
             copy.import(&mut shards, row.clone(), Slot(0)).map_err(|fault| RestoreError(shard, fault))?;
             let by = row.user_mut().map_or(UserNumber::NONE, |by| *by);
@@ -260,7 +268,7 @@ impl Restore {
         }
         self.finish(
             shard,
-            Some(Seal { attempt: 0, date: self.date, summary: copy.summary(), fences: fences.to_vec() }),
+            Some(MoveSeal { attempt: 0, date: self.date, summary: copy.summary(), fences: fences.to_vec() }),
         );
         Ok(())
     }
@@ -276,7 +284,7 @@ impl Restore {
     }
 
     fn push(&mut self, shard: ShardId, by: UserNumber, row: &ShardRow) {
-        let stream = &mut self.lanes[usize::from(shard.0)];
+        let stream = &mut self.streams[usize::from(shard.0)];
         if let Some(name) = self.users.name(by).filter(|_| stream.users.insert(by)) {
             ShardRow::User((by, name.clone())).encode(&mut stream.rows);
         }
@@ -292,13 +300,13 @@ impl Restore {
         }
     }
 
-    fn finish(&mut self, shard: ShardId, seal: Option<Seal>) {
-        let stream = &mut self.lanes[usize::from(shard.0)];
-        let Lane { pieces: number, hash, rows, users: _ } = std::mem::take(stream);
+    fn finish(&mut self, shard: ShardId, seal: Option<MoveSeal>) {
+        let stream = &mut self.streams[usize::from(shard.0)];
+        let ShardStream { pieces: number, hash, rows, users: _ } = std::mem::take(stream);
         stream.pieces = number + 1;
         stream.hash = xxh3_64_with_seed(&rows, hash);
         let history = HistoryCursor { posted: stream.hash, ..HistoryCursor::default() };
-        self.ready.push(Piece {
+        self.ready.push(MovePiece {
             stream: Restore::offer(shard).stream,
             number,
             rows: rows.into(),
@@ -315,7 +323,7 @@ fn movements(transaction: &[Change]) -> Vec<(&Transfer, [u128; 3])> {
     let mut released = BTreeMap::<_, Vec<u128>>::new();
     for change in transaction {
         match &change.what {
-            Changed::Transition(transition) => {
+            ChangeContent::Transition(transition) => {
                 let Transition::Hold(PendingTransfer { transfer, state, posted, .. }) = &**transition else {
                     continue;
                 };
@@ -327,11 +335,11 @@ fn movements(transaction: &[Change]) -> Vec<(&Transfer, [u128; 3])> {
                     PendingState::Voided | PendingState::Expired => all.push((transfer, [0, transfer.amount, 0])),
                 }
             }
-            Changed::Posted(Posting { transfer, .. }) => {
+            ChangeContent::Posted(Posting { transfer, .. }) => {
                 let released = released.get_mut(&(transfer.debit, transfer.credit, transfer.amount)).and_then(Vec::pop);
                 all.push((transfer, [0, released.unwrap_or(0), transfer.amount]));
             }
-            Changed::Outcome(_) | Changed::Key(_) => {}
+            ChangeContent::Outcome(_) | ChangeContent::Key(_) => {}
         }
     }
     all
@@ -344,7 +352,7 @@ fn balance_rows<'a>(
     stamp: Stamp,
 ) -> Vec<BalanceRow> {
     let is_separate =
-        |change: &Change| matches!(&change.what, Changed::Posted(posting) if posting.kind != PostingKind::Within);
+        |change: &Change| matches!(&change.what, ChangeContent::Posted(posting) if posting.kind != PostingKind::Within);
     let mut legs = Vec::new();
     let within = Some(stamp.txn).filter(|_| !transaction.iter().any(is_separate));
     for (transfer, [reserved, released, posted]) in movements(transaction) {
@@ -371,8 +379,8 @@ fn balance_rows<'a>(
         for (_, transfer, change) in legs {
             totals = totals.with(change);
             let after = totals.in_row(BalancesAt { transfer: transfer.id, ..last });
-            let cause = Cause::of(transfer, change.is_debit, within);
-            rows.push(BalanceRow { after, change: *change, cause, stay: 0, lead });
+            let cause = BalanceCause::of(transfer, change.is_debit, within);
+            rows.push(BalanceRow { after, change: *change, cause, period: 0, lead });
         }
     }
     rows

@@ -5,21 +5,21 @@ use crate::ids::{AccountId, Attempt, MoveId, ShardId, Slot, TxnId};
 use crate::ledger::Ledger;
 use crate::ledger::commit::Participation;
 use crate::ledger::history::footprint::Footprint;
-use crate::ledger::history::linked::Log;
-use crate::ledger::query::changes::{of_key, of_outcome, of_posted, of_transition};
+use crate::ledger::history::linked::HistoryLog;
+use crate::ledger::query::changes::{change_of_key, change_of_outcome, change_of_posting, change_of_transition};
 use crate::ledger::shards::copy::ShardView;
 use crate::ledger::shards::evaluate::{evaluate_prepared, swapped};
 use crate::ledger::state::LedgerState;
 use crate::lsm::attribute_index::Indexed;
-use crate::lsm::readable;
-use crate::lsm::row_log::{RowLog, Scan};
+use crate::lsm::catch_holes;
+use crate::lsm::row_log::{RowLog, RowScanner};
 use crate::message::command::{Bundle, Verdict};
 use crate::message::moves::{CopyState, DeparturePhase, HistoryCursor};
-use crate::message::output::Coordinated;
+use crate::message::output::CoordinatedTxn;
 use crate::message::txn::BundleVote;
 use crate::model::{
-    Account, Change, ContentDigest, Fence, Key, KeyParts, Members, Operation, OperationReply, Outcome, Transaction,
-    Value,
+    Account, Change, ContentDigest, Key, KeyParts, Members, Operation, OperationReply, Outcome, PeriodFence,
+    Transaction, Value,
 };
 use crate::time::{Moment, Timestamp};
 use crate::wal::lineage::Lineage;
@@ -27,25 +27,37 @@ use crate::wire::codec::{Decode, Encode, wire_struct};
 
 /// A replica's state at one point of its log, without its rows, keys and accounts.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Stage {
-    /// See [`Timeline::mark`](super::Timeline::watermark).
-    pub(crate) mark: Moment,
+pub(crate) struct StateSummary {
+    /// See [`Timeline::watermark`](super::Timeline::watermark).
+    pub(crate) watermark: Moment,
     /// Its next moment, which is above all its rows and votes.
     pub(crate) next: Moment,
     pub(crate) members: Option<Members>,
-    pub(crate) holdings: Vec<Holding>,
+    pub(crate) shards: Vec<SalvagedShard>,
     /// The moves away from it that are committed, and whose targets may not know that.
     pub(crate) departed: Vec<MoveId>,
-    pub(crate) doubts: Vec<Doubt>,
+    pub(crate) attempts: Vec<SalvagedAttempt>,
     /// The open bundles, with this group's votes.
     pub(crate) bundles: Vec<(Bundle, BundleVote)>,
     pub(crate) applied: Slot,
     pub(crate) lineage: Lineage,
     /// When the group last got or lost a shard or an account.
     pub(crate) moved: Timestamp,
-    pub(crate) fences: Vec<Fence>,
+    pub(crate) fences: Vec<PeriodFence>,
 }
-wire_struct!(Stage { mark, next, members, holdings, departed, doubts, bundles, applied, lineage, moved, fences });
+wire_struct!(StateSummary {
+    watermark,
+    next,
+    members,
+    shards,
+    departed,
+    attempts,
+    bundles,
+    applied,
+    lineage,
+    moved,
+    fences
+});
 
 /// A row as one replica or backup has it.
 #[derive(Clone, Debug, PartialEq)]
@@ -67,21 +79,21 @@ impl From<Change> for SalvagedRow {
 
 /// A shard that a group owns; or the complete copy of a shard, or of some accounts, that is arriving.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Holding {
+pub(crate) struct SalvagedShard {
     /// [`ShardId::NONE`] for accounts.
     pub(crate) shard: ShardId,
     /// For a copy: its move.
     pub(crate) arrival: Option<MoveId>,
     /// The accounts of other birth shards that are in it, sorted.
-    pub(crate) guests: Vec<AccountId>,
+    pub(crate) moved_in: Vec<AccountId>,
     /// The accounts that were born in it and have left, sorted.
-    pub(crate) away: Vec<AccountId>,
+    pub(crate) moved_out: Vec<AccountId>,
 }
-wire_struct!(Holding { shard, arrival, guests, away });
+wire_struct!(SalvagedShard { shard, arrival, moved_in, moved_out });
 
 /// An attempt on which a group has voted yes, or which it has committed as its home and not yet forgotten.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Doubt {
+pub(crate) struct SalvagedAttempt {
     pub(crate) txn: TxnId,
     pub(crate) attempt: Attempt,
     pub(crate) digest: ContentDigest,
@@ -94,10 +106,10 @@ pub(crate) struct Doubt {
     /// The values of its swaps' keys before the commit, as far as the group knows them.
     pub(crate) before: Vec<(Key, Option<Value>)>,
 }
-wire_struct!(Doubt { txn, attempt, digest, since, transaction, writes, before });
+wire_struct!(SalvagedAttempt { txn, attempt, digest, since, transaction, writes, before });
 
 /// The previous values of the keys that a transaction swaps, for the keys that satisfy `is_known`.
-fn before(
+fn values_before_swaps(
     transaction: Option<&Transaction>,
     values: &[OperationReply],
     is_known: impl Fn(&Key) -> bool,
@@ -110,30 +122,30 @@ fn before(
     swaps.flatten().filter(|(key, _)| is_known(key)).collect()
 }
 
-fn prepared(state: &LedgerState, held: &Participation) -> Doubt {
+fn prepared(state: &LedgerState, held: &Participation) -> SalvagedAttempt {
     let scope = held.scope(&state.shards);
     let transaction = held.action.transaction();
     let evaluation = transaction.map(|transaction| evaluate_prepared(scope, transaction)).unwrap_or_default();
-    Doubt {
+    SalvagedAttempt {
         txn: held.txn,
         attempt: held.attempt,
         digest: held.digest,
         since: Some(held.since),
         transaction: transaction.cloned(),
-        before: before(transaction, &evaluation.answers, |key| scope.owns(key)),
+        before: values_before_swaps(transaction, &evaluation.replies, |key| scope.owns(key)),
         writes: evaluation.writes.into_entries().collect(),
     }
 }
 
-fn committed(record: &Coordinated) -> Doubt {
+fn committed(record: &CoordinatedTxn) -> SalvagedAttempt {
     let transaction = record.action.transaction();
-    Doubt {
+    SalvagedAttempt {
         txn: record.txn,
         attempt: record.attempt,
         digest: record.action.digest(),
         since: None,
         transaction: transaction.cloned(),
-        before: before(transaction, &record.swapped, |_| true),
+        before: values_before_swaps(transaction, &record.swapped, |_| true),
         writes: Vec::new(),
     }
 }
@@ -168,11 +180,11 @@ pub(crate) struct KeyTable {
 
 /// Reads everything from a state. Valid between any two steps of an entry.
 #[derive(Clone, Copy)]
-pub(crate) struct Remains<'a>(&'a LedgerState);
+pub(crate) struct StateSalvager<'a>(&'a LedgerState);
 
-impl<'a> Remains<'a> {
-    pub(crate) fn of(ledger: &'a Ledger) -> Remains<'a> {
-        Remains(&ledger.state)
+impl<'a> StateSalvager<'a> {
+    pub(crate) fn of(ledger: &'a Ledger) -> StateSalvager<'a> {
+        StateSalvager(&ledger.state)
     }
 
     /// The shards and the complete copies, each of the latter with its move.
@@ -182,28 +194,28 @@ impl<'a> Remains<'a> {
         ShardView::own(&self.0.shards).map(|shard| (shard, None)).chain(copies)
     }
 
-    pub(crate) fn stage(self) -> Stage {
+    pub(crate) fn summary(self) -> StateSummary {
         let LedgerState { clock, commits, moves, .. } = self.0;
         let holding = |(shard, arrival): (ShardView<'_>, _)| {
-            let moved_in = shard.guests.clone();
-            let moved_out = shard.away().collect();
-            Holding { shard: shard.id, arrival, guests: moved_in, away: moved_out }
+            let moved_in = shard.moved_in.clone();
+            let moved_out = shard.moved_out().collect();
+            SalvagedShard { shard: shard.id, arrival, moved_in, moved_out }
         };
         let held = commits.participations().filter(|held| held.waiting.is_none()).map(|held| prepared(self.0, held));
         let decided = commits.all_coordinated().filter(|record| record.verdict == Some(Verdict::Commit));
         let departed =
             moves.departures.values().filter(|departure| matches!(departure.phase, DeparturePhase::Committed(_)));
-        Stage {
-            mark: commits.earliest_vote().into_iter().fold(clock.next(), Moment::earliest),
-            next: clock.next(),
+        StateSummary {
+            watermark: commits.earliest_vote().into_iter().fold(clock.peek(), Moment::earliest),
+            next: clock.peek(),
             members: clock.members.clone(),
             applied: clock.applied,
             lineage: clock.lineage.clone(),
             moved: clock.moved,
             fences: self.0.admission.fences.all(),
-            holdings: self.shards().map(holding).collect(),
+            shards: self.shards().map(holding).collect(),
             departed: departed.map(|departure| departure.id).collect(),
-            doubts: held.chain(decided.map(committed)).collect(),
+            attempts: held.chain(decided.map(committed)).collect(),
             bundles: commits.bundles.all_open().map(|open| (open.bundle.clone(), open.vote.clone())).collect(),
         }
     }
@@ -218,7 +230,7 @@ impl<'a> Remains<'a> {
             let mut changes = Vec::new();
             let mut gaps = Vec::new();
             for (_, queue) in shard.key_changes().queues() {
-                changes.extend(queue.numbers().filter_map(|number| Some(of_key(self.0, queue.get(number)?))));
+                changes.extend(queue.numbers().filter_map(|number| Some(change_of_key(self.0, queue.get(number)?))));
                 gaps.push((queue.dropped(), queue.lost().clone()));
             }
             tables.push(KeyTable { shard: shard.id, version: shard.version(), rows, changes, gaps });
@@ -246,40 +258,50 @@ impl<'a> Remains<'a> {
     ) -> Result<Vec<LostRows>, E> {
         let state = self.0;
         let history = &self.0.history;
-        let mut lost = all(Log::Posted, history.posted(), from.posted, &mut each, |_, row| {
-            Some((of_posted(state, &row, row.posted).into(), row.stay))
+        let mut lost = salvage_log(HistoryLog::Posted, history.posted(), from.posted, &mut each, |_, row| {
+            Some((change_of_posting(state, &row, row.posted).into(), row.period))
         })?;
-        lost.extend(all(Log::Transitions, history.transitions(), from.transitions, &mut each, |_, row| {
-            Some((of_transition(state, &row, row.transition.clone()).into(), row.stay))
-        })?);
-        lost.extend(all(Log::Ids, history.outcomes(), from.outcomes, &mut each, |position, (id, row)| {
-            // A participant's pinned commit proves the commit. A pinned rejection proves nothing: the id may have had
-            // another outcome at its home.
-            let is_proof = !row.is_pinned || row.outcome == Outcome::Committed;
-            // An id outside all ranges is not in the stream either: it can never commit, and any group may have
-            // rejected it.
-            let counts = is_proof && state.shards.map().shard_of(id.first).is_some();
-            let change = counts.then(|| of_outcome(state, position, id, &row))?;
-            Some((SalvagedRow { change, footprint: row.footprint, repeat: 0 }, row.stay))
-        })?);
+        lost.extend(salvage_log(
+            HistoryLog::Transitions,
+            history.transitions(),
+            from.transitions,
+            &mut each,
+            |_, row| Some((change_of_transition(state, &row, row.transition.clone()).into(), row.period)),
+        )?);
+        lost.extend(salvage_log(
+            HistoryLog::Ids,
+            history.outcomes(),
+            from.outcomes,
+            &mut each,
+            |position, (id, row)| {
+                // A participant's pinned commit proves the commit. A pinned rejection proves nothing: the id may have had
+                // another outcome at its home.
+                let is_proof = !row.is_pinned || row.outcome == Outcome::Committed;
+                // An id outside all ranges is not in the stream either: it can never commit, and any group may have
+                // rejected it.
+                let counts = is_proof && state.shards.map().shard_of(id.first).is_some();
+                let change = counts.then(|| change_of_outcome(state, position, id, &row))?;
+                Some((SalvagedRow { change, footprint: row.footprint, repeat: 0 }, row.period))
+            },
+        )?);
         Ok(lost)
     }
 }
 
 /// Converts each row of one log and passes it to `each`. An outcome whose record is unreadable counts as lost.
-fn all<T: Clone + Decode + Encode + Indexed, E>(
-    name: Log,
+fn salvage_log<T: Clone + Decode + Encode + Indexed, E>(
+    name: HistoryLog,
     log: &RowLog<T>,
     from: u64,
     each: &mut impl FnMut(SalvagedRow, u64, bool) -> Result<(), E>,
     convert: impl Fn(u64, T) -> Option<(SalvagedRow, u64)>,
 ) -> Result<Vec<LostRows>, E> {
-    let mut scan = Scan::<T>::new(log.stored());
+    let mut scan = RowScanner::<T>::new(log.stored());
     let mut holes = Vec::<LostRows>::new();
     let mut last_lost = None;
     for position in 0..log.len() {
         let mut known = None;
-        let read = readable(|| convert(position, scan.once(position).inspect(|row| known = row.timestamp())?));
+        let read = catch_holes(|| convert(position, scan.once(position).inspect(|row| known = row.timestamp())?));
         if let Ok(change) = read {
             change.map_or(Ok(()), |(change, period)| each(change, period, period == 0 && position >= from))?;
             continue;

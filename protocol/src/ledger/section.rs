@@ -7,10 +7,10 @@ use crate::placement::catalog::CatalogRow;
 use crate::wire::codec::Encode;
 
 /// A description of what is wrong with a row of a snapshot.
-pub(crate) type Fault = &'static str;
+pub(crate) type InvalidRow = &'static str;
 
 /// The rows of a section.
-pub(crate) trait Rows: Send + Sync {
+pub(crate) trait SectionRows: Send + Sync {
     /// The number of parts.
     fn parts(&self) -> usize {
         1
@@ -27,23 +27,23 @@ pub(crate) trait Rows: Send + Sync {
 }
 
 /// A row of a section that is a list.
-pub(crate) trait Row: Encode + Send + Sync {
+pub(crate) trait SectionRow: Encode + Send + Sync {
     /// Adds the row to the digest of the state. Not needed if the table maintains the sum itself.
     fn digest(&self, sum: &mut DigestSum);
 }
 
 /// The catalog has its own sum.
-impl Row for CatalogRow {
+impl SectionRow for CatalogRow {
     fn digest(&self, _: &mut DigestSum) {}
 }
 
-impl<T: Row> Row for Arc<T> {
+impl<T: SectionRow> SectionRow for Arc<T> {
     fn digest(&self, sum: &mut DigestSum) {
         (**self).digest(sum);
     }
 }
 
-impl<T: Row> Rows for Vec<T> {
+impl<T: SectionRow> SectionRows for Vec<T> {
     fn len(&self, _part: usize) -> usize {
         self.as_slice().len()
     }

@@ -11,12 +11,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::collections::arena::{Arena, Frozen};
+use crate::collections::arena::{Arena, FrozenArena};
 use crate::collections::table::Table;
 use crate::ids::Session;
 use crate::ledger::digest::DigestSum;
-use crate::ledger::genesis::Limits;
-use crate::ledger::section::{Fault, Rows};
+use crate::ledger::genesis::LedgerLimits;
+use crate::ledger::section::{InvalidRow, SectionRows};
 use crate::ledger::users::UserNumber;
 use crate::model::CreateResult;
 use crate::share::Pool;
@@ -30,24 +30,25 @@ const WINDOW: u64 = 1024;
 /// a retry computes it again, and reports that the accounts exist instead of that they were created; nothing happens
 /// twice.
 const RESULTS_PER_SESSION: usize = 16_384;
-const RESULTS: usize = 4_194_304;
+const RESULTS_LIMIT: usize = 4_194_304;
 
 #[derive(Clone)]
-struct State {
+struct SessionRow {
     session: Session,
     owner: UserNumber,
-    used: LogTime,
+    last_used: LogTime,
     waiting: u32,
-    highest: u64,
+    highest_sequence: u64,
     /// In an `Arc`, so that copying a session after a snapshot does not copy its responses.
     answers: Arc<BTreeMap<u64, Vec<CreateResult>>>,
     results: usize,
 }
 
-impl State {
+impl SessionRow {
     fn digest(&self, sum: &mut DigestSum) {
         // The responses have their own sum.
-        let State { session, owner, used, waiting, highest, answers: _, results: _ } = self;
+        let SessionRow { session, owner, last_used: used, waiting, highest_sequence: highest, answers: _, results: _ } =
+            self;
         sum.row(b's', &[session, owner, used, waiting, highest]);
     }
 }
@@ -57,13 +58,13 @@ const CHUNK: usize = 64;
 
 /// The status of a sequence number.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) enum Sequence {
+pub(super) enum SequenceStatus {
     /// The request has no response yet.
     New,
     /// The stored response to the request.
     Answered(Vec<CreateResult>),
     /// The number is older than the window.
-    Outside,
+    TooOld,
 }
 
 /// The sessions of a group.
@@ -71,7 +72,7 @@ pub(super) enum Sequence {
 pub(super) struct Sessions {
     limit: usize,
     lifetime: Span,
-    rows: Arena<Option<State>, CHUNK>,
+    rows: Arena<Option<SessionRow>, CHUNK>,
     /// The free positions. A new session takes the first one, so that positions are determined by the rows.
     free: BTreeSet<u32>,
     index: Table<Session, u32>,
@@ -85,7 +86,7 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    pub(super) fn new(seed: u64, limits: &Limits) -> Sessions {
+    pub(super) fn new(seed: u64, limits: &LedgerLimits) -> Sessions {
         Sessions {
             limit: limits.sessions,
             lifetime: limits.session_lifetime,
@@ -110,24 +111,32 @@ impl Sessions {
         if !places.admits(1) {
             return false;
         }
-        let number = self.free.pop_first().unwrap_or_else(|| self.new_place());
+        let number = self.free.pop_first().unwrap_or_else(|| self.allocate_row());
         self.put(
             number,
-            State { session, owner, used: now, waiting: 0, highest: 0, answers: Arc::default(), results: 0 },
+            SessionRow {
+                session,
+                owner,
+                last_used: now,
+                waiting: 0,
+                highest_sequence: 0,
+                answers: Arc::default(),
+                results: 0,
+            },
         );
         true
     }
 
-    fn new_place(&mut self) -> u32 {
+    fn allocate_row(&mut self) -> u32 {
         u32::try_from(self.rows.push(None)).expect("the limit of sessions is below 2^32")
     }
 
-    fn put(&mut self, number: u32, state: State) {
+    fn put(&mut self, number: u32, state: SessionRow) {
         let before = self.index.insert(state.session, number);
         assert!(before.is_none(), "a session is registered only once");
         *self.owned.entry(state.owner).or_default() += 1;
         if state.waiting == 0 {
-            self.idle.insert((state.used, state.session));
+            self.idle.insert((state.last_used, state.session));
         }
         *self.rows.at_mut(number as usize) = Some(state);
     }
@@ -138,7 +147,7 @@ impl Sessions {
         state.is_some_and(|state| state.owner == user)
     }
 
-    fn state(&mut self, session: Session) -> Option<&mut State> {
+    fn state(&mut self, session: Session) -> Option<&mut SessionRow> {
         let number = *self.index.get(&session)?;
         self.rows.at_mut(number as usize).as_mut()
     }
@@ -146,21 +155,21 @@ impl Sessions {
     /// Records the use of a known session. To save updates, the time advances only in steps of a sixteenth of the
     /// lifetime. Expiry waits one such step longer.
     pub(super) fn touch(&mut self, session: Session, sequence: u64, now: LogTime) {
-        let grain = self.grain();
+        let grain = self.granularity();
         let Some(state) = self.state(session) else { return };
-        state.highest = state.highest.max(sequence);
-        let before = state.used;
+        state.highest_sequence = state.highest_sequence.max(sequence);
+        let before = state.last_used;
         if state.waiting == 0 && now < before + grain {
             return;
         }
-        state.used = now;
+        state.last_used = now;
         if state.waiting == 0 {
             assert!(self.idle.remove(&(before, session)), "a session without waiting operations is idle");
             self.idle.insert((now, session));
         }
     }
 
-    fn grain(&self) -> Span {
+    fn granularity(&self) -> Span {
         Span(self.lifetime.0 / 16)
     }
 
@@ -169,7 +178,7 @@ impl Sessions {
         let Some(state) = self.state(session) else { return };
         state.waiting += 1;
         if state.waiting == 1 {
-            let used = state.used;
+            let used = state.last_used;
             assert!(self.idle.remove(&(used, session)), "a session without waiting operations is idle");
         }
     }
@@ -180,7 +189,7 @@ impl Sessions {
         assert!(state.waiting > 0, "the session has a waiting operation");
         state.waiting -= 1;
         if state.waiting == 0 {
-            state.used = now;
+            state.last_used = now;
             self.idle.insert((now, session));
         }
     }
@@ -188,7 +197,7 @@ impl Sessions {
     /// Removes one expired session; returns false if there is none.
     pub(super) fn expire_one(&mut self, now: LogTime) -> bool {
         let Some((used, session)) = self.idle.first().copied() else { return false };
-        if now < used + self.lifetime + self.grain() {
+        if now < used + self.lifetime + self.granularity() {
             return false;
         }
         self.idle.remove(&(used, session));
@@ -205,21 +214,25 @@ impl Sessions {
     }
 
     /// The status of a sequence number of a known session.
-    pub(super) fn sequence(&mut self, session: Session, sequence: u64) -> Sequence {
-        let Some(state) = self.state(session) else { return Sequence::New };
+    pub(super) fn sequence(&mut self, session: Session, sequence: u64) -> SequenceStatus {
+        let Some(state) = self.state(session) else { return SequenceStatus::New };
         if let Some(answer) = state.answers.get(&sequence) {
-            return Sequence::Answered(answer.clone());
+            return SequenceStatus::Answered(answer.clone());
         }
-        if state.highest >= WINDOW && sequence <= state.highest - WINDOW { Sequence::Outside } else { Sequence::New }
+        if state.highest_sequence >= WINDOW && sequence <= state.highest_sequence - WINDOW {
+            SequenceStatus::TooOld
+        } else {
+            SequenceStatus::New
+        }
     }
 
     /// Stores a response.
-    pub(super) fn answer(&mut self, session: Session, sequence: u64, results: Vec<CreateResult>) {
-        let capacity = RESULTS.saturating_sub(self.results);
+    pub(super) fn store_response(&mut self, session: Session, sequence: u64, results: Vec<CreateResult>) {
+        let capacity = RESULTS_LIMIT.saturating_sub(self.results);
         let mut sum = self.sum;
         let Some(state) = self.state(session) else { return };
         let mut freed = 0;
-        let mut drop_first = |state: &mut State| {
+        let mut drop_first = |state: &mut SessionRow| {
             if let Some((oldest, old)) = Arc::make_mut(&mut state.answers).pop_first() {
                 state.results -= old.len();
                 freed += old.len();
@@ -228,7 +241,7 @@ impl Sessions {
         };
 
         // Evict the responses that have left the window, and then the oldest ones until the new one fits.
-        let horizon = state.highest.saturating_add(1).saturating_sub(WINDOW);
+        let horizon = state.highest_sequence.saturating_add(1).saturating_sub(WINDOW);
         while state.answers.first_key_value().is_some_and(|(oldest, _)| *oldest < horizon) {
             drop_first(state);
         }
@@ -274,18 +287,27 @@ impl Sessions {
 }
 
 /// The sessions in a snapshot; `None` in place of an expired one.
-pub(super) struct SessionsSnapshot(Frozen<Option<State>, CHUNK>);
+pub(super) struct SessionsSnapshot(FrozenArena<Option<SessionRow>, CHUNK>);
 
 /// A row of a snapshot.
-pub(super) struct SnapshotRow(Option<State>);
+pub(super) struct SnapshotRow(Option<SessionRow>);
 
-impl Rows for SessionsSnapshot {
+impl SectionRows for SessionsSnapshot {
     fn len(&self, _part: usize) -> usize {
         self.0.len()
     }
 
     fn encode(&self, _part: usize, row: usize, out: &mut Vec<u8>) {
-        let Some(State { session, owner, used, waiting, highest, answers, results: _ }) = self.0.at(row) else {
+        let Some(SessionRow {
+            session,
+            owner,
+            last_used: used,
+            waiting,
+            highest_sequence: highest,
+            answers,
+            results: _,
+        }) = self.0.at(row)
+        else {
             return None::<u8>.encode(out);
         };
         encode_array_len(out, 6);
@@ -306,8 +328,8 @@ impl Rows for SessionsSnapshot {
     }
 }
 
-impl Decode for State {
-    fn decode(reader: &mut Reader<'_>) -> Result<State, DecodeError> {
+impl Decode for SessionRow {
+    fn decode(reader: &mut Reader<'_>) -> Result<SessionRow, DecodeError> {
         reader.array_of(6)?;
         let session = Session::decode(reader)?;
         let owner = UserNumber::decode(reader)?;
@@ -316,7 +338,15 @@ impl Decode for State {
         let highest = u64::decode(reader)?;
         let answers: Vec<(u64, Vec<CreateResult>)> = Vec::decode(reader)?;
         let results = answers.iter().map(|(_, results)| results.len()).sum();
-        Ok(State { session, owner, used, waiting, highest, answers: Arc::new(answers.into_iter().collect()), results })
+        Ok(SessionRow {
+            session,
+            owner,
+            last_used: used,
+            waiting,
+            highest_sequence: highest,
+            answers: Arc::new(answers.into_iter().collect()),
+            results,
+        })
     }
 }
 
@@ -335,11 +365,11 @@ impl Sessions {
     }
 
     /// Loads the next row of a snapshot.
-    pub(super) fn load(&mut self, SnapshotRow(state): SnapshotRow) -> Result<(), Fault> {
+    pub(super) fn load(&mut self, SnapshotRow(state): SnapshotRow) -> Result<(), InvalidRow> {
         if self.rows.len() >= self.limit {
             return Err("more sessions than the limit");
         }
-        let number = self.new_place();
+        let number = self.allocate_row();
         let Some(state) = state else {
             self.free.insert(number);
             return Ok(());

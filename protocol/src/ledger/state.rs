@@ -7,10 +7,10 @@ use crate::ids::{Ballot, Epoch, Slot, TxnId};
 use crate::ledger::admission::Admission;
 use crate::ledger::commit::CommitRecords;
 use crate::ledger::digest::DigestSum;
-use crate::ledger::genesis::{Genesis, Limits};
+use crate::ledger::genesis::{Genesis, LedgerLimits};
 use crate::ledger::history::History;
 use crate::ledger::moves::Moves;
-use crate::ledger::replies::Replies;
+use crate::ledger::replies::ReplyCache;
 use crate::ledger::sessions::Sessions;
 use crate::ledger::shards::Shards;
 use crate::ledger::users::{Stamp, UserNumber, Users};
@@ -23,7 +23,7 @@ use crate::wal::lineage::Lineage;
 
 /// The group's clocks, current leader and members, according to its log.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Clock {
+pub(super) struct LedgerClock {
     /// The number of fully applied entries.
     pub(super) applied: Slot,
     /// The replicated log time.
@@ -46,29 +46,29 @@ pub(super) struct Clock {
     pub(super) moved: Timestamp,
 }
 
-impl Clock {
+impl LedgerClock {
     /// The group's format version. All version-dependent behaviour must check this, so that different builds apply an
     /// entry identically.
-    pub(super) fn level(&self) -> u8 {
-        self.members.as_ref().map_or(OLDEST, |members| members.level)
+    pub(super) fn format_version(&self) -> u8 {
+        self.members.as_ref().map_or(OLDEST, |members| members.format_version)
     }
 
     /// Whether the group uses the [format version reserved for tests](NEXT).
-    pub(super) fn has_test_level(&self) -> bool {
-        self.level() == NEXT
+    pub(super) fn has_test_version(&self) -> bool {
+        self.format_version() == NEXT
     }
 
     /// Adds the clocks to a digest, with the other numbers that are in no table.
     pub(super) fn digest(&self, arrivals: u64, capacity: Capacity, epoch: Epoch, sum: &mut DigestSum) {
-        let Clock { applied, time, date, last, leader, lineage, members, ages, moved } = self;
+        let LedgerClock { applied, time, date, last, leader, lineage, members, ages, moved } = self;
         sum.row(
             b'g',
             &[applied, time, date, last, ages, moved, &arrivals, leader, lineage, members, &capacity, &epoch],
         );
     }
 
-    /// The moment that [`Clock::fresh`] would return. It never goes back.
-    pub(super) fn next(&self) -> Moment {
+    /// The moment that [`LedgerClock::tick`] would return. It never goes back.
+    pub(super) fn peek(&self) -> Moment {
         let today = Moment::from(self.date);
         planted!(
             Bug::DatesAsTimestamps => today,
@@ -77,32 +77,32 @@ impl Clock {
     }
 
     /// Issues a timestamp above all that the group has issued or applied.
-    pub(super) fn fresh(&mut self) -> Moment {
-        let now = self.next();
+    pub(super) fn tick(&mut self) -> Moment {
+        let now = self.peek();
         self.last = now.timestamp;
         now
     }
 
     /// Observes another group's timestamp, so that all later ones are greater. The date is unchanged, so a wrong clock
     /// there cannot misdate anything here.
-    pub(super) fn raise(&mut self, timestamp: Timestamp) {
+    pub(super) fn observe(&mut self, timestamp: Timestamp) {
         self.last = self.last.max(timestamp);
     }
 
     /// Stamps a single-group transaction with a new timestamp, so that it sorts after everything it may have read.
     pub(super) fn stamp(&mut self, by: UserNumber, txn: TxnId) -> Stamp {
-        Stamp::new(self.fresh(), by, txn)
+        Stamp::new(self.tick(), by, txn)
     }
 
     /// Stamps a cross-group transaction with the moment of its decision, which is the same in all groups. The clock
     /// observes it, so that later transactions, which may depend on this one, sort after it.
     pub(super) fn stamp_decided(&mut self, at: Moment, by: UserNumber, txn: TxnId) -> Stamp {
-        planted!(Bug::DecisionNotRaised => {}, else self.raise(at.timestamp));
+        planted!(Bug::DecisionNotRaised => {}, else self.observe(at.timestamp));
         Stamp::new(at, by, txn)
     }
 
     /// Advances the Lamport clock to at least another group's counter.
-    pub(super) fn raise_ages(&mut self, counter: u64) {
+    pub(super) fn observe_age(&mut self, counter: u64) {
         self.ages = self.ages.max(counter);
     }
 }
@@ -112,8 +112,8 @@ impl Clock {
 /// Only `apply` and the decoder of snapshots change it.
 #[derive(Clone)]
 pub struct LedgerState {
-    pub(super) clock: Clock,
-    pub(super) limits: Limits,
+    pub(super) clock: LedgerClock,
+    pub(super) limits: LedgerLimits,
     pub(super) capacity: Capacity,
     pub(super) users: Users,
     pub(super) shards: Shards,
@@ -121,44 +121,44 @@ pub struct LedgerState {
     pub(super) admission: Admission,
     pub(super) commits: CommitRecords,
     pub(super) sessions: Sessions,
-    pub(super) replies: Replies,
+    pub(super) replies: ReplyCache,
     pub(super) moves: Moves,
     pub(super) catalog: Arc<Catalog>,
 }
 
 /// Read access to the state from outside `apply`.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
+pub struct LedgerView<'a> {
     pub(super) state: &'a LedgerState,
 }
 
 impl LedgerState {
     /// A state with these shards and no other data.
-    pub(super) fn new(seed: u64, limits: Limits, shards: Shards, parts: usize) -> LedgerState {
+    pub(super) fn new(seed: u64, limits: LedgerLimits, shards: Shards, parts: usize) -> LedgerState {
         LedgerState {
-            clock: Clock::default(),
+            clock: LedgerClock::default(),
             limits,
             capacity: Capacity::default(),
             users: Users::default(),
-            history: History::new(seed, parts, Moves::default().residents(&shards)),
+            history: History::new(seed, parts, Moves::default().row_owners(&shards)),
             shards,
             admission: Admission::new(seed, limits.waiting),
             commits: CommitRecords::new(seed),
             sessions: Sessions::new(seed, &limits),
-            replies: Replies::new(seed),
+            replies: ReplyCache::new(seed),
             moves: Moves::default(),
             catalog: Arc::default(),
         }
     }
 
     /// The state before the first entry.
-    pub(super) fn first(seed: u64, genesis: &Genesis, parts: usize) -> LedgerState {
+    pub(super) fn initial(seed: u64, genesis: &Genesis, parts: usize) -> LedgerState {
         LedgerState::new(seed, genesis.limits, Shards::new(seed, genesis, parts), parts)
     }
 
     /// Read access to the state.
-    pub fn view(&self) -> View<'_> {
-        View { state: self }
+    pub fn view(&self) -> LedgerView<'_> {
+        LedgerView { state: self }
     }
 
     /// Asserts the invariants that hold between two entries.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::ids::TxnId;
 use crate::ledger::digest::DigestSum;
-use crate::ledger::section::{Fault, Row};
+use crate::ledger::section::{InvalidRow, SectionRow};
 use crate::model::{Grant, UserName};
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_newtype};
@@ -108,7 +108,7 @@ impl Users {
     }
 
     /// Loads the next row of a snapshot.
-    pub(crate) fn load(&mut self, (number, name): (UserNumber, UserName)) -> Result<(), Fault> {
+    pub(crate) fn load(&mut self, (number, name): (UserNumber, UserName)) -> Result<(), InvalidRow> {
         if self.numbers.contains_key(&name) || self.number(Some(&name)) != number {
             return Err("a user twice, or out of order");
         }
@@ -116,7 +116,7 @@ impl Users {
     }
 }
 
-impl Row for (UserNumber, UserName) {
+impl SectionRow for (UserNumber, UserName) {
     fn digest(&self, sum: &mut DigestSum) {
         sum.row(b'U', &[self]);
     }

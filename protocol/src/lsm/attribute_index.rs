@@ -8,7 +8,8 @@
 //! anything about them.
 //!
 //! Dates mostly grow with the position, but not always: the index has the earliest and latest date of each run, and
-//! skips the runs outside the requested period. It has the same for effective dates, and a few [`Spans`] of timestamps.
+//! skips the runs outside the requested period. It has the same for effective dates, and a few [`TimestampRanges`] of
+//! timestamps.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -18,33 +19,33 @@ use std::sync::Arc;
 
 use foldhash::quality::FixedState;
 
-use super::CHUNKS;
+use super::CHUNKS_PER_BATCH;
 use super::effort;
-use super::file::{PageWriter, Pages, RowDevice, RowFile, reads};
+use super::file::{PageWriter, PagedFile, RowDevice, RowFile, reads};
 use crate::ids::TxnId;
 use crate::planted::{Bug, planted};
-use crate::time::{Date, Dated, Timestamp};
+use crate::time::{Date, DateBasis, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, wire_struct};
 
 /// Maximum number of rows in a run.
-pub(crate) const RUN: usize = 4096;
+pub(crate) const MAX_RUN_ROWS: usize = 4096;
 /// The bits of an index entry with the row's number in its run.
-const ROW: u64 = RUN as u64 - 1;
+const ROW_MASK: u64 = MAX_RUN_ROWS as u64 - 1;
 /// The number of bits above these with the hash of the row's ledger.
 const LEDGER_BITS: u32 = 20;
 /// The lowest of the next bits, with the run's number in its flushed batch; they are 0 in memory.
-const FIRST_OF_RUN: u64 = (RUN as u64) << LEDGER_BITS;
+const FIRST_OF_RUN: u64 = (MAX_RUN_ROWS as u64) << LEDGER_BITS;
 /// The remaining bits, with the attribute's hash.
-const ATTRIBUTE: u64 = !(FIRST_OF_RUN * CHUNKS as u64 - 1);
+const ATTRIBUTE_MASK: u64 = !(FIRST_OF_RUN * CHUNKS_PER_BATCH as u64 - 1);
 /// Flushed index entries per page: 4 KiB.
-const PAGE: usize = 512;
+const ENTRIES_PER_PAGE: usize = 512;
 
 /// The budget of one request, in examined runs and rows. Spending it takes well under a millisecond.
-pub(crate) const LOOKS: usize = 2048;
+pub(crate) const SEARCH_BUDGET: usize = 2048;
 /// Cost of reading a page from a file, in examined rows: a disk may take a tenth of a millisecond.
-const PAGE_LOOKS: usize = 8;
+const PAGE_COST: usize = 8;
 /// Ledgers that can be searched in a run in the time of one examined row.
-const LEDGERS_PER_LOOK: usize = 4;
+const LEDGERS_PER_UNIT: usize = 4;
 
 /// A row that the index can find.
 pub(crate) trait Indexed {
@@ -56,8 +57,8 @@ pub(crate) trait Indexed {
     const WEIGHT: usize = 1;
 
     /// Whether all files are compressed. Otherwise only those with rows that a move has brought or left are, and the
-    /// batches whose rows are mostly [worth it](Indexed::is_worth_packing).
-    const IS_PACKED: bool = true;
+    /// batches whose rows are mostly [worth it](Indexed::is_worth_compressing).
+    const IS_COMPRESSED: bool = true;
 
     /// Bits per id in the filters of runs; 12 give 0.3 % false positives, 6 give 10 %.
     const FILTER_BITS: usize = 12;
@@ -81,7 +82,7 @@ pub(crate) trait Indexed {
         None
     }
 
-    /// The row's ledger, if it is searched by [`Wanted::ledgers`].
+    /// The row's ledger, if it is searched by [`RowQuery::ledgers`].
     fn ledger(&self) -> u32 {
         0
     }
@@ -99,8 +100,8 @@ pub(crate) trait Indexed {
         from_slice::<Self>(row).expect("rows in the log decode").id()
     }
 
-    /// Whether a batch of such encoded rows is compressed, although not [all files](Indexed::IS_PACKED) are.
-    fn is_worth_packing(_row: &[u8]) -> bool {
+    /// Whether a batch of such encoded rows is compressed, although not [all files](Indexed::IS_COMPRESSED) are.
+    fn is_worth_compressing(_row: &[u8]) -> bool {
         false
     }
 }
@@ -108,22 +109,25 @@ pub(crate) trait Indexed {
 /// The timestamps of a run of rows, as a few inclusive ranges. With only one, a run that has both new rows and the old
 /// ones of a move would overlap every window of the change stream.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Spans {
+pub(crate) struct TimestampRanges {
     /// In ascending order, with space for one more while the nearest two are merged.
-    all: [(Timestamp, Timestamp); Spans::LIMIT + 1],
+    all: [(Timestamp, Timestamp); TimestampRanges::LIMIT + 1],
     len: usize,
 }
 
-impl Spans {
+impl TimestampRanges {
     const LIMIT: usize = 8;
-    const NONE: Spans = Spans { all: [(Timestamp(0), Timestamp(0)); Spans::LIMIT + 1], len: 0 };
+    const NONE: TimestampRanges =
+        TimestampRanges { all: [(Timestamp(0), Timestamp(0)); TimestampRanges::LIMIT + 1], len: 0 };
     /// A timestamp that is at most this many nanoseconds after the last range extends it.
     const NEAR: u64 = 10_000_000;
 
     #[inline]
     fn add(&mut self, timestamp: Timestamp) {
         match self.all[..self.len].last_mut() {
-            Some((first, last)) if *first <= timestamp && timestamp.0.saturating_sub(last.0) <= Spans::NEAR => {
+            Some((first, last))
+                if *first <= timestamp && timestamp.0.saturating_sub(last.0) <= TimestampRanges::NEAR =>
+            {
                 *last = timestamp.max(*last);
             }
             _ => self.insert(timestamp),
@@ -141,11 +145,11 @@ impl Spans {
 
         // Beyond the limit, merge the two ranges with the smallest gap.
         let gap = |at: &usize| self.all[*at].0.0.saturating_sub(self.all[*at - 1].1.0);
-        if let Some(at) = (1..self.len).min_by_key(gap).filter(|_| self.len > Spans::LIMIT) {
+        if let Some(at) = (1..self.len).min_by_key(gap).filter(|_| self.len > TimestampRanges::LIMIT) {
             self.all[at - 1].1 = self.all[at].1;
             self.all.copy_within(at + 1.., at);
             self.len -= 1;
-            self.all[self.len] = Spans::NONE.all[0];
+            self.all[self.len] = TimestampRanges::NONE.all[0];
         }
     }
 
@@ -161,42 +165,45 @@ impl Spans {
     }
 }
 
-impl Encode for Spans {
+impl Encode for TimestampRanges {
     fn encode(&self, out: &mut Vec<u8>) {
         self.all[..self.len].encode(out);
     }
 }
 
-impl Decode for Spans {
-    fn decode(reader: &mut Reader<'_>) -> Result<Spans, DecodeError> {
+impl Decode for TimestampRanges {
+    fn decode(reader: &mut Reader<'_>) -> Result<TimestampRanges, DecodeError> {
         let found = Vec::<(Timestamp, Timestamp)>::decode(reader)?;
-        let mut spans = Spans { len: found.len(), ..Spans::NONE };
-        spans.all[..Spans::LIMIT].get_mut(..found.len()).ok_or(DecodeError::Number)?.copy_from_slice(&found);
+        let mut spans = TimestampRanges { len: found.len(), ..TimestampRanges::NONE };
+        spans.all[..TimestampRanges::LIMIT].get_mut(..found.len()).ok_or(DecodeError::Number)?.copy_from_slice(&found);
         Ok(spans)
     }
 }
 
 /// The earliest and latest dates of a run of rows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct Dates {
+struct DateBounds {
     posted: (Date, Date),
     effective: (Date, Date),
-    timestamps: Spans,
+    timestamps: TimestampRanges,
 }
-wire_struct!(Dates { posted, effective, timestamps });
+wire_struct!(DateBounds { posted, effective, timestamps });
 
-impl Dates {
+impl DateBounds {
     /// No rows yet.
-    const NONE: Dates =
-        Dates { posted: (Date(u64::MAX), Date(0)), effective: (Date(u64::MAX), Date(0)), timestamps: Spans::NONE };
+    const NONE: DateBounds = DateBounds {
+        posted: (Date(u64::MAX), Date(0)),
+        effective: (Date(u64::MAX), Date(0)),
+        timestamps: TimestampRanges::NONE,
+    };
 
     /// The bounds for rows whose index cannot be read. They match every period, so that a search runs into the hole
     /// instead of silently skipping these rows.
-    fn unknown() -> Dates {
-        let mut timestamps = Spans { len: 1, ..Spans::NONE };
+    fn unknown() -> DateBounds {
+        let mut timestamps = TimestampRanges { len: 1, ..TimestampRanges::NONE };
         timestamps.all[0] = (Timestamp(0), Timestamp(u64::MAX));
-        let all = Dates { posted: (Date(0), Date(u64::MAX)), effective: (Date(0), Date(u64::MAX)), timestamps };
-        planted!(Bug::UnknownDatesEmpty => Dates::NONE, else all)
+        let all = DateBounds { posted: (Date(0), Date(u64::MAX)), effective: (Date(0), Date(u64::MAX)), timestamps };
+        planted!(Bug::UnknownDatesEmpty => DateBounds::NONE, else all)
     }
 
     fn add(&mut self, row: &impl Indexed) {
@@ -208,8 +215,8 @@ impl Dates {
         }
     }
 
-    fn overlap(&self, wanted: &RangeInclusive<Date>, dated: Dated) -> bool {
-        let (first, last) = if dated == Dated::Posted { self.posted } else { self.effective };
+    fn overlap(&self, wanted: &RangeInclusive<Date>, dated: DateBasis) -> bool {
+        let (first, last) = if dated == DateBasis::Posted { self.posted } else { self.effective };
         first <= *wanted.end() && *wanted.start() <= last
     }
 }
@@ -219,7 +226,7 @@ impl Dates {
 pub(crate) struct AttributeIndex {
     hasher: FixedState,
     /// Rows per run.
-    run: usize,
+    rows_per_run: usize,
     /// The oldest runs, in batches of those flushed together.
     flushed: Vec<Arc<FlushedAttributes>>,
     /// The full runs after them. Each is sorted by hash, then row.
@@ -227,32 +234,32 @@ pub(crate) struct AttributeIndex {
     /// Entries of the newest rows, unsorted.
     open: Vec<u64>,
     /// The dates of each run, flushed ones included: 184 bytes for thousands of rows.
-    dates: Vec<Dates>,
+    dates: Vec<DateBounds>,
 }
 
 /// Dates, and which date of a row must be among them.
-pub(crate) type Period<'a> = (&'a RangeInclusive<Date>, Dated);
+pub(crate) type DateFilter<'a> = (&'a RangeInclusive<Date>, DateBasis);
 
 /// A search for rows.
 #[derive(Clone, Debug)]
-pub(crate) struct Wanted<A> {
+pub(crate) struct RowQuery<A> {
     /// The attribute that the rows must have.
-    pub(crate) of: A,
+    pub(crate) attribute: A,
     /// The ledgers of the rows; `None` for all.
     pub(crate) ledgers: Option<Vec<u32>>,
     pub(crate) positions: Range<u64>,
     pub(crate) dates: RangeInclusive<Date>,
     /// Which date of a row must be among them.
-    pub(crate) dated: Dated,
+    pub(crate) dated: DateBasis,
     /// Whether to return the newest rows first instead of the oldest.
-    pub(crate) newest: bool,
+    pub(crate) newest_first: bool,
     /// Maximum number of rows.
     pub(crate) limit: usize,
 }
 
 /// A page of rows.
 #[derive(Debug, Eq, PartialEq)]
-pub(crate) struct Found<T> {
+pub(crate) struct RowMatches<T> {
     /// In the requested order.
     pub(crate) rows: Vec<T>,
     /// The position at which to continue, if there may be more rows.
@@ -260,34 +267,41 @@ pub(crate) struct Found<T> {
 }
 
 /// Calls `examine` and charges its cost to `budget`; returns `None` without calling it if the budget is used up.
-pub(crate) fn look<T>(budget: &mut usize, examine: impl FnOnce() -> T) -> Option<T> {
+pub(crate) fn within_budget<T>(budget: &mut usize, examine: impl FnOnce() -> T) -> Option<T> {
     *budget = budget.checked_sub(1)?;
     effort::spend(effort::ROW);
     let before = reads();
     let found = examine();
-    *budget = budget.saturating_sub(reads().wrapping_sub(before) * PAGE_LOOKS);
+    *budget = budget.saturating_sub(reads().wrapping_sub(before) * PAGE_COST);
     Some(found)
 }
 
 impl AttributeIndex {
     /// An index without rows. `run` is the number of rows per run, at most [`RUN`].
     pub(crate) fn new(seed: u64, run: usize) -> AttributeIndex {
-        assert!((1..=RUN).contains(&run), "a row's number in its run fits an index entry");
+        assert!((1..=MAX_RUN_ROWS).contains(&run), "a row's number in its run fits an index entry");
         let hasher = FixedState::with_seed(seed);
-        AttributeIndex { hasher, run, flushed: Vec::new(), runs: VecDeque::new(), open: Vec::new(), dates: Vec::new() }
+        AttributeIndex {
+            hasher,
+            rows_per_run: run,
+            flushed: Vec::new(),
+            runs: VecDeque::new(),
+            open: Vec::new(),
+            dates: Vec::new(),
+        }
     }
 
     /// Adds the row at `position`, which must be greater than all others; `None` for a gap.
-    pub(crate) fn enter(&mut self, position: u64, row: Option<&impl Indexed>) {
-        let run = position as usize / self.run;
-        let row_of_run = position as usize % self.run;
-        while self.flushed.len() * CHUNKS + self.runs.len() < run {
+    pub(crate) fn insert(&mut self, position: u64, row: Option<&impl Indexed>) {
+        let run = position as usize / self.rows_per_run;
+        let row_of_run = position as usize % self.rows_per_run;
+        while self.flushed.len() * CHUNKS_PER_BATCH + self.runs.len() < run {
             let mut full = std::mem::take(&mut self.open);
             full.sort_unstable();
             self.open.reserve(full.len());
             self.runs.push_back(Arc::new(full));
         }
-        self.dates.resize(run + 1, Dates::NONE);
+        self.dates.resize(run + 1, DateBounds::NONE);
         let Some(row) = row else { return };
         self.dates[run].add(row);
         let rest = hash_of_ledger(row.ledger()) | row_of_run as u64;
@@ -297,9 +311,9 @@ impl AttributeIndex {
     }
 
     /// The end of the run that has a position, which must exist, and the timestamps of its rows.
-    pub(crate) fn timestamps(&self, position: u64) -> (u64, &Spans) {
-        let run = position as usize / self.run;
-        (((run + 1) * self.run) as u64, &self.dates[run].timestamps)
+    pub(crate) fn timestamps(&self, position: u64) -> (u64, &TimestampRanges) {
+        let run = position as usize / self.rows_per_run;
+        (((run + 1) * self.rows_per_run) as u64, &self.dates[run].timestamps)
     }
 
     /// The number of runs.
@@ -309,35 +323,41 @@ impl AttributeIndex {
 
     /// The start of the run that has a position, which must exist, and whether a row of that run may have such a
     /// timestamp and date.
-    pub(crate) fn may_have(&self, position: u64, wanted: &Range<Timestamp>, (dates, dated): Period<'_>) -> (u64, bool) {
-        let run = &self.dates[position as usize / self.run];
-        (position - position % self.run as u64, run.overlap(dates, dated) && run.timestamps.overlap(wanted))
+    pub(crate) fn may_have(
+        &self,
+        position: u64,
+        wanted: &Range<Timestamp>,
+        (dates, dated): DateFilter<'_>,
+    ) -> (u64, bool) {
+        let run = &self.dates[position as usize / self.rows_per_run];
+        (position - position % self.rows_per_run as u64, run.overlap(dates, dated) && run.timestamps.overlap(wanted))
     }
 
     /// For each run before a position that may have rows in a period: the greatest timestamp below `until` that it may
     /// have.
-    pub(crate) fn newest_below(&self, until: Timestamp, end: u64, (dates, dated): Period<'_>) -> Vec<Timestamp> {
-        let runs = self.dates.iter().take((end as usize).div_ceil(self.run));
+    pub(crate) fn newest_below(&self, until: Timestamp, end: u64, (dates, dated): DateFilter<'_>) -> Vec<Timestamp> {
+        let runs = self.dates.iter().take((end as usize).div_ceil(self.rows_per_run));
         runs.filter(|run| run.overlap(dates, dated)).filter_map(|run| run.timestamps.newest_below(until)).collect()
     }
 
     /// The positions of the rows that may have an attribute, in the run that starts at `first`, in order.
     pub(crate) fn positions_with(&self, first: u64, attribute: &impl Hash, ledgers: Option<&[u32]>) -> Vec<u64> {
-        let rows = self.rows_with(first as usize / self.run, &entries(self.hash(attribute), ledgers));
+        let rows = self.rows_with(first as usize / self.rows_per_run, &entries(self.hash(attribute), ledgers));
         rows.into_iter().map(|row| first + row).collect()
     }
 
     /// The dates that flushed rows at these positions may have.
     pub(super) fn dates_of(&self, positions: &Range<u64>) -> RangeInclusive<Date> {
-        let runs = &self.dates[positions.start as usize / self.run..(positions.end as usize).div_ceil(self.run)];
-        let widen = |(first, last): (Date, Date), run: &Dates| (first.min(run.posted.0), last.max(run.posted.1));
-        let (first, last) = runs.iter().fold(Dates::NONE.posted, widen);
+        let runs = &self.dates
+            [positions.start as usize / self.rows_per_run..(positions.end as usize).div_ceil(self.rows_per_run)];
+        let widen = |(first, last): (Date, Date), run: &DateBounds| (first.min(run.posted.0), last.max(run.posted.1));
+        let (first, last) = runs.iter().fold(DateBounds::NONE.posted, widen);
         first..=last
     }
 
     /// The lowest and the greatest timestamp that a flushed row may have.
     pub(crate) fn timestamps_of(&self, position: u64) -> (Timestamp, Timestamp) {
-        let Spans { all, len } = &self.dates[position as usize / self.run].timestamps;
+        let TimestampRanges { all, len } = &self.dates[position as usize / self.rows_per_run].timestamps;
         (all[0].0, all[len.saturating_sub(1)].1)
     }
 
@@ -348,10 +368,10 @@ impl AttributeIndex {
 
     /// The next runs to flush, if there are enough of them.
     pub(super) fn full(&self) -> Option<FullRuns> {
-        let first = self.flushed.len() * CHUNKS;
-        (self.runs.len() >= CHUNKS).then(|| FullRuns {
-            attributes: self.runs.iter().take(CHUNKS).cloned().collect(),
-            dates: self.dates[first..first + CHUNKS].to_vec(),
+        let first = self.flushed.len() * CHUNKS_PER_BATCH;
+        (self.runs.len() >= CHUNKS_PER_BATCH).then(|| FullRuns {
+            attributes: self.runs.iter().take(CHUNKS_PER_BATCH).cloned().collect(),
+            dates: self.dates[first..first + CHUNKS_PER_BATCH].to_vec(),
         })
     }
 
@@ -369,34 +389,34 @@ impl AttributeIndex {
     /// Replaces the oldest runs in memory by their flushed form.
     pub(super) fn add_flushed(&mut self, attributes: Arc<FlushedAttributes>) {
         self.flushed.push(attributes);
-        self.runs.drain(..CHUNKS);
+        self.runs.drain(..CHUNKS_PER_BATCH);
     }
 
     /// Replaces the file of a batch.
     pub(super) fn replace_flushed(&mut self, batch: usize, attributes: Arc<FlushedAttributes>) {
-        self.dates[batch * CHUNKS..][..CHUNKS].copy_from_slice(&attributes.dates);
+        self.dates[batch * CHUNKS_PER_BATCH..][..CHUNKS_PER_BATCH].copy_from_slice(&attributes.dates);
         self.flushed[batch] = attributes;
     }
 
     fn hash(&self, attribute: &impl Hash) -> u64 {
-        self.hasher.hash_one(attribute) & ATTRIBUTE
+        self.hasher.hash_one(attribute) & ATTRIBUTE_MASK
     }
 
     /// Finds rows. Stops when it has examined as many runs and rows as `budget` allows, and reduces the budget
     /// accordingly. `row` returns the row at a position; `None` for a gap.
     pub(crate) fn find<T: Indexed>(
         &self,
-        wanted: Wanted<T::Attribute>,
+        wanted: RowQuery<T::Attribute>,
         budget: &mut usize,
         row: impl Fn(u64) -> Option<T>,
-    ) -> Found<T> {
+    ) -> RowMatches<T> {
         self.find_where(wanted, budget, row, |_| true)
     }
 
     /// Finds the first row, and examines no further one. If the budget ends before, returns where to continue.
     pub(crate) fn first<T: Indexed>(
         &self,
-        wanted: Wanted<T::Attribute>,
+        wanted: RowQuery<T::Attribute>,
         budget: &mut usize,
         row: impl Fn(u64) -> Option<T>,
     ) -> Result<Option<T>, u64> {
@@ -406,7 +426,7 @@ impl AttributeIndex {
             is_found.set(true);
             true
         };
-        match self.find_where(Wanted { limit: 0, ..wanted }, budget, &row, note).next {
+        match self.find_where(RowQuery { limit: 0, ..wanted }, budget, &row, note).next {
             Some(position) if !is_found.get() => Err(position),
             found => Ok(found.and_then(row)),
         }
@@ -415,41 +435,45 @@ impl AttributeIndex {
     /// Like [`AttributeIndex::find`], but only the rows that satisfy `is_wanted`.
     pub(crate) fn find_where<T: Indexed>(
         &self,
-        wanted: Wanted<T::Attribute>,
+        wanted: RowQuery<T::Attribute>,
         budget: &mut usize,
         row: impl Fn(u64) -> Option<T>,
         is_wanted: impl Fn(&T) -> bool,
-    ) -> Found<T> {
-        let Wanted { of, ledgers, mut positions, dates, dated, newest, limit } = wanted;
+    ) -> RowMatches<T> {
+        let RowQuery { attribute: of, ledgers, mut positions, dates, dated, newest_first: newest, limit } = wanted;
         let entries = entries(self.hash(&of), ledgers.as_deref());
         let is_in_ledgers = |row: &T| ledgers.as_ref().is_none_or(|ledgers| ledgers.contains(&row.ledger()));
         let mut rows = Vec::new();
         while !positions.is_empty() {
             let edge = if newest { positions.end - 1 } else { positions.start };
-            let first = edge - edge % self.run as u64;
-            if !self.dates[edge as usize / self.run].overlap(&dates, dated) {
+            let first = edge - edge % self.rows_per_run as u64;
+            if !self.dates[edge as usize / self.rows_per_run].overlap(&dates, dated) {
                 // Free of charge: skipping a billion rows takes less time than reading a page.
                 if newest {
                     positions.end = first;
                 } else {
-                    positions.start = first + self.run as u64;
+                    positions.start = first + self.rows_per_run as u64;
                 }
                 continue;
             }
 
             // The index has only hashes, so each candidate is checked against its row.
-            let lookup = || self.rows_with(first as usize / self.run, &entries);
-            let Some(mut candidates) = look(budget, lookup) else { return Found { rows, next: Some(edge) } };
-            *budget = budget.saturating_sub(entries.len() / LEDGERS_PER_LOOK);
+            let lookup = || self.rows_with(first as usize / self.rows_per_run, &entries);
+            let Some(mut candidates) = within_budget(budget, lookup) else {
+                return RowMatches { rows, next: Some(edge) };
+            };
+            *budget = budget.saturating_sub(entries.len() / LEDGERS_PER_UNIT);
             if newest {
                 candidates.reverse();
             }
             for position in
                 candidates.into_iter().map(|row| first + row).filter(|position| positions.contains(position))
             {
-                let Some(found) = look(budget, || row(position)) else { return Found { rows, next: Some(position) } };
+                let Some(found) = within_budget(budget, || row(position)) else {
+                    return RowMatches { rows, next: Some(position) };
+                };
                 let Some(found) = found else { continue };
-                let date = if dated == Dated::Posted { found.date() } else { found.effective() };
+                let date = if dated == DateBasis::Posted { found.date() } else { found.effective() };
                 if !dates.contains(&date) || found.attributes().all(|attribute| attribute != of) {
                     continue;
                 }
@@ -457,31 +481,31 @@ impl AttributeIndex {
                     continue;
                 }
                 if rows.len() == limit {
-                    return Found { rows, next: Some(position) };
+                    return RowMatches { rows, next: Some(position) };
                 }
                 rows.push(found);
             }
             if newest {
                 positions.end = first;
             } else {
-                positions.start = first + self.run as u64;
+                positions.start = first + self.rows_per_run as u64;
             }
         }
-        Found { rows, next: None }
+        RowMatches { rows, next: None }
     }
 
     /// The rows of a run whose index entries are in these ranges, counted from the run's first, in order.
     fn rows_with(&self, run: usize, ranges: &[RangeInclusive<u64>]) -> Vec<u64> {
         let mut rows = Vec::new();
         for range in ranges {
-            if let Some(attributes) = self.flushed.get(run / CHUNKS) {
-                rows.extend(attributes.rows_with(run % CHUNKS, range));
-            } else if let Some(sorted) = self.runs.get(run - self.flushed.len() * CHUNKS) {
+            if let Some(attributes) = self.flushed.get(run / CHUNKS_PER_BATCH) {
+                rows.extend(attributes.rows_with(run % CHUNKS_PER_BATCH, range));
+            } else if let Some(sorted) = self.runs.get(run - self.flushed.len() * CHUNKS_PER_BATCH) {
                 let from = &sorted[sorted.partition_point(|entry| entry < range.start())..];
-                rows.extend(from.iter().take_while(|entry| range.contains(entry)).map(|entry| entry & ROW));
+                rows.extend(from.iter().take_while(|entry| range.contains(entry)).map(|entry| entry & ROW_MASK));
             } else {
                 effort::spend(self.open.len());
-                rows.extend(self.open.iter().filter(|entry| range.contains(entry)).map(|entry| entry & ROW));
+                rows.extend(self.open.iter().filter(|entry| range.contains(entry)).map(|entry| entry & ROW_MASK));
             }
         }
         rows.sort_unstable();
@@ -492,28 +516,28 @@ impl AttributeIndex {
 
 /// A ledger's bits of an index entry. With Fibonacci hashing, ledgers less than 500,000 apart never share them.
 fn hash_of_ledger(ledger: u32) -> u64 {
-    (u64::from(ledger).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - LEDGER_BITS)) * RUN as u64
+    (u64::from(ledger).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - LEDGER_BITS)) * MAX_RUN_ROWS as u64
 }
 
 /// The ranges of index entries with an attribute's hash, in these ledgers or in all.
 fn entries(hash: u64, ledgers: Option<&[u32]>) -> Vec<RangeInclusive<u64>> {
-    let of_ledger = |ledger: &u32| hash | hash_of_ledger(*ledger)..=hash | hash_of_ledger(*ledger) | ROW;
+    let of_ledger = |ledger: &u32| hash | hash_of_ledger(*ledger)..=hash | hash_of_ledger(*ledger) | ROW_MASK;
     ledgers.map_or_else(|| vec![hash..=hash | (FIRST_OF_RUN - 1)], |ledgers| ledgers.iter().map(of_ledger).collect())
 }
 
 /// Full runs to flush, and their dates.
 pub(super) struct FullRuns {
     attributes: Vec<Arc<Vec<u64>>>,
-    dates: Vec<Dates>,
+    dates: Vec<DateBounds>,
 }
 
 /// Flushed runs.
 pub(super) struct FlushedAttributes {
-    pages: Pages,
+    pages: PagedFile,
     // The first entry of each page.
     fences: Box<[u64]>,
     // The dates of each run.
-    dates: Box<[Dates]>,
+    dates: Box<[DateBounds]>,
 }
 
 impl FlushedAttributes {
@@ -537,7 +561,7 @@ impl FlushedAttributes {
         is_kept: impl Fn(usize, usize) -> bool,
         writer: PageWriter<'_, D>,
     ) -> Result<FlushedAttributes, D::Error> {
-        let mut attributes = Vec::with_capacity(self.fences.len() * PAGE);
+        let mut attributes = Vec::with_capacity(self.fences.len() * ENTRIES_PER_PAGE);
         for page in (0..self.fences.len()).map_while(|page| self.pages.uncached(page)) {
             attributes.extend(page.as_chunks().0.iter().copied().map(u64::from_be_bytes));
         }
@@ -546,36 +570,37 @@ impl FlushedAttributes {
 
     fn write_sorted<D: RowDevice>(
         mut attributes: Vec<u64>,
-        dates: &[Dates],
+        dates: &[DateBounds],
         is_kept: impl Fn(usize, usize) -> bool,
         mut writer: PageWriter<'_, D>,
     ) -> Result<FlushedAttributes, D::Error> {
-        attributes.retain(|entry| is_kept(((entry & !ATTRIBUTE) / FIRST_OF_RUN) as usize, (entry & ROW) as usize));
-        let mut page = Vec::with_capacity(PAGE * size_of::<u64>());
-        for attributes in attributes.chunks(PAGE) {
+        attributes
+            .retain(|entry| is_kept(((entry & !ATTRIBUTE_MASK) / FIRST_OF_RUN) as usize, (entry & ROW_MASK) as usize));
+        let mut page = Vec::with_capacity(ENTRIES_PER_PAGE * size_of::<u64>());
+        for attributes in attributes.chunks(ENTRIES_PER_PAGE) {
             page.clear();
             for attribute in attributes.iter() {
                 page.extend_from_slice(&attribute.to_be_bytes());
             }
             writer.push(&page)?;
         }
-        let fences: Vec<u64> = attributes.chunks(PAGE).map(|attributes| attributes[0]).collect();
+        let fences: Vec<u64> = attributes.chunks(ENTRIES_PER_PAGE).map(|attributes| attributes[0]).collect();
         let pages = writer.finish(&(fences.clone(), dates))?;
         Ok(FlushedAttributes { pages, fences: fences.into(), dates: dates.into() })
     }
 
     /// Opens a file written earlier; returns `None` if it is damaged.
     pub(super) fn open(file: Arc<dyn RowFile>) -> Option<FlushedAttributes> {
-        let (pages, (fences, dates)) = Pages::open::<(Vec<u64>, Vec<Dates>)>(file)?;
+        let (pages, (fences, dates)) = PagedFile::open::<(Vec<u64>, Vec<DateBounds>)>(file)?;
         Some(FlushedAttributes { pages, fences: fences.into(), dates: dates.into() })
     }
 
     /// Stands in for a file that cannot be opened. Every search in it meets a hole.
-    pub(super) fn unusable(pages: Pages) -> FlushedAttributes {
-        FlushedAttributes { pages, fences: [0].into(), dates: [Dates::unknown(); CHUNKS].into() }
+    pub(super) fn unusable(pages: PagedFile) -> FlushedAttributes {
+        FlushedAttributes { pages, fences: [0].into(), dates: [DateBounds::unknown(); CHUNKS_PER_BATCH].into() }
     }
 
-    pub(super) fn pages(&self) -> &Pages {
+    pub(super) fn pages(&self) -> &PagedFile {
         &self.pages
     }
 
@@ -589,7 +614,7 @@ impl FlushedAttributes {
             let Some(page) = self.pages.page(page + next) else { break };
             let attributes = page.as_chunks().0.iter().map(|attribute| u64::from_be_bytes(*attribute));
             rows.extend(
-                attributes.filter(|attribute| (first..=last).contains(attribute)).map(|attribute| attribute & ROW),
+                attributes.filter(|attribute| (first..=last).contains(attribute)).map(|attribute| attribute & ROW_MASK),
             );
         }
         rows
@@ -628,7 +653,7 @@ mod tests {
     fn index() -> AttributeIndex {
         let mut index = AttributeIndex::new(3, RUN as usize);
         for position in 0..ROWS {
-            index.enter(position, Some(&Row(position)));
+            index.insert(position, Some(&Row(position)));
         }
         index
     }
@@ -636,19 +661,27 @@ mod tests {
     fn pages(index: &AttributeIndex, rows: Range<u64>, newest: bool, limit: usize, budget: usize) -> Vec<u64> {
         pages_of(
             index,
-            Wanted { of: 3, ledgers: None, dated: Dated::Posted, positions: rows, dates: ALL, newest, limit },
+            RowQuery {
+                attribute: 3,
+                ledgers: None,
+                dated: DateBasis::Posted,
+                positions: rows,
+                dates: ALL,
+                newest_first: newest,
+                limit,
+            },
             budget,
         )
     }
 
-    fn pages_of(index: &AttributeIndex, wanted: Wanted<u64>, budget: usize) -> Vec<u64> {
-        let newest = wanted.newest;
+    fn pages_of(index: &AttributeIndex, wanted: RowQuery<u64>, budget: usize) -> Vec<u64> {
+        let newest = wanted.newest_first;
         let limit = wanted.limit;
         let mut found = Vec::new();
         let mut left = wanted.positions.clone();
         loop {
             let mut allowed = budget;
-            let page = index.find(Wanted { positions: left.clone(), ..wanted.clone() }, &mut allowed, row);
+            let page = index.find(RowQuery { positions: left.clone(), ..wanted.clone() }, &mut allowed, row);
             assert!(page.rows.len() <= limit && allowed <= budget);
             found.extend(page.rows.into_iter().map(|Row(position)| position));
             match page.next {
@@ -664,11 +697,11 @@ mod tests {
         let index = index();
         for rows in [0..ROWS, 0..1, 7..8, RUN - 3..RUN + 9, 2 * RUN..3 * RUN, ROWS - 1..ROWS, 5..5] {
             let mut wanted: Vec<u64> = rows.clone().filter(|row| row % 7 == 3 || row % 7 == 2).collect();
-            for (limit, budget) in [(1, 2), (100, 2), (1024, 3), (usize::MAX, LOOKS)] {
+            for (limit, budget) in [(1, 2), (100, 2), (1024, 3), (usize::MAX, SEARCH_BUDGET)] {
                 assert_eq!(pages(&index, rows.clone(), false, limit, budget), wanted, "{rows:?}");
             }
             wanted.reverse();
-            for (limit, budget) in [(1, 2), (100, 2), (1024, 3), (usize::MAX, LOOKS)] {
+            for (limit, budget) in [(1, 2), (100, 2), (1024, 3), (usize::MAX, SEARCH_BUDGET)] {
                 assert_eq!(pages(&index, rows.clone(), true, limit, budget), wanted, "{rows:?}");
             }
         }
@@ -684,49 +717,57 @@ mod tests {
                 if newest {
                     expected.reverse();
                 }
-                let wanted = Wanted {
-                    of: 3,
+                let wanted = RowQuery {
+                    attribute: 3,
                     ledgers: None,
-                    dated: Dated::Posted,
+                    dated: DateBasis::Posted,
                     positions: 0..ROWS,
                     dates: dates.clone(),
-                    newest,
+                    newest_first: newest,
                     limit: 3,
                 };
-                assert_eq!(pages_of(&index, wanted, LOOKS), expected, "{dates:?}");
+                assert_eq!(pages_of(&index, wanted, SEARCH_BUDGET), expected, "{dates:?}");
             }
         }
-        let mut budget = LOOKS;
+        let mut budget = SEARCH_BUDGET;
         let dates = Date(0)..=Date(93);
         index.find(
-            Wanted { of: 3, ledgers: None, dated: Dated::Posted, positions: 0..ROWS, dates, newest: false, limit: 3 },
+            RowQuery {
+                attribute: 3,
+                ledgers: None,
+                dated: DateBasis::Posted,
+                positions: 0..ROWS,
+                dates,
+                newest_first: false,
+                limit: 3,
+            },
             &mut budget,
             row,
         );
-        assert_eq!(budget, LOOKS, "no run has such a date");
+        assert_eq!(budget, SEARCH_BUDGET, "no run has such a date");
     }
 
     #[test]
     fn a_search_stops_when_it_has_looked_at_enough() {
         let index = index();
-        let absent = |newest| Wanted {
-            of: 7,
+        let absent = |newest| RowQuery {
+            attribute: 7,
             ledgers: None,
-            dated: Dated::Posted,
+            dated: DateBasis::Posted,
             positions: 0..ROWS,
             dates: ALL,
-            newest,
+            newest_first: newest,
             limit: 10,
         };
         let mut budget = 2;
         let page = index.find(absent(false), &mut budget, row);
-        assert_eq!((page, budget), (Found { rows: vec![], next: Some(2 * RUN) }, 0));
+        assert_eq!((page, budget), (RowMatches { rows: vec![], next: Some(2 * RUN) }, 0));
         let page = index.find(absent(true), &mut 2, row);
-        assert_eq!(page, Found { rows: vec![], next: Some(2 * RUN - 1) });
-        let page = index.find(absent(true), &mut LOOKS.clone(), row);
-        assert_eq!(page, Found { rows: vec![], next: None });
+        assert_eq!(page, RowMatches { rows: vec![], next: Some(2 * RUN - 1) });
+        let page = index.find(absent(true), &mut SEARCH_BUDGET.clone(), row);
+        assert_eq!(page, RowMatches { rows: vec![], next: None });
         // Budget for a run and two rows.
-        let page = index.find(Wanted { of: 3, ..absent(false) }, &mut 3, row);
-        assert_eq!(page, Found { rows: vec![Row(2), Row(3)], next: Some(9) });
+        let page = index.find(RowQuery { attribute: 3, ..absent(false) }, &mut 3, row);
+        assert_eq!(page, RowMatches { rows: vec![Row(2), Row(3)], next: Some(9) });
     }
 }

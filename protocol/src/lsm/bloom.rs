@@ -3,34 +3,36 @@
 
 use bytes::Bytes;
 
-use crate::collections::index::Line;
+use crate::collections::index::CacheLine;
 
 /// Bits per block: a cache line.
-const BLOCK: usize = 8 * size_of::<Line>();
+const BLOCK: usize = 8 * size_of::<CacheLine>();
 const WORDS: usize = BLOCK / u64::BITS as usize;
 
 /// A blocked Bloom filter.
-pub(super) struct Filter {
-    blocks: Box<[Line]>,
+pub(super) struct BloomFilter {
+    blocks: Box<[CacheLine]>,
 }
 
-impl Filter {
+impl BloomFilter {
     /// An empty filter of at least this many bits.
-    pub(super) fn with_bits(bits: usize) -> Filter {
-        Filter { blocks: vec![Line::default(); bits.div_ceil(BLOCK).max(1)].into() }
+    pub(super) fn with_bits(bits: usize) -> BloomFilter {
+        BloomFilter { blocks: vec![CacheLine::default(); bits.div_ceil(BLOCK).max(1)].into() }
     }
 
     /// A filter that may have any id.
-    pub(super) fn full() -> Filter {
-        Filter { blocks: [Line([u64::MAX; WORDS])].into() }
+    pub(super) fn full() -> BloomFilter {
+        BloomFilter { blocks: [CacheLine([u64::MAX; WORDS])].into() }
     }
 
     /// Decodes a filter; returns `None` if the size is wrong.
-    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Filter> {
+    pub(super) fn from_bytes(bytes: &[u8]) -> Option<BloomFilter> {
         let (words, rest) = bytes.as_chunks();
         let (blocks, more) = words.as_chunks();
         let whole = rest.is_empty() && more.is_empty() && !blocks.is_empty();
-        whole.then(|| Filter { blocks: blocks.iter().map(|words| Line(words.map(u64::from_be_bytes))).collect() })
+        whole.then(|| BloomFilter {
+            blocks: blocks.iter().map(|words| CacheLine(words.map(u64::from_be_bytes))).collect(),
+        })
     }
 
     /// Encodes the filter.
@@ -80,13 +82,13 @@ mod tests {
 
     use foldhash::quality::FixedState;
 
-    use super::Filter;
+    use super::BloomFilter;
 
     #[test]
     fn it_forgets_nothing_and_is_seldom_wrong() {
         let hasher = FixedState::with_seed(1);
         let ids = 100_000u64;
-        let mut filter = Filter::with_bits(12 * ids as usize);
+        let mut filter = BloomFilter::with_bits(12 * ids as usize);
         for id in 0..ids {
             filter.add(hasher.hash_one(id));
         }

@@ -1,7 +1,7 @@
 //! Paged files, written once sequentially and read one page at a time.
 //!
 //! Each page has a checksum, seeded with the page's and the file's number. A damaged, misplaced or unreadable page is a
-//! *hole*: the file remembers it, and the reader's result is discarded ([`readable`]).
+//! *hole*: the file remembers it, and the reader's result is discarded ([`catch_holes`]).
 //!
 //! The last page, the *index*, contains the end offset of every other page, and a footer for finding their contents.
 //! The eight bytes after it say where it begins, so a file can be reopened given only its number. In every version of
@@ -52,7 +52,7 @@ pub trait RowDevice {
     }
 
     /// Whether loading a snapshot should flush its rows. Otherwise they stay in memory until the replica runs.
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         true
     }
 }
@@ -161,26 +161,26 @@ impl RowFile for MemoryFile {
 /// The version of this format, including that of the rows.
 const VERSION: u16 = 1;
 /// Bytes collected before a write.
-const WRITE: usize = 256 * 1024;
+const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 /// The size of a checksum in bytes.
-const HEAD: usize = 8;
+const CHECKSUM_BYTES: usize = 8;
 /// The size of the checksum and the version with which an index begins.
-const INDEX_HEAD: usize = HEAD + size_of::<u16>();
+const INDEX_HEAD: usize = CHECKSUM_BYTES + size_of::<u16>();
 /// The page number of the index, for its checksum.
-const INDEX: usize = usize::MAX;
+const INDEX_PAGE: usize = usize::MAX;
 
 thread_local! {
     static READS: Cell<usize> = const { Cell::new(0) };
-    /// Within [`readable`]: whether a read has met a hole.
+    /// Within [`catch_holes`]: whether a read has met a hole.
     static HAS_FAILED: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
 /// Counts the files that were found damaged, so that a log need not look at all of its files in each turn. It only
 /// triggers that search, so it does no harm that all logs of a process share it.
-static FINDINGS: AtomicU64 = AtomicU64::new(0);
+static DAMAGED_FILE_COUNT: AtomicU64 = AtomicU64::new(0);
 
-pub(super) fn findings() -> u64 {
-    FINDINGS.load(Ordering::Acquire)
+pub(super) fn damaged_file_count() -> u64 {
+    DAMAGED_FILE_COUNT.load(Ordering::Acquire)
 }
 
 /// A read has met a hole.
@@ -194,7 +194,7 @@ pub struct Unreadable;
 ///
 /// # Errors
 /// If a page could not be read. Its file is then marked as damaged.
-pub fn readable<T>(read: impl FnOnce() -> T) -> Result<T, Unreadable> {
+pub fn catch_holes<T>(read: impl FnOnce() -> T) -> Result<T, Unreadable> {
     struct Outer(Option<bool>);
     impl Drop for Outer {
         fn drop(&mut self) {
@@ -224,17 +224,17 @@ impl std::ops::Deref for Page {
 }
 
 /// The pages of a file.
-pub(crate) struct Pages {
+pub(crate) struct PagedFile {
     /// Empty if the file or its index cannot be read.
     ends: Box<[u64]>,
     file: Arc<dyn RowFile>,
     bytes: u64,
-    is_packed: bool,
+    is_compressed: bool,
     /// Whether a repair has written the file.
     is_repair: bool,
     /// Whether the file must be replaced.
     is_damaged: AtomicBool,
-    at_hand: Mutex<PageCache>,
+    cache: Mutex<PageCache>,
 }
 
 /// The pages of a file that are in memory, and those that cannot be read.
@@ -265,43 +265,43 @@ impl PageCache {
 
 /// Why a page is not available at once.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Absence {
+pub(crate) enum PageMiss {
     /// It must be read from the disk.
     OnDisk,
     /// It cannot be read until its file is repaired.
     Hole,
 }
 
-impl Pages {
-    fn new(file: Arc<dyn RowFile>, ends: Vec<u64>, bytes: u64, is_compressed: bool) -> Pages {
-        Pages {
+impl PagedFile {
+    fn new(file: Arc<dyn RowFile>, ends: Vec<u64>, bytes: u64, is_compressed: bool) -> PagedFile {
+        PagedFile {
             ends: ends.into(),
             file,
             bytes,
-            is_packed: is_compressed,
+            is_compressed,
             is_repair: false,
             is_damaged: AtomicBool::new(false),
-            at_hand: Mutex::default(),
+            cache: Mutex::default(),
         }
     }
 
     /// Opens a file written earlier, and returns the data from its index; `None` if either is damaged, or of another
     /// version.
-    pub(super) fn open<T: Decode>(file: Arc<dyn RowFile>) -> Option<(Pages, T)> {
+    pub(super) fn open<T: Decode>(file: Arc<dyn RowFile>) -> Option<(PagedFile, T)> {
         // Retry once, because a disk error may be transient.
         let index = read_index(&*file).or_else(|| read_index(&*file));
         let size = file.size();
         let index = index?;
         let (ends, is_compressed, footer) = from_stored(&index[INDEX_HEAD..]).ok()?;
-        let pages = Pages::new(file, ends, size, is_compressed);
+        let pages = PagedFile::new(file, ends, size, is_compressed);
         Some((pages, footer))
     }
 
     /// A file that is missing, or whose index is damaged: all of its pages are holes.
-    pub(super) fn unusable(number: u64, file: Option<Arc<dyn RowFile>>) -> Pages {
+    pub(super) fn unusable(number: u64, file: Option<Arc<dyn RowFile>>) -> PagedFile {
         let file = file.unwrap_or_else(|| Arc::new(MissingFile(number)));
         let bytes = file.size();
-        let pages = Pages::new(file, Vec::new(), bytes, true);
+        let pages = PagedFile::new(file, Vec::new(), bytes, true);
         pages.note_hole(0);
         pages
     }
@@ -320,8 +320,8 @@ impl Pages {
         &self.ends
     }
 
-    pub(super) fn is_packed(&self) -> bool {
-        self.is_packed
+    pub(super) fn is_compressed(&self) -> bool {
+        self.is_compressed
     }
 
     /// Whether a repair has written the file.
@@ -336,17 +336,17 @@ impl Pages {
 
     /// Whether a page is known to be unreadable.
     pub(super) fn has_holes(&self) -> bool {
-        self.is_damaged() && !self.at_hand().holes.is_empty()
+        self.is_damaged() && !self.cache().holes.is_empty()
     }
 
     /// Whether a page has no good copy on any replica.
     pub(super) fn has_lost_pages(&self) -> bool {
-        self.is_damaged() && !self.at_hand().lost.is_empty()
+        self.is_damaged() && !self.cache().lost.is_empty()
     }
 
     /// The known holes among the first `count` pages, each with whether it is lost.
     pub(super) fn holes(&self, count: usize) -> Vec<(usize, bool)> {
-        let cache = self.at_hand();
+        let cache = self.cache();
         (0..count).filter(|page| self.is_hole(&cache, *page)).map(|page| (page, cache.lost.contains(&page))).collect()
     }
 
@@ -356,50 +356,50 @@ impl Pages {
 
     pub(super) fn note_damage(&self) {
         if !self.is_damaged.swap(true, Ordering::AcqRel) {
-            FINDINGS.fetch_add(1, Ordering::AcqRel);
+            DAMAGED_FILE_COUNT.fetch_add(1, Ordering::AcqRel);
         }
     }
 
     pub(super) fn note_hole(&self, number: usize) {
-        self.at_hand().holes.insert(number);
+        self.cache().holes.insert(number);
         self.note_damage();
     }
 
     /// Records which holes no replica can fill.
     pub(super) fn set_lost(&self, pages: BTreeSet<usize>) {
-        self.at_hand().lost = pages;
+        self.cache().lost = pages;
     }
 
     /// The cached pages. Never locked during a disk read, because a snapshot's thread can wait and other threads
     /// cannot.
-    fn at_hand(&self) -> MutexGuard<'_, PageCache> {
-        self.at_hand.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, PageCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads a page, which must exist; `None` for a hole, see [`readable`].
+    /// Reads a page, which must exist; `None` for a hole, see [`catch_holes`].
     pub(super) fn page(&self, number: usize) -> Option<Page> {
-        if let Some(page) = self.at_hand().get(number) {
+        if let Some(page) = self.cache().get(number) {
             return Some(page);
         }
         READS.set(READS.get().wrapping_add(1));
         let page = self.uncached(number)?;
-        self.at_hand().last = Some((number, page.clone()));
+        self.cache().last = Some((number, page.clone()));
         Some(page)
     }
 
     /// Returns a page if that needs no wait for the disk, for example from the page cache. While the result is kept,
     /// reading the page again cannot fail, so applying never meets a hole in the middle of a command.
-    pub(super) fn pin(&self, number: usize) -> Result<Page, Absence> {
-        let mut cache = self.at_hand();
+    pub(super) fn pin(&self, number: usize) -> Result<Page, PageMiss> {
+        let mut cache = self.cache();
         let page = match cache.get(number) {
             Some(page) => page,
-            None if self.is_hole(&cache, number) => return Err(Absence::Hole),
+            None if self.is_hole(&cache, number) => return Err(PageMiss::Hole),
             None => {
                 drop(cache);
                 let page = self.read_with(number, |offset, into| self.file.read_at_once(offset, into));
-                let page = page.ok_or(Absence::OnDisk)?;
+                let page = page.ok_or(PageMiss::OnDisk)?;
                 READS.set(READS.get().wrapping_add(1));
-                cache = self.at_hand();
+                cache = self.cache();
                 cache.last = Some((number, page.clone()));
                 page
             }
@@ -411,7 +411,7 @@ impl Pages {
     /// Reads a page from the disk and pins it; `None` for a hole.
     pub(super) fn read_ahead(&self, number: usize) -> Option<Page> {
         let page = self.read(number)?;
-        self.at_hand().pin(number, &page);
+        self.cache().pin(number, &page);
         Some(page)
     }
 
@@ -419,7 +419,7 @@ impl Pages {
     pub(super) fn uncached(&self, number: usize) -> Option<Page> {
         effort::spend(effort::PAGE);
         // A failing disk may take seconds for each attempt.
-        let is_hole = self.is_damaged() && self.is_hole(&self.at_hand(), number);
+        let is_hole = self.is_damaged() && self.is_hole(&self.cache(), number);
         let page = if is_hole { None } else { self.read(number) };
         if page.is_none() && planted!(Bug::HoleIsGap => false, else true) {
             let is_expected = HAS_FAILED.get().is_some();
@@ -452,14 +452,14 @@ impl Pages {
         if !read(start, &mut bytes) {
             return None;
         }
-        let (head, content) = bytes.split_at(HEAD);
+        let (head, content) = bytes.split_at(CHECKSUM_BYTES);
         if head != checksum(&*self.file, number, content) {
             return None;
         }
-        if self.is_packed {
+        if self.is_compressed {
             Some(Page(Arc::new(lz4_flex::block::decompress_size_prepended(content).ok()?), 0))
         } else {
-            Some(Page(Arc::new(bytes), HEAD))
+            Some(Page(Arc::new(bytes), CHECKSUM_BYTES))
         }
     }
 }
@@ -483,10 +483,11 @@ fn read_range(file: &dyn RowFile, range: Range<u64>) -> Vec<u8> {
 /// The index of a file; `None` if it is damaged, or of another version.
 fn read_index(file: &dyn RowFile) -> Option<Vec<u8>> {
     let Range { start, end } = find_index(file)?;
-    if end - start > WRITE as u64 && !may_be_index(&read_range(file, start..start + 64)) {
+    if end - start > WRITE_BUFFER_BYTES as u64 && !may_be_index(&read_range(file, start..start + 64)) {
         return None;
     }
-    Some(read_range(file, start..end)).filter(|index| may_be_index(index) && is_intact(file.number(), INDEX, index))
+    Some(read_range(file, start..end))
+        .filter(|index| may_be_index(index) && is_intact(file.number(), INDEX_PAGE, index))
 }
 
 /// The version of a file that is intact, but that this build cannot read. Such a file must not be taken for damaged,
@@ -495,18 +496,18 @@ pub(crate) fn other_version(file: &dyn RowFile) -> Option<u16> {
     let Range { start, end } = find_index(file)?;
     let head = read_range(file, start..start + INDEX_HEAD as u64);
     let version = Some(u16::from_be_bytes(*head.last_chunk()?)).filter(|version| *version != VERSION)?;
-    let mut hasher = Xxh3::with_seed(seed(file.number(), INDEX));
-    for from in (start + HEAD as u64..end).step_by(WRITE) {
-        hasher.update(&read_range(file, from..end.min(from + WRITE as u64)));
+    let mut hasher = Xxh3::with_seed(seed(file.number(), INDEX_PAGE));
+    for from in (start + CHECKSUM_BYTES as u64..end).step_by(WRITE_BUFFER_BYTES) {
+        hasher.update(&read_range(file, from..end.min(from + WRITE_BUFFER_BYTES as u64)));
     }
-    (head[..HEAD] == hasher.digest().to_be_bytes()).then_some(version)
+    (head[..CHECKSUM_BYTES] == hasher.digest().to_be_bytes()).then_some(version)
 }
 
 fn seed(file: u64, page: usize) -> u64 {
     file.wrapping_add(page as u64)
 }
 
-fn checksum(file: &dyn RowFile, page: usize, content: &[u8]) -> [u8; HEAD] {
+fn checksum(file: &dyn RowFile, page: usize, content: &[u8]) -> [u8; CHECKSUM_BYTES] {
     xxh3_64_with_seed(content, seed(file.number(), page)).to_be_bytes()
 }
 
@@ -517,7 +518,7 @@ pub(super) struct PageWriter<'a, D: RowDevice> {
     ends: Vec<u64>,
     written: u64,
     buffer: Vec<u8>,
-    is_packed: bool,
+    is_compressed: bool,
     is_repair: bool,
 }
 
@@ -531,7 +532,7 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
             ends: Vec::new(),
             written: 0,
             buffer: Vec::new(),
-            is_packed: is_compressed,
+            is_compressed,
             is_repair: false,
         })
     }
@@ -549,12 +550,12 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
 
     /// Appends a page.
     pub(super) fn push(&mut self, content: &[u8]) -> Result<(), D::Error> {
-        let compressed = self.is_packed.then(|| lz4_flex::block::compress_prepend_size(content));
+        let compressed = self.is_compressed.then(|| lz4_flex::block::compress_prepend_size(content));
         let content = compressed.as_deref().unwrap_or(content);
         self.buffer.extend_from_slice(&checksum(&self.file, self.ends.len(), content));
         self.buffer.extend_from_slice(content);
         self.ends.push(self.written + self.buffer.len() as u64);
-        if self.buffer.len() >= WRITE { self.flush() } else { Ok(()) }
+        if self.buffer.len() >= WRITE_BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<(), D::Error> {
@@ -565,40 +566,40 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
     }
 
     /// Completes the file. The index also stores `footer`, the data for finding the pages' contents.
-    pub(super) fn finish(mut self, footer: &impl Encode) -> Result<Pages, D::Error> {
+    pub(super) fn finish(mut self, footer: &impl Encode) -> Result<PagedFile, D::Error> {
         let start = self.written + self.buffer.len() as u64;
         // In place, because the filter of a large run has hundreds of megabytes.
         let at = self.buffer.len();
-        self.buffer.extend([0; HEAD].into_iter().chain(VERSION.to_be_bytes()));
+        self.buffer.extend([0; CHECKSUM_BYTES].into_iter().chain(VERSION.to_be_bytes()));
         encode_array_len(&mut self.buffer, 3);
         self.ends.encode(&mut self.buffer);
-        self.is_packed.encode(&mut self.buffer);
+        self.is_compressed.encode(&mut self.buffer);
         footer.encode(&mut self.buffer);
-        let (head, content) = self.buffer[at..].split_at_mut(HEAD);
-        head.copy_from_slice(&checksum(&self.file, INDEX, content));
+        let (head, content) = self.buffer[at..].split_at_mut(CHECKSUM_BYTES);
+        head.copy_from_slice(&checksum(&self.file, INDEX_PAGE, content));
         self.buffer.extend_from_slice(&start.to_be_bytes());
         self.flush()?;
         self.device.finish(&mut self.file)?;
-        let PageWriter { file, ends, written, is_packed: is_compressed, is_repair, .. } = self;
-        Ok(Pages { is_repair, ..Pages::new(Arc::new(file), ends, written, is_compressed) })
+        let PageWriter { file, ends, written, is_compressed, is_repair, .. } = self;
+        Ok(PagedFile { is_repair, ..PagedFile::new(Arc::new(file), ends, written, is_compressed) })
     }
 }
 
 /// Whether `bytes` are this page of the file with this number, including its checksum.
 pub(crate) fn is_intact(number: u64, page: usize, bytes: &[u8]) -> bool {
     let file = MemoryFile { number, bytes: Vec::new() };
-    bytes.split_at_checked(HEAD).is_some_and(|(head, content)| head == checksum(&file, page, content))
+    bytes.split_at_checked(CHECKSUM_BYTES).is_some_and(|(head, content)| head == checksum(&file, page, content))
 }
 
 /// Whether an index may begin with these bytes.
 pub(crate) fn may_be_index(bytes: &[u8]) -> bool {
-    let rest = bytes.get(HEAD..).and_then(|rest| rest.strip_prefix(&VERSION.to_be_bytes()));
+    let rest = bytes.get(CHECKSUM_BYTES..).and_then(|rest| rest.strip_prefix(&VERSION.to_be_bytes()));
     rest.is_some_and(|rest| Reader::new(rest).array_of(3).is_ok())
 }
 
 /// The ends of a file's pages, from its `index`, which begins at `start`; `None` if that is damaged.
 pub(crate) fn page_ends(number: u64, start: u64, index: &[u8]) -> Option<Vec<u64>> {
-    let is_valid = is_intact(number, INDEX, index) && may_be_index(index);
+    let is_valid = is_intact(number, INDEX_PAGE, index) && may_be_index(index);
     let mut reader = Reader::stored(index.get(INDEX_HEAD..).filter(|_| is_valid)?);
     let ends = reader.array_len().and_then(|_| Vec::<u64>::decode(&mut reader)).ok()?;
     (ends.is_sorted() && ends.last().copied().unwrap_or_default() == start).then_some(ends)
@@ -608,7 +609,7 @@ pub(crate) fn page_ends(number: u64, start: u64, index: &[u8]) -> Option<Vec<u64
 mod tests {
     use super::*;
 
-    fn written(pages: &[&[u8]], is_compressed: bool) -> Pages {
+    fn written(pages: &[&[u8]], is_compressed: bool) -> PagedFile {
         let mut device = MemoryDevice::default();
         let mut writer = PageWriter::new(&mut device, is_compressed).unwrap();
         for page in pages.iter() {
@@ -619,11 +620,14 @@ mod tests {
 
     #[test]
     fn pages_are_read_as_they_were_written_and_after_the_file_was_opened_again() {
-        let large = vec![7; WRITE + 1];
+        let large = vec![7; WRITE_BUFFER_BYTES + 1];
         for is_compressed in [false, true] {
             let pages = written(&[b"one", &large, b"", b"four"], is_compressed);
-            let (again, footer) = Pages::open::<u64>(pages.file().clone()).unwrap();
-            assert_eq!((footer, again.bytes(), pages.bytes() < WRITE as u64), (7, pages.bytes(), is_compressed));
+            let (again, footer) = PagedFile::open::<u64>(pages.file().clone()).unwrap();
+            assert_eq!(
+                (footer, again.bytes(), pages.bytes() < WRITE_BUFFER_BYTES as u64),
+                (7, pages.bytes(), is_compressed)
+            );
             for (number, content) in [(3, &b"four"[..]), (0, b"one"), (1, &large), (1, &large), (2, b"")] {
                 assert_eq!(&*pages.page(number).unwrap(), content, "page {number}");
                 assert_eq!(&*again.page(number).unwrap(), content, "page {number}");
@@ -636,7 +640,7 @@ mod tests {
 
     impl RowFile for InSteps {
         fn read(&self, offset: u64, into: &mut [u8]) {
-            assert!(into.len() <= WRITE, "a read of {} bytes", into.len());
+            assert!(into.len() <= WRITE_BUFFER_BYTES, "a read of {} bytes", into.len());
             self.0.read(offset, into);
         }
 
@@ -651,21 +655,21 @@ mod tests {
 
     #[test]
     fn a_file_with_a_zeroed_end_is_not_loaded_whole() {
-        let pages = written(&[&vec![7; 3 * WRITE]], false);
+        let pages = written(&[&vec![7; 3 * WRITE_BUFFER_BYTES]], false);
         let mut file = MemoryFile { number: pages.file().number(), bytes: vec![0; pages.bytes() as usize] };
-        pages.file().read(0, &mut file.bytes[..3 * WRITE]);
+        pages.file().read(0, &mut file.bytes[..3 * WRITE_BUFFER_BYTES]);
         let file = Arc::new(InSteps(file));
-        assert_eq!((other_version(&*file), Pages::open::<u64>(file).is_some()), (None, false));
+        assert_eq!((other_version(&*file), PagedFile::open::<u64>(file).is_some()), (None, false));
     }
 
     #[test]
     fn an_index_of_another_version_is_recognised_at_any_size_unless_it_is_damaged() {
-        for size in [0, WRITE - 1, WRITE, 2 * WRITE + 1] {
+        for size in [0, WRITE_BUFFER_BYTES - 1, WRITE_BUFFER_BYTES, 2 * WRITE_BUFFER_BYTES + 1] {
             let mut file = MemoryFile { number: 5, bytes: Vec::new() };
             let content = [&9u16.to_be_bytes()[..], &vec![7; size]].concat();
-            file.bytes = [&b"page"[..], &checksum(&file, INDEX, &content), &content, &4u64.to_be_bytes()].concat();
+            file.bytes = [&b"page"[..], &checksum(&file, INDEX_PAGE, &content), &content, &4u64.to_be_bytes()].concat();
             assert_eq!(other_version(&InSteps(file.clone())), Some(9), "{size} bytes");
-            file.bytes[4 + HEAD + content.len() - 1] ^= 1;
+            file.bytes[4 + CHECKSUM_BYTES + content.len() - 1] ^= 1;
             assert_eq!(other_version(&InSteps(file)), None, "{size} bytes");
         }
     }
@@ -676,7 +680,7 @@ mod tests {
         let pages = written(&vec![&b""[..]; (1 << 21) + 1], false);
         let file = pages.file();
         let start = *pages.ends().last().unwrap();
-        assert!(Pages::open::<u64>(file.clone()).is_some_and(|(again, _)| again.ends() == pages.ends()));
+        assert!(PagedFile::open::<u64>(file.clone()).is_some_and(|(again, _)| again.ends() == pages.ends()));
         assert!(
             page_ends(file.number(), start, &read_index(&**file).unwrap()).is_some_and(|ends| ends == pages.ends())
         );
@@ -688,7 +692,8 @@ mod tests {
         let mut bytes = vec![0; pages.file().size() as usize];
         pages.file().read(0, &mut bytes);
         let number = pages.file().number();
-        let open = |bytes: &[u8], number| Pages::open::<u64>(Arc::new(MemoryFile { number, bytes: bytes.to_vec() }));
+        let open =
+            |bytes: &[u8], number| PagedFile::open::<u64>(Arc::new(MemoryFile { number, bytes: bytes.to_vec() }));
         assert!(open(&bytes, number).is_some() && open(&bytes, number + 1).is_none());
         for at in 0..bytes.len() {
             assert!(open(&bytes[..at], number).is_none(), "cut at {at}");
@@ -700,7 +705,7 @@ mod tests {
         }
         let mut rotten = pages;
         rotten.file = Arc::new(MemoryFile { number, bytes: vec![0; bytes.len()] });
-        assert_eq!(readable(|| rotten.page(1).is_some()), Err(Unreadable));
+        assert_eq!(catch_holes(|| rotten.page(1).is_some()), Err(Unreadable));
         assert_eq!(rotten.holes(2), [(1, false)]);
         let read = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| rotten.page(0).is_some()));
         assert!(read.is_err(), "a reader that expects no hole gets no result");

@@ -2,9 +2,9 @@
 //! ownership period.
 //!
 //! The newest ids are in hash tables. When several batches of rows have been flushed, their ids become a *run*: a file
-//! of sorted ids in pages, with the first id of each page and a [`Filter`] in memory. Overlapping runs of similar size
-//! are merged, as in O'Neil et al., "The Log-Structured Merge-Tree". Runs of ids that grow with time do not overlap and
-//! are not merged. A new id that is greater than all runs, as such ids are, is looked up in none of them.
+//! of sorted ids in pages, with the first id of each page and a [`BloomFilter`] in memory. Overlapping runs of similar
+//! size are merged, as in O'Neil et al., "The Log-Structured Merge-Tree". Runs of ids that grow with time do not
+//! overlap and are not merged. A new id that is greater than all runs, as such ids are, is looked up in none of them.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
@@ -17,30 +17,30 @@ use bytes::Bytes;
 use foldhash::quality::FixedState;
 use smallvec::SmallVec;
 
-use super::bloom::Filter;
-use super::file::{PageWriter, Pages, RowDevice, RowFile};
-use super::sweep::{Positions, is_worth_rewriting};
-use super::{Job, PageRef, Pins, Runnable, StorageTask, Work};
-use crate::collections::index::Index;
+use super::bloom::BloomFilter;
+use super::file::{PageWriter, PagedFile, RowDevice, RowFile};
+use super::gc::{PositionSet, is_worth_rewriting};
+use super::{Job, PageRef, PinnedPages, Runnable, StorageTask, TaskKind};
+use crate::collections::index::HashIndex;
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::wire_struct;
 
 /// Number of overlapping runs of one size class that are merged, and the ratio between size classes.
-const RUNS: usize = 8;
+const FANOUT: usize = 8;
 /// Number of runs of one size class that are merged even without overlap, if new ids must be looked up in them.
-const MANY: usize = 64;
+const MAX_DISJOINT_RUNS: usize = 64;
 /// Maximum size of a merged run, in batches of rows: 134 million ids. A merge has the run's filter in memory three
 /// times.
-const LARGEST: usize = 2048;
+const MAX_RUN_BATCHES: usize = 2048;
 /// Ids per page: 10 KiB. A page has more if the entries of an id would be split otherwise.
-const PAGE: usize = 256;
+const IDS_PER_PAGE: usize = 256;
 /// Bytes per entry: an id and the position of its row.
-const ROW: usize = 40;
+const ENTRY_BYTES: usize = 40;
 /// Maximum number of accounts per id that a search by id finds in one run.
-const SHARED: usize = 1024;
+const MAX_ACCOUNTS_PER_ID: usize = 1024;
 /// Size of the cache of ids known to be in no run: a multiple of the ids prefetched at once.
-const ABSENT: usize = 512;
+const NEGATIVE_CACHE_SIZE: usize = 512;
 
 /// An id, and the position of the row with its outcome.
 pub(super) type IdEntry = (TxnId, u64);
@@ -54,7 +54,7 @@ fn encode((TxnId { id, first }, position): &IdEntry, page: &mut Vec<u8>) {
     page.extend_from_slice(&position.to_be_bytes());
 }
 
-fn decode(row: &[u8; ROW]) -> IdEntry {
+fn decode(row: &[u8; ENTRY_BYTES]) -> IdEntry {
     let number = |at: usize| u128::from_be_bytes(*row[at..].first_chunk().expect("the number is within the row"));
     let txn = TxnId { id: TransferId(number(0)), first: AccountId(number(16)) };
     (txn, u64::from_be_bytes(*row.last_chunk().expect("the number is within the row")))
@@ -68,47 +68,47 @@ fn find_in_page(txn: TxnId, page: &[u8], found: &mut Candidates) {
 }
 
 /// A sorted file of flushed ids.
-pub(super) struct Run {
-    pages: Arc<Pages>,
+pub(super) struct IdRun {
+    pages: Arc<PagedFile>,
     // The first id of each page.
     fences: Box<[TxnId]>,
     last: TxnId,
     len: usize,
-    filter: Filter,
+    filter: BloomFilter,
 }
 
 /// The parameters of the filters of runs. The tables have the same hashes, so a lookup computes only one.
 #[derive(Clone)]
-pub(super) struct Filters {
+pub(super) struct FilterParams {
     hasher: FixedState,
     /// Bits per id.
     bits: usize,
 }
 
 /// The index of a run's file.
-struct Leads {
+struct RunFooter {
     fences: Vec<TxnId>,
     last: TxnId,
     len: u64,
     filter: Bytes,
 }
-wire_struct!(Leads { fences, last, len, filter });
+wire_struct!(RunFooter { fences, last, len, filter });
 
-impl Run {
+impl IdRun {
     /// Writes sorted ids, at most `capacity` of them.
     pub(super) fn write<D: RowDevice>(
         ids: impl Iterator<Item = IdEntry>,
         capacity: usize,
-        Filters { hasher, bits }: &Filters,
+        FilterParams { hasher, bits }: &FilterParams,
         mut writer: PageWriter<'_, D>,
-    ) -> Result<Run, D::Error> {
-        let mut filter = Filter::with_bits(capacity * bits);
+    ) -> Result<IdRun, D::Error> {
+        let mut filter = BloomFilter::with_bits(capacity * bits);
         let mut fences = Vec::new();
         let mut page = Vec::new();
         let mut len = 0;
         let mut last = TxnId::default();
         for entry in ids {
-            if page.len() >= PAGE * ROW && entry.0 != last {
+            if page.len() >= IDS_PER_PAGE * ENTRY_BYTES && entry.0 != last {
                 writer.push(&page)?;
                 page.clear();
             }
@@ -124,33 +124,33 @@ impl Run {
         if !page.is_empty() {
             writer.push(&page)?;
         }
-        let footer = Leads { fences, last, len: len as u64, filter: filter.to_bytes() };
-        Ok(Run { pages: Arc::new(writer.finish(&footer)?), fences: footer.fences.into(), last, len, filter })
+        let footer = RunFooter { fences, last, len: len as u64, filter: filter.to_bytes() };
+        Ok(IdRun { pages: Arc::new(writer.finish(&footer)?), fences: footer.fences.into(), last, len, filter })
     }
 
     /// Opens a file written earlier; returns `None` if it is damaged.
-    pub(super) fn open(file: Arc<dyn RowFile>) -> Option<Run> {
-        let (pages, Leads { fences, last, len, filter }) = Pages::open(file)?;
-        Some(Run {
+    pub(super) fn open(file: Arc<dyn RowFile>) -> Option<IdRun> {
+        let (pages, RunFooter { fences, last, len, filter }) = PagedFile::open(file)?;
+        Some(IdRun {
             pages: pages.into(),
             fences: fences.into(),
             last,
             len: len as usize,
-            filter: Filter::from_bytes(&filter)?,
+            filter: BloomFilter::from_bytes(&filter)?,
         })
     }
 
     /// Stands in for a file that cannot be opened. It may have any id, so every lookup meets a hole.
-    pub(super) fn unusable(pages: Pages) -> Run {
+    pub(super) fn unusable(pages: PagedFile) -> IdRun {
         let last = TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) };
-        Run { pages: pages.into(), fences: [TxnId::default()].into(), last, len: 0, filter: Filter::full() }
+        IdRun { pages: pages.into(), fences: [TxnId::default()].into(), last, len: 0, filter: BloomFilter::full() }
     }
 
     fn covers(&self, txn: TxnId) -> bool {
         txn <= self.last && self.fences.first().is_some_and(|first| *first <= txn)
     }
 
-    fn overlaps(&self, other: &Run) -> bool {
+    fn overlaps(&self, other: &IdRun) -> bool {
         self.covers(other.last) || other.covers(self.last)
     }
 
@@ -164,43 +164,43 @@ impl Run {
     }
 
     /// The entries with this id, ordered by the account under which it was used.
-    fn places_of(&self, id: TransferId) -> impl Iterator<Item = IdEntry> {
+    fn entries_with(&self, id: TransferId) -> impl Iterator<Item = IdEntry> {
         let is_within = id <= self.last.id && self.fences.first().is_some_and(|first| first.id <= id);
         let before = self.fences.partition_point(|fence| fence.id < id).saturating_sub(1);
         let page = if is_within { before } else { self.fences.len() };
-        self.places_from(page).skip_while(move |entry| entry.0.id < id).take_while(move |entry| entry.0.id == id)
+        self.entries_from(page).skip_while(move |entry| entry.0.id < id).take_while(move |entry| entry.0.id == id)
     }
 
     /// All entries from a page on, read page by page.
-    fn places_from(&self, page: usize) -> impl Iterator<Item = IdEntry> {
+    fn entries_from(&self, page: usize) -> impl Iterator<Item = IdEntry> {
         (page..self.fences.len())
             .map_while(|page| self.pages.page(page))
-            .flat_map(|page| (0..page.len() / ROW).map(move |at| decode(&page.as_chunks().0[at])))
+            .flat_map(|page| (0..page.len() / ENTRY_BYTES).map(move |at| decode(&page.as_chunks().0[at])))
     }
 
-    pub(super) fn pages(&self) -> &Pages {
+    pub(super) fn pages(&self) -> &PagedFile {
         &self.pages
     }
 
-    /// The size class: the logarithm, to base [`RUNS`], of the length in multiples of `new`.
-    fn size(&self, new: usize) -> u32 {
-        (self.len / new).max(1).ilog(RUNS)
+    /// The size class: the logarithm, to base [`FANOUT`], of the length in multiples of `new`.
+    fn size_class(&self, new: usize) -> u32 {
+        (self.len / new).max(1).ilog(FANOUT)
     }
 }
 
 /// Merges the ids of flushed batches, or several runs, into one run; or purges or copies a run.
 pub(super) struct Compaction {
-    filters: Filters,
+    filters: FilterParams,
     batches: Vec<Arc<Vec<IdEntry>>>,
-    runs: Vec<Arc<Run>>,
+    runs: Vec<Arc<IdRun>>,
     /// For a purge: the rows whose entries are left out.
-    stale: Option<Arc<Positions>>,
-    is_packed: bool,
+    stale: Option<Arc<PositionSet>>,
+    is_compressed: bool,
 }
 
 impl Compaction {
     /// Whether this merges existing runs, possibly all of them, rather than new ids only.
-    pub(super) fn is_long(&self) -> bool {
+    pub(super) fn rewrites_runs(&self) -> bool {
         !self.runs.is_empty()
     }
 
@@ -212,16 +212,16 @@ impl Compaction {
 
 impl Runnable for Compaction {
     /// `None` if there are no ids.
-    type Output = Option<Arc<Run>>;
+    type Output = Option<Arc<IdRun>>;
 
-    fn run<D: RowDevice>(&self, device: &mut D) -> Result<Option<Arc<Run>>, D::Error> {
+    fn run<D: RowDevice>(&self, device: &mut D) -> Result<Option<Arc<IdRun>>, D::Error> {
         // A purge rewrites one run, if that removes enough.
         if let (Some(stale), [run]) = (&self.stale, &self.runs[..]) {
-            let kept = || run.places_from(0).filter(|(_, position)| !stale.has(*position));
+            let kept = || run.entries_from(0).filter(|(_, position)| !stale.has(*position));
             return match kept().count() {
                 0 => Ok(None),
                 ids if !is_worth_rewriting(run.len - ids, run.len) => Ok(Some(run.clone())),
-                ids => Ok(Some(Arc::new(Run::write(kept(), ids, &self.filters, PageWriter::new(device, true)?)?))),
+                ids => Ok(Some(Arc::new(IdRun::write(kept(), ids, &self.filters, PageWriter::new(device, true)?)?))),
             };
         }
 
@@ -229,7 +229,7 @@ impl Runnable for Compaction {
         let runs = planted!(Bug::RunLostInMerge => self.runs.get(1..).unwrap_or_default(), else self.runs.as_slice());
         let batches =
             self.batches.iter().map(|ids| -> Box<dyn Iterator<Item = IdEntry>> { Box::new(ids.iter().copied()) });
-        let runs = runs.iter().map(|run| -> Box<dyn Iterator<Item = IdEntry>> { Box::new(run.places_from(0)) });
+        let runs = runs.iter().map(|run| -> Box<dyn Iterator<Item = IdEntry>> { Box::new(run.entries_from(0)) });
         let mut sources: Vec<_> = batches.chain(runs).collect();
         let first = sources.iter_mut().enumerate().filter_map(|(at, ids)| Some(Reverse((ids.next()?, at))));
         let mut next: BinaryHeap<_> = first.collect();
@@ -248,29 +248,29 @@ impl Runnable for Compaction {
             return Ok(None);
         }
         let writer = if self.runs.len() == 1 { PageWriter::for_repair } else { PageWriter::new };
-        Ok(Some(Arc::new(Run::write(merged, ids, &self.filters, writer(device, self.is_packed)?)?)))
+        Ok(Some(Arc::new(IdRun::write(merged, ids, &self.filters, writer(device, self.is_compressed)?)?)))
     }
 }
 
 /// The positions of rows by their ids.
-type Table = Index<{ u32::BITS }>;
+type Table = HashIndex<{ u32::BITS }>;
 
 /// An empty table for `rows` rows, with enough parts that none grows for long.
 fn table(seed: u64, rows: usize) -> Table {
-    Index::new(seed, (rows / 4096).max(1))
+    HashIndex::new(seed, (rows / 4096).max(1))
 }
 
 /// Finds the rows that record an id.
 #[derive(Clone)]
 pub(super) struct IdIndex {
     seed: u64,
-    filters: Filters,
+    filters: FilterParams,
     /// Number of rows per table, and per run when it is first written.
-    together: usize,
+    rows_per_table: usize,
     /// Number of flushed batches with that many rows.
     batches: usize,
     /// Number of tables whose ids are in runs.
-    written: usize,
+    tables_in_runs: usize,
     /// The other full tables. They map ids to row numbers, counted from the table's first row. A clone shares them.
     tables: VecDeque<Arc<Table>>,
     /// The newest table, unless no row in it has an id.
@@ -278,7 +278,7 @@ pub(super) struct IdIndex {
     /// Sorted ids of the batches that were flushed but are not in runs yet.
     flushed: VecDeque<Arc<Vec<IdEntry>>>,
     /// The runs, the newest last.
-    runs: Vec<Arc<Run>>,
+    runs: Vec<Arc<IdRun>>,
     /// The greatest id in the runs.
     last: TxnId,
     /// Cache of ids known to be in no run, and whether they are in no table either, indexed by hash, because a new id
@@ -289,7 +289,7 @@ pub(super) struct IdIndex {
     /// Whether there is a new run since the last search for runs to merge.
     may_merge: bool,
     /// Whether the next new run is compressed.
-    packs_next: bool,
+    compresses_next: bool,
 }
 
 impl IdIndex {
@@ -298,10 +298,10 @@ impl IdIndex {
     pub(super) fn new(seed: u64, rows: usize, batches: usize, bits: usize) -> IdIndex {
         IdIndex {
             seed,
-            filters: Filters { hasher: FixedState::with_seed(seed), bits },
-            together: rows * batches,
+            filters: FilterParams { hasher: FixedState::with_seed(seed), bits },
+            rows_per_table: rows * batches,
             batches,
-            written: 0,
+            tables_in_runs: 0,
             tables: VecDeque::new(),
             open: None,
             flushed: VecDeque::new(),
@@ -310,19 +310,19 @@ impl IdIndex {
             absent: Vec::new(),
             jobs: [None, None],
             may_merge: false,
-            packs_next: false,
+            compresses_next: false,
         }
     }
 
     /// Adds the ids of a reopened log's first `tables` tables, which are in `runs`.
-    pub(super) fn open(&mut self, tables: usize, runs: Vec<Arc<Run>>) {
-        assert!(self.written == 0 && self.tables.is_empty(), "ids in runs come first");
-        self.written = tables;
+    pub(super) fn open(&mut self, tables: usize, runs: Vec<Arc<IdRun>>) {
+        assert!(self.tables_in_runs == 0 && self.tables.is_empty(), "ids in runs come first");
+        self.tables_in_runs = tables;
         self.replace_runs(runs);
     }
 
     /// Replaces all runs by others with the same ids, and abandons a merge of the old ones.
-    pub(super) fn replace_runs(&mut self, runs: Vec<Arc<Run>>) {
+    pub(super) fn replace_runs(&mut self, runs: Vec<Arc<IdRun>>) {
         self.last = runs.iter().map(|run| run.last).max().unwrap_or_default();
         self.runs = runs;
         self.may_merge = true;
@@ -331,28 +331,28 @@ impl IdIndex {
     }
 
     /// What a new run needs for its filter.
-    pub(super) fn filters(&self) -> &Filters {
+    pub(super) fn filters(&self) -> &FilterParams {
         &self.filters
     }
 
     /// Clears the cache, because a new run may contain cached ids.
     fn forget_absent(&mut self) {
         self.absent.clear();
-        self.absent.resize(ABSENT, None);
+        self.absent.resize(NEGATIVE_CACHE_SIZE, None);
     }
 
     /// The number of rows per table.
-    pub(super) fn together(&self) -> usize {
-        self.together
+    pub(super) fn rows_per_table(&self) -> usize {
+        self.rows_per_table
     }
 
     /// The number of tables whose ids are in runs.
-    pub(super) fn written(&self) -> usize {
-        self.written
+    pub(super) fn tables_in_runs(&self) -> usize {
+        self.tables_in_runs
     }
 
     /// The runs.
-    pub(super) fn runs(&self) -> &[Arc<Run>] {
+    pub(super) fn runs(&self) -> &[Arc<IdRun>] {
         &self.runs
     }
 
@@ -364,7 +364,8 @@ impl IdIndex {
             return None;
         }
         let hash = self.filters.hasher.hash_one(txn);
-        let absent = self.absent.get(hash as usize % ABSENT).and_then(|cached| cached.filter(|(id, _)| *id == txn));
+        let absent =
+            self.absent.get(hash as usize % NEGATIVE_CACHE_SIZE).and_then(|cached| cached.filter(|(id, _)| *id == txn));
         if matches!(absent, Some((_, true))) {
             return None;
         }
@@ -399,21 +400,23 @@ impl IdIndex {
     pub(super) fn flushed_with(&self, id: TransferId, from: u64) -> Vec<u64> {
         let mut found = Vec::new();
         let mut add = |ids: &mut dyn Iterator<Item = IdEntry>| {
-            found.extend(ids.take(SHARED).map(|(_, position)| position).filter(|position| *position >= from));
+            found.extend(
+                ids.take(MAX_ACCOUNTS_PER_ID).map(|(_, position)| position).filter(|position| *position >= from),
+            );
         };
         for ids in &self.flushed {
             let first = ids.partition_point(|entry| entry.0.id < id);
             add(&mut ids[first..].iter().copied().take_while(|entry| entry.0.id == id));
         }
         for run in self.runs.iter() {
-            add(&mut run.places_of(id));
+            add(&mut run.entries_with(id));
         }
         found.sort_unstable();
         found
     }
 
     /// Loads the data for looking up these ids into the CPU cache.
-    pub(super) fn fetch(&self, txns: &[TxnId]) {
+    pub(super) fn warm_for_lookup(&self, txns: &[TxnId]) {
         if self.is_empty() {
             return;
         }
@@ -431,13 +434,13 @@ impl IdIndex {
     }
 
     /// Loads the data for inserting these ids into the CPU cache.
-    pub(super) fn fetch_room(&self, txns: &[TxnId]) {
+    pub(super) fn warm_for_insert(&self, txns: &[TxnId]) {
         black_box(self.open.as_ref().map(|table| txns.iter().fold(0, |all, txn| all | table.peek(txn))));
     }
 
     /// The positions that [`find_map`](Self::find_map) may check. Pins the pages that it reads, without waiting for the
     /// disk. The error is a page that must be read first.
-    pub(super) fn prefetch(&mut self, txn: TxnId, pins: &mut Pins) -> Result<Candidates, PageRef> {
+    pub(super) fn prefetch(&mut self, txn: TxnId, pins: &mut PinnedPages) -> Result<Candidates, PageRef> {
         if self.is_empty() {
             return Ok(Candidates::new());
         }
@@ -449,7 +452,9 @@ impl IdIndex {
             let Some(page) = run.page_of(txn, hash) else { continue };
             find_in_page(txn, pins.add(&run.pages, page)?, &mut found);
         }
-        if let Some(cached) = self.absent.get_mut(hash as usize % ABSENT).filter(|_| found.len() == in_tables) {
+        if let Some(cached) =
+            self.absent.get_mut(hash as usize % NEGATIVE_CACHE_SIZE).filter(|_| found.len() == in_tables)
+        {
             *cached = Some((txn, in_tables == 0));
         }
         Ok(found)
@@ -463,30 +468,30 @@ impl IdIndex {
 
     /// The position of the first row of a table that has `after` tables after it.
     fn first_of(&self, after: usize) -> u64 {
-        ((self.written + self.tables.len() - after) * self.together) as u64
+        ((self.tables_in_runs + self.tables.len() - after) * self.rows_per_table) as u64
     }
 
     /// Adds the id of the newest row.
     pub(super) fn insert(&mut self, txn: TxnId, position: u64) {
-        let table = position as usize / self.together;
-        let row = position as usize % self.together;
-        while self.written + self.tables.len() < table {
-            let full = self.open.take().unwrap_or_else(|| self::table(self.seed, self.together));
+        let table = position as usize / self.rows_per_table;
+        let row = position as usize % self.rows_per_table;
+        while self.tables_in_runs + self.tables.len() < table {
+            let full = self.open.take().unwrap_or_else(|| self::table(self.seed, self.rows_per_table));
             self.tables.push_back(Arc::new(full));
             self.forget_absent();
         }
         let hash = self.filters.hasher.hash_one(txn);
-        if let Some(cached) = self.absent.get_mut(hash as usize % ABSENT) {
+        if let Some(cached) = self.absent.get_mut(hash as usize % NEGATIVE_CACHE_SIZE) {
             cached.take_if(|(absent, _)| *absent == txn);
         }
-        let open = self.open.get_or_insert_with(|| self::table(self.seed, self.together));
+        let open = self.open.get_or_insert_with(|| self::table(self.seed, self.rows_per_table));
         open.insert_hash(hash, row as u64);
     }
 
     /// Adds the sorted ids of the next flushed batch.
     pub(super) fn add_flushed(&mut self, ids: Arc<Vec<IdEntry>>, is_compressed: bool) {
         self.flushed.push_back(ids);
-        self.packs_next |= is_compressed;
+        self.compresses_next |= is_compressed;
     }
 
     /// Starts writing a new run, or merging runs, unless one is in progress. Nothing is merged while a run is
@@ -499,24 +504,18 @@ impl IdIndex {
             let run = self.runs.iter().find(|run| run.pages.file().number() == number && merged.is_none())?;
             (Vec::new(), vec![Some(run).filter(|run| !run.pages.has_holes())?.clone()])
         } else if merged.is_none() && std::mem::take(&mut self.may_merge) {
-            (Vec::new(), self.alike()?)
+            (Vec::new(), self.runs_to_merge()?)
         } else {
             return None;
         };
         let is_compressed = if runs.is_empty() {
-            std::mem::take(&mut self.packs_next)
+            std::mem::take(&mut self.compresses_next)
         } else {
-            runs.iter().any(|run| run.pages.is_packed())
+            runs.iter().any(|run| run.pages.is_compressed())
         };
-        let job = Job::new(Compaction {
-            filters: self.filters.clone(),
-            batches,
-            runs,
-            stale: None,
-            is_packed: is_compressed,
-        });
-        self.jobs[usize::from(job.what.is_long())] = Some(job.clone());
-        Some(StorageTask(Work::Compaction(job)))
+        let job = Job::new(Compaction { filters: self.filters.clone(), batches, runs, stale: None, is_compressed });
+        self.jobs[usize::from(job.work.rewrites_runs())] = Some(job.clone());
+        Some(StorageTask(TaskKind::Compaction(job)))
     }
 
     /// Whether runs are being merged or purged.
@@ -525,28 +524,29 @@ impl IdIndex {
     }
 
     /// Starts writing a run again, without the entries of some rows.
-    pub(super) fn purge(&mut self, run: Arc<Run>, stale: Arc<Positions>) -> Arc<Job<Compaction>> {
+    pub(super) fn purge(&mut self, run: Arc<IdRun>, stale: Arc<PositionSet>) -> Arc<Job<Compaction>> {
         assert!(!self.is_merging(), "a run is replaced once");
         let filters = self.filters.clone();
         let stale = Some(stale);
-        let job = Job::new(Compaction { filters, batches: Vec::new(), runs: vec![run], stale, is_packed: true });
+        let job = Job::new(Compaction { filters, batches: Vec::new(), runs: vec![run], stale, is_compressed: true });
         self.jobs[1].insert(job).clone()
     }
 
-    /// Runs to merge: enough of the newest run's size class that overlap with it, up to [`LARGEST`]. Runs of more than
-    /// half that size do not count, and are never merged again.
-    fn alike(&self) -> Option<Vec<Arc<Run>>> {
-        let mut capacity = LARGEST * self.together / self.batches;
+    /// Runs to merge: enough of the newest run's size class that overlap with it, up to [`MAX_RUN_BATCHES`]. Runs of
+    /// more than half that size do not count, and are never merged again.
+    fn runs_to_merge(&self) -> Option<Vec<Arc<IdRun>>> {
+        let mut capacity = MAX_RUN_BATCHES * self.rows_per_table / self.batches;
         let small = self.runs.iter().filter(move |run| run.len <= capacity / 2);
         let newest = small.clone().next_back()?;
-        let is_same_class = |run: &&Arc<Run>| run.size(self.together) == newest.size(self.together);
+        let is_same_class =
+            |run: &&Arc<IdRun>| run.size_class(self.rows_per_table) == newest.size_class(self.rows_per_table);
         let mut runs: Vec<_> = small.filter(is_same_class).cloned().collect();
         // A single id greater than all future ones makes every lookup search all runs.
-        if runs.len() < MANY || newest.last == self.last {
+        if runs.len() < MAX_DISJOINT_RUNS || newest.last == self.last {
             runs.retain(|run| run.overlaps(newest));
         }
-        let is_enough = runs.len() >= RUNS;
-        let fits = |run: &Arc<Run>| capacity.checked_sub(run.len).map(|rest| capacity = rest).is_some();
+        let is_enough = runs.len() >= FANOUT;
+        let fits = |run: &Arc<IdRun>| capacity.checked_sub(run.len).map(|rest| capacity = rest).is_some();
         is_enough.then(|| runs.into_iter().take_while(fits).collect())
     }
 
@@ -557,14 +557,14 @@ impl IdIndex {
             let Some(job) = self.jobs[at].take_if(|job| job.is_done()) else { continue };
             let Some(Ok(run)) = job.result().map(|result| result.cloned()) else { continue };
             has_changed = true;
-            if !job.what.is_long() {
+            if !job.work.rewrites_runs() {
                 self.flushed.drain(..self.batches);
                 if self.tables.pop_front().is_none() {
                     self.open = None; // No later row has an id.
                 }
-                self.written += 1;
+                self.tables_in_runs += 1;
             }
-            self.runs.retain(|run| !job.what.runs.iter().any(|other| Arc::ptr_eq(run, other)));
+            self.runs.retain(|run| !job.work.runs.iter().any(|other| Arc::ptr_eq(run, other)));
             if let Some(run) = run {
                 self.last = self.last.max(run.last);
                 self.runs.push(run);
@@ -580,9 +580,9 @@ impl IdIndex {
 mod tests {
     use super::super::file::MemoryDevice;
     use super::*;
-    use crate::rng::{Rng, rounds};
+    use crate::rng::{Rng, test_rounds};
 
-    const STRETCH: usize = 64;
+    const BATCH_ROWS: usize = 64;
 
     impl IdIndex {
         fn find(&self, txn: TxnId) -> Candidates {
@@ -597,12 +597,12 @@ mod tests {
 
     #[test]
     fn a_skipped_merge_loses_no_id_and_is_requested_again_after_the_next_run() {
-        let mut fixture = World::with(1, STRETCH, 1);
+        let mut fixture = IndexFixture::with(1, BATCH_ROWS, 1);
         let mut rng = Rng::new(1);
         let mut skipped = 0;
         for _ in 0..12 {
             let first = fixture.ids.len() as u64;
-            for _ in 0..STRETCH {
+            for _ in 0..BATCH_ROWS {
                 fixture.add(rng.next_u128(), 1);
             }
             let mut ids: Vec<IdEntry> = fixture.ids[first as usize..].iter().copied().zip(first..).collect();
@@ -610,7 +610,7 @@ mod tests {
             fixture.index.add_flushed(Arc::new(ids), false);
             while let Some(task) = fixture.index.next_merge(None) {
                 skipped += usize::from(task.skip());
-                task.carry_out(&mut MemoryDevice::default()).unwrap();
+                task.execute(&mut MemoryDevice::default()).unwrap();
                 fixture.index.take_merged();
             }
             assert!(!fixture.index.is_merging(), "garbage collection could continue");
@@ -623,14 +623,18 @@ mod tests {
     fn a_run_with_the_pages_of_hundreds_of_millions_of_ids_is_opened() {
         let pages = 1 << 20;
         let last = TxnId::default();
-        let footer =
-            Leads { fences: vec![last; pages], last, len: (pages * PAGE) as u64, filter: Filter::full().to_bytes() };
+        let footer = RunFooter {
+            fences: vec![last; pages],
+            last,
+            len: (pages * IDS_PER_PAGE) as u64,
+            filter: BloomFilter::full().to_bytes(),
+        };
         let file = PageWriter::new(&mut MemoryDevice::default(), true).unwrap().finish(&footer).unwrap();
-        assert_eq!(Run::open(file.file().clone()).map(|run| run.fences.len()), Some(pages));
+        assert_eq!(IdRun::open(file.file().clone()).map(|run| run.fences.len()), Some(pages));
     }
 
     /// An index, and the ids of all rows.
-    struct World {
+    struct IndexFixture {
         index: IdIndex,
         ids: Vec<TxnId>,
         /// Number of rows per batch.
@@ -640,19 +644,19 @@ mod tests {
         merged: usize,
     }
 
-    impl World {
-        fn new(seed: u64) -> World {
-            World::with(seed, STRETCH, 2)
+    impl IndexFixture {
+        fn new(seed: u64) -> IndexFixture {
+            IndexFixture::with(seed, BATCH_ROWS, 2)
         }
 
-        fn with(seed: u64, rows: usize, batches: usize) -> World {
-            World { index: IdIndex::new(seed, rows, batches, 12), ids: Vec::new(), rows, flushed: 0, merged: 0 }
+        fn with(seed: u64, rows: usize, batches: usize) -> IndexFixture {
+            IndexFixture { index: IdIndex::new(seed, rows, batches, 12), ids: Vec::new(), rows, flushed: 0, merged: 0 }
         }
 
         fn find(&mut self, txn: TxnId) -> Option<u64> {
             let find = |ids: &IdIndex| ids.find(txn).into_iter().find(|at| self.ids[*at as usize] == txn);
             let found = find(&self.index);
-            let mut pins = Pins::default();
+            let mut pins = PinnedPages::default();
             let mut read = Vec::new();
             while let Err(PageRef(pages, page, _)) = self.index.prefetch(txn, &mut pins) {
                 read.push(pages.read_ahead(page).unwrap());
@@ -678,9 +682,9 @@ mod tests {
                 self.index.add_flushed(Arc::new(ids), self.flushed.is_multiple_of(5));
                 self.flushed += 1;
                 while let Some(job) = self.index.next_merge(None) {
-                    job.carry_out(&mut MemoryDevice::default()).unwrap();
+                    job.execute(&mut MemoryDevice::default()).unwrap();
                     self.index.take_merged();
-                    self.merged += usize::from(job.priority() == super::super::Priority::Background);
+                    self.merged += usize::from(job.priority() == super::super::TaskPriority::Background);
                 }
             }
         }
@@ -688,10 +692,10 @@ mod tests {
 
     #[test]
     fn every_id_is_found_wherever_it_is_stored() {
-        for seed in 0..rounds(5) {
+        for seed in 0..test_rounds(5) {
             let mut rng = Rng::new(seed);
-            let mut fixture = World::new(seed);
-            for n in 0..STRETCH as u64 * 160 {
+            let mut fixture = IndexFixture::new(seed);
+            for n in 0..BATCH_ROWS as u64 * 160 {
                 // Several accounts use the same ids.
                 let id = if n % 3 == 2 { fixture.ids[n as usize - 1].id.0 } else { rng.below(1 << 40).into() };
                 fixture.add(id, (n % 3).into());
@@ -703,7 +707,7 @@ mod tests {
             }
             fixture.flush(0);
             let runs = fixture.index.runs.len();
-            assert!(fixture.merged >= 8 && runs < 2 * RUNS, "seed {seed}: {} merges, {runs} runs", fixture.merged);
+            assert!(fixture.merged >= 8 && runs < 2 * FANOUT, "seed {seed}: {} merges, {runs} runs", fixture.merged);
             for (position, txn) in fixture.ids.clone().iter().enumerate() {
                 assert_eq!(fixture.find(*txn), Some(position as u64), "seed {seed}");
                 assert_eq!(fixture.find(TxnId { first: AccountId(3), ..*txn }), None, "seed {seed}");
@@ -719,9 +723,9 @@ mod tests {
 
     #[test]
     fn all_rows_of_an_id_are_found_although_they_fill_more_than_a_page() {
-        let mut fixture = World::new(1);
+        let mut fixture = IndexFixture::new(1);
         let txn = |position: u64| TxnId { id: TransferId(u128::from(position % 3)), first: AccountId(1) };
-        for position in 0..STRETCH as u64 * 21 {
+        for position in 0..BATCH_ROWS as u64 * 21 {
             fixture.index.insert(txn(position), position);
             fixture.ids.push(txn(position));
             fixture.flush(0);
@@ -730,14 +734,14 @@ mod tests {
         for first in 0..3 {
             let mut found = fixture.index.find(txn(first));
             found.sort_unstable();
-            assert!(found.into_iter().eq((first..STRETCH as u64 * 21).step_by(3)));
+            assert!(found.into_iter().eq((first..BATCH_ROWS as u64 * 21).step_by(3)));
         }
     }
 
     #[test]
     fn an_id_that_was_absent_is_found_as_soon_as_it_is_added() {
-        let mut fixture = World::new(1);
-        for n in 0..STRETCH as u64 * 10 {
+        let mut fixture = IndexFixture::new(1);
+        for n in 0..BATCH_ROWS as u64 * 10 {
             fixture.add((n * 4_001 % 1_009).into(), 1);
             assert!(fixture.index.find(fixture.ids[n as usize]).contains(&n), "without a prefetch, at {n}");
             fixture.flush(3);
@@ -747,8 +751,8 @@ mod tests {
 
     #[test]
     fn ids_that_grow_with_time_are_written_once() {
-        let mut fixture = World::new(1);
-        for id in 0..STRETCH as u128 * 30 {
+        let mut fixture = IndexFixture::new(1);
+        for id in 0..BATCH_ROWS as u128 * 30 {
             fixture.add(id ^ 7, 1); // Ids of several concurrent clients arrive out of order.
             fixture.flush(0);
         }
@@ -758,13 +762,17 @@ mod tests {
 
     #[test]
     fn one_great_id_does_not_have_new_ones_looked_for_in_ever_more_runs() {
-        let mut fixture = World::new(1);
+        let mut fixture = IndexFixture::new(1);
         fixture.add(u128::MAX, 1);
-        for id in 1..STRETCH as u128 * 2 * 150 {
+        for id in 1..BATCH_ROWS as u128 * 2 * 150 {
             fixture.add(id, 1);
             fixture.flush(0);
         }
-        assert!(fixture.merged >= 2 && fixture.index.runs.len() < MANY, "{} runs", fixture.index.runs.len());
+        assert!(
+            fixture.merged >= 2 && fixture.index.runs.len() < MAX_DISJOINT_RUNS,
+            "{} runs",
+            fixture.index.runs.len()
+        );
         assert_eq!((fixture.find(fixture.ids[0]), fixture.find(fixture.ids[9_000])), (Some(0), Some(9_000)));
     }
 
@@ -775,13 +783,13 @@ mod tests {
         // Random ids; and growing ones, whose runs all wait until one great id has them merged.
         let ids: [fn(u128) -> u128; 2] = [|n| n * 4_001 % ALL, |n| if n == ALL - TABLE - 1 { u128::MAX } else { n }];
         for id in ids {
-            let mut fixture = World::with(1, 16, 8);
+            let mut fixture = IndexFixture::with(1, 16, 8);
             for n in 0..ALL {
                 fixture.add(id(n), 1);
                 fixture.flush(0);
             }
             let sizes: Vec<_> = fixture.index.runs.iter().map(|run| run.len / fixture.rows).collect();
-            assert!(sizes.iter().max() == Some(&LARGEST) && sizes.len() < 2 * RUNS, "{sizes:?}");
+            assert!(sizes.iter().max() == Some(&MAX_RUN_BATCHES) && sizes.len() < 2 * FANOUT, "{sizes:?}");
             for position in (0..fixture.ids.len()).step_by(17) {
                 assert_eq!(fixture.find(fixture.ids[position]), Some(position as u64));
             }
@@ -790,14 +798,17 @@ mod tests {
 
     #[test]
     fn of_an_id_that_very_many_accounts_share_a_run_tells_some() {
-        const ALL: u128 = 8 * SHARED as u128;
-        let mut fixture = World::new(1);
+        const ALL: u128 = 8 * MAX_ACCOUNTS_PER_ID as u128;
+        let mut fixture = IndexFixture::new(1);
         for n in 0..ALL {
             fixture.add(1, n * 4_001 % ALL); // Out of order, so that runs are merged.
             fixture.flush(0);
         }
         let found = fixture.index.flushed_with(TransferId(1), 0).len();
         let runs = fixture.index.runs.len();
-        assert!(found >= SHARED && found <= runs * SHARED && found < fixture.ids.len(), "{found} in {runs} runs");
+        assert!(
+            found >= MAX_ACCOUNTS_PER_ID && found <= runs * MAX_ACCOUNTS_PER_ID && found < fixture.ids.len(),
+            "{found} in {runs} runs"
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use super::file::{RowDevice, Unreadable, readable};
+use super::file::{RowDevice, Unreadable, catch_holes};
 
 /// Work that yields a result.
 pub(crate) trait Runnable {
@@ -14,20 +14,20 @@ pub(crate) trait Runnable {
 
 /// Work and its result. The requester polls it for the result.
 pub(crate) struct Job<T: Runnable> {
-    pub(super) what: T,
+    pub(super) work: T,
     result: OnceLock<Result<T::Output, Unreadable>>,
 }
 
 impl<T: Runnable> Job<T> {
     /// Work that is not done yet.
     pub(crate) fn new(work: T) -> Arc<Job<T>> {
-        Arc::new(Job { what: work, result: OnceLock::new() })
+        Arc::new(Job { work, result: OnceLock::new() })
     }
 
     /// Does the work, unless it is done already.
-    pub(super) fn carry_out<D: RowDevice>(&self, device: &mut D) -> Result<(), D::Error> {
+    pub(super) fn execute<D: RowDevice>(&self, device: &mut D) -> Result<(), D::Error> {
         if !self.is_done() {
-            let result = match readable(|| self.what.run(device)) {
+            let result = match catch_holes(|| self.work.run(device)) {
                 Ok(output) => Ok(output?),
                 Err(hole) => Err(hole),
             };

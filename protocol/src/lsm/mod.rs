@@ -7,7 +7,7 @@
 //!
 //! [`row_log`] stores the rows. [`attribute_index`] finds them by attribute, [`id_index`] by the id whose outcome they
 //! record, with a [`bloom`] filter for each file. [`mod@file`] reads and writes the files, and [`task`] has the work
-//! that runs in the background. Garbage collection ([`sweep`]) replaces rows that are no longer needed by gaps, so that
+//! that runs in the background. Garbage collection ([`gc`]) replaces rows that are no longer needed by gaps, so that
 //! positions never change.
 //!
 //! A page that cannot be read is a *hole*. [`repair`] fills it with the rows of other replicas, and [`rebuild`] writes
@@ -17,35 +17,35 @@ pub(crate) mod attribute_index;
 mod bloom;
 pub(crate) mod effort;
 pub mod file;
+pub(crate) mod gc;
 pub(crate) mod id_index;
 mod job;
 pub(crate) mod rebuild;
 pub(crate) mod repair;
 pub(crate) mod row_log;
-pub(crate) mod sweep;
 mod task;
 
-pub use file::{MemoryDevice, MemoryFile, RowDevice, RowFile, Unreadable, readable};
+pub use file::{MemoryDevice, MemoryFile, RowDevice, RowFile, Unreadable, catch_holes};
 pub(crate) use job::{Job, Runnable};
-pub use rebuild::{FileLayout, Finding, Part};
-use task::Work;
-pub(crate) use task::{PageRef, Pins, Reading, Scanned};
-pub use task::{Priority, StorageTask};
+pub use rebuild::{FileContent, FileLayout, RowFileDamage};
+use task::TaskKind;
+pub(crate) use task::{PageReads, PageRef, PinnedPages, ScanResult};
+pub use task::{StorageTask, TaskPriority};
 
 use crate::collections::table::PARTS;
 
 /// Rows per chunk in memory, for each part of the ledger's tables: 4,096 with the default number of parts.
 const ROWS_PER_PART: usize = 4;
 /// Chunks per batch, the unit of flushing.
-const CHUNKS: usize = 16;
+const CHUNKS_PER_BATCH: usize = 16;
 /// The number of parts, divided by this, gives the batches in a new run: eight by default.
-const PARTS_PER_STRETCH_OF_A_RUN: usize = 128;
+const PARTS_PER_RUN_BATCH: usize = 128;
 /// Number of batches waiting to be flushed beyond which no rows should be added.
-const BEHIND: usize = 8;
+const MAX_UNFLUSHED_BATCHES: usize = 8;
 
 // A snapshot only loads if its files have the expected numbers of rows. The stored data of releases has small tables,
 // so it would not reveal a change of the default.
 const _: () = assert!(
-    PARTS * ROWS_PER_PART * CHUNKS == 65_536 && PARTS / PARTS_PER_STRETCH_OF_A_RUN == 8,
+    PARTS * ROWS_PER_PART * CHUNKS_PER_BATCH == 65_536 && PARTS / PARTS_PER_RUN_BATCH == 8,
     "the history files of earlier releases must stay readable"
 );

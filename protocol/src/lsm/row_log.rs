@@ -2,7 +2,7 @@
 //!
 //! Rows are stored encoded, in a third of the memory: touching new memory costs more than encoding.
 //!
-//! [Garbage collection](super::sweep) replaces rows by *gaps*. One gap of each chunk carries the [`Sums`] of the
+//! [Garbage collection](super::gc) replaces rows by *gaps*. One gap of each chunk carries the [`RowSums`] of the
 //! chunk's removed rows, so the sums over whole chunks are the same before and after, and a snapshot with gaps can
 //! still be verified.
 
@@ -11,44 +11,45 @@ use std::marker::PhantomData;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use super::attribute_index::{AttributeIndex, FlushedAttributes, FullRuns, Indexed, look};
-use super::file::{Page, PageWriter, Pages, RowDevice, RowFile, other_version};
-use super::id_index::{IdEntry, IdIndex, Run};
-use super::rebuild::Damage;
-use super::sweep::Sweep;
+use super::attribute_index::{AttributeIndex, FlushedAttributes, FullRuns, Indexed, within_budget};
+use super::file::{Page, PageWriter, PagedFile, RowDevice, RowFile, other_version};
+use super::gc::GcPass;
+use super::id_index::{IdEntry, IdIndex, IdRun};
+use super::rebuild::RebuildState;
 use super::{
-    BEHIND, CHUNKS, Job, PARTS_PER_STRETCH_OF_A_RUN, PageRef, Pins, ROWS_PER_PART, Runnable, StorageTask, Work,
+    CHUNKS_PER_BATCH, Job, MAX_UNFLUSHED_BATCHES, PARTS_PER_RUN_BATCH, PageRef, PinnedPages, ROWS_PER_PART, Runnable,
+    StorageTask, TaskKind,
 };
 use crate::ids::{TransferId, TxnId};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, to_vec, wire_struct};
 
 /// Rows per page of a file: a few thousand bytes. A row has less than 1 KiB, so limits in rows are limits in bytes.
-pub(super) const PAGE: usize = 64;
+pub(super) const ROWS_PER_PAGE: usize = 64;
 /// Rows in memory that can be searched in the time of one examined row of a list.
-const ROWS_PER_LOOK: usize = 32;
+const ROWS_PER_UNIT: usize = 32;
 
 /// The content of a position in a log. A gap is encoded as nil, followed by its sums or another nil.
-pub(crate) enum Stored<T> {
+pub(crate) enum RowOrGap<T> {
     Row(T),
-    Gap(Option<Sums>),
+    Gap(Option<RowSums>),
 }
 
-impl<T: Decode> Decode for Stored<T> {
-    fn decode(reader: &mut Reader<'_>) -> Result<Stored<T>, DecodeError> {
+impl<T: Decode> Decode for RowOrGap<T> {
+    fn decode(reader: &mut Reader<'_>) -> Result<RowOrGap<T>, DecodeError> {
         Ok(match Option::decode(reader)? {
-            Some(row) => Stored::Row(row),
-            None => Stored::Gap(Option::decode(reader)?),
+            Some(row) => RowOrGap::Row(row),
+            None => RowOrGap::Gap(Option::decode(reader)?),
         })
     }
 }
 
-impl<T: Decode> Stored<T> {
-    pub(super) fn of(bytes: &[u8]) -> Stored<T> {
+impl<T: Decode> RowOrGap<T> {
+    pub(super) fn of(bytes: &[u8]) -> RowOrGap<T> {
         from_slice(bytes).expect("rows in the log decode")
     }
 
     pub(super) fn row(self) -> Option<T> {
-        if let Stored::Row(row) = self { Some(row) } else { None }
+        if let RowOrGap::Row(row) = self { Some(row) } else { None }
     }
 }
 
@@ -73,7 +74,7 @@ struct Compressed {
 
 impl RowBlock {
     /// The same rows in less memory, unless they are compressed and have not been read since.
-    fn smaller(&self) -> Option<RowBlock> {
+    fn compress(&self) -> Option<RowBlock> {
         let lz4: Arc<[u8]> = match &self.compressed {
             Some(compressed) => compressed.plain.get().map(|_| Arc::clone(&compressed.lz4))?,
             None => lz4_flex::block::compress_prepend_size(&self.bytes).into(),
@@ -90,7 +91,7 @@ impl RowBlock {
     }
 
     /// An empty block with capacity for as many rows of the same size.
-    fn room_like(&self) -> RowBlock {
+    fn empty_like(&self) -> RowBlock {
         let bytes = self.bytes.len() + self.bytes.len() / 16;
         RowBlock { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(self.ends.len()), compressed: None }
     }
@@ -105,7 +106,7 @@ impl RowBlock {
         self.end_row();
     }
 
-    pub(super) fn push_gap(&mut self, sums: Option<Sums>) {
+    pub(super) fn push_gap(&mut self, sums: Option<RowSums>) {
         self.bytes.push(NIL);
         self.push(&sums);
     }
@@ -149,10 +150,10 @@ pub(super) fn write_rows<D: RowDevice>(
     first: u64,
     chunks: &[Arc<RowBlock>],
     mut writer: PageWriter<'_, D>,
-) -> Result<Arc<Pages>, D::Error> {
+) -> Result<Arc<PagedFile>, D::Error> {
     let rows: Vec<&[u8]> = chunks.iter().flat_map(|chunk| chunk.rows()).collect();
     let mut page = Vec::new();
-    for rows in rows.chunks(PAGE) {
+    for rows in rows.chunks(ROWS_PER_PAGE) {
         page.clear();
         encode_page(rows.iter().copied(), &mut page);
         writer.push(&page)?;
@@ -168,11 +169,11 @@ pub(super) fn row_of_page(page: &[u8], rows: usize, index: usize) -> &[u8] {
 }
 
 /// Calls `each` with the number and the bytes of every row in the file of a batch, except for those in holes.
-pub(super) fn read_rows(pages: &Pages, rows: usize, mut each: impl FnMut(usize, &[u8])) {
-    for first in (0..rows).step_by(PAGE) {
-        let Some(page) = pages.uncached(first / PAGE) else { continue };
-        for row in 0..PAGE {
-            each(first + row, row_of_page(&page, PAGE, row));
+pub(super) fn read_rows(pages: &PagedFile, rows: usize, mut each: impl FnMut(usize, &[u8])) {
+    for first in (0..rows).step_by(ROWS_PER_PAGE) {
+        let Some(page) = pages.uncached(first / ROWS_PER_PAGE) else { continue };
+        for row in 0..ROWS_PER_PAGE {
+            each(first + row, row_of_page(&page, ROWS_PER_PAGE, row));
         }
     }
 }
@@ -181,9 +182,9 @@ pub(super) fn read_rows(pages: &Pages, rows: usize, mut each: impl FnMut(usize, 
 #[derive(Clone)]
 pub(crate) struct StoredRows {
     /// Rows per chunk.
-    pub(super) chunk: usize,
+    pub(super) rows_per_chunk: usize,
     /// The flushed rows: one file per batch.
-    pub(super) flushed: Vec<Arc<Pages>>,
+    pub(super) flushed: Vec<Arc<PagedFile>>,
     /// The full chunks after them.
     pub(super) full: VecDeque<Arc<RowBlock>>,
     last: RowBlock,
@@ -191,28 +192,28 @@ pub(crate) struct StoredRows {
 
 impl StoredRows {
     pub(super) fn len(&self) -> usize {
-        (self.flushed.len() * CHUNKS + self.full.len()) * self.chunk + self.last.ends.len()
+        (self.flushed.len() * CHUNKS_PER_BATCH + self.full.len()) * self.rows_per_chunk + self.last.ends.len()
     }
 
     /// The position of the first row in memory.
-    pub(crate) fn in_memory(&self) -> u64 {
-        (self.flushed.len() * CHUNKS * self.chunk) as u64
+    pub(crate) fn first_in_memory(&self) -> u64 {
+        (self.flushed.len() * CHUNKS_PER_BATCH * self.rows_per_chunk) as u64
     }
 
     /// Calls `read` with the encoded row at a position, which must exist; `None` in a hole.
     pub(super) fn read<R>(&self, position: usize, read: impl FnOnce(&[u8]) -> R) -> Option<R> {
-        let batch = self.chunk * CHUNKS;
+        let batch = self.rows_per_chunk * CHUNKS_PER_BATCH;
         if let Some(pages) = self.flushed.get(position / batch) {
             let row = position % batch;
-            return Some(read(row_of_page(&pages.page(row / PAGE)?, PAGE, row % PAGE)));
+            return Some(read(row_of_page(&pages.page(row / ROWS_PER_PAGE)?, ROWS_PER_PAGE, row % ROWS_PER_PAGE)));
         }
-        let chunk = position / self.chunk - self.flushed.len() * CHUNKS;
-        Some(read(self.full.get(chunk).map_or(&self.last, |chunk| &**chunk).row(position % self.chunk)))
+        let chunk = position / self.rows_per_chunk - self.flushed.len() * CHUNKS_PER_BATCH;
+        Some(read(self.full.get(chunk).map_or(&self.last, |chunk| &**chunk).row(position % self.rows_per_chunk)))
     }
 }
 
 /// Reads rows in ascending order. It has its own page, and leaves the cache of lookups alone.
-pub(crate) struct Scan<'a, T> {
+pub(crate) struct RowScanner<'a, T> {
     rows: &'a StoredRows,
     page: Option<(usize, Page)>,
     last: Option<(u64, Option<T>)>,
@@ -220,9 +221,9 @@ pub(crate) struct Scan<'a, T> {
     pub(crate) bytes: u64,
 }
 
-impl<'a, T: Clone + Decode> Scan<'a, T> {
-    pub(crate) fn new(rows: &'a StoredRows) -> Scan<'a, T> {
-        Scan { rows, page: None, last: None, bytes: 0 }
+impl<'a, T: Clone + Decode> RowScanner<'a, T> {
+    pub(crate) fn new(rows: &'a StoredRows) -> RowScanner<'a, T> {
+        RowScanner { rows, page: None, last: None, bytes: 0 }
     }
 
     pub(crate) fn len(&self) -> u64 {
@@ -241,16 +242,16 @@ impl<'a, T: Clone + Decode> Scan<'a, T> {
     /// The same without keeping a copy.
     pub(crate) fn once(&mut self, position: u64) -> Option<T> {
         let at = position as usize;
-        let batch = self.rows.chunk * CHUNKS;
+        let batch = self.rows.rows_per_chunk * CHUNKS_PER_BATCH;
         let stored = match self.rows.flushed.get(at / batch) {
-            None => self.rows.read(at, Stored::of)?,
+            None => self.rows.read(at, RowOrGap::of)?,
             Some(pages) => {
-                if self.page.as_ref().is_none_or(|(number, _)| *number != at / PAGE) {
-                    let page = pages.uncached(at % batch / PAGE)?;
+                if self.page.as_ref().is_none_or(|(number, _)| *number != at / ROWS_PER_PAGE) {
+                    let page = pages.uncached(at % batch / ROWS_PER_PAGE)?;
                     self.bytes += page.len() as u64;
-                    self.page = Some((at / PAGE, page));
+                    self.page = Some((at / ROWS_PER_PAGE, page));
                 }
-                Stored::of(row_of_page(&self.page.as_ref()?.1, PAGE, at % PAGE))
+                RowOrGap::of(row_of_page(&self.page.as_ref()?.1, ROWS_PER_PAGE, at % ROWS_PER_PAGE))
             }
         };
         stored.row()
@@ -265,19 +266,19 @@ pub(super) struct FlushBatch {
     /// Decodes the id whose outcome a row records, if any.
     id: fn(&[u8]) -> Option<TxnId>,
     /// Whether it is compressed regardless of its rows. Only then is the run of its ids compressed, too.
-    must_pack: bool,
-    is_worth_packing: fn(&[u8]) -> bool,
+    must_compress: bool,
+    is_worth_compressing: fn(&[u8]) -> bool,
     may_have_gaps: bool,
 }
 
 /// A flushed batch, with its indexes.
 #[derive(Clone)]
 pub(super) struct FlushedRows {
-    rows: Arc<Pages>,
+    rows: Arc<PagedFile>,
     attributes: Arc<FlushedAttributes>,
     /// The ids of its rows, sorted.
     ids: Arc<Vec<IdEntry>>,
-    packs_ids: bool,
+    compresses_ids: bool,
 }
 
 impl Runnable for FlushBatch {
@@ -285,8 +286,8 @@ impl Runnable for FlushBatch {
 
     fn run<D: RowDevice>(&self, device: &mut D) -> Result<FlushedRows, D::Error> {
         // The first row of each chunk is a sufficient sample: a wrong guess only costs some space or time.
-        let samples = self.chunks.iter().filter(|chunk| (self.is_worth_packing)(chunk.row(0)));
-        let is_compressed = self.must_pack || samples.count() > CHUNKS / 2;
+        let samples = self.chunks.iter().filter(|chunk| (self.is_worth_compressing)(chunk.row(0)));
+        let is_compressed = self.must_compress || samples.count() > CHUNKS_PER_BATCH / 2;
         // The index is not in row order, so checking every row would cost a cache miss each.
         let is_kept = |chunk: usize, row| !self.may_have_gaps || self.chunks[chunk].has_row(row);
         let attributes = FlushedAttributes::write(&self.attributes, is_kept, PageWriter::new(device, is_compressed)?)?;
@@ -295,22 +296,27 @@ impl Runnable for FlushBatch {
         let ids = rows.zip(self.first..).filter_map(|(row, position)| Some(((self.id)(row)?, position)));
         let mut ids: Vec<IdEntry> = ids.collect();
         ids.sort(); // Fast, because ids mostly arrive almost in order.
-        Ok(FlushedRows { rows: pages, attributes: Arc::new(attributes), ids: Arc::new(ids), packs_ids: self.must_pack })
+        Ok(FlushedRows {
+            rows: pages,
+            attributes: Arc::new(attributes),
+            ids: Arc::new(ids),
+            compresses_ids: self.must_compress,
+        })
     }
 }
 
 /// Sums over rows.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Sums {
+pub(crate) struct RowSums {
     /// An order-independent digest of the rows and their positions.
     pub(crate) digest: u128,
     /// The number of rows with an id.
     pub(crate) named: u64,
 }
-wire_struct!(Sums { digest, named });
+wire_struct!(RowSums { digest, named });
 
-impl Sums {
-    pub(crate) fn add(&mut self, other: Sums) {
+impl RowSums {
+    pub(crate) fn add(&mut self, other: RowSums) {
         self.digest = self.digest.wrapping_add(other.digest);
         self.named = self.named.wrapping_add(other.named);
     }
@@ -328,7 +334,7 @@ pub(crate) struct LinkedFiles {
     /// The file numbers of the runs of ids.
     runs: Vec<u64>,
     /// The sums over these rows.
-    sums: Sums,
+    sums: RowSums,
 }
 wire_struct!(LinkedFiles { seed, batch, batches, runs, sums });
 
@@ -345,17 +351,17 @@ impl LinkedFiles {
 
     /// Appends encoded rows from `position` on, as in a snapshot, until `out` has `limit` bytes, the file ends, or a
     /// hole begins. `open` finds a file by its number.
-    pub(crate) fn read(&self, position: u64, limit: usize, open: Opener<'_>, out: &mut Vec<u8>) {
+    pub(crate) fn read(&self, position: u64, limit: usize, open: FileOpener<'_>, out: &mut Vec<u8>) {
         if position >= self.rows() {
             return;
         }
         let batch = position / self.batch;
         let first = (position % self.batch) as usize;
-        let Some((pages, _)) = open(self.batches[batch as usize].0).and_then(Pages::open::<u64>) else { return };
-        for number in first / PAGE..self.batch as usize / PAGE {
+        let Some((pages, _)) = open(self.batches[batch as usize].0).and_then(PagedFile::open::<u64>) else { return };
+        for number in first / ROWS_PER_PAGE..self.batch as usize / ROWS_PER_PAGE {
             let Some(page) = pages.read(number) else { return };
-            for row in first.saturating_sub(number * PAGE)..PAGE {
-                out.extend_from_slice(row_of_page(&page, PAGE, row));
+            for row in first.saturating_sub(number * ROWS_PER_PAGE)..ROWS_PER_PAGE {
+                out.extend_from_slice(row_of_page(&page, ROWS_PER_PAGE, row));
                 if out.len() >= limit {
                     return;
                 }
@@ -365,7 +371,7 @@ impl LinkedFiles {
 }
 
 /// Finds a file by its number; returns `None` if it is missing.
-pub(crate) type Opener<'a> = &'a mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>;
+pub(crate) type FileOpener<'a> = &'a mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>;
 
 /// The number and the version of an intact file that this build cannot read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -374,9 +380,9 @@ pub(crate) struct OtherVersion(pub(crate) u64, pub(crate) u16);
 /// Opens a linked file. One that is missing, or whose index is damaged, becomes one large hole.
 fn open_file<F>(
     number: u64,
-    find: Opener<'_>,
+    find: FileOpener<'_>,
     open: fn(Arc<dyn RowFile>) -> Option<F>,
-    unusable: fn(Pages) -> F,
+    unusable: fn(PagedFile) -> F,
 ) -> Result<Arc<F>, OtherVersion> {
     let file = find(number);
     if let Some(opened) = file.clone().and_then(open) {
@@ -384,7 +390,7 @@ fn open_file<F>(
     }
     match file.as_deref().and_then(other_version) {
         Some(version) => Err(OtherVersion(number, version)),
-        None => Ok(Arc::new(unusable(Pages::unusable(number, file)))),
+        None => Ok(Arc::new(unusable(PagedFile::unusable(number, file)))),
     }
 }
 
@@ -392,21 +398,21 @@ fn open_file<F>(
 #[derive(Clone)]
 pub(crate) struct RowLog<T> {
     pub(super) seed: u64,
-    pub(super) kept: StoredRows,
+    pub(super) stored: StoredRows,
     pub(super) index: AttributeIndex,
-    pub(super) places: IdIndex,
-    sums: Sums,
+    pub(super) ids: IdIndex,
+    sums: RowSums,
     /// The sums at the end of the last full chunk.
-    sums_of_chunks: Sums,
+    sums_of_chunks: RowSums,
     /// The sums at the end of each table of ids that is not in a run yet.
-    sums_at_ends: VecDeque<Sums>,
+    sums_at_ends: VecDeque<RowSums>,
     /// The sums at the end of the last table whose ids are in a run.
-    sums_of_runs: Sums,
+    sums_of_runs: RowSums,
     pub(super) flush: Option<Arc<Job<FlushBatch>>>,
-    pub(super) sweep: Option<Sweep>,
+    pub(super) gc: Option<GcPass>,
     /// Batches that begin before this position are always compressed when they are flushed. Only they may have gaps.
-    pub(super) packed_until: u64,
-    pub(super) damage: Damage,
+    pub(super) compressed_until: u64,
+    pub(super) damage: RebuildState,
     /// For [`RowLog::push_hashed`].
     buffer: Vec<u8>,
     rows: PhantomData<fn() -> T>,
@@ -416,37 +422,38 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// An empty log. `seed` is for the hashes; `parts`, a power of two, is the number of parts of the ledger's tables.
     pub(crate) fn new(seed: u64, parts: usize) -> RowLog<T> {
         let chunk = parts * ROWS_PER_PART;
-        let stored = StoredRows { chunk, flushed: Vec::new(), full: VecDeque::new(), last: RowBlock::default() };
-        let batches = (parts / PARTS_PER_STRETCH_OF_A_RUN / T::WEIGHT).max(1);
+        let stored =
+            StoredRows { rows_per_chunk: chunk, flushed: Vec::new(), full: VecDeque::new(), last: RowBlock::default() };
+        let batches = (parts / PARTS_PER_RUN_BATCH / T::WEIGHT).max(1);
         RowLog {
             seed,
-            kept: stored,
-            sums: Sums::default(),
-            sums_of_chunks: Sums::default(),
+            stored,
+            sums: RowSums::default(),
+            sums_of_chunks: RowSums::default(),
             sums_at_ends: VecDeque::new(),
-            sums_of_runs: Sums::default(),
+            sums_of_runs: RowSums::default(),
             index: AttributeIndex::new(seed, chunk),
-            places: IdIndex::new(seed, chunk * CHUNKS, batches, T::FILTER_BITS),
+            ids: IdIndex::new(seed, chunk * CHUNKS_PER_BATCH, batches, T::FILTER_BITS),
             flush: None,
-            sweep: None,
-            packed_until: 0,
-            damage: Damage::default(),
+            gc: None,
+            compressed_until: 0,
+            damage: RebuildState::default(),
             buffer: Vec::new(),
             rows: PhantomData,
         }
     }
 
     /// Reopens a log whose first rows are in linked files. `parts` must be the same as when they were written.
-    pub(crate) fn open(links: &LinkedFiles, parts: usize, open: Opener<'_>) -> Result<RowLog<T>, OtherVersion> {
+    pub(crate) fn open(links: &LinkedFiles, parts: usize, open: FileOpener<'_>) -> Result<RowLog<T>, OtherVersion> {
         let mut rows = Vec::new();
         let mut attributes = Vec::new();
         let mut runs = Vec::new();
         for (of_rows, of_attributes) in &links.batches {
-            rows.push(open_file(*of_rows, open, |file| Some(Pages::open::<u64>(file)?.0), |pages| pages)?);
+            rows.push(open_file(*of_rows, open, |file| Some(PagedFile::open::<u64>(file)?.0), |pages| pages)?);
             attributes.push(open_file(*of_attributes, open, FlushedAttributes::open, FlushedAttributes::unusable)?);
         }
         for run in &links.runs {
-            runs.push(open_file(*run, open, Run::open, Run::unusable)?);
+            runs.push(open_file(*run, open, IdRun::open, IdRun::unusable)?);
         }
         Ok(RowLog::new(links.seed, parts).with_files(rows, attributes, runs, links.sums))
     }
@@ -454,13 +461,13 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// An empty log, continued by the rows in these files.
     fn with_files(
         mut self,
-        rows: Vec<Arc<Pages>>,
+        rows: Vec<Arc<PagedFile>>,
         attributes: Vec<Arc<FlushedAttributes>>,
-        runs: Vec<Arc<Run>>,
-        sums: Sums,
+        runs: Vec<Arc<IdRun>>,
+        sums: RowSums,
     ) -> RowLog<T> {
-        self.kept.flushed = rows;
-        self.places.open(self.kept.len() / self.places.together(), runs);
+        self.stored.flushed = rows;
+        self.ids.open(self.stored.len() / self.ids.rows_per_table(), runs);
         self.index.open(attributes);
         self.sums = sums;
         self.sums_of_chunks = sums;
@@ -470,25 +477,25 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// The number of batches that a snapshot links: those whose ids are in runs.
     fn linked(&self) -> usize {
-        self.places.written() * self.places.together() / (self.kept.chunk * CHUNKS)
+        self.ids.tables_in_runs() * self.ids.rows_per_table() / (self.stored.rows_per_chunk * CHUNKS_PER_BATCH)
     }
 
     /// Whether a snapshot would have to read a hole, because it contains the rows of files that it does not link.
     pub(crate) fn has_unlinked_holes(&self) -> bool {
-        self.kept.flushed[self.linked()..].iter().any(|pages| pages.has_holes())
+        self.stored.flushed[self.linked()..].iter().any(|pages| pages.has_holes())
     }
 
     /// Whether the files belong to a log with the same parameters.
     pub(crate) fn fits(&self, links: &LinkedFiles) -> bool {
-        let batch = (self.kept.chunk * CHUNKS) as u64;
-        links.rows() == 0 || links.batch == batch && links.rows().is_multiple_of(self.places.together() as u64)
+        let batch = (self.stored.rows_per_chunk * CHUNKS_PER_BATCH) as u64;
+        links.rows() == 0 || links.batch == batch && links.rows().is_multiple_of(self.ids.rows_per_table() as u64)
     }
 
     pub(crate) fn len(&self) -> u64 {
-        self.kept.len() as u64
+        self.stored.len() as u64
     }
 
-    pub(crate) fn sums(&self) -> Sums {
+    pub(crate) fn sums(&self) -> RowSums {
         self.sums
     }
 
@@ -497,20 +504,20 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     }
 
     pub(crate) fn stored(&self) -> &StoredRows {
-        &self.kept
+        &self.stored
     }
 
     /// The size of its files.
     pub(crate) fn file_bytes(&self) -> u64 {
         let attributes = self.index.flushed().iter().map(|attributes| attributes.pages());
-        let runs = self.places.runs().iter().map(|run| run.pages());
-        self.kept.flushed.iter().map(|rows| &**rows).chain(attributes).chain(runs).map(Pages::bytes).sum()
+        let runs = self.ids.runs().iter().map(|run| run.pages());
+        self.stored.flushed.iter().map(|rows| &**rows).chain(attributes).chain(runs).map(PagedFile::bytes).sum()
     }
 
     /// The first result of `of_row` for the rows that record an id, newest first. It also gets their positions.
     pub(crate) fn find_map<R>(&self, txn: TxnId, of_row: impl Fn(u64, &T) -> Option<R>) -> Option<R> {
         let row = |position| of_row(position, &self.at(position).filter(|row| row.id() == Some(txn))?);
-        self.places.find_map(txn, |mut found| {
+        self.ids.find_map(txn, |mut found| {
             found.sort_unstable();
             found.into_iter().rev().find_map(row)
         })
@@ -528,10 +535,10 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// more. Flushed rows are found by their sorted ids. Newer rows are scanned, because an index for them would cost
     /// every transfer. Stops after the first rows found, so that some of the budget remains to read them.
     pub(crate) fn with_id(&self, id: TransferId, from: u64, budget: &mut usize) -> (Vec<u64>, Option<u64>) {
-        let StoredRows { chunk, full, last, .. } = &self.kept;
-        let in_memory = self.kept.in_memory();
+        let StoredRows { rows_per_chunk: chunk, full, last, .. } = &self.stored;
+        let in_memory = self.stored.first_in_memory();
         if from < in_memory {
-            match look(budget, || self.places.flushed_with(id, from)) {
+            match within_budget(budget, || self.ids.flushed_with(id, from)) {
                 None => return (Vec::new(), Some(from)),
                 Some(found) if !found.is_empty() => return (found, Some(in_memory)),
                 Some(_) => {}
@@ -546,7 +553,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             if start >= end {
                 continue;
             }
-            match budget.checked_sub((end - start) / ROWS_PER_LOOK + 1) {
+            match budget.checked_sub((end - start) / ROWS_PER_UNIT + 1) {
                 Some(left) => *budget = left,
                 None => return (Vec::new(), Some(first + start as u64)),
             }
@@ -562,19 +569,19 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     }
 
     /// Loads the data for looking up these ids into the CPU cache.
-    pub(crate) fn fetch(&self, txns: &[TxnId]) {
-        self.places.fetch(txns);
+    pub(crate) fn warm_for_lookup(&self, txns: &[TxnId]) {
+        self.ids.warm_for_lookup(txns);
     }
 
     /// Loads the data for appending rows with these ids into the CPU cache.
-    pub(crate) fn fetch_room(&self, txns: &[TxnId]) {
-        self.places.fetch_room(txns);
+    pub(crate) fn warm_for_insert(&self, txns: &[TxnId]) {
+        self.ids.warm_for_insert(txns);
     }
 
     /// Prepares the lookup of an id. Pins the pages that it reads, and returns the one that must be read first, if
     /// there is one: a page of ids, later a page of rows.
-    pub(crate) fn prefetch(&mut self, txn: TxnId, pins: &mut Pins) -> Option<PageRef> {
-        let found = match self.places.prefetch(txn, pins) {
+    pub(crate) fn prefetch(&mut self, txn: TxnId, pins: &mut PinnedPages) -> Option<PageRef> {
+        let found = match self.ids.prefetch(txn, pins) {
             Ok(found) => found,
             Err(page) => return Some(page),
         };
@@ -582,16 +589,16 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     }
 
     /// Pins the page of a flushed row, or returns it if it must be read first.
-    pub(crate) fn pin_row(&self, position: u64, pins: &mut Pins) -> Option<PageRef> {
-        let batch = self.kept.chunk * CHUNKS;
-        let pages = self.kept.flushed.get(position as usize / batch)?;
-        pins.add(pages, position as usize % batch / PAGE).err()
+    pub(crate) fn pin_row(&self, position: u64, pins: &mut PinnedPages) -> Option<PageRef> {
+        let batch = self.stored.rows_per_chunk * CHUNKS_PER_BATCH;
+        let pages = self.stored.flushed.get(position as usize / batch)?;
+        pins.add(pages, position as usize % batch / ROWS_PER_PAGE).err()
     }
 
     /// Appends a row. `digest` covers the row and its position.
     pub(crate) fn push(&mut self, row: &T, digest: u128) {
-        self.enter(row, digest);
-        self.kept.last.push(row);
+        self.index_row(row, digest);
+        self.stored.last.push(row);
         self.end_row();
     }
 
@@ -605,42 +612,42 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
         let (digest, encoded) = hash(row, self.len(), &mut buffer);
-        self.enter(row, digest);
-        self.kept.last.push_encoded(encoded);
+        self.index_row(row, digest);
+        self.stored.last.push_encoded(encoded);
         self.end_row();
         self.buffer = buffer;
     }
 
     /// Adds the next row to the sums and the indexes.
     #[inline]
-    fn enter(&mut self, row: &T, digest: u128) {
+    fn index_row(&mut self, row: &T, digest: u128) {
         let position = self.len();
         self.sums.digest = self.sums.digest.wrapping_add(digest);
-        self.index.enter(position, Some(row));
+        self.index.insert(position, Some(row));
         if let Some(txn) = row.id() {
             self.sums.named = self.sums.named.wrapping_add(1);
-            self.places.insert(txn, position);
+            self.ids.insert(txn, position);
         }
     }
 
     /// Appends a gap of a snapshot.
-    pub(crate) fn push_gap(&mut self, sums: Option<Sums>) {
+    pub(crate) fn push_gap(&mut self, sums: Option<RowSums>) {
         self.sums.add(sums.unwrap_or_default());
-        self.index.enter(self.len(), None::<&T>);
-        self.kept.last.push_gap(sums);
+        self.index.insert(self.len(), None::<&T>);
+        self.stored.last.push_gap(sums);
         self.end_row();
-        self.pack();
+        self.compress_on_flush();
     }
 
     fn end_row(&mut self) {
-        let StoredRows { chunk, full, last, .. } = &mut self.kept;
+        let StoredRows { rows_per_chunk: chunk, full, last, .. } = &mut self.stored;
         if last.ends.len() < *chunk {
             return;
         }
-        let next = last.room_like();
+        let next = last.empty_like();
         full.push_back(Arc::new(std::mem::replace(last, next)));
         self.sums_of_chunks = self.sums;
-        if self.kept.len().is_multiple_of(self.places.together()) {
+        if self.stored.len().is_multiple_of(self.ids.rows_per_table()) {
             self.sums_at_ends.push_back(self.sums);
         }
     }
@@ -648,9 +655,9 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// Compresses one full chunk that no flush is about to take; returns whether there was one. A read decompresses it
     /// again.
     pub(crate) fn compress_chunk(&mut self) -> bool {
-        let first = self.kept.full.len() / CHUNKS * CHUNKS;
-        for chunk in self.kept.full.range_mut(first..) {
-            if let Some(smaller) = chunk.smaller() {
+        let first = self.stored.full.len() / CHUNKS_PER_BATCH * CHUNKS_PER_BATCH;
+        for chunk in self.stored.full.range_mut(first..) {
+            if let Some(smaller) = chunk.compress() {
                 *chunk = Arc::new(smaller);
                 return true;
             }
@@ -659,8 +666,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     }
 
     /// Marks the rows that are in memory now for compression when they are flushed.
-    pub(crate) fn pack(&mut self) {
-        self.packed_until = self.len();
+    pub(crate) fn compress_on_flush(&mut self) {
+        self.compressed_until = self.len();
     }
 
     /// Prepares the log for being continued from another replica's snapshot. That one may have gaps in the last chunk,
@@ -669,23 +676,23 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     pub(crate) fn keep_full_chunks(&mut self) {
         if self.has_unlinked_holes() {
             let linked = self.linked();
-            let runs = self.places.runs().to_vec();
-            let rows = self.kept.flushed[..linked].to_vec();
+            let runs = self.ids.runs().to_vec();
+            let rows = self.stored.flushed[..linked].to_vec();
             let attributes = self.index.flushed()[..linked].to_vec();
-            let empty = RowLog::new(self.seed, self.kept.chunk / ROWS_PER_PART);
+            let empty = RowLog::new(self.seed, self.stored.rows_per_chunk / ROWS_PER_PART);
             *self = empty.with_files(rows, attributes, runs, self.sums_of_runs);
         }
-        if !self.kept.last.ends.is_empty() {
-            self.kept.last = RowBlock::default();
+        if !self.stored.last.ends.is_empty() {
+            self.stored.last = RowBlock::default();
             self.index.drop_open_run();
         }
         self.sums = self.sums_of_chunks;
-        self.sweep = None;
+        self.gc = None;
     }
 
     /// Skips a row of a snapshot.
-    pub(crate) fn pass(&self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
-        Stored::<T>::decode(reader).map(drop)
+    pub(crate) fn skip_row(&self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        RowOrGap::<T>::decode(reader).map(drop)
     }
 
     /// The row at a position, which must exist; `None` for a gap.
@@ -694,8 +701,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     }
 
     /// The row or the gap at a position, which must exist; `None` in a hole.
-    pub(crate) fn stored_at(&self, position: u64) -> Option<Stored<T>> {
-        self.kept.read(position as usize, Stored::of)
+    pub(crate) fn stored_at(&self, position: u64) -> Option<RowOrGap<T>> {
+        self.stored.read(position as usize, RowOrGap::of)
     }
 
     /// The rows in a range, each with its position.
@@ -706,15 +713,15 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// Captures the current rows for a snapshot, which links the files of all rows whose ids are in runs, damaged
     /// or not.
     pub(crate) fn snapshot(&self) -> RowsSnapshot {
-        let batch = self.kept.chunk * CHUNKS;
+        let batch = self.stored.rows_per_chunk * CHUNKS_PER_BATCH;
         let linked = self.linked();
         if linked == 0 {
-            return RowsSnapshot { kept: self.kept.clone(), links: LinkedFiles::default(), files: Vec::new() };
+            return RowsSnapshot { stored: self.stored.clone(), links: LinkedFiles::default(), files: Vec::new() };
         }
-        let rows = &self.kept.flushed[..linked];
+        let rows = &self.stored.flushed[..linked];
         let attributes = &self.index.flushed()[..linked];
         let batches = rows.iter().zip(attributes).map(|(rows, attributes)| (rows.file(), attributes.pages().file()));
-        let runs = self.places.runs().iter().map(|run| run.pages().file());
+        let runs = self.ids.runs().iter().map(|run| run.pages().file());
         let links = LinkedFiles {
             seed: self.seed,
             batch: batch as u64,
@@ -723,38 +730,31 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             sums: self.sums_of_runs,
         };
         let files = batches.flat_map(|(rows, attributes)| [rows, attributes]).chain(runs).cloned();
-        RowsSnapshot { files: files.collect(), links, kept: self.kept.clone() }
+        RowsSnapshot { files: files.collect(), links, stored: self.stored.clone() }
     }
 
     /// The next rows to flush or runs to merge, unless either is in progress.
     pub(crate) fn next_task(&mut self) -> Option<StorageTask> {
         self.damaged();
-        self.next_stretch().or_else(|| self.places.next_merge(self.damage.run()))
+        self.next_flush().or_else(|| self.ids.next_merge(self.damage.run()))
     }
 
-    fn next_stretch(&mut self) -> Option<StorageTask> {
-        let full = &self.kept.full;
-        if self.flush.is_some() || full.len() < CHUNKS {
+    fn next_flush(&mut self) -> Option<StorageTask> {
+        let full = &self.stored.full;
+        if self.flush.is_some() || full.len() < CHUNKS_PER_BATCH {
             return None;
         }
         let attributes = self.index.full()?;
-        let first = self.kept.in_memory();
+        let first = self.stored.first_in_memory();
         let id = |row: &[u8]| if row[0] == NIL { None } else { T::id_in(row) };
-        let chunks = full.iter().take(CHUNKS).cloned().collect();
-        let may_have_gaps = first < self.packed_until;
-        let must_compress = T::IS_PACKED || may_have_gaps;
-        let is_worth_compressing = T::is_worth_packing;
-        let job = Job::new(FlushBatch {
-            first,
-            chunks,
-            attributes,
-            id,
-            must_pack: must_compress,
-            is_worth_packing: is_worth_compressing,
-            may_have_gaps,
-        });
+        let chunks = full.iter().take(CHUNKS_PER_BATCH).cloned().collect();
+        let may_have_gaps = first < self.compressed_until;
+        let must_compress = T::IS_COMPRESSED || may_have_gaps;
+        let is_worth_compressing = T::is_worth_compressing;
+        let job =
+            Job::new(FlushBatch { first, chunks, attributes, id, must_compress, is_worth_compressing, may_have_gaps });
         self.flush = Some(job.clone());
-        Some(StorageTask(Work::FlushBatch(job)))
+        Some(StorageTask(TaskKind::FlushBatch(job)))
     }
 
     /// Frees the memory of flushed rows, and the files of merged runs. Returns whether a lookup may now read other
@@ -762,17 +762,17 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     pub(crate) fn collect_finished(&mut self) -> bool {
         let mut has_changed = false;
         if let Some(flushed) = self.flush.as_ref().and_then(|job| job.result()?.ok()).cloned() {
-            let FlushedRows { rows, attributes, ids, packs_ids: compresses_ids } = flushed;
-            self.places.add_flushed(ids, compresses_ids);
-            self.kept.flushed.push(rows);
-            self.kept.full.drain(..CHUNKS);
+            let FlushedRows { rows, attributes, ids, compresses_ids } = flushed;
+            self.ids.add_flushed(ids, compresses_ids);
+            self.stored.flushed.push(rows);
+            self.stored.full.drain(..CHUNKS_PER_BATCH);
             self.index.add_flushed(attributes);
             self.flush = None;
             has_changed = true;
         }
-        let before = self.places.written();
-        has_changed |= self.places.take_merged();
-        for _ in before..self.places.written() {
+        let before = self.ids.tables_in_runs();
+        has_changed |= self.ids.take_merged();
+        for _ in before..self.ids.tables_in_runs() {
             self.sums_of_runs = self.sums_at_ends.pop_front().expect("a table whose ids are in a run is full");
         }
         has_changed | self.take_rebuilt()
@@ -780,18 +780,21 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// The approximate size of the full chunks that wait behind the next batch to flush.
     pub(crate) fn backlog_bytes(&self) -> u64 {
-        self.kept.full.get(CHUNKS).map_or(0, |chunk| chunk.bytes() * (self.kept.full.len() - CHUNKS) as u64)
+        self.stored
+            .full
+            .get(CHUNKS_PER_BATCH)
+            .map_or(0, |chunk| chunk.bytes() * (self.stored.full.len() - CHUNKS_PER_BATCH) as u64)
     }
 
     /// Whether more rows wait to be flushed than memory should hold.
     pub(crate) fn flush_lags(&self) -> bool {
-        self.kept.full.len() > CHUNKS * (BEHIND / T::WEIGHT).max(2)
+        self.stored.full.len() > CHUNKS_PER_BATCH * (MAX_UNFLUSHED_BATCHES / T::WEIGHT).max(2)
     }
 }
 
 /// The rows of a log in a snapshot.
 pub(crate) struct RowsSnapshot {
-    kept: StoredRows,
+    stored: StoredRows,
     /// Links that replace the first rows.
     pub(crate) links: LinkedFiles,
     /// The linked files.
@@ -801,21 +804,21 @@ pub(crate) struct RowsSnapshot {
 impl RowsSnapshot {
     /// The number of rows that are not in linked files.
     pub(crate) fn len(&self) -> usize {
-        self.kept.len() - self.links.rows() as usize
+        self.stored.len() - self.links.rows() as usize
     }
 
     /// Appends one of these rows, encoded.
     pub(crate) fn encode(&self, row: usize, out: &mut Vec<u8>) {
-        self.kept.read(self.links.rows() as usize + row, |bytes| out.extend_from_slice(bytes));
+        self.stored.read(self.links.rows() as usize + row, |bytes| out.extend_from_slice(bytes));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::attribute_index::{LOOKS, Wanted};
+    use super::super::attribute_index::{RowQuery, SEARCH_BUDGET};
     use super::super::file::MemoryDevice;
     use super::*;
-    use crate::time::{Date, Dated};
+    use crate::time::{Date, DateBasis};
     use crate::wire::codec::to_vec;
 
     #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -848,16 +851,16 @@ mod tests {
         for newest in [false, true] {
             let of = 3;
             let dates = Date(0)..=Date(rows);
-            let wanted = Wanted {
-                of,
+            let wanted = RowQuery {
+                attribute: of,
                 ledgers: None,
-                dated: Dated::Posted,
+                dated: DateBasis::Posted,
                 positions: 1..rows,
                 dates,
-                newest,
+                newest_first: newest,
                 limit: usize::MAX,
             };
-            let found = log.index().find(wanted, &mut LOOKS.clone(), |at| log.at(at));
+            let found = log.index().find(wanted, &mut SEARCH_BUDGET.clone(), |at| log.at(at));
             let mut wanted: Vec<Row> = (1..rows).filter(|row| row % 7 == 3).map(row).collect();
             if newest {
                 wanted.reverse();
@@ -890,27 +893,27 @@ mod tests {
 
     #[test]
     fn compressed_chunks_are_read_and_flushed_like_the_others() {
-        let batch = (ROWS_PER_PART * CHUNKS) as u64;
+        let batch = (ROWS_PER_PART * CHUNKS_PER_BATCH) as u64;
         let mut log = RowLog::new(1, 1);
         for position in 0..batch - 1 {
             log.push(&row(position), position.into());
         }
         for _ in 0..2 {
             check(&log, batch - 1);
-            assert_eq!((0..2 * CHUNKS).filter(|_| log.compress_chunk()).count(), CHUNKS - 1);
+            assert_eq!((0..2 * CHUNKS_PER_BATCH).filter(|_| log.compress_chunk()).count(), CHUNKS_PER_BATCH - 1);
         }
         for position in batch - 1..=batch {
             log.push(&row(position), position.into());
         }
         assert!(!log.compress_chunk());
-        log.next_task().unwrap().carry_out(&mut MemoryDevice::default()).unwrap();
+        log.next_task().unwrap().execute(&mut MemoryDevice::default()).unwrap();
         assert!(log.collect_finished());
         check(&log, batch + 1);
     }
 
     #[test]
     fn rows_are_the_same_before_during_and_after_a_flush() {
-        let batch = (ROWS_PER_PART * CHUNKS) as u64;
+        let batch = (ROWS_PER_PART * CHUNKS_PER_BATCH) as u64;
         let mut log = RowLog::new(1, 1);
         let mut flush: Vec<StorageTask> = Vec::new();
         let mut device = MemoryDevice::default();
@@ -922,7 +925,7 @@ mod tests {
             }
             if position % batch == batch / 2 {
                 for job in flush.drain(..) {
-                    job.carry_out(&mut device).unwrap();
+                    job.execute(&mut device).unwrap();
                 }
                 log.collect_finished();
                 flush.extend(std::iter::from_fn(|| log.next_task()));
@@ -930,9 +933,9 @@ mod tests {
                 assert_eq!(flush.len() as u64, (position / batch).min(2), "at {position}");
             }
         }
-        assert_eq!((log.kept.flushed.len(), log.snapshot().links.batches.len()), (2, 1));
+        assert_eq!((log.stored.flushed.len(), log.snapshot().links.batches.len()), (2, 1));
         assert!(!log.flush_lags());
-        for position in 0..batch * (BEHIND as u64) {
+        for position in 0..batch * (MAX_UNFLUSHED_BATCHES as u64) {
             log.push(&row(position), position.into());
         }
         assert!(log.flush_lags());

@@ -5,32 +5,32 @@ use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use super::file::{Absence, Page, Pages, RowDevice, Unreadable, readable};
+use super::file::{Page, PageMiss, PagedFile, RowDevice, Unreadable, catch_holes};
+use super::gc::GcBatch;
 use super::id_index::Compaction;
 use super::job::{Job, Runnable};
 use super::rebuild::{RebuildAttributes, RebuildRun};
-use super::repair::Patch;
+use super::repair::FileRepair;
 use super::row_log::FlushBatch;
-use super::sweep::SweepBatch;
 
 /// A page to read before it is needed.
 #[derive(Clone)]
-pub(crate) struct PageRef(pub(super) Arc<Pages>, pub(super) usize, pub(super) Absence);
+pub(crate) struct PageRef(pub(super) Arc<PagedFile>, pub(super) usize, pub(super) PageMiss);
 
 impl PageRef {
     /// The number of its file, if the page is known to be a hole.
     pub(crate) fn hole(&self) -> Option<u64> {
-        (self.2 == Absence::Hole).then(|| self.0.file().number())
+        (self.2 == PageMiss::Hole).then(|| self.0.file().number())
     }
 }
 
 /// Pages that stay in memory, so that reading them again cannot fail.
 #[derive(Clone, Default)]
-pub(crate) struct Pins(Vec<Page>);
+pub(crate) struct PinnedPages(Vec<Page>);
 
-impl Pins {
+impl PinnedPages {
     /// Adds a page, unless it must be waited for.
-    pub(super) fn add(&mut self, pages: &Arc<Pages>, number: usize) -> Result<&Page, PageRef> {
+    pub(super) fn add(&mut self, pages: &Arc<PagedFile>, number: usize) -> Result<&Page, PageRef> {
         self.0.push(pages.pin(number).map_err(|why| PageRef(pages.clone(), number, why))?);
         Ok(&self.0[self.0.len() - 1])
     }
@@ -46,25 +46,25 @@ impl Pins {
 }
 
 /// Pages to read together. They stay in memory as long as the result exists.
-pub(crate) struct Reading(Vec<PageRef>);
+pub(crate) struct PageReads(Vec<PageRef>);
 
-impl Reading {
-    pub(crate) fn new(pages: Vec<PageRef>) -> Reading {
-        Reading(pages)
+impl PageReads {
+    pub(crate) fn new(pages: Vec<PageRef>) -> PageReads {
+        PageReads(pages)
     }
 }
 
-impl Runnable for Reading {
-    type Output = Pins;
+impl Runnable for PageReads {
+    type Output = PinnedPages;
 
-    fn run<D: RowDevice>(&self, _device: &mut D) -> Result<Pins, D::Error> {
-        Ok(Pins(self.0.iter().filter_map(|PageRef(pages, page, _)| pages.read_ahead(*page)).collect()))
+    fn run<D: RowDevice>(&self, _device: &mut D) -> Result<PinnedPages, D::Error> {
+        Ok(PinnedPages(self.0.iter().filter_map(|PageRef(pages, page, _)| pages.read_ahead(*page)).collect()))
     }
 }
 
 /// How urgent a task is, and how long it may take. No task should wait for one with a lower priority.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Priority {
+pub enum TaskPriority {
     /// An entry waits for the result, here or on another replica.
     Urgent,
     /// Memory is freed afterwards, or a hole is filled.
@@ -79,24 +79,24 @@ pub enum Priority {
 }
 
 /// Where a task that only reads leaves its result.
-pub(crate) type Scanned<T> = Arc<OnceLock<Result<T, Unreadable>>>;
+pub(crate) type ScanResult<T> = Arc<OnceLock<Result<T, Unreadable>>>;
 
 /// Work on the history of a ledger, to be done on a thread that may wait for a disk. The ledger continues meanwhile.
 #[derive(Clone)]
-pub struct StorageTask(pub(super) Work);
+pub struct StorageTask(pub(super) TaskKind);
 
 #[derive(Clone)]
-pub(super) enum Work {
-    Read(Arc<Job<Reading>>),
+pub(super) enum TaskKind {
+    Read(Arc<Job<PageReads>>),
     FlushBatch(Arc<Job<FlushBatch>>),
     Compaction(Arc<Job<Compaction>>),
-    Sweep(Arc<Job<SweepBatch>>),
-    Patch(Arc<Job<Patch>>),
+    Gc(Arc<Job<GcBatch>>),
+    Repair(Arc<Job<FileRepair>>),
     Attributes(Arc<Job<RebuildAttributes>>),
     Run(Arc<Job<RebuildRun>>),
-    Scan(Priority, Arc<dyn Fn() + Send + Sync>),
+    Scan(TaskPriority, Arc<dyn Fn() + Send + Sync>),
     /// Dropping the last reference frees the value and its files.
-    NoUse {
+    Free {
         _value: Arc<dyn Any + Send + Sync>,
     },
 }
@@ -104,78 +104,78 @@ pub(super) enum Work {
 impl StorageTask {
     /// A task that frees a large unused value.
     pub fn free(value: impl Send + Sync + 'static) -> StorageTask {
-        StorageTask(Work::NoUse { _value: Arc::new(value) })
+        StorageTask(TaskKind::Free { _value: Arc::new(value) })
     }
 
     /// A task that reads pages. They stay in memory as long as the job exists.
-    pub(crate) fn read(pages: &Arc<Job<Reading>>) -> StorageTask {
-        StorageTask(Work::Read(pages.clone()))
+    pub(crate) fn read(pages: &Arc<Job<PageReads>>) -> StorageTask {
+        StorageTask(TaskKind::Read(pages.clone()))
     }
 
     /// A task that only reads, and the cell in which it leaves its result.
     pub(crate) fn scan<T: Send + Sync + 'static>(
-        priority: Priority,
+        priority: TaskPriority,
         work: impl Fn() -> T + Send + Sync + 'static,
-    ) -> (StorageTask, Scanned<T>) {
+    ) -> (StorageTask, ScanResult<T>) {
         let result = Arc::new(OnceLock::new());
         let cell = result.clone();
         let work = move || {
-            cell.get_or_init(|| readable(&work));
+            cell.get_or_init(|| catch_holes(&work));
         };
-        (StorageTask(Work::Scan(priority, Arc::new(work))), result)
+        (StorageTask(TaskKind::Scan(priority, Arc::new(work))), result)
     }
 
     /// A task that needs no disk, and whose result is optional.
     pub fn decode(work: impl Fn() + Send + Sync + 'static) -> StorageTask {
-        StorageTask(Work::Scan(Priority::Decode, Arc::new(work)))
+        StorageTask(TaskKind::Scan(TaskPriority::Decode, Arc::new(work)))
     }
 
     /// Does the work. [`Ledger::collect_finished`](crate::ledger::Ledger::collect_finished) then uses the result.
     ///
     /// # Errors
     /// If the device fails; the rows then stay where they are.
-    pub fn carry_out<D: RowDevice>(&self, device: &mut D) -> Result<(), D::Error> {
+    pub fn execute<D: RowDevice>(&self, device: &mut D) -> Result<(), D::Error> {
         match &self.0 {
-            Work::Read(job) => job.carry_out(device),
-            Work::FlushBatch(job) => job.carry_out(device),
-            Work::Compaction(job) => job.carry_out(device),
-            Work::Sweep(job) => job.carry_out(device),
-            Work::Patch(job) => job.carry_out(device),
-            Work::Attributes(job) => job.carry_out(device),
-            Work::Run(job) => job.carry_out(device),
-            Work::Scan(_, work) => {
+            TaskKind::Read(job) => job.execute(device),
+            TaskKind::FlushBatch(job) => job.execute(device),
+            TaskKind::Compaction(job) => job.execute(device),
+            TaskKind::Gc(job) => job.execute(device),
+            TaskKind::Repair(job) => job.execute(device),
+            TaskKind::Attributes(job) => job.execute(device),
+            TaskKind::Run(job) => job.execute(device),
+            TaskKind::Scan(_, work) => {
                 work();
                 Ok(())
             }
-            Work::NoUse { .. } => Ok(()),
+            TaskKind::Free { .. } => Ok(()),
         }
     }
 
     /// Whether the history can do without it.
     pub fn is_optional(&self) -> bool {
-        matches!(&self.0, Work::Compaction(job) if job.what.is_optional())
+        matches!(&self.0, TaskKind::Compaction(job) if job.work.is_optional())
     }
 
     /// Ends an optional task without doing it, and returns false for any other. A merge must not wait for disk space,
     /// because the garbage collection that frees some waits for the merge. It is requested again after the next run.
     pub fn skip(&self) -> bool {
         match &self.0 {
-            Work::Compaction(job) if job.what.is_optional() => job.skip(),
+            TaskKind::Compaction(job) if job.work.is_optional() => job.skip(),
             _ => return false,
         }
         true
     }
 
     /// How urgent it is.
-    pub fn priority(&self) -> Priority {
+    pub fn priority(&self) -> TaskPriority {
         match &self.0 {
-            Work::Read(_) => Priority::Urgent,
-            Work::FlushBatch(_) | Work::Patch(_) | Work::Attributes(_) => Priority::Normal,
-            Work::Compaction(job) if job.what.is_long() => Priority::Background,
-            Work::Compaction(_) => Priority::Normal,
-            Work::Sweep(_) | Work::NoUse { .. } => Priority::Background,
-            Work::Run(_) => Priority::Scan,
-            Work::Scan(priority, _) => *priority,
+            TaskKind::Read(_) => TaskPriority::Urgent,
+            TaskKind::FlushBatch(_) | TaskKind::Repair(_) | TaskKind::Attributes(_) => TaskPriority::Normal,
+            TaskKind::Compaction(job) if job.work.rewrites_runs() => TaskPriority::Background,
+            TaskKind::Compaction(_) => TaskPriority::Normal,
+            TaskKind::Gc(_) | TaskKind::Free { .. } => TaskPriority::Background,
+            TaskKind::Run(_) => TaskPriority::Scan,
+            TaskKind::Scan(priority, _) => *priority,
         }
     }
 }
@@ -183,14 +183,14 @@ impl StorageTask {
 impl fmt::Debug for StorageTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match &self.0 {
-            Work::Read(_) => "StorageTask(pages)",
-            Work::FlushBatch(_) => "StorageTask(rows)",
-            Work::Compaction(_) => "StorageTask(ids)",
-            Work::Sweep(_) => "StorageTask(sweep)",
-            Work::Patch(_) | Work::Attributes(_) | Work::Run(_) => "StorageTask(repair)",
-            Work::Scan(Priority::Decode, _) => "StorageTask(decode)",
-            Work::Scan(..) => "StorageTask(scan)",
-            Work::NoUse { .. } => "StorageTask(of no use)",
+            TaskKind::Read(_) => "StorageTask(pages)",
+            TaskKind::FlushBatch(_) => "StorageTask(rows)",
+            TaskKind::Compaction(_) => "StorageTask(ids)",
+            TaskKind::Gc(_) => "StorageTask(sweep)",
+            TaskKind::Repair(_) | TaskKind::Attributes(_) | TaskKind::Run(_) => "StorageTask(repair)",
+            TaskKind::Scan(TaskPriority::Decode, _) => "StorageTask(decode)",
+            TaskKind::Scan(..) => "StorageTask(scan)",
+            TaskKind::Free { .. } => "StorageTask(of no use)",
         })
     }
 }

@@ -12,11 +12,11 @@ const ROUNDS_AHEAD: u64 = 1 << 32;
 /// ahead, its ballots are accepted after a few repetitions, while using up all rounds takes 2^32 messages instead of
 /// one.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Horizon(u64);
+pub(super) struct BallotHorizon(u64);
 
-impl Horizon {
+impl BallotHorizon {
     /// Whether to accept a ballot; `known` is the highest one known for certain.
-    pub(super) fn reaches(&mut self, ballot: Ballot, known: Ballot) -> bool {
+    pub(super) fn admits(&mut self, ballot: Ballot, known: Ballot) -> bool {
         let limit = known.round.max(self.0).saturating_add(ROUNDS_AHEAD);
         if ballot.round > limit {
             self.0 = limit;
@@ -37,12 +37,12 @@ mod tests {
     #[test]
     fn a_round_is_believed_up_to_the_limit_and_beyond_it_after_repetitions() {
         let known = ballot(7);
-        assert!(Horizon::default().reaches(ballot(7 + ROUNDS_AHEAD), known));
-        assert!(!Horizon::default().reaches(ballot(8 + ROUNDS_AHEAD), known));
-        let mut horizon = Horizon::default();
-        let tries = (1..).find(|_| horizon.reaches(ballot(10 * ROUNDS_AHEAD), known));
+        assert!(BallotHorizon::default().admits(ballot(7 + ROUNDS_AHEAD), known));
+        assert!(!BallotHorizon::default().admits(ballot(8 + ROUNDS_AHEAD), known));
+        let mut horizon = BallotHorizon::default();
+        let tries = (1..).find(|_| horizon.admits(ballot(10 * ROUNDS_AHEAD), known));
         assert_eq!(tries, Some(10));
-        assert!((0..100_000).all(|_| !horizon.reaches(ballot(u64::MAX), known)), "the last round stays out of reach");
-        assert!(horizon.reaches(ballot(8), known));
+        assert!((0..100_000).all(|_| !horizon.admits(ballot(u64::MAX), known)), "the last round stays out of reach");
+        assert!(horizon.admits(ballot(8), known));
     }
 }

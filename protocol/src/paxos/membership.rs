@@ -1,14 +1,14 @@
 //! Group membership and quorums.
 //!
 //! The members are part of the group's replicated state: its first entry lists them, and separate entries change them
-//! ([`Content::Members`]). A change in the log that is not applied yet may or may not be chosen. Until that is known, a
-//! quorum needs a majority of the old members and one of the new members. So a replica that only knows the old members
-//! and one that knows the new ones can never decide independently.
+//! ([`EntryContent::Members`]). A change in the log that is not applied yet may or may not be chosen. Until that is
+//! known, a quorum needs a majority of the old members and one of the new members. So a replica that only knows the old
+//! members and one that knows the new ones can never decide independently.
 //!
 //! Only candidates and leaders count votes, and they identify replicas by their incarnations. So a new member counts as
 //! soon as a change names it, whether it knows that or not.
 //!
-//! [`Content::Members`]: crate::message::command::Content::Members
+//! [`EntryContent::Members`]: crate::message::command::EntryContent::Members
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ pub(super) struct Membership {
     // The members according to the applied entries; `None` before the first entry.
     applied: Option<Members>,
     // Members according to later entries that may be chosen, in order.
-    coming: Vec<Members>,
+    pending: Vec<Members>,
 }
 
 impl Membership {
@@ -41,7 +41,7 @@ impl Membership {
             Bug::FounderWithoutOrder => if founders.contains(&node) { founders } else { vec![node] },
             else founders
         );
-        Membership { founders, first: None, applied: None, coming: Vec::new() }
+        Membership { founders, first: None, applied: None, pending: Vec::new() }
     }
 
     /// Sets the [first members](crate::bootstrap::first_members), if bootstrapping has fixed them.
@@ -57,37 +57,37 @@ impl Membership {
 
     /// Sets the members according to the last applied entry.
     pub(super) fn apply(&mut self, members: Members) {
-        if let Some(at) = self.coming.iter().position(|pending| *pending == members) {
-            self.coming.drain(..=at);
+        if let Some(at) = self.pending.iter().position(|pending| *pending == members) {
+            self.pending.drain(..=at);
         }
         self.applied = Some(members);
     }
 
     /// Takes the pending changes from `entries`, which may be chosen. A quorum then needs a majority of their voters,
     /// too.
-    pub(super) fn expect(&mut self, entries: &[Bytes]) {
-        self.coming = entries.iter().filter_map(|entry| Entry::members(entry)).collect();
-        planted!(Bug::ChangeByOldMembers => if self.applied.is_some() { self.coming.clear() }, else {});
+    pub(super) fn set_pending(&mut self, entries: &[Bytes]) {
+        self.pending = entries.iter().filter_map(|entry| Entry::members(entry)).collect();
+        planted!(Bug::ChangeByOldMembers => if self.applied.is_some() { self.pending.clear() }, else {});
     }
 
     /// Removes the members of entries that are not applied.
-    pub(super) fn expect_nothing(&mut self) {
-        self.coming.clear();
+    pub(super) fn clear_pending(&mut self) {
+        self.pending.clear();
     }
 
     /// The members according to the applied entries, or else those in the group's pending first entry.
     pub(super) fn known(&self) -> Option<&Members> {
-        self.applied.as_ref().or(self.coming.first())
+        self.applied.as_ref().or(self.pending.first())
     }
 
     /// The format version after all changes in the log; `None` before the first entry.
-    pub(super) fn level(&self) -> Option<u8> {
-        self.coming.last().or(self.applied.as_ref()).map(|members| members.level)
+    pub(super) fn format_version(&self) -> Option<u8> {
+        self.pending.last().or(self.applied.as_ref()).map(|members| members.format_version)
     }
 
     /// Whether the log has a change that is not applied.
     pub(super) fn is_changing(&self) -> bool {
-        !self.coming.is_empty()
+        !self.pending.is_empty()
     }
 
     /// The id of a replica that is a voter according to the applied entries. Only such a replica may campaign, because
@@ -95,7 +95,7 @@ impl Membership {
     ///
     /// Another incarnation on a member's node is not a member. But until the first entry or bootstrapping has named the
     /// members, any replica on a founder's node counts.
-    pub(super) fn replica(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
+    pub(super) fn applied_voter_id(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
         let member = match (self.known(), &self.first) {
             (Some(members), _) => members.voter(node),
             (None, Some(first)) => first.iter().find(|member| member.node == node),
@@ -105,9 +105,9 @@ impl Membership {
     }
 
     /// The id under which a replica's vote counts, according to the applied entries or to a pending change.
-    pub(super) fn counted(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
+    pub(super) fn voter_id(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
         let is_same = |member: &&Member| member.node == node && member.is(incarnation);
-        self.replica(node, incarnation).or_else(|| self.voters().find(is_same).map(|member| member.replica))
+        self.applied_voter_id(node, incarnation).or_else(|| self.voters().find(is_same).map(|member| member.replica))
     }
 
     /// Whether a node has no valid member, because its replica is no longer trusted.
@@ -116,7 +116,7 @@ impl Membership {
     }
 
     /// The nodes of the voters by the applied entries.
-    pub(super) fn electorate(&self) -> Vec<NodeId> {
+    pub(super) fn voter_nodes(&self) -> Vec<NodeId> {
         let nodes = |members: &Members| members.voters.iter().map(|member| member.node).collect();
         self.known().map_or_else(|| self.founders.clone(), nodes)
     }
@@ -129,7 +129,7 @@ impl Membership {
     /// The nodes of all replicas, whether they vote or not, in all sets.
     pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
         match self.known() {
-            Some(_) => self.applied.iter().chain(&self.coming).flat_map(Members::nodes).collect(),
+            Some(_) => self.applied.iter().chain(&self.pending).flat_map(Members::nodes).collect(),
             None => self.founders.iter().copied().collect(),
         }
     }
@@ -137,7 +137,7 @@ impl Membership {
     /// These members, followed by a change that may be chosen.
     pub(super) fn with(&self, members: Members) -> Membership {
         let mut next = self.clone();
-        next.coming.push(members);
+        next.pending.push(members);
         next
     }
 
@@ -153,7 +153,7 @@ impl Membership {
     /// a quorum needs all members, because that entry records their identities, unless those are already fixed.
     pub(super) fn is_quorum(&self, counts: impl Fn(ReplicaId) -> bool) -> bool {
         if self.known().is_none() {
-            return if self.first.is_some() { self.is_any_majority(counts) } else { self.is_everybody(counts) };
+            return if self.first.is_some() { self.is_any_majority(counts) } else { self.includes_all(counts) };
         }
         self.is_quorum_of(|member| counts(member.replica))
     }
@@ -177,7 +177,7 @@ impl Membership {
     }
 
     /// Whether all members are counted.
-    pub(super) fn is_everybody(&self, counts: impl Fn(ReplicaId) -> bool) -> bool {
+    pub(super) fn includes_all(&self, counts: impl Fn(ReplicaId) -> bool) -> bool {
         match self.known() {
             Some(_) => self.voters().all(|member| counts(member.replica)),
             None => self.founders.iter().filter_map(|node| founder(&self.founders, *node)).all(counts),
@@ -185,7 +185,7 @@ impl Membership {
     }
 
     /// The greatest length that a quorum has reached, given the length of each member.
-    pub(super) fn length(&self, length_of: impl Fn(&Member) -> Slot) -> Slot {
+    pub(super) fn quorum_length(&self, length_of: impl Fn(&Member) -> Slot) -> Slot {
         let lengths = self.sets().map(|set| {
             let mut lengths: Vec<Slot> = set.iter().map(&length_of).collect();
             lengths.sort_unstable_by(|a, b| b.cmp(a));
@@ -196,7 +196,7 @@ impl Membership {
     }
 
     fn sets(&self) -> impl Iterator<Item = &[Member]> {
-        self.applied.iter().chain(&self.coming).map(|members| members.voters.as_slice())
+        self.applied.iter().chain(&self.pending).map(|members| members.voters.as_slice())
     }
 }
 
@@ -210,10 +210,10 @@ fn founder(nodes: &[NodeId], node: NodeId) -> Option<ReplicaId> {
 mod tests {
     use super::*;
     use crate::ids::Ballot;
-    use crate::message::command::{Content, FORMAT, LeaderStart};
-    use crate::message::local::AppliedTo;
+    use crate::message::command::{EntryContent, FORMAT, LeaderStart};
+    use crate::message::local::ApplyProgress;
     use crate::message::operator::LeaderPhase;
-    use crate::paxos::testing::{Group, NOTHING_APPLIED};
+    use crate::paxos::testing::{NOTHING_APPLIED, TestGroup};
     use crate::time::{Date, LogTime};
     use crate::wire::codec::to_vec;
 
@@ -221,7 +221,7 @@ mod tests {
         Member { replica: ReplicaId(replica), node: NodeId(node), incarnation: Incarnation(incarnation) }
     }
 
-    fn entry(content: Content) -> Bytes {
+    fn entry(content: EntryContent) -> Bytes {
         to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }).into()
     }
 
@@ -240,24 +240,28 @@ mod tests {
             members: Some(first.clone()),
             capacity: crate::message::command::Capacity::default(),
         };
-        group.expect(&[entry(Content::LeaderStart(start))]);
+        group.set_pending(&[entry(EntryContent::LeaderStart(start))]);
         assert!(group.is_quorum(of(&[1, 2])), "the first entry lists the admitted replicas");
 
         group.apply(Members { last: ReplicaId(3), voters: first.clone(), ..Members::default() });
         let changed =
             Members { last: ReplicaId(4), voters: vec![first[0], member(4, 2, 22), first[2]], ..Members::default() };
-        group.expect(&[entry(Content::Members(changed.clone()))]);
+        group.set_pending(&[entry(EntryContent::Members(changed.clone()))]);
         assert!(!group.is_quorum(of(&[1, 2])), "1 and 2 are a majority of the old members alone");
         assert!(!group.is_quorum(of(&[1, 4])), "1 and 4 of the new ones alone");
         assert!(group.is_quorum(of(&[1, 3])) && group.is_quorum(of(&[1, 2, 4])));
         let accepted = |member: &Member| Slot([0, 9, 8, 4, 9][member.replica.0 as usize]);
-        assert_eq!(group.length(accepted), Slot(8));
-        assert_eq!(group.replica(NodeId(2), Incarnation(22)), None, "it may stand once the change is applied");
-        assert_eq!(group.counted(NodeId(2), Incarnation(22)), Some(ReplicaId(4)), "and counts before");
+        assert_eq!(group.quorum_length(accepted), Slot(8));
+        assert_eq!(group.applied_voter_id(NodeId(2), Incarnation(22)), None, "it may stand once the change is applied");
+        assert_eq!(group.voter_id(NodeId(2), Incarnation(22)), Some(ReplicaId(4)), "and counts before");
 
         group.apply(changed);
-        assert_eq!(group.replica(NodeId(2), Incarnation(22)), Some(ReplicaId(4)));
-        assert_eq!(group.replica(NodeId(2), Incarnation(2)), None, "a replaced member does not count any more");
+        assert_eq!(group.applied_voter_id(NodeId(2), Incarnation(22)), Some(ReplicaId(4)));
+        assert_eq!(
+            group.applied_voter_id(NodeId(2), Incarnation(2)),
+            None,
+            "a replaced member does not count any more"
+        );
         assert!(group.is_quorum(of(&[1, 4])) && !group.is_quorum(of(&[1, 2])));
     }
 
@@ -266,13 +270,13 @@ mod tests {
         let n2 = NodeId(2);
         let lines = ["quiet", "run 300", "crash n1", "link n1 down", "time 5", "deliver n2 n3"];
         for is_behind in [false, true] {
-            let mut group = Group::new(3);
+            let mut group = TestGroup::new(3);
             for line in lines.into_iter().chain(["deliver n3 n2", "deliver n2 n3 Prepare"]) {
                 group.command(line);
             }
             let applied = group.applied(n2);
             let chosen = if is_behind { applied.next() } else { applied };
-            group.tell_leader(n2, AppliedTo { applied, chosen, ..NOTHING_APPLIED });
+            group.report_applied(n2, ApplyProgress { applied, chosen, ..NOTHING_APPLIED });
             group.command("deliver");
             let phase = if is_behind { LeaderPhase::Candidate } else { LeaderPhase::Serving };
             assert_eq!(group.phase(n2), phase, "the members may have changed there");

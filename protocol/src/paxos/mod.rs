@@ -104,11 +104,11 @@
 //! # Restarts
 //!
 //! A replica may restart with a different disk, or with an old copy of its disk that lacks entries it has acknowledged.
-//! A leader therefore treats every process as new ([`Promise::life`]): its acknowledgements count only after it has
-//! promised the leader's ballot, again if necessary. That promise shows what was on disk when the process started,
-//! regardless of what it has learned since. If this is less than the replica had acknowledged, it counts as a lost disk
-//! and leaves the group until an operator admits it again. Otherwise the leader synchronises it; until then it accepts
-//! no entries, even if its log has the leader's ballot.
+//! A leader therefore treats every process as new ([`Promise::process_nonce`]): its acknowledgements count only after
+//! it has promised the leader's ballot, again if necessary. That promise shows what was on disk when the process
+//! started, regardless of what it has learned since. If this is less than the replica had acknowledged, it counts as a
+//! lost disk and leaves the group until an operator admits it again. Otherwise the leader synchronises it; until then
+//! it accepts no entries, even if its log has the leader's ballot.
 //!
 //! If no replica that knows better is running, old copies can elect a leader, and the claim above fails.
 //! `leader/forks.rs` stops the group as soon as a replica, another group or a backup reveals that.
@@ -170,7 +170,7 @@
 //! [`Promise`]: crate::message::paxos::Promise
 //! [`Promise::maybe_truncated`]: crate::message::paxos::Promise::maybe_truncated
 //! [`Promise::lost_tail`]: crate::message::paxos::Promise::lost_tail
-//! [`Promise::life`]: crate::message::paxos::Promise::life
+//! [`Promise::process_nonce`]: crate::message::paxos::Promise::process_nonce
 //! [`Synchronise`]: crate::message::paxos::Synchronise
 //! [`Accept`]: crate::message::paxos::Accept
 //! [`Accepted`]: crate::message::paxos::Accepted
@@ -184,13 +184,13 @@
 //! [`Members`]: crate::model::Members
 
 #[cfg(test)]
-mod hangs;
+mod hang_tests;
 mod horizon;
 pub mod leader;
 #[cfg(test)]
-mod limits;
+mod limit_tests;
 mod membership;
-mod memory;
+mod peer_progress;
 pub mod replica;
 #[cfg(test)]
 mod testing;
@@ -222,19 +222,19 @@ fn can_apply(peer: NodeId, entries: &[Bytes], known: u8, effects: &mut Effects) 
     if entries.iter().all(|entry| Entry::is_well_formed(entry, known)) {
         return true;
     }
-    match entry::newer(entries, known) {
+    match entry::unsupported_version(entries, known) {
         Some(version) => {
             let detail = format!("{peer} sends an entry written by a newer version, at format level {version}");
-            effects.note(Event::IgnoreNewer, detail);
+            effects.notice(Event::IgnoreNewer, detail);
         }
-        None => effects.note(Event::IgnoreMalformed, format!("{peer} sends bytes that are no entry")),
+        None => effects.notice(Event::IgnoreMalformed, format!("{peer} sends bytes that are no entry")),
     }
     false
 }
 
 /// Whether the leaders' first entries among `entries` have ascending ballots, from `after` (the last one before them)
 /// to `until`. Entries in any other order cannot be applied.
-fn are_in_order(entries: &[Bytes], after: Ballot, until: Ballot) -> bool {
+fn are_leaders_in_order(entries: &[Bytes], after: Ballot, until: Ballot) -> bool {
     let mut last = after;
     entries.iter().filter_map(|entry| Entry::leader(entry)).all(|ballot| {
         let follows = last <= ballot && ballot <= until;
@@ -244,7 +244,7 @@ fn are_in_order(entries: &[Bytes], after: Ballot, until: Ballot) -> bool {
 }
 
 /// Splits entries into parts of about [`PART_BYTES`]. Returns at least one part, which may be empty.
-fn parts(entries: &[Bytes]) -> Vec<Vec<Bytes>> {
+fn split_into_parts(entries: &[Bytes]) -> Vec<Vec<Bytes>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
     for entry in entries {

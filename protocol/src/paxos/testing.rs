@@ -13,13 +13,13 @@ use disk::Disk;
 use super::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use crate::format::{FORMAT, NEXT};
 use crate::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, Origin, ReplicaId, Slot};
-use crate::ledger::{Genesis, Ledger, Limits};
-use crate::lsm::{MemoryDevice, Priority};
+use crate::ledger::{Genesis, Ledger, LedgerLimits};
+use crate::lsm::{MemoryDevice, TaskPriority};
 use crate::message::address::{Address, RoleKind};
-use crate::message::bundle::bundled;
+use crate::message::bundle::bundle_commands;
 use crate::message::client::{Call, Request, Response};
 use crate::message::command::{Capacity, Command};
-use crate::message::local::AppliedTo;
+use crate::message::local::ApplyProgress;
 use crate::message::operator::LeaderPhase;
 use crate::message::{LocalMessage, Message, PaxosMessage};
 use crate::model::{Grant, Member};
@@ -28,7 +28,7 @@ use crate::placement::layout::{AccountRange, Layout};
 use crate::placement::map::ShardMap;
 use crate::role::{Effect, Effects, Input, Role, Trace};
 use crate::time::{Date, LogTime, Span, Time};
-use crate::wal::record::{Record, Recovered};
+use crate::wal::record::{RecoveredLog, WalRecord};
 use crate::wire::codec::{from_slice, to_vec};
 pub(super) use entries::{client_entry, ledger_after};
 pub(super) use script::commands;
@@ -56,7 +56,7 @@ struct Filter<'a> {
     kind: Option<&'a str>,
 }
 
-pub(super) struct Group {
+pub(super) struct TestGroup {
     nodes: BTreeMap<NodeId, Node>,
     founders: Vec<NodeId>,
     first_members: Option<Vec<Member>>,
@@ -84,13 +84,13 @@ pub(super) fn genesis() -> Genesis {
         map: ShardMap::new(Layout::Range(vec![range, elsewhere]), vec![GROUP, GroupId(2)]),
         accounts: 100,
         initial_balance: 10,
-        limits: Limits::default(),
+        limits: LedgerLimits::default(),
         ancestors: Vec::new(),
     }
 }
 
 /// The progress report of a replica that has applied nothing.
-pub(super) const NOTHING_APPLIED: AppliedTo = AppliedTo {
+pub(super) const NOTHING_APPLIED: ApplyProgress = ApplyProgress {
     applied: Slot(0),
     chosen: Slot(0),
     leader: Ballot { round: 0, replica: ReplicaId(0) },
@@ -102,7 +102,7 @@ pub(super) const NOTHING_APPLIED: AppliedTo = AppliedTo {
 };
 
 /// The replica of a group with a single member.
-pub(super) fn lone_replica(recovered: Recovered) -> Replica {
+pub(super) fn lone_replica(recovered: RecoveredLog) -> Replica {
     Replica::new(lone_config(), recovered)
 }
 
@@ -116,19 +116,19 @@ pub(super) fn lone_config() -> ReplicaConfig {
         genesis: genesis(),
         snapshot_every: u64::MAX,
         parts: 16,
-        known_level: FORMAT,
+        supported_format: FORMAT,
         seed: 1,
     }
 }
 
-impl Group {
-    pub(super) fn new(count: u16) -> Group {
-        Group::with_witnesses(count, 0)
+impl TestGroup {
+    pub(super) fn new(count: u16) -> TestGroup {
+        TestGroup::with_witnesses(count, 0)
     }
 
     /// A new group whose last members are witnesses.
-    fn with_witnesses(count: u16, witnesses: u16) -> Group {
-        let mut group = Group {
+    fn with_witnesses(count: u16, witnesses: u16) -> TestGroup {
+        let mut group = TestGroup {
             nodes: BTreeMap::new(),
             founders: (1..=count).map(NodeId).collect(),
             first_members: None,
@@ -236,11 +236,11 @@ impl Group {
             }
             Effect::RunTask(task) => {
                 let unread = self.nodes.get_mut(&me.node).and_then(|node| node.disk.unread.as_mut());
-                if let Some(unread) = unread.filter(|_| task.priority() == Priority::Urgent) {
+                if let Some(unread) = unread.filter(|_| task.priority() == TaskPriority::Urgent) {
                     return unread.push(task);
                 }
-                let Ok(()) = task.carry_out(&mut MemoryDevice::default());
-                if task.priority() != Priority::Decode {
+                let Ok(()) = task.execute(&mut MemoryDevice::default());
+                if task.priority() != TaskPriority::Decode {
                     self.step(me.node, me.role, Input::TaskDone);
                     self.step(me.node, me.role, Input::Turn);
                 }
@@ -266,7 +266,7 @@ impl Group {
                 let line = format!("  {} {:?} {event}: {detail}", me.node, me.role);
                 self.say(&line);
             }
-            Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) | Effect::Access(_) => {}
+            Effect::Trace(_) | Effect::Owners(_) | Effect::AccountLocations(_) | Effect::Access(_) => {}
         }
     }
 
@@ -310,7 +310,7 @@ impl Group {
     }
 
     /// Sends a progress report to the node's leader role, as if from its replica.
-    pub(super) fn tell_leader(&mut self, node: NodeId, applied: AppliedTo) {
+    pub(super) fn report_applied(&mut self, node: NodeId, applied: ApplyProgress) {
         let from = Address { node, group: GROUP, role: RoleKind::Replica };
         let message = Message::Local(LocalMessage::Applied(applied));
         self.step(node, RoleKind::Leader, Input::Message { from, message });
@@ -319,17 +319,17 @@ impl Group {
     /// Proposes steps of transactions as the node's participant, in one turn.
     fn propose(&mut self, node: NodeId, steps: impl Iterator<Item = Command>) {
         let at = |role| Address { node, group: GROUP, role };
-        let message = Message::Local(LocalMessage::Propose(bundled(steps, GROUP)));
+        let message = Message::Local(LocalMessage::Propose(bundle_commands(steps, GROUP)));
         self.local(at(RoleKind::Participant), at(RoleKind::Leader), message);
     }
 
     /// Passes a client's request to a role, without giving it a turn.
-    pub(super) fn hand_in(&mut self, node: NodeId, role: RoleKind, call: Call) {
-        self.hand_in_by(node, role, call, Grant::UNRESTRICTED);
+    pub(super) fn submit(&mut self, node: NodeId, role: RoleKind, call: Call) {
+        self.submit_as(node, role, call, Grant::UNRESTRICTED);
     }
 
     /// The same for a user.
-    pub(super) fn hand_in_by(&mut self, node: NodeId, role: RoleKind, call: Call, by: Grant) {
+    pub(super) fn submit_as(&mut self, node: NodeId, role: RoleKind, call: Call, by: Grant) {
         self.requests += 1;
         let origin = Origin { connection: 1, correlation: self.requests };
         self.step(node, role, Input::Request { origin, request: Request { group: GROUP, call }, by });
@@ -461,7 +461,7 @@ impl Group {
 
     fn request(&mut self, node: NodeId, call: Call) {
         let role = if matches!(call, Call::ReplicaRead(_)) { RoleKind::Replica } else { RoleKind::Leader };
-        self.hand_in(node, role, call);
+        self.submit(node, role, call);
         self.step(node, role, Input::Turn);
     }
 
@@ -544,7 +544,7 @@ impl Group {
             let date = format!(" time {time:.1} s date {:+.1} s{clocks}", ahead as f64 / 1e6);
             let date = if dates { date } else { String::new() };
             let start = node.disk.records.iter().rev().find_map(|record| match record {
-                Record::Snapshot(slot) => Some(*slot),
+                WalRecord::Snapshot(slot) => Some(*slot),
                 _ => None,
             });
             let is_witness = Incarnation(node.disk.incarnation).is_witness();
@@ -607,7 +607,7 @@ fn boot(
         genesis: genesis(),
         snapshot_every,
         parts: 16,
-        known_level,
+        supported_format: known_level,
         seed,
     };
     let leader = LeaderConfig {
@@ -620,8 +620,8 @@ fn boot(
         restart_wait: LeaderConfig::restart_wait(Span::from_millis(250)).max(Span::from_millis(disk.start_wait)),
         promise,
         capacity: Capacity::default(),
-        known_level,
-        first_level: FORMAT,
+        supported_format: known_level,
+        initial_format: FORMAT,
         first_members,
         seed,
     };

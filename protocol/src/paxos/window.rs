@@ -13,7 +13,7 @@ use crate::wal::lineage::{Leadership, LogMark};
 /// - All entries that are not known to be chosen are here: `start <= chosen <= length`.
 /// - `chosen` never decreases, and entries below it never change.
 #[derive(Clone, Debug)]
-pub(super) struct Window {
+pub(super) struct LogWindow {
     start: Slot,
     entries: VecDeque<Bytes>,
     bytes: usize,
@@ -24,17 +24,17 @@ pub(super) struct Window {
     leadership: Option<Leadership>,
 }
 
-impl Window {
+impl LogWindow {
     /// A log with `chosen` entries that are chosen and on disk, followed by `tail`. `leader` is the last leader whose
     /// first entry is among the chosen ones.
-    pub(super) fn new(chosen: Slot, leader: Ballot, tail: Vec<Bytes>) -> Window {
+    pub(super) fn new(chosen: Slot, leader: Ballot, tail: Vec<Bytes>) -> LogWindow {
         let bytes = tail.iter().map(Bytes::len).sum();
-        Window { start: chosen, entries: tail.into(), bytes, chosen, leader, leadership: None }
+        LogWindow { start: chosen, entries: tail.into(), bytes, chosen, leader, leadership: None }
     }
 
     /// Sets the leadership of the last chosen entry, if it is known.
-    pub(super) fn led_by(self, leadership: Option<Leadership>) -> Window {
-        Window { leadership, ..self }
+    pub(super) fn led_by(self, leadership: Option<Leadership>) -> LogWindow {
+        LogWindow { leadership, ..self }
     }
 
     /// Identifies the chosen entries, if their last leader's first entry was seen here.
@@ -74,7 +74,7 @@ impl Window {
     ///
     /// # Panics
     /// If `slot` is no longer in memory.
-    pub(super) fn from(&self, slot: Slot, until: Slot, bytes: usize) -> Vec<Bytes> {
+    pub(super) fn entries_from(&self, slot: Slot, until: Slot, bytes: usize) -> Vec<Bytes> {
         assert!(slot >= self.start, "the caller must check the start");
         let mut taken = 0;
         let wanted = until.distance_from(slot);
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn entries_come_and_go_at_both_ends() {
-        let mut window = Window::new(Slot(5), Ballot::default(), vec![entry(1), entry(2)]);
+        let mut window = LogWindow::new(Slot(5), Ballot::default(), vec![entry(1), entry(2)]);
         assert_eq!((window.start(), window.chosen(), window.length()), (Slot(5), Slot(5), Slot(7)));
         window.append(entry(3));
         window.truncate(Slot(6));
@@ -177,8 +177,8 @@ mod tests {
         window.choose(Slot(6));
         assert_eq!(window.chosen(), Slot(7));
         assert_eq!(window.get(Slot(6)).map(Bytes::len), Some(4));
-        assert_eq!(window.from(Slot(5), Slot(9), 1).len(), 1);
-        assert_eq!(window.from(Slot(5), Slot(9), 5).len(), 2);
+        assert_eq!(window.entries_from(Slot(5), Slot(9), 1).len(), 1);
+        assert_eq!(window.entries_from(Slot(5), Slot(9), 5).len(), 2);
         window.trim(Slot(6), 0);
         assert_eq!((window.start(), window.get(Slot(5))), (Slot(6), None));
         window.trim(Slot(100), 0);
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn a_snapshot_takes_the_place_of_what_lies_before_it_and_leaves_the_rest() {
         for (slot, left, length) in [(6, 1, 7), (7, 0, 7), (9, 0, 9)] {
-            let mut window = Window::new(Slot(5), Ballot::default(), vec![entry(1), entry(2)]);
+            let mut window = LogWindow::new(Slot(5), Ballot::default(), vec![entry(1), entry(2)]);
             window.skip_to(Slot(slot));
             window.skip_to(Slot(3));
             assert_eq!((window.start(), window.chosen(), window.length()), (Slot(slot), Slot(slot), Slot(length)));
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "chosen entries are never removed")]
     fn what_is_chosen_is_never_cut() {
-        let mut window = Window::new(Slot(0), Ballot::default(), vec![entry(1), entry(1)]);
+        let mut window = LogWindow::new(Slot(0), Ballot::default(), vec![entry(1), entry(1)]);
         window.choose(Slot(2));
         window.truncate(Slot(1));
     }

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::reports::{Outgoing, Reports};
-use super::steps::{Surroundings, Veto, next_steps};
+use super::reports::{OutgoingCall, RequestTracker};
+use super::steps::{ClusterView, DiskVeto, next_steps};
 use crate::ids::{GroupId, NodeId};
 use crate::message::client::Response;
 use crate::message::operator::OperatorAnswer;
 use crate::message::placer::{EventPage, EventSummary, StepWait};
-use crate::placement::catalog::{Advance, Catalog};
+use crate::placement::catalog::{Catalog, EventAdvance};
 use crate::placement::cluster::{ClusterMap, GroupStage};
-use crate::placement::event::{Event, EventKind, EventState};
+use crate::placement::event::{ClusterEvent, ClusterEventKind, EventState};
 use crate::placement::map::ShardMap;
 use crate::placement::policy::Setting;
 use crate::placement::routes::Routes;
@@ -21,47 +21,48 @@ use crate::time::{Span, Time};
 
 /// Waiting steps are reconsidered at least this often. A longer gap means that the driver itself was stalled, so at
 /// most two intervals of it count as another node's silence.
-const RECHECK: Span = Span::from_millis(500);
+const RECHECK_INTERVAL: Span = Span::from_millis(500);
 /// Maximum number of an event's waiting steps that are reported.
 const WAITS_LIMIT: usize = 256;
 
 /// The actions that the driver's owner must carry out.
 #[derive(Clone, Debug, Default)]
-pub struct Work {
-    /// Apply these to the catalog before the next [`Driver::run`].
-    pub advances: Vec<Advance>,
+pub struct DriverOutput {
+    /// Apply these to the catalog before the next [`EventDriver::run`].
+    pub advances: Vec<EventAdvance>,
     /// Send these.
-    pub calls: Vec<Outgoing>,
+    pub calls: Vec<OutgoingCall>,
 }
 
 /// The volatile state of an open event.
 #[derive(Clone, Debug, Default)]
-struct Watch {
+struct EventProgress {
     version: u64,
-    reports: Reports,
+    reports: RequestTracker,
     waits: Vec<StepWait>,
 }
 
 /// Drives the open events to their end. All its state is volatile: a new driver resumes from the catalog alone.
 #[derive(Clone, Debug)]
-pub struct Driver {
+pub struct EventDriver {
     map: Arc<ClusterMap>,
     /// The owners according to the cluster map and to the groups' reports.
     shards: ShardMap,
     routes: Routes,
-    watches: BTreeMap<u64, Watch>,
+    progress: BTreeMap<u64, EventProgress>,
     /// The number of the last request.
-    number: u64,
+    last_request: u64,
     last_run: Time,
 }
 
-impl Driver {
+impl EventDriver {
     /// A driver for a cluster with these maps. Requests are numbered from `first`, which must be random, so that no
     /// response to an earlier driver is mistaken for an answer.
-    pub fn new(map: Arc<ClusterMap>, shards: ShardMap, first: u64) -> Driver {
+    pub fn new(map: Arc<ClusterMap>, shards: ShardMap, first: u64) -> EventDriver {
         let routes = Routes::new([]);
         let watches = BTreeMap::new();
-        let mut driver = Driver { map: map.clone(), shards, routes, watches, number: first, last_run: Time(0) };
+        let mut driver =
+            EventDriver { map: map.clone(), shards, routes, progress: watches, last_request: first, last_run: Time(0) };
         driver.on_map(map);
         driver
     }
@@ -95,10 +96,15 @@ impl Driver {
     /// Takes in a node's response to the request with this number. Ignores it unless that node was asked, or is a
     /// member of the group whose leader was.
     pub fn on_response(&mut self, now: Time, node: NodeId, number: u64, response: Response) {
-        let mut watches = self.watches.values_mut();
-        let Some(Watch { reports, .. }) = watches.find(|watch| watch.reports.ask(number).is_some()) else { return };
+        let mut watches = self.progress.values_mut();
+        let Some(EventProgress { reports, .. }) = watches.find(|watch| watch.reports.request(number).is_some()) else {
+            return;
+        };
         let may_lead = |group: GroupId| self.routes.nodes(group).contains(&node);
-        if !reports.ask(number).is_some_and(|ask| ask.node.map_or_else(|| may_lead(ask.group), |asked| asked == node)) {
+        if !reports
+            .request(number)
+            .is_some_and(|ask| ask.node.map_or_else(|| may_lead(ask.group), |asked| asked == node))
+        {
             return;
         }
         if let Response::Operator(OperatorAnswer::Moves(page)) = &response {
@@ -108,36 +114,37 @@ impl Driver {
     }
 
     /// Decides the next steps of all open events. Call it after each change of the catalog or the map, after each
-    /// response, and at the [deadline](Driver::deadline).
-    pub fn run(&mut self, now: Time, catalog: &Catalog, veto: Veto<'_>) -> Work {
-        let elapsed = now.since(std::mem::replace(&mut self.last_run, now)).min(Span(2 * RECHECK.0));
+    /// response, and at the [deadline](EventDriver::deadline).
+    pub fn run(&mut self, now: Time, catalog: &Catalog, veto: DiskVeto<'_>) -> DriverOutput {
+        let elapsed = now.since(std::mem::replace(&mut self.last_run, now)).min(Span(2 * RECHECK_INTERVAL.0));
         let dead_after = catalog.policy.span(Setting::DeadAfter);
-        let is_repairing =
-            catalog.open().any(|event| (event.request.kind, event.state) == (EventKind::Replace, EventState::Running));
-        let cluster = Surroundings { map: &self.map, shards: &self.shards, dead_after, is_repairing, veto };
-        let mut work = Work::default();
+        let is_repairing = catalog
+            .open()
+            .any(|event| (event.request.kind, event.state) == (ClusterEventKind::Replace, EventState::Running));
+        let cluster = ClusterView { map: &self.map, shards: &self.shards, dead_after, is_repairing, veto };
+        let mut work = DriverOutput::default();
 
-        self.watches.retain(|number, _| catalog.event(*number).is_some_and(|event| !event.state.has_ended()));
+        self.progress.retain(|number, _| catalog.event(*number).is_some_and(|event| !event.state.has_ended()));
         for event in catalog.open() {
-            let Watch { version, reports, waits } = self.watches.entry(event.number).or_default();
+            let EventProgress { version, reports, waits } = self.progress.entry(event.number).or_default();
             if std::mem::replace(version, event.version) != event.version {
                 reports.expire();
             }
             reports.time_out(now, &mut self.routes);
 
             let mut next = next_steps(event, cluster, reports);
-            planted!(Bug::OrderedBeforeLogged => next.asks.extend(unlogged(event, &next.stages, cluster, reports)), else {});
+            planted!(Bug::OrderedBeforeLogged => next.requests.extend(unlogged_requests(event, &next.stages, cluster, reports)), else {});
 
             // A step's silence accumulates only while it is uninterrupted.
             let silence = |step| reports.silences.get(&step).map_or(Span(0), |so_far| Span(so_far.0 + elapsed.0));
             reports.silences = next.silent.iter().map(|step| (*step, silence(*step))).collect();
 
-            reports.keep(next.asks, now, &mut self.number);
+            reports.track_only(next.requests, now, &mut self.last_request);
             reports.send(now, &self.routes, &mut work.calls);
             next.waits.truncate(WAITS_LIMIT);
             *waits = next.waits;
             if !next.stages.is_empty() {
-                work.advances.push(Advance { event: event.number, version: event.version, stages: next.stages });
+                work.advances.push(EventAdvance { event: event.number, version: event.version, stages: next.stages });
             }
         }
         work
@@ -145,33 +152,33 @@ impl Driver {
 
     /// When to run again if nothing happens.
     pub fn deadline(&self) -> Option<Time> {
-        let calls = self.watches.values().filter_map(|watch| watch.reports.deadline());
-        let is_waiting = self.watches.values().any(|watch| !watch.waits.is_empty());
-        calls.chain(is_waiting.then(|| self.last_run + RECHECK)).min()
+        let calls = self.progress.values().filter_map(|watch| watch.reports.deadline());
+        let is_waiting = self.progress.values().any(|watch| !watch.waits.is_empty());
+        calls.chain(is_waiting.then(|| self.last_run + RECHECK_INTERVAL)).min()
     }
 
     /// An event with what its steps wait for.
-    pub fn page(&self, event: &Arc<Event>) -> EventPage {
+    pub fn page(&self, event: &Arc<ClusterEvent>) -> EventPage {
         EventPage { event: Some(event.clone()), waits: self.waits(event).cloned().collect() }
     }
 
     /// An event in one row.
-    pub fn summary(&self, event: &Event) -> EventSummary {
-        let silences = self.watches.get(&event.number).into_iter().flat_map(|watch| watch.reports.silences.values());
+    pub fn summary(&self, event: &ClusterEvent) -> EventSummary {
+        let silences = self.progress.get(&event.number).into_iter().flat_map(|watch| watch.reports.silences.values());
         EventSummary {
             silence: silences.max().copied().unwrap_or_default(),
             ..summary(event, self.waits(event).next())
         }
     }
 
-    fn waits<'a>(&'a self, event: &'a Event) -> impl Iterator<Item = &'a StepWait> {
-        let waits = self.watches.get(&event.number).into_iter().flat_map(|watch| &watch.waits);
+    fn waits<'a>(&'a self, event: &'a ClusterEvent) -> impl Iterator<Item = &'a StepWait> {
+        let waits = self.progress.get(&event.number).into_iter().flat_map(|watch| &watch.waits);
         waits.filter(|wait| event.steps.get(wait.step as usize).is_some_and(|step| !step.stage.has_ended()))
     }
 }
 
 /// An event in one row, given its first waiting step.
-pub fn summary(event: &Event, wait: Option<&StepWait>) -> EventSummary {
+pub fn summary(event: &ClusterEvent, wait: Option<&StepWait>) -> EventSummary {
     let request = &event.request;
     EventSummary {
         number: event.number,
@@ -191,7 +198,7 @@ pub fn summary(event: &Event, wait: Option<&StepWait>) -> EventSummary {
 }
 
 /// Describes an event's first skipped step and what it waits for, so that operators can see why it is stuck.
-pub fn detail(event: &Event, wait: Option<&StepWait>) -> String {
+pub fn detail(event: &ClusterEvent, wait: Option<&StepWait>) -> String {
     let skip = event.first_skip().filter(|_| event.state != EventState::Cancelled).map(|skip| skip.text.clone());
     let waiting =
         event.waits_for.map(|other| format!("waits for event {other}")).or(wait.map(|wait| wait.text.clone()));
@@ -200,15 +207,15 @@ pub fn detail(event: &Event, wait: Option<&StepWait>) -> String {
 
 /// For a planted bug: the requests of stages that are not logged yet.
 #[cfg(any(feature = "planted", debug_assertions))]
-fn unlogged(
-    event: &Event,
-    stages: &[(u32, crate::placement::event::Stage)],
-    cluster: Surroundings<'_>,
-    reports: &Reports,
-) -> Vec<super::Ask> {
+fn unlogged_requests(
+    event: &ClusterEvent,
+    stages: &[(u32, crate::placement::event::StepStage)],
+    cluster: ClusterView<'_>,
+    reports: &RequestTracker,
+) -> Vec<super::StepRequest> {
     let mut event = event.clone();
     for (index, stage) in stages.iter() {
         event.steps[*index as usize].stage = stage.clone();
     }
-    next_steps(&event, cluster, reports).asks
+    next_steps(&event, cluster, reports).requests
 }

@@ -13,8 +13,8 @@
 //! ```
 //!
 //! The role runs beside the placement group's leader. It makes the same calls as an operator, so the data groups have
-//! no code for it, and no client request depends on it. [`next_steps`] makes all decisions, and a [`Driver`] turns them
-//! into calls. The [`balancer`](crate::balancer) submits events of its own.
+//! no code for it, and no client request depends on it. [`next_steps`] makes all decisions, and a [`EventDriver`] turns
+//! them into calls. The [`balancer`](crate::balancer) submits events of its own.
 //!
 //! # Why it is safe
 //!
@@ -45,10 +45,10 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use driver::{Driver, Work, detail, summary};
-pub use reports::{Ask, Outgoing, Report, Reports};
+pub use driver::{DriverOutput, EventDriver, detail, summary};
+pub use reports::{OutgoingCall, RequestState, RequestTracker, StepRequest};
 pub use steps::{
-    GoalRefusal, Next, Surroundings, Veto, cancel_reason, check_members_zones, judge_members, members_order,
+    ClusterView, DiskVeto, GoalRefusal, NextSteps, cancel_reason, check_members, check_members_zones, members_order,
     members_refusal, next_steps, skip_reason,
 };
 
@@ -56,7 +56,7 @@ use crate::balancer::assess;
 use crate::ids::{NodeId, Origin};
 use crate::message::access::SetAccessCall;
 use crate::message::address::{Address, RoleKind};
-use crate::message::client::{Call, Refused, Request, Response, Why};
+use crate::message::client::{Call, RefusalReason, Refused, Request, Response};
 use crate::message::command::Command;
 use crate::message::load::DiskUse;
 use crate::message::local::{CatalogApplied, Follow};
@@ -67,13 +67,13 @@ use crate::model::Grant;
 use crate::placement::access::{AccessList, AccessVersion};
 use crate::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, CatalogResult};
 use crate::placement::cluster::ClusterMap;
-use crate::placement::event::Author;
+use crate::placement::event::EventAuthor;
 use crate::placement::map::ShardMap;
 use crate::rng::Rng;
-use crate::role::{Effects, Event, Input, Role, Summary};
+use crate::role::{Effects, Event, Input, Role, RoleSummary};
 use crate::time::{Date, Span, Time};
 use crate::wire::codec::Nothing;
-use policies::{Policies, situation};
+use policies::{Policies, balancer_input};
 
 /// Maximum number of operators' orders that wait for the log. Each may have 2 MiB.
 const ORDERS_LIMIT: usize = 32;
@@ -84,37 +84,37 @@ pub struct Placer {
     me: Address,
     map: Arc<ClusterMap>,
     /// The owners of the shards at bootstrap.
-    founding: ShardMap,
+    initial_shards: ShardMap,
     rng: Rng,
     /// The applied catalog, as of this node's last leadership.
     catalog: Arc<Catalog>,
     /// The group's date, and the local time at which it was observed.
     clock: (Date, Time),
     follow: Follow,
-    serving: Option<Box<Serving>>,
+    serving: Option<Box<ServingPlacer>>,
 }
 
 /// The state of a placer while its node leads.
 #[derive(Clone, Debug)]
-struct Serving {
-    driver: Driver,
+struct ServingPlacer {
+    driver: EventDriver,
     policies: Policies,
     /// Until when the driver waits for the first reports of nodes.
-    held: Option<Time>,
+    held_until: Option<Time>,
     /// The number of the last command. It begins at random, because one from an earlier leadership may still be
     /// applied.
-    number: u64,
+    last_command: u64,
     /// The commands that are not applied yet, each with the operator who waits for it.
     proposed: BTreeMap<u64, Option<Origin>>,
     proposals: Vec<Command>,
 }
 
-impl Serving {
+impl ServingPlacer {
     fn propose(&mut self, command: CatalogCommand, origin: Option<Origin>) {
-        self.number = self.number.wrapping_add(1);
-        let earlier = self.proposed.insert(self.number, origin);
+        self.last_command = self.last_command.wrapping_add(1);
+        let earlier = self.proposed.insert(self.last_command, origin);
         assert!(earlier.is_none(), "two pending catalog commands have the same number");
-        self.proposals.push(Command::Catalog(Box::new((self.number, command))));
+        self.proposals.push(Command::Catalog(Box::new((self.last_command, command))));
     }
 
     /// Whether one of the placer's own decisions is not applied yet. Until it is, the placer would only repeat it.
@@ -130,7 +130,7 @@ impl Placer {
         Placer {
             me: Address { role: RoleKind::Placer, ..me },
             map,
-            founding: initial_shards,
+            initial_shards,
             rng: Rng::new(seed),
             catalog: Arc::default(),
             clock: (Date(0), Time(0)),
@@ -140,7 +140,7 @@ impl Placer {
     }
 
     /// A readable summary of its state.
-    pub fn shown(&self) -> Summary {
+    pub fn summary(&self) -> RoleSummary {
         let Some(serving) = &self.serving else { return vec![("phase", "its node does not lead".to_owned())] };
         let rows = self.catalog.open().map(|event| serving.driver.summary(event));
         let lines = rows
@@ -159,7 +159,7 @@ impl Placer {
     }
 
     fn refusal(&self) -> Response {
-        let why = if self.follow.no_quorum { Why::NoQuorum } else { Why::NotLeader };
+        let why = if self.follow.no_quorum { RefusalReason::NoQuorum } else { RefusalReason::NotLeader };
         Response::Refused(Refused { why, leader: self.follow.leader, after: Span(0) })
     }
 
@@ -180,12 +180,12 @@ impl Placer {
                 // Halved, so that the counters never come near overflow.
                 let first_request = self.rng.next_u64() / 2;
                 let number = self.rng.next_u64() / 2;
-                let driver = Driver::new(self.map.clone(), self.founding.clone(), first_request);
-                self.serving = Some(Box::new(Serving {
+                let driver = EventDriver::new(self.map.clone(), self.initial_shards.clone(), first_request);
+                self.serving = Some(Box::new(ServingPlacer {
                     driver,
                     policies: Policies::new(self.rng.fork()),
-                    held: None,
-                    number,
+                    held_until: None,
+                    last_command: number,
                     proposed: BTreeMap::new(),
                     proposals: Vec::new(),
                 }));
@@ -218,7 +218,7 @@ impl Placer {
                 let detail = detail(event, None);
                 let more = if detail.is_empty() { detail } else { format!(": {detail}") };
                 let text = format!("event {number} ({} {}) is {}{more}", request.kind, request.subject, event.state);
-                effects.note(Event::Placement, text);
+                effects.notice(Event::Placement, text);
             }
         }
     }
@@ -227,18 +227,18 @@ impl Placer {
         let date = self.date(now);
         let catalog = &self.catalog;
         let (Call::Operator(call), true) = (request.call, request.group == self.me.group) else {
-            return effects.reply(origin, Response::refused(Why::Malformed));
+            return effects.reply(origin, Response::refused(RefusalReason::Malformed));
         };
         let Some(serving) = &mut self.serving else { return effects.reply(origin, self.refusal()) };
-        let author = Author::User(by.user().cloned());
+        let author = EventAuthor::User(by.user().cloned());
         let answer = match call {
             OperatorCall::Catalog(call) => {
-                let command = call.order.is_sound().then_some(CatalogCommand::Order((call.order, author)));
+                let command = call.order.is_valid().then_some(CatalogCommand::Order((call.order, author)));
                 return on_order(serving, origin, command, effects);
             }
             OperatorCall::SetAccess(SetAccessCall { after, text }) => {
                 let version = AccessVersion { group: self.me.group, number: after.saturating_add(1) };
-                let list = Some(AccessList { version, text }).filter(AccessList::is_sound);
+                let list = Some(AccessList { version, text }).filter(AccessList::is_valid);
                 return on_order(
                     serving,
                     origin,
@@ -259,27 +259,27 @@ impl Placer {
             OperatorCall::Placement(call) => {
                 let all = &catalog.configurations;
                 let newest = catalog.configurations.newest().number;
-                let input = situation((now, date), catalog, serving.driver.map(), serving.driver.shards());
+                let input = balancer_input((now, date), catalog, serving.driver.map(), serving.driver.shards());
                 OperatorAnswer::Placement(Box::new(PlacementPage {
                     policy: catalog.policy,
                     marks: catalog.marks.iter().map(|(node, mark)| (*node, *mark)).collect(),
                     oldest: all.oldest(),
                     newest,
                     configuration: all.get(call.number.unwrap_or(newest)),
-                    outlook: assess(&serving.policies.observer, &input).0,
+                    status: assess(&serving.policies.observer, &input).0,
                 }))
             }
-            _ => return effects.reply(origin, Response::refused(Why::Malformed)),
+            _ => return effects.reply(origin, Response::refused(RefusalReason::Malformed)),
         };
         effects.reply(origin, Response::Operator(answer));
     }
 
     fn on_answer(&mut self, now: Time, from: Address, answer: PlacerAnswer) {
         let date = self.date(now);
-        let Some(Serving { driver, policies, .. }) = self.serving.as_deref_mut() else { return };
+        let Some(ServingPlacer { driver, policies, .. }) = self.serving.as_deref_mut() else { return };
         match answer.response {
             Response::Operator(OperatorAnswer::Load(report)) => {
-                let input = situation((now, date), &self.catalog, driver.map(), driver.shards());
+                let input = balancer_input((now, date), &self.catalog, driver.map(), driver.shards());
                 policies.on_report((from.node, answer.number), &report, &input);
             }
             response => driver.on_response(now, from.node, answer.number, response),
@@ -301,7 +301,7 @@ impl Placer {
         }
 
         let shards = serving.driver.shards().clone();
-        let input = situation((now, date), &self.catalog, &self.map, &shards);
+        let input = balancer_input((now, date), &self.catalog, &self.map, &shards);
         // An order on its way to the log may be an event, or may switch the policies off.
         let (polls, event) = serving.policies.run(&input, serving.proposed.is_empty());
         for call in polls {
@@ -309,9 +309,10 @@ impl Placer {
         }
 
         // Advance the open events. After a new node appears, first wait briefly for its disk usage.
-        serving.held = serving.policies.observer.awaits(now);
-        if may_decide && serving.held.is_none() {
-            let Work { advances, calls } = serving.driver.run(now, &self.catalog, &serving.policies.veto(&input));
+        serving.held_until = serving.policies.observer.first_report_deadline(now);
+        if may_decide && serving.held_until.is_none() {
+            let DriverOutput { advances, calls } =
+                serving.driver.run(now, &self.catalog, &serving.policies.veto(&input));
             for advance in advances {
                 serving.propose(CatalogCommand::Advance(advance), None);
             }
@@ -322,7 +323,7 @@ impl Placer {
 
         if let Some(request) = event {
             serving.propose(
-                CatalogCommand::Order((CatalogOrder::Submit(request.into()), Author::Placer(Nothing {}))),
+                CatalogCommand::Order((CatalogOrder::Submit(request.into()), EventAuthor::Placer(Nothing {}))),
                 None,
             );
         }
@@ -333,11 +334,11 @@ impl Placer {
 }
 
 /// Proposes a user's command; `None` stands for an invalid one.
-fn on_order(serving: &mut Serving, origin: Origin, command: Option<CatalogCommand>, effects: &mut Effects) {
+fn on_order(serving: &mut ServingPlacer, origin: Origin, command: Option<CatalogCommand>, effects: &mut Effects) {
     match command {
         None => answer(origin, CatalogResult::Invalid(Nothing {}), effects),
         Some(_) if serving.proposed.values().flatten().count() >= ORDERS_LIMIT => {
-            effects.reply(origin, Response::refused(Why::Overloaded));
+            effects.reply(origin, Response::refused(RefusalReason::Overloaded));
         }
         Some(command) => serving.propose(command, Some(origin)),
     }
@@ -347,7 +348,7 @@ fn answer(origin: Origin, result: CatalogResult, effects: &mut Effects) {
     effects.reply(origin, Response::Operator(OperatorAnswer::Catalog(CatalogDone { result })));
 }
 
-fn send(me: Address, Outgoing { node, group, number, call }: Outgoing, effects: &mut Effects) {
+fn send(me: Address, OutgoingCall { node, group, number, call }: OutgoingCall, effects: &mut Effects) {
     let call = PlacerCall { group: me.group, number, call };
     effects.send_txn(Address { node, group, role: RoleKind::Placer }, TxnMessage::Call(Box::new(call)));
 }
@@ -373,7 +374,7 @@ impl Role for Placer {
 
     fn deadline(&self) -> Option<Time> {
         let serving = self.serving.as_ref()?;
-        let driver = serving.held.or(serving.driver.deadline().filter(|_| !serving.awaits_log()));
+        let driver = serving.held_until.or(serving.driver.deadline().filter(|_| !serving.awaits_log()));
         driver.into_iter().chain([serving.policies.observer.next_poll(&self.catalog.policy)]).min()
     }
 }

@@ -4,15 +4,15 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::reports::Outgoing;
-use crate::balancer::{Action, Observer, Proposal, Situation, assess};
+use super::reports::OutgoingCall;
+use crate::balancer::{BalancerAction, BalancerInput, BalancerProposal, LoadObserver, assess};
 use crate::ids::{GroupId, NodeId};
 use crate::message::load::NodeReport;
 use crate::message::operator::{NoArguments, OperatorCall};
 use crate::model::MemberRole;
-use crate::placement::catalog::{Catalog, Mark};
+use crate::placement::catalog::{Catalog, NodeMarker};
 use crate::placement::cluster::{ClusterMap, GroupFact};
-use crate::placement::event::{Event, EventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal};
+use crate::placement::event::{ClusterEvent, ClusterEventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal};
 use crate::placement::map::ShardMap;
 use crate::rng::Rng;
 use crate::time::{Date, Time};
@@ -21,26 +21,27 @@ use crate::time::{Date, Time};
 const RECENT_EVENTS: usize = 32;
 
 /// The policies' view of a catalog and the maps.
-pub(super) fn situation<'a>(
+pub(super) fn balancer_input<'a>(
     (now, date): (Time, Date),
     catalog: &'a Catalog,
     map: &'a ClusterMap,
     shards: &'a ShardMap,
-) -> Situation<'a> {
+) -> BalancerInput<'a> {
     let marked = |wanted| catalog.marks.iter().filter(|(_, mark)| **mark == wanted).map(|(node, _)| *node).collect();
-    let is_paused = |event: &Event| event.state == EventState::Paused;
-    let replaced = catalog.open().flat_map(|event| exchanges(event).map(|(old, _)| (old, is_paused(event)))).collect();
+    let is_paused = |event: &ClusterEvent| event.state == EventState::Paused;
+    let replaced =
+        catalog.open().flat_map(|event| replacements(event).map(|(old, _)| (old, is_paused(event)))).collect();
     let ended = catalog.ended().rev().take(RECENT_EVENTS).filter(|event| event.state != EventState::Done);
-    let unfinished = ended.flat_map(|event| exchanges(event).filter_map(|(old, new)| Some((old, new?)))).collect();
-    Situation {
+    let unfinished = ended.flat_map(|event| replacements(event).filter_map(|(old, new)| Some((old, new?)))).collect();
+    BalancerInput {
         now,
         date,
         policy: &catalog.policy,
         map,
         shards,
-        spares: marked(Mark::Spare),
-        maintenance: marked(Mark::Maintenance),
-        rests: catalog.configurations.rests(),
+        spares: marked(NodeMarker::Spare),
+        maintenance: marked(NodeMarker::Maintenance),
+        rests: catalog.configurations.cooldowns(),
         leader_moves: &catalog.leader_moves,
         has_events: catalog.open().next().is_some(),
         replaced,
@@ -49,8 +50,8 @@ pub(super) fn situation<'a>(
 }
 
 /// For each step of a replacement: the node that leaves, and the one that takes its place.
-fn exchanges(event: &Event) -> impl Iterator<Item = (NodeId, Option<NodeId>)> {
-    let goals = if event.request.kind == EventKind::Replace { &event.request.goals[..] } else { &[] };
+fn replacements(event: &ClusterEvent) -> impl Iterator<Item = (NodeId, Option<NodeId>)> {
+    let goals = if event.request.kind == ClusterEventKind::Replace { &event.request.goals[..] } else { &[] };
     goals.iter().filter_map(|goal| {
         let Goal::Members(goal) = goal else { return None };
         let find = |leaves: bool| goal.roles.iter().find(|(_, role)| role.is_none() == leaves).map(|(node, _)| *node);
@@ -61,7 +62,7 @@ fn exchanges(event: &Event) -> impl Iterator<Item = (NodeId, Option<NodeId>)> {
 /// The state of the policies while a placer serves.
 #[derive(Clone, Debug)]
 pub(super) struct Policies {
-    pub(super) observer: Observer,
+    pub(super) observer: LoadObserver,
     /// The request number that all polls share: a late report is still useful.
     number: u64,
     /// The nodes that have not answered the last poll; `None` once the policies have evaluated it.
@@ -71,10 +72,10 @@ pub(super) struct Policies {
 
 impl Policies {
     pub(super) fn new(mut rng: Rng) -> Policies {
-        Policies { observer: Observer::default(), number: rng.next_u64(), awaited: None, rng }
+        Policies { observer: LoadObserver::default(), number: rng.next_u64(), awaited: None, rng }
     }
 
-    pub(super) fn on_report(&mut self, (node, number): (NodeId, u64), report: &NodeReport, input: &Situation<'_>) {
+    pub(super) fn on_report(&mut self, (node, number): (NodeId, u64), report: &NodeReport, input: &BalancerInput<'_>) {
         if number == self.number {
             self.observer.on_report(node, report, input);
             if let Some(awaited) = &mut self.awaited {
@@ -85,7 +86,11 @@ impl Policies {
 
     /// Returns the polls that are due, and the event to submit. The policies evaluate each poll once: when all nodes
     /// have answered it, or else when the next one begins.
-    pub(super) fn run(&mut self, input: &Situation<'_>, may_submit: bool) -> (Vec<Outgoing>, Option<EventRequest>) {
+    pub(super) fn run(
+        &mut self,
+        input: &BalancerInput<'_>,
+        may_submit: bool,
+    ) -> (Vec<OutgoingCall>, Option<EventRequest>) {
         let is_due = input.now >= self.observer.next_poll(input.policy);
         // Poll before assessing, because that discards the stale observations of a stalled placer.
         let asked = self.observer.poll(input);
@@ -95,13 +100,16 @@ impl Policies {
             self.awaited = Some(asked.iter().copied().collect());
         }
         let call = OperatorCall::Load(NoArguments {});
-        let ask = |node| Outgoing { node, group: GroupId::NONE, number: self.number, call: call.clone() };
+        let ask = |node| OutgoingCall { node, group: GroupId::NONE, number: self.number, call: call.clone() };
         let calls = asked.into_iter().map(ask).collect();
         (calls, proposal.map(|proposal| request(self.rng.next_u128(), proposal, input)))
     }
 
     /// Returns a check that refuses or cancels the steps that would fill a disk.
-    pub(super) fn veto<'a>(&'a self, input: &'a Situation<'_>) -> impl Fn(&Event, &Goal, bool) -> Option<String> + 'a {
+    pub(super) fn veto<'a>(
+        &'a self,
+        input: &'a BalancerInput<'_>,
+    ) -> impl Fn(&ClusterEvent, &Goal, bool) -> Option<String> + 'a {
         let arriving = RefCell::new(BTreeMap::new());
         move |event, goal, is_running| {
             let observer = &self.observer;
@@ -127,7 +135,7 @@ impl Policies {
 }
 
 /// The nodes to whose disks a step still copies.
-fn receivers(goal: &Goal, is_running: bool, input: &Situation<'_>) -> Vec<NodeId> {
+fn receivers(goal: &Goal, is_running: bool, input: &BalancerInput<'_>) -> Vec<NodeId> {
     match goal {
         Goal::Move(goal) if input.shards.ownership(goal.shard).is_some_and(|current| current.owner == goal.to) => {
             Vec::new()
@@ -144,7 +152,7 @@ fn receivers(goal: &Goal, is_running: bool, input: &Situation<'_>) -> Vec<NodeId
 }
 
 /// The size of the shards that an event has yet to move to a group.
-fn arriving_bytes(event: &Event, target: GroupId, observer: &Observer, shards: &ShardMap) -> u64 {
+fn arriving_bytes(event: &ClusterEvent, target: GroupId, observer: &LoadObserver, shards: &ShardMap) -> u64 {
     let bytes = |(goal, _): (&Goal, _)| {
         let Goal::Move(MoveGoal { shard, to, .. }) = goal else { return None };
         let sizes =
@@ -154,17 +162,17 @@ fn arriving_bytes(event: &Event, target: GroupId, observer: &Observer, shards: &
     event.goals().filter(|(_, step)| !step.stage.has_ended()).filter_map(bytes).fold(0, u64::saturating_add)
 }
 
-fn request(id: u128, Proposal { action, reason }: Proposal, input: &Situation<'_>) -> EventRequest {
+fn request(id: u128, BalancerProposal { action, reason }: BalancerProposal, input: &BalancerInput<'_>) -> EventRequest {
     let (kind, subject, goals) = match action {
-        Action::MoveShards(moves) => {
+        BalancerAction::MoveShards(moves) => {
             let subject = moves.iter().map(|(shard, to)| format!("{shard} to {to}")).collect::<Vec<_>>().join(", ");
             let goal = |(shard, to)| Goal::Move(MoveGoal { shard, from: input.shards.owner(shard), to });
-            (EventKind::Balance, subject, moves.into_iter().map(goal).collect())
+            (ClusterEventKind::Balance, subject, moves.into_iter().map(goal).collect())
         }
-        Action::MoveLeader(group, node) => {
-            (EventKind::Balance, format!("leader of {group} to {node}"), vec![Goal::Leader((group, node))])
+        BalancerAction::MoveLeader(group, node) => {
+            (ClusterEventKind::Balance, format!("leader of {group} to {node}"), vec![Goal::Leader((group, node))])
         }
-        Action::Replace { dead, spare } => {
+        BalancerAction::Replace { dead, spare } => {
             let goal = |fact: &GroupFact| {
                 let role = if fact.read_only.contains(&dead) {
                     MemberRole::ReadOnly
@@ -180,7 +188,7 @@ fn request(id: u128, Proposal { action, reason }: Proposal, input: &Situation<'_
             };
             // Data groups come first: a lost placement group can be bootstrapped again, but lost data cannot.
             let groups = input.map.data_groups().chain(input.map.placement_group());
-            (EventKind::Replace, format!("{dead} with {spare}"), groups.filter_map(goal).collect())
+            (ClusterEventKind::Replace, format!("{dead} with {spare}"), groups.filter_map(goal).collect())
         }
     };
     EventRequest { reason, ..EventRequest::new(id, kind, subject, goals) }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::ids::{GroupId, NodeId};
-use crate::message::client::{Response, Why};
+use crate::message::client::{RefusalReason, Response};
 use crate::message::operator::{LeaderPhase, OperatorAnswer, OperatorCall};
 use crate::placement::routes::Routes;
 use crate::time::{Span, Time};
@@ -16,7 +16,7 @@ const LONGEST_POLL: Span = Span::from_millis(250);
 
 /// A request that a step needs answered: an order, or a question about its progress.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Ask {
+pub struct StepRequest {
     /// The node; `None` for the group's leader.
     pub node: Option<NodeId>,
     /// The group; [`GroupId::NONE`] for the node itself.
@@ -27,7 +27,7 @@ pub struct Ask {
 
 /// A request to send. Its response goes to [`Driver::on_response`](super::Driver::on_response).
 #[derive(Clone, Debug, PartialEq)]
-pub struct Outgoing {
+pub struct OutgoingCall {
     /// The receiver.
     pub node: NodeId,
     /// The group; [`GroupId::NONE`] for the node itself.
@@ -38,9 +38,9 @@ pub struct Outgoing {
     pub call: OperatorCall,
 }
 
-/// The state of an [`Ask`].
+/// The state of an [`StepRequest`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Report {
+pub enum RequestState {
     /// Its first call is on its way.
     Pending,
     /// Its last call has timed out, or has reached a node that does not lead.
@@ -52,10 +52,10 @@ pub enum Report {
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
-    ask: Ask,
+struct TrackedRequest {
+    request: StepRequest,
     number: u64,
-    report: Report,
+    report: RequestState,
     since: Time,
     due: Time,
     /// The node that has not responded to the last call yet.
@@ -69,32 +69,40 @@ struct Entry {
 /// The answer to a question is never older than the last change of the event. So a step cannot mistake the state before
 /// its order for the state after it.
 #[derive(Clone, Debug, Default)]
-pub struct Reports {
-    entries: Vec<Entry>,
+pub struct RequestTracker {
+    entries: Vec<TrackedRequest>,
     /// How long each step has waited for silent nodes without interruption, under this placer.
     pub(super) silences: BTreeMap<u32, Span>,
 }
 
-impl Reports {
+impl RequestTracker {
     /// The state of a request.
-    pub fn get(&self, ask: &Ask) -> &Report {
-        self.entries.iter().find(|entry| entry.ask == *ask).map_or(&Report::Pending, |entry| &entry.report)
+    pub fn get(&self, ask: &StepRequest) -> &RequestState {
+        self.entries.iter().find(|entry| entry.request == *ask).map_or(&RequestState::Pending, |entry| &entry.report)
     }
 
     /// Discards the answers to queries, because the event has changed. The answers to orders remain valid.
     pub(super) fn expire(&mut self) {
-        self.entries.retain(|entry| entry.ask.call.is_change());
+        self.entries.retain(|entry| entry.request.call.is_change());
     }
 
     /// Keeps exactly these requests. New ones take their numbers from `number`.
-    pub(super) fn keep(&mut self, asks: Vec<Ask>, now: Time, number: &mut u64) {
-        self.entries.retain(|entry| asks.contains(&entry.ask));
+    pub(super) fn track_only(&mut self, asks: Vec<StepRequest>, now: Time, number: &mut u64) {
+        self.entries.retain(|entry| asks.contains(&entry.request));
         for ask in asks {
-            if self.entries.iter().all(|entry| entry.ask != ask) {
+            if self.entries.iter().all(|entry| entry.request != ask) {
                 *number = number.wrapping_add(1);
                 let number = *number;
-                let report = Report::Pending;
-                self.entries.push(Entry { ask, number, report, since: now, due: now, awaited: None, misses: 0 });
+                let report = RequestState::Pending;
+                self.entries.push(TrackedRequest {
+                    request: ask,
+                    number,
+                    report,
+                    since: now,
+                    due: now,
+                    awaited: None,
+                    misses: 0,
+                });
             }
         }
     }
@@ -103,29 +111,31 @@ impl Reports {
     pub(super) fn time_out(&mut self, now: Time, routes: &mut Routes) {
         for entry in self.entries.iter_mut().filter(|entry| entry.due <= now) {
             let Some(node) = entry.awaited.take() else { continue };
-            entry.report = Report::Silent;
-            if entry.ask.node.is_none() && routes.target(entry.ask.group) == Some(node) {
-                routes.unanswered(entry.ask.group);
+            entry.report = RequestState::Silent;
+            if entry.request.node.is_none() && routes.target(entry.request.group) == Some(node) {
+                routes.on_timeout(entry.request.group);
             }
         }
     }
 
     /// Appends the calls that are due to `calls`.
-    pub(super) fn send(&mut self, now: Time, routes: &Routes, calls: &mut Vec<Outgoing>) {
+    pub(super) fn send(&mut self, now: Time, routes: &Routes, calls: &mut Vec<OutgoingCall>) {
         for entry in self.entries.iter_mut().filter(|entry| entry.due <= now) {
-            let Ask { node, group, call } = &entry.ask;
+            let StepRequest { node, group, call } = &entry.request;
             entry.awaited = node.or_else(|| routes.target(*group));
             entry.due = now + CALL_TIMEOUT;
             match entry.awaited {
-                Some(node) => calls.push(Outgoing { node, group: *group, number: entry.number, call: call.clone() }),
-                None => entry.report = Report::Silent,
+                Some(node) => {
+                    calls.push(OutgoingCall { node, group: *group, number: entry.number, call: call.clone() })
+                }
+                None => entry.report = RequestState::Silent,
             }
         }
     }
 
     /// The request with this number.
-    pub(super) fn ask(&self, number: u64) -> Option<&Ask> {
-        self.entries.iter().find(|entry| entry.number == number).map(|entry| &entry.ask)
+    pub(super) fn request(&self, number: u64) -> Option<&StepRequest> {
+        self.entries.iter().find(|entry| entry.number == number).map(|entry| &entry.request)
     }
 
     /// Records a response. The caller has checked that this node may answer the request.
@@ -137,18 +147,22 @@ impl Reports {
         routes: &mut Routes,
     ) {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.number == number) else { return };
-        let group = entry.ask.group;
-        let is_for_leader = entry.ask.node.is_none();
+        let group = entry.request.group;
+        let is_for_leader = entry.request.node.is_none();
         let (report, (leader, no_quorum)) = match response {
             Response::Operator(OperatorAnswer::LeaderStatus(status)) if status.phase != LeaderPhase::Serving => {
-                (Report::Silent, (status.leader, status.no_quorum))
+                (RequestState::Silent, (status.leader, status.no_quorum))
             }
-            Response::Operator(answer) => (Report::Answer(answer), (None, false)),
-            Response::Refused(refused) if refused.why == Why::Malformed => (Report::Rejected, (None, false)),
-            Response::Refused(refused) => (Report::Silent, (refused.leader, refused.why == Why::NoQuorum)),
-            _ => (Report::Silent, (None, false)),
+            Response::Operator(answer) => (RequestState::Answer(answer), (None, false)),
+            Response::Refused(refused) if refused.why == RefusalReason::Malformed => {
+                (RequestState::Rejected, (None, false))
+            }
+            Response::Refused(refused) => {
+                (RequestState::Silent, (refused.leader, refused.why == RefusalReason::NoQuorum))
+            }
+            _ => (RequestState::Silent, (None, false)),
         };
-        let is_miss = report == Report::Silent;
+        let is_miss = report == RequestState::Silent;
         // A late refusal says nothing about the node that is being asked now.
         if is_miss && entry.awaited != Some(node) {
             return;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::format::FORMAT;
-use crate::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, ReplicaId, ShardId, Term};
+use crate::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration, ShardId};
 use crate::message::load::{DiskUse, GroupLoad, GroupReport, NodeReport, ShardSize};
 use crate::message::local::Serve;
 use crate::message::members::{CloseDone, CloseResult, ClusterDone, FollowerStatus, MembersDone, MembersResult};
@@ -17,9 +17,9 @@ use crate::message::operator::{
 };
 use crate::message::placer::{CatalogCall, EventsCall};
 use crate::model::{Member, MemberChange, MemberRole, Members};
+use crate::placement::account_locations::AccountMove;
 use crate::placement::cluster::GroupFact;
-use crate::placement::event::{AccountsGoal, EventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal};
-use crate::placement::guests::AccountMove;
+use crate::placement::event::{AccountsGoal, ClusterEventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal};
 use crate::placement::layout::Layout;
 use crate::placement::map::Ownership;
 use crate::placement::policy::Setting;
@@ -31,7 +31,7 @@ const G1: GroupId = GroupId(1);
 const G2: GroupId = GroupId(2);
 const DEAD_AFTER: u64 = 5_000;
 
-struct World {
+struct PlacerFixture {
     now: Time,
     placer: Placer,
     catalog: Catalog,
@@ -66,10 +66,10 @@ fn replace(group: GroupId, old: u16, new: u16) -> Goal {
     Goal::Members(MembersGoal { group, roles, even: false })
 }
 
-fn copying(shard: ShardId, term: Term, target: GroupId) -> MoveStatus {
+fn copying(shard: ShardId, term: ShardGeneration, target: GroupId) -> MoveStatus {
     MoveStatus {
         shard,
-        term,
+        generation: term,
         target,
         phase: MovePhase::Copying,
         bytes: 5,
@@ -83,16 +83,17 @@ fn copying(shard: ShardId, term: Term, target: GroupId) -> MoveStatus {
     }
 }
 
-impl World {
-    fn new() -> World {
+impl PlacerFixture {
+    fn new() -> PlacerFixture {
         let groups = [(G1, nodes(&[1, 2, 3])), (G2, nodes(&[4]))];
         let member =
             |node: &NodeId| Member { replica: ReplicaId(node.0.into()), node: *node, incarnation: Incarnation(1) };
-        let members = groups.iter().map(|(group, nodes)| (*group, Members::first(nodes.iter().map(member).collect())));
-        let facts = groups.clone().map(|(group, nodes)| GroupFact::founding(group, nodes, Vec::new()));
-        let map = ClusterMap::founding((1..=6).map(|node| (NodeId(node), format!("host:{node}"))), facts);
+        let members =
+            groups.iter().map(|(group, nodes)| (*group, Members::initial(nodes.iter().map(member).collect())));
+        let facts = groups.clone().map(|(group, nodes)| GroupFact::bootstrap(group, nodes, Vec::new()));
+        let map = ClusterMap::bootstrap((1..=6).map(|node| (NodeId(node), format!("host:{node}"))), facts);
         let shards = ShardMap::new(Layout::hash(100), vec![G1; 100]);
-        let mut world = World {
+        let mut world = PlacerFixture {
             now: Time(0),
             placer: Placer::new(ME, Arc::default(), shards.clone(), 0),
             catalog: Catalog::default(),
@@ -128,7 +129,7 @@ impl World {
             bundles: Vec::new(),
             bundle_ends: Vec::new(),
             departures: Vec::new(),
-            level: FORMAT,
+            format_version: FORMAT,
         };
         self.apply(Vec::new());
         self.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Serve(serve)) });
@@ -177,7 +178,11 @@ impl World {
 
     fn respond(&mut self, Address { node, group, .. }: Address, call: OperatorCall) -> Response {
         if group == G1 && node != NodeId(2) {
-            return Response::Refused(Refused { why: Why::NotLeader, leader: Some(NodeId(2)), after: Span(0) });
+            return Response::Refused(Refused {
+                why: RefusalReason::NotLeader,
+                leader: Some(NodeId(2)),
+                after: Span(0),
+            });
         }
         self.orders.extend(call.is_change().then(|| call.clone()));
         Response::Operator(match call {
@@ -212,7 +217,7 @@ impl World {
                     uptime: Span(u64::MAX),
                     disk,
                     groups,
-                    known_level: u8::MAX,
+                    supported_format: u8::MAX,
                     is_disk_failing: false,
                 })
             }
@@ -242,8 +247,8 @@ impl World {
         }
     }
 
-    fn move_order(&mut self, MoveOrder { shard, term, action }: MoveOrder) -> OrderResult {
-        if self.shards.ownership(shard).is_none_or(|current| (current.term, current.owner) != (term, G1)) {
+    fn move_order(&mut self, MoveOrder { shard, generation: term, action }: MoveOrder) -> OrderResult {
+        if self.shards.ownership(shard).is_none_or(|current| (current.generation, current.owner) != (term, G1)) {
             return OrderResult::Outdated;
         }
         let open = self.moves.iter_mut().find(|status| status.shard == shard && status.phase != MovePhase::Cancelled);
@@ -268,7 +273,11 @@ impl World {
         for status in self.moves.iter_mut().filter(|status| status.phase == MovePhase::Copying) {
             status.phase = MovePhase::Done;
             let before = self.shards.ownership(status.shard).unwrap();
-            self.shards.learn([Ownership { term: Term(before.term.0 + 1), owner: status.target, ..before }]);
+            self.shards.learn([Ownership {
+                generation: ShardGeneration(before.generation.0 + 1),
+                owner: status.target,
+                ..before
+            }]);
         }
         self.run(500);
     }
@@ -293,7 +302,7 @@ impl World {
         self.run(600);
     }
 
-    fn submit(&mut self, kind: EventKind, goals: Vec<Goal>) {
+    fn submit(&mut self, kind: ClusterEventKind, goals: Vec<Goal>) {
         self.order(CatalogOrder::Submit(
             EventRequest::new(self.now.0.into(), kind, format!("{goals:?}"), goals).into(),
         ));
@@ -321,9 +330,9 @@ impl World {
 
 #[test]
 fn a_step_is_logged_before_it_is_ordered_and_the_next_placer_continues_it() {
-    let mut world = World::new();
+    let mut world = PlacerFixture::new();
     world.down.insert(NodeId(2));
-    world.submit(EventKind::Move, vec![shard(0)]);
+    world.submit(ClusterEventKind::Move, vec![shard(0)]);
     world.stalled = Some(Vec::new());
     world.down = BTreeSet::new();
     world.run(3_000);
@@ -347,8 +356,8 @@ fn a_step_is_logged_before_it_is_ordered_and_the_next_placer_continues_it() {
 
 #[test]
 fn moves_out_of_a_group_run_in_waves() {
-    let mut world = World::new();
-    world.submit(EventKind::Move, (0..MOVES_LIMIT as u16 + 2).map(shard).collect());
+    let mut world = PlacerFixture::new();
+    world.submit(ClusterEventKind::Move, (0..MOVES_LIMIT as u16 + 2).map(shard).collect());
     assert_eq!(world.moves.len(), MOVES_LIMIT);
     world.moves[0].phase = MovePhase::Draining;
     world.complete_moves();
@@ -362,10 +371,10 @@ fn moves_out_of_a_group_run_in_waves() {
 
 #[test]
 fn a_repair_pauses_moves_and_they_resume_after_it() {
-    let mut world = World::new();
-    world.submit(EventKind::Move, vec![shard(0), shard(1)]);
+    let mut world = PlacerFixture::new();
+    world.submit(ClusterEventKind::Move, vec![shard(0), shard(1)]);
     world.moves[1].phase = MovePhase::Paused;
-    world.submit(EventKind::Replace, vec![replace(G1, 3, 5)]);
+    world.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
     world.expect(1, EventState::Waiting, "waits for event 2");
     world.expect(2, EventState::Running, "g1: adding n5, removing n3; n5 is 7 entries behind");
     assert_eq!(world.phases(), [MovePhase::Paused; 2]);
@@ -384,10 +393,10 @@ fn a_repair_pauses_moves_and_they_resume_after_it() {
 
 #[test]
 fn a_resumed_event_does_not_wait_for_ever_for_the_moves_of_one_that_has_overtaken_it() {
-    let mut world = World::new();
-    world.submit(EventKind::Move, vec![shard(0)]);
+    let mut world = PlacerFixture::new();
+    world.submit(ClusterEventKind::Move, vec![shard(0)]);
     world.order(CatalogOrder::Pause(1));
-    world.submit(EventKind::Move, vec![shard(1)]);
+    world.submit(ClusterEventKind::Move, vec![shard(1)]);
     assert_eq!(world.phases(), [MovePhase::Paused, MovePhase::Copying]);
     world.order(CatalogOrder::Resume(1));
     world.expect(2, EventState::Waiting, "waits for event 1");
@@ -396,51 +405,53 @@ fn a_resumed_event_does_not_wait_for_ever_for_the_moves_of_one_that_has_overtake
 
 #[test]
 fn a_copy_is_refused_at_the_disk_limit_and_cancelled_beyond_it() {
-    let mut world = World::new();
+    let mut world = PlacerFixture::new();
     world.disks = [(NodeId(4), 81), (NodeId(5), 81)].into();
     world.fail_over();
-    world.submit(EventKind::Move, vec![shard(0)]);
+    world.submit(ClusterEventKind::Move, vec![shard(0)]);
     world.expect(1, EventState::Failed, "the disk of n4 would be 81 % full; disk_limit is 80 %; --force ignores that");
-    world.submit(EventKind::Replace, vec![replace(G1, 3, 5)]);
+    world.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
     assert_eq!((world.event(2).0, world.orders.len()), (EventState::Failed, 0));
     world.order(CatalogOrder::Set(vec![(Setting::DiskLimit, 85)]));
-    world.submit(EventKind::Move, vec![shard(0)]);
+    world.submit(ClusterEventKind::Move, vec![shard(0)]);
     for (used, phase) in [(90, MovePhase::Copying), (91, MovePhase::Cancelled)] {
         world.disks.insert(NodeId(4), used);
         world.run(6_000);
         assert_eq!(world.phases(), [phase]);
     }
     world.expect(3, EventState::Failed, "the disk of n4 is 91 % full; disk_cancel is 90 %");
-    let forced = EventRequest { force: true, ..EventRequest::new(1, EventKind::Move, String::new(), vec![shard(0)]) };
+    let forced =
+        EventRequest { force: true, ..EventRequest::new(1, ClusterEventKind::Move, String::new(), vec![shard(0)]) };
     world.order(CatalogOrder::Submit(forced.into()));
     assert_eq!(world.phases(), [MovePhase::Copying]);
 }
 
 #[test]
-fn a_new_replica_needs_room_for_its_whole_group_but_an_account_does_not() {
-    let mut world = World::new();
-    let shards = (0..100).map(|shard| ShardSize { shard: ShardId(shard), term: Term(1), bytes: 1 }).collect();
+fn a_new_replica_needs_space_for_its_whole_group_but_an_account_does_not() {
+    let mut world = PlacerFixture::new();
+    let shards =
+        (0..100).map(|shard| ShardSize { shard: ShardId(shard), generation: ShardGeneration(1), bytes: 1 }).collect();
     let load = GroupLoad { shards, ..GroupLoad::default() };
     world.reported = vec![GroupReport { group: G1, load, ..GroupReport::default() }];
     world.fail_over();
-    world.submit(EventKind::Replace, vec![replace(G1, 3, 5)]);
+    world.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
     world.expect(1, EventState::Failed, "the disk of n5 would be 100 % full; disk_limit is 80 %; --force ignores that");
     let accounts = vec![AccountMove { account: AccountId(7), from: ShardId(0), host: ShardId(1) }];
-    world.submit(EventKind::Reshard, vec![Goal::Accounts(AccountsGoal { from: G1, to: G2, accounts })]);
+    world.submit(ClusterEventKind::Reshard, vec![Goal::Accounts(AccountsGoal { from: G1, to: G2, accounts })]);
     assert_eq!((world.event(2).0, world.accounts.len()), (EventState::Running, 1));
 }
 
 #[test]
 fn only_a_forced_event_puts_a_majority_into_one_zone() {
-    let mut world = World::new();
+    let mut world = PlacerFixture::new();
     for (fact, zone) in world.map.nodes.iter_mut().zip("abcdaa".chars()) {
         fact.zone = Some(zone.into());
     }
     world.fail_over();
-    let found = Goal::Found(GroupFact::founding(GroupId(3), nodes(&[4, 5, 6]), Vec::new()).into());
-    world.submit(EventKind::ScaleUp, vec![found]);
+    let found = Goal::Bootstrap(GroupFact::bootstrap(GroupId(3), nodes(&[4, 5, 6]), Vec::new()).into());
+    world.submit(ClusterEventKind::ScaleUp, vec![found]);
     world.expect(1, EventState::Failed, "a majority of g3 would be in zone a; --force allows that");
-    let request = EventRequest::new(1, EventKind::Replace, String::new(), vec![replace(G1, 3, 5)]);
+    let request = EventRequest::new(1, ClusterEventKind::Replace, String::new(), vec![replace(G1, 3, 5)]);
     world.order(CatalogOrder::Submit(request.clone().into()));
     assert_eq!((world.event(2).0, world.orders.len()), (EventState::Failed, 0));
     world.order(CatalogOrder::Submit(EventRequest { id: 2, force: true, ..request }.into()));
@@ -449,19 +460,19 @@ fn only_a_forced_event_puts_a_majority_into_one_zone() {
 
 #[test]
 fn other_moves_are_left_alone() {
-    let mut world = World::new();
-    world.submit(EventKind::Move, vec![shard(0)]);
+    let mut world = PlacerFixture::new();
+    world.submit(ClusterEventKind::Move, vec![shard(0)]);
     world.moves[0].target = GroupId(3);
     world.order(CatalogOrder::Cancel(1));
-    world.submit(EventKind::Move, vec![shard(0)]);
+    world.submit(ClusterEventKind::Move, vec![shard(0)]);
     world.expect(2, EventState::Failed, "s0 is already moving to g3");
     assert_eq!((world.phases(), world.orders.len()), (vec![MovePhase::Copying], 1));
 }
 
 #[test]
 fn a_move_that_was_cancelled_elsewhere_is_not_started_again() {
-    let mut world = World::new();
-    world.submit(EventKind::ScaleDown, vec![shard(0), Goal::Close(G1)]);
+    let mut world = PlacerFixture::new();
+    world.submit(ClusterEventKind::ScaleDown, vec![shard(0), Goal::Close(G1)]);
     // A new leader of the source knows nothing of it.
     world.moves.clear();
     world.run(1_000);
@@ -471,8 +482,8 @@ fn a_move_that_was_cancelled_elsewhere_is_not_started_again() {
 
 #[test]
 fn a_step_whose_target_dies_is_cancelled_and_a_new_or_stalled_placer_counts_afresh() {
-    let mut world = World::new();
-    world.submit(EventKind::Move, vec![shard(0)]);
+    let mut world = PlacerFixture::new();
+    world.submit(ClusterEventKind::Move, vec![shard(0)]);
     world.moves[0].phase = MovePhase::Waiting;
     world.moves[0].waits_for = Some(G2);
     world.run(DEAD_AFTER - 1_000);
@@ -488,9 +499,9 @@ fn a_step_whose_target_dies_is_cancelled_and_a_new_or_stalled_placer_counts_afre
 
 #[test]
 fn a_drain_names_what_it_waits_for_and_what_it_has_skipped() {
-    let mut world = World::new();
+    let mut world = PlacerFixture::new();
     world.down.extend(nodes(&[4, 5]));
-    world.submit(EventKind::Drain, vec![replace(G2, 4, 6), replace(G1, 3, 5)]);
+    world.submit(ClusterEventKind::Drain, vec![replace(G2, 4, 6), replace(G1, 3, 5)]);
     world.expect(1, EventState::Running, "g2 has no leader");
     world.run(DEAD_AFTER + 1_000);
     world.expect(1, EventState::Running, "gave up: g2 has no leader; g1: adding n5, removing n3; no response from n5");
@@ -500,15 +511,15 @@ fn a_drain_names_what_it_waits_for_and_what_it_has_skipped() {
     assert!(last.text.ends_with("no response from n5") && world.members[&G1].is_settled(), "{last:?}");
 
     world.down.clear();
-    world.submit(EventKind::ScaleDown, vec![Goal::Close(G1)]);
+    world.submit(ClusterEventKind::ScaleDown, vec![Goal::Close(G1)]);
     world.expect(2, EventState::Failed, "g1 has got s0 meanwhile; repeat the command to move it away");
 }
 
 #[test]
 fn a_repair_does_not_wait_for_ever_behind_a_direct_change_whose_learner_is_dead() {
-    let mut world = World::new();
+    let mut world = PlacerFixture::new();
     world.members.get_mut(&G1).unwrap().change.add = nodes(&[6]);
-    world.submit(EventKind::Replace, vec![replace(G1, 3, 5)]);
+    world.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5)]);
     world.run(2 * DEAD_AFTER);
     world.expect(1, EventState::Running, "g1 is already adding n6");
     world.down.insert(NodeId(6));
@@ -517,11 +528,11 @@ fn a_repair_does_not_wait_for_ever_behind_a_direct_change_whose_learner_is_dead(
 }
 
 #[test]
-fn a_group_is_founded_only_when_a_majority_has_reserved_its_id() {
-    let mut world = World::new();
-    let found = |node| Goal::Found(GroupFact::founding(GroupId(3), nodes(&[node]), Vec::new()).into());
+fn a_group_is_bootstrapped_only_when_a_majority_has_reserved_its_id() {
+    let mut world = PlacerFixture::new();
+    let found = |node| Goal::Bootstrap(GroupFact::bootstrap(GroupId(3), nodes(&[node]), Vec::new()).into());
     world.down.extend(nodes(&[1, 2, 3]));
-    world.submit(EventKind::ScaleUp, vec![found(5)]);
+    world.submit(ClusterEventKind::ScaleUp, vec![found(5)]);
     world.expect(1, EventState::Running, "only 3 of 6 nodes have agreed to create g3");
     assert_eq!(world.map.open_groups().count(), 2);
     world.down.remove(&NodeId(1));
@@ -529,18 +540,18 @@ fn a_group_is_founded_only_when_a_majority_has_reserved_its_id() {
     world.step(Input::Map(Arc::new(world.map.clone())));
     world.run(1_000);
     world.expect(1, EventState::Done, "");
-    world.submit(EventKind::ScaleUp, vec![found(6)]);
+    world.submit(ClusterEventKind::ScaleUp, vec![found(6)]);
     world.expect(2, EventState::Failed, "another order has reserved g3 for other nodes; choose another id");
 }
 
 #[test]
 fn a_deposed_placer_refuses_operators_and_sends_nothing() {
-    let mut world = World::new();
-    world.submit(EventKind::Move, vec![shard(0)]);
+    let mut world = PlacerFixture::new();
+    world.submit(ClusterEventKind::Move, vec![shard(0)]);
     world.stalled = Some(Vec::new());
     assert_eq!(world.call(OperatorCall::Catalog(CatalogCall { order: CatalogOrder::Pause(1) })), None);
     let follow = Follow { leader: Some(NodeId(3)), no_quorum: false };
     world.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Follow(follow)) });
-    let refusal = Response::Refused(Refused { why: Why::NotLeader, leader: follow.leader, after: Span(0) });
+    let refusal = Response::Refused(Refused { why: RefusalReason::NotLeader, leader: follow.leader, after: Span(0) });
     assert_eq!((world.answer.take(), world.placer.deadline()), (Some(refusal), None));
 }

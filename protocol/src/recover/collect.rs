@@ -1,4 +1,4 @@
-//! The first step of a recovery: turns a replica, or a backup, into a [`Salvage`] and its [`Block`]s.
+//! The first step of a recovery: turns a replica, or a backup, into a [`Salvage`] and its [`SalvageBlock`]s.
 //!
 //! A replica's log ends with a *tail*: entries that it has accepted, but does not know to be chosen. The collector
 //! applies those too, and records the state both before and after them, because only the merge can decide whether they
@@ -17,24 +17,24 @@ use bytes::Bytes;
 
 use crate::ids::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ShardId, Slot, TxnId};
 use crate::ledger::Ledger;
-use crate::ledger::salvage::{KeyTable, LostRows, Remains, SalvagedRow, Stage};
+use crate::ledger::salvage::{KeyTable, LostRows, SalvagedRow, StateSalvager, StateSummary};
 use crate::lsm::RowDevice;
 use crate::message::changes::{PAGE_BYTES, StreamOrigin};
 use crate::message::moves::HistoryCursor;
 use crate::model::{
-    Account, Change, Changed, Key, KeyParts, Posting, PostingKind, ROW_BYTES, Sides, Transfer, UserName, Value,
+    Account, Change, ChangeContent, Key, KeyParts, Posting, PostingKind, ROW_BYTES, Sides, Transfer, UserName, Value,
 };
 use crate::placement::layout::Layout;
 use crate::planted::{Bug, planted};
-use crate::stream::chain::{Part, Tip};
+use crate::stream::chain::{BackupPart, BackupTip};
 use crate::stream::{Replay, ReplayError};
 use crate::time::{Moment, Timestamp};
 use crate::wal::lineage::{Leadership, LogMark};
-use crate::wal::record::Recovered;
+use crate::wal::record::RecoveredLog;
 use crate::wire::codec::{wire_enum, wire_struct};
 
 /// The data collected from one replica or backup. Its rows, keys and accounts are stored separately, in numbered
-/// [`Block`]s.
+/// [`SalvageBlock`]s.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Salvage {
     /// The cluster.
@@ -44,25 +44,25 @@ pub struct Salvage {
     /// The replica's Paxos state. `None` for a backup, and for a salvage that only carries a node's log marks.
     pub replica: Option<ReplicaLog>,
     /// `None` for a witness, or if the state cannot be loaded. The replica's log still counts as a vote.
-    pub contents: Option<Contents>,
+    pub contents: Option<SalvagedState>,
     /// What its node or backup knows of the logs of all groups.
-    pub marks: Marks,
+    pub marks: KnownLogMarks,
 }
 wire_struct!(Salvage { cluster, origin, replica, contents, marks });
 
 /// Log positions that groups are known to have reached. A group that lacks one of them has been rolled back.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Marks {
+pub struct KnownLogMarks {
     /// Entries that were seen chosen.
     pub seen: Vec<(GroupId, LogMark)>,
     /// Those that an operator has declared false.
     pub dismissed: Vec<(GroupId, LogMark)>,
 }
-wire_struct!(Marks { seen, dismissed });
+wire_struct!(KnownLogMarks { seen, dismissed });
 
-impl Marks {
+impl KnownLogMarks {
     /// Adds what a replica of `group` has stored.
-    pub fn add(&mut self, group: GroupId, log: &Recovered) {
+    pub fn add(&mut self, group: GroupId, log: &RecoveredLog) {
         self.seen.extend(log.claims.open().map(|claim| (group, claim.mark)));
         self.seen.extend(log.neighbours.iter().map(|other| (other.group, other.mark)));
         self.dismissed.extend(log.claims.dismissed_marks().into_iter().map(|mark| (group, mark)));
@@ -71,9 +71,9 @@ impl Marks {
 
 impl Salvage {
     /// Whether a collector could have produced this salvage. Merging a malformed one could take unbounded memory.
-    pub(super) fn is_possible(&self) -> bool {
+    pub(super) fn is_well_formed(&self) -> bool {
         let rows = self.contents.iter().flat_map(|contents| &contents.rows);
-        self.origin.is_possible() && rows.is_sorted_by(|one, next| one.number < next.number)
+        self.origin.is_valid() && rows.is_sorted_by(|one, next| one.number < next.number)
     }
 }
 
@@ -99,8 +99,8 @@ wire_struct!(ReplicaLog { group, node, incarnation, accepted, chosen, length, ma
 
 impl ReplicaLog {
     /// Summarises a log that was read from disk.
-    pub fn new(group: GroupId, node: NodeId, log: &Recovered) -> ReplicaLog {
-        let Recovered { incarnation, accepted, chosen, maybe_truncated, .. } = *log;
+    pub fn new(group: GroupId, node: NodeId, log: &RecoveredLog) -> ReplicaLog {
+        let RecoveredLog { incarnation, accepted, chosen, maybe_truncated, .. } = *log;
         let length = Slot(chosen.0 + log.tail.len() as u64);
         ReplicaLog { group, node, incarnation, accepted, chosen, length, maybe_truncated }
     }
@@ -108,13 +108,13 @@ impl ReplicaLog {
 
 /// The state of a replica, and an index of its blocks.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Contents {
+pub struct SalvagedState {
     /// The entry that could not be applied to its end, if there is one.
     pub stopped: Option<Slot>,
     /// The state after the entries that are known to be chosen, and were applied as a whole.
-    pub(super) chosen: Stage,
+    pub(super) chosen: StateSummary,
     /// The state after all the others, which are the *tail*.
-    pub(super) accepted: Stage,
+    pub(super) accepted: StateSummary,
     pub(super) rows: Vec<RowBlock>,
     /// For each shard, the older first: its keys before the tail, and after it if they differ.
     pub(super) keys: Vec<KeyCopy>,
@@ -128,9 +128,20 @@ pub struct Contents {
     /// The rows that could not be read.
     pub lost: Vec<LostRows>,
 }
-wire_struct!(Contents { stopped, chosen, accepted, rows, keys, unknown_keys, accounts, elections, is_at_hole, lost });
+wire_struct!(SalvagedState {
+    stopped,
+    chosen,
+    accepted,
+    rows,
+    keys,
+    unknown_keys,
+    accounts,
+    elections,
+    is_at_hole,
+    lost
+});
 
-/// Describes a [`Block::Rows`].
+/// Describes a [`SalvageBlock::Rows`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct RowBlock {
     pub(super) number: u64,
@@ -157,7 +168,7 @@ wire_struct!(KeyCopy { shard, version, blocks, gaps, is_tail });
 
 /// A piece of a salvage, about half a megabyte in size. Its last row may exceed that.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Block {
+pub enum SalvageBlock {
     /// Rows in the order of the replica's history, each with its sides in the group.
     Rows(Vec<SalvagedRow>),
     /// Keys of one shard, sorted.
@@ -165,7 +176,7 @@ pub enum Block {
     /// Accounts, after the tail.
     Accounts(Vec<Account>),
 }
-wire_enum!(Block { 1 => Rows, 2 => Keys, 3 => Accounts });
+wire_enum!(SalvageBlock { 1 => Rows, 2 => Keys, 3 => Accounts });
 
 /// Divides sorted keys into pages.
 pub(super) fn pages(rows: impl IntoIterator<Item = (Key, Value)>) -> Vec<Vec<(Key, Value)>> {
@@ -184,8 +195,8 @@ pub(super) fn pages(rows: impl IntoIterator<Item = (Key, Value)>) -> Vec<Vec<(Ke
 
 /// Makes the blocks of a salvage, and their index.
 #[derive(Default)]
-struct Writer {
-    contents: Contents,
+struct BlockWriter {
+    contents: SalvagedState,
     blocks: u64,
     /// The unfinished blocks for rows before the tail and for rows of the tail, each with its size in bytes.
     open: [(Vec<SalvagedRow>, usize); 2],
@@ -195,8 +206,12 @@ struct Writer {
     postings: BTreeMap<(Transfer, Sides), u32>,
 }
 
-impl Writer {
-    fn block<E>(&mut self, block: &Block, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<u64, E> {
+impl BlockWriter {
+    fn write_block<E>(
+        &mut self,
+        block: &SalvageBlock,
+        emit: &mut impl FnMut(&SalvageBlock) -> Result<(), E>,
+    ) -> Result<u64, E> {
         emit(block)?;
         self.blocks += 1;
         Ok(self.blocks - 1)
@@ -204,8 +219,8 @@ impl Writer {
 
     /// Counts the identical postings of the same transaction that precede this row, so that the merge does not mistake
     /// them for copies of one posting.
-    fn repeat(&mut self, row: &Change, period: u64) -> u32 {
-        let Changed::Posted(Posting { transfer, sides, kind: PostingKind::Within }) = row.what else { return 0 };
+    fn count_repeats(&mut self, row: &Change, period: u64) -> u32 {
+        let ChangeContent::Posted(Posting { transfer, sides, kind: PostingKind::Within }) = row.what else { return 0 };
         let run = (row.at.timestamp, row.txn, period);
         if std::mem::replace(&mut self.run, run) != run {
             self.postings.clear();
@@ -213,47 +228,47 @@ impl Writer {
         *self.postings.entry((transfer, sides)).and_modify(|count| *count += 1).or_default()
     }
 
-    fn row<E>(
+    fn write_row<E>(
         &mut self,
         mut row: SalvagedRow,
         period: u64,
         is_tail: bool,
-        emit: &mut impl FnMut(&Block) -> Result<(), E>,
+        emit: &mut impl FnMut(&SalvageBlock) -> Result<(), E>,
     ) -> Result<(), E> {
-        row.repeat = self.repeat(&row.change, period);
+        row.repeat = self.count_repeats(&row.change, period);
         let (rows, bytes) = &mut self.open[usize::from(is_tail)];
         *bytes += row.change.bytes();
         rows.push(row);
         if *bytes >= PAGE_BYTES { self.flush(is_tail, emit) } else { Ok(()) }
     }
 
-    fn flush<E>(&mut self, is_tail: bool, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<(), E> {
+    fn flush<E>(&mut self, is_tail: bool, emit: &mut impl FnMut(&SalvageBlock) -> Result<(), E>) -> Result<(), E> {
         let (rows, _) = std::mem::take(&mut self.open[usize::from(is_tail)]);
         let timestamps = rows.iter().map(|row| row.change.at.timestamp);
         let Some(span) = timestamps.clone().min().zip(timestamps.max()) else { return Ok(()) };
-        let number = self.block(&Block::Rows(rows), emit)?;
+        let number = self.write_block(&SalvageBlock::Rows(rows), emit)?;
         self.contents.rows.push(RowBlock { number, span, is_tail });
         Ok(())
     }
 
-    fn keys<E>(
+    fn write_keys<E>(
         &mut self,
         tables: Vec<KeyTable>,
         is_tail: bool,
-        emit: &mut impl FnMut(&Block) -> Result<(), E>,
+        emit: &mut impl FnMut(&SalvageBlock) -> Result<(), E>,
     ) -> Result<(), E> {
         for KeyTable { shard, version, rows, changes, gaps } in tables {
             for change in changes {
-                self.row(change.into(), 0, is_tail, emit)?;
+                self.write_row(change.into(), 0, is_tail, emit)?;
             }
-            let blocks = pages(rows).into_iter().map(|page| self.block(&Block::Keys(page), emit));
+            let blocks = pages(rows).into_iter().map(|page| self.write_block(&SalvageBlock::Keys(page), emit));
             let blocks = blocks.collect::<Result<_, E>>()?;
             self.contents.keys.push(KeyCopy { shard, version, blocks, gaps, is_tail });
         }
         Ok(())
     }
 
-    fn finish<E>(mut self, emit: &mut impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
+    fn finish<E>(mut self, emit: &mut impl FnMut(&SalvageBlock) -> Result<(), E>) -> Result<SalvagedState, E> {
         self.flush(false, emit)?;
         self.flush(true, emit)?;
         Ok(self.contents)
@@ -262,7 +277,7 @@ impl Writer {
 
 /// A step of applying a log. The same ledger and entries always lead to the same steps.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Step {
+pub struct ApplyStep {
     /// The entry.
     pub slot: Slot,
     /// The number of its steps before this one.
@@ -271,15 +286,15 @@ pub struct Step {
 
 /// What a collector keeps of the state before the tail.
 struct BeforeTail {
-    stage: Stage,
+    stage: StateSummary,
     end: HistoryCursor,
     keys: Vec<KeyTable>,
 }
 
 impl BeforeTail {
     fn of(ledger: &Ledger) -> BeforeTail {
-        let remains = Remains::of(ledger);
-        BeforeTail { stage: remains.stage(), end: ledger.timeline().end(), keys: remains.keys(|_, _| true) }
+        let remains = StateSalvager::of(ledger);
+        BeforeTail { stage: remains.summary(), end: ledger.timeline().end(), keys: remains.keys(|_, _| true) }
     }
 }
 
@@ -287,8 +302,8 @@ impl BeforeTail {
 pub struct Collector {
     ledger: Ledger,
     chosen: Slot,
-    stop: Option<Step>,
-    step: Step,
+    stop: Option<ApplyStep>,
+    step: ApplyStep,
     has_stopped: bool,
     is_at_hole: bool,
     /// Above the timestamps of all rows in files.
@@ -303,11 +318,11 @@ pub struct Collector {
 impl Collector {
     /// Starts from a snapshot or the initial state. `chosen` is the chosen length of the replica's log. Nothing is
     /// applied from `stop` onwards.
-    pub fn new(ledger: Ledger, chosen: Slot, stop: Option<Step>) -> Collector {
+    pub fn new(ledger: Ledger, chosen: Slot, stop: Option<ApplyStep>) -> Collector {
         Collector {
             chosen: stop.map_or(chosen, |stop| chosen.min(stop.slot)),
             stop,
-            step: Step { slot: ledger.applied(), done: 0 },
+            step: ApplyStep { slot: ledger.applied(), done: 0 },
             has_stopped: false,
             is_at_hole: false,
             files_end: ledger.timeline().next().timestamp,
@@ -319,8 +334,8 @@ impl Collector {
         }
     }
 
-    /// Applies nothing more, because of damage: the log lacks the entry that it [wants](Collector::wants), or its stop
-    /// is the step at which another collector was [at a hole](Collector::is_at_hole).
+    /// Applies nothing more, because of damage: the log lacks the entry that it [wants](Collector::next_slot), or its
+    /// stop is the step at which another collector was [at a hole](Collector::is_at_hole).
     pub fn stop_at_hole(&mut self) {
         self.has_stopped = true;
         self.is_at_hole = true;
@@ -338,12 +353,12 @@ impl Collector {
     }
 
     /// The entry that it needs next; `None` once it has stopped.
-    pub fn wants(&self) -> Option<Slot> {
+    pub fn next_slot(&self) -> Option<Slot> {
         (!self.has_stopped).then_some(self.step.slot)
     }
 
     /// The next step; after a panic in [`apply`](Collector::apply), the one that has panicked.
-    pub fn step(&self) -> Step {
+    pub fn step(&self) -> ApplyStep {
         self.step
     }
 
@@ -360,11 +375,12 @@ impl Collector {
         assert!(!self.has_stopped, "no entry is skipped");
         if self.before.is_none() && self.step.slot >= self.chosen {
             self.before = Some(BeforeTail::of(&self.ledger));
-            self.note_key_changes();
+            self.collect_key_changes();
         }
 
-        let is_at_stop = |step: Step| {
-            let is_reached = |stop: Step| planted!(Bug::RecoverSkipsEntry => step.slot == stop.slot, else step == stop);
+        let is_at_stop = |step: ApplyStep| {
+            let is_reached =
+                |stop: ApplyStep| planted!(Bug::RecoverSkipsEntry => step.slot == stop.slot, else step == stop);
             self.stop.is_some_and(is_reached)
         };
         let mut outputs = Vec::new();
@@ -374,7 +390,7 @@ impl Collector {
         }
 
         if Leadership::among(self.step.slot, [&entry]).next().is_some() {
-            self.elections.push((self.step.slot, self.ledger.timeline().mark()));
+            self.elections.push((self.step.slot, self.ledger.timeline().watermark()));
         }
 
         // Apply one step at a time, so that the collector can stop in the middle of an entry.
@@ -384,9 +400,9 @@ impl Collector {
             let is_finished = self.ledger.apply(1, &mut outputs);
             outputs.clear();
             self.step.done += 1;
-            self.note_key_changes();
+            self.collect_key_changes();
             if is_finished {
-                self.step = Step { slot: self.step.slot.next(), done: 0 };
+                self.step = ApplyStep { slot: self.step.slot.next(), done: 0 };
                 return Ok(());
             }
             self.has_stopped = stop == Some(self.step);
@@ -404,21 +420,21 @@ impl Collector {
     fn read_pages<D: RowDevice>(&mut self, device: &mut D) -> Result<bool, D::Error> {
         if self.ledger.files().awaited().is_none() {
             // The task of reading pages comes first. Rows are not flushed.
-            self.ledger.next_task().iter().try_for_each(|task| task.carry_out(device))?;
+            self.ledger.next_task().iter().try_for_each(|task| task.execute(device))?;
         }
         while self.ledger.files().awaited().is_some() {
             let Some(task) = self.ledger.repairs().next_rebuild() else { return Ok(false) };
-            task.carry_out(device)?;
+            task.execute(device)?;
             self.ledger.collect_finished();
         }
         Ok(true)
     }
 
     /// Runs after each step of the tail, because a later step may drop the changes.
-    fn note_key_changes(&mut self) {
+    fn collect_key_changes(&mut self) {
         let Some(before) = &self.before else { return };
         let timeline = self.ledger.timeline();
-        for shard in before.stage.holdings.iter().map(|holding| holding.shard) {
+        for shard in before.stage.shards.iter().map(|holding| holding.shard) {
             let Some(queues) = timeline.key_queues(shard) else { continue };
             // The changes that a shard has when it is first seen predate the tail. A queue that appears later belongs
             // to the tail.
@@ -436,15 +452,15 @@ impl Collector {
     ///
     /// # Errors
     /// Those of `emit`.
-    pub fn finish<E>(self, mut emit: impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
+    pub fn finish<E>(self, mut emit: impl FnMut(&SalvageBlock) -> Result<(), E>) -> Result<SalvagedState, E> {
         let BeforeTail { stage, end, keys } = self.before.unwrap_or_else(|| BeforeTail::of(&self.ledger));
-        let remains = Remains::of(&self.ledger);
-        let mut writer = Writer::default();
+        let remains = StateSalvager::of(&self.ledger);
+        let mut writer = BlockWriter::default();
         writer.contents.chosen = stage;
-        writer.contents.accepted = remains.stage();
+        writer.contents.accepted = remains.summary();
         writer.contents.stopped = self.has_stopped.then_some(self.step.slot);
 
-        let mut lost = remains.rows(end, |row, period, is_tail| writer.row(row, period, is_tail, &mut emit))?;
+        let mut lost = remains.rows(end, |row, period, is_tail| writer.write_row(row, period, is_tail, &mut emit))?;
         // The index of the lost rows may be lost too, but they cannot be newer than the files that held them.
         for rows in lost.iter_mut() {
             rows.to = rows.to.min(Timestamp(self.files_end.0.saturating_sub(1)));
@@ -453,20 +469,20 @@ impl Collector {
         writer.contents.lost = lost;
         writer.contents.elections = self.elections;
         for change in self.key_changes {
-            writer.row(change.into(), 0, true, &mut emit)?;
+            writer.write_row(change.into(), 0, true, &mut emit)?;
         }
 
         let mut accounts = remains.accounts().peekable();
         while accounts.peek().is_some() {
-            let block = Block::Accounts(accounts.by_ref().take(PAGE_BYTES / size_of::<Account>()).collect());
-            let number = writer.block(&block, &mut emit)?;
+            let block = SalvageBlock::Accounts(accounts.by_ref().take(PAGE_BYTES / size_of::<Account>()).collect());
+            let number = writer.write_block(&block, &mut emit)?;
             writer.contents.accounts.push(number);
         }
 
         // Write a second copy of a shard's keys only if the tail has changed them.
         let versions: BTreeMap<_, _> = keys.iter().map(|table| (table.shard, table.version)).collect();
-        writer.keys(keys, false, &mut emit)?;
-        writer.keys(remains.keys(|shard, version| versions.get(&shard) != Some(&version)), true, &mut emit)?;
+        writer.write_keys(keys, false, &mut emit)?;
+        writer.write_keys(remains.keys(|shard, version| versions.get(&shard) != Some(&version)), true, &mut emit)?;
         writer.finish(&mut emit)
     }
 }
@@ -475,8 +491,8 @@ impl Collector {
 pub struct BackupCollector {
     books: Replay,
     layout: Layout,
-    tip: Tip,
-    writer: Writer,
+    tip: BackupTip,
+    writer: BlockWriter,
 }
 
 impl BackupCollector {
@@ -484,7 +500,7 @@ impl BackupCollector {
     pub fn new(origin: &StreamOrigin) -> BackupCollector {
         let books = Replay::new(origin);
         let layout = origin.layout.clone();
-        BackupCollector { books, layout, tip: Tip::EMPTY, writer: Writer::default() }
+        BackupCollector { books, layout, tip: BackupTip::EMPTY, writer: BlockWriter::default() }
     }
 
     /// Adds the next part; `tip` is the state after it.
@@ -493,27 +509,27 @@ impl BackupCollector {
     /// Those of `emit`; if the part breaks a rule.
     pub fn add<E: From<ReplayError>>(
         &mut self,
-        part: &Part,
-        tip: &Tip,
-        mut emit: impl FnMut(&Block) -> Result<(), E>,
+        part: &BackupPart,
+        tip: &BackupTip,
+        mut emit: impl FnMut(&SalvageBlock) -> Result<(), E>,
     ) -> Result<(), E> {
-        if let Part::Changes(batch) = part {
+        if let BackupPart::Changes(batch) = part {
             batch.transactions().try_for_each(|rows| self.books.apply(rows))?;
-            let mut rows = batch.rows.iter().filter(|row| !matches!(row.what, Changed::Key(_)));
-            rows.try_for_each(|row| self.writer.row(row.clone().into(), 0, false, &mut emit))?;
+            let mut rows = batch.rows.iter().filter(|row| !matches!(row.what, ChangeContent::Key(_)));
+            rows.try_for_each(|row| self.writer.write_row(row.clone().into(), 0, false, &mut emit))?;
         }
         self.tip = tip.clone();
-        Ok(part.settle(tip, &mut self.books)?)
+        Ok(part.apply_keys_and_checks(tip, &mut self.books)?)
     }
 
     /// Passes the remaining blocks to `emit`.
     ///
     /// # Errors
     /// Those of `emit`.
-    pub fn finish<E>(mut self, mut emit: impl FnMut(&Block) -> Result<(), E>) -> Result<Contents, E> {
+    pub fn finish<E>(mut self, mut emit: impl FnMut(&SalvageBlock) -> Result<(), E>) -> Result<SalvagedState, E> {
         let watermark = Moment { date: self.tip.complete, timestamp: self.tip.end };
         self.writer.contents.unknown_keys = (!self.tip.has_keys_at(self.tip.end)).then_some(self.books.lost);
-        self.writer.contents.chosen = Stage { mark: watermark, next: watermark, ..Stage::default() };
+        self.writer.contents.chosen = StateSummary { watermark, next: watermark, ..StateSummary::default() };
         self.writer.contents.accepted = self.writer.contents.chosen.clone();
         let last = Timestamp(watermark.timestamp.0.saturating_sub(1));
         let empty = |shard| KeyTable {
@@ -527,7 +543,7 @@ impl BackupCollector {
         for (key, value) in self.books.keys {
             tables[usize::from(self.layout.shard_of_key(&key).0)].rows.push((key, value));
         }
-        self.writer.keys(tables, false, &mut emit)?;
+        self.writer.write_keys(tables, false, &mut emit)?;
         self.writer.finish(&mut emit)
     }
 }

@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::finding::Cause;
+use super::finding::OmissionCause;
 use crate::ids::{AccountId, GroupId, TransferId, TxnId};
 use crate::ledger::history::footprint::{Footprint, LocalEffects};
 use crate::ledger::salvage::SalvagedRow;
 use crate::model::{
-    Change, Changed, ContentDigest, Decided, Decision, Flags, Key, Label, Operation, Outcome, Pend, PendingRef,
-    PendingState, PendingTransfer, Posting, PostingKind, Record, Sides, Switch, Transaction, Transfer, Transition,
-    UserName, Value,
+    AccountClosure, Change, ChangeContent, ContentDigest, Decision, Flags, Key, Label, Operation, Outcome,
+    OutcomeChange, PendingRef, PendingState, PendingTransfer, PlaceHold, Posting, PostingKind, Record, Sides,
+    Transaction, Transfer, Transition, UserName, Value,
 };
 use crate::stream::{Replay, rank};
 use crate::time::Moment;
@@ -20,7 +20,7 @@ use crate::wire::codec::to_vec;
 
 /// The evidence that a row is real, ordered from strongest to weakest.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Proof {
+pub(super) enum RowProof {
     /// A chosen entry has written it.
     Chosen,
     /// It follows from both votes on a bundle.
@@ -31,36 +31,36 @@ pub(super) enum Proof {
 
 /// Where a row was found.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) struct Holder {
+pub(super) struct RowSource {
     pub(super) source: usize,
     /// Whether the source's tail has written it.
     pub(super) is_tail: bool,
 }
 
 /// One source's copy of a row.
-pub(super) struct Found {
-    pub(super) proof: Proof,
-    pub(super) holder: Holder,
+pub(super) struct RowCopy {
+    pub(super) proof: RowProof,
+    pub(super) origin: RowSource,
     pub(super) row: SalvagedRow,
 }
 
 /// The new value of a key.
-pub(super) struct Write {
+pub(super) struct KeyWrite {
     pub(super) value: Option<Value>,
     /// Where the write was found. Empty if it was derived from the transaction's operations.
-    pub(super) holders: Vec<Holder>,
+    pub(super) origins: Vec<RowSource>,
 }
 
 /// A transaction as reassembled from the surviving rows, before the merge keeps it or leaves it out.
-pub(super) struct Draft {
+pub(super) struct DraftTransaction {
     pub(super) at: Moment,
     pub(super) txn: TxnId,
     by: Option<UserName>,
-    pub(super) proof: Proof,
-    pub(super) holders: BTreeSet<Holder>,
+    pub(super) proof: RowProof,
+    pub(super) origins: BTreeSet<RowSource>,
     /// Each row once, without those of keys.
-    pub(super) rows: Vec<Changed>,
-    pub(super) writes: BTreeMap<Key, Write>,
+    pub(super) rows: Vec<ChangeContent>,
+    pub(super) writes: BTreeMap<Key, KeyWrite>,
     /// The accounts that the transaction closes or opens, but that are already in that state.
     pub(super) unchanged: Vec<AccountId>,
     pub(super) footprint: Option<Footprint>,
@@ -68,20 +68,24 @@ pub(super) struct Draft {
     pub(super) local: BTreeMap<GroupId, LocalEffects>,
 }
 
-pub(super) fn transition_of(row: &Changed) -> Option<&Transition> {
-    if let Changed::Transition(transition) = row { Some(transition) } else { None }
+pub(super) fn transition_of(row: &ChangeContent) -> Option<&Transition> {
+    if let ChangeContent::Transition(transition) = row { Some(transition) } else { None }
 }
 
 /// The transfer of a posting that is an operation of a transaction.
-fn posted_within(row: &Changed) -> Option<Transfer> {
-    if let Changed::Posted(Posting { transfer, kind: PostingKind::Within, .. }) = row { Some(*transfer) } else { None }
+fn posted_within(row: &ChangeContent) -> Option<Transfer> {
+    if let ChangeContent::Posted(Posting { transfer, kind: PostingKind::Within, .. }) = row {
+        Some(*transfer)
+    } else {
+        None
+    }
 }
 
 /// The outcome that a row gives its transaction, and the digest of the content.
-pub(super) fn verdict(txn: TxnId, row: &Changed) -> Option<(Outcome, Option<ContentDigest>)> {
+pub(super) fn verdict(txn: TxnId, row: &ChangeContent) -> Option<(Outcome, Option<ContentDigest>)> {
     match row {
-        Changed::Outcome(decided) if decided.id == txn => Some((decided.outcome, decided.digest)),
-        Changed::Posted(posting) if posting.kind != PostingKind::Within => {
+        ChangeContent::Outcome(decided) if decided.id == txn => Some((decided.outcome, decided.digest)),
+        ChangeContent::Posted(posting) if posting.kind != PostingKind::Within => {
             Some((Outcome::Committed, Some(posting.transfer.digest())))
         }
         _ => None,
@@ -89,14 +93,16 @@ pub(super) fn verdict(txn: TxnId, row: &Changed) -> Option<(Outcome, Option<Cont
 }
 
 /// Merges another copy of a row into it. Each group stores only its own side of a transfer or hold.
-fn absorb(row: &mut Changed, copy: &Changed) {
+fn absorb(row: &mut ChangeContent, copy: &ChangeContent) {
     let joined = |one: Sides, other: Sides| if one == other { one } else { Sides::Both };
     match (row, copy) {
-        (Changed::Posted(posting), Changed::Posted(copy)) => posting.sides = joined(posting.sides, copy.sides),
-        (Changed::Outcome(decided), Changed::Outcome(copy)) if decided.record.is_none() => {
+        (ChangeContent::Posted(posting), ChangeContent::Posted(copy)) => {
+            posting.sides = joined(posting.sides, copy.sides)
+        }
+        (ChangeContent::Outcome(decided), ChangeContent::Outcome(copy)) if decided.record.is_none() => {
             decided.record.clone_from(&copy.record);
         }
-        (Changed::Transition(transition), copy) => {
+        (ChangeContent::Transition(transition), copy) => {
             if let (Transition::Hold(hold), Some(copy)) = (&mut **transition, copy.hold()) {
                 hold.sides = joined(hold.sides, copy.sides);
                 hold.expires_at = hold.expires_at.or(copy.expires_at);
@@ -106,17 +112,17 @@ fn absorb(row: &mut Changed, copy: &Changed) {
     }
 }
 
-impl Draft {
+impl DraftTransaction {
     /// Joins the rows of one transaction, which must be sorted by their proofs. Returns `None` if there are none.
-    pub(super) fn join(copies: Vec<Found>) -> Option<Draft> {
+    pub(super) fn join(copies: Vec<RowCopy>) -> Option<DraftTransaction> {
         assert!(copies.is_sorted_by_key(|copy| copy.proof), "the copy with the strongest proof comes first");
         let first = copies.first()?;
-        let mut draft = Draft {
+        let mut draft = DraftTransaction {
             at: first.row.change.at,
             txn: first.row.change.txn,
             by: None,
             proof: first.proof,
-            holders: BTreeSet::new(),
+            origins: BTreeSet::new(),
             rows: Vec::new(),
             writes: BTreeMap::new(),
             unchanged: Vec::new(),
@@ -125,17 +131,17 @@ impl Draft {
         };
 
         let mut rows = BTreeMap::new();
-        for Found { holder: origin, row: SalvagedRow { change, footprint, repeat }, .. } in copies {
+        for RowCopy { origin, row: SalvagedRow { change, footprint, repeat }, .. } in copies {
             assert!(change.txn == draft.txn && change.at.timestamp == draft.at.timestamp, "rows of two transactions");
-            draft.holders.insert(origin);
+            draft.origins.insert(origin);
             draft.by = draft.by.max(change.by);
             if let Some(mut footprint) = footprint {
                 draft.local.extend(footprint.local.take().map(|local| (local.group, local)));
                 draft.footprint = Some(footprint);
             }
             match change.what {
-                Changed::Key((key, value)) => {
-                    draft.writes.entry(key).or_insert(Write { value, holders: Vec::new() }).holders.push(origin);
+                ChangeContent::Key((key, value)) => {
+                    draft.writes.entry(key).or_insert(KeyWrite { value, origins: Vec::new() }).origins.push(origin);
                 }
                 row => {
                     // In the rows of an old backup, a transaction may have several postings under one id.
@@ -149,7 +155,7 @@ impl Draft {
     }
 
     pub(super) fn is_from(&self, source: usize) -> bool {
-        self.holders.iter().any(|holder| holder.source == source)
+        self.origins.iter().any(|holder| holder.source == source)
     }
 
     pub(super) fn verdict(&self) -> Option<(Outcome, Option<ContentDigest>)> {
@@ -157,33 +163,33 @@ impl Draft {
     }
 
     /// The row of its own outcome, if it has one.
-    pub(super) fn outcome(&self) -> Option<&Decided> {
+    pub(super) fn outcome(&self) -> Option<&OutcomeChange> {
         self.rows.iter().find_map(|row| match row {
-            Changed::Outcome(decided) if decided.id == self.txn => Some(&**decided),
+            ChangeContent::Outcome(decided) if decided.id == self.txn => Some(&**decided),
             _ => None,
         })
     }
 
     /// The ids that it gives an outcome.
-    pub(super) fn decided(&self) -> impl Iterator<Item = TxnId> {
+    pub(super) fn decided_ids(&self) -> impl Iterator<Item = TxnId> {
         self.rows.iter().filter_map(|row| match row {
-            Changed::Outcome(decided) => Some(decided.id),
-            Changed::Posted(posting) if posting.kind != PostingKind::Within => Some(self.txn),
+            ChangeContent::Outcome(decided) => Some(decided.id),
+            ChangeContent::Posted(posting) if posting.kind != PostingKind::Within => Some(self.txn),
             _ => None,
         })
     }
 
     /// The accounts that its rows change; they may repeat.
     pub(super) fn accounts(&self) -> impl Iterator<Item = AccountId> {
-        self.rows.iter().filter_map(Changed::accounts).flatten()
+        self.rows.iter().filter_map(ChangeContent::accounts).flatten()
     }
 
     /// Whether a single row describes the whole transaction. That is true of a rejection, a single transfer, an expiry,
     /// and an account that is created outside a transaction.
-    pub(super) fn is_single(&self) -> bool {
+    pub(super) fn is_single_row(&self) -> bool {
         self.rows.iter().any(|row| match row {
-            Changed::Posted(posting) => posting.kind != PostingKind::Within,
-            Changed::Outcome(decided) => decided.outcome != Outcome::Committed,
+            ChangeContent::Posted(posting) => posting.kind != PostingKind::Within,
+            ChangeContent::Outcome(decided) => decided.outcome != Outcome::Committed,
             _ => self.txn.id == TransferId(0) || row.hold().is_some_and(|hold| hold.state == PendingState::Expired),
         })
     }
@@ -195,27 +201,28 @@ impl Draft {
     }
 
     pub(super) fn changes(&self) -> Vec<Change> {
-        let change = |what: &Changed| Change { at: self.at, txn: self.txn, by: self.by.clone(), what: what.clone() };
+        let change =
+            |what: &ChangeContent| Change { at: self.at, txn: self.txn, by: self.by.clone(), what: what.clone() };
         self.rows.iter().map(change).collect()
     }
 
     /// Adds a row, unless it is there.
-    fn add(&mut self, row: Changed) {
+    fn add(&mut self, row: ChangeContent) {
         if let Err(index) = self.rows.binary_search_by_key(&rank(&row), rank) {
             self.rows.insert(index, row);
         }
     }
 
     fn add_transition(&mut self, transition: Transition) {
-        self.add(Changed::Transition(Box::new(transition)));
+        self.add(ChangeContent::Transition(Box::new(transition)));
     }
 
     /// Adds the commit of an operation with an id of its own, so that it cannot be repeated outside the transaction.
     fn add_commit(&mut self, operation: &Operation) {
-        let Some(id) = operation.named().filter(|id| *id != self.txn) else { return };
+        let Some(id) = operation.own_id().filter(|id| *id != self.txn) else { return };
         let digest = Some(operation.digest());
-        let decided = Decided { id, outcome: Outcome::Committed, digest, blame: None, record: None };
-        self.add(Changed::Outcome(Box::new(decided)));
+        let decided = OutcomeChange { id, outcome: Outcome::Committed, digest, blame: None, record: None };
+        self.add(ChangeContent::Outcome(Box::new(decided)));
     }
 
     /// Gives every transfer and hold both sides, so that debits equal credits even if only one group survives.
@@ -224,11 +231,12 @@ impl Draft {
     pub(super) fn add_sides(&mut self, books: &Replay) {
         let single_kind = if self.outcome().is_some() { PostingKind::Recorded } else { PostingKind::Alone };
         // The posting of a capture looks like a transfer, but its id has the digest of the capture.
-        let has_capture = self.rows.iter().filter_map(Changed::hold).any(|hold| hold.state == PendingState::Posted);
+        let has_capture =
+            self.rows.iter().filter_map(ChangeContent::hold).any(|hold| hold.state == PendingState::Posted);
         let mut operations = Vec::new();
         for row in &mut self.rows {
             match row {
-                Changed::Posted(posting) => {
+                ChangeContent::Posted(posting) => {
                     if posting.kind != PostingKind::Within {
                         posting.kind = single_kind;
                     } else if posting.sides == Sides::Credit && !has_capture && !self.txn.derives(posting.transfer.id) {
@@ -236,17 +244,17 @@ impl Draft {
                     }
                     posting.sides = Sides::Both;
                 }
-                Changed::Transition(transition) => {
+                ChangeContent::Transition(transition) => {
                     let Transition::Hold(hold) = &mut **transition else { continue };
                     if hold.sides == Sides::Credit && hold.state == PendingState::Open {
                         hold.expires_at = hold.timeout.map(|timeout| hold.made_at + timeout);
-                        operations.push(Operation::Pend(Pend { transfer: hold.transfer, timeout: hold.timeout }));
+                        operations.push(Operation::Hold(PlaceHold { transfer: hold.transfer, timeout: hold.timeout }));
                     } else if hold.sides == Sides::Credit {
                         hold.expires_at = books.open_hold(TxnId::from(&hold.transfer)).and_then(|open| open.expires_at);
                     }
                     hold.sides = Sides::Both;
                 }
-                Changed::Outcome(_) | Changed::Key(_) => {}
+                ChangeContent::Outcome(_) | ChangeContent::Key(_) => {}
             }
         }
         for operation in &operations {
@@ -257,7 +265,7 @@ impl Draft {
     /// Gives a committed name its record, which only its home had.
     pub(super) fn add_record(&mut self, transaction: &Transaction) {
         for row in &mut self.rows {
-            if let Changed::Outcome(decided) = row
+            if let ChangeContent::Outcome(decided) = row
                 && decided.id == self.txn
                 && decided.record.is_none()
             {
@@ -273,7 +281,7 @@ impl Draft {
         operations: impl Iterator<Item = (u32, &'a Operation)>,
         labels: &[Label],
         books: &Replay,
-    ) -> Result<(), Cause> {
+    ) -> Result<(), OmissionCause> {
         let mut postings = Vec::new();
         let mut switches = Vec::new();
         for (index, operation) in operations {
@@ -283,18 +291,20 @@ impl Draft {
                     self.add_transition(Transition::Created((*new, label.cloned())));
                 }
                 Operation::Transfer(transfer) => postings.push((index, *transfer)),
-                Operation::Pend(hold) => self.begin_hold(hold),
-                Operation::Post(capture) => {
+                Operation::Hold(hold) => self.begin_hold(hold),
+                Operation::Capture(capture) => {
                     let held = self.end_hold(capture.named(), PendingState::Posted, capture.amount, books)?;
                     postings.push((index, capture.posted(&held)));
                 }
-                Operation::Void(release) => _ = self.end_hold(release.named(), PendingState::Voided, Some(0), books)?,
+                Operation::Release(release) => {
+                    _ = self.end_hold(release.named(), PendingState::Voided, Some(0), books)?
+                }
                 Operation::Close(account) => switches.push((*account, true)),
                 Operation::Open(account) => switches.push((*account, false)),
                 Operation::Update(update) => {
                     // The surviving row may build on the controls of an update that is left out, so compute it again.
                     self.rows.retain(|row| row.updated().is_none_or(|updated| updated.account != update.account));
-                    let before = books.account(update.account).map(|account| account.terms).unwrap_or_default();
+                    let before = books.account(update.account).map(|account| account.controls).unwrap_or_default();
                     self.add_transition(Transition::Updated(update.applied_to(before)));
                 }
                 _ => {}
@@ -303,23 +313,23 @@ impl Draft {
         }
 
         for (account, is_closed) in switches {
-            let ledger = books.account(account).ok_or(Cause::Rule)?.ledger;
-            self.add_transition(Transition::Switched(Switch { account, ledger, is_closed }));
+            let ledger = books.account(account).ok_or(OmissionCause::Rule)?.ledger;
+            self.add_transition(Transition::Switched(AccountClosure { account, ledger, is_closed }));
         }
 
         // Replace the surviving postings with the complete list, so that none is missing or doubled.
         self.rows.retain(|row| posted_within(row).is_none());
         for (index, mut transfer) in postings {
             if transfer.id == TransferId(0) {
-                transfer.id = self.txn.posting(index as usize);
+                transfer.id = self.txn.posting_id(index as usize);
             }
-            self.rows.push(Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Within }));
+            self.rows.push(ChangeContent::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Within }));
         }
         self.rows.sort_by_key(|row| (rank(row), posted_within(row)));
         Ok(())
     }
 
-    fn begin_hold(&mut self, hold: &Pend) {
+    fn begin_hold(&mut self, hold: &PlaceHold) {
         self.add_transition(Transition::Hold(PendingTransfer {
             transfer: hold.transfer,
             sides: Sides::Both,
@@ -341,9 +351,9 @@ impl Draft {
         state: PendingState,
         posted: Option<u128>,
         books: &Replay,
-    ) -> Result<Transfer, Cause> {
+    ) -> Result<Transfer, OmissionCause> {
         let open = books.open_hold(named.txn).filter(|open| open.transfer.credit == named.credit);
-        let open = *open.ok_or(Cause::Dependent)?;
+        let open = *open.ok_or(OmissionCause::Dependent)?;
         self.add_transition(Transition::Hold(PendingTransfer {
             state,
             posted: posted.unwrap_or(open.transfer.amount),
@@ -358,7 +368,7 @@ impl Draft {
     /// for those operations either.
     pub(super) fn remove_unchanged(&mut self, books: &Replay) {
         self.rows.retain(|row| match transition_of(row) {
-            Some(Transition::Created((new, _))) => books.account(new.id).is_none_or(|account| !new.is(account)),
+            Some(Transition::Created((new, _))) => books.account(new.id).is_none_or(|account| !new.matches(account)),
             Some(Transition::Switched(switch)) => {
                 let is_closed = books.account(switch.account).map(|account| account.flags.has(Flags::CLOSED));
                 let is_change = is_closed != Some(switch.is_closed);

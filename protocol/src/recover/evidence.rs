@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::draft::{Draft, Found, Holder, Proof};
-use super::plan::{Owners, Source};
+use super::draft::{DraftTransaction, RowCopy, RowProof, RowSource};
+use super::plan::{SalvageSource, SourceOwners};
 use crate::ids::{AccountId, TxnId};
-use crate::ledger::salvage::Doubt;
+use crate::ledger::salvage::SalvagedAttempt;
 use crate::message::command::{Bundle, Verdict};
 use crate::message::txn::BundleVote;
 use crate::model::{
-    Change, Changed, ContentDigest, Decided, Decision, Operation, Outcome, PendingState, Posting, PostingKind, Record,
-    Sides, Subject, Transaction, Transfer, Transition,
+    Change, ChangeContent, ContentDigest, Decision, Operation, Outcome, OutcomeChange, PendingState, Posting,
+    PostingKind, Record, Sides, Subject, Transaction, Transfer, Transition,
 };
 use crate::planted::{Bug, is_planted};
 use crate::time::{Date, Timestamp};
@@ -22,29 +22,31 @@ use crate::wire::codec::from_slice;
 
 /// Something that only one transaction can do.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-enum Claim {
+enum ExclusiveAction {
     Decide(TxnId),
     Create(AccountId),
     EndHold(TxnId),
 }
 
-fn claim(row: &Changed) -> Option<Claim> {
+fn exclusive_action(row: &ChangeContent) -> Option<ExclusiveAction> {
     Some(match row {
-        Changed::Posted(posting) => Claim::Decide(TxnId::from(&posting.transfer)),
-        Changed::Outcome(decided) => Claim::Decide(decided.id),
-        Changed::Transition(transition) => match &**transition {
-            Transition::Created((new, _)) => Claim::Create(new.id),
-            Transition::Hold(hold) if hold.state == PendingState::Open => Claim::Decide(TxnId::from(&hold.transfer)),
-            Transition::Hold(hold) => Claim::EndHold(TxnId::from(&hold.transfer)),
+        ChangeContent::Posted(posting) => ExclusiveAction::Decide(TxnId::from(&posting.transfer)),
+        ChangeContent::Outcome(decided) => ExclusiveAction::Decide(decided.id),
+        ChangeContent::Transition(transition) => match &**transition {
+            Transition::Created((new, _)) => ExclusiveAction::Create(new.id),
+            Transition::Hold(hold) if hold.state == PendingState::Open => {
+                ExclusiveAction::Decide(TxnId::from(&hold.transfer))
+            }
+            Transition::Hold(hold) => ExclusiveAction::EndHold(TxnId::from(&hold.transfer)),
             Transition::Switched(_) | Transition::Updated(_) => return None,
         },
-        Changed::Key(_) => return None,
+        ChangeContent::Key(_) => return None,
     })
 }
 
 /// Whether a row is a posting under an id that its transaction derives. Any other transaction may use that id, too.
-fn has_derived_id(txn: TxnId, row: &Changed) -> bool {
-    matches!(row, Changed::Posted(posting) if posting.kind == PostingKind::Within && txn.derives(posting.transfer.id))
+fn has_derived_id(txn: TxnId, row: &ChangeContent) -> bool {
+    matches!(row, ChangeContent::Posted(posting) if posting.kind == PostingKind::Within && txn.derives(posting.transfer.id))
 }
 
 /// A source's vote on a transaction.
@@ -58,20 +60,20 @@ struct Vote {
 #[derive(Default)]
 pub(super) struct Evidence<'a> {
     /// What the sources have prepared or just committed.
-    doubts: BTreeMap<TxnId, Vec<(usize, &'a Doubt)>>,
+    doubts: BTreeMap<TxnId, Vec<(usize, &'a SalvagedAttempt)>>,
     votes: BTreeMap<TxnId, Vec<Vote>>,
     /// The exclusive actions of unproven rows, each with whether a proven row performs it too.
-    claims: BTreeMap<Claim, bool>,
+    contested: BTreeMap<ExclusiveAction, bool>,
     /// The sources whose tails have turned out not to be chosen.
-    deposed: BTreeSet<usize>,
+    refuted_tails: BTreeSet<usize>,
 }
 
 impl<'a> Evidence<'a> {
-    pub(super) fn new(sources: &[Source<'a>]) -> Evidence<'a> {
+    pub(super) fn new(sources: &[SalvageSource<'a>]) -> Evidence<'a> {
         let mut evidence = Evidence::default();
         for (source, salvaged) in sources.iter().enumerate() {
-            for stage in salvaged.stages() {
-                for doubt in &stage.doubts {
+            for stage in salvaged.summaries() {
+                for doubt in &stage.attempts {
                     evidence.doubts.entry(doubt.txn).or_default().push((source, doubt));
                     let vote = doubt.since.map(|since| Vote { source, at: since.timestamp, digest: doubt.digest });
                     evidence.votes.entry(doubt.txn).or_default().extend(vote);
@@ -88,7 +90,7 @@ impl<'a> Evidence<'a> {
     }
 
     /// The prepared attempts that match a committed transaction, each with its source.
-    pub(super) fn doubts_of(&self, draft: &Draft) -> Vec<(usize, &'a Doubt)> {
+    pub(super) fn doubts_of(&self, draft: &DraftTransaction) -> Vec<(usize, &'a SalvagedAttempt)> {
         let mut doubts = self.doubts.get(&draft.txn).cloned().unwrap_or_default();
         // A participant may vote without knowing that the home has committed the id long ago.
         doubts.retain(|(_, doubt)| {
@@ -105,7 +107,7 @@ impl<'a> Evidence<'a> {
     }
 
     /// Whether a source still waits for the decision on a transaction. A later vote is for another attempt.
-    pub(super) fn has_voted(&self, source: usize, draft: &Draft) -> bool {
+    pub(super) fn has_voted(&self, source: usize, draft: &DraftTransaction) -> bool {
         self.votes.get(&draft.txn).into_iter().flatten().any(|vote| {
             let digest = draft.verdict().and_then(|(_, digest)| digest);
             vote.source == source && vote.at <= draft.at.timestamp && digest.is_none_or(|digest| digest == vote.digest)
@@ -114,52 +116,58 @@ impl<'a> Evidence<'a> {
 
     /// Whether an id is in doubt, or an unproven row decides it.
     pub(super) fn is_open(&self, id: TxnId) -> bool {
-        self.votes.contains_key(&id) || self.claims.contains_key(&Claim::Decide(id))
+        self.votes.contains_key(&id) || self.contested.contains_key(&ExclusiveAction::Decide(id))
     }
 
     /// Records the exclusive actions of a row. All unproven rows must be recorded before the proven ones, because only
     /// conflicts with a known unproven row are remembered.
-    pub(super) fn note(&mut self, proof: Proof, row: &Change) {
-        let own = claim(&row.what);
-        if proof != Proof::Chosen {
-            self.claims.extend(own.map(|claim| (claim, false)));
+    pub(super) fn record(&mut self, proof: RowProof, row: &Change) {
+        let own = exclusive_action(&row.what);
+        if proof != RowProof::Chosen {
+            self.contested.extend(own.map(|claim| (claim, false)));
             return;
         }
 
-        let own = own.filter(|claim| self.claims.contains_key(claim) && !has_derived_id(row.txn, &row.what));
-        let mut taken: Vec<Claim> = own.into_iter().collect();
+        let own = own.filter(|claim| self.contested.contains_key(claim) && !has_derived_id(row.txn, &row.what));
+        let mut taken: Vec<ExclusiveAction> = own.into_iter().collect();
         if row.what.hold().is_none_or(|hold| hold.state != PendingState::Expired) {
-            taken.push(Claim::Decide(row.txn));
+            taken.push(ExclusiveAction::Decide(row.txn));
         }
-        if let Changed::Outcome(decided) = &row.what
+        if let ChangeContent::Outcome(decided) = &row.what
             && decided.outcome == Outcome::Committed
-            && let Some(record) = decided.decoded()
+            && let Some(record) = decided.decode_record()
         {
             for (_, operation) in &record.operations {
-                taken.extend(operation.named().map(Claim::Decide));
-                if !matches!(operation, Operation::Pend(_)) {
-                    taken.extend(operation.pending().map(Claim::EndHold));
+                taken.extend(operation.own_id().map(ExclusiveAction::Decide));
+                if !matches!(operation, Operation::Hold(_)) {
+                    taken.extend(operation.pending().map(ExclusiveAction::EndHold));
                 }
             }
         }
         for claim in taken {
-            self.claims.entry(claim).and_modify(|is_taken| *is_taken = true);
+            self.contested.entry(claim).and_modify(|is_taken| *is_taken = true);
         }
     }
 
     /// Whether something shows that an unproven transaction has not happened. `transaction` is its content, if that is
     /// known.
-    pub(super) fn refutes(&self, draft: &Draft, transaction: Option<&Transaction>, owners: &Owners<'_>) -> bool {
-        let is_deposed = |holder: &Holder| self.deposed.contains(&holder.source);
-        let is_taken = |row: &Changed| {
-            claim(row).is_some_and(|claim| self.claims.get(&claim) == Some(&true)) && !has_derived_id(draft.txn, row)
+    pub(super) fn refutes(
+        &self,
+        draft: &DraftTransaction,
+        transaction: Option<&Transaction>,
+        owners: &SourceOwners<'_>,
+    ) -> bool {
+        let is_deposed = |holder: &RowSource| self.refuted_tails.contains(&holder.source);
+        let is_taken = |row: &ChangeContent| {
+            exclusive_action(row).is_some_and(|claim| self.contested.get(&claim) == Some(&true))
+                && !has_derived_id(draft.txn, row)
         };
-        let accounts = draft.accounts().chain(draft.decided().map(|id| id.first)).map(Subject::Account);
+        let accounts = draft.accounts().chain(draft.decided_ids().map(|id| id.first)).map(Subject::Account);
         let keys = draft.writes.keys().map(Subject::Key);
         let subjects = accounts.chain(keys).chain(transaction.into_iter().flat_map(Transaction::subjects));
 
         // Chosen entries are a prefix of the log, so nothing after a refuted entry of the same tail was chosen.
-        let follows_refuted_entry = draft.proof == Proof::Accepted && draft.holders.iter().any(is_deposed);
+        let follows_refuted_entry = draft.proof == RowProof::Accepted && draft.origins.iter().any(is_deposed);
         if follows_refuted_entry || draft.rows.iter().any(is_taken) {
             return true;
         }
@@ -169,8 +177,8 @@ impl<'a> Evidence<'a> {
     }
 
     /// Records that a transaction never happened, which shows that the tails that contain it were not chosen.
-    pub(super) fn depose(&mut self, draft: &Draft) {
-        self.deposed.extend(draft.holders.iter().filter(|holder| holder.is_tail).map(|holder| holder.source));
+    pub(super) fn refute_tails(&mut self, draft: &DraftTransaction) {
+        self.refuted_tails.extend(draft.origins.iter().filter(|holder| holder.is_tail).map(|holder| holder.source));
     }
 }
 
@@ -182,12 +190,12 @@ pub(super) fn transfers_of(bundle: &Bundle) -> Vec<Transfer> {
 ///
 /// The votes alone decide a bundle, so its clients may have their answers although no group has written a row. Aborting
 /// it would lose acknowledged transfers.
-pub(super) fn ended_bundles(sources: &[Source<'_>]) -> Vec<Found> {
+pub(super) fn decided_bundle_rows(sources: &[SalvageSource<'_>]) -> Vec<RowCopy> {
     // For each bundle, find the vote of its home (index 0) and the vote of its target (index 1).
-    let mut bundles = BTreeMap::<_, (&Bundle, [Option<((Proof, usize), &BundleVote)>; 2])>::new();
+    let mut bundles = BTreeMap::<_, (&Bundle, [Option<((RowProof, usize), &BundleVote)>; 2])>::new();
     for (index, source) in sources.iter().enumerate() {
-        let of_tail = if source.is_tail_chosen { Proof::Votes } else { Proof::Accepted };
-        for (stage, proof) in source.stages().zip([Proof::Votes, of_tail]) {
+        let of_tail = if source.is_tail_chosen { RowProof::Votes } else { RowProof::Accepted };
+        for (stage, proof) in source.summaries().zip([RowProof::Votes, of_tail]) {
             for (bundle, vote) in &stage.bundles {
                 let (_, votes) = bundles.entry(bundle.id).or_insert((bundle, [None; 2]));
                 votes[usize::from(source.group != Some(bundle.id.home))].get_or_insert(((proof, index), vote));
@@ -201,13 +209,13 @@ pub(super) fn ended_bundles(sources: &[Source<'_>]) -> Vec<Found> {
         // The outcome is only as certain as the weaker of the two votes.
         let (proof, source) = home_proof.max(target_proof);
         // A vote may be chosen although its bundle never took effect, so these rows never refute a tail.
-        let holder = Holder { source, is_tail: false };
+        let holder = RowSource { source, is_tail: false };
         let verdicts: BTreeMap<_, _> = bundle_verdicts(bundle, &home.refused, &target.refused).into_iter().collect();
         for (index, transfer) in (0..).zip(transfers_of(bundle)) {
-            if let Some(what) = ended(transfer, verdicts.get(&index).copied().unwrap_or(Verdict::Commit)) {
+            if let Some(what) = row_for_verdict(transfer, verdicts.get(&index).copied().unwrap_or(Verdict::Commit)) {
                 let by = bundle.by.of(index).user().cloned();
                 let change = Change { at: home.at.latest(target.at), txn: TxnId::from(&transfer), by, what };
-                rows.push(Found { proof, holder, row: change.into() });
+                rows.push(RowCopy { proof, origin: holder, row: change.into() });
             }
         }
     }
@@ -215,11 +223,11 @@ pub(super) fn ended_bundles(sources: &[Source<'_>]) -> Vec<Found> {
 }
 
 /// The row that the end of its bundle gives a transfer.
-fn ended(transfer: Transfer, verdict: Verdict) -> Option<Changed> {
+fn row_for_verdict(transfer: Transfer, verdict: Verdict) -> Option<ChangeContent> {
     let outcome = verdict.outcome().filter(|_| verdict.is_final())?;
     Some(match verdict.rejection() {
-        None => Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone }),
-        Some(rejection) => Changed::Outcome(Box::new(Decided {
+        None => ChangeContent::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone }),
+        Some(rejection) => ChangeContent::Outcome(Box::new(OutcomeChange {
             id: TxnId::from(&transfer),
             outcome,
             digest: Some(transfer.digest()),

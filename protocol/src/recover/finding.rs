@@ -9,9 +9,9 @@ pub type NamedAccount = (AccountId, Option<AccountName>);
 
 /// A line of the report.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Finding {
+pub enum RecoveryFinding {
     /// A transaction has left a trace, but has no effect in the result.
-    LeftOut(LeftOut),
+    LeftOut(OmittedTransaction),
     /// The right value of a key cannot be known, so it is absent. The value is the last one that it had.
     LostKey(Key, Option<Value>),
     /// This shard may lack keys whose names are unknown, for example because a transaction that is left out has deleted
@@ -24,20 +24,20 @@ pub enum Finding {
     KeyOrder(Key),
 }
 
-impl Finding {
+impl RecoveryFinding {
     /// Its kind in the report.
     pub fn kind(&self) -> &'static str {
         match self {
-            Finding::LeftOut(_) => "left_out",
-            Finding::LostKey(..) | Finding::UnknownKeys(_) => "lost_key",
-            Finding::AccountOrder(_) | Finding::KeyOrder(_) => "order",
+            RecoveryFinding::LeftOut(_) => "left_out",
+            RecoveryFinding::LostKey(..) | RecoveryFinding::UnknownKeys(_) => "lost_key",
+            RecoveryFinding::AccountOrder(_) | RecoveryFinding::KeyOrder(_) => "order",
         }
     }
 }
 
 /// A transaction that is not in the result. It may have been acknowledged.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct LeftOut {
+pub struct OmittedTransaction {
     /// When it took effect, or was prepared.
     pub at: Moment,
     /// Its id.
@@ -47,12 +47,12 @@ pub struct LeftOut {
     /// The accounts that it is known to change.
     pub accounts: Vec<NamedAccount>,
     /// Why it is left out.
-    pub cause: Cause,
+    pub cause: OmissionCause,
 }
 
 /// Why a transaction is left out.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Cause {
+pub enum OmissionCause {
     /// No decision on it has survived.
     Undecided,
     /// Some of its effects are lost, or the record of its name is.
@@ -67,16 +67,16 @@ pub enum Cause {
     IdTaken,
 }
 
-impl Cause {
+impl OmissionCause {
     /// Its name in the report.
     pub fn name(self) -> &'static str {
         match self {
-            Cause::Undecided => "undecided",
-            Cause::Incomplete => "incomplete",
-            Cause::Dependent => "dependent",
-            Cause::Rule => "rule",
-            Cause::OpenPeriod => "open_period",
-            Cause::IdTaken => "id_taken",
+            OmissionCause::Undecided => "undecided",
+            OmissionCause::Incomplete => "incomplete",
+            OmissionCause::Dependent => "dependent",
+            OmissionCause::Rule => "rule",
+            OmissionCause::OpenPeriod => "open_period",
+            OmissionCause::IdTaken => "id_taken",
         }
     }
 }

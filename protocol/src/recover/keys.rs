@@ -12,12 +12,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::collect::{KeyCopy, pages};
-use super::draft::{Draft, Proof, Write};
-use super::finding::Finding;
-use super::plan::{Owners, Source};
+use super::draft::{DraftTransaction, KeyWrite, RowProof};
+use super::finding::RecoveryFinding;
+use super::plan::{SalvageSource, SourceOwners};
 use crate::ids::ShardId;
 use crate::ledger::history::footprint::{LocalEffects, part_hash};
-use crate::ledger::salvage::Doubt;
+use crate::ledger::salvage::SalvagedAttempt;
 use crate::message::changes::ShardKeys;
 use crate::model::{Key, KeyParts, Operation, Transaction, Value};
 use crate::placement::layout::Layout;
@@ -26,7 +26,7 @@ use crate::time::Timestamp;
 
 /// A copy of a shard's keys.
 #[derive(Clone, Copy)]
-pub(super) struct Base<'a> {
+pub(super) struct BaseCopy<'a> {
     pub(super) source: usize,
     pub(super) copy: &'a KeyCopy,
     /// Whether the copy comes from the shard's healthy owner.
@@ -35,9 +35,9 @@ pub(super) struct Base<'a> {
     unknown: Option<&'a KeyParts>,
 }
 
-impl Base<'_> {
+impl BaseCopy<'_> {
     /// The timestamp up to which changes of a key may be hidden; 0 if none is.
-    fn dropped(&self, key: &Key) -> Timestamp {
+    fn dropped_until(&self, key: &Key) -> Timestamp {
         self.copy.gaps.iter().filter(|(_, parts)| parts.has(key)).map(|(until, _)| *until).max().unwrap_or_default()
     }
 
@@ -45,14 +45,14 @@ impl Base<'_> {
         self.unknown.is_none_or(|parts| !parts.has(key))
     }
 
-    fn has(&self, write: &Write) -> bool {
-        write.holders.iter().any(|holder| holder.source == self.source && (self.copy.is_tail || !holder.is_tail))
+    fn has(&self, write: &KeyWrite) -> bool {
+        write.origins.iter().any(|holder| holder.source == self.source && (self.copy.is_tail || !holder.is_tail))
     }
 }
 
 /// The last known writes of a key. A timestamp of 0 means none.
 #[derive(Clone, Default)]
-struct Writes {
+struct LastWrites {
     /// The last one that is kept, its value, and whether it follows all writes in the base.
     kept: Timestamp,
     value: Option<Value>,
@@ -63,19 +63,19 @@ struct Writes {
 }
 
 /// Tracks the writes to keys during a merge, and corrects each shard's base at the end.
-pub(super) struct Keys<'a> {
+pub(super) struct KeyRecovery<'a> {
     layout: &'a Layout,
-    sources: Vec<Source<'a>>,
+    sources: Vec<SalvageSource<'a>>,
     cut: Timestamp,
-    pub(super) bases: BTreeMap<ShardId, Base<'a>>,
-    pub(super) backups: BTreeMap<ShardId, Base<'a>>,
+    pub(super) bases: BTreeMap<ShardId, BaseCopy<'a>>,
+    pub(super) backups: BTreeMap<ShardId, BaseCopy<'a>>,
     /// The older copies that a base with unknown keys has replaced. They only supply the names and last values of those
     /// keys.
-    pub(super) replaced: BTreeMap<ShardId, Base<'a>>,
+    pub(super) replaced: BTreeMap<ShardId, BaseCopy<'a>>,
     /// The sources that have taken part in no move since the cut, each with its shards. They have the footprint of
     /// every later write to these, and every write that their own footprints count.
-    steady: BTreeMap<usize, BTreeSet<ShardId>>,
-    writes: BTreeMap<ShardId, BTreeMap<Key, Writes>>,
+    unmoved: BTreeMap<usize, BTreeSet<ShardId>>,
+    writes: BTreeMap<ShardId, BTreeMap<Key, LastWrites>>,
     /// The last hidden write that is left out, by source and hash of the part; `None` for any part.
     hidden: BTreeMap<(usize, Option<u32>), Timestamp>,
     /// The hashes of the parts of all writes that are left out; `None` for any part.
@@ -86,20 +86,28 @@ fn parts_of(local: &LocalEffects) -> Vec<Option<u32>> {
     local.parts.all().map_or(vec![None], |parts| parts.iter().copied().map(Some).collect())
 }
 
-impl<'a> Keys<'a> {
+impl<'a> KeyRecovery<'a> {
     /// Chooses the base of each shard: the healthy owner's copy if there is one, and otherwise the newest.
-    pub(super) fn new(layout: &'a Layout, sources: &[Source<'a>], owners: &Owners<'_>, cut: Timestamp) -> Keys<'a> {
-        let mut bases = BTreeMap::<ShardId, Base<'a>>::new();
+    pub(super) fn new(
+        layout: &'a Layout,
+        sources: &[SalvageSource<'a>],
+        owners: &SourceOwners<'_>,
+        cut: Timestamp,
+    ) -> KeyRecovery<'a> {
+        let mut bases = BTreeMap::<ShardId, BaseCopy<'a>>::new();
         let mut backups = BTreeMap::new();
         let mut replaced = BTreeMap::new();
         let mut steady = BTreeMap::new();
         for (index, source) in sources.iter().enumerate() {
             let contents = source.contents;
-            if source.went_back && source.mark.timestamp < cut && sources.iter().any(|other| other.group.is_none()) {
+            if source.rolled_back
+                && source.watermark.timestamp < cut
+                && sources.iter().any(|other| other.group.is_none())
+            {
                 continue; // The backup has writes that this group has forgotten.
             }
-            if !source.went_back && contents.accepted.moved < cut {
-                let owned = contents.accepted.holdings.iter().filter(|holding| holding.arrival.is_none());
+            if !source.rolled_back && contents.accepted.moved < cut {
+                let owned = contents.accepted.shards.iter().filter(|holding| holding.arrival.is_none());
                 steady.insert(index, owned.map(|holding| holding.shard).collect());
             }
             // The writes of an uncertain tail are added one by one, so that they need not be undone. Those of a move
@@ -109,43 +117,43 @@ impl<'a> Keys<'a> {
             let copies: BTreeMap<_, _> = if uses_tail { copies.collect() } else { copies.rev().collect() };
             for (shard, copy) in copies {
                 let unknown = contents.unknown_keys.as_ref();
-                let new = Base { source: index, copy, is_current: owners.of_shard(shard) == Some(index), unknown };
+                let new = BaseCopy { source: index, copy, is_current: owners.of_shard(shard) == Some(index), unknown };
                 if source.group.is_none() {
                     backups.insert(shard, new);
                 }
-                if unknown.is_some() && source.mark.timestamp < cut {
+                if unknown.is_some() && source.watermark.timestamp < cut {
                     continue; // The replicas reach further, and know all keys.
                 }
-                let is_newer = |old: &Base<'_>| (new.is_current, copy.version) > (old.is_current, old.copy.version);
+                let is_newer = |old: &BaseCopy<'_>| (new.is_current, copy.version) > (old.is_current, old.copy.version);
                 if bases.get(&shard).is_none_or(|old| is_newer(old) != is_planted(Bug::RecoverStaleKeys)) {
                     let old = bases.insert(shard, new);
                     replaced.extend(old.filter(|_| unknown.is_some()).map(|old| (shard, old)));
                 }
             }
         }
-        Keys {
+        KeyRecovery {
             layout,
             sources: sources.to_vec(),
             cut,
             bases,
             backups,
             replaced,
-            steady,
+            unmoved: steady,
             writes: BTreeMap::new(),
             hidden: BTreeMap::new(),
             left_out_parts: BTreeSet::new(),
         }
     }
 
-    fn base(&self, key: &Key) -> Option<Base<'a>> {
+    fn base(&self, key: &Key) -> Option<BaseCopy<'a>> {
         self.bases.get(&self.layout.shard_of_key(key)).copied()
     }
 
-    fn writes_of(&self, key: &Key) -> Writes {
+    fn writes_of(&self, key: &Key) -> LastWrites {
         self.writes.get(&self.layout.shard_of_key(key)).and_then(|keys| keys.get(key)).cloned().unwrap_or_default()
     }
 
-    fn writes_mut(&mut self, key: &Key) -> &mut Writes {
+    fn writes_mut(&mut self, key: &Key) -> &mut LastWrites {
         self.writes.entry(self.layout.shard_of_key(key)).or_default().entry(key.clone()).or_default()
     }
 
@@ -158,32 +166,32 @@ impl<'a> Keys<'a> {
         self.base(key).is_some_and(|base| !base.knows(key))
     }
 
-    fn is_steady(&self, base: Base<'_>) -> bool {
-        self.steady.get(&base.source).is_some_and(|shards| shards.contains(&base.copy.shard))
+    fn is_unmoved(&self, base: BaseCopy<'_>) -> bool {
+        self.unmoved.get(&base.source).is_some_and(|shards| shards.contains(&base.copy.shard))
     }
 
     /// The timestamp up to which a key may have a hidden write that is not kept, or not known; 0 if it has none.
     fn hidden_until(&self, key: &Key) -> Timestamp {
-        let Some(base) = self.base(key).filter(|base| base.dropped(key) >= self.cut || !base.knows(key)) else {
+        let Some(base) = self.base(key).filter(|base| base.dropped_until(key) >= self.cut || !base.knows(key)) else {
             return Timestamp(0);
         };
-        if !self.is_steady(base) {
-            return base.dropped(key);
+        if !self.is_unmoved(base) {
+            return base.dropped_until(key);
         }
         let known = [Some(part_hash(key)), None].into_iter().filter_map(|part| self.hidden.get(&(base.source, part)));
-        known.max().copied().unwrap_or_default().min(base.dropped(key))
+        known.max().copied().unwrap_or_default().min(base.dropped_until(key))
     }
 
     /// Whether the last write of a key so far may be one that is not kept.
-    pub(super) fn is_spoiled(&self, key: &Key) -> bool {
+    pub(super) fn is_tainted(&self, key: &Key) -> bool {
         let writes = self.writes_of(key);
         writes.left_out.max(self.hidden_until(key)) > writes.kept
     }
 
     /// The sources that have hidden writes of a transaction, each with their number.
-    fn hidden_writes<'d>(&self, draft: &'d Draft) -> Vec<(usize, &'d LocalEffects, usize)> {
+    fn hidden_writes<'d>(&self, draft: &'d DraftTransaction) -> Vec<(usize, &'d LocalEffects, usize)> {
         let mut hidden = Vec::new();
-        for (source, shards) in self.steady.iter().filter(|(source, _)| draft.is_from(**source)) {
+        for (source, shards) in self.unmoved.iter().filter(|(source, _)| draft.is_from(**source)) {
             let Some(local) = self.sources[*source].group.and_then(|group| draft.local.get(&group)) else { continue };
             let known = draft.writes.keys().filter(|key| shards.contains(&self.layout.shard_of_key(key))).count();
             if known < local.keys as usize {
@@ -194,23 +202,23 @@ impl<'a> Keys<'a> {
     }
 
     /// The number of a transaction's writes that survive.
-    pub(super) fn surviving_writes(&self, draft: &Draft) -> usize {
+    pub(super) fn surviving_writes(&self, draft: &DraftTransaction) -> usize {
         draft.writes.len() + self.hidden_writes(draft).iter().map(|(.., count)| count).sum::<usize>()
     }
 
     /// Whether the transaction may have read a value that the kept transactions do not produce, in one of the keys that
     /// it writes.
-    pub(super) fn has_seen_other_values(&self, draft: &Draft) -> bool {
-        let is_of_other_branch = |key: &Key, write: &Write| {
+    pub(super) fn has_seen_other_values(&self, draft: &DraftTransaction) -> bool {
+        let is_of_other_branch = |key: &Key, write: &KeyWrite| {
             let base = self.base(key).map(|base| base.source);
-            write.holders.iter().all(|holder| Some(holder.source) != base)
-                && write.holders.iter().any(|holder| self.sources[holder.source].went_back)
+            write.origins.iter().all(|holder| Some(holder.source) != base)
+                && write.origins.iter().any(|holder| self.sources[holder.source].rolled_back)
         };
         let is_left_out = |part: Option<u32>| match part {
             Some(_) => self.left_out_parts.contains(&part) || self.left_out_parts.contains(&None),
             None => !self.left_out_parts.is_empty(),
         };
-        draft.writes.iter().any(|(key, write)| self.is_spoiled(key) || is_of_other_branch(key, write))
+        draft.writes.iter().any(|(key, write)| self.is_tainted(key) || is_of_other_branch(key, write))
             || self.hidden_writes(draft).into_iter().flat_map(|(_, local, _)| parts_of(local)).any(is_left_out)
     }
 
@@ -221,7 +229,12 @@ impl<'a> Keys<'a> {
     }
 
     /// Adds the writes of a committed transaction that no survivor has applied, as far as they are known.
-    pub(super) fn complete(&self, draft: &mut Draft, transaction: &Transaction, doubts: &[(usize, &Doubt)]) {
+    pub(super) fn complete(
+        &self,
+        draft: &mut DraftTransaction,
+        transaction: &Transaction,
+        doubts: &[(usize, &SalvagedAttempt)],
+    ) {
         // Collect the values that the participants computed, read and locked when they voted.
         let mut derived = BTreeMap::new();
         let mut before = BTreeMap::new();
@@ -264,16 +277,17 @@ impl<'a> Keys<'a> {
         // A surviving write always takes precedence over a derived one.
         assigned.retain(|key, _| self.is_base_before(key, draft.at.timestamp));
         for (key, value) in derived.into_iter().chain(assigned) {
-            draft.writes.entry(key).or_insert(Write { value, holders: Vec::new() });
+            draft.writes.entry(key).or_insert(KeyWrite { value, origins: Vec::new() });
         }
     }
 
     /// Notes the next transaction as kept.
-    pub(super) fn keep(&mut self, draft: &Draft) {
+    pub(super) fn keep(&mut self, draft: &DraftTransaction) {
         for (key, write) in &draft.writes {
-            let is_in_tail_of =
-                |base: Base<'_>| !base.has(write) && write.holders.iter().any(|holder| holder.source == base.source);
-            let is_after_base = write.holders.is_empty()
+            let is_in_tail_of = |base: BaseCopy<'_>| {
+                !base.has(write) && write.origins.iter().any(|holder| holder.source == base.source)
+            };
+            let is_after_base = write.origins.is_empty()
                 || self.is_base_before(key, draft.at.timestamp)
                 || self.base(key).is_some_and(is_in_tail_of);
             let writes = self.writes_mut(key);
@@ -285,15 +299,15 @@ impl<'a> Keys<'a> {
     }
 
     /// Notes the next transaction as left out.
-    pub(super) fn leave_out(&mut self, draft: &Draft) {
+    pub(super) fn leave_out(&mut self, draft: &DraftTransaction) {
         for (key, write) in &draft.writes {
             self.left_out_parts.insert(Some(part_hash(key)));
             self.writes_mut(key).left_out = draft.at.timestamp;
             // The target of a move may still have a change that the base has dropped.
-            let is_applied = draft.proof == Proof::Chosen && !write.holders.is_empty();
+            let is_applied = draft.proof == RowProof::Chosen && !write.origins.is_empty();
             if self
                 .base(key)
-                .is_some_and(|base| base.has(write) || is_applied && draft.at.timestamp <= base.dropped(key))
+                .is_some_and(|base| base.has(write) || is_applied && draft.at.timestamp <= base.dropped_until(key))
             {
                 self.writes_mut(key).left_out_in_base = draft.at.timestamp;
             }
@@ -312,22 +326,22 @@ impl<'a> Keys<'a> {
         shard: ShardId,
         keys: &mut BTreeMap<Key, Value>,
         saved: &BTreeMap<Key, Value>,
-    ) -> Vec<Finding> {
+    ) -> Vec<RecoveryFinding> {
         let mut findings = Vec::new();
         let mut suspects: BTreeSet<Key> =
             self.writes.get(&shard).into_iter().flat_map(BTreeMap::keys).cloned().collect();
         if let Some(base) = self.bases.get(&shard)
             && (base.unknown.is_some() || base.copy.gaps.iter().any(|(until, _)| *until >= self.cut))
-            && (!self.is_steady(*base) || self.hidden.keys().any(|(source, _)| *source == base.source))
+            && (!self.is_unmoved(*base) || self.hidden.keys().any(|(source, _)| *source == base.source))
         {
-            findings.push(Finding::UnknownKeys(shard));
+            findings.push(RecoveryFinding::UnknownKeys(shard));
             suspects.extend(keys.keys().chain(saved.keys()).cloned());
         }
 
         let backup = self.backups.get(&shard);
         for key in suspects {
             let writes = self.writes_of(&key);
-            let dropped = self.base(&key).map_or(Timestamp(0), |base| base.dropped(&key));
+            let dropped = self.base(&key).map_or(Timestamp(0), |base| base.dropped_until(&key));
             let value = if writes.is_after_base || writes.kept >= dropped {
                 // The last kept write is known, and no hidden write can follow it.
                 writes.value
@@ -339,7 +353,7 @@ impl<'a> Keys<'a> {
                 saved.get(&key).cloned()
             } else {
                 // The right value is unknown. Remove the key rather than keep a wrong value.
-                findings.push(Finding::LostKey(key.clone(), keys.get(&key).cloned()));
+                findings.push(RecoveryFinding::LostKey(key.clone(), keys.get(&key).cloned()));
                 None
             };
             match value {

@@ -26,7 +26,8 @@
 //!
 //! - Nothing is invented: every row of the result has survived, or follows from data that has.
 //! - Debits equal credits, because every kept transfer has both sides.
-//! - A transaction that is left out has no outcome, so its client can send it again. It is reported as a [`Finding`].
+//! - A transaction that is left out has no outcome, so its client can send it again. It is reported as a
+//!   [`RecoveryFinding`].
 //!
 //! Salvages come from damaged disks, so contradictions in them are errors. Assertions only check the merge's own logic.
 
@@ -39,7 +40,9 @@ mod merge;
 mod plan;
 
 pub use crate::ledger::salvage::{LostRows, SalvagedRow};
-pub use collect::{BackupCollector, Block, Collector, Contents, Marks, ReplicaLog, Salvage, Step};
-pub use finding::{Cause, Finding, LeftOut, NamedAccount};
-pub use merge::{Merge, MergeError, Merged};
-pub use plan::{GroupPlan, Plan, WentBack};
+pub use collect::{
+    ApplyStep, BackupCollector, Collector, KnownLogMarks, ReplicaLog, Salvage, SalvageBlock, SalvagedState,
+};
+pub use finding::{NamedAccount, OmissionCause, OmittedTransaction, RecoveryFinding};
+pub use merge::{Merge, MergeError, MergeOutput};
+pub use plan::{GroupPlan, GroupRollback, RecoveryPlan};

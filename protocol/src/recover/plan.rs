@@ -10,9 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::collect::{Contents, ReplicaLog, Salvage};
+use super::collect::{ReplicaLog, Salvage, SalvagedState};
 use crate::ids::{AccountId, GroupId, NodeId, ShardId, Slot};
-use crate::ledger::salvage::{Holding, LostRows, Stage};
+use crate::ledger::salvage::{LostRows, SalvagedShard, StateSummary};
 use crate::message::changes::StreamOrigin;
 use crate::model::{Members, Subject};
 use crate::placement::layout::Layout;
@@ -22,7 +22,7 @@ use crate::wal::lineage::{Leadership, LogMark};
 
 /// What a merge will use, and what it cannot vouch for.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Plan {
+pub struct RecoveryPlan {
     /// The groups of which something was collected.
     pub groups: Vec<GroupPlan>,
     /// The shards that no healthy group has.
@@ -55,11 +55,11 @@ pub struct GroupPlan {
     pub is_healthy: bool,
     /// Whether a majority has forgotten chosen entries, for example because old copies of its disks were restored. The
     /// group may have written new entries since.
-    pub went_back: bool,
+    pub rolled_back: bool,
     /// The entry that could not be applied to its end.
     pub stopped: Option<Slot>,
     /// Up to here, the state is certain and complete.
-    pub mark: Moment,
+    pub watermark: Moment,
     /// Whether damage is the reason why it has stopped.
     pub is_at_hole: bool,
     /// The rows that the state lacks, and that a backup must have.
@@ -68,7 +68,7 @@ pub struct GroupPlan {
 
 /// A group that lacks its part of a committed transaction, although its log seems complete up to there.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct WentBack {
+pub struct GroupRollback {
     /// The group.
     pub group: GroupId,
     /// The moment of that transaction.
@@ -77,34 +77,34 @@ pub struct WentBack {
 
 /// A salvage that is used.
 #[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
+pub(super) struct SalvageSource<'a> {
     /// Its index among all salvages.
     pub(super) salvage: usize,
     /// `None` for a backup.
     pub(super) group: Option<GroupId>,
     pub(super) is_healthy: bool,
-    pub(super) went_back: bool,
+    pub(super) rolled_back: bool,
     /// The source has all rows of its shards below this moment.
-    pub(super) mark: Moment,
+    pub(super) watermark: Moment,
     /// Whether its tail is as certain as the rest: its replica could be elected, or the tail is the beginning of a
     /// chosen entry that panics.
     pub(super) is_tail_chosen: bool,
-    pub(super) contents: &'a Contents,
+    pub(super) contents: &'a SalvagedState,
 }
 
-impl<'a> Source<'a> {
+impl<'a> SalvageSource<'a> {
     /// Its last certain state.
-    pub(super) fn certain(self) -> &'a Stage {
+    pub(super) fn certain(self) -> &'a StateSummary {
         if self.is_healthy { &self.contents.accepted } else { &self.contents.chosen }
     }
 
     /// The last certain state, followed by the state after the tail if the tail is uncertain.
-    pub(super) fn stages(self) -> impl Iterator<Item = &'a Stage> {
+    pub(super) fn summaries(self) -> impl Iterator<Item = &'a StateSummary> {
         std::iter::once(self.certain()).chain((!self.is_healthy).then_some(&self.contents.accepted))
     }
 
-    fn holdings(self) -> impl Iterator<Item = &'a Holding> {
-        self.stages().flat_map(|stage| &stage.holdings)
+    fn salvaged_shards(self) -> impl Iterator<Item = &'a SalvagedShard> {
+        self.summaries().flat_map(|stage| &stage.shards)
     }
 }
 
@@ -125,7 +125,7 @@ fn is_electable(best: &ReplicaLog, all: &[&ReplicaLog], members: &Members) -> bo
 struct Candidate<'a> {
     salvage: usize,
     log: &'a ReplicaLog,
-    contents: &'a Contents,
+    contents: &'a SalvagedState,
 }
 
 impl<'a> Candidate<'a> {
@@ -140,7 +140,7 @@ impl<'a> Candidate<'a> {
 
     /// Its chosen entries, without the elections at their end.
     fn last_write(self) -> Option<LogMark> {
-        let Stage { lineage, applied, .. } = &self.contents.chosen;
+        let StateSummary { lineage, applied, .. } = &self.contents.chosen;
         Some(lineage.last_write(lineage.mark(*applied)?))
     }
 
@@ -154,51 +154,51 @@ impl<'a> Candidate<'a> {
     }
 
     /// The replica's watermark before the election at a slot; `None` if that is older than its snapshot.
-    fn mark_before(self, election: Slot) -> Option<Moment> {
+    fn watermark_before(self, election: Slot) -> Option<Moment> {
         self.contents.elections.iter().find(|(slot, _)| *slot == election).map(|(_, mark)| *mark)
     }
 
     /// The replica's watermark at the point where its log diverged from the log with the `lost` entries, if that is
     /// known. A fork always begins with an election, because a group that was rolled back holds one before it writes
     /// again.
-    fn mark_at_fork(self, lost: LogMark) -> Option<Moment> {
+    fn watermark_at_fork(self, lost: LogMark) -> Option<Moment> {
         if !self.contradicts(lost) {
-            return Some(self.contents.chosen.mark);
+            return Some(self.contents.chosen.watermark);
         }
         let other = lost.leadership;
         let may_be_shared = |own: &Leadership| {
             *own == other || own.slot < other.slot && own.ballot.round < other.ballot.round && own.date <= other.date
         };
-        self.mark_before(self.contents.chosen.lineage.all().iter().find(|own| !may_be_shared(own))?.slot)
+        self.watermark_before(self.contents.chosen.lineage.all().iter().find(|own| !may_be_shared(own))?.slot)
     }
 
     /// The watermark at the point where the logs of two collected replicas diverged.
-    fn mark_shared_with(self, other: Candidate<'a>) -> Option<Moment> {
+    fn watermark_shared_with(self, other: Candidate<'a>) -> Option<Moment> {
         let first_of_its_own = |(one, other): (Candidate<'a>, Candidate<'a>)| {
             let theirs = other.contents.chosen.lineage.all();
             let since = theirs.first()?.slot;
             let own =
                 one.contents.chosen.lineage.all().iter().find(|own| own.slot >= since && !theirs.contains(own))?;
-            Some((own.slot, one.mark_before(own.slot)))
+            Some((own.slot, one.watermark_before(own.slot)))
         };
         [(self, other), (other, self)].into_iter().filter_map(first_of_its_own).min_by_key(|(slot, _)| *slot)?.1
     }
 
     /// The last watermark at which the log can have diverged, if only the moment of a lost row is known.
-    fn mark_below(self, lost: Moment) -> Option<Moment> {
-        let Contents { chosen, elections, .. } = self.contents;
+    fn watermark_below(self, lost: Moment) -> Option<Moment> {
+        let SalvagedState { chosen, elections, .. } = self.contents;
         let marks = elections.iter().filter(|(slot, _)| *slot < chosen.applied).map(|(_, mark)| *mark);
-        marks.chain([chosen.mark]).rfind(|mark| mark.timestamp <= lost.timestamp)
+        marks.chain([chosen.watermark]).rfind(|mark| mark.timestamp <= lost.timestamp)
     }
 
-    fn source(self, is_healthy: bool) -> Source<'a> {
+    fn source(self, is_healthy: bool) -> SalvageSource<'a> {
         let Candidate { salvage, log, contents } = self;
-        Source {
+        SalvageSource {
             salvage,
             group: Some(log.group),
             is_healthy,
-            went_back: false,
-            mark: if is_healthy { contents.accepted.mark } else { contents.chosen.mark },
+            rolled_back: false,
+            watermark: if is_healthy { contents.accepted.watermark } else { contents.chosen.watermark },
             is_tail_chosen: is_healthy || contents.stopped.is_some_and(|slot| slot < log.chosen),
             contents,
         }
@@ -217,9 +217,9 @@ fn chosen_marks(group: GroupId, salvages: &[Salvage], candidates: &[Candidate<'_
 fn choose<'a>(
     group: GroupId,
     salvages: &'a [Salvage],
-    rollbacks: &[WentBack],
+    rollbacks: &[GroupRollback],
     bootstrap: Moment,
-) -> (GroupPlan, Vec<Source<'a>>) {
+) -> (GroupPlan, Vec<SalvageSource<'a>>) {
     let mut logs = Vec::new();
     let mut candidates = Vec::new();
     for (salvage, Salvage { replica, contents, .. }) in salvages.iter().enumerate() {
@@ -253,19 +253,21 @@ fn choose<'a>(
     let mut sources = Vec::new();
     for candidate in std::iter::once(best).chain(rival) {
         let mut source = candidate.source(elected.is_some());
-        source.went_back = !has_all(candidate) && (candidate.could_lead(&logs) || has_forked(candidate));
-        if source.went_back {
+        source.rolled_back = !has_all(candidate) && (candidate.could_lead(&logs) || has_forked(candidate));
+        if source.rolled_back {
             // If the position of a fork is unknown, only the cluster's initial state is certain.
             for lost in marks.iter().copied().filter(|mark| !candidate.has(*mark)) {
                 let rival = rival.filter(|rival| rival.has(lost) || best.has(lost));
-                let fork = rival.map_or_else(|| candidate.mark_at_fork(lost), |rival| best.mark_shared_with(rival));
-                source.mark = source.mark.earliest(fork.unwrap_or(bootstrap));
+                let fork =
+                    rival.map_or_else(|| candidate.watermark_at_fork(lost), |rival| best.watermark_shared_with(rival));
+                source.watermark = source.watermark.earliest(fork.unwrap_or(bootstrap));
             }
             for lost in lost_rows.clone() {
-                source.mark = source.mark.earliest(candidate.mark_below(lost).unwrap_or(bootstrap)).earliest(lost);
+                source.watermark =
+                    source.watermark.earliest(candidate.watermark_below(lost).unwrap_or(bootstrap)).earliest(lost);
             }
         }
-        assert!(!(source.is_healthy && source.went_back), "a healthy group has all of its chosen entries");
+        assert!(!(source.is_healthy && source.rolled_back), "a healthy group has all of its chosen entries");
         sources.push(source);
     }
     assert!(elected.is_none() || sources.len() == 1, "the log of a healthy group has not forked");
@@ -276,9 +278,9 @@ fn choose<'a>(
         voters: best.contents.accepted.members.as_ref().map_or(0, |members| members.voters.len()),
         chosen: Some(best.log.node),
         is_healthy: elected.is_some(),
-        went_back: sources[0].went_back,
+        rolled_back: sources[0].rolled_back,
         stopped: best.contents.stopped,
-        mark: sources.iter().map(|source| source.mark).fold(sources[0].mark, Moment::earliest),
+        watermark: sources.iter().map(|source| source.watermark).fold(sources[0].watermark, Moment::earliest),
         is_at_hole: best.contents.is_at_hole,
         lost: sources.iter().flat_map(|source| source.contents.lost.clone()).collect(),
     };
@@ -290,19 +292,23 @@ fn choose<'a>(
 /// The incoming copy of a move only counts if the record of its commit survives, because after a cancelled move the
 /// shard has continued elsewhere. It also counts only in a healthy group. Any other group may have the copy from an
 /// earlier, failed handover, and its watermark says nothing about what the shard's owner has written since.
-fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_>) -> bool) -> Vec<ShardId> {
+fn uncovered(
+    layout: &Layout,
+    sources: &[SalvageSource<'_>],
+    counts: impl Fn(&SalvageSource<'_>) -> bool,
+) -> Vec<ShardId> {
     let committed: BTreeSet<_> = sources.iter().flat_map(|source| &source.certain().departed).collect();
     let holdings: Vec<_> = sources
         .iter()
         .filter(|source| counts(source))
         .flat_map(|source| {
             source
-                .holdings()
+                .salvaged_shards()
                 .filter(|holding| holding.arrival.is_none_or(|id| source.is_healthy && committed.contains(&id)))
         })
         .collect();
-    let moved_in: BTreeSet<_> = holdings.iter().flat_map(|holding| &holding.guests).collect();
-    let complete = holdings.iter().filter(|holding| holding.away.iter().all(|account| moved_in.contains(account)));
+    let moved_in: BTreeSet<_> = holdings.iter().flat_map(|holding| &holding.moved_in).collect();
+    let complete = holdings.iter().filter(|holding| holding.moved_out.iter().all(|account| moved_in.contains(account)));
     let covered: BTreeSet<_> = complete.map(|holding| holding.shard).collect();
     (0..layout.shards() as u16).map(ShardId).filter(|shard| !covered.contains(shard)).collect()
 }
@@ -310,20 +316,20 @@ fn uncovered(layout: &Layout, sources: &[Source<'_>], counts: impl Fn(&Source<'_
 /// The groups from which a state needs something that does not move with their shards, and since when. A client may
 /// have its answer already: from the refusal of a bundle's target, or from the home of a swap, whose record has the
 /// values that are still to be written.
-fn needs(stage: &Stage) -> impl Iterator<Item = (GroupId, Moment)> {
-    let swaps = stage.doubts.iter().filter(|doubt| !doubt.before.is_empty());
+fn needed_groups(stage: &StateSummary) -> impl Iterator<Item = (GroupId, Moment)> {
+    let swaps = stage.attempts.iter().filter(|doubt| !doubt.before.is_empty());
     let homes = swaps.filter_map(|swap| Some((swap.attempt.home, swap.since?)));
     stage.bundles.iter().map(|(bundle, vote)| (bundle.id.target, vote.at)).chain(homes)
 }
 
 /// Whether a backup has followed a group after that group was rolled back.
-fn has_followed_fork(backup: &Salvage, source: &Source<'_>) -> bool {
-    let Stage { lineage, applied, .. } = &source.contents.accepted;
+fn has_followed_fork(backup: &Salvage, source: &SalvageSource<'_>) -> bool {
+    let StateSummary { lineage, applied, .. } = &source.contents.accepted;
     let is_after_fork = |mark: &LogMark| {
         let election = source.contents.elections.iter().find(|(slot, _)| *slot == mark.leadership.slot);
-        election.map_or(source.mark.date == Date(0), |(_, before)| before.timestamp >= source.mark.timestamp)
+        election.map_or(source.watermark.date == Date(0), |(_, before)| before.timestamp >= source.watermark.timestamp)
     };
-    let mut marks = backup.marks.seen.iter().filter(|(group, _)| source.went_back && source.group == Some(*group));
+    let mut marks = backup.marks.seen.iter().filter(|(group, _)| source.rolled_back && source.group == Some(*group));
     marks.any(|(_, mark)| lineage.has(*applied, *mark) && is_after_fork(mark))
 }
 
@@ -331,8 +337,8 @@ fn has_followed_fork(backup: &Salvage, source: &Source<'_>) -> bool {
 pub(super) fn plan<'a>(
     origin: &StreamOrigin,
     salvages: &'a [Salvage],
-    rollbacks: &[WentBack],
-) -> (Plan, Vec<Source<'a>>) {
+    rollbacks: &[GroupRollback],
+) -> (RecoveryPlan, Vec<SalvageSource<'a>>) {
     let restored = origin.ancestors.last().map(|(_, cut)| *cut);
     let bootstrap = Moment { timestamp: restored.unwrap_or_default(), date: Date(0) };
     let collected: BTreeSet<GroupId> = salvages.iter().filter_map(|salvage| Some(salvage.replica?.group)).collect();
@@ -350,11 +356,13 @@ pub(super) fn plan<'a>(
 
     // The cut is the earliest moment at which something may be lost. A source's watermark covers the shards of its
     // state, wherever they have moved since.
-    let stale = sources.iter().filter(|source| source.went_back || !source.is_healthy && source.holdings().count() > 0);
-    let watermarks = stale.clone().map(|source| source.mark).chain((!missing.is_empty()).then(Moment::default));
+    let stale = sources
+        .iter()
+        .filter(|source| source.rolled_back || !source.is_healthy && source.salvaged_shards().count() > 0);
+    let watermarks = stale.clone().map(|source| source.watermark).chain((!missing.is_empty()).then(Moment::default));
     let healthy = sources.iter().filter(|source| source.is_healthy);
     let covered: BTreeSet<GroupId> = healthy.clone().chain(stale).filter_map(|source| source.group).collect();
-    let needed = healthy.flat_map(|source| needs(source.certain()));
+    let needed = healthy.flat_map(|source| needed_groups(source.certain()));
     let unmet: Vec<_> = needed.filter(|(group, _)| !covered.contains(group)).collect();
     let awaited = unmet.iter().map(|(group, _)| *group).collect::<BTreeSet<_>>().into_iter().collect();
     let mut exact_until = watermarks.chain(unmet.iter().map(|(_, since)| *since)).reduce(Moment::earliest);
@@ -367,35 +375,39 @@ pub(super) fn plan<'a>(
             ignores_backup = true;
             continue;
         }
-        let watermark = contents.chosen.mark;
+        let watermark = contents.chosen.watermark;
         exact_until = exact_until.map(|cut| cut.latest(watermark));
-        sources.push(Source {
+        sources.push(SalvageSource {
             salvage,
             group: None,
             is_healthy: false,
-            went_back: false,
-            mark: watermark,
+            rolled_back: false,
+            watermark,
             is_tail_chosen: true,
             contents,
         });
     }
-    (Plan { groups, damaged, missing, awaited, exact_until, ignores_backup }, sources)
+    (RecoveryPlan { groups, damaged, missing, awaited, exact_until, ignores_backup }, sources)
 }
 
 /// Finds the source that owns an account or a key, among a subset of the sources.
-pub(super) struct Owners<'a> {
+pub(super) struct SourceOwners<'a> {
     layout: &'a Layout,
-    shards: BTreeMap<ShardId, (usize, &'a Holding)>,
-    guests: BTreeMap<AccountId, usize>,
+    shards: BTreeMap<ShardId, (usize, &'a SalvagedShard)>,
+    moved_accounts: BTreeMap<AccountId, usize>,
 }
 
-impl<'a> Owners<'a> {
-    pub(super) fn new(layout: &'a Layout, sources: &[Source<'a>], counts: fn(&Source<'_>) -> bool) -> Owners<'a> {
-        let mut owners = Owners { layout, shards: BTreeMap::new(), guests: BTreeMap::new() };
+impl<'a> SourceOwners<'a> {
+    pub(super) fn new(
+        layout: &'a Layout,
+        sources: &[SalvageSource<'a>],
+        counts: fn(&SalvageSource<'_>) -> bool,
+    ) -> SourceOwners<'a> {
+        let mut owners = SourceOwners { layout, shards: BTreeMap::new(), moved_accounts: BTreeMap::new() };
         for (index, source) in sources.iter().enumerate().filter(|(_, source)| counts(source)) {
-            for holding in source.holdings().filter(|holding| holding.arrival.is_none()) {
+            for holding in source.salvaged_shards().filter(|holding| holding.arrival.is_none()) {
                 owners.shards.insert(holding.shard, (index, holding));
-                owners.guests.extend(holding.guests.iter().map(|account| (*account, index)));
+                owners.moved_accounts.extend(holding.moved_in.iter().map(|account| (*account, index)));
             }
         }
         owners
@@ -409,9 +421,9 @@ impl<'a> Owners<'a> {
         match subject {
             Subject::Key(key) => self.of_shard(self.layout.shard_of_key(key)),
             Subject::Name(name) => self.of(Subject::Account(self.layout.home_of(name))),
-            Subject::Account(account) => self.guests.get(&account.anchor()).copied().or_else(|| {
+            Subject::Account(account) => self.moved_accounts.get(&account.anchor()).copied().or_else(|| {
                 let (source, holding) = self.shards.get(&self.layout.shard_of(account)?)?;
-                holding.away.binary_search(&account.anchor()).is_err().then_some(*source)
+                holding.moved_out.binary_search(&account.anchor()).is_err().then_some(*source)
             }),
         }
     }

@@ -11,10 +11,10 @@ use crate::message::address::{Address, RoleKind};
 use crate::message::client::Response;
 use crate::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
 use crate::placement::access::AccessList;
+use crate::placement::account_locations::MovedAccountList;
 use crate::placement::cluster::GroupFact;
-use crate::placement::guests::GuestList;
 use crate::placement::map::Ownership;
-use crate::wal::record::Record;
+use crate::wal::record::WalRecord;
 
 use super::event::{Event, Timer, Trace};
 
@@ -33,7 +33,7 @@ pub enum Effect {
         /// Identifies the effect; grows with each one.
         token: PersistToken,
         /// The records.
-        records: Vec<Record>,
+        records: Vec<WalRecord>,
     },
     /// Read the entries in `[from, until)` from the log, as many as fit `bytes`, but at least one. Completed by
     /// [`Fetched`](super::Input::Fetched), in the order of the requests. Sees everything persisted before.
@@ -58,7 +58,7 @@ pub enum Effect {
     },
     /// Run a task on the ledger's history in the background: flush, merge or read. Completed by
     /// [`TaskDone`](super::Input::TaskDone). Tasks of the same [priority](StorageTask::priority) run in the order of
-    /// the requests. One that [decodes](crate::lsm::Priority::Decode) needs no completion.
+    /// the requests. One that [decodes](crate::lsm::TaskPriority::Decode) needs no completion.
     RunTask(StorageTask),
     /// Respond to a client.
     Reply {
@@ -71,7 +71,7 @@ pub enum Effect {
     Owners(Vec<Ownership>),
     /// The coordinator has learned where a shard's moved accounts are: add them to the locations that the node gives
     /// clients.
-    Guests(GuestList),
+    AccountLocations(MovedAccountList),
     /// The replica has new members on its disk, or its group is closed: merge this into the node's cluster map.
     Group(GroupFact),
     /// The replica of a placement group has applied this access list: pass it to the node's cluster map sync.
@@ -131,7 +131,7 @@ impl Effects {
     }
 
     /// Reports an event that operators should see.
-    pub fn note(&mut self, event: Event, detail: String) {
+    pub fn notice(&mut self, event: Event, detail: String) {
         self.queue.push_back(Effect::Trace(Trace::Event { event, detail, notable: true }));
     }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A readable summary of a role's state: names and values.
-pub type Summary = Vec<(&'static str, String)>;
+pub type RoleSummary = Vec<(&'static str, String)>;
 
 /// Defines an enum whose variants have readable names.
 macro_rules! named {
@@ -137,13 +137,13 @@ Event {
     SnapshotInstalled = "snapshot_installed",
     SnapshotLinked = "snapshot_linked",
     SnapshotRows = "snapshot_rows",
-    Stand = "stand",
+    Campaign = "stand",
     StandIn = "stand_in",
     StartElection = "start_election",
     StepDown = "step_down",
     Suspect = "suspect",
-    Sweep = "sweep",
-    Swept = "swept",
+    GarbageCollection = "sweep",
+    GarbageCollected = "swept",
 });
 
 named!(
@@ -151,7 +151,7 @@ named!(
 Timer {
     CoordinatorDeadline = "coordinator/deadline",
     CoordinatorForget = "coordinator/forget",
-    CoordinatorGuests = "coordinator/guests",
+    CoordinatorLocations = "coordinator/guests",
     CoordinatorProbe = "coordinator/probe",
     CoordinatorRetry = "coordinator/retry",
     LeaderAckDeadline = "leader/ack_deadline",

@@ -9,7 +9,7 @@ mod event;
 mod replies;
 
 pub use effects::{Effect, Effects};
-pub use event::{Event, Summary, Timer, Trace};
+pub use event::{Event, RoleSummary, Timer, Trace};
 pub use replies::ReplyQueue;
 
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::time::{Date, Span, Time};
 use crate::wal::record::LogDamage;
 
 /// How often replicas get the wall-clock time of their node.
-pub const CLOCK_EVERY: Span = Span::from_millis(100);
+pub const CLOCK_INTERVAL: Span = Span::from_millis(100);
 
 /// The free space on a node's disk, in bytes. As it shrinks, the least important writers stop first.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -45,7 +45,7 @@ impl FreeSpace {
     pub const UNLIMITED: FreeSpace = FreeSpace { free: u64::MAX, reserve: 0 };
 
     /// The space that copies of shards and new replicas may use.
-    pub fn room(self) -> u64 {
+    pub fn available(self) -> u64 {
         self.free.saturating_sub(self.reserve)
     }
 
@@ -157,12 +157,12 @@ pub enum Input {
     Quarantine(Option<Slot>),
     /// The time of [`Role::deadline`] has come.
     Timer,
-    /// The current wall-clock time of the node. Replicas get it when they start, and then every [`CLOCK_EVERY`] while
-    /// they are active, because the clock may be changed.
+    /// The current wall-clock time of the node. Replicas get it when they start, and then every [`CLOCK_INTERVAL`]
+    /// while they are active, because the clock may be changed.
     Clock(Date),
     /// The free space on the node's disk. Replicas get it together with the clock.
     Space(FreeSpace),
-    /// The node's memory. Replicas and leaders get it every [`CLOCK_EVERY`] while they are active.
+    /// The node's memory. Replicas and leaders get it every [`CLOCK_INTERVAL`] while they are active.
     Memory(MemoryState),
     /// No more inputs are waiting: propose or apply entries now.
     Turn,

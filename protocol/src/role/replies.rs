@@ -13,17 +13,17 @@ pub struct ReplyQueue(VecDeque<(Origin, Response)>);
 
 impl ReplyQueue {
     /// Maximum number of responses per turn.
-    const SLICE: usize = 256;
+    const MAX_PER_TURN: usize = 256;
 
     /// Queues responses and sends the first ones at once.
-    pub fn tell(&mut self, answers: impl IntoIterator<Item = (Origin, Response)>, effects: &mut Effects) {
+    pub fn send(&mut self, answers: impl IntoIterator<Item = (Origin, Response)>, effects: &mut Effects) {
         self.0.extend(answers);
         self.on_turn(effects);
     }
 
     /// Sends the next responses.
     pub fn on_turn(&mut self, effects: &mut Effects) {
-        for (to, response) in self.0.drain(..self.0.len().min(Self::SLICE)) {
+        for (to, response) in self.0.drain(..self.0.len().min(Self::MAX_PER_TURN)) {
             effects.reply(to, response);
         }
         if !self.0.is_empty() {
@@ -37,16 +37,17 @@ mod tests {
     use super::*;
     use crate::ids::{GroupId, NodeId};
     use crate::message::address::{Address, RoleKind};
-    use crate::message::client::Why;
+    use crate::message::client::RefusalReason;
 
     #[test]
     fn many_answers_leave_in_slices_and_none_is_lost() {
         let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Leader };
-        let all = (0..600).map(|n| (Origin { connection: 1, correlation: n }, Response::refused(Why::NotLeader)));
+        let all =
+            (0..600).map(|n| (Origin { connection: 1, correlation: n }, Response::refused(RefusalReason::NotLeader)));
         let mut answers = ReplyQueue::default();
         let mut effects = Effects::new(me);
         let mut sent = Vec::new();
-        answers.tell(all, &mut effects);
+        answers.send(all, &mut effects);
         for slice in [256, 256, 88, 0] {
             let before = sent.len();
             let mut again = false;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::ids::{GroupId, Incarnation, Slot};
-use crate::ledger::snapshot::twins::Side;
+use crate::ledger::snapshot::mirror::SnapshotCopy;
 use crate::wal::device::Device;
-use crate::wal::index::Position;
-use crate::wal::segment::Owner;
+use crate::wal::index::RecordPosition;
+use crate::wal::segment::LogOwner;
 use crate::wal::state::GroupLog;
-use crate::wal::store::{Outline, ReadOnly, Store};
+use crate::wal::store::{LogOutline, ReadOnlyStore, WalStore};
 
 /// A file of a data directory.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -22,58 +22,58 @@ pub enum DataFile {
     /// A segment of the log.
     Segment(u32),
     /// One of the files of a group's snapshot at a slot. The check of the first one covers both.
-    Snapshot(GroupId, Slot, Side),
+    Snapshot(GroupId, Slot, SnapshotCopy),
     /// A history file that such a snapshot links, by its number.
     History(GroupId, Slot, u64),
 }
 
 impl DataFile {
     /// The sort key of a history file within a pass, whichever snapshot links it.
-    pub(super) fn place(self) -> Option<(GroupId, u64)> {
+    pub(super) fn history_key(self) -> Option<(GroupId, u64)> {
         if let DataFile::History(group, _, number) = self { Some((group, number)) } else { None }
     }
 }
 
 /// The files that a node needs at one moment.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Inventory {
+pub struct FileInventory {
     /// The owner of the directory.
-    pub owner: Owner,
+    pub owner: LogOwner,
     /// See [`DataFile::Small`].
     pub small_files: Vec<&'static str>,
     /// The oldest segment that is needed.
     pub first_segment: u32,
     /// The position of the next record. Everything before it is written.
-    pub end: Position,
+    pub end: RecordPosition,
     /// Everything else that the log knows about its files.
-    pub outline: Outline,
+    pub outline: LogOutline,
     /// Each replica's id, and the slot at which its log begins.
     pub replicas: BTreeMap<GroupId, (Incarnation, Slot)>,
 }
 
-impl Inventory {
+impl FileInventory {
     /// The inventory of an open log whose records are all written, without small files.
-    pub fn of<D: Device>(store: &Store<D>, owner: Owner) -> Inventory {
+    pub fn of<D: Device>(store: &WalStore<D>, owner: LogOwner) -> FileInventory {
         let end = store.position();
-        Inventory::new(owner, store.groups(), end.segment + 1 - store.segments(), end, store.outline())
+        FileInventory::new(owner, store.groups(), end.segment + 1 - store.segments(), end, store.outline())
     }
 
     /// The same for the log of a stopped node.
-    pub fn of_stopped<D: Device>(log: &ReadOnly<D>, owner: Owner) -> Inventory {
+    pub fn of_stopped<D: Device>(log: &ReadOnlyStore<D>, owner: LogOwner) -> FileInventory {
         let end = log.position();
         let needed = log.groups().values().filter_map(GroupLog::oldest).min();
-        Inventory::new(owner, log.groups(), needed.unwrap_or(end.segment), end, log.outline())
+        FileInventory::new(owner, log.groups(), needed.unwrap_or(end.segment), end, log.outline())
     }
 
     fn new(
-        owner: Owner,
+        owner: LogOwner,
         groups: &BTreeMap<GroupId, GroupLog>,
         first_segment: u32,
-        end: Position,
-        outline: Outline,
-    ) -> Inventory {
+        end: RecordPosition,
+        outline: LogOutline,
+    ) -> FileInventory {
         let replicas = groups.iter().map(|(group, log)| (*group, (log.incarnation(), log.start()))).collect();
-        Inventory { owner, small_files: Vec::new(), first_segment, end, outline, replicas }
+        FileInventory { owner, small_files: Vec::new(), first_segment, end, outline, replicas }
     }
 
     /// The snapshots at which logs begin. A witness has none.
@@ -88,7 +88,7 @@ impl Inventory {
             .chain(self.replicas.keys().copied().map(DataFile::Promise))
             .chain(self.outline.has_summary.then_some(DataFile::Summary))
             .chain((self.first_segment..=self.end.segment).map(DataFile::Segment))
-            .chain(self.snapshots().map(|(group, slot)| DataFile::Snapshot(group, slot, Side::First)))
+            .chain(self.snapshots().map(|(group, slot)| DataFile::Snapshot(group, slot, SnapshotCopy::Primary)))
             .collect()
     }
 
@@ -108,7 +108,7 @@ impl Inventory {
 
 /// An operation has failed for a reason that says nothing about the data, such as a lack of file descriptors.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Busy;
+pub struct TransientError;
 
 /// The reason why a read has failed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -127,7 +127,7 @@ pub trait ScrubDevice {
     ///
     /// # Errors
     /// If that is not known at the moment.
-    fn inventory(&mut self) -> Result<Inventory, Busy>;
+    fn inventory(&mut self) -> Result<FileInventory, TransientError>;
 
     /// Replaces the contents of `into` by `length` bytes of a file from `offset` on, or fewer at its end, and returns
     /// the size of the file. The bytes must come from the disk, because a cache hides a bad sector.
@@ -140,7 +140,7 @@ pub trait ScrubDevice {
     ///
     /// # Errors
     /// If that is not known at the moment.
-    fn is_intact(&mut self, name: &'static str) -> Result<bool, Busy>;
+    fn is_intact(&mut self, name: &'static str) -> Result<bool, TransientError>;
 
     /// Stores the [cursor](super::Cursor::to_bytes) for the next process. Losing it only repeats some reads.
     fn save_cursor(&mut self, bytes: &[u8]);

@@ -2,14 +2,14 @@
 //!
 //! It makes two kinds of passes side by side. One covers everything that the next start needs: the small files, the
 //! promises, the log and the snapshots. The other covers the history files that the snapshots link, and keeps a
-//! [`Cursor`] on disk.
+//! [`ScrubCursor`] on disk.
 //!
 //! A pass begins every half period and takes at most that long, so two reads of a byte are never more than a period
 //! apart.
 //!
-//! The node keeps writing and deleting files meanwhile. So corruption is a [`Finding`] only if a second read confirms
-//! it, and the node still needs the file. The scrubber changes nothing: the owner of a file counts its damage, and
-//! repairs it.
+//! The node keeps writing and deleting files meanwhile. So corruption is a [`ScrubFinding`] only if a second read
+//! confirms it, and the node still needs the file. The scrubber changes nothing: the owner of a file counts its damage,
+//! and repairs it.
 
 mod check;
 mod device;
@@ -17,23 +17,23 @@ mod health;
 
 use std::collections::VecDeque;
 
-pub use check::{Finding, Flaw};
-pub use device::{Busy, DataFile, Inventory, ReadError, ScrubDevice};
+pub use check::{FileCorruption, ScrubFinding};
+pub use device::{DataFile, FileInventory, ReadError, ScrubDevice, TransientError};
 pub use health::DiskHealth;
 
 use crate::ids::GroupId;
+use crate::mirror::MirrorFormat;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Span};
-use crate::twin::Format;
 use crate::wire::codec::{from_slice, to_vec, wire_struct};
-use check::{Check, Progress};
+use check::{CheckProgress, FileCheck};
 
 /// The longest period for the files that a start needs.
 const HOUR: Span = Span::from_millis(3_600_000);
 /// The longest pause after a start, in which the node has better uses for its disk.
 const START_DELAY: Span = Span::from_millis(60_000);
 /// The longest pause before a second read, or after one that could not be made.
-const RETRY: Span = Span::from_millis(200);
+const RETRY_PAUSE: Span = Span::from_millis(200);
 /// The longest time between two saves of the cursor during a pass.
 const SAVE_EVERY: Span = Span::from_millis(10_000);
 /// The slowest pace of a pass, in bytes per second.
@@ -41,13 +41,13 @@ const MIN_PACE: u64 = 1 << 20;
 /// The fastest pace of a pass, in bytes per second.
 const MAX_PACE: u64 = 32 << 20;
 /// Each read counts as at least this many bytes, so that small files do not flood the disk.
-const LEAST_READ: u64 = 4096;
+const MIN_READ_BYTES: u64 = 4096;
 
-const CURSOR: Format = Format { title: b"Drachma scrubber\n", version: 1, single_version: None };
+const CURSOR: MirrorFormat = MirrorFormat { title: b"Drachma scrubber\n", version: 1, single_version: None };
 
 /// The progress of the passes over the history.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Cursor {
+pub struct ScrubCursor {
     /// When the current or last pass began.
     begun: Date,
     /// When the last complete pass began.
@@ -55,16 +55,16 @@ pub struct Cursor {
     /// During a pass: the group and number of the last file that it has read.
     after: Option<(GroupId, u64)>,
 }
-wire_struct!(Cursor { begun, verified, after });
+wire_struct!(ScrubCursor { begun, verified, after });
 
-impl Cursor {
+impl ScrubCursor {
     /// The contents of its file.
     pub fn to_bytes(&self) -> Vec<u8> {
         CURSOR.encode(0, &to_vec(self))
     }
 
     /// Decodes its file; `None` if that is damaged, or of another version.
-    pub fn from_bytes(bytes: &[u8]) -> Option<Cursor> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<ScrubCursor> {
         from_slice(CURSOR.decode(bytes).ok()?.1).ok()
     }
 }
@@ -92,16 +92,20 @@ pub struct PassStatus {
 /// The scrubber of a node. Its dates must never go back within a process.
 #[derive(Clone, Debug)]
 pub struct Scrubber {
-    log: Passes,
-    history: Passes,
-    saved: (Date, Cursor),
+    log: PassState,
+    history: PassState,
+    saved: (Date, ScrubCursor),
 }
 
 impl Scrubber {
     /// A scrubber that reads the history within `every`, and continues at the `cursor` of an earlier process.
-    pub fn new(every: Span, now: Date, cursor: Option<Cursor>) -> Scrubber {
-        let history = Passes::new(Files::History, every, now, cursor);
-        Scrubber { log: Passes::new(Files::Log, every.min(HOUR), now, None), saved: (now, history.cursor), history }
+    pub fn new(every: Span, now: Date, cursor: Option<ScrubCursor>) -> Scrubber {
+        let history = PassState::new(PassKind::History, every, now, cursor);
+        Scrubber {
+            log: PassState::new(PassKind::Log, every.min(HOUR), now, None),
+            saved: (now, history.cursor),
+            history,
+        }
     }
 
     /// When the next [`step`](Self::step) is due.
@@ -110,12 +114,12 @@ impl Scrubber {
     }
 
     /// Reads about 1 MiB, if that is due. A damaged file is reported in every pass, until the node no longer needs it.
-    pub fn step(&mut self, now: Date, device: &mut impl ScrubDevice) -> Option<Finding> {
+    pub fn step(&mut self, now: Date, device: &mut impl ScrubDevice) -> Option<ScrubFinding> {
         let passes = if self.log.next <= self.history.next { &mut self.log } else { &mut self.history };
         if now < passes.next {
             return None;
         }
-        let finding = passes.step(now, device).unwrap_or_else(|Busy| {
+        let finding = passes.step(now, device).unwrap_or_else(|TransientError| {
             passes.next = now + passes.retry();
             None
         });
@@ -130,9 +134,9 @@ impl Scrubber {
     }
 
     /// Reads everything once more at full speed, because damage rarely comes alone.
-    pub fn hurry(&mut self, now: Date) {
+    pub fn scrub_now(&mut self, now: Date) {
         for passes in [&mut self.log, &mut self.history] {
-            passes.hurried = if passes.is_running { 2 } else { 1 };
+            passes.fast_passes = if passes.is_running { 2 } else { 1 };
             passes.next = passes.next.min(now + passes.retry());
         }
     }
@@ -154,15 +158,15 @@ impl Scrubber {
 /// If a read fails for another reason than damage.
 pub fn check_all(
     device: &mut impl ScrubDevice,
-    mut report: impl FnMut(DataFile, u64, Option<Flaw>),
-) -> Result<(), Busy> {
+    mut report: impl FnMut(DataFile, u64, Option<FileCorruption>),
+) -> Result<(), TransientError> {
     let inventory = device.inventory()?;
     let (history, _) = check::history_files(&inventory, device)?;
     for file in inventory.start_files().into_iter().chain(history) {
-        let mut check = Check::new(file);
+        let mut check = FileCheck::new(file);
         let mut bytes = 0;
         loop {
-            let Progress { read, end, .. } = check.step(&inventory, device)?;
+            let CheckProgress { read, end, .. } = check.step(&inventory, device)?;
             bytes += read;
             if let Some(corruption) = end {
                 break report(file, bytes, corruption);
@@ -173,52 +177,55 @@ pub fn check_all(
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Files {
+enum PassKind {
     Log,
     History,
 }
 
 /// The state of one kind of pass.
 #[derive(Clone, Debug)]
-struct Passes {
-    files: Files,
+struct PassState {
+    kind: PassKind,
     period: Span,
-    cursor: Cursor,
+    cursor: ScrubCursor,
     next: Date,
     is_running: bool,
     /// Whether the pass could not list some files.
     is_partial: bool,
     /// The number of passes, including the current one, that run at full speed.
-    hurried: u8,
+    fast_passes: u8,
     /// What the node had when the files were listed; `None` if they must be listed.
-    inventory: Option<Inventory>,
+    inventory: Option<FileInventory>,
     /// Whether the previous file was missing.
     was_missing: bool,
     /// The files that the pass has yet to finish.
     queue: VecDeque<DataFile>,
     /// The check of the first of them, and whether it is the second one.
-    check: Option<(Check, bool)>,
+    check: Option<(FileCheck, bool)>,
     bytes: u64,
 }
 
-impl Passes {
-    fn new(files: Files, period: Span, now: Date, stored: Option<Cursor>) -> Passes {
+impl PassState {
+    fn new(files: PassKind, period: Span, now: Date, stored: Option<ScrubCursor>) -> PassState {
         // The clock may have been set back.
-        let stored =
-            stored.map(|cursor| Cursor { begun: cursor.begun.min(now), verified: cursor.verified.min(now), ..cursor });
+        let stored = stored.map(|cursor| ScrubCursor {
+            begun: cursor.begun.min(now),
+            verified: cursor.verified.min(now),
+            ..cursor
+        });
         // A pass that was still in its first file has no place to continue after, but must not be skipped.
         let is_running = stored.is_some_and(|cursor| cursor.after.is_some() || cursor.begun > cursor.verified);
         let earliest = now + START_DELAY.min(Span(period.0 / 8));
-        Passes {
-            files,
+        PassState {
+            kind: files,
             period,
-            cursor: stored.unwrap_or(Cursor { begun: now, verified: now, after: None }),
+            cursor: stored.unwrap_or(ScrubCursor { begun: now, verified: now, after: None }),
             next: stored
                 .filter(|_| !is_running)
                 .map_or(earliest, |cursor| earliest.max(cursor.begun + Span(period.0 / 2))),
             is_running,
             is_partial: false,
-            hurried: 0,
+            fast_passes: 0,
             inventory: None,
             was_missing: false,
             queue: VecDeque::new(),
@@ -228,10 +235,10 @@ impl Passes {
     }
 
     fn retry(&self) -> Span {
-        RETRY.min(Span(self.period.0 / 64))
+        RETRY_PAUSE.min(Span(self.period.0 / 64))
     }
 
-    fn step(&mut self, now: Date, device: &mut impl ScrubDevice) -> Result<Option<Finding>, Busy> {
+    fn step(&mut self, now: Date, device: &mut impl ScrubDevice) -> Result<Option<ScrubFinding>, TransientError> {
         if !self.is_running {
             self.is_running = true;
             self.is_partial = false;
@@ -245,9 +252,9 @@ impl Passes {
             return Ok(None);
         };
 
-        let (check, is_second) = self.check.get_or_insert_with(|| (Check::new(file), false));
+        let (check, is_second) = self.check.get_or_insert_with(|| (FileCheck::new(file), false));
         let is_second = *is_second;
-        let Progress { read, size, end } = check.step(inventory, device)?;
+        let CheckProgress { read, size, end } = check.step(inventory, device)?;
         self.bytes += read;
         self.next = now + self.pause(now, read, size);
         let Some(corruption) = end else { return Ok(None) };
@@ -261,7 +268,7 @@ impl Passes {
         let current = device.inventory()?;
         if !current.needs(file) {
             // A newer snapshot links most of the same history. Other new files wait for the next pass.
-            if self.files == Files::History {
+            if self.kind == PassKind::History {
                 self.inventory = None
             } else {
                 self.finish_file()
@@ -269,32 +276,33 @@ impl Passes {
             return Ok(None);
         }
         if !is_second {
-            self.check = Some((Check::new(file), true));
+            self.check = Some((FileCheck::new(file), true));
             self.next = now + self.retry();
             // A snapshot of the same slot may have replaced the one that was listed. A run of missing files lists only
             // once.
-            self.inventory
-                .take_if(|_| self.files == Files::History && corruption == Flaw::Missing && !self.was_missing);
+            self.inventory.take_if(|_| {
+                self.kind == PassKind::History && corruption == FileCorruption::Missing && !self.was_missing
+            });
             return Ok(None);
         }
         self.finish_file();
-        self.was_missing = corruption == Flaw::Missing;
-        Ok(Some(Finding { file, flaw: corruption }))
+        self.was_missing = corruption == FileCorruption::Missing;
+        Ok(Some(ScrubFinding { file, corruption }))
     }
 
     /// Lists the files that the pass has yet to read.
-    fn list(&mut self, device: &mut impl ScrubDevice) -> Result<(), Busy> {
+    fn list(&mut self, device: &mut impl ScrubDevice) -> Result<(), TransientError> {
         let inventory = device.inventory()?;
-        let (mut files, is_complete) = match self.files {
-            Files::Log => (inventory.start_files(), true),
-            Files::History => check::history_files(&inventory, device)?,
+        let (mut files, is_complete) = match self.kind {
+            PassKind::Log => (inventory.start_files(), true),
+            PassKind::History => check::history_files(&inventory, device)?,
         };
         if !is_complete && device.inventory()?.replicas != inventory.replicas {
-            return Err(Busy); // A snapshot was replaced meanwhile.
+            return Err(TransientError); // A snapshot was replaced meanwhile.
         }
         self.is_partial |= !is_complete;
         files.truncate(planted!(Bug::ScrubSkipsLast => files.len().saturating_sub(1), else files.len()));
-        files.retain(|file| self.cursor.after.is_none() || file.place() > self.cursor.after);
+        files.retain(|file| self.cursor.after.is_none() || file.history_key() > self.cursor.after);
         // A large file may outlast several snapshots.
         let first = files.first().copied();
         self.check = self.check.take().and_then(|(check, is_second)| Some((check.renamed(first?)?, is_second)));
@@ -304,7 +312,7 @@ impl Passes {
     }
 
     fn finish_file(&mut self) {
-        self.cursor.after = self.queue.pop_front().and_then(DataFile::place);
+        self.cursor.after = self.queue.pop_front().and_then(DataFile::history_key);
         self.check = None;
     }
 
@@ -315,16 +323,16 @@ impl Passes {
         self.is_running = false;
         self.inventory = None;
         self.cursor.after = None;
-        self.hurried = self.hurried.saturating_sub(1);
-        self.next =
-            (now + self.retry()).max(self.cursor.begun + Span(if self.hurried > 0 { 0 } else { self.period.0 / 2 }));
+        self.fast_passes = self.fast_passes.saturating_sub(1);
+        self.next = (now + self.retry())
+            .max(self.cursor.begun + Span(if self.fast_passes > 0 { 0 } else { self.period.0 / 2 }));
     }
 
     /// The pause after reading some bytes of a file of `size`. Each remaining file of the history gets the same time,
     /// so no sizes need to be known in advance, and a pass that is late speeds up.
     fn pause(&self, now: Date, read: u64, size: u64) -> Span {
-        let at = |pace: u64| read.max(LEAST_READ).saturating_mul(1_000_000) / pace;
-        if self.files == Files::Log || self.hurried > 0 {
+        let at = |pace: u64| read.max(MIN_READ_BYTES).saturating_mul(1_000_000) / pace;
+        if self.kind == PassKind::Log || self.fast_passes > 0 {
             return Span(at(MAX_PACE));
         }
         // The rest of the half period is for large files at the end.
@@ -341,7 +349,7 @@ mod tests {
     #[test]
     fn a_restart_within_the_first_file_of_a_pass_continues_that_pass() {
         let next = |verified: u64| {
-            let cursor = Cursor { begun: Date(4_000), verified: Date(verified), after: None };
+            let cursor = ScrubCursor { begun: Date(4_000), verified: Date(verified), after: None };
             Scrubber::new(Span(8_000), Date(4_100), Some(cursor)).history.next
         };
         assert_eq!((next(0), next(4_000)), (Date(5_100), Date(8_000)));

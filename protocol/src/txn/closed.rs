@@ -51,19 +51,19 @@ use crate::message::address::Address;
 use crate::message::command::{Bundle, BundleEnd, Prepare, Resolve, Verdict};
 use crate::message::moves::MoveMessage;
 use crate::message::txn::{
-    BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Refusal, Resolved, TxnMessage, Vote, VoteKind,
+    BundleEnded, BundleRefusal, BundleVote, Inquire, Probe, ProbeReply, Resolved, TxnMessage, Vote, VoteKind,
 };
 use crate::time::Moment;
 
 /// Maximum number of responses that a role handles in one step.
-const SLICE: usize = 512;
+const MAX_PER_STEP: usize = 512;
 
 /// The responses that a role has made in place of closed groups, and not handled yet. There is at most one for each
 /// message that it has sent.
 #[derive(Clone, Debug, Default)]
-pub(super) struct StandIn(VecDeque<(Address, TxnMessage)>);
+pub(super) struct ClosedGroupReplies(VecDeque<(Address, TxnMessage)>);
 
-impl StandIn {
+impl ClosedGroupReplies {
     /// Responds to a message for a role of a closed group.
     pub(super) fn answer(&mut self, to: Address, message: TxnMessage) {
         self.0.extend(response(to.group, message).map(|response| (to, response)));
@@ -71,7 +71,7 @@ impl StandIn {
 
     /// The next responses, with their senders.
     pub(super) fn take(&mut self) -> Vec<(Address, TxnMessage)> {
-        self.0.drain(..self.0.len().min(SLICE)).collect()
+        self.0.drain(..self.0.len().min(MAX_PER_STEP)).collect()
     }
 
     /// Whether any are left.
@@ -88,7 +88,7 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
             TxnMessage::Vote(Vote { txn, attempt, group, vote: VoteKind::Moved, counter: 0, at, values })
         }
         TxnMessage::Bundle(Bundle { id, count, .. }) => {
-            let refused = (0..count).map(|index| (index, Refusal::Moved)).collect();
+            let refused = (0..count).map(|index| (index, BundleRefusal::Moved)).collect();
             TxnMessage::BundleVote(BundleVote { id, at, refused })
         }
         TxnMessage::Resolve(Resolve { txn, attempt, .. }) => TxnMessage::Resolved(Resolved { txn, attempt, group }),

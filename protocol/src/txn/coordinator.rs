@@ -14,21 +14,21 @@ mod expiry;
 mod intake;
 mod large;
 mod peers;
-mod places;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod probes;
+mod queues;
 mod requests;
 mod serving;
 
 use super::role::GroupRole;
-use serving::Serving;
+use serving::ServingCoordinator;
 
 #[cfg(test)]
-pub(crate) use attempt::merge;
+pub(crate) use attempt::merge_replies;
 pub(crate) use bundles::bundle_verdicts;
 #[cfg(test)]
-pub(crate) use serving::has_left;
+pub(crate) use serving::owns_left_key;
 
 /// The coordinator of a group, on one node. Active only while its node leads the group.
-pub type Coordinator = GroupRole<Serving>;
+pub type Coordinator = GroupRole<ServingCoordinator>;

@@ -13,15 +13,15 @@ use crate::time::{Span, Time};
 
 /// Routes to other groups, and how long each has not responded.
 #[derive(Clone, Debug)]
-pub(super) struct Leaders {
+pub(super) struct LeaderTracker {
     routes: Routes,
     // The nodes of each open group that have a replica, voters or not. A map may lag: any of them may lead by now, or
     // still.
     hosts: BTreeMap<GroupId, Vec<NodeId>>,
     closed: BTreeSet<GroupId>,
-    levels: BTreeMap<GroupId, u8>,
+    format_versions: BTreeMap<GroupId, u8>,
     contacts: BTreeMap<GroupId, Contact>,
-    patience: Span,
+    timeout: Span,
     pub(super) paths: Paths,
 }
 
@@ -35,9 +35,9 @@ struct Contact {
     heard: Option<(NodeId, Time)>,
     // The earliest time at which a redirection may cause everything for the group to be resent, and how often that has
     // happened since its leader responded.
-    hurry: (Time, u32),
+    resend_backoff: (Time, u32),
     // Whether the timeout has run out since the last response, so that the next hint is not followed.
-    tired: bool,
+    timed_out: bool,
     // Counts the nodes contacted against the hints.
     turn: usize,
 }
@@ -45,23 +45,23 @@ struct Contact {
 /// Minimum interval between resends after a redirection. It doubles each time until the group's leader responds.
 /// Otherwise two nodes that consider each other the leader, or that name an unreachable one, could keep us resending
 /// forever.
-const HURRY: Span = Span::from_millis(5);
+const RESEND_INTERVAL: Span = Span::from_millis(5);
 /// A group that has not responded for longer counts as not responding.
 const RECENT: Span = Span::from_millis(1_000);
 /// Maximum number of doublings.
 const DOUBLINGS: u32 = 6;
 
-impl Leaders {
+impl LeaderTracker {
     /// A group that has not responded for `timeout` is contacted at another node.
-    pub(super) fn new(routes: Routes, timeout: Span, paths: Paths) -> Leaders {
+    pub(super) fn new(routes: Routes, timeout: Span, paths: Paths) -> LeaderTracker {
         let hosts = routes.groups().map(|group| (group, routes.voters(group).collect())).collect();
-        Leaders {
+        LeaderTracker {
             routes,
             hosts,
             closed: BTreeSet::new(),
-            levels: BTreeMap::new(),
+            format_versions: BTreeMap::new(),
             contacts: BTreeMap::new(),
-            patience: timeout,
+            timeout,
             paths,
         }
     }
@@ -73,23 +73,23 @@ impl Leaders {
             GroupStage::Open if !self.is_closed(group) => {
                 self.routes.set(group, &fact.voters, &fact.witnesses);
                 self.hosts.insert(group, fact.nodes().collect());
-                self.levels.insert(group, fact.level);
+                self.format_versions.insert(group, fact.format_version);
             }
             GroupStage::Closed => {
                 self.routes.remove(group);
                 self.hosts.remove(&group);
                 self.contacts.remove(&group);
-                self.levels.remove(&group);
+                self.format_versions.remove(&group);
                 self.closed.insert(group);
             }
             GroupStage::Open | GroupStage::Reserved => {}
         }
-        self.paths.keep(group, self.hosts.get(&group).map_or(&[], Vec::as_slice));
+        self.paths.retain(group, self.hosts.get(&group).map_or(&[], Vec::as_slice));
     }
 
     /// Whether all open groups are known to have a format version.
-    pub(super) fn all_have(&self, version: u8) -> bool {
-        self.hosts.keys().all(|group| self.levels.get(group).is_some_and(|has| *has >= version))
+    pub(super) fn all_have_format(&self, version: u8) -> bool {
+        self.hosts.keys().all(|group| self.format_versions.get(group).is_some_and(|has| *has >= version))
     }
 
     /// Whether a group is known to be closed.
@@ -101,12 +101,12 @@ impl Leaders {
     /// has not responded for too long, this selects another node, for any message: a single transaction may end before
     /// `timeout` does, and the next one would contact the same silent node. A node that was named meanwhile and not
     /// contacted yet comes first.
-    pub(super) fn ask(&mut self, group: GroupId, now: Time) -> Option<NodeId> {
+    pub(super) fn next_contact(&mut self, group: GroupId, now: Time) -> Option<NodeId> {
         let contact = self.contacts.entry(group).or_default();
         let asked = *contact.asked.get_or_insert(now);
-        if now.since(asked) >= self.patience {
+        if now.since(asked) >= self.timeout {
             contact.asked = Some(now);
-            contact.tired = true;
+            contact.timed_out = true;
             if contact.last == self.routes.target(group) {
                 self.routes.advance(group);
             }
@@ -122,8 +122,8 @@ impl Leaders {
 
     /// Whether a message is allowed from this sender: only roles of an open group, on nodes with its replicas, may
     /// speak for it.
-    pub(super) fn may_say(&self, from: Address, message: &TxnMessage) -> bool {
-        message.speaks_for() == from.group && self.hosts(from)
+    pub(super) fn is_valid_sender(&self, from: Address, message: &TxnMessage) -> bool {
+        message.sender_group() == from.group && self.hosts(from)
     }
 
     /// Whether a role's group is open, and has a replica on its node.
@@ -161,15 +161,15 @@ impl Leaders {
     pub(super) fn heard(&mut self, group: GroupId, node: NodeId, now: Time) -> bool {
         let contact = self.contacts.entry(group).or_default();
         contact.asked = None;
-        contact.tired = false;
-        contact.hurry.1 = 0;
+        contact.timed_out = false;
+        contact.resend_backoff.1 = 0;
         let before = contact.heard.replace((node, now));
         self.routes.confirm(group, node);
         before.is_some_and(|(before, _)| before != node)
     }
 
     /// Whether this node was the last one to speak for the group, less than `timeout` ago.
-    pub(super) fn is_at_work(&self, group: GroupId, node: Option<NodeId>, timeout: Span, now: Time) -> bool {
+    pub(super) fn is_active_leader(&self, group: GroupId, node: Option<NodeId>, timeout: Span, now: Time) -> bool {
         let heard = self.contacts.get(&group).and_then(|contact| contact.heard);
         heard.is_some_and(|(speaker, at)| Some(speaker) == node && now.since(at) < timeout)
     }
@@ -195,8 +195,8 @@ impl Leaders {
             return false;
         }
         let contact = self.contacts.entry(redirect.group).or_default();
-        let timed_out = contact.asked.is_some_and(|asked| now.since(asked) >= self.patience);
-        let timed_out = std::mem::take(&mut contact.tired) || timed_out;
+        let timed_out = contact.asked.is_some_and(|asked| now.since(asked) >= self.timeout);
+        let timed_out = std::mem::take(&mut contact.timed_out) || timed_out;
         let mut hint = redirect.leader;
         if timed_out {
             contact.turn += 1;
@@ -207,24 +207,24 @@ impl Leaders {
             contact.asked = Some(now);
         }
         self.routes.redirect(redirect.group, from, hint, redirect.no_quorum);
-        let (next, times) = contact.hurry;
+        let (next, times) = contact.resend_backoff;
         if now < next {
             return false;
         }
-        contact.hurry = (now + Span(HURRY.0 << times.min(DOUBLINGS)), times + 1);
+        contact.resend_backoff = (now + Span(RESEND_INTERVAL.0 << times.min(DOUBLINGS)), times + 1);
         true
     }
 
     /// Records that a connection was made or lost.
     pub(super) fn link(&mut self, node: NodeId, up: bool) {
         for node in self.paths.link(node, up).into_iter().chain([node]) {
-            self.review(node);
+            self.update_reachability(node);
         }
     }
 
     /// Handles a change of the path to a node. The node counts as reachable while it has a relay.
-    pub(super) fn review(&mut self, node: NodeId) {
-        self.routes.link(node, self.paths.reaches(node));
+    pub(super) fn update_reachability(&mut self, node: NodeId) {
+        self.routes.on_link_change(node, self.paths.reaches(node));
     }
 
     /// Whether the group seems unavailable.
@@ -237,9 +237,9 @@ impl Leaders {
 mod tests {
     use super::*;
 
-    fn leaders() -> Leaders {
+    fn leaders() -> LeaderTracker {
         let routes = Routes::new([(GroupId(2), vec![NodeId(4), NodeId(5), NodeId(6)])]);
-        Leaders::new(routes, Span::from_millis(100), Paths::default())
+        LeaderTracker::new(routes, Span::from_millis(100), Paths::default())
     }
 
     fn at(millis: u64) -> Time {
@@ -247,15 +247,15 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_is_left_only_when_patience_ends() {
+    fn a_silent_node_is_left_only_after_the_timeout() {
         let mut leaders = leaders();
         let g = GroupId(2);
-        assert_eq!(leaders.ask(g, at(0)), Some(NodeId(4)));
-        assert_eq!(leaders.ask(g, at(99)), Some(NodeId(4)));
-        assert_eq!(leaders.ask(g, at(100)), Some(NodeId(5)));
-        assert_eq!(leaders.ask(g, at(150)), Some(NodeId(5)));
+        assert_eq!(leaders.next_contact(g, at(0)), Some(NodeId(4)));
+        assert_eq!(leaders.next_contact(g, at(99)), Some(NodeId(4)));
+        assert_eq!(leaders.next_contact(g, at(100)), Some(NodeId(5)));
+        assert_eq!(leaders.next_contact(g, at(150)), Some(NodeId(5)));
         leaders.heard(g, NodeId(5), at(160));
-        assert_eq!(leaders.ask(g, at(1000)), Some(NodeId(5)));
+        assert_eq!(leaders.next_contact(g, at(1000)), Some(NodeId(5)));
     }
 
     #[test]
@@ -263,11 +263,11 @@ mod tests {
         let mut leaders = leaders();
         let g = GroupId(2);
         let redirect = |leader| Redirect { group: g, leader: Some(NodeId(leader)), no_quorum: false };
-        leaders.ask(g, at(0));
+        leaders.next_contact(g, at(0));
         assert!(leaders.redirected(NodeId(4), &redirect(6), at(1)));
-        assert_eq!(leaders.ask(g, at(1)), Some(NodeId(6)));
+        assert_eq!(leaders.next_contact(g, at(1)), Some(NodeId(6)));
         assert!(!leaders.redirected(NodeId(6), &redirect(4), at(2)));
-        assert_eq!(leaders.ask(g, at(2)), Some(NodeId(4)), "the hint is still followed");
+        assert_eq!(leaders.next_contact(g, at(2)), Some(NodeId(4)), "the hint is still followed");
         assert!(leaders.redirected(NodeId(4), &redirect(6), at(6)));
     }
 
@@ -276,7 +276,7 @@ mod tests {
         let mut leaders = leaders();
         let g = GroupId(2);
         let asked = (0..20).map(|round| {
-            let node = leaders.ask(g, at(round * 50)).expect("the group has nodes");
+            let node = leaders.next_contact(g, at(round * 50)).expect("the group has nodes");
             let redirect = Redirect { group: g, leader: Some(NodeId(9 - node.0)), no_quorum: false };
             leaders.redirected(node, &redirect, at(round * 50 + 5));
             node
@@ -303,12 +303,12 @@ mod tests {
         let mut leaders = leaders();
         let g = GroupId(2);
         let redirect = |leader| Redirect { group: g, leader, no_quorum: false };
-        assert_eq!(leaders.ask(g, at(0)), Some(NodeId(4)));
+        assert_eq!(leaders.next_contact(g, at(0)), Some(NodeId(4)));
         assert!(leaders.redirected(NodeId(4), &redirect(None), at(1)));
-        assert_eq!(leaders.ask(g, at(1)), Some(NodeId(5)));
+        assert_eq!(leaders.next_contact(g, at(1)), Some(NodeId(5)));
         assert!(!leaders.redirected(NodeId(5), &redirect(Some(NodeId(6))), at(2)), "nothing is resent so soon");
-        assert_eq!(leaders.ask(g, at(3000)), Some(NodeId(6)));
-        assert_eq!(leaders.ask(g, at(6000)), Some(NodeId(4)));
+        assert_eq!(leaders.next_contact(g, at(3000)), Some(NodeId(6)));
+        assert_eq!(leaders.next_contact(g, at(6000)), Some(NodeId(4)));
     }
 
     #[test]
@@ -323,14 +323,14 @@ mod tests {
     fn two_nodes_that_name_each_other_do_not_hide_the_third() {
         let mut leaders = leaders();
         let g = GroupId(2);
-        let mut target = leaders.ask(g, at(0)).unwrap();
+        let mut target = leaders.next_contact(g, at(0)).unwrap();
         for now in 0..400 {
             if target == NodeId(6) {
                 return;
             }
             let leader = Some(NodeId(9 - target.0));
             leaders.redirected(target, &Redirect { group: g, leader, no_quorum: false }, at(now));
-            target = leaders.ask(g, at(now)).unwrap();
+            target = leaders.next_contact(g, at(now)).unwrap();
         }
         panic!("the third node was never contacted");
     }
@@ -338,7 +338,8 @@ mod tests {
     #[test]
     fn all_nodes_are_asked_in_turn() {
         let mut leaders = leaders();
-        let asked = |leaders: &Leaders| [0, 1, 2, 3].map(|turn| leaders.inquire_at(GroupId(2), turn, at(5)).unwrap().0);
+        let asked =
+            |leaders: &LeaderTracker| [0, 1, 2, 3].map(|turn| leaders.inquire_at(GroupId(2), turn, at(5)).unwrap().0);
         assert_eq!(asked(&leaders), [4, 5, 6, 4]);
         assert_eq!(leaders.rotate(GroupId(9), 0), None);
         leaders.link(NodeId(5), false);

@@ -139,10 +139,10 @@
 //!
 //! Votes that travel together share their latest moment. A decision only has to be at least as late as its votes.
 
+mod account_locations;
+mod bundle_ends;
 mod closed;
 mod coordinator;
-mod ends;
-mod guests;
 mod leaders;
 pub mod mover;
 mod outbox;
@@ -226,17 +226,19 @@ pub(crate) fn replies_for_tests(
     let mut all = Vec::new();
     for (group, answers) in participants.groups().zip(answers) {
         let shards = participants.shards_of(group);
-        coordinator::merge(&mut all, answers, |operation| coordinator::has_left(action, operation, shards, map));
+        coordinator::merge_replies(&mut all, answers, |operation| {
+            coordinator::owns_left_key(action, operation, shards, map)
+        });
     }
-    crate::ledger::replies_of(action.transaction().expect("a transaction"), all)
+    crate::ledger::merge_replies(action.transaction().expect("a transaction"), all)
 }
 
 /// Maximum number of transactions in the summary of a role's state.
-const SHOWN: usize = 16;
+const SUMMARY_LIMIT: usize = 16;
 
-/// Joins the first [`SHOWN`] lines, one per transaction, and says how many are missing.
-fn shown(count: usize, lines: impl Iterator<Item = String>) -> String {
-    let mut lines: Vec<String> = lines.take(SHOWN).collect();
+/// Joins the first [`SUMMARY_LIMIT`] lines, one per transaction, and says how many are missing.
+fn summarise(count: usize, lines: impl Iterator<Item = String>) -> String {
+    let mut lines: Vec<String> = lines.take(SUMMARY_LIMIT).collect();
     if count > lines.len() {
         lines.push(format!("and {} more", count - lines.len()));
     }

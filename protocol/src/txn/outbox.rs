@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use super::role::Context;
 use crate::message::TxnMessage;
 use crate::message::address::{Address, RoleKind};
-use crate::message::bundle::{Packer, STEPS_LIMIT, TxnBundleReply, bundled};
+use crate::message::bundle::{STEPS_LIMIT, TxnBundleBuilder, TxnBundleReply, bundle_commands};
 use crate::message::command::Command;
 use crate::message::local::LocalMessage;
 
 /// The steps for each receiver: a coordinator collects the first kind, a participant the second.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Outbox(BTreeMap<Address, (Packer, TxnBundleReply)>);
+pub(super) struct Outbox(BTreeMap<Address, (TxnBundleBuilder, TxnBundleReply)>);
 
 /// The message that asks a participant to propose this command.
 pub(super) fn message_of(command: Command) -> Option<TxnMessage> {
@@ -28,12 +28,12 @@ pub(super) fn message_of(command: Command) -> Option<TxnMessage> {
 
 impl Context<'_> {
     /// Sends a message at the end of the turn if it can be bundled, otherwise now.
-    pub(super) fn post(&mut self, to: Address, message: TxnMessage) {
+    pub(super) fn send_bundled(&mut self, to: Address, message: TxnMessage) {
         let step = match message {
             _ if self.shared.limits.bundles == 0 => return self.send_to(to, message),
             TxnMessage::Prepare(prepare) => Command::Prepare(prepare),
             TxnMessage::Resolve(resolve) => Command::Resolve(resolve),
-            other => return self.post_reply(to, other),
+            other => return self.send_bundled_reply(to, other),
         };
         let Some(between) = step.bundled_between(to.group) else {
             self.flush(to);
@@ -44,7 +44,7 @@ impl Context<'_> {
         }
     }
 
-    fn post_reply(&mut self, to: Address, message: TxnMessage) {
+    fn send_bundled_reply(&mut self, to: Address, message: TxnMessage) {
         let (_, reply) = self.shared.outbox.0.entry(to).or_default();
         if !reply.push(&message) {
             self.flush(to);
@@ -75,7 +75,7 @@ impl Context<'_> {
         if !commands.is_empty() {
             let all = commands.drain(..);
             let group = self.shared.me.group;
-            let all = if self.shared.limits.bundles > 0 { bundled(all, group) } else { all.collect() };
+            let all = if self.shared.limits.bundles > 0 { bundle_commands(all, group) } else { all.collect() };
             self.effects.send_local(RoleKind::Leader, LocalMessage::Propose(all));
         }
     }

@@ -17,11 +17,11 @@ mod planted;
 
 use std::collections::BTreeSet;
 
-use bundles::Bundles;
+use bundles::ParticipantBundles;
 
 use super::outbox::message_of;
-use super::role::{Context, GroupRole, Service, ignore};
-use super::{label, shown};
+use super::role::{Context, GroupRole, ServingRole, ignore};
+use super::{label, summarise};
 use crate::collections::{DenseMap, dense_map};
 use crate::ids::{Attempt, NodeId, TxnId};
 use crate::message::address::{Address, RoleKind};
@@ -33,25 +33,25 @@ use crate::message::output::{InDoubt, TxnOutput};
 use crate::message::txn::{Inquire, PROBE_LIMIT, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
 use crate::model::Action;
 use crate::planted::{Bug, planted};
-use crate::role::{Event, Summary, Timer};
+use crate::role::{Event, RoleSummary, Timer};
 use crate::time::{Moment, Span, Time};
 
 /// Maximum number of inquiries and votes sent in one step.
-const SLICE: usize = 512;
+const MAX_PER_STEP: usize = 512;
 /// How often the interval between two inquiries about an attempt doubles. If the home's new leader says nothing by
 /// itself, an attempt of its predecessor stays in doubt for up to the longest interval.
 const DOUBLINGS: u32 = 2;
 /// How long a proposal may be in the log, as a multiple of
 /// [`TxnConfig::inquire_after`](super::TxnConfig::inquire_after).
-const IN_LOG: u64 = 8;
+const APPLY_TIMEOUT_FACTOR: u64 = 8;
 /// While the coordinator is active, the decision is only missing if a message was lost on a working connection. So the
 /// interval is at least this many times [`TxnConfig::inquire_after`](super::TxnConfig::inquire_after).
-const AT_WORK: u64 = 4;
+const ACTIVE_COORDINATOR_FACTOR: u64 = 4;
 
-type Key = (TxnId, Attempt);
+type AttemptKey = (TxnId, Attempt);
 
 /// The participant of a group, on one node. Active only while its node leads the group.
-pub type Participant = GroupRole<Serving>;
+pub type Participant = GroupRole<ServingParticipant>;
 
 /// The state of a participant while its node leads: the attempts of other groups that are in progress here.
 ///
@@ -59,25 +59,25 @@ pub type Participant = GroupRole<Serving>;
 ///   the log.
 /// - An attempt with a yes vote is only removed when the ledger reports an applied decision.
 #[derive(Clone, Debug, Default)]
-pub struct Serving {
-    attempts: DenseMap<Key, Entry>,
-    timers: BTreeSet<(Time, Key)>,
-    bundles: Bundles,
+pub struct ServingParticipant {
+    attempts: DenseMap<AttemptKey, OpenAttempt>,
+    timers: BTreeSet<(Time, AttemptKey)>,
+    bundles: ParticipantBundles,
     proposals: Vec<Command>,
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct OpenAttempt {
     // The node that last sent a message about it for its home.
     node: Option<NodeId>,
     // The vote with the age counter and its moment, from applied state; `None` while the `Prepare` is in the log or in
     // the queue.
     vote: Option<(VoteKind, u64, Moment)>,
     // The yes vote contains values, which are not stored here: a repeated `Prepare` computes them again.
-    yields: bool,
+    has_values: bool,
     // A `Resolve` is in the log.
     resolving: bool,
-    asked: u32,
+    inquiries: u32,
     // The node of the last inquiry, until it has named the leader. Only one hint is followed, because two nodes may
     // name each other.
     awaited: Option<NodeId>,
@@ -86,12 +86,13 @@ struct Entry {
     due: Time,
 }
 
-impl Serving {
+impl ServingParticipant {
     // Takes over an attempt from the previous leader. A yes vote is repeated from applied state on request.
     fn recover(&mut self, record: InDoubt, counter: u64, cx: &Context<'_>) {
-        let InDoubt { txn, attempt, since, waiting, yields } = record;
+        let InDoubt { txn, attempt, since, waiting, has_values: yields } = record;
         let vote = (!waiting).then_some((VoteKind::Yes, counter, since));
-        let before = self.insert((txn, attempt), Entry { vote, yields, ..Entry::new(None, cx) });
+        let before =
+            self.insert((txn, attempt), OpenAttempt { vote, has_values: yields, ..OpenAttempt::new(None, cx) });
         assert!(before.is_none(), "an attempt is in doubt only once");
     }
 
@@ -104,22 +105,22 @@ impl Serving {
         if !cx.shared.leaders.heard(from.group, from.node, cx.now) {
             return;
         }
-        let latest = self.attempts.iter().rev().take(SLICE);
+        let latest = self.attempts.iter().rev().take(MAX_PER_STEP);
         let left = latest.filter(|(key, entry)| key.1.home == from.group && !entry.resolving);
         // Two leaders may speak in turns for a moment, so inquiries keep their shortest interval.
-        let earliest = |entry: &Entry| {
-            if entry.asked == 0 { cx.now } else { entry.due.min(entry.since + cx.shared.inquire_after) }
+        let earliest = |entry: &OpenAttempt| {
+            if entry.inquiries == 0 { cx.now } else { entry.due.min(entry.since + cx.shared.inquire_after) }
         };
         let deadlines: Vec<_> = left.map(|(key, entry)| (*key, earliest(entry).max(cx.now))).collect();
         for (key, due) in deadlines {
-            self.arm(key, due);
+            self.set_timer(key, due);
         }
-        self.bundles.follow(from, cx);
+        self.bundles.on_new_leader(from, cx);
     }
 
     fn on_prepare(&mut self, from: Address, prepare: Prepare, cx: &mut Context<'_>) {
         if !prepare.participants.contains(cx.shared.me.group) {
-            return ignore::<Serving>("a prepare that is not for this group", cx);
+            return ignore::<ServingParticipant>("a prepare that is not for this group", cx);
         }
         self.heard(from, cx);
         let key = (prepare.txn, prepare.attempt);
@@ -129,8 +130,8 @@ impl Serving {
             if entry.resolving {
                 return;
             }
-            entry.tell(key, cx);
-            if entry.yields && entry.vote.is_some_and(|(vote, ..)| vote == VoteKind::Yes) {
+            entry.send_vote(key, cx);
+            if entry.has_values && entry.vote.is_some_and(|(vote, ..)| vote == VoteKind::Yes) {
                 entry.vote = None; // Until it is applied, no further copies are proposed.
                 self.proposals.push(Command::Prepare(prepare));
             }
@@ -138,18 +139,18 @@ impl Serving {
         }
 
         if self.attempts.len() >= cx.shared.limits.in_progress {
-            return ignore::<Serving>("a prepare beyond the limit", cx);
+            return ignore::<ServingParticipant>("a prepare beyond the limit", cx);
         }
         let pressure = cx.shared.limits.pressure;
         if pressure.is_full() && prepare.action.decode().is_none_or(|action| is_refused(&action, pressure)) {
             // An abort is always safe, so this vote needs no log entry. Silence would tie up capacity at the
             // coordinator that releases need.
             let vote = Some((VoteKind::Expired, prepare.age.counter, Moment::default()));
-            return Entry { vote, ..Entry::new(Some(from.node), cx) }.tell(key, cx);
+            return OpenAttempt { vote, ..OpenAttempt::new(Some(from.node), cx) }.send_vote(key, cx);
         }
 
         // The vote is sent when this proposal is applied, not now: a new leader would not know of it yet.
-        let entry = Entry::new(Some(from.node), cx);
+        let entry = OpenAttempt::new(Some(from.node), cx);
         let entry = planted!(Bug::VotedOnReceipt => entry.voted(key, prepare.age, cx), else entry);
         self.insert(key, entry);
         self.proposals.push(Command::Prepare(prepare));
@@ -174,7 +175,7 @@ impl Serving {
                 entry.since = cx.now;
             }
             None => {
-                self.insert(key, Entry { resolving: true, ..Entry::new(Some(from.node), cx) });
+                self.insert(key, OpenAttempt { resolving: true, ..OpenAttempt::new(Some(from.node), cx) });
             }
         }
         self.proposals.push(Command::Resolve(resolve));
@@ -185,7 +186,7 @@ impl Serving {
         if probe.undecided.len() + probe.decided.len() + probe.bundles.len() > 2 * PROBE_LIMIT
             || probe.group == cx.shared.me.group
         {
-            return ignore::<Serving>("an invalid probe", cx);
+            return ignore::<ServingParticipant>("an invalid probe", cx);
         }
         let mut missing = Vec::new();
         for key in probe.undecided {
@@ -199,13 +200,13 @@ impl Serving {
             if entry.resolving || entry.vote.is_none() {
                 continue;
             }
-            if entry.yields {
+            if entry.has_values {
                 missing.push(key); // A repeated `Prepare` computes the values again.
             } else {
-                entry.tell(key, cx);
+                entry.send_vote(key, cx);
             }
         }
-        let lacks = |key: &Key| self.attempts.get(key).is_none_or(|entry| !entry.resolving);
+        let lacks = |key: &AttemptKey| self.attempts.get(key).is_none_or(|entry| !entry.resolving);
         missing.extend(probe.decided.into_iter().filter(lacks));
         let bundles = self.bundles.on_probe(from, probe.bundles, cx);
         self.heard(from, cx);
@@ -216,7 +217,7 @@ impl Serving {
     fn on_redirect(&mut self, from: Address, redirect: &Redirect, cx: &mut Context<'_>) {
         let should_resend = cx.shared.leaders.redirected(from.node, redirect, cx.now);
         let leader = redirect.leader.filter(|node| cx.shared.leaders.hosts(Address { node: *node, ..from }));
-        for (key, entry) in self.attempts.iter_mut().take(SLICE) {
+        for (key, entry) in self.attempts.iter_mut().take(MAX_PER_STEP) {
             if key.1.home != redirect.group {
                 continue;
             }
@@ -227,7 +228,7 @@ impl Serving {
                 inquire(*key, leader, cx);
             }
             if should_resend {
-                entry.tell(*key, cx);
+                entry.send_vote(*key, cx);
             }
         }
         if let Some(leader) = leader {
@@ -236,13 +237,13 @@ impl Serving {
     }
 
     /// Handles an attempt's timer: forgets the attempt if it holds nothing, and otherwise inquires about its decision.
-    fn on_due(&mut self, key: Key, cx: &mut Context<'_>) {
+    fn on_due(&mut self, key: AttemptKey, cx: &mut Context<'_>) {
         let Some(entry) = self.attempts.get_mut(&key) else { return };
         let interval = cx.shared.inquire_after;
         // The decision is in the log, which may be long.
-        let apply_deadline = entry.since + Span(interval.0 * IN_LOG);
+        let apply_deadline = entry.since + Span(interval.0 * APPLY_TIMEOUT_FACTOR);
         if entry.resolving && cx.now < apply_deadline {
-            return self.arm(key, apply_deadline);
+            return self.set_timer(key, apply_deadline);
         }
 
         let refused = entry.vote.is_some_and(|(vote, ..)| vote != VoteKind::Yes);
@@ -254,35 +255,35 @@ impl Serving {
             return;
         }
 
-        let later = entry.since + Span(interval.0 * AT_WORK);
-        if cx.now < later && cx.shared.leaders.is_at_work(key.1.home, entry.node, interval, cx.now) {
-            return self.arm(key, later);
+        let later = entry.since + Span(interval.0 * ACTIVE_COORDINATOR_FACTOR);
+        if cx.now < later && cx.shared.leaders.is_active_leader(key.1.home, entry.node, interval, cx.now) {
+            return self.set_timer(key, later);
         }
         cx.effects.timer(Timer::ParticipantInquire);
         // The proposal had no output for a long time, so propose the next copy of the decision again.
         entry.resolving = false;
-        let node = cx.shared.leaders.inquire_at(key.1.home, entry.asked, entry.since);
-        planted!(Bug::NeverAsks => return self.arm(key, cx.now + cx.shared.inquire_after), else {});
-        let due = cx.now + Span(interval.0 << entry.asked.min(DOUBLINGS));
-        entry.asked = entry.asked.saturating_add(1);
+        let node = cx.shared.leaders.inquire_at(key.1.home, entry.inquiries, entry.since);
+        planted!(Bug::NeverAsks => return self.set_timer(key, cx.now + cx.shared.inquire_after), else {});
+        let due = cx.now + Span(interval.0 << entry.inquiries.min(DOUBLINGS));
+        entry.inquiries = entry.inquiries.saturating_add(1);
         entry.since = cx.now;
         entry.awaited = node;
         inquire(key, node, cx);
-        self.arm(key, due);
+        self.set_timer(key, due);
     }
 
-    fn insert(&mut self, key: Key, entry: Entry) -> Option<Entry> {
+    fn insert(&mut self, key: AttemptKey, entry: OpenAttempt) -> Option<OpenAttempt> {
         self.timers.insert((entry.due, key));
         self.attempts.insert(key, entry)
     }
 
-    fn remove(&mut self, key: Key) -> Option<Entry> {
+    fn remove(&mut self, key: AttemptKey) -> Option<OpenAttempt> {
         let entry = self.attempts.swap_remove(&key)?;
         self.timers.remove(&(entry.due, key));
         Some(entry)
     }
 
-    fn arm(&mut self, key: Key, due: Time) {
+    fn set_timer(&mut self, key: AttemptKey, due: Time) {
         if let Some(entry) = self.attempts.get_mut(&key) {
             self.timers.remove(&(entry.due, key));
             entry.due = due;
@@ -300,18 +301,19 @@ fn is_refused(action: &Action, pressure: Pressure) -> bool {
     }
 }
 
-fn inquire((txn, attempt): Key, node: Option<NodeId>, cx: &mut Context<'_>) {
+fn inquire((txn, attempt): AttemptKey, node: Option<NodeId>, cx: &mut Context<'_>) {
     let inquire = Inquire { txn, attempt, group: cx.shared.me.group };
     cx.send(attempt.home, node, TxnMessage::Inquire(inquire));
 }
 
-impl Service for Serving {
+impl ServingRole for ServingParticipant {
     const ROLE: RoleKind = RoleKind::Participant;
     const IGNORED: Event = Event::ParticipantIgnored;
 
-    fn begin(serve: Serve, cx: &mut Context<'_>) -> Serving {
+    fn begin(serve: Serve, cx: &mut Context<'_>) -> ServingParticipant {
         let Serve { counter, in_doubt, bundles, .. } = serve;
-        let mut serving = Serving { attempts: dense_map(cx.shared.limits.seed), ..Serving::default() };
+        let mut serving =
+            ServingParticipant { attempts: dense_map(cx.shared.limits.seed), ..ServingParticipant::default() };
         serving.bundles.recover(bundles, cx);
         for record in in_doubt {
             serving.recover(record, counter, cx);
@@ -324,11 +326,11 @@ impl Service for Serving {
             TxnOutput::Voted { txn, attempt, vote, counter, at, values } if attempt.home != cx.shared.me.group => {
                 let key = (txn, attempt);
                 if !self.attempts.contains_key(&key) {
-                    self.insert(key, Entry::new(None, cx));
+                    self.insert(key, OpenAttempt::new(None, cx));
                 }
                 let Some(entry) = self.attempts.get_mut(&key) else { return };
                 entry.vote = Some((vote, counter, at));
-                entry.yields = !values.is_empty();
+                entry.has_values = !values.is_empty();
                 let vote = Vote { txn, attempt, group: cx.shared.me.group, vote, counter, at, values };
                 cx.send(attempt.home, entry.node, TxnMessage::Vote(vote));
             }
@@ -371,10 +373,10 @@ impl Service for Serving {
             TxnMessage::Bundle(Bundle { id, .. }) | TxnMessage::BundleEnd(BundleEnd { id, .. })
                 if id.target != cx.shared.me.group =>
             {
-                ignore::<Serving>("a bundle that is not for this group", cx);
+                ignore::<ServingParticipant>("a bundle that is not for this group", cx);
             }
             TxnMessage::TxnBundle(bundle) if bundle.target != cx.shared.me.group => {
-                ignore::<Serving>("a bundle that is not for this group", cx);
+                ignore::<ServingParticipant>("a bundle that is not for this group", cx);
             }
             TxnMessage::TxnBundle(bundle) => {
                 for step in bundle.steps().filter_map(message_of) {
@@ -410,7 +412,7 @@ impl Service for Serving {
 
     fn on_timer(&mut self, cx: &mut Context<'_>) {
         self.bundles.on_timer(cx);
-        for _ in 0..SLICE {
+        for _ in 0..MAX_PER_STEP {
             match self.timers.first() {
                 Some((due, key)) if *due <= cx.now => self.on_due(*key, cx),
                 _ => return,
@@ -428,8 +430,8 @@ impl Service for Serving {
         next.into_iter().chain(self.bundles.deadline()).min()
     }
 
-    fn shown(&self) -> Summary {
-        let line = |((txn, attempt), entry): (&Key, &Entry)| {
+    fn summary(&self) -> RoleSummary {
+        let line = |((txn, attempt), entry): (&AttemptKey, &OpenAttempt)| {
             let state = match (&entry.vote, entry.resolving) {
                 (_, true) => "is being resolved".to_owned(),
                 (None, _) => "no vote yet".to_owned(),
@@ -437,8 +439,8 @@ impl Service for Serving {
             };
             format!("{} of {}: {state}", label(*txn, *attempt), attempt.home)
         };
-        let transactions = shown(self.attempts.len(), self.attempts.iter().map(line));
-        vec![("transactions", transactions), ("bundles", self.bundles.shown())]
+        let transactions = summarise(self.attempts.len(), self.attempts.iter().map(line));
+        vec![("transactions", transactions), ("bundles", self.bundles.summary())]
     }
 
     fn check(&self) {
@@ -447,15 +449,24 @@ impl Service for Serving {
     }
 }
 
-impl Entry {
-    fn new(node: Option<NodeId>, cx: &Context<'_>) -> Entry {
+impl OpenAttempt {
+    fn new(node: Option<NodeId>, cx: &Context<'_>) -> OpenAttempt {
         let due = cx.now + cx.shared.inquire_after;
-        Entry { node, vote: None, yields: false, resolving: false, asked: 0, awaited: None, since: cx.now, due }
+        OpenAttempt {
+            node,
+            vote: None,
+            has_values: false,
+            resolving: false,
+            inquiries: 0,
+            awaited: None,
+            since: cx.now,
+            due,
+        }
     }
 
     // Sends the vote, if there is one and it contains no values, which are not stored.
-    fn tell(&self, (txn, attempt): Key, cx: &mut Context<'_>) {
-        if let Some((vote, counter, at)) = self.vote.filter(|_| !self.yields) {
+    fn send_vote(&self, (txn, attempt): AttemptKey, cx: &mut Context<'_>) {
+        if let Some((vote, counter, at)) = self.vote.filter(|_| !self.has_values) {
             let group = cx.shared.me.group;
             let values = Vec::new();
             let vote = Vote { txn, attempt, group, vote, counter, at, values };

@@ -25,7 +25,7 @@ use crate::role::Event;
 use crate::time::{Span, Time};
 
 /// A relay is given up after this many rounds of pings without a response.
-const GIVE_UP: u32 = 3;
+const MAX_MISSED_ROUNDS: u32 = 3;
 /// How often the interval between such rounds doubles.
 const DOUBLINGS: u32 = 4;
 
@@ -78,11 +78,11 @@ impl Paths {
     }
 
     /// Forgets the paths to a group, except for those to these nodes.
-    pub(super) fn keep(&mut self, group: GroupId, nodes: &[NodeId]) {
+    pub(super) fn retain(&mut self, group: GroupId, nodes: &[NodeId]) {
         self.paths.retain(|(of, node), _| *of != group || nodes.contains(node));
     }
 
-    fn of(&mut self, to: Address) -> &mut Path {
+    fn path_to(&mut self, to: Address) -> &mut Path {
         self.paths.entry((to.group, to.node)).or_default()
     }
 }
@@ -94,7 +94,7 @@ impl Context<'_> {
         if paths.ping_after.is_none() || to.node == self.shared.me.node {
             return self.transmit(None, to, message);
         }
-        let path = paths.of(to);
+        let path = paths.path_to(to);
         path.unanswered.get_or_insert(self.now);
         let relay = path.relay;
         self.transmit(relay, to, message);
@@ -132,7 +132,7 @@ impl Context<'_> {
         let paths = &mut self.shared.leaders.paths;
         let Some(ping_after) = paths.ping_after else { return };
         let is_broken = is_broken || paths.down.contains(&to.node);
-        let path = paths.of(to);
+        let path = paths.path_to(to);
         if self.now < path.next_round {
             return;
         }
@@ -140,9 +140,9 @@ impl Context<'_> {
         let misses = path.misses;
         path.next_round = self.now + Span(ping_after.0 << misses.min(DOUBLINGS));
         path.misses = misses.saturating_add(1);
-        if relay.is_some() && misses >= GIVE_UP {
+        if relay.is_some() && misses >= MAX_MISSED_ROUNDS {
             path.relay = None;
-            self.shared.leaders.review(to.node);
+            self.shared.leaders.update_reachability(to.node);
         }
         let relays = if misses > 0 || (is_broken && relay.is_none()) {
             self.relays(to)
@@ -201,7 +201,7 @@ impl Context<'_> {
         if paths.ping_after.is_none() {
             return;
         }
-        let path = paths.of(from);
+        let path = paths.path_to(from);
         if path.relay.map(|address| address.node) == relay.map(|address| address.node) {
             path.unanswered = None;
         } else if path.relay.is_none() {
@@ -216,7 +216,7 @@ impl Context<'_> {
             self.transmit(relay, from, TxnMessage::Ping(Ping { group: self.shared.me.group, is_response: true }));
             return false;
         }
-        let path = self.shared.leaders.paths.of(from);
+        let path = self.shared.leaders.paths.path_to(from);
         if relay.is_some() && path.misses == 0 {
             return false; // Another path was faster.
         }
@@ -224,13 +224,13 @@ impl Context<'_> {
         if before == relay {
             return false;
         }
-        self.shared.leaders.review(from.node);
+        self.shared.leaders.update_reachability(from.node);
         let Address { node, group, .. } = from;
         let text = match relay {
             Some(relay) => format!("cannot reach {node} directly; messages for {group} go through {}", relay.node),
             None => format!("reaches {node} directly again"),
         };
-        self.effects.note(Event::Relay, text);
+        self.effects.notice(Event::Relay, text);
         relay.is_some()
     }
 }

@@ -42,11 +42,11 @@ pub const ROWS: &[&str] = &["I1", "I2", "I3", "I4", "I5", "I6", "T2", "T3", "T4"
 
 /// What a serving coordinator knows about an attempt.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Known {
+pub(super) enum AttemptStatus {
     /// Nothing, nor about any other attempt of the same transaction.
-    Nothing,
+    Unknown,
     /// Its `Begin` is proposed or applied, and it is not decided.
-    UnderWay,
+    InProgress,
     /// The decision is applied.
     Decided(Verdict),
     /// Nothing, but another attempt of the same transaction is in progress or decided.
@@ -55,7 +55,7 @@ pub(super) enum Known {
 
 /// The response to an inquiry.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Answer {
+pub(super) enum InquiryAnswer {
     /// None: the participant will inquire again.
     Silence,
     /// The decision.
@@ -66,21 +66,25 @@ pub(super) enum Answer {
 ///
 /// # Panics
 /// If anything is known about an attempt that a newer leader began.
-pub(super) fn answer(serving: Ballot, asked: Ballot, known: Known) -> (&'static str, Answer) {
+pub(super) fn answer(serving: Ballot, asked: Ballot, known: AttemptStatus) -> (&'static str, InquiryAnswer) {
     match (asked.cmp(&serving), known) {
         (Ordering::Greater, known) => {
             // The newer leader may be committing this attempt, so ignorance does not justify an abort.
-            let nothing = matches!(known, Known::Nothing | Known::Replaced);
+            let nothing = matches!(known, AttemptStatus::Unknown | AttemptStatus::Replaced);
             assert!(nothing, "records of a newer ballot are not applied before that leader's first entry");
-            ("I1", planted!(Bug::DeposedPresumes => Answer::Resolve(Verdict::Abort), else Answer::Silence))
+            (
+                "I1",
+                planted!(Bug::DeposedPresumes => InquiryAnswer::Resolve(Verdict::Abort), else InquiryAnswer::Silence),
+            )
         }
-        (_, Known::UnderWay) => {
-            ("I2", planted!(Bug::UndecidedPresumed => Answer::Resolve(Verdict::Abort), else Answer::Silence))
-        }
-        (_, Known::Decided(verdict)) => ("I3", Answer::Resolve(verdict)),
-        (Ordering::Less, Known::Nothing) => ("I4", Answer::Resolve(Verdict::Abort)),
-        (Ordering::Equal, Known::Nothing) => ("I5", Answer::Resolve(Verdict::Abort)),
-        (_, Known::Replaced) => ("I6", Answer::Resolve(Verdict::Abort)),
+        (_, AttemptStatus::InProgress) => (
+            "I2",
+            planted!(Bug::UndecidedPresumed => InquiryAnswer::Resolve(Verdict::Abort), else InquiryAnswer::Silence),
+        ),
+        (_, AttemptStatus::Decided(verdict)) => ("I3", InquiryAnswer::Resolve(verdict)),
+        (Ordering::Less, AttemptStatus::Unknown) => ("I4", InquiryAnswer::Resolve(Verdict::Abort)),
+        (Ordering::Equal, AttemptStatus::Unknown) => ("I5", InquiryAnswer::Resolve(Verdict::Abort)),
+        (_, AttemptStatus::Replaced) => ("I6", InquiryAnswer::Resolve(Verdict::Abort)),
     }
 }
 
@@ -88,11 +92,11 @@ pub(super) fn answer(serving: Ballot, asked: Ballot, known: Known) -> (&'static 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum RecoveryAction {
     /// Request the votes again. This much time remains for preparing.
-    AskAgain(Span),
+    RequestVotes(Span),
     /// Decide abort, because its deadline has passed.
     Abort,
     /// Send the decision until all participants have acknowledged it.
-    Tell(Verdict),
+    Announce(Verdict),
     /// Delete the record, because no other group needs it.
     Forget,
 }
@@ -106,9 +110,9 @@ pub(super) fn recovery_action(
 ) -> (&'static str, RecoveryAction) {
     match (verdict, remaining, others) {
         (None, Span(0), _) => ("T3", RecoveryAction::Abort),
-        (None, remaining, _) => ("T2", RecoveryAction::AskAgain(remaining)),
+        (None, remaining, _) => ("T2", RecoveryAction::RequestVotes(remaining)),
         (Some(_), _, 0) => ("T5", RecoveryAction::Forget),
-        (Some(verdict), _, _) => ("T4", RecoveryAction::Tell(verdict)),
+        (Some(verdict), _, _) => ("T4", RecoveryAction::Announce(verdict)),
     }
 }
 
@@ -119,73 +123,73 @@ mod tests {
     use crate::model::Reason;
 
     const REJECT: Verdict = Verdict::Reject(crate::model::Rejection::new(Reason::Closed));
-    const ABORT: Answer = Answer::Resolve(Verdict::Abort);
+    const ABORT: InquiryAnswer = InquiryAnswer::Resolve(Verdict::Abort);
 
     fn ballot(round: u64) -> Ballot {
         Ballot { round, replica: ReplicaId(1) }
     }
 
-    fn older(known: Known) -> (&'static str, Answer) {
+    fn older(known: AttemptStatus) -> (&'static str, InquiryAnswer) {
         answer(ballot(5), ballot(4), known)
     }
 
-    fn own(known: Known) -> (&'static str, Answer) {
+    fn own(known: AttemptStatus) -> (&'static str, InquiryAnswer) {
         answer(ballot(5), ballot(5), known)
     }
 
     #[test]
     fn of_a_newer_ballot_nothing_is_said() {
-        assert_eq!(answer(ballot(5), ballot(6), Known::Nothing), ("I1", Answer::Silence));
-        assert_eq!(answer(ballot(5), ballot(6), Known::Replaced), ("I1", Answer::Silence));
+        assert_eq!(answer(ballot(5), ballot(6), AttemptStatus::Unknown), ("I1", InquiryAnswer::Silence));
+        assert_eq!(answer(ballot(5), ballot(6), AttemptStatus::Replaced), ("I1", InquiryAnswer::Silence));
     }
 
     #[test]
     #[should_panic(expected = "newer ballot")]
     fn nothing_can_be_known_of_a_newer_ballot() {
-        answer(ballot(5), ballot(6), Known::Decided(Verdict::Commit));
+        answer(ballot(5), ballot(6), AttemptStatus::Decided(Verdict::Commit));
     }
 
     #[test]
     fn replicas_order_ballots_of_one_round() {
         let other = Ballot { replica: ReplicaId(2), ..ballot(5) };
-        assert_eq!(answer(ballot(5), other, Known::Nothing).0, "I1");
-        assert_eq!(answer(other, ballot(5), Known::Nothing).0, "I4");
+        assert_eq!(answer(ballot(5), other, AttemptStatus::Unknown).0, "I1");
+        assert_eq!(answer(other, ballot(5), AttemptStatus::Unknown).0, "I4");
     }
 
     #[test]
     fn what_is_under_way_is_waited_for() {
-        assert_eq!(older(Known::UnderWay), ("I2", Answer::Silence));
-        assert_eq!(own(Known::UnderWay), ("I2", Answer::Silence));
+        assert_eq!(older(AttemptStatus::InProgress), ("I2", InquiryAnswer::Silence));
+        assert_eq!(own(AttemptStatus::InProgress), ("I2", InquiryAnswer::Silence));
     }
 
     #[test]
     fn what_is_decided_is_told() {
         for verdict in [Verdict::Commit, Verdict::Abort, REJECT] {
-            assert_eq!(older(Known::Decided(verdict)), ("I3", Answer::Resolve(verdict)));
-            assert_eq!(own(Known::Decided(verdict)), ("I3", Answer::Resolve(verdict)));
+            assert_eq!(older(AttemptStatus::Decided(verdict)), ("I3", InquiryAnswer::Resolve(verdict)));
+            assert_eq!(own(AttemptStatus::Decided(verdict)), ("I3", InquiryAnswer::Resolve(verdict)));
         }
     }
 
     #[test]
     fn an_unknown_attempt_of_an_older_ballot_is_dead() {
-        assert_eq!(older(Known::Nothing), ("I4", ABORT));
+        assert_eq!(older(AttemptStatus::Unknown), ("I4", ABORT));
     }
 
     #[test]
     fn an_unknown_attempt_of_the_own_ballot_is_dead() {
-        assert_eq!(own(Known::Nothing), ("I5", ABORT));
+        assert_eq!(own(AttemptStatus::Unknown), ("I5", ABORT));
     }
 
     #[test]
     fn a_replaced_attempt_is_dead() {
-        assert_eq!(older(Known::Replaced), ("I6", ABORT));
-        assert_eq!(own(Known::Replaced), ("I6", ABORT));
+        assert_eq!(older(AttemptStatus::Replaced), ("I6", ABORT));
+        assert_eq!(own(AttemptStatus::Replaced), ("I6", ABORT));
     }
 
     #[test]
     fn an_undecided_record_is_asked_for_again() {
-        assert_eq!(recovery_action(None, Span(7), 1), ("T2", RecoveryAction::AskAgain(Span(7))));
-        assert_eq!(recovery_action(None, Span(7), 0), ("T2", RecoveryAction::AskAgain(Span(7))));
+        assert_eq!(recovery_action(None, Span(7), 1), ("T2", RecoveryAction::RequestVotes(Span(7))));
+        assert_eq!(recovery_action(None, Span(7), 0), ("T2", RecoveryAction::RequestVotes(Span(7))));
     }
 
     #[test]
@@ -197,8 +201,8 @@ mod tests {
     #[test]
     fn a_decided_record_is_told_again_however_late() {
         for verdict in [Verdict::Commit, Verdict::Abort, REJECT] {
-            assert_eq!(recovery_action(Some(verdict), Span(0), 2), ("T4", RecoveryAction::Tell(verdict)));
-            assert_eq!(recovery_action(Some(verdict), Span(7), 1), ("T4", RecoveryAction::Tell(verdict)));
+            assert_eq!(recovery_action(Some(verdict), Span(0), 2), ("T4", RecoveryAction::Announce(verdict)));
+            assert_eq!(recovery_action(Some(verdict), Span(7), 1), ("T4", RecoveryAction::Announce(verdict)));
         }
     }
 

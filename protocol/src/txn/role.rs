@@ -3,42 +3,42 @@
 //! While another node leads, a role holds no data about transactions, and redirects requests to the leader.
 
 use super::TxnConfig;
-use super::closed::StandIn;
-use super::guests::Guests;
-use super::leaders::Leaders;
+use super::account_locations::AccountLocations;
+use super::closed::ClosedGroupReplies;
+use super::leaders::LeaderTracker;
 use super::outbox::Outbox;
 use super::paths::Paths;
 use crate::format::NEXT;
 use crate::ids::{AccountId, GroupId, NodeId, Origin};
 use crate::message::Message;
 use crate::message::address::{Address, RoleKind};
-use crate::message::client::{Refused, Request, Why};
+use crate::message::client::{RefusalReason, Refused, Request};
 use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::memory::Pressure;
-use crate::message::moves::Pulled;
+use crate::message::moves::PieceResponse;
 use crate::message::output::TxnOutput;
 use crate::message::txn::VoteKind;
 use crate::message::txn::{Redirect, Relay, TxnMessage};
 use crate::model::{Action, Grant, Reason, Rejection};
 use crate::placement::Participants;
+use crate::placement::account_locations::AccountLocator;
 use crate::placement::cluster::GroupFact;
-use crate::placement::guests::Hosts;
 use crate::placement::map::{Ownership, ShardMap};
 use crate::planted::{Bug, planted};
 use crate::rng::Rng;
-use crate::role::{Effect, Effects, Event, Input, ReplyQueue, Role, Summary};
+use crate::role::{Effect, Effects, Event, Input, ReplyQueue, Role, RoleSummary};
 use crate::time::{Span, Time};
 
 /// A role of two-phase commit, on one node of a group. `S` is its state while this node leads.
 #[derive(Clone, Debug)]
 pub struct GroupRole<S> {
-    shared: Shared,
-    phase: Phase<S>,
+    shared: RoleState,
+    phase: RolePhase<S>,
 }
 
 /// Whether this node leads the group.
 #[derive(Clone, Debug)]
-pub enum Phase<S> {
+pub enum RolePhase<S> {
     /// Another node leads, or none.
     Following(Follow),
     /// This node leads, and its first entry is applied.
@@ -47,29 +47,29 @@ pub enum Phase<S> {
 
 /// State that a role keeps when the leader changes.
 #[derive(Clone, Debug)]
-pub(super) struct Shared {
+pub(super) struct RoleState {
     pub(super) me: Address,
     /// The initial map, with the moves in this group's log; for the coordinator, also those in its node's cluster map.
     pub(super) map: ShardMap,
     /// Where moved accounts are. Only the coordinator fills it.
-    pub(super) guests: Guests,
-    pub(super) leaders: Leaders,
-    pub(super) stand_in: StandIn,
+    pub(super) locations: AccountLocations,
+    pub(super) leaders: LeaderTracker,
+    pub(super) closed_replies: ClosedGroupReplies,
     pub(super) outbox: Outbox,
     pub(super) rng: Rng,
     /// The last number given to an attempt, bundle or order. Never reset, so that they are unique even if a ballot were
     /// served twice.
-    pub(super) number: u64,
+    pub(super) last_number: u64,
     /// Responses left over from an earlier leadership.
     pub(super) answers: ReplyQueue,
     pub(super) probe_after: Span,
     pub(super) inquire_after: Span,
-    pub(super) limits: Limits,
+    pub(super) limits: TxnLimits,
 }
 
 /// The limits of [`TxnConfig`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
+pub(super) struct TxnLimits {
     pub(super) in_progress: usize,
     pub(super) per_peer: usize,
     pub(super) bundles: usize,
@@ -79,12 +79,14 @@ pub(super) struct Limits {
     pub(super) seed: u64,
 }
 
-impl Shared {
+impl RoleState {
     /// Converts this group's vote to one that the format versions of all groups can express, because its reason becomes
     /// the outcome in each of them.
-    pub(super) fn readable(&self, vote: VoteKind) -> VoteKind {
+    pub(super) fn compatible_vote(&self, vote: VoteKind) -> VoteKind {
         match vote {
-            VoteKind::No(rejection) if rejection == Rejection::OF_TEST_LEVEL && !self.leaders.all_have(NEXT) => {
+            VoteKind::No(rejection)
+                if rejection == Rejection::OF_TEST_VERSION && !self.leaders.all_have_format(NEXT) =>
+            {
                 planted!(Bug::MessageOfOwnLevel => vote, else VoteKind::No(Reason::HoldsLimit.into()))
             }
             vote => vote,
@@ -93,19 +95,19 @@ impl Shared {
 
     /// The group that has an account, as far as this role knows.
     pub(super) fn owner_of(&self, account: AccountId) -> Option<GroupId> {
-        self.guests.directory.owner_of(&self.map, account)
+        self.locations.directory.owner_of(&self.map, account)
     }
 
     /// The groups that take part in an action, as far as this role knows.
     pub(super) fn participants(&self, action: &Action) -> Participants {
-        action.participants_with(&self.map, &self.guests.directory)
+        action.participants_with(&self.map, &self.locations.directory)
     }
 }
 
 /// Everything that a step may use besides the role's own state.
 pub struct Context<'a> {
     pub(super) now: Time,
-    pub(super) shared: &'a mut Shared,
+    pub(super) shared: &'a mut RoleState,
     pub(super) effects: &'a mut Effects,
 }
 
@@ -118,10 +120,10 @@ impl Context<'_> {
         assert_ne!(group, self.shared.me.group, "a group's own part only goes through its log");
         if self.shared.leaders.is_closed(group) {
             self.effects.trace(Event::StandIn, || format!("{group} {}", message.kind()));
-            return self.shared.stand_in.answer(Address { group, role, ..self.shared.me }, message);
+            return self.shared.closed_replies.answer(Address { group, role, ..self.shared.me }, message);
         }
-        match node.or_else(|| self.shared.leaders.ask(group, self.now)) {
-            Some(node) => self.post(Address { node, group, role }, message),
+        match node.or_else(|| self.shared.leaders.next_contact(group, self.now)) {
+            Some(node) => self.send_bundled(Address { node, group, role }, message),
             None => self.effects.trace(Event::NoRoute, || format!("{group}")),
         }
     }
@@ -153,7 +155,7 @@ fn receiver(message: &TxnMessage) -> Option<RoleKind> {
 }
 
 /// The part of a role that is active while its node leads. All of it can be rebuilt from the group's log.
-pub trait Service: Sized {
+pub trait ServingRole: Sized {
     const ROLE: RoleKind;
     /// The event reported for ignored messages.
     const IGNORED: Event;
@@ -165,14 +167,14 @@ pub trait Service: Sized {
     /// Handles an output of an applied entry.
     fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>);
     /// Handles a piece of a shard that it has asked the replica for.
-    fn on_pulled(&mut self, _: Pulled, _: &mut Context<'_>) {}
+    fn on_pulled(&mut self, _: PieceResponse, _: &mut Context<'_>) {}
     /// Handles the bytes that copies of shards may take on the disks of this group.
-    fn on_room(&mut self, _: u64) {}
+    fn on_free_space(&mut self, _: u64) {}
 
     /// Handles a message. Its sender is allowed to speak for its group.
     fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>);
     /// Handles a client's request, whether or not this node leads.
-    fn on_request(_: &mut Phase<Self>, _: Origin, _: Request, _: Grant, cx: &mut Context<'_>) {
+    fn on_request(_: &mut RolePhase<Self>, _: Origin, _: Request, _: Grant, cx: &mut Context<'_>) {
         ignore::<Self>("an input of another role", cx);
     }
     /// The connection to a node was lost, and messages with it.
@@ -186,65 +188,65 @@ pub trait Service: Sized {
     /// When `on_timer` must be called next.
     fn deadline(&self) -> Option<Time>;
     /// A readable summary of its state.
-    fn shown(&self) -> Summary;
+    fn summary(&self) -> RoleSummary;
     /// Asserts its invariants. Takes constant time.
     fn check(&self);
 }
 
 /// The response of a role whose node does not lead.
 pub(super) fn refused(follow: &Follow) -> Refused {
-    let why = if follow.no_quorum { Why::NoQuorum } else { Why::NotLeader };
+    let why = if follow.no_quorum { RefusalReason::NoQuorum } else { RefusalReason::NotLeader };
     Refused { why, leader: follow.leader, after: Span(0) }
 }
 
 /// Takes in the owners of shards that have moved. The coordinator passes them on to its node, which announces the new
 /// ones.
-fn learn(owners: Vec<Ownership>, cx: &mut Context<'_>) {
+fn learn_owners(owners: Vec<Ownership>, cx: &mut Context<'_>) {
     if cx.shared.map.learn(owners) && cx.shared.me.role == RoleKind::Coordinator {
         cx.effects.push(Effect::Owners(cx.shared.map.moved()));
-        cx.follow_guests();
+        cx.find_missing_locations();
     }
 }
 
 /// Takes in owners from the node's map. One that is not known yet is left out: it comes again with the next groups.
-fn learn_known(mut owners: Vec<Ownership>, cx: &mut Context<'_>) {
+fn learn_known_owners(mut owners: Vec<Ownership>, cx: &mut Context<'_>) {
     owners.retain(|ownership| cx.shared.leaders.has(ownership.owner));
-    learn(owners, cx);
+    learn_owners(owners, cx);
 }
 
 /// Reports that a message is ignored, and why.
-pub(super) fn ignore<S: Service>(reason: &'static str, cx: &mut Context<'_>) {
+pub(super) fn ignore<S: ServingRole>(reason: &'static str, cx: &mut Context<'_>) {
     cx.effects.trace(S::IGNORED, || reason.to_owned());
 }
 
-impl<S: Service> GroupRole<S> {
+impl<S: ServingRole> GroupRole<S> {
     /// A role whose node does not lead yet.
     pub fn new(config: TxnConfig) -> GroupRole<S> {
         let TxnConfig { me, routes, map, seed, probe_after, inquire_after, ping_after, limit, peer_limit, bundles } =
             config;
         let timeout = Span(probe_after.0.saturating_mul(3));
-        let shared = Shared {
+        let shared = RoleState {
             me: Address { role: S::ROLE, ..me },
             map,
-            guests: Guests::default(),
-            leaders: Leaders::new(routes, timeout, Paths::new(ping_after)),
-            stand_in: StandIn::default(),
+            locations: AccountLocations::default(),
+            leaders: LeaderTracker::new(routes, timeout, Paths::new(ping_after)),
+            closed_replies: ClosedGroupReplies::default(),
             outbox: Outbox::default(),
             rng: Rng::new(seed),
-            number: 0,
+            last_number: 0,
             answers: ReplyQueue::default(),
             probe_after,
             inquire_after,
-            limits: Limits { in_progress: limit, per_peer: peer_limit, bundles, pressure: Pressure::None, seed },
+            limits: TxnLimits { in_progress: limit, per_peer: peer_limit, bundles, pressure: Pressure::None, seed },
         };
-        GroupRole { shared, phase: Phase::Following(Follow { leader: None, no_quorum: false }) }
+        GroupRole { shared, phase: RolePhase::Following(Follow { leader: None, no_quorum: false }) }
     }
 
     /// A readable summary of its state.
-    pub fn shown(&self) -> Summary {
+    pub fn summary(&self) -> RoleSummary {
         match &self.phase {
-            Phase::Following(_) => vec![("phase", "its node does not lead".to_owned())],
-            Phase::Serving(serving) => [vec![("phase", "serves".to_owned())], serving.shown()].concat(),
+            RolePhase::Following(_) => vec![("phase", "its node does not lead".to_owned())],
+            RolePhase::Serving(serving) => [vec![("phase", "serves".to_owned())], serving.summary()].concat(),
         }
     }
 
@@ -252,28 +254,28 @@ impl<S: Service> GroupRole<S> {
         let mut cx = Context { now, shared: &mut self.shared, effects };
         match (message, &mut self.phase) {
             (LocalMessage::Serve(serve), phase) => {
-                learn(serve.map.moved(), &mut cx);
+                learn_owners(serve.map.moved(), &mut cx);
                 phase.follow(Follow { leader: Some(cx.shared.me.node), no_quorum: false }, &mut cx);
-                *phase = Phase::Serving(Box::new(S::begin(serve, &mut cx)));
+                *phase = RolePhase::Serving(Box::new(S::begin(serve, &mut cx)));
             }
             (LocalMessage::Follow(follow), phase) => {
                 cx.shared.limits.pressure = Pressure::None;
                 phase.follow(follow, &mut cx);
             }
             (LocalMessage::Pressure(pressure), _) => cx.shared.limits.pressure = pressure,
-            (LocalMessage::Events(events), Phase::Serving(serving)) => {
+            (LocalMessage::Events(events), RolePhase::Serving(serving)) => {
                 for mut event in events {
                     if let TxnOutput::Voted { vote, .. } = &mut event {
-                        *vote = cx.shared.readable(*vote);
+                        *vote = cx.shared.compatible_vote(*vote);
                     }
                     serving.on_event(event, &mut cx);
                 }
             }
-            (LocalMessage::Pulled(pulled), Phase::Serving(serving)) => serving.on_pulled(pulled, &mut cx),
-            (LocalMessage::Room(free_space), Phase::Serving(serving)) => serving.on_room(free_space),
-            (LocalMessage::Events(_) | LocalMessage::Pulled(_) | LocalMessage::Room(_), Phase::Following(_)) => {}
-            (LocalMessage::Owners(owners), _) => learn(owners, &mut cx),
-            (LocalMessage::Guests(lists), _) => cx.learn_guests(lists),
+            (LocalMessage::Pulled(pulled), RolePhase::Serving(serving)) => serving.on_pulled(pulled, &mut cx),
+            (LocalMessage::Room(free_space), RolePhase::Serving(serving)) => serving.on_free_space(free_space),
+            (LocalMessage::Events(_) | LocalMessage::Pulled(_) | LocalMessage::Room(_), RolePhase::Following(_)) => {}
+            (LocalMessage::Owners(owners), _) => learn_owners(owners, &mut cx),
+            (LocalMessage::Guests(lists), _) => cx.learn_locations(lists),
             (other, _) => cx.effects.trace(S::IGNORED, || format!("{other:?}")),
         }
     }
@@ -281,19 +283,19 @@ impl<S: Service> GroupRole<S> {
     /// Does the work that is due. A turn also proposes and sends what has gathered.
     fn on_time(&mut self, is_turn: bool, now: Time, effects: &mut Effects) {
         self.shared.answers.on_turn(effects);
-        if self.shared.guests.deadline().is_some_and(|due| due <= now) {
-            Context { now, shared: &mut self.shared, effects }.ask_for_guests();
+        if self.shared.locations.deadline().is_some_and(|due| due <= now) {
+            Context { now, shared: &mut self.shared, effects }.request_locations();
         }
-        if let Phase::Serving(serving) = &mut self.phase {
+        if let RolePhase::Serving(serving) = &mut self.phase {
             let mut cx = Context { now, shared: &mut self.shared, effects };
-            for (from, message) in cx.shared.stand_in.take() {
+            for (from, message) in cx.shared.closed_replies.take() {
                 serving.on_message(from, message, &mut cx);
             }
             serving.on_timer(&mut cx);
             if is_turn {
                 serving.on_turn(&mut cx);
                 cx.flush_all();
-                if cx.shared.stand_in.has_more() {
+                if cx.shared.closed_replies.has_more() {
                     cx.effects.push(Effect::Continue);
                 }
             }
@@ -304,7 +306,7 @@ impl<S: Service> GroupRole<S> {
         for fact in groups.iter().filter(|fact| fact.is_data()) {
             self.shared.leaders.update(fact);
         }
-        if let Phase::Serving(serving) = &mut self.phase {
+        if let RolePhase::Serving(serving) = &mut self.phase {
             serving.on_groups(&mut Context { now, shared: &mut self.shared, effects });
         }
     }
@@ -334,7 +336,7 @@ impl<S: Service> GroupRole<S> {
             return effects
                 .trace(Event::StandIn, || format!("{} is closed: dropped its {}", from.group, message.kind()));
         }
-        if !self.shared.leaders.may_say(from, &message) {
+        if !self.shared.leaders.is_valid_sender(from, &message) {
             return effects.trace(S::IGNORED, || format!("a message of {from:?}, in the name of another group"));
         }
         if let Some(other) = receiver(&message).filter(|role| *role != S::ROLE) {
@@ -352,21 +354,21 @@ impl<S: Service> GroupRole<S> {
         match (&mut self.phase, message) {
             (phase, TxnMessage::Ping(ping)) => {
                 if cx.on_ping(from, relay, ping)
-                    && let Phase::Serving(serving) = phase
+                    && let RolePhase::Serving(serving) = phase
                 {
                     serving.on_link_lost(from.node, &mut cx);
                 }
             }
-            (_, TxnMessage::AskGuests(ask)) => cx.on_ask_guests(from, &ask),
+            (_, TxnMessage::AskGuests(ask)) => cx.on_locations_request(from, &ask),
             // A group is only believed about its own shards.
             (_, TxnMessage::Guests(list)) => {
                 let is_owner =
                     cx.shared.map.ownership(list.of.shard).is_some_and(|ownership| ownership.owner == from.group);
-                cx.learn_guests(is_owner.then_some(list));
+                cx.learn_locations(is_owner.then_some(list));
             }
-            (Phase::Serving(serving), message) => serving.on_message(from, message, &mut cx),
-            (Phase::Following(_), TxnMessage::Redirect(_)) => {}
-            (Phase::Following(Follow { leader, no_quorum }), _) => {
+            (RolePhase::Serving(serving), message) => serving.on_message(from, message, &mut cx),
+            (RolePhase::Following(_), TxnMessage::Redirect(_)) => {}
+            (RolePhase::Following(Follow { leader, no_quorum }), _) => {
                 let redirect = Redirect { group: cx.shared.me.group, leader: *leader, no_quorum: *no_quorum };
                 cx.send_to(from, TxnMessage::Redirect(redirect));
             }
@@ -374,18 +376,18 @@ impl<S: Service> GroupRole<S> {
     }
 }
 
-impl<S: Service> Phase<S> {
+impl<S: ServingRole> RolePhase<S> {
     fn follow(&mut self, follow: Follow, cx: &mut Context<'_>) {
-        if let Phase::Serving(serving) = self {
+        if let RolePhase::Serving(serving) = self {
             serving.end(&follow, cx);
         }
         cx.flush_all();
-        cx.shared.stand_in = StandIn::default();
-        *self = Phase::Following(follow);
+        cx.shared.closed_replies = ClosedGroupReplies::default();
+        *self = RolePhase::Following(follow);
     }
 }
 
-impl<S: Service> Role for GroupRole<S> {
+impl<S: ServingRole> Role for GroupRole<S> {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
         match input {
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, now, effects),
@@ -399,12 +401,14 @@ impl<S: Service> Role for GroupRole<S> {
             }
             Input::Link { node, up } => {
                 self.shared.leaders.link(node, up);
-                if !up && let Phase::Serving(serving) = &mut self.phase {
+                if !up && let RolePhase::Serving(serving) = &mut self.phase {
                     serving.on_link_lost(node, &mut Context { now, shared: &mut self.shared, effects });
                 }
             }
             Input::Groups(groups) => self.on_groups(&groups, now, effects),
-            Input::Owners(owners) => learn_known(owners, &mut Context { now, shared: &mut self.shared, effects }),
+            Input::Owners(owners) => {
+                learn_known_owners(owners, &mut Context { now, shared: &mut self.shared, effects })
+            }
             Input::Timer | Input::Turn => self.on_time(matches!(input, Input::Turn), now, effects),
             Input::Message { message: Message::Paxos(_), .. }
             | Input::Persisted(_)
@@ -425,16 +429,16 @@ impl<S: Service> Role for GroupRole<S> {
                 ignore::<S>("an input of another role", &mut Context { now, shared: &mut self.shared, effects });
             }
         }
-        if let Phase::Serving(serving) = &self.phase {
+        if let RolePhase::Serving(serving) = &self.phase {
             serving.check();
         }
     }
 
     fn deadline(&self) -> Option<Time> {
         let serving = match &self.phase {
-            Phase::Following(_) => None,
-            Phase::Serving(serving) => serving.deadline(),
+            RolePhase::Following(_) => None,
+            RolePhase::Serving(serving) => serving.deadline(),
         };
-        self.shared.guests.deadline().map_or(serving, |due| Some(serving.map_or(due, |other| other.min(due))))
+        self.shared.locations.deadline().map_or(serving, |due| Some(serving.map_or(due, |other| other.min(due))))
     }
 }

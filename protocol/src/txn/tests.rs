@@ -3,8 +3,8 @@
 //!
 //! Groups g1 to g3 own the accounts 1 to 100, 101 to 200 and 201 to 300; g1 has the nodes n1 to n3, and so on. A script
 //! begins with `coordinator` (of g1, on n1) or `participant` (of g2, on n4). A turn follows each command, except for
-//! `at` (which sets the clock) and commands marked `+`. Notation: a transfer is `ID:DEBIT->CREDIT:AMOUNT`, a
-//! transaction `ID@DEBIT`, an attempt `BALLOT#NUMBER`.
+//! `at` (which sets the clock) and commands marked `+`. Notation: a transfer is `ID_BYTES:DEBIT->CREDIT:AMOUNT`, a
+//! transaction `ID_BYTES@DEBIT`, an attempt `BALLOT#NUMBER`.
 
 mod bundles;
 mod memory;
@@ -38,7 +38,7 @@ use crate::wire::codec::to_vec;
 use parse::Words;
 
 /// The role under test, and its environment.
-struct Bench {
+struct RoleFixture {
     me: Address,
     role: Box<dyn Role>,
     now: Time,
@@ -62,8 +62,8 @@ fn config(me: Address) -> TxnConfig {
     }
 }
 
-impl Bench {
-    fn new(kind: &str) -> Bench {
+impl RoleFixture {
+    fn new(kind: &str) -> RoleFixture {
         let at = |node, group, role| Address { node: NodeId(node), group: GroupId(group), role };
         let (me, role): (Address, Box<dyn Role>) = match kind {
             "coordinator" => {
@@ -81,7 +81,7 @@ impl Bench {
             }
             other => panic!("a script begins with `coordinator` or `participant`, not `{other}`"),
         };
-        Bench { me, role, now: Time(0), deadline: None, serve: parse::Records::default() }
+        RoleFixture { me, role, now: Time(0), deadline: None, serve: parse::Records::default() }
     }
 
     fn run(&mut self, turn: bool, command: &str) -> Vec<String> {
@@ -129,7 +129,7 @@ fn play(name: &str) {
     let mut bench = None;
     golden::script(&format!("txn/scripts/{name}.txt"), |mark, command| match &mut bench {
         None => {
-            bench = Some(Bench::new(command));
+            bench = Some(RoleFixture::new(command));
             Vec::new()
         }
         Some(bench) => bench.run(mark == '>', command),

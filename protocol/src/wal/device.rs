@@ -1,6 +1,6 @@
 //! The log's interface to the disk: files on a node, bytes in memory in the simulator.
 
-use super::index::Position;
+use super::index::RecordPosition;
 use super::state::GroupLog;
 use crate::ids::{GroupId, Slot};
 use crate::planted::{Bug, planted};
@@ -40,13 +40,13 @@ pub trait Device {
     ///
     /// # Errors
     /// If the device fails.
-    fn read(&mut self, at: Position, into: &mut [u8]) -> Result<usize, Self::Error>;
+    fn read(&mut self, at: RecordPosition, into: &mut [u8]) -> Result<usize, Self::Error>;
 
     /// Writes within a segment.
     ///
     /// # Errors
     /// If there is no such segment.
-    fn write(&mut self, at: Position, bytes: &[u8]) -> Result<(), Self::Error>;
+    fn write(&mut self, at: RecordPosition, bytes: &[u8]) -> Result<(), Self::Error>;
 
     /// Makes all written bytes of a segment durable.
     ///
@@ -131,7 +131,7 @@ pub trait Device {
     ///
     /// # Errors
     /// If they are not preserved.
-    fn set_aside(&mut self, _group: GroupId, _log: &GroupLog, _end: Position) -> Result<(), Self::Error> {
+    fn set_aside(&mut self, _group: GroupId, _log: &GroupLog, _end: RecordPosition) -> Result<(), Self::Error> {
         Ok(())
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::entry;
-use super::record::Record;
+use super::record::WalRecord;
 use crate::time::{Date, Span};
 use crate::wire::codec::Reader;
 
@@ -35,7 +35,7 @@ pub fn is_due(since: Date, now: Date, period: Span) -> bool {
 
 /// The date of the oldest entry in each segment that has any, and that of the last round of erasure.
 #[derive(Debug, Default)]
-pub(crate) struct Ages {
+pub(crate) struct EntryAges {
     oldest: BTreeMap<u32, Date>,
     /// The last segment with [undated](UNDATED) entries. A leader's first one does not count: it has no values, and
     /// every group begins with one.
@@ -47,27 +47,27 @@ pub(crate) struct Ages {
     round: Date,
 }
 
-impl Ages {
+impl EntryAges {
     /// Notes the entries of a record in a segment.
-    pub(crate) fn note(&mut self, segment: u32, record: &Record) {
+    pub(crate) fn record(&mut self, segment: u32, record: &WalRecord) {
         for bytes in record.entries() {
-            match entry::head(&mut Reader::new(bytes)) {
+            match entry::decode_header(&mut Reader::new(bytes)) {
                 Ok((_, date, _)) if date >= UNDATED => {
                     self.oldest.entry(segment).and_modify(|oldest| *oldest = date.min(*oldest)).or_insert(date);
                 }
-                Ok(_) if entry::leader(bytes).is_none() => self.undated = self.undated.max(Some(segment)),
+                Ok(_) if entry::leader_ballot(bytes).is_none() => self.undated = self.undated.max(Some(segment)),
                 _ => {}
             }
         }
     }
 
     /// Marks the entries that were noted so far as those from before the node's start.
-    pub(crate) fn recovered(self) -> Ages {
-        Ages { is_age_lost: self.undated.is_some(), ..self }
+    pub(crate) fn recovered(self) -> EntryAges {
+        EntryAges { is_age_lost: self.undated.is_some(), ..self }
     }
 
     /// Dates the undated entries. They are not younger than any `now`, so a clock that was ahead postpones nothing.
-    pub(crate) fn date(&mut self, now: Date, period: Span) {
+    pub(crate) fn date_undated(&mut self, now: Date, period: Span) {
         // Just due, and no older: the snapshots get their half of the grace period before the node reports a stall.
         let age = if self.is_age_lost { wait(period).0 + 1 } else { 0 };
         let latest = Date(now.0.saturating_sub(age));

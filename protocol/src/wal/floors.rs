@@ -12,10 +12,10 @@
 
 use std::collections::BTreeMap;
 
-use super::index::{Index, Position};
-use super::record::{BaseRecord, Record};
-use super::recover::Flaw;
-use super::state::{GroupLog, Violation};
+use super::index::{EntryIndex, RecordPosition};
+use super::record::{BaseRecord, WalRecord};
+use super::recover::Corruption;
+use super::state::{GroupLog, InvalidRecord};
 use crate::ids::{GroupId, Incarnation, Slot};
 use crate::planted::{Bug, planted};
 
@@ -32,7 +32,7 @@ struct Group {
     /// The floor with the unbroken records after it; `None` if only other records of the group were found.
     log: Option<GroupLog>,
     /// Takes the records between a break and the next floor.
-    salvage: Option<Salvage>,
+    salvage: Option<ChosenEntryFinder>,
     /// The sequence number of the last record before the first break after the floor.
     broken_after: Option<u64>,
 }
@@ -42,20 +42,20 @@ struct Group {
 /// A break may hide a synchronisation that replaced the entries before it. So an entry only counts if a later record of
 /// the same unbroken run shows it to be chosen. Then it is right forever, whatever else is lost.
 #[derive(Debug, Default)]
-struct Salvage {
+struct ChosenEntryFinder {
     /// Runs of chosen entries, in ascending order.
-    chosen: Vec<Index>,
+    chosen: Vec<EntryIndex>,
     /// The last entries of the log that were written since the break, and are not known to be chosen. Some that the log
     /// has dropped may follow. They do no harm: a record replaces them before any can show their slots to be chosen.
-    open: Index,
+    open: EntryIndex,
 }
 
-impl Salvage {
-    fn apply(&mut self, record: &Record, position: Position) {
+impl ChosenEntryFinder {
+    fn apply(&mut self, record: &WalRecord, position: RecordPosition) {
         let from = match record {
-            Record::Accept(accept) => accept.slot,
-            Record::Synchronise(synchronise) => synchronise.from,
-            Record::Learn(learn) => {
+            WalRecord::Accept(accept) => accept.slot,
+            WalRecord::Synchronise(synchronise) => synchronise.from,
+            WalRecord::Learn(learn) => {
                 self.choose(learn.start);
                 for at in 0..learn.entries.len() {
                     self.push_chosen(learn.start.plus(at), position);
@@ -63,14 +63,14 @@ impl Salvage {
                 // The log has kept its later entries, unless it had others in these slots.
                 return self.open.release(record.chosen());
             }
-            Record::Chosen(chosen) => return self.choose(*chosen),
+            WalRecord::Chosen(chosen) => return self.choose(*chosen),
             // It may be another replica's snapshot, with other entries than these. So it shows none of them to be
             // chosen.
-            Record::Snapshot(slot) => return self.open.release(*slot),
+            WalRecord::Snapshot(slot) => return self.open.release(*slot),
             _ => return,
         };
         if from < self.open.start() || from > self.open.len() {
-            self.open = Index::starting_at(from);
+            self.open = EntryIndex::starting_at(from);
         }
         self.open.truncate(from);
         for _ in record.entries().iter() {
@@ -89,11 +89,11 @@ impl Salvage {
         self.open.release(until);
     }
 
-    fn push_chosen(&mut self, slot: Slot, position: Position) {
+    fn push_chosen(&mut self, slot: Slot, position: RecordPosition) {
         // Within a run, positions rise with slots. A learned entry may have been written after the next one.
-        let is_earlier = |last: &Index| last.get(Slot(slot.0.saturating_sub(1))) > Some(position);
+        let is_earlier = |last: &EntryIndex| last.get(Slot(slot.0.saturating_sub(1))) > Some(position);
         if self.chosen.last().is_none_or(|last| slot > last.len() || slot == last.len() && is_earlier(last)) {
-            self.chosen.push(Index::starting_at(slot));
+            self.chosen.push(EntryIndex::starting_at(slot));
         }
         if let Some(last) = self.chosen.last_mut().filter(|last| slot == last.len()) {
             last.push(position);
@@ -121,38 +121,44 @@ impl Floors {
     ///
     /// Nothing in a damaged record can be trusted, not even its group. So a break concerns all groups; `only` is for
     /// the planted bug.
-    pub(super) fn interrupt(&mut self, after: Option<u64>, only: Option<GroupId>) {
+    pub(super) fn on_break(&mut self, after: Option<u64>, only: Option<GroupId>) {
         self.is_complete = false;
         for (_, group) in self.groups.iter_mut().filter(|(id, _)| only.is_none_or(|only| only == **id)) {
             let known = || group.log.as_ref().map(GroupLog::chosen_runs).unwrap_or_default();
             let chosen = group.salvage.take().map_or_else(known, |salvage| salvage.chosen);
-            group.salvage = Some(Salvage { chosen, open: Index::default() });
+            group.salvage = Some(ChosenEntryFinder { chosen, open: EntryIndex::default() });
             group.broken_after = group.broken_after.or(after);
         }
     }
 
-    pub(super) fn enter(&mut self, id: GroupId, incarnation: Incarnation) -> Result<(), Flaw> {
+    pub(super) fn add_group(&mut self, id: GroupId, incarnation: Incarnation) -> Result<(), Corruption> {
         let group = Group { log: Some(GroupLog::new(incarnation)), ..Group::default() };
         // A break may hide that it has left.
         match self.groups.insert(id, group) {
-            Some(old) if old.salvage.is_none() => Err(Violation("a group enters that is there already").into()),
+            Some(old) if old.salvage.is_none() => Err(InvalidRecord("a group enters that is there already").into()),
             _ => Ok(()),
         }
     }
 
-    pub(super) fn leave(&mut self, id: GroupId) -> Result<(), Flaw> {
-        if self.groups.remove(&id).is_none() && self.is_complete { Err(Flaw::Group(id)) } else { Ok(()) }
+    pub(super) fn remove_group(&mut self, id: GroupId) -> Result<(), Corruption> {
+        if self.groups.remove(&id).is_none() && self.is_complete { Err(Corruption::Group(id)) } else { Ok(()) }
     }
 
     /// Applies the record that follows sequence number `after`.
-    pub(super) fn apply(&mut self, id: GroupId, record: &Record, position: Position, after: u64) -> Result<(), Flaw> {
+    pub(super) fn apply(
+        &mut self,
+        id: GroupId,
+        record: &WalRecord,
+        position: RecordPosition,
+        after: u64,
+    ) -> Result<(), Corruption> {
         if self.is_complete && !self.groups.contains_key(&id) {
-            return Err(Flaw::Group(id));
+            return Err(Corruption::Group(id));
         }
         let group = self.groups.entry(id).or_default();
         match (record, &mut group.log) {
             (_, Some(log)) if group.salvage.is_none() => log.apply(record, position)?,
-            (Record::Base(base), _) => group.take_floor(base, Some(position)),
+            (WalRecord::Base(base), _) => group.take_floor(base, Some(position)),
             _ => {
                 group.salvage.get_or_insert_default().apply(record, position);
                 group.broken_after.get_or_insert(after);
@@ -162,7 +168,7 @@ impl Floors {
     }
 
     /// Applies the bases of the summary, at its position among the records.
-    pub(super) fn summarise(&mut self, bases: &[(GroupId, BaseRecord)]) {
+    pub(super) fn apply_summary(&mut self, bases: &[(GroupId, BaseRecord)]) {
         for (id, base) in bases {
             let group = self.groups.entry(*id).or_default();
             if group.log.is_none() || group.salvage.is_some() {
@@ -179,9 +185,9 @@ impl Floors {
     }
 
     /// Marks all logs as possibly truncated.
-    pub(super) fn doubt(&mut self) {
+    pub(super) fn mark_truncated(&mut self) {
         for log in self.groups.values_mut().filter_map(|group| group.log.as_mut()) {
-            log.doubt(false);
+            log.mark_truncated(false);
         }
     }
 
@@ -191,10 +197,13 @@ impl Floors {
     /// If that includes a missing record, the replica may have acknowledged it, and any number of later ones: it has
     /// `lost_tail`. Otherwise a crash may have torn the last write. A group without a floor gets an empty log that no
     /// promise file matches, so it counts as lost.
-    pub(super) fn judge(&mut self, synced: u64) -> Vec<GroupId> {
+    pub(super) fn mark_broken_groups(&mut self, synced: u64) -> Vec<GroupId> {
         let mark = |(id, group): (&GroupId, &mut Group)| {
             let after = group.broken_after.take()?;
-            group.log.get_or_insert_default().doubt(planted!(Bug::ProvenLossCut => false, else after < synced));
+            group
+                .log
+                .get_or_insert_default()
+                .mark_truncated(planted!(Bug::ProvenLossCut => false, else after < synced));
             Some(*id)
         };
         self.groups.iter_mut().filter_map(mark).collect()
@@ -208,7 +217,7 @@ impl Floors {
 
 impl Group {
     /// Continues from a base after a break. `position` is that of its record, unless it is in the summary.
-    fn take_floor(&mut self, base: &BaseRecord, position: Option<Position>) {
+    fn take_floor(&mut self, base: &BaseRecord, position: Option<RecordPosition>) {
         // An earlier replica of the group may have been replaced because its log had forked. The empty log of a group
         // that was marked as broken without a floor says nothing about that.
         let is_same =
@@ -218,14 +227,14 @@ impl Group {
         let length = base.chosen.plus(base.tail.len());
         let index = match position {
             Some(position) => {
-                let mut index = Index::starting_at(base.chosen);
+                let mut index = EntryIndex::starting_at(base.chosen);
                 for _ in base.tail.iter() {
                     index.push(position);
                 }
                 index
             }
             None if salvage.open.len() == length => salvage.open,
-            None => Index::starting_at(length),
+            None => EntryIndex::starting_at(length),
         };
         self.log = Some(GroupLog::from_base(base, salvage.chosen, index));
         self.broken_after = None;
@@ -243,34 +252,34 @@ mod tests {
     use crate::rng::Rng;
 
     /// A record that may follow in `log`. Entries have only two values, so that learned ones often equal the log's.
-    fn draw(log: &GroupLog, rng: &mut Rng) -> Record {
+    fn draw(log: &GroupLog, rng: &mut Rng) -> WalRecord {
         let chosen = log.base().chosen;
         let length = log.len();
         let from = Slot(chosen.0 + rng.below(length.0 - chosen.0 + 1));
         let entries: Vec<_> = (0..=rng.below(3)).map(|_| Bytes::from(vec![rng.below(2) as u8])).collect();
         match rng.below(13) {
-            0..5 => Record::Accept(AcceptRecord { slot: length, chosen, entry: entries[0].clone() }),
-            5..7 => Record::Synchronise(SynchroniseRecord { ballot: Ballot::default(), from, entries, chosen }),
-            7..10 => Record::Learn(LearnRecord { start: from, entries }),
-            10 => Record::Chosen(from),
-            11 => Record::Base(log.base()),
-            _ => Record::Snapshot(Slot(log.start().0 + rng.below(length.0 - log.start().0 + 2))),
+            0..5 => WalRecord::Accept(AcceptRecord { slot: length, chosen, entry: entries[0].clone() }),
+            5..7 => WalRecord::Synchronise(SynchroniseRecord { ballot: Ballot::default(), from, entries, chosen }),
+            7..10 => WalRecord::Learn(LearnRecord { start: from, entries }),
+            10 => WalRecord::Chosen(from),
+            11 => WalRecord::Base(log.base()),
+            _ => WalRecord::Snapshot(Slot(log.start().0 + rng.below(length.0 - log.start().0 + 2))),
         }
     }
 
-    fn at(number: usize) -> Position {
-        Position { segment: 1, offset: number as u32 }
+    fn at(number: usize) -> RecordPosition {
+        RecordPosition { segment: 1, offset: number as u32 }
     }
 
     /// The log that is found if the records before `first` are missing, and the summary has `base` before the record
     /// `summary`.
-    fn recover(records: &[Record], first: usize, summary: usize, base: &BaseRecord) -> GroupLog {
+    fn recover(records: &[WalRecord], first: usize, summary: usize, base: &BaseRecord) -> GroupLog {
         let id = GroupId(0);
         let mut floors = Floors::new();
-        floors.interrupt(Some(0), None);
+        floors.on_break(Some(0), None);
         for number in first..=records.len() {
             if number == summary {
-                floors.summarise(&[(id, base.clone())]);
+                floors.apply_summary(&[(id, base.clone())]);
             }
             if let Some(record) = records.get(number) {
                 floors.apply(id, record, at(number), number as u64).expect("it may follow");
@@ -291,7 +300,7 @@ mod tests {
                 log.apply(&records[number], at(number)).expect("it may follow");
                 bases.push(log.base());
             }
-            let entry = |slot: Slot, position: Position| {
+            let entry = |slot: Slot, position: RecordPosition| {
                 let (start, entries) = entries(records[position.offset as usize].clone()).expect("it has entries");
                 entries[slot.distance_from(start)].clone()
             };
@@ -306,7 +315,7 @@ mod tests {
                     assert_eq!(found.locate(slot).is_none(), is_hole, "slot {slot}, {context}");
                     let Some(position) = found.locate(slot) else {
                         let learned = records[first..].iter().any(|record| match record {
-                            Record::Learn(learn) => (learn.start..record.chosen()).contains(&slot),
+                            WalRecord::Learn(learn) => (learn.start..record.chosen()).contains(&slot),
                             _ => false,
                         });
                         assert!(written < at(first) && !learned, "slot {slot}, {context}");

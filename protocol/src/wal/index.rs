@@ -6,20 +6,20 @@ use crate::ids::Slot;
 
 /// The position of a record in the log.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Position {
+pub struct RecordPosition {
     /// The segment's number.
     pub segment: u32,
     /// Bytes from the start of the segment.
     pub offset: u32,
 }
 
-impl Position {
+impl RecordPosition {
     fn pack(self) -> u64 {
         u64::from(self.segment) << 32 | u64::from(self.offset)
     }
 
-    fn unpack(packed: u64) -> Position {
-        Position { segment: (packed >> 32) as u32, offset: packed as u32 }
+    fn unpack(packed: u64) -> RecordPosition {
+        RecordPosition { segment: (packed >> 32) as u32, offset: packed as u32 }
     }
 }
 
@@ -29,7 +29,7 @@ const CHUNK: usize = if cfg!(test) { 4 } else { 8192 };
 
 /// Maps each slot that is still kept to its record. A record may contain the entries of several slots.
 #[derive(Clone, Debug, Default)]
-pub struct Index {
+pub struct EntryIndex {
     /// The first slot that is kept.
     start: Slot,
     /// The first slot of the first chunk; at most `start`.
@@ -37,10 +37,10 @@ pub struct Index {
     chunks: VecDeque<Vec<u64>>,
 }
 
-impl Index {
+impl EntryIndex {
     /// An empty index whose next slot is `start`.
-    pub fn starting_at(start: Slot) -> Index {
-        Index { start, origin: start, chunks: VecDeque::new() }
+    pub fn starting_at(start: Slot) -> EntryIndex {
+        EntryIndex { start, origin: start, chunks: VecDeque::new() }
     }
 
     /// The number of slots, including those that are no longer kept.
@@ -62,7 +62,7 @@ impl Index {
     }
 
     /// Adds the record of the next slot.
-    pub fn push(&mut self, position: Position) {
+    pub fn push(&mut self, position: RecordPosition) {
         match self.chunks.back_mut() {
             Some(last) if last.len() < CHUNK => last.push(position.pack()),
             _ => {
@@ -88,7 +88,7 @@ impl Index {
     /// Removes the slots below `start`. If there are fewer, the next slot is `start`.
     pub fn release(&mut self, start: Slot) {
         if start >= self.len() {
-            *self = Index::starting_at(start.max(self.start));
+            *self = EntryIndex::starting_at(start.max(self.start));
             return;
         }
         self.start = self.start.max(start);
@@ -100,18 +100,18 @@ impl Index {
 
     /// The first kept slot whose record is at or after a position; the length if there is none. Positions rise with
     /// slots.
-    pub fn first_at(&self, position: Position) -> Slot {
+    pub fn first_at(&self, position: RecordPosition) -> Slot {
         let chunks = self.chunks.iter().map(|chunk| chunk.partition_point(|packed| *packed < position.pack()));
         self.origin.plus(chunks.sum()).max(self.start)
     }
 
     /// The record of a slot, if the slot is kept.
-    pub fn get(&self, slot: Slot) -> Option<Position> {
+    pub fn get(&self, slot: Slot) -> Option<RecordPosition> {
         if slot < self.start {
             return None;
         }
         let slot = slot.distance_from(self.origin);
-        self.chunks.get(slot / CHUNK)?.get(slot % CHUNK).copied().map(Position::unpack)
+        self.chunks.get(slot / CHUNK)?.get(slot % CHUNK).copied().map(RecordPosition::unpack)
     }
 }
 
@@ -121,9 +121,9 @@ mod tests {
 
     #[test]
     fn slots_are_found_at_and_around_the_edges_of_chunks() {
-        let at = |n: usize| Position { segment: n as u32 / 100, offset: 4096 + n as u32 };
+        let at = |n: usize| RecordPosition { segment: n as u32 / 100, offset: 4096 + n as u32 };
         for length in [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK] {
-            let mut index = Index::default();
+            let mut index = EntryIndex::default();
             for n in 0..2 * CHUNK + 5 {
                 index.push(at(n));
             }
@@ -141,9 +141,9 @@ mod tests {
     #[test]
     fn truncating_beyond_the_end_removes_nothing() {
         for kept in 0..=2 * CHUNK {
-            let mut index = Index::starting_at(Slot(3));
+            let mut index = EntryIndex::starting_at(Slot(3));
             for n in 0..kept {
-                index.push(Position { segment: 1, offset: n as u32 });
+                index.push(RecordPosition { segment: 1, offset: n as u32 });
             }
             for length in kept..4 * CHUNK {
                 index.truncate(Slot(3).plus(length));
@@ -154,16 +154,16 @@ mod tests {
 
     #[test]
     fn a_slot_beyond_all_memory_is_not_found() {
-        let mut index = Index::default();
-        index.push(Position { segment: 1, offset: 4096 });
+        let mut index = EntryIndex::default();
+        index.push(RecordPosition { segment: 1, offset: 4096 });
         assert_eq!(index.get(Slot(u64::MAX)), None);
     }
 
     #[test]
     fn slots_are_let_go_at_the_front_at_and_around_the_edges_of_chunks() {
-        let at = |n: usize| Position { segment: 1, offset: n as u32 };
+        let at = |n: usize| RecordPosition { segment: 1, offset: n as u32 };
         for start in [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 2 * CHUNK, 2 * CHUNK + 5, 3 * CHUNK] {
-            let mut index = Index::default();
+            let mut index = EntryIndex::default();
             for n in 0..2 * CHUNK + 5 {
                 index.push(at(n));
             }

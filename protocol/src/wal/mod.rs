@@ -23,7 +23,7 @@
 //! | 12..16, 16..20 | segment and offset of this record |
 //! | 20..28 | sequence number, from 1, over all groups |
 //! | 28..36 | the sequence number up to which everything was synced when this record was written |
-//! | 36..38, 38, 39 | group; version of the format; [kind](segment::Kind) |
+//! | 36..38, 38, 39 | group; version of the format; [kind](segment::RecordKind) |
 //! | 40.. | the body, usually a [`record::Record`] of the group |
 //!
 //! # Invariants
@@ -60,9 +60,9 @@
 //!
 //! Once a node knows that its cluster is bootstrapped, segments have version 2, and the log has a [`summary`]. The
 //! checksums of records, and their field with the segment's number, then depend on the directory's id
-//! ([`segment::Seed`]). Recovery skips damage to the next intact record, also past a bad header or a missing segment.
-//! Each group takes its *floor*, which is its newest intact base in a segment or in the summary, and the unbroken
-//! records after it. Then the first matching row decides:
+//! ([`segment::ChecksumSeed`]). Recovery skips damage to the next intact record, also past a bad header or a missing
+//! segment. Each group takes its *floor*, which is its newest intact base in a segment or in the summary, and the
+//! unbroken records after it. Then the first matching row decides:
 //!
 //! | found | the replica |
 //! |---|---|

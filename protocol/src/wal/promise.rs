@@ -18,11 +18,11 @@
 use crate::ids::{Ballot, GroupId, Incarnation, ReplicaId};
 
 /// The size of a slot in bytes.
-pub const SLOT: usize = 512;
+pub const SLOT_BYTES: usize = 512;
 /// Offset of the second slot: on any disk in a different sector from the first, so that no write touches both.
-pub const SECOND: usize = 4096;
+pub const SECOND_SLOT_OFFSET: usize = 4096;
 /// The size of the file in bytes.
-pub const FILE: usize = SECOND + SLOT;
+pub const FILE_BYTES: usize = SECOND_SLOT_OFFSET + SLOT_BYTES;
 
 const MAGIC: [u8; 8] = *b"DRACHPRO";
 const VERSION: u16 = 1;
@@ -30,8 +30,8 @@ const VERSION: u16 = 1;
 /// The version of an intact slot that this build cannot read. Such a slot must not be mistaken for a torn one and
 /// overwritten.
 pub fn other_version(file: &[u8]) -> Option<u16> {
-    [0, SECOND].into_iter().find_map(|at| {
-        let (checksum, rest) = file.get(at..at + SLOT)?.split_first_chunk()?;
+    [0, SECOND_SLOT_OFFSET].into_iter().find_map(|at| {
+        let (checksum, rest) = file.get(at..at + SLOT_BYTES)?.split_first_chunk()?;
         let version = u16::from_be_bytes(*file[at + 50..].first_chunk()?);
         let is_intact = rest.starts_with(&MAGIC) && u32::from_be_bytes(*checksum) == crc32c::crc32c(rest);
         (is_intact && version != VERSION).then_some(version)
@@ -52,16 +52,16 @@ impl PromiseSlots {
     pub fn new(incarnation: Incarnation, group: GroupId) -> (PromiseSlots, Vec<u8>) {
         let slots =
             PromiseSlots { incarnation, group, slots: [Some((0, Ballot::default())), Some((1, Ballot::default()))] };
-        let mut file = vec![0; FILE];
-        file[..SLOT].copy_from_slice(&slots.encode(0, Ballot::default()));
-        file[SECOND..].copy_from_slice(&slots.encode(1, Ballot::default()));
+        let mut file = vec![0; FILE_BYTES];
+        file[..SLOT_BYTES].copy_from_slice(&slots.encode(0, Ballot::default()));
+        file[SECOND_SLOT_OFFSET..].copy_from_slice(&slots.encode(1, Ballot::default()));
         (slots, file)
     }
 
     /// Decodes the file of a group. Slots that are damaged or belong to another replica count as missing.
     pub fn decode(incarnation: Incarnation, group: GroupId, file: &[u8]) -> PromiseSlots {
         let slot = |at: usize| {
-            let bytes = file.get(at..at + SLOT)?;
+            let bytes = file.get(at..at + SLOT_BYTES)?;
             let count = u64::from_be_bytes(*bytes[30..].first_chunk()?);
             let round = u64::from_be_bytes(*bytes[38..].first_chunk()?);
             let replica = ReplicaId(u32::from_be_bytes(*bytes[46..].first_chunk()?));
@@ -72,7 +72,11 @@ impl PromiseSlots {
         // No two writes have the same count, so a slot that equals the other was misdirected, and has replaced a
         // promise.
         let first = slot(0);
-        PromiseSlots { incarnation, group, slots: [first, slot(SECOND).filter(|second| Some(*second) != first)] }
+        PromiseSlots {
+            incarnation,
+            group,
+            slots: [first, slot(SECOND_SLOT_OFFSET).filter(|second| Some(*second) != first)],
+        }
     }
 
     /// The highest promise in the slots.
@@ -81,7 +85,7 @@ impl PromiseSlots {
     }
 
     /// Whether both slots are intact. Otherwise one was torn by a crash, or damaged.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         self.slots.iter().all(Option::is_some)
     }
 
@@ -92,7 +96,7 @@ impl PromiseSlots {
         let older = if count(0) <= count(1) { 0 } else { 1 };
         let next = count(0).max(count(1)).map_or(0, |count| count + 1);
         self.slots[older] = Some((next, promise));
-        (older * SECOND, self.encode(next, promise))
+        (older * SECOND_SLOT_OFFSET, self.encode(next, promise))
     }
 
     fn encode(&self, count: u64, promise: Ballot) -> Vec<u8> {
@@ -104,7 +108,7 @@ impl PromiseSlots {
         out.extend_from_slice(&promise.round.to_be_bytes());
         out.extend_from_slice(&promise.replica.0.to_be_bytes());
         out.extend_from_slice(&VERSION.to_be_bytes());
-        out.resize(SLOT, 0);
+        out.resize(SLOT_BYTES, 0);
         let checksum = crc32c::crc32c(&out[4..]);
         out[..4].copy_from_slice(&checksum.to_be_bytes());
         out
@@ -136,7 +140,7 @@ mod tests {
     fn a_new_file_promises_nothing_and_is_whole() {
         let (slots, file) = PromiseSlots::new(REPLICA, GROUP);
         assert_eq!(PromiseSlots::decode(REPLICA, GROUP, &file), slots);
-        assert_eq!((slots.promise(), slots.is_whole()), (Some(Ballot::default()), true));
+        assert_eq!((slots.promise(), slots.is_intact()), (Some(Ballot::default()), true));
     }
 
     #[test]
@@ -150,28 +154,28 @@ mod tests {
                 torn[at..at + cut].copy_from_slice(&bytes[..cut]);
                 let read = PromiseSlots::decode(REPLICA, GROUP, &torn);
                 assert!(read.promise() >= Some(ballot(last)), "cut at {cut}");
-                assert!(read.is_whole() || read.promise() == Some(ballot(last)), "cut at {cut}");
+                assert!(read.is_intact() || read.promise() == Some(ballot(last)), "cut at {cut}");
             }
         }
     }
 
     #[test]
     fn a_damaged_slot_is_written_next() {
-        for broken in [0, SECOND] {
+        for broken in [0, SECOND_SLOT_OFFSET] {
             let mut file = file(1..=5);
             file[broken + 40] ^= 1;
             let mut slots = PromiseSlots::decode(REPLICA, GROUP, &file);
-            assert!(!slots.is_whole());
+            assert!(!slots.is_intact());
             assert_eq!(slots.write(ballot(6)).0, broken);
-            assert!(slots.is_whole());
+            assert!(slots.is_intact());
         }
     }
 
     #[test]
     fn a_slot_that_was_written_over_the_other_is_damage() {
         let mut file = file(1..=2);
-        file.copy_within(..SLOT, SECOND);
-        assert!(!PromiseSlots::decode(REPLICA, GROUP, &file).is_whole());
+        file.copy_within(..SLOT_BYTES, SECOND_SLOT_OFFSET);
+        assert!(!PromiseSlots::decode(REPLICA, GROUP, &file).is_intact());
     }
 
     #[test]

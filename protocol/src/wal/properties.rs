@@ -6,20 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::claim::{Claim, ClaimSource, Claims};
-use super::index::Position;
+use super::index::RecordPosition;
 use super::lineage::LogStart;
-use super::record::{AcceptRecord, LearnRecord, LogDamage, Record, Recovered, Remembered, SynchroniseRecord};
-use super::recover::{Damage, Flaw, Recoverer, Recovery};
-use super::segment::{self, HEADER, Header, Owner, Seed};
+use super::record::{AcceptRecord, LearnRecord, LogDamage, RecoveredLog, RememberedAck, SynchroniseRecord, WalRecord};
+use super::recover::{Corruption, Recoverer, Recovery, WalDamage};
+use super::segment::{self, ChecksumSeed, LogOwner, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::state;
-use super::writer::{Appender, NoRoom};
+use super::writer::{Appender, SegmentFull};
 use crate::ids::{Ballot, ClusterId, DirectoryId, GroupId, Incarnation, NodeId, ReplicaId, Slot};
-use crate::rng::{Rng, rounds};
+use crate::rng::{Rng, test_rounds};
 use crate::time::Date;
-use crate::wal::record::{DoubtRecord, Neighbour};
+use crate::wal::record::{NeighbourProgress, TruncationRecord};
 use crate::wire::codec;
 
-const OWNER: Owner = Owner { cluster: ClusterId(11), node: NodeId(2), directory: DirectoryId(33) };
+const OWNER: LogOwner = LogOwner { cluster: ClusterId(11), node: NodeId(2), directory: DirectoryId(33) };
 const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(2), GroupId(7)];
 
 /// A simple model of a group: the whole log in one vector.
@@ -35,15 +35,15 @@ struct Model {
     maybe_truncated: bool,
     /// The greatest length at which the log was accepted since the last synchronisation.
     reached: usize,
-    remembered: Vec<Remembered>,
-    neighbours: Vec<Neighbour>,
+    remembered: Vec<RememberedAck>,
+    neighbours: Vec<NeighbourProgress>,
     claims: Claims,
     skipped: LogStart,
 }
 
 impl Model {
-    fn recovered(&self) -> Recovered {
-        Recovered {
+    fn recovered(&self) -> RecoveredLog {
+        RecoveredLog {
             start: Slot(self.start as u64),
             promise: self.promise,
             accepted: self.accepted,
@@ -63,23 +63,23 @@ impl Model {
         }
     }
 
-    fn apply(&mut self, record: &Record) {
+    fn apply(&mut self, record: &WalRecord) {
         self.change(record);
         match record {
-            Record::Synchronise(_) => self.reached = self.log.len(),
-            Record::Accept(_) => self.reached = self.reached.max(self.log.len()),
+            WalRecord::Synchronise(_) => self.reached = self.log.len(),
+            WalRecord::Accept(_) => self.reached = self.reached.max(self.log.len()),
             _ => {}
         }
     }
 
-    fn change(&mut self, record: &Record) {
+    fn change(&mut self, record: &WalRecord) {
         match record.clone() {
-            Record::Promise(ballot) => self.promise = self.promise.max(ballot),
-            Record::Accept(accept) => {
+            WalRecord::Promise(ballot) => self.promise = self.promise.max(ballot),
+            WalRecord::Accept(accept) => {
                 self.log.push(accept.entry);
                 self.chosen = self.chosen.max(accept.chosen.0 as usize);
             }
-            Record::Synchronise(record) => {
+            WalRecord::Synchronise(record) => {
                 self.log.truncate(record.from.0 as usize);
                 self.log.extend(record.entries);
                 self.accepted = record.ballot;
@@ -87,7 +87,7 @@ impl Model {
                 self.chosen = self.chosen.max(record.chosen.0 as usize);
                 self.maybe_truncated = false;
             }
-            Record::Learn(record) => {
+            WalRecord::Learn(record) => {
                 let start = record.start.0 as usize;
                 let end = record.start.0 as usize + record.entries.len();
                 let shared = end.min(self.log.len());
@@ -98,49 +98,51 @@ impl Model {
                 self.log.extend(rest);
                 self.chosen = end;
             }
-            Record::Chosen(chosen) => self.chosen = self.chosen.max(chosen.0 as usize),
-            Record::Doubt(_) => self.maybe_truncated = true,
-            Record::Snapshot(slot) => {
+            WalRecord::Chosen(chosen) => self.chosen = self.chosen.max(chosen.0 as usize),
+            WalRecord::Doubt(_) => self.maybe_truncated = true,
+            WalRecord::Snapshot(slot) => {
                 self.start = slot.0 as usize;
                 self.chosen = self.chosen.max(self.start);
                 // Entries that this replica never had.
                 self.log.resize(self.log.len().max(self.start), Bytes::new());
             }
-            Record::Remember(rows) => self.remembered = rows,
-            Record::Neighbours(rows) => self.neighbours = rows,
-            Record::Claims(claims) => self.claims = claims,
-            Record::Skip(other) => self.skipped = other,
-            Record::Base(_) => unreachable!("only the log itself writes bases"),
+            WalRecord::Remember(rows) => self.remembered = rows,
+            WalRecord::Neighbours(rows) => self.neighbours = rows,
+            WalRecord::Claims(claims) => self.claims = claims,
+            WalRecord::Skip(other) => self.skipped = other,
+            WalRecord::Base(_) => unreachable!("only the log itself writes bases"),
         }
     }
 
     /// Draws a record that is valid next.
-    fn draw(&self, rng: &mut Rng) -> Record {
+    fn draw(&self, rng: &mut Rng) -> WalRecord {
         let ballot = Ballot { round: rng.below(9), replica: ReplicaId(rng.below(3) as u32) };
         let between = |rng: &mut Rng, low: usize, high: usize| low + rng.below((high - low + 1) as u64) as usize;
         let entries = |rng: &mut Rng, count: usize| (0..count).map(|_| entry(rng)).collect::<Vec<_>>();
         match rng.below(14) {
             13 if ballot.round == 2 => {
-                Record::Claims([Claim::new(ClaimSource::BACKUP, Default::default())].into_iter().collect())
+                WalRecord::Claims([Claim::new(ClaimSource::BACKUP, Default::default())].into_iter().collect())
             }
-            13 if ballot.round < 3 => Record::Neighbours(vec![Neighbour {
+            13 if ballot.round < 3 => WalRecord::Neighbours(vec![NeighbourProgress {
                 group: GroupId(1),
                 mark: Default::default(),
                 date: Date(rng.below(9)),
             }]),
             13 if ballot.round < 6 => {
-                Record::Skip(LogStart { start: Slot(rng.below(9)), applied: Slot(9), leader: ballot })
+                WalRecord::Skip(LogStart { start: Slot(rng.below(9)), applied: Slot(9), leader: ballot })
             }
-            13 => Record::Remember(vec![Remembered { replica: ballot.replica, ballot, length: Slot(rng.below(9)) }]),
+            13 => {
+                WalRecord::Remember(vec![RememberedAck { replica: ballot.replica, ballot, length: Slot(rng.below(9)) }])
+            }
             // Mostly a snapshot of chosen entries; sometimes one from another replica, beyond the end of the log.
-            12 if rng.chance(20) => Record::Snapshot(Slot(between(rng, self.start, self.log.len() + 3) as u64)),
-            12 => Record::Snapshot(Slot(between(rng, self.start, self.chosen) as u64)),
-            0 => Record::Promise(ballot),
+            12 if rng.chance(20) => WalRecord::Snapshot(Slot(between(rng, self.start, self.log.len() + 3) as u64)),
+            12 => WalRecord::Snapshot(Slot(between(rng, self.start, self.chosen) as u64)),
+            0 => WalRecord::Promise(ballot),
             1 | 2 => {
                 let from = between(rng, self.chosen, self.log.len());
                 let count = rng.below(4) as usize;
                 let chosen = Slot(between(rng, 0, from + count) as u64);
-                Record::Synchronise(SynchroniseRecord {
+                WalRecord::Synchronise(SynchroniseRecord {
                     ballot,
                     from: Slot(from as u64),
                     entries: entries(rng, count),
@@ -157,14 +159,14 @@ impl Model {
                         *entry = own.clone();
                     }
                 }
-                Record::Learn(LearnRecord { start: Slot(start as u64), entries: learned })
+                WalRecord::Learn(LearnRecord { start: Slot(start as u64), entries: learned })
             }
-            5 => Record::Chosen(Slot(between(rng, 0, self.log.len()) as u64)),
-            6 => Record::Doubt(DoubtRecord::default()),
+            5 => WalRecord::Chosen(Slot(between(rng, 0, self.log.len()) as u64)),
+            6 => WalRecord::Doubt(TruncationRecord::default()),
             _ => {
                 let slot = self.log.len();
                 let chosen = Slot(between(rng, self.chosen.saturating_sub(1), slot + 1) as u64);
-                Record::Accept(AcceptRecord { slot: Slot(slot as u64), chosen, entry: entry(rng) })
+                WalRecord::Accept(AcceptRecord { slot: Slot(slot as u64), chosen, entry: entry(rng) })
             }
         }
     }
@@ -175,12 +177,12 @@ fn entry(rng: &mut Rng) -> Bytes {
     (0..len).map(|_| if rng.chance(50) { 0 } else { rng.below(256) as u8 }).collect()
 }
 
-type State = BTreeMap<GroupId, (Incarnation, Recovered)>;
+type State = BTreeMap<GroupId, (Incarnation, RecoveredLog)>;
 
 /// The position of a record, and what was synced before it was written.
 #[derive(Clone, Copy, Debug)]
 struct Written {
-    at: Position,
+    at: RecordPosition,
     end: u32,
     synced: usize,
 }
@@ -203,7 +205,7 @@ impl World {
     fn new(seed: u64) -> World {
         let mut disk = vec![vec![0; 6000]];
         let (appender, header) = Appender::new(OWNER, 6000);
-        disk[0][..HEADER as usize].copy_from_slice(&header.encode());
+        disk[0][..SEGMENT_HEADER_BYTES as usize].copy_from_slice(&header.encode());
         let mut world = World {
             rng: Rng::new(seed),
             disk,
@@ -225,7 +227,7 @@ impl World {
         self.states.push(states.collect());
     }
 
-    fn note_record(&mut self, at: Position) {
+    fn note_record(&mut self, at: RecordPosition) {
         let end = self.appender.position().offset;
         self.records.push(Written { at, end, synced: self.synced });
         self.note_state();
@@ -257,13 +259,13 @@ impl World {
         self.disk.truncate(header.segment as usize - 1);
         self.disk.push(vec![0; size as usize]);
         let last = self.disk.len() - 1;
-        self.disk[last][..HEADER as usize].copy_from_slice(&header.encode());
-        let mut at = Position { segment: header.segment, offset: HEADER };
+        self.disk[last][..SEGMENT_HEADER_BYTES as usize].copy_from_slice(&header.encode());
+        let mut at = RecordPosition { segment: header.segment, offset: SEGMENT_HEADER_BYTES };
         for _ in 0..self.models.len() {
-            let bytes = &self.appender.pending().bytes[(at.offset - HEADER) as usize..];
-            let (head, body) =
-                segment::decode(bytes, Seed::NONE, at.segment, at.offset).expect("a base of each group is pending");
-            assert!(matches!(codec::from_slice(body), Ok(Record::Base(_))));
+            let bytes = &self.appender.pending().bytes[(at.offset - SEGMENT_HEADER_BYTES) as usize..];
+            let (head, body) = segment::decode(bytes, ChecksumSeed::NONE, at.segment, at.offset)
+                .expect("a base of each group is pending");
+            assert!(matches!(codec::from_slice(body), Ok(WalRecord::Base(_))));
             let end = at.offset + head.length;
             self.records.push(Written { at, end, synced: self.synced });
             self.note_state();
@@ -292,7 +294,7 @@ impl World {
         self.note_last(group, Some(model));
     }
 
-    fn append(&mut self, push: impl Fn(&mut Appender) -> Result<(), NoRoom>) {
+    fn append(&mut self, push: impl Fn(&mut Appender) -> Result<(), SegmentFull>) {
         while let Err(no_room) = push(&mut self.appender) {
             self.roll(no_room.size);
         }
@@ -307,14 +309,14 @@ impl World {
     }
 
     /// The position of the record that was pushed last.
-    fn last_position(&self) -> Position {
+    fn last_position(&self) -> RecordPosition {
         let pending = self.appender.pending();
         let segment = pending.position.segment;
         let offset = match self.records.last() {
             Some(last) if last.at.segment == segment => last.end,
-            _ => HEADER,
+            _ => SEGMENT_HEADER_BYTES,
         };
-        Position { segment, offset }
+        RecordPosition { segment, offset }
     }
 
     /// Appends `count` records in batches; the last batch is written, but not synced.
@@ -339,7 +341,7 @@ impl World {
                 let at = recovery.appender.locate(*group, Slot(slot as u64)).expect("every entry is indexed");
                 let bytes = &self.disk[at.segment as usize - 1][at.offset as usize..];
                 let (head, body) =
-                    segment::decode(bytes, Seed::NONE, at.segment, at.offset).expect("a record is there");
+                    segment::decode(bytes, ChecksumSeed::NONE, at.segment, at.offset).expect("a record is there");
                 let (start, entries) = state::entries(codec::from_slice(body).unwrap()).expect("it has entries");
                 assert_eq!((head.group, &entries[slot - start.0 as usize]), (*group, entry), "{what}");
             }
@@ -352,12 +354,12 @@ impl World {
     }
 }
 
-fn recover(disk: &[Vec<u8>]) -> Result<Recovery, Damage> {
+fn recover(disk: &[Vec<u8>]) -> Result<Recovery, WalDamage> {
     recover_without(disk, &BTreeSet::new())
 }
 
 /// Recovers a log without some of its segments.
-fn recover_without(disk: &[Vec<u8>], gone: &BTreeSet<u32>) -> Result<Recovery, Damage> {
+fn recover_without(disk: &[Vec<u8>], gone: &BTreeSet<u32>) -> Result<Recovery, WalDamage> {
     let mut recoverer = Recoverer::new(OWNER);
     for (number, bytes) in (1..).zip(disk) {
         if !gone.contains(&number) {
@@ -424,7 +426,7 @@ fn any_sequence_of_records_comes_back() {
 #[test]
 #[ignore = "slow: ./check.sh slow-tests"]
 fn every_flipped_byte_gives_the_same_state_or_a_possibly_truncated_prefix_or_is_refused() {
-    for seed in 0..rounds(6) {
+    for seed in 0..test_rounds(6) {
         let mut world = World::new(seed);
         world.fill(50);
         assert!(world.disk.len() > 1, "seed {seed} has more than one segment");
@@ -444,7 +446,7 @@ fn every_flipped_byte_gives_the_same_state_or_a_possibly_truncated_prefix_or_is_
                     // Later records prove that this one was synced.
                     Some(record) if record < synced => assert_eq!(taken, Taken::Refused, "{what}"),
                     Some(record) => assert_eq!(taken, Taken::MaybeTruncated(record), "{what}"),
-                    None if at < HEADER as usize => assert_eq!(taken, Taken::Refused, "{what}"),
+                    None if at < SEGMENT_HEADER_BYTES as usize => assert_eq!(taken, Taken::Refused, "{what}"),
                     // After the last record.
                     None if number + 1 == disk.len() => {
                         assert_eq!(taken, Taken::MaybeTruncated(world.records.len()), "{what}");
@@ -488,7 +490,7 @@ fn a_segment_that_went_away_is_missed_if_anything_of_it_is_needed() {
                     world.check_entries(&recovery, &what);
                 }
                 Err(damage) => {
-                    assert_eq!((damage.segment, damage.flaw), (gone, Flaw::Missing), "{what}");
+                    assert_eq!((damage.segment, damage.corruption), (gone, Corruption::Missing), "{what}");
                     missed += 1;
                 }
             }
@@ -615,8 +617,8 @@ fn doubt_outlives_restarts_until_a_synchronisation_cures_it_in_its_group() {
     let chosen = before[&GROUPS[0]].1.chosen;
     let ballot = Ballot { round: 50, replica: ReplicaId(1) };
     let cure = SynchroniseRecord { ballot, from: chosen, entries: vec![], chosen };
-    world.appender.push(GROUPS[1], &Record::Promise(ballot)).unwrap();
-    world.appender.push(GROUPS[0], &Record::Synchronise(cure)).unwrap();
+    world.appender.push(GROUPS[1], &WalRecord::Promise(ballot)).unwrap();
+    world.appender.push(GROUPS[0], &WalRecord::Synchronise(cure)).unwrap();
     assert_eq!(world.appender.take_promised(), vec![(GROUPS[0], ballot), (GROUPS[1], ballot)]);
     world.sync();
     let state = state_of(&recover(&world.disk).unwrap());
@@ -632,7 +634,7 @@ fn a_crash_while_the_next_segment_is_begun_changes_nothing() {
     world.sync();
     world.appender.end_segment();
     world.sync();
-    assert_eq!(recover(&world.disk).expect_err("the next segment is missing").flaw, Flaw::Missing);
+    assert_eq!(recover(&world.disk).expect_err("the next segment is missing").corruption, Corruption::Missing);
     world.disk.push(vec![0; 5000]);
     let recovery = recover(&world.disk).unwrap();
     assert_eq!(&state_of(&recovery), world.last());
@@ -660,14 +662,14 @@ fn a_prepared_segment_is_only_a_spare_and_what_is_in_it_does_not_matter_unless_i
     assert!(!recovery.spare.unwrap().blank);
     assert_eq!(&state_of(&recovery), world.last());
     disk.push(vec![0; 7000]);
-    assert_eq!(recover(&disk).expect_err("no segment follows a spare one").flaw, Flaw::Missing);
+    assert_eq!(recover(&disk).expect_err("no segment follows a spare one").corruption, Corruption::Missing);
 
     // The last segment without its header: its records prove that it was used.
     let mut world = World::new(9);
     world.fill(40);
     assert!(world.disk.len() > 1);
-    world.disk.last_mut().unwrap()[..HEADER as usize].fill(0);
-    assert_eq!(recover(&world.disk).expect_err("the segment was used").flaw, Flaw::Header);
+    world.disk.last_mut().unwrap()[..SEGMENT_HEADER_BYTES as usize].fill(0);
+    assert_eq!(recover(&world.disk).expect_err("the segment was used").corruption, Corruption::Header);
 }
 
 #[test]
@@ -707,7 +709,7 @@ fn records_and_segments_of_another_history_are_refused() {
         for slot in 0..60 {
             let entry = Bytes::from(vec![letter; 100]);
             let record = AcceptRecord { slot: Slot(slot), chosen: Slot(0), entry };
-            while let Err(no_room) = world.appender.push(GROUPS[0], &Record::Accept(record.clone())) {
+            while let Err(no_room) = world.appender.push(GROUPS[0], &WalRecord::Accept(record.clone())) {
                 world.roll(no_room.size);
             }
             let at = world.last_position();
@@ -725,14 +727,14 @@ fn records_and_segments_of_another_history_are_refused() {
         let mut disk = one.disk.clone();
         disk[number][range.clone()].copy_from_slice(&other.disk[number][range]);
         // The chain breaks at the record, after the first one, or at the next segment.
-        let broken = recover(&disk).err().map(|damage| damage.flaw);
-        assert!(matches!(broken, Some(Flaw::Chain | Flaw::Gap)), "{record:?}: {broken:?}");
+        let broken = recover(&disk).err().map(|damage| damage.corruption);
+        assert!(matches!(broken, Some(Corruption::Chain | Corruption::Gap)), "{record:?}: {broken:?}");
     }
     for number in 0..one.disk.len() {
         let mut disk = one.disk.clone();
         disk[number] = other.disk[number].clone();
-        let broken = recover(&disk).err().map(|damage| damage.flaw);
-        assert_eq!(broken, Some(Flaw::Gap), "segment {}", number + 1);
+        let broken = recover(&disk).err().map(|damage| damage.corruption);
+        assert_eq!(broken, Some(Corruption::Gap), "segment {}", number + 1);
     }
 }
 
@@ -741,20 +743,20 @@ fn a_segment_begun_after_a_truncated_tail_follows_no_other_tail() {
     let mut world = World::new(14);
     world.fill(60);
     assert!(world.disk.len() > 1);
-    let header = Header { maybe_truncated: true, ..Header::decode(&world.disk[1]).unwrap() };
-    world.disk[1][..HEADER as usize].copy_from_slice(&header.encode());
-    assert_eq!(recover(&world.disk).expect_err("the previous segment is intact").flaw, Flaw::Gap);
+    let header = SegmentHeader { maybe_truncated: true, ..SegmentHeader::decode(&world.disk[1]).unwrap() };
+    world.disk[1][..SEGMENT_HEADER_BYTES as usize].copy_from_slice(&header.encode());
+    assert_eq!(recover(&world.disk).expect_err("the previous segment is intact").corruption, Corruption::Gap);
 }
 
 #[test]
 fn a_log_of_another_owner_is_refused() {
     let mut world = World::new(11);
     world.fill(10);
-    let other = Owner { directory: DirectoryId(34), ..OWNER };
+    let other = LogOwner { directory: DirectoryId(34), ..OWNER };
     let mut recoverer = Recoverer::new(other);
     let damage = recoverer.segment(1, &world.disk[0]).and_then(|()| recoverer.finish()).expect_err("another directory");
-    assert_eq!(damage.flaw, Flaw::Foreign(Box::new(OWNER)));
-    assert_eq!(recover(&[]).expect_err("nothing").flaw, Flaw::Missing);
+    assert_eq!(damage.corruption, Corruption::Foreign(Box::new(OWNER)));
+    assert_eq!(recover(&[]).expect_err("nothing").corruption, Corruption::Missing);
 }
 
 #[test]
@@ -762,5 +764,5 @@ fn a_log_of_another_owner_is_refused() {
 fn a_role_that_breaks_its_invariant_is_stopped_before_the_disk() {
     let mut world = World::new(12);
     let record = AcceptRecord { slot: Slot(5), chosen: Slot(0), entry: Bytes::new() };
-    let _ = world.appender.push(GROUPS[0], &Record::Accept(record));
+    let _ = world.appender.push(GROUPS[0], &WalRecord::Accept(record));
 }

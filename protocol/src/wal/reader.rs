@@ -5,38 +5,38 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::device::Device;
-use super::index::Position;
-use super::record::Record;
-use super::segment::{self, HEAD, Seed};
+use super::index::RecordPosition;
+use super::record::WalRecord;
+use super::segment::{self, ChecksumSeed, RECORD_HEAD_BYTES};
 use super::state;
 use super::writer::Appender;
 use crate::ids::{GroupId, Slot};
 use crate::wire::codec;
 
 /// Bytes read at once, because the following records are usually needed next.
-const AHEAD: usize = 256 << 10;
+const READ_AHEAD: usize = 256 << 10;
 
 /// Reads records. Written records never change, so its buffer stays valid.
 #[derive(Debug)]
-pub(super) struct Reader {
+pub(super) struct WalReader {
     /// The bytes read last, and their position.
     chunk: Vec<u8>,
-    chunk_at: Position,
+    chunk_at: RecordPosition,
     /// The records that were found damaged. They are not read again, because a bad sector takes seconds to fail.
-    damaged: BTreeSet<Position>,
+    damaged: BTreeSet<RecordPosition>,
 }
 
 /// The result of a read.
 #[derive(Debug, Default)]
-pub(super) struct Read {
+pub(super) struct LogReadResult {
     pub(super) entries: Vec<Bytes>,
     /// The record at which it has ended, if that was newly found to be damaged.
-    pub(super) damaged: Option<Position>,
+    pub(super) damaged: Option<RecordPosition>,
 }
 
-impl Reader {
-    pub(super) fn new() -> Reader {
-        Reader { chunk: Vec::new(), chunk_at: Position { segment: 0, offset: 0 }, damaged: BTreeSet::new() }
+impl WalReader {
+    pub(super) fn new() -> WalReader {
+        WalReader { chunk: Vec::new(), chunk_at: RecordPosition { segment: 0, offset: 0 }, damaged: BTreeSet::new() }
     }
 
     /// Forgets the damage before a segment.
@@ -53,8 +53,8 @@ impl Reader {
         group: GroupId,
         (from, until): (Slot, Slot),
         bytes: usize,
-    ) -> Result<Read, D::Error> {
-        let mut read = Read::default();
+    ) -> Result<LogReadResult, D::Error> {
+        let mut read = LogReadResult::default();
         let mut size = 0;
         let mut slot = from;
         while slot < until
@@ -69,7 +69,7 @@ impl Reader {
             let has_slot = |(start, entries): &(Slot, Vec<Bytes>)| (*start..start.plus(entries.len())).contains(&slot);
             let Some((start, entries)) = record.filter(has_slot) else {
                 self.damaged.insert(position);
-                return Ok(Read { damaged: Some(position), ..read });
+                return Ok(LogReadResult { damaged: Some(position), ..read });
             };
             for entry in entries.into_iter().skip(slot.distance_from(start)) {
                 // A later record may have replaced the rest.
@@ -93,23 +93,23 @@ impl Reader {
         device: &mut D,
         appender: &Appender,
         group: GroupId,
-        at: Position,
+        at: RecordPosition,
     ) -> Result<Option<(Slot, Vec<Bytes>)>, D::Error> {
-        self.load(device, appender, at, HEAD as usize)?;
+        self.load(device, appender, at, RECORD_HEAD_BYTES as usize)?;
         let Some(length) = segment::claimed_length(self.loaded(at)) else { return Ok(None) };
         // A damaged length must not take a gigabyte of memory.
-        let last = Position { offset: at.offset.saturating_add(length - 1), ..at };
-        if length as usize > 16 * AHEAD && device.read(last, &mut [0])? == 0 {
+        let last = RecordPosition { offset: at.offset.saturating_add(length - 1), ..at };
+        if length as usize > 16 * READ_AHEAD && device.read(last, &mut [0])? == 0 {
             return Ok(None);
         }
         self.load(device, appender, at, length as usize)?;
         let decode = |seed| segment::decode(self.loaded(at), seed, at.segment, at.offset);
-        let record = decode(Seed::of(appender.owner)).or_else(|| decode(Seed::NONE));
+        let record = decode(ChecksumSeed::of(appender.owner)).or_else(|| decode(ChecksumSeed::NONE));
         let record = record.filter(|(head, _)| head.group == group);
-        Ok(record.and_then(|(_, body)| state::entries(codec::from_slice::<Record>(body).ok()?)))
+        Ok(record.and_then(|(_, body)| state::entries(codec::from_slice::<WalRecord>(body).ok()?)))
     }
 
-    fn loaded(&self, at: Position) -> &[u8] {
+    fn loaded(&self, at: RecordPosition) -> &[u8] {
         let here = at.segment == self.chunk_at.segment && at.offset >= self.chunk_at.offset;
         let chunk = here.then(|| self.chunk.get((at.offset - self.chunk_at.offset) as usize..));
         chunk.flatten().unwrap_or_default()
@@ -120,7 +120,7 @@ impl Reader {
         &mut self,
         device: &mut D,
         appender: &Appender,
-        at: Position,
+        at: RecordPosition,
         least: usize,
     ) -> Result<(), D::Error> {
         if self.loaded(at).len() >= least {
@@ -128,14 +128,14 @@ impl Reader {
         }
         let written = appender.pending().position;
         let end = if at.segment == written.segment { written.offset } else { u32::MAX };
-        let wanted = least.max(AHEAD).min(end.saturating_sub(at.offset) as usize);
+        let wanted = least.max(READ_AHEAD).min(end.saturating_sub(at.offset) as usize);
         // A failed read must not leave old bytes that look valid.
         self.chunk.clear();
         self.chunk.resize(wanted, 0);
         self.chunk_at = at;
         let filled = device.read(at, &mut self.chunk)?;
         self.chunk.truncate(filled);
-        self.chunk.shrink_to(4 * AHEAD);
+        self.chunk.shrink_to(4 * READ_AHEAD);
         Ok(())
     }
 }

@@ -14,33 +14,35 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::entry;
-use super::erasure::Ages;
+use super::erasure::EntryAges;
 use super::floors::Floors;
-use super::index::Position;
-use super::record::Record;
-use super::segment::{self, HEADER, Head, Header, HeaderError, Kind, Owner, Seed};
-use super::state::{GroupLog, Violation};
-use super::summary::Summary;
-use super::writer::{Appender, Room};
+use super::index::RecordPosition;
+use super::record::WalRecord;
+use super::segment::{
+    self, ChecksumSeed, HeaderError, LogOwner, RecordHead, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
+};
+use super::state::{GroupLog, InvalidRecord};
+use super::summary::SegmentSummary;
+use super::writer::{Appender, SegmentState};
 use crate::ids::GroupId;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{self, DecodeError};
 
 /// A place where synced data is missing or invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("segment {segment}, offset {offset}: {flaw}")]
-pub struct Damage {
+#[error("segment {segment}, offset {offset}: {corruption}")]
+pub struct WalDamage {
     /// The segment.
     pub segment: u32,
     /// Offset in the segment, in bytes.
     pub offset: u64,
     /// What is wrong there.
-    pub flaw: Flaw,
+    pub corruption: Corruption,
 }
 
 /// The kind of damage.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-pub enum Flaw {
+pub enum Corruption {
     /// The segment is missing, though others prove that it existed.
     #[error("the segment is missing")]
     Missing,
@@ -60,10 +62,10 @@ pub enum Flaw {
     Version(u16),
     /// An entry is intact, and has a format version that the node does not know.
     #[error("written by a newer version, at format level {0}")]
-    Level(u8),
+    FormatVersion(u8),
     /// The log belongs to another cluster, node or directory.
     #[error("the segment belongs to {} of cluster {}, directory {}", .0.node, .0.cluster, .0.directory)]
-    Foreign(Box<Owner>),
+    Foreign(Box<LogOwner>),
     /// The header does not continue the previous segment.
     #[error("the segment does not continue the one before")]
     Gap,
@@ -87,12 +89,12 @@ pub enum Flaw {
     Group(GroupId),
     /// A record that cannot follow the previous ones.
     #[error("{0}")]
-    Violation(#[from] Violation),
+    Violation(#[from] InvalidRecord),
 }
 
 /// What follows the records of the last segment.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum End {
+enum SegmentEnd {
     /// Zeros.
     Zeros,
     /// Unknown: the file is too short, or the records end before the summary's position.
@@ -109,7 +111,7 @@ enum End {
 
 /// A segment prepared for later use.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Spare {
+pub struct SpareSegment {
     /// Its number: the one after the last used segment.
     pub segment: u32,
     /// The size in bytes.
@@ -125,14 +127,14 @@ pub struct Recovery {
     /// that before any message leaves. If [`Appender::is_ended`], the caller must first begin a segment.
     pub appender: Appender,
     /// The position of the possible truncation, if this recovery found one.
-    pub maybe_truncated: Option<Position>,
+    pub maybe_truncated: Option<RecordPosition>,
     /// Nothing proves that the records from here to the end of the last segment were ever synced.
-    pub unsynced: Position,
+    pub unsynced: RecordPosition,
     /// These records, after the header if they are the first. They must be written again, because after a failed sync
     /// the page cache and the disk can differ permanently.
-    pub unproven: (Position, Vec<u8>),
+    pub unproven: (RecordPosition, Vec<u8>),
     /// The damage that was skipped. Empty for a log of the first format.
-    pub damage: Vec<Damage>,
+    pub damage: Vec<WalDamage>,
     /// The groups that may have lost their last records, according to this recovery.
     pub broken: Vec<GroupId>,
     /// Whether the summary is damaged or missing.
@@ -142,7 +144,7 @@ pub struct Recovery {
     /// The log was closed gracefully.
     pub closed: bool,
     /// The segment prepared for later use, if there is one.
-    pub spare: Option<Spare>,
+    pub spare: Option<SpareSegment>,
 }
 
 /// The place up to which the log was read.
@@ -153,73 +155,73 @@ struct Cursor {
     offset: u32,
     /// The segment's size according to its header, and its seed.
     size: u32,
-    seed: Seed,
+    seed: ChecksumSeed,
     sequence: u64,
     chain: u32,
     /// The sequence number that the last record says was synced, and the position of the first record that says so.
     synced: u64,
-    unsynced: Position,
+    unsynced: RecordPosition,
     /// The last record says that the log was closed.
     closed: bool,
     /// The number of bases that are still missing at the beginning of the segment, unless there was a break since.
     missing: Option<u16>,
-    end: End,
+    end: SegmentEnd,
 }
 
 /// Recovers a log from its segments. Takes them in order, one at a time, each as a whole.
 #[derive(Debug)]
 pub struct Recoverer {
-    owner: Owner,
-    known_level: u8,
-    at: Cursor,
+    owner: LogOwner,
+    supported_format: u8,
+    cursor: Cursor,
     floors: Floors,
     /// Whether the log has the second format.
-    is_second: bool,
+    is_v2: bool,
     /// Whether the summary is intact.
     has_summary: bool,
     /// The summary, until its position is reached.
-    summary: Option<Summary>,
+    summary: Option<SegmentSummary>,
     /// If no record follows the summary: whether the one before it is missing, and whether the node has stopped there.
     at_summary: Option<(bool, bool)>,
     /// Everything up to this sequence number was provably synced.
     proven: u64,
-    damage: Vec<Damage>,
+    damage: Vec<WalDamage>,
     /// Invalid bytes, each after a sequence number. They are damage if they were synced, and otherwise a torn write.
-    suspects: Vec<(u64, Damage)>,
+    suspects: Vec<(u64, WalDamage)>,
     /// The last segment that is missing before a later one. It may have been deleted, because no group needs it.
     gap: Option<u32>,
     /// Whether a complete list of the groups was found.
     knows_groups: bool,
-    spare: Option<Spare>,
-    unproven: (Position, Vec<u8>),
+    spare: Option<SpareSegment>,
+    unproven: (RecordPosition, Vec<u8>),
     /// See [`Appender`].
-    based: BTreeSet<u32>,
+    base_segments: BTreeSet<u32>,
     ends: BTreeMap<u32, u32>,
-    ages: Ages,
+    ages: EntryAges,
 }
 
 impl Recoverer {
     /// A recoverer that has not read anything, and takes entries of any format version.
-    pub fn new(owner: Owner) -> Recoverer {
-        let nowhere = Position { segment: 0, offset: 0 };
+    pub fn new(owner: LogOwner) -> Recoverer {
+        let nowhere = RecordPosition { segment: 0, offset: 0 };
         Recoverer {
             owner,
-            known_level: u8::MAX,
-            at: Cursor {
+            supported_format: u8::MAX,
+            cursor: Cursor {
                 segment: 0,
                 offset: 0,
                 size: 0,
-                seed: Seed::NONE,
+                seed: ChecksumSeed::NONE,
                 sequence: 0,
                 chain: 0,
                 synced: 0,
                 unsynced: nowhere,
                 closed: false,
                 missing: None,
-                end: End::Continued,
+                end: SegmentEnd::Continued,
             },
             floors: Floors::new(),
-            is_second: false,
+            is_v2: false,
             has_summary: false,
             summary: None,
             at_summary: None,
@@ -230,40 +232,42 @@ impl Recoverer {
             knows_groups: false,
             spare: None,
             unproven: (nowhere, Vec::new()),
-            based: BTreeSet::new(),
+            base_segments: BTreeSet::new(),
             ends: BTreeMap::new(),
-            ages: Ages::default(),
+            ages: EntryAges::default(),
         }
     }
 
     /// Refuses a log that has an entry above this format version, chosen or not.
-    pub fn knowing(self, supported_format: u8) -> Recoverer {
-        Recoverer { known_level: supported_format, ..self }
+    pub fn with_supported_format(self, supported_format: u8) -> Recoverer {
+        Recoverer { supported_format, ..self }
     }
 
     /// Sets the summary of a log that has one; `None` if it is damaged.
-    pub fn with_summary(self, summary: Option<Summary>) -> Recoverer {
+    pub fn with_summary(self, summary: Option<SegmentSummary>) -> Recoverer {
         let has_summary = summary.is_some();
-        Recoverer { is_second: true, has_summary, summary: planted!(Bug::FloorIgnored => None, else summary), ..self }
+        Recoverer { is_v2: true, has_summary, summary: planted!(Bug::FloorIgnored => None, else summary), ..self }
     }
 
     /// Reads the next segment.
     ///
     /// # Errors
     /// If it has something intact that cannot be used: a newer format, or a record that contradicts the others.
-    pub fn segment(&mut self, number: u32, bytes: &[u8]) -> Result<(), Damage> {
+    pub fn segment(&mut self, number: u32, bytes: &[u8]) -> Result<(), WalDamage> {
         if let Some(spare) = self.spare.take() {
             // A used segment never follows an unused one.
-            self.damage.push(damage(spare.segment, 0, Flaw::Missing));
+            self.damage.push(damage(spare.segment, 0, Corruption::Missing));
         }
-        self.take_summary(Position { segment: number, offset: 0 })?;
+        self.take_summary(RecordPosition { segment: number, offset: 0 })?;
 
-        let header = match Header::decode(bytes) {
-            Err(HeaderError::Version(version)) => return Err(damage(number, 12, Flaw::Version(version))),
+        let header = match SegmentHeader::decode(bytes) {
+            Err(HeaderError::Version(version)) => return Err(damage(number, 12, Corruption::Version(version))),
             Err(HeaderError::Bad) if self.take_spare(number, bytes) => return Ok(()),
-            Err(HeaderError::Bad) => Err(damage(number, 0, Flaw::Header)),
-            Ok(header) if header.owner != self.owner => Err(damage(number, 16, Flaw::Foreign(Box::new(header.owner)))),
-            Ok(header) if header.segment != number => Err(damage(number, 0, Flaw::Gap)),
+            Err(HeaderError::Bad) => Err(damage(number, 0, Corruption::Header)),
+            Ok(header) if header.owner != self.owner => {
+                Err(damage(number, 16, Corruption::Foreign(Box::new(header.owner))))
+            }
+            Ok(header) if header.segment != number => Err(damage(number, 0, Corruption::Gap)),
             Ok(header) => Ok(header),
         };
         match &header {
@@ -271,64 +275,76 @@ impl Recoverer {
             Err(damage) => self.begin_without_header(damage.clone(), bytes),
         }
 
-        self.at.segment = number;
-        self.at.offset = HEADER;
+        self.cursor.segment = number;
+        self.cursor.offset = SEGMENT_HEADER_BYTES;
         self.at_summary = None;
-        self.at.unsynced = self.position();
-        self.records(&bytes[..bytes.len().min(self.at.size as usize)])?;
+        self.cursor.unsynced = self.position();
+        self.read_records(&bytes[..bytes.len().min(self.cursor.size as usize)])?;
 
         // Only a record after the first ones proves that a sync of this segment, and so of its header, succeeded.
-        let from = if self.at.unsynced.offset == HEADER && header.is_ok() { 0 } else { self.at.unsynced.offset };
-        let unproven = bytes.get(from as usize..self.at.offset as usize).unwrap_or_default();
-        self.unproven = (Position { segment: number, offset: from }, unproven.to_vec());
+        let from = if self.cursor.unsynced.offset == SEGMENT_HEADER_BYTES && header.is_ok() {
+            0
+        } else {
+            self.cursor.unsynced.offset
+        };
+        let unproven = bytes.get(from as usize..self.cursor.offset as usize).unwrap_or_default();
+        self.unproven = (RecordPosition { segment: number, offset: from }, unproven.to_vec());
         Ok(())
     }
 
-    fn position(&self) -> Position {
-        Position { segment: self.at.segment, offset: self.at.offset }
+    fn position(&self) -> RecordPosition {
+        RecordPosition { segment: self.cursor.segment, offset: self.cursor.offset }
     }
 
     /// Continues with an intact header, in a file of `found` bytes.
-    fn begin(&mut self, header: &Header, found: u64) {
+    fn begin(&mut self, header: &SegmentHeader, found: u64) {
         let number = header.segment;
         let expected = u64::from(header.size);
         if found != expected {
-            self.damage.push(Damage { segment: number, offset: found, flaw: Flaw::Size { expected, found } });
+            self.damage.push(WalDamage {
+                segment: number,
+                offset: found,
+                corruption: Corruption::Size { expected, found },
+            });
         }
-        let is_next = number == self.at.segment + 1;
+        let is_next = number == self.cursor.segment + 1;
         let before = header.sequence.saturating_sub(1);
         // Earlier segments were deleted, or restored by a crash after later ones were deleted. They are not needed, or
         // else `finish` finds out.
         self.gap = if is_next { self.gap } else { Some(number - 1) };
-        self.is_second |= header.is_seeded;
+        self.is_v2 |= header.is_seeded;
 
         if header.is_seeded && header.maybe_truncated {
             // An earlier start found the log truncated here. Repeat its conclusion for the groups whose bases it could
             // not write.
-            self.judge(is_next);
-            self.floors.interrupt(None, None);
+            self.assess_breaks(is_next);
+            self.floors.on_break(None, None);
             self.proven = before;
         } else {
-            let follows = header.maybe_truncated == (self.at.end != End::Continued) && self.at.end != End::Unknown;
+            let follows = header.maybe_truncated == (self.cursor.end != SegmentEnd::Continued)
+                && self.cursor.end != SegmentEnd::Unknown;
             let has_bases = !self.floors.is_complete() || usize::from(header.bases) == self.floors.len();
-            if !(is_next && follows && has_bases && (before, header.chain) == (self.at.sequence, self.at.chain)) {
-                match self.at.end {
-                    End::Bad { offset, .. } if is_next => {
-                        self.damage.push(damage(self.at.segment, offset, Flaw::Record))
+            if !(is_next && follows && has_bases && (before, header.chain) == (self.cursor.sequence, self.cursor.chain))
+            {
+                match self.cursor.end {
+                    SegmentEnd::Bad { offset, .. } if is_next => {
+                        self.damage.push(damage(self.cursor.segment, offset, Corruption::Record))
                     }
-                    End::Zeros | End::Continued if is_next => self.damage.push(damage(number, 0, Flaw::Gap)),
+                    SegmentEnd::Zeros | SegmentEnd::Continued if is_next => {
+                        self.damage.push(damage(number, 0, Corruption::Gap))
+                    }
                     _ => {}
                 }
-                self.break_off(true);
+                self.record_break(true);
             }
             if header.maybe_truncated {
-                self.floors.doubt();
+                self.floors.mark_truncated();
             }
             // A segment is begun after the one before is synced.
             self.proven = self.proven.max(before);
         }
 
-        let cursor = &mut self.at;
+        let cursor = &mut self.cursor;
         cursor.sequence = before;
         cursor.chain = header.chain;
         cursor.synced = cursor.synced.min(before);
@@ -339,96 +355,103 @@ impl Recoverer {
     }
 
     /// Continues in a segment whose header is unusable. Only seeded records can be found there.
-    fn begin_without_header(&mut self, damage: Damage, bytes: &[u8]) {
+    fn begin_without_header(&mut self, damage: WalDamage, bytes: &[u8]) {
         let number = damage.segment;
-        let is_next = damage.segment == self.at.segment + 1;
+        let is_next = damage.segment == self.cursor.segment + 1;
         self.gap = if is_next { self.gap } else { Some(number - 1) };
         self.damage.push(damage);
         // A segment has its full size before the one before announces it.
-        let is_missing = self.at.end == End::Continued && (!is_next || bytes.len() < HEADER as usize);
-        self.break_off(is_missing || segment::search(bytes, Seed::NONE, number, HEADER).next().is_some());
-        self.at.size = segment::MAX_SEGMENT;
-        self.at.seed = Seed::of(self.owner);
+        let is_missing =
+            self.cursor.end == SegmentEnd::Continued && (!is_next || bytes.len() < SEGMENT_HEADER_BYTES as usize);
+        self.record_break(
+            is_missing || segment::search(bytes, ChecksumSeed::NONE, number, SEGMENT_HEADER_BYTES).next().is_some(),
+        );
+        self.cursor.size = segment::MAX_SEGMENT;
+        self.cursor.seed = ChecksumSeed::of(self.owner);
     }
 
     /// Counts bases at the beginning of a segment. After the last one, reading could have begun there.
     fn count_bases(&mut self, segment: u32, count: u16) {
-        self.at.missing = self.at.missing.and_then(|missing| missing.checked_sub(count));
-        if self.at.missing.take_if(|missing| *missing == 0).is_some() {
+        self.cursor.missing = self.cursor.missing.and_then(|missing| missing.checked_sub(count));
+        if self.cursor.missing.take_if(|missing| *missing == 0).is_some() {
             self.floors.complete();
-            self.based.insert(segment);
+            self.base_segments.insert(segment);
             self.knows_groups = true;
         }
     }
 
     /// Decides whether a segment without a valid header is an unused, prepared one.
     fn take_spare(&mut self, number: u32, bytes: &[u8]) -> bool {
-        let body = bytes.get(HEADER as usize..);
+        let body = bytes.get(SEGMENT_HEADER_BYTES as usize..);
         let blank = body.is_some() && segment::is_blank(bytes);
         // Without the record that continues the log here, the segment was never used. With it, a power failure may have
         // torn the header, because the header is synced before any record is written; the bytes in its place do not
         // matter. But a valid record proves that the segment was used, and so does the summary.
-        let torn = self.at.end == End::Continued && body.is_some_and(|body| !self.is_second || segment::is_blank(body));
-        let follows = self.at.segment > 0 && number == self.at.segment + 1;
-        let has_record = |seed| !blank && segment::search(bytes, seed, number, HEADER).next().is_some();
-        let is_used = self.summary.is_some() || has_record(Seed::of(self.owner)) || has_record(Seed::NONE);
-        let is_spare = follows && (blank || torn || self.at.end == End::Zeros) && !is_used;
-        self.spare = is_spare.then_some(Spare { segment: number, size: bytes.len() as u64, blank });
+        let torn =
+            self.cursor.end == SegmentEnd::Continued && body.is_some_and(|body| !self.is_v2 || segment::is_blank(body));
+        let follows = self.cursor.segment > 0 && number == self.cursor.segment + 1;
+        let has_record = |seed| !blank && segment::search(bytes, seed, number, SEGMENT_HEADER_BYTES).next().is_some();
+        let is_used =
+            self.summary.is_some() || has_record(ChecksumSeed::of(self.owner)) || has_record(ChecksumSeed::NONE);
+        let is_spare = follows && (blank || torn || self.cursor.end == SegmentEnd::Zeros) && !is_used;
+        self.spare = is_spare.then_some(SpareSegment { segment: number, size: bytes.len() as u64, blank });
         is_spare
     }
 
     /// Notes that the records after the last one are missing, and whether some of them were provably synced.
-    fn break_off(&mut self, is_proven: bool) {
-        self.break_for(None);
+    fn record_break(&mut self, is_proven: bool) {
+        self.record_break_for(None);
         if is_proven {
-            self.proven = self.proven.max(self.at.sequence.saturating_add(1));
+            self.proven = self.proven.max(self.cursor.sequence.saturating_add(1));
         }
     }
 
-    fn break_for(&mut self, only: Option<GroupId>) {
-        self.floors.interrupt(Some(self.at.sequence), only);
-        self.ends.entry(self.at.segment).or_insert(self.at.offset);
-        self.at.missing = None;
+    fn record_break_for(&mut self, only: Option<GroupId>) {
+        self.floors.on_break(Some(self.cursor.sequence), only);
+        self.ends.entry(self.cursor.segment).or_insert(self.cursor.offset);
+        self.cursor.missing = None;
     }
 
     /// Continues with an intact record that does not follow the previous one.
-    fn resume(&mut self, offset: u32, head: &Head) {
-        let cursor = &mut self.at;
+    fn resume(&mut self, offset: u32, head: &RecordHead) {
+        let cursor = &mut self.cursor;
         cursor.offset = offset;
         cursor.sequence = head.sequence.saturating_sub(1);
         cursor.chain = head.chain;
         cursor.synced = 0;
-        self.at.unsynced = self.position();
+        self.cursor.unsynced = self.position();
     }
 
     /// Applies the summary if its position is not after `here`. If the records have not led there, they are missing.
-    fn take_summary(&mut self, here: Position) -> Result<(), Damage> {
+    fn take_summary(&mut self, here: RecordPosition) -> Result<(), WalDamage> {
         let Some(summary) = self.summary.take_if(|summary| summary.position <= here) else { return Ok(()) };
-        let Summary { position, sequence, chain, is_closed, bases, .. } = summary;
-        if let Some(version) = entry::newer(bases.iter().flat_map(|(_, base)| &base.tail), self.known_level) {
-            return Err(damage(position.segment, position.offset, Flaw::Level(version)));
+        let SegmentSummary { position, sequence, chain, is_closed, bases, .. } = summary;
+        if let Some(version) =
+            entry::unsupported_version(bases.iter().flat_map(|(_, base)| &base.tail), self.supported_format)
+        {
+            return Err(damage(position.segment, position.offset, Corruption::FormatVersion(version)));
         }
 
-        let is_beyond = (position, sequence, chain) != (self.position(), self.at.sequence, self.at.chain);
+        let is_beyond = (position, sequence, chain) != (self.position(), self.cursor.sequence, self.cursor.chain);
         if is_beyond {
-            if position.segment == self.at.segment {
-                self.damage.push(damage(self.at.segment, self.at.offset, Flaw::Record))
+            if position.segment == self.cursor.segment {
+                self.damage.push(damage(self.cursor.segment, self.cursor.offset, Corruption::Record))
             } else {
                 self.gap = Some(position.segment)
             }
-            self.break_off(false);
-            let cursor = &mut self.at;
-            cursor.unsynced = position.max(Position { segment: cursor.segment, offset: cursor.offset });
+            self.record_break(false);
+            let cursor = &mut self.cursor;
+            cursor.unsynced = position.max(RecordPosition { segment: cursor.segment, offset: cursor.offset });
             cursor.segment = cursor.unsynced.segment;
             cursor.offset = cursor.unsynced.offset;
-            cursor.end = End::Unknown;
+            cursor.end = SegmentEnd::Unknown;
             cursor.sequence = sequence;
             cursor.chain = chain;
             cursor.synced = sequence;
             cursor.closed = false;
         }
 
-        self.floors.summarise(&bases);
+        self.floors.apply_summary(&bases);
         self.proven = self.proven.max(sequence);
         self.knows_groups = true;
         self.at_summary = Some((is_beyond, is_closed));
@@ -436,171 +459,174 @@ impl Recoverer {
     }
 
     /// Reads all records of a segment, skipping damage where that is safe, and classifies its end.
-    fn records(&mut self, bytes: &[u8]) -> Result<(), Damage> {
-        let Cursor { segment, seed, .. } = self.at;
-        self.at.end = loop {
+    fn read_records(&mut self, bytes: &[u8]) -> Result<(), WalDamage> {
+        let Cursor { segment, seed, .. } = self.cursor;
+        self.cursor.end = loop {
             self.take_summary(self.position())?;
-            let rest = bytes.get(self.at.offset as usize..).unwrap_or_default();
-            let Some((head, body)) = segment::decode(rest, seed, segment, self.at.offset) else {
+            let rest = bytes.get(self.cursor.offset as usize..).unwrap_or_default();
+            let Some((head, body)) = segment::decode(rest, seed, segment, self.cursor.offset) else {
                 if self.skip(bytes)? {
                     continue;
                 }
                 break self.end_of(bytes);
             };
-            let kind = self.record(&head, body).map_err(|corruption| damage(segment, self.at.offset, corruption))?;
-            self.at.offset += head.length;
-            if kind == Kind::Continued {
-                break End::Continued;
+            let kind =
+                self.read_record(&head, body).map_err(|corruption| damage(segment, self.cursor.offset, corruption))?;
+            self.cursor.offset += head.length;
+            if kind == RecordKind::Continued {
+                break SegmentEnd::Continued;
             }
         };
-        self.ends.entry(segment).or_insert(self.at.offset);
+        self.ends.entry(segment).or_insert(self.cursor.offset);
         Ok(())
     }
 
     /// Skips invalid bytes up to the next record or the summary's position. Returns false if there is neither.
-    fn skip(&mut self, bytes: &[u8]) -> Result<bool, Damage> {
-        let Cursor { segment, offset, seed, sequence, .. } = self.at;
+    fn skip(&mut self, bytes: &[u8]) -> Result<bool, WalDamage> {
+        let Cursor { segment, offset, seed, sequence, .. } = self.cursor;
         // Without a seed, bytes that look like a record may be a forgery inside a client's value.
-        let may_search = planted!(Bug::DamagedRecordSkipped => true, else seed != Seed::NONE);
+        let may_search = planted!(Bug::DamagedRecordSkipped => true, else seed != ChecksumSeed::NONE);
         let next = if may_search { segment::search(bytes, seed, segment, offset).next() } else { None };
-        let until = Position { segment, offset: next.map_or(u32::MAX, |(offset, _)| offset) };
+        let until = RecordPosition { segment, offset: next.map_or(u32::MAX, |(offset, _)| offset) };
         if self.summary.as_ref().is_some_and(|summary| summary.position <= until) {
             return self.take_summary(until).map(|()| true);
         }
         let Some((next, head)) = next else { return Ok(false) };
-        self.suspects.push((sequence, damage(segment, offset, Flaw::Record)));
+        self.suspects.push((sequence, damage(segment, offset, Corruption::Record)));
         planted!(
             Bug::DamagedRecordSkipped => self.suspects.clear(),
             Bug::DamageOfOneGroup => {
                 let named = [36, 37].map(|at| bytes[offset as usize + at]);
-                self.break_for(Some(GroupId(u16::from_be_bytes(named))));
+                self.record_break_for(Some(GroupId(u16::from_be_bytes(named))));
             },
-            else self.break_off(false)
+            else self.record_break(false)
         );
         self.resume(next, &head);
         Ok(true)
     }
 
     /// Checks that an intact record follows the previous one, and applies it.
-    fn record(&mut self, head: &Head, body: &[u8]) -> Result<Kind, Flaw> {
-        if head.version != self.at.seed.version() {
-            return Err(Flaw::Version(u16::from(head.version)));
+    fn read_record(&mut self, head: &RecordHead, body: &[u8]) -> Result<RecordKind, Corruption> {
+        if head.version != self.cursor.seed.version() {
+            return Err(Corruption::Version(u16::from(head.version)));
         }
-        let Cursor { segment, offset, size, sequence, chain, synced, .. } = self.at;
+        let Cursor { segment, offset, size, sequence, chain, synced, .. } = self.cursor;
         if (head.sequence.checked_sub(1), head.chain) != (Some(sequence), chain)
             || !(synced..=sequence).contains(&head.synced)
         {
             // No crash leaves an intact record of another history.
-            self.damage.push(damage(segment, offset, Flaw::Chain));
-            self.break_off(true);
+            self.damage.push(damage(segment, offset, Corruption::Chain));
+            self.record_break(true);
             self.resume(offset, head);
         }
 
-        let kind = Kind::ALL.into_iter().find(|kind| *kind as u8 == head.kind);
-        let kind = kind.ok_or(Flaw::Kind(head.kind))?;
-        if kind != Kind::Continued && size - offset - head.length < segment::HEAD {
-            return Err(Violation("a record leaves no room for the one that ends the segment").into());
+        let kind = RecordKind::ALL.into_iter().find(|kind| *kind as u8 == head.kind);
+        let kind = kind.ok_or(Corruption::Kind(head.kind))?;
+        if kind != RecordKind::Continued && size - offset - head.length < segment::RECORD_HEAD_BYTES {
+            return Err(InvalidRecord("a record leaves no room for the one that ends the segment").into());
         }
         match kind {
-            Kind::Data => self.apply(head.group, &codec::from_slice(body)?)?,
-            Kind::Enter => self.floors.enter(head.group, codec::from_slice(body)?)?,
-            Kind::Leave => self.floors.leave(head.group)?,
-            Kind::Closed | Kind::Continued => {}
+            RecordKind::Data => self.apply(head.group, &codec::from_slice(body)?)?,
+            RecordKind::Enter => self.floors.add_group(head.group, codec::from_slice(body)?)?,
+            RecordKind::Leave => self.floors.remove_group(head.group)?,
+            RecordKind::Closed | RecordKind::Continued => {}
         }
 
-        if head.synced > self.at.synced {
-            self.at.unsynced = self.position();
+        if head.synced > self.cursor.synced {
+            self.cursor.unsynced = self.position();
         }
-        let cursor = &mut self.at;
+        let cursor = &mut self.cursor;
         cursor.sequence = head.sequence;
         cursor.chain = head.checksum;
         cursor.synced = head.synced;
-        cursor.closed = kind == Kind::Closed;
+        cursor.closed = kind == RecordKind::Closed;
         self.proven = self.proven.max(head.synced);
         self.at_summary = None;
-        self.is_second |= cursor.seed != Seed::NONE;
+        self.is_v2 |= cursor.seed != ChecksumSeed::NONE;
         Ok(kind)
     }
 
-    fn apply(&mut self, id: GroupId, record: &Record) -> Result<(), Flaw> {
-        if let Some(version) = entry::newer(record.entries(), self.known_level) {
-            return Err(Flaw::Level(version));
+    fn apply(&mut self, id: GroupId, record: &WalRecord) -> Result<(), Corruption> {
+        if let Some(version) = entry::unsupported_version(record.entries(), self.supported_format) {
+            return Err(Corruption::FormatVersion(version));
         }
         let position = self.position();
-        self.ages.note(position.segment, record);
-        let applied = self.floors.apply(id, record, position, self.at.sequence);
-        self.count_bases(position.segment, matches!(record, Record::Base(_)).into());
+        self.ages.record(position.segment, record);
+        let applied = self.floors.apply(id, record, position, self.cursor.sequence);
+        self.count_bases(position.segment, matches!(record, WalRecord::Base(_)).into());
         planted!(Bug::DamagedRecordSkipped => Ok(()), Bug::DamageOfOneGroup => Ok(()), else applied)
     }
 
     /// Classifies the bytes after the last record of a segment.
-    fn end_of(&self, bytes: &[u8]) -> End {
-        let Cursor { segment, offset, seed, sequence, size, .. } = self.at;
+    fn end_of(&self, bytes: &[u8]) -> SegmentEnd {
+        let Cursor { segment, offset, seed, sequence, size, .. } = self.cursor;
         if !segment::is_blank(bytes.get(offset as usize..).unwrap_or_default()) {
-            let is_proof = |(_, head): (u32, Head)| head.synced > sequence;
-            let proof = seed == Seed::NONE && segment::search(bytes, seed, segment, offset).any(is_proof);
-            return End::Bad { offset, proof };
+            let is_proof = |(_, head): (u32, RecordHead)| head.synced > sequence;
+            let proof = seed == ChecksumSeed::NONE && segment::search(bytes, seed, segment, offset).any(is_proof);
+            return SegmentEnd::Bad { offset, proof };
         }
         let is_beyond = self.at_summary.is_some_and(|(is_beyond, _)| is_beyond);
-        if is_beyond || bytes.len() < size as usize { End::Unknown } else { End::Zeros }
+        if is_beyond || bytes.len() < size as usize { SegmentEnd::Unknown } else { SegmentEnd::Zeros }
     }
 
     /// Whether the current segment was cut off amid its records. No crash does that.
-    fn is_cut(&self) -> bool {
-        let Cursor { segment, offset, end, .. } = self.at;
-        let is_amid = |found: u64| matches!(end, End::Bad { .. }) || found < u64::from(offset + segment::HEAD);
-        self.damage.iter().any(|damage| match damage.flaw {
-            Flaw::Size { expected, found } => damage.segment == segment && found < expected && is_amid(found),
+    fn is_cut_short(&self) -> bool {
+        let Cursor { segment, offset, end, .. } = self.cursor;
+        let is_amid = |found: u64| {
+            matches!(end, SegmentEnd::Bad { .. }) || found < u64::from(offset + segment::RECORD_HEAD_BYTES)
+        };
+        self.damage.iter().any(|damage| match damage.corruption {
+            Corruption::Size { expected, found } => damage.segment == segment && found < expected && is_amid(found),
             _ => false,
         })
     }
 
     /// Decides for the end of the records, and for all breaks so far, whether synced data is lost. Returns the groups
     /// that may have lost records after their floor. `has_next` says whether the next segment exists.
-    fn judge(&mut self, has_next: bool) -> Vec<GroupId> {
+    fn assess_breaks(&mut self, has_next: bool) -> Vec<GroupId> {
         let is_closed = self.at_summary.is_some_and(|(_, is_closed)| is_closed);
         // Without a summary, nothing limits how many records a cut has removed.
-        let is_lost = !self.has_summary && self.is_cut();
-        match self.at.end {
-            End::Zeros => {}
-            End::Continued if has_next => {}
-            End::Continued => self.break_off(true),
+        let is_lost = !self.has_summary && self.is_cut_short();
+        match self.cursor.end {
+            SegmentEnd::Zeros => {}
+            SegmentEnd::Continued if has_next => {}
+            SegmentEnd::Continued => self.record_break(true),
             // Whatever has removed these records may have removed later ones, too. But none follow a graceful stop.
-            End::Unknown if is_closed => {}
-            End::Unknown => self.break_off(is_lost),
-            End::Bad { offset, proof } => {
-                let found = damage(self.at.segment, offset, Flaw::Record);
+            SegmentEnd::Unknown if is_closed => {}
+            SegmentEnd::Unknown => self.record_break(is_lost),
+            SegmentEnd::Bad { offset, proof } => {
+                let found = damage(self.cursor.segment, offset, Corruption::Record);
                 let proof = proof || is_lost;
                 // Without a crash, no write was torn.
                 if is_closed {
                     self.damage.push(found)
                 } else {
-                    self.suspects.push((self.at.sequence, found))
+                    self.suspects.push((self.cursor.sequence, found))
                 }
-                planted!(Bug::TruncatedTailCut => if proof { self.break_off(true) }, else self.break_off(proof));
+                planted!(Bug::TruncatedTailCut => if proof { self.record_break(true) }, else self.record_break(proof));
             }
         }
 
         // A crash can only tear what was not synced, so invalid bytes before that point are damage.
         let proven = self.proven;
         self.damage.extend(self.suspects.drain(..).filter(|(after, _)| *after < proven).map(|(_, damage)| damage));
-        self.floors.judge(proven)
+        self.floors.mark_broken_groups(proven)
     }
 
     /// Completes the recovery after the last segment.
     ///
     /// # Errors
     /// If no record and no summary is left, or a log of the first format is damaged.
-    pub fn finish(mut self) -> Result<Recovery, Damage> {
-        self.take_summary(Position { segment: u32::MAX, offset: u32::MAX })?;
-        let broken = self.judge(self.spare.is_some());
-        if self.at.end == End::Continued && self.spare.is_none() {
+    pub fn finish(mut self) -> Result<Recovery, WalDamage> {
+        self.take_summary(RecordPosition { segment: u32::MAX, offset: u32::MAX })?;
+        let broken = self.assess_breaks(self.spare.is_some());
+        if self.cursor.end == SegmentEnd::Continued && self.spare.is_none() {
             // The announced segment is missing. Its number is not used again, in case the file comes back.
-            self.at.segment += 1;
-            self.gap = Some(self.at.segment);
+            self.cursor.segment += 1;
+            self.gap = Some(self.cursor.segment);
         }
 
-        let Recoverer { at: cursor, floors, mut damage, is_second, .. } = self;
+        let Recoverer { cursor, floors, mut damage, is_v2: is_second, .. } = self;
         let is_complete = floors.is_complete();
         let mut groups = floors.into_logs();
         if let Some(gap) = self.gap {
@@ -609,48 +635,52 @@ impl Recoverer {
             let is_cause = damage.is_empty() && (!self.knows_groups || groups.values().any(lacks));
             let is_among_needed = groups.values().filter_map(GroupLog::oldest).any(|oldest| oldest <= gap);
             if gap == cursor.segment || is_cause || is_among_needed {
-                damage.push(self::damage(gap, 0, Flaw::Missing));
+                damage.push(self::damage(gap, 0, Corruption::Missing));
             }
         }
         if cursor.sequence == 0 || !is_second && !damage.is_empty() {
-            return Err(damage.into_iter().next().unwrap_or(self::damage(cursor.segment, HEADER, Flaw::Empty)));
+            return Err(damage.into_iter().next().unwrap_or(self::damage(
+                cursor.segment,
+                SEGMENT_HEADER_BYTES,
+                Corruption::Empty,
+            )));
         }
 
         let last_damaged = damage.iter().map(|damage| damage.segment).max();
         let is_summary_damaged = is_second && !self.has_summary;
         if let Some(segment) = last_damaged {
             for log in groups.values_mut() {
-                log.note_damaged(segment);
+                log.record_damaged_segment(segment);
             }
         }
 
         // Bytes that were skipped may be readable again some day, so nothing is written after them.
         let is_disturbed = is_second && (!is_complete || is_summary_damaged || last_damaged >= Some(cursor.segment));
         let (state, maybe_truncated) = match cursor.end {
-            End::Bad { offset, .. } => planted!(
-                Bug::TruncatedTailCut => (if is_disturbed { Room::MaybeTruncated } else { Room::Open }, None),
-                else (Room::MaybeTruncated, Some(Position { segment: cursor.segment, offset }))
+            SegmentEnd::Bad { offset, .. } => planted!(
+                Bug::TruncatedTailCut => (if is_disturbed { SegmentState::MaybeTruncated } else { SegmentState::Open }, None),
+                else (SegmentState::MaybeTruncated, Some(RecordPosition { segment: cursor.segment, offset }))
             ),
-            _ if is_disturbed => (Room::MaybeTruncated, None),
-            End::Continued => (Room::Continued, None),
-            End::Zeros | End::Unknown => (Room::Open, None),
+            _ if is_disturbed => (SegmentState::MaybeTruncated, None),
+            SegmentEnd::Continued => (SegmentState::Continued, None),
+            SegmentEnd::Zeros | SegmentEnd::Unknown => (SegmentState::Open, None),
         };
 
         let appender = Appender {
             owner: self.owner,
             seed: cursor.seed,
-            is_second,
+            is_v2: is_second,
             segment: cursor.segment,
             size: cursor.size,
             offset: cursor.offset,
-            room: state,
+            state,
             sequence: cursor.sequence,
             chain: cursor.chain,
             synced: cursor.sequence,
             groups,
             buffer: Vec::new(),
             promised: BTreeSet::new(),
-            based: self.based,
+            base_segments: self.base_segments,
             ends: self.ends,
             ages: self.ages.recovered(),
         };
@@ -669,6 +699,6 @@ impl Recoverer {
     }
 }
 
-fn damage(segment: u32, offset: u32, corruption: Flaw) -> Damage {
-    Damage { segment, offset: offset.into(), flaw: corruption }
+fn damage(segment: u32, offset: u32, corruption: Corruption) -> WalDamage {
+    WalDamage { segment, offset: offset.into(), corruption }
 }

@@ -4,19 +4,19 @@ use crate::ids::{ClusterId, DirectoryId, GroupId, NodeId};
 use crate::planted::{Bug, planted};
 
 /// The size of a segment's header in bytes.
-pub const HEADER: u32 = 4096;
+pub const SEGMENT_HEADER_BYTES: u32 = 4096;
 /// The size of a record's head in bytes.
-pub const HEAD: u32 = 40;
+pub const RECORD_HEAD_BYTES: u32 = 40;
 /// The largest record in bytes, head included.
 pub const MAX_RECORD: u32 = 1 << 30;
 /// The largest segment in bytes: room for one record of maximum size.
-pub const MAX_SEGMENT: u32 = MAX_RECORD + HEADER + HEAD;
+pub const MAX_SEGMENT: u32 = MAX_RECORD + SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES;
 
 const MAGIC: [u8; 8] = *b"DRACHLOG";
 
 /// The owner of a log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Owner {
+pub struct LogOwner {
     /// The cluster.
     pub cluster: ClusterId,
     /// The node.
@@ -34,21 +34,25 @@ pub struct Owner {
 /// Nodes and operators know the id: the cluster map has it for nodes that joined. So the seed does not protect against
 /// them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Seed {
+pub struct ChecksumSeed {
     version: u8,
     checksum: u32,
     mask: u32,
 }
 
-impl Seed {
+impl ChecksumSeed {
     /// Version 1, with which a new log begins.
-    pub const NONE: Seed = Seed { version: 1, checksum: 0, mask: 0 };
+    pub const NONE: ChecksumSeed = ChecksumSeed { version: 1, checksum: 0, mask: 0 };
     const VERSION: u8 = 2;
 
     /// Version 2.
-    pub fn of(owner: Owner) -> Seed {
+    pub fn of(owner: LogOwner) -> ChecksumSeed {
         let id = planted!(Bug::ChecksumsUnseeded => 0, else owner.directory.0);
-        Seed { version: Seed::VERSION, checksum: crc32c::crc32c(&id.to_be_bytes()), mask: (id >> 32) as u32 }
+        ChecksumSeed {
+            version: ChecksumSeed::VERSION,
+            checksum: crc32c::crc32c(&id.to_be_bytes()),
+            mask: (id >> 32) as u32,
+        }
     }
 
     /// The version of the format.
@@ -59,9 +63,9 @@ impl Seed {
 
 /// The header of a segment.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Header {
+pub struct SegmentHeader {
     /// Who the log belongs to.
-    pub owner: Owner,
+    pub owner: LogOwner,
     /// The segment's number, from 1.
     pub segment: u32,
     /// The size in bytes, including the header.
@@ -89,15 +93,15 @@ pub enum HeaderError {
     Version(u16),
 }
 
-impl Header {
+impl SegmentHeader {
     /// The seed of the segment's records.
-    pub fn seed(&self) -> Seed {
-        if self.is_seeded { Seed::of(self.owner) } else { Seed::NONE }
+    pub fn seed(&self) -> ChecksumSeed {
+        if self.is_seeded { ChecksumSeed::of(self.owner) } else { ChecksumSeed::NONE }
     }
 
     /// Encodes the header.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(HEADER as usize);
+        let mut out = Vec::with_capacity(SEGMENT_HEADER_BYTES as usize);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&u16::from(self.seed().version).to_be_bytes());
@@ -110,7 +114,7 @@ impl Header {
         out.extend_from_slice(&self.sequence.to_be_bytes());
         out.extend_from_slice(&self.chain.to_be_bytes());
         out.extend_from_slice(&self.bases.to_be_bytes());
-        out.resize(HEADER as usize, 0);
+        out.resize(SEGMENT_HEADER_BYTES as usize, 0);
         let checksum = crc32c::crc32c(&out[12..]);
         out[8..12].copy_from_slice(&checksum.to_be_bytes());
         out
@@ -120,22 +124,22 @@ impl Header {
     ///
     /// # Errors
     /// If they are not a valid header.
-    pub fn decode(bytes: &[u8]) -> Result<Header, HeaderError> {
-        let bytes = bytes.get(..HEADER as usize).ok_or(HeaderError::Bad)?;
+    pub fn decode(bytes: &[u8]) -> Result<SegmentHeader, HeaderError> {
+        let bytes = bytes.get(..SEGMENT_HEADER_BYTES as usize).ok_or(HeaderError::Bad)?;
         if bytes[..8] != MAGIC || u32::from_be_bytes(field(bytes, 8)) != crc32c::crc32c(&bytes[12..]) {
             return Err(HeaderError::Bad);
         }
         let version = u16::from_be_bytes(field(bytes, 12));
-        let is_seeded = version == u16::from(Seed::VERSION);
-        if !is_seeded && version != u16::from(Seed::NONE.version) {
+        let is_seeded = version == u16::from(ChecksumSeed::VERSION);
+        if !is_seeded && version != u16::from(ChecksumSeed::NONE.version) {
             return Err(HeaderError::Version(version));
         }
         let size = u32::from_be_bytes(field(bytes, 54));
-        if !(HEADER + HEAD..=MAX_SEGMENT).contains(&size) {
+        if !(SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES..=MAX_SEGMENT).contains(&size) {
             return Err(HeaderError::Bad); // No writer makes a segment too small for its end record.
         }
-        Ok(Header {
-            owner: Owner {
+        Ok(SegmentHeader {
+            owner: LogOwner {
                 cluster: ClusterId(u128::from_be_bytes(field(bytes, 16))),
                 node: NodeId(u16::from_be_bytes(field(bytes, 32))),
                 directory: DirectoryId(u128::from_be_bytes(field(bytes, 34))),
@@ -154,7 +158,7 @@ impl Header {
 /// The kind of a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[repr(u8)]
-pub enum Kind {
+pub enum RecordKind {
     /// A [`super::record::Record`] of a group.
     Data = 1,
     /// The log was closed gracefully; everything before was synced.
@@ -168,14 +172,15 @@ pub enum Kind {
     Leave = 5,
 }
 
-impl Kind {
+impl RecordKind {
     /// All kinds.
-    pub(crate) const ALL: [Kind; 5] = [Kind::Data, Kind::Closed, Kind::Continued, Kind::Enter, Kind::Leave];
+    pub(crate) const ALL: [RecordKind; 5] =
+        [RecordKind::Data, RecordKind::Closed, RecordKind::Continued, RecordKind::Enter, RecordKind::Leave];
 }
 
 /// The head of a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Head {
+pub struct RecordHead {
     /// The checksum of the record.
     pub checksum: u32,
     /// The length of the whole record in bytes.
@@ -186,18 +191,18 @@ pub struct Head {
     pub sequence: u64,
     /// Everything up to this sequence number was synced when this record was written.
     pub synced: u64,
-    /// The record's group; [`GroupId::NONE`] for [`Kind::Closed`] and [`Kind::Continued`].
+    /// The record's group; [`GroupId::NONE`] for [`RecordKind::Closed`] and [`RecordKind::Continued`].
     pub group: GroupId,
     /// The version of the format.
     pub version: u8,
-    /// A [`Kind`].
+    /// A [`RecordKind`].
     pub kind: u8,
 }
 
 /// The fields of a record's head that are known before its body is encoded.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
-    pub(crate) seed: Seed,
+pub(crate) struct HeadFields {
+    pub(crate) seed: ChecksumSeed,
     pub(crate) segment: u32,
     pub(crate) offset: u32,
     pub(crate) chain: u32,
@@ -208,9 +213,9 @@ pub(crate) struct Place {
 /// Appends a record to `out`, calling `body` to append its body. Returns its checksum and length in bytes.
 pub(crate) fn encode(
     out: &mut Vec<u8>,
-    fields: Place,
+    fields: HeadFields,
     group: GroupId,
-    kind: Kind,
+    kind: RecordKind,
     body: impl FnOnce(&mut Vec<u8>),
 ) -> (u32, usize) {
     let start = out.len();
@@ -234,20 +239,20 @@ pub(crate) fn encode(
 /// The length in the record head at the start of `bytes`, not verified; `None` if it is impossible.
 pub fn claimed_length(bytes: &[u8]) -> Option<u32> {
     let length = u32::from_be_bytes(*bytes.get(4..)?.first_chunk()?);
-    (HEAD..=MAX_RECORD).contains(&length).then_some(length)
+    (RECORD_HEAD_BYTES..=MAX_RECORD).contains(&length).then_some(length)
 }
 
 /// As [`claimed_length`], if the head says that it belongs at `offset` of `segment`.
-pub fn length_at(bytes: &[u8], seed: Seed, segment: u32, offset: u32) -> Option<u32> {
-    let head = bytes.get(..HEAD as usize)?;
+pub fn length_at(bytes: &[u8], seed: ChecksumSeed, segment: u32, offset: u32) -> Option<u32> {
+    let head = bytes.get(..RECORD_HEAD_BYTES as usize)?;
     claimed_length(head)
         .filter(|_| field(head, 12) == (segment ^ seed.mask).to_be_bytes() && field(head, 16) == offset.to_be_bytes())
 }
 
 /// Decodes the record at the start of `bytes`, if it is intact and says that it belongs at `offset` of `segment`. The
 /// caller must check that it follows the previous record.
-pub fn decode(bytes: &[u8], seed: Seed, segment: u32, offset: u32) -> Option<(Head, &[u8])> {
-    let head = bytes.get(..HEAD as usize)?;
+pub fn decode(bytes: &[u8], seed: ChecksumSeed, segment: u32, offset: u32) -> Option<(RecordHead, &[u8])> {
+    let head = bytes.get(..RECORD_HEAD_BYTES as usize)?;
     if field(head, 12) != (segment ^ seed.mask).to_be_bytes() || field(head, 16) != offset.to_be_bytes() {
         return None;
     }
@@ -257,7 +262,7 @@ pub fn decode(bytes: &[u8], seed: Seed, segment: u32, offset: u32) -> Option<(He
     if checksum != crc32c::crc32c_append(seed.checksum, &record[4..]) {
         return None;
     }
-    let head = Head {
+    let head = RecordHead {
         checksum,
         length,
         chain: u32::from_be_bytes(field(head, 8)),
@@ -267,14 +272,19 @@ pub fn decode(bytes: &[u8], seed: Seed, segment: u32, offset: u32) -> Option<(He
         version: head[38],
         kind: head[39],
     };
-    Some((head, &record[HEAD as usize..]))
+    Some((head, &record[RECORD_HEAD_BYTES as usize..]))
 }
 
 /// The intact records of a whole segment from `offset` on, whatever lies between them, each with its offset.
-pub(super) fn search(bytes: &[u8], seed: Seed, segment: u32, offset: u32) -> impl Iterator<Item = (u32, Head)> {
+pub(super) fn search(
+    bytes: &[u8],
+    seed: ChecksumSeed,
+    segment: u32,
+    offset: u32,
+) -> impl Iterator<Item = (u32, RecordHead)> {
     let masked_segment = (segment ^ seed.mask).to_be_bytes();
     let is_empty = is_blank(bytes.get(offset as usize..).unwrap_or_default());
-    let end = if is_empty { 0 } else { bytes.len().saturating_sub(HEAD as usize - 1) };
+    let end = if is_empty { 0 } else { bytes.len().saturating_sub(RECORD_HEAD_BYTES as usize - 1) };
     // Check the position first, because it is cheap and nearly always wrong.
     let starts = (offset as usize..end).filter(move |start| bytes[start + 12..start + 16] == masked_segment);
     starts.filter_map(move |start| Some((start as u32, decode(&bytes[start..], seed, segment, start as u32)?.0)))
@@ -294,9 +304,9 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 mod tests {
     use super::*;
 
-    fn header() -> Header {
-        let owner = Owner { cluster: ClusterId(1 << 100), node: NodeId(7), directory: DirectoryId(u128::MAX - 1) };
-        Header {
+    fn header() -> SegmentHeader {
+        let owner = LogOwner { cluster: ClusterId(1 << 100), node: NodeId(7), directory: DirectoryId(u128::MAX - 1) };
+        SegmentHeader {
             owner,
             segment: 3,
             size: 1 << 24,
@@ -310,34 +320,42 @@ mod tests {
 
     #[test]
     fn a_size_that_no_segment_has_is_not_taken() {
-        for size in [0, HEADER, HEADER + HEAD - 1, MAX_SEGMENT + 1] {
-            let bytes = Header { size, ..header() }.encode();
-            assert_eq!(Header::decode(&bytes), Err(HeaderError::Bad), "{size}");
+        for size in [0, SEGMENT_HEADER_BYTES, SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES - 1, MAX_SEGMENT + 1] {
+            let bytes = SegmentHeader { size, ..header() }.encode();
+            assert_eq!(SegmentHeader::decode(&bytes), Err(HeaderError::Bad), "{size}");
         }
-        for size in [HEADER + HEAD, MAX_SEGMENT] {
-            let whole = Header { size, ..header() };
-            assert_eq!(Header::decode(&whole.encode()), Ok(whole), "{size}");
+        for size in [SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES, MAX_SEGMENT] {
+            let whole = SegmentHeader { size, ..header() };
+            assert_eq!(SegmentHeader::decode(&whole.encode()), Ok(whole), "{size}");
         }
     }
 
     #[test]
     fn a_header_comes_back_and_every_flipped_byte_is_seen() {
         let bytes = header().encode();
-        assert_eq!(bytes.len(), HEADER as usize);
-        assert_eq!(Header::decode(&bytes), Ok(header()));
+        assert_eq!(bytes.len(), SEGMENT_HEADER_BYTES as usize);
+        assert_eq!(SegmentHeader::decode(&bytes), Ok(header()));
         for at in 0..bytes.len() {
             let mut bad = bytes.clone();
             bad[at] ^= 0x10;
-            assert_eq!(Header::decode(&bad), Err(HeaderError::Bad), "byte {at}");
+            assert_eq!(SegmentHeader::decode(&bad), Err(HeaderError::Bad), "byte {at}");
         }
-        assert_eq!(Header::decode(&bytes[..4095]), Err(HeaderError::Bad));
+        assert_eq!(SegmentHeader::decode(&bytes[..4095]), Err(HeaderError::Bad));
     }
 
     #[test]
     fn the_format_is_the_documented_one() {
         let mut out = Vec::new();
-        let place = Place { seed: Seed::NONE, segment: 1, offset: 4096, chain: 0x0a0b_0c0d, sequence: 2, synced: 1 };
-        let (checksum, length) = encode(&mut out, place, GroupId(3), Kind::Data, |out| out.extend_from_slice(b"body"));
+        let place = HeadFields {
+            seed: ChecksumSeed::NONE,
+            segment: 1,
+            offset: 4096,
+            chain: 0x0a0b_0c0d,
+            sequence: 2,
+            synced: 1,
+        };
+        let (checksum, length) =
+            encode(&mut out, place, GroupId(3), RecordKind::Data, |out| out.extend_from_slice(b"body"));
         assert_eq!(length, out.len());
         let rest = "0000002c0a0b0c0d00000001000010000000000000000002000000000000000100030101626f6479";
         let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -348,9 +366,9 @@ mod tests {
     #[test]
     fn a_record_comes_back_at_its_own_place_only_and_every_flipped_bit_is_seen() {
         let mut out = Vec::new();
-        let seed = Seed::of(header().owner);
-        let place = Place { seed, segment: 5, offset: 8192, chain: 9, sequence: 77, synced: 70 };
-        encode(&mut out, place, GroupId(2), Kind::Data, |out| out.extend_from_slice(b"some entry"));
+        let seed = ChecksumSeed::of(header().owner);
+        let place = HeadFields { seed, segment: 5, offset: 8192, chain: 9, sequence: 77, synced: 70 };
+        encode(&mut out, place, GroupId(2), RecordKind::Data, |out| out.extend_from_slice(b"some entry"));
         let (head, body) = decode(&out, seed, 5, 8192).unwrap();
         assert_eq!((head.chain, head.sequence, head.synced, head.group), (9, 77, 70, GroupId(2)));
         assert_eq!(body, b"some entry");

@@ -4,25 +4,25 @@
 use std::collections::BTreeMap;
 
 use super::device::Device;
-use super::index::Position;
+use super::index::RecordPosition;
 use super::promise::{self, PromiseSlots};
-use super::recover::{Damage, Recoverer, Recovery};
-use super::segment::{HeaderError, Owner};
+use super::recover::{Recoverer, Recovery, WalDamage};
+use super::segment::{HeaderError, LogOwner};
 use super::state::GroupLog;
 use super::store::StoreError;
-use super::summary::Summary;
+use super::summary::SegmentSummary;
 use crate::ids::{Ballot, GroupId, Slot};
 use crate::planted::{Bug, planted};
 
 /// The problems found when a log was opened.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Found {
+pub struct LogProblems {
     /// The position of invalid bytes after the last valid record, unless an earlier opening found them already.
-    pub maybe_truncated: Option<Position>,
+    pub maybe_truncated: Option<RecordPosition>,
     /// Groups with a damaged promise slot.
     pub torn_promises: Vec<GroupId>,
     /// The damage in segments.
-    pub damage: Vec<Damage>,
+    pub damage: Vec<WalDamage>,
     /// Whether the summary is damaged or missing.
     pub is_summary_damaged: bool,
     /// Whether a promise file is newer than the log, which therefore has lost its end.
@@ -31,7 +31,7 @@ pub struct Found {
     pub lost: Vec<GroupId>,
 }
 
-impl Found {
+impl LogProblems {
     /// Whether it includes anything that no crash can cause.
     pub fn is_damaged(&self) -> bool {
         !self.damage.is_empty() || self.is_summary_damaged || self.is_older_than_promises || !self.lost.is_empty()
@@ -40,9 +40,9 @@ impl Found {
 
 /// A recovered log, and what the other files add to it.
 #[derive(Debug)]
-pub(super) struct Start {
+pub(super) struct StartupCheck {
     pub(super) recovery: Recovery,
-    pub(super) found: Found,
+    pub(super) problems: LogProblems,
     /// The slots of each group.
     pub(super) promises: BTreeMap<GroupId, PromiseSlots>,
     /// The promises in them that the log lacks.
@@ -51,15 +51,15 @@ pub(super) struct Start {
     pub(super) snapshots: BTreeMap<GroupId, Slot>,
 }
 
-impl Start {
+impl StartupCheck {
     /// Reads the files of `owner`; if `end` is given, only the records before it, as for a replica that was moved
     /// aside.
     pub(super) fn read<D: Device>(
         device: &mut D,
-        owner: Owner,
-        end: Option<Position>,
+        owner: LogOwner,
+        end: Option<RecordPosition>,
         supported_format: u8,
-    ) -> Result<Start, StoreError<D::Error>> {
+    ) -> Result<StartupCheck, StoreError<D::Error>> {
         let mut recovery = recover(device, owner, end, supported_format)?;
         let files = device.snapshots().map_err(StoreError::Device)?;
         for (group, _) in files.iter().filter(|_| recovery.may_lack_groups) {
@@ -67,7 +67,7 @@ impl Start {
             // to.
             recovery.appender.groups.entry(*group).or_insert_with(|| {
                 let mut log = GroupLog::default();
-                log.doubt(true);
+                log.mark_truncated(true);
                 log
             });
         }
@@ -91,11 +91,11 @@ impl Start {
         // rewritten both slots.
         let is_lost = |group: &GroupId, slots: &PromiseSlots| {
             let is_broken = recovery.broken.contains(group) || !newer.is_empty();
-            is_broken && !slots.is_whole() || groups[group].is_maybe_truncated() && slots.promise().is_none()
+            is_broken && !slots.is_intact() || groups[group].is_maybe_truncated() && slots.promise().is_none()
         };
-        let problems = Found {
+        let problems = LogProblems {
             maybe_truncated: recovery.maybe_truncated,
-            torn_promises: promises.iter().filter(|(_, slots)| !slots.is_whole()).map(|(group, _)| *group).collect(),
+            torn_promises: promises.iter().filter(|(_, slots)| !slots.is_intact()).map(|(group, _)| *group).collect(),
             damage: recovery.damage.clone(),
             is_summary_damaged: recovery.is_summary_damaged && end.is_none(),
             is_older_than_promises: !newer.is_empty(),
@@ -104,26 +104,26 @@ impl Start {
         if problems.is_summary_damaged {
             // Without it, the end of the log may have vanished without a trace.
             for log in recovery.appender.groups.values_mut() {
-                log.doubt(false);
+                log.mark_truncated(false);
             }
         }
 
         let adopt =
             |(group, log): (&GroupId, &GroupLog)| Some((*group, newest_snapshot(*group, log, &files, &problems)?));
         let snapshots = recovery.appender.groups().iter().filter_map(adopt).collect();
-        Ok(Start { recovery, found: problems, promises, newer, snapshots })
+        Ok(StartupCheck { recovery, problems, promises, newer, snapshots })
     }
 }
 
 fn recover<D: Device>(
     device: &mut D,
-    owner: Owner,
-    end: Option<Position>,
+    owner: LogOwner,
+    end: Option<RecordPosition>,
     supported_format: u8,
 ) -> Result<Recovery, StoreError<D::Error>> {
-    let mut recoverer = Recoverer::new(owner).knowing(supported_format);
+    let mut recoverer = Recoverer::new(owner).with_supported_format(supported_format);
     if let Some(bytes) = device.read_summary().map_err(StoreError::Device)? {
-        recoverer = match Summary::decode(owner, &bytes) {
+        recoverer = match SegmentSummary::decode(owner, &bytes) {
             Err(HeaderError::Version(version)) => return Err(StoreError::SummaryVersion(version)),
             summary => recoverer.with_summary(summary.ok()),
         };
@@ -146,7 +146,7 @@ fn recover<D: Device>(
 /// After damage, the record of the newest snapshot may be lost, and the older snapshot and its entries deleted. A
 /// complete snapshot has only chosen entries, so beginning there is always safe: it is what the replica would have
 /// recorded next.
-fn newest_snapshot(group: GroupId, log: &GroupLog, files: &[(GroupId, Slot)], problems: &Found) -> Option<Slot> {
+fn newest_snapshot(group: GroupId, log: &GroupLog, files: &[(GroupId, Slot)], problems: &LogProblems) -> Option<Slot> {
     let newest = files.iter().filter(|(of, _)| *of == group).map(|(_, slot)| *slot).max()?;
     let is_gone = log.start() > Slot(0) && !files.contains(&(group, log.start()));
     let is_needed =

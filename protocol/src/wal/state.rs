@@ -11,16 +11,18 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::claim::Claims;
-use super::index::{Index, Position};
+use super::index::{EntryIndex, RecordPosition};
 use super::lineage::{Leadership, LogStart};
-use super::record::{BaseRecord, LearnRecord, LogDamage, Neighbour, Record, Recovered, Remembered, SynchroniseRecord};
+use super::record::{
+    BaseRecord, LearnRecord, LogDamage, NeighbourProgress, RecoveredLog, RememberedAck, SynchroniseRecord, WalRecord,
+};
 use crate::ids::{Ballot, Incarnation, Slot};
 use crate::planted::{Bug, planted};
 
 /// A record that cannot follow the previous ones.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
-pub struct Violation(pub &'static str);
+pub struct InvalidRecord(pub &'static str);
 
 /// The durable state of a group: the result of its records so far.
 ///
@@ -43,13 +45,13 @@ pub struct GroupLog {
     leadership: Option<Leadership>,
     // The greatest length at which the log was accepted under its ballot. Entries that were only learned do not count.
     reached: Slot,
-    remembered: Vec<Remembered>,
-    neighbours: Vec<Neighbour>,
+    remembered: Vec<RememberedAck>,
+    neighbours: Vec<NeighbourProgress>,
     claims: Claims,
     skipped: LogStart,
-    index: Index,
+    index: EntryIndex,
     // Runs of chosen entries, in ascending order. None is empty.
-    earlier: Vec<Index>,
+    earlier: Vec<EntryIndex>,
     // The last segment that recovery has found damaged.
     damaged: Option<u32>,
 }
@@ -64,31 +66,31 @@ impl GroupLog {
     ///
     /// # Errors
     /// If it cannot follow the previous ones. The state is then unspecified and must not be used.
-    pub fn apply(&mut self, record: &Record, position: Position) -> Result<(), Violation> {
+    pub fn apply(&mut self, record: &WalRecord, position: RecordPosition) -> Result<(), InvalidRecord> {
         match record {
-            Record::Promise(ballot) => self.promise = self.promise.max(*ballot),
-            Record::Accept(accept) => {
+            WalRecord::Promise(ballot) => self.promise = self.promise.max(*ballot),
+            WalRecord::Accept(accept) => {
                 check(accept.slot == self.len(), "an accepted entry does not follow the end of the log")?;
                 self.push(&accept.entry, position);
                 self.reached = self.reached.max(self.len());
                 self.choose(accept.chosen)?;
             }
-            Record::Synchronise(synchronise) => self.synchronise(synchronise, position)?,
-            Record::Learn(learn) => self.learn(learn, position)?,
-            Record::Chosen(chosen) => self.choose(*chosen)?,
-            Record::Doubt(doubt) => self.doubt(doubt.lost_tail),
-            Record::Base(base) => self.rebase(base, position)?,
-            Record::Snapshot(slot) => self.snapshot(*slot)?,
-            Record::Remember(rows) => self.remembered.clone_from(rows),
-            Record::Neighbours(rows) => self.neighbours.clone_from(rows),
-            Record::Claims(claims) => self.claims.clone_from(claims),
-            Record::Skip(other) => self.skipped = *other,
+            WalRecord::Synchronise(synchronise) => self.synchronise(synchronise, position)?,
+            WalRecord::Learn(learn) => self.learn(learn, position)?,
+            WalRecord::Chosen(chosen) => self.choose(*chosen)?,
+            WalRecord::Doubt(doubt) => self.mark_truncated(doubt.lost_tail),
+            WalRecord::Base(base) => self.rebase(base, position)?,
+            WalRecord::Snapshot(slot) => self.snapshot(*slot)?,
+            WalRecord::Remember(rows) => self.remembered.clone_from(rows),
+            WalRecord::Neighbours(rows) => self.neighbours.clone_from(rows),
+            WalRecord::Claims(claims) => self.claims.clone_from(claims),
+            WalRecord::Skip(other) => self.skipped = *other,
         }
         assert_eq!(self.index.len(), self.len(), "the index covers the log");
         Ok(())
     }
 
-    fn synchronise(&mut self, record: &SynchroniseRecord, position: Position) -> Result<(), Violation> {
+    fn synchronise(&mut self, record: &SynchroniseRecord, position: RecordPosition) -> Result<(), InvalidRecord> {
         let inside = record.from >= self.chosen && record.from <= self.len();
         check(inside, "a synchronisation begins outside the part of the log that may be replaced")?;
 
@@ -105,7 +107,7 @@ impl GroupLog {
         self.choose(record.chosen)
     }
 
-    fn learn(&mut self, record: &LearnRecord, position: Position) -> Result<(), Violation> {
+    fn learn(&mut self, record: &LearnRecord, position: RecordPosition) -> Result<(), InvalidRecord> {
         let inside = record.start >= self.chosen && record.start <= self.len();
         check(inside, "learned entries begin outside the part of the log that may be replaced")?;
         // A replica may know that more is chosen than it has recorded.
@@ -118,7 +120,7 @@ impl GroupLog {
             }
         } else {
             // After a floor from the summary, this may be the only record of entries that the log has already.
-            let mut run = Index::starting_at(record.start);
+            let mut run = EntryIndex::starting_at(record.start);
             for _ in 0..self.index.start().distance_from(record.start).min(overlap) {
                 run.push(position);
             }
@@ -131,7 +133,7 @@ impl GroupLog {
     }
 
     /// Applies a base of a group whose state is known: only the positions of entries change.
-    fn rebase(&mut self, base: &BaseRecord, position: Position) -> Result<(), Violation> {
+    fn rebase(&mut self, base: &BaseRecord, position: RecordPosition) -> Result<(), InvalidRecord> {
         let same = (self.accepted, self.start, self.chosen) == (base.accepted, base.start, base.chosen)
             && self.incarnation == base.incarnation
             && (self.maybe_truncated, self.lost_tail) == (base.maybe_truncated, base.lost_tail)
@@ -148,7 +150,7 @@ impl GroupLog {
 
     /// Moves the start of the log to `slot`. Entries accepted after it stay: even if those before it differed from what
     /// was chosen, the later ones remain as valid as they were.
-    fn snapshot(&mut self, slot: Slot) -> Result<(), Violation> {
+    fn snapshot(&mut self, slot: Slot) -> Result<(), InvalidRecord> {
         check(slot >= self.start, "a snapshot is older than the one before")?;
         let known = slot.distance_from(self.chosen).min(self.tail.len());
         self.drop_chosen(known);
@@ -161,7 +163,7 @@ impl GroupLog {
         Ok(())
     }
 
-    fn push(&mut self, entry: &Bytes, position: Position) {
+    fn push(&mut self, entry: &Bytes, position: RecordPosition) {
         self.tail.push_back(entry.clone());
         self.index.push(position);
     }
@@ -174,7 +176,7 @@ impl GroupLog {
     fn cut_index(&mut self, length: Slot) {
         // After a floor from the summary, even unchosen entries may have no record.
         if length < self.index.start() {
-            self.index = Index::starting_at(length);
+            self.index = EntryIndex::starting_at(length);
         }
         self.index.truncate(length);
     }
@@ -187,7 +189,7 @@ impl GroupLog {
         });
     }
 
-    fn choose(&mut self, chosen: Slot) -> Result<(), Violation> {
+    fn choose(&mut self, chosen: Slot) -> Result<(), InvalidRecord> {
         check(chosen <= self.len(), "more is chosen than the log has")?;
         self.drop_chosen(chosen.distance_from(self.chosen));
         self.chosen = self.chosen.max(chosen);
@@ -203,7 +205,7 @@ impl GroupLog {
     }
 
     /// Marks the log as possibly truncated, or with `lost_tail` as provably truncated, until the next synchronisation.
-    pub fn doubt(&mut self, lost_tail: bool) {
+    pub fn mark_truncated(&mut self, lost_tail: bool) {
         self.maybe_truncated = true;
         self.lost_tail |= lost_tail;
     }
@@ -234,7 +236,7 @@ impl GroupLog {
     }
 
     /// The position of a slot's entry.
-    pub fn locate(&self, slot: Slot) -> Option<Position> {
+    pub fn locate(&self, slot: Slot) -> Option<RecordPosition> {
         self.runs().rev().find_map(|run| run.get(slot))
     }
 
@@ -243,12 +245,12 @@ impl GroupLog {
         self.tail.get(slot.distance_from(self.chosen)).filter(|_| slot >= self.chosen)
     }
 
-    fn runs(&self) -> impl DoubleEndedIterator<Item = &Index> {
+    fn runs(&self) -> impl DoubleEndedIterator<Item = &EntryIndex> {
         self.earlier.iter().chain([&self.index])
     }
 
     /// The positions of the entries that the records so far show to be chosen.
-    pub(super) fn chosen_runs(&self) -> Vec<Index> {
+    pub(super) fn chosen_runs(&self) -> Vec<EntryIndex> {
         let mut last = self.index.clone();
         last.truncate(planted!(Bug::EntryBesideHole => self.len(), else self.chosen));
         self.earlier.iter().cloned().chain([last]).filter(|run| !run.is_empty()).collect()
@@ -262,7 +264,7 @@ impl GroupLog {
     /// The chosen entries from the start on whose records recovery has not found, in ascending order.
     pub fn holes(&self) -> Vec<Range<Slot>> {
         let mut next = self.start;
-        let before = |run: &Index| std::mem::replace(&mut next, run.len())..run.start().min(self.chosen);
+        let before = |run: &EntryIndex| std::mem::replace(&mut next, run.len())..run.start().min(self.chosen);
         self.runs().map(before).filter(|hole| !hole.is_empty()).collect()
     }
 
@@ -272,24 +274,24 @@ impl GroupLog {
     }
 
     /// The first chosen entry whose record is at or after a position; the chosen length if there is none.
-    fn first_at(&self, position: Position) -> Slot {
+    fn first_at(&self, position: RecordPosition) -> Slot {
         let first = self.runs().find_map(|run| Some(run.first_at(position)).filter(|slot| *slot < run.len()));
         first.unwrap_or(self.chosen).min(self.chosen)
     }
 
     /// The consequences of damage from a position to the end of its segment.
-    pub(super) fn damage_from(&self, position: Position) -> LogDamage {
+    pub(super) fn damage_from(&self, position: RecordPosition) -> LogDamage {
         let from = self.first_at(position);
         let until = self.first_after(position.segment);
         LogDamage { holes: (from < until).then_some(from..until).into_iter().collect(), until }
     }
 
     fn first_after(&self, segment: u32) -> Slot {
-        self.first_at(Position { segment, offset: u32::MAX })
+        self.first_at(RecordPosition { segment, offset: u32::MAX })
     }
 
     /// Records the last segment that recovery has found damaged.
-    pub(super) fn note_damaged(&mut self, segment: u32) {
+    pub(super) fn record_damaged_segment(&mut self, segment: u32) {
         self.damaged = Some(segment);
     }
 
@@ -301,7 +303,7 @@ impl GroupLog {
 
     /// The state according to a base, which does not say where entries are. `earlier` locates chosen ones; `index` ends
     /// with the log, and begins at the chosen length or later.
-    pub(super) fn from_base(base: &BaseRecord, earlier: Vec<Index>, index: Index) -> GroupLog {
+    pub(super) fn from_base(base: &BaseRecord, earlier: Vec<EntryIndex>, index: EntryIndex) -> GroupLog {
         let mut log = GroupLog {
             incarnation: base.incarnation,
             promise: base.promise,
@@ -348,8 +350,8 @@ impl GroupLog {
     }
 
     /// The state from which a replica starts.
-    pub fn recovered(&self) -> Recovered {
-        Recovered {
+    pub fn recovered(&self) -> RecoveredLog {
+        RecoveredLog {
             incarnation: self.incarnation,
             start: self.start,
             promise: self.promise,
@@ -370,26 +372,26 @@ impl GroupLog {
     }
 }
 
-fn check(holds: bool, violation: &'static str) -> Result<(), Violation> {
-    if holds { Ok(()) } else { Err(Violation(violation)) }
+fn check(holds: bool, violation: &'static str) -> Result<(), InvalidRecord> {
+    if holds { Ok(()) } else { Err(InvalidRecord(violation)) }
 }
 
 /// The entries in a record, with the position of the first; `None` if it has none.
-pub fn entries(record: Record) -> Option<(Slot, Vec<Bytes>)> {
+pub fn entries(record: WalRecord) -> Option<(Slot, Vec<Bytes>)> {
     match record {
-        Record::Accept(accept) => Some((accept.slot, vec![accept.entry])),
-        Record::Synchronise(synchronise) => Some((synchronise.from, synchronise.entries)),
-        Record::Learn(learn) => Some((learn.start, learn.entries)),
+        WalRecord::Accept(accept) => Some((accept.slot, vec![accept.entry])),
+        WalRecord::Synchronise(synchronise) => Some((synchronise.from, synchronise.entries)),
+        WalRecord::Learn(learn) => Some((learn.start, learn.entries)),
         // Contains only the entries that were not chosen yet.
-        Record::Base(base) => Some((base.chosen, base.tail)),
-        Record::Promise(_)
-        | Record::Chosen(_)
-        | Record::Doubt(_)
-        | Record::Snapshot(_)
-        | Record::Remember(_)
-        | Record::Neighbours(_)
-        | Record::Claims(_)
-        | Record::Skip(_) => None,
+        WalRecord::Base(base) => Some((base.chosen, base.tail)),
+        WalRecord::Promise(_)
+        | WalRecord::Chosen(_)
+        | WalRecord::Doubt(_)
+        | WalRecord::Snapshot(_)
+        | WalRecord::Remember(_)
+        | WalRecord::Neighbours(_)
+        | WalRecord::Claims(_)
+        | WalRecord::Skip(_) => None,
     }
 }
 
@@ -397,7 +399,7 @@ pub fn entries(record: Record) -> Option<(Slot, Vec<Bytes>)> {
 mod tests {
     use super::*;
     use crate::ids::ReplicaId;
-    use crate::wal::record::{AcceptRecord, DoubtRecord};
+    use crate::wal::record::{AcceptRecord, TruncationRecord};
 
     fn bytes(text: &'static str) -> Bytes {
         Bytes::from_static(text.as_bytes())
@@ -407,13 +409,13 @@ mod tests {
         Ballot { round, replica: ReplicaId(1) }
     }
 
-    fn accept(slot: u64, chosen: u64, entry: &'static str) -> Record {
-        Record::Accept(AcceptRecord { slot: Slot(slot), chosen: Slot(chosen), entry: bytes(entry) })
+    fn accept(slot: u64, chosen: u64, entry: &'static str) -> WalRecord {
+        WalRecord::Accept(AcceptRecord { slot: Slot(slot), chosen: Slot(chosen), entry: bytes(entry) })
     }
 
-    fn synchronise(round: u64, from: u64, entries: &[&'static str], chosen: u64) -> Record {
+    fn synchronise(round: u64, from: u64, entries: &[&'static str], chosen: u64) -> WalRecord {
         let entries = entries.iter().map(|entry| bytes(entry)).collect();
-        Record::Synchronise(SynchroniseRecord {
+        WalRecord::Synchronise(SynchroniseRecord {
             ballot: ballot(round),
             from: Slot(from),
             entries,
@@ -421,20 +423,23 @@ mod tests {
         })
     }
 
-    fn learn(start: u64, entries: &[&'static str]) -> Record {
-        Record::Learn(LearnRecord { start: Slot(start), entries: entries.iter().map(|entry| bytes(entry)).collect() })
+    fn learn(start: u64, entries: &[&'static str]) -> WalRecord {
+        WalRecord::Learn(LearnRecord {
+            start: Slot(start),
+            entries: entries.iter().map(|entry| bytes(entry)).collect(),
+        })
     }
 
-    fn after(records: &[Record]) -> Result<GroupLog, Violation> {
+    fn after(records: &[WalRecord]) -> Result<GroupLog, InvalidRecord> {
         let mut state = GroupLog::default();
         for (number, record) in records.iter().enumerate() {
-            state.apply(record, Position { segment: 1, offset: number as u32 })?;
+            state.apply(record, RecordPosition { segment: 1, offset: number as u32 })?;
         }
         Ok(state)
     }
 
     /// Accepted length, chosen length, tail as words, and the record of each slot.
-    fn shape(records: &[Record]) -> (u64, u64, String, Vec<u32>) {
+    fn shape(records: &[WalRecord]) -> (u64, u64, String, Vec<u32>) {
         let state = after(records).unwrap();
         let recovered = state.recovered();
         let words: Vec<_> = recovered.tail.iter().map(|entry| std::str::from_utf8(entry).unwrap()).collect();
@@ -467,7 +472,11 @@ mod tests {
 
     #[test]
     fn a_synchronisation_promises_and_cures_doubt() {
-        let records = [Record::Promise(ballot(3)), Record::Promise(ballot(2)), Record::Doubt(DoubtRecord::default())];
+        let records = [
+            WalRecord::Promise(ballot(3)),
+            WalRecord::Promise(ballot(2)),
+            WalRecord::Doubt(TruncationRecord::default()),
+        ];
         let state = after(&records).unwrap();
         assert_eq!((state.promise(), state.recovered().maybe_truncated), (ballot(3), true));
         let state = after(&[&records[..], &[synchronise(4, 0, &[], 0)]].concat()).unwrap();
@@ -488,12 +497,12 @@ mod tests {
             synchronise(2, 1, &["a"], 3),
             learn(0, &["a"]),
             learn(4, &["e"]),
-            Record::Chosen(Slot(4)),
+            WalRecord::Chosen(Slot(4)),
         ];
         for record in wrong {
             assert!(after(&[&old[..], std::slice::from_ref(&record)].concat()).is_err(), "{record:?}");
         }
-        assert!(after(&[&old[..], &[Record::Chosen(Slot(3))]].concat()).is_ok());
+        assert!(after(&[&old[..], &[WalRecord::Chosen(Slot(3))]].concat()).is_ok());
         assert!(after(&[&old[..], &[learn(3, &["d"])]].concat()).is_ok());
     }
 }

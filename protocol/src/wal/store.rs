@@ -4,9 +4,9 @@
 //! - **Open**: read everything, and skip or refuse damage; make the recovered records durable before anything relies on
 //!   them; repair the second copies of the promises; after damage or a possible truncation, continue in a new segment;
 //!   record what `start.rs` concludes from the other files; replace the summary.
-//! - **Commit**: [`push`](Store::push) records, [`write`](Store::write) and [`sync`](Store::sync) the log, then call
-//!   [`keep_promises`](Store::keep_promises). A promise's second copy is written after the first is synced, so no crash
-//!   tears both.
+//! - **Commit**: [`push`](WalStore::push) records, [`write`](WalStore::write) and [`sync`](WalStore::sync) the log,
+//!   then call [`write_promise_copies`](WalStore::write_promise_copies). A promise's second copy is written after the
+//!   first is synced, so no crash tears both.
 //! - **Roll over**, as part of a push: create the next segment before the old one refers to it, sync the old one before
 //!   writing to the next, and sync the next one's header before any record. The new segment begins with a summary of
 //!   all previous records, a base per group.
@@ -23,23 +23,23 @@ use bytes::Bytes;
 
 use super::device::Device;
 use super::erasure::is_due;
-use super::index::Position;
+use super::index::RecordPosition;
 use super::promise::{self, PromiseSlots};
-use super::reader::Reader;
-use super::record::{DoubtRecord, LogDamage, Record};
-use super::recover::{Damage, Recovery};
-use super::segment::{HEAD, HEADER, MAX_SEGMENT, Owner};
-pub use super::start::Found;
-use super::start::Start;
+use super::reader::WalReader;
+use super::record::{LogDamage, TruncationRecord, WalRecord};
+use super::recover::{Recovery, WalDamage};
+use super::segment::{LogOwner, MAX_SEGMENT, RECORD_HEAD_BYTES, SEGMENT_HEADER_BYTES};
+pub use super::start::LogProblems;
+use super::start::StartupCheck;
 use super::state::GroupLog;
-use super::summary::Summary;
+use super::summary::SegmentSummary;
 use super::writer::Appender;
 use crate::ids::{Ballot, GroupId, Incarnation, Slot};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Span};
 
 /// Bytes of entries that a log which is only read returns at once.
-const STEP: usize = 1 << 20;
+const READ_BATCH_BYTES: usize = 1 << 20;
 
 /// The reason why the store cannot be used.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -49,7 +49,7 @@ pub enum StoreError<E> {
     Device(E),
     /// Data that was on the device is missing or damaged.
     #[error("{0}")]
-    Damage(Damage),
+    Damage(WalDamage),
     /// Both copies of a promise of this group may be lost.
     #[error("the promises of {0} are damaged, and so is the end of the log")]
     PromisesLost(GroupId),
@@ -61,8 +61,8 @@ pub enum StoreError<E> {
     SummaryVersion(u16),
 }
 
-impl<E> From<Damage> for StoreError<E> {
-    fn from(damage: Damage) -> StoreError<E> {
+impl<E> From<WalDamage> for StoreError<E> {
+    fn from(damage: WalDamage) -> StoreError<E> {
         StoreError::Damage(damage)
     }
 }
@@ -74,18 +74,18 @@ impl<E> From<Damage> for StoreError<E> {
 /// If the device fails.
 ///
 /// # Panics
-/// As [`Store::open`].
+/// As [`WalStore::open`].
 pub fn format<D: Device>(
     mut device: D,
-    owner: Owner,
+    owner: LogOwner,
     groups: &[(GroupId, Incarnation)],
     size: u32,
 ) -> Result<D, D::Error> {
-    let (appender, header) = Appender::new(owner, device.create(1, size, HEADER + HEAD)?);
-    device.write(Position { segment: header.segment, offset: 0 }, &header.encode())?;
+    let (appender, header) = Appender::new(owner, device.create(1, size, SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES)?);
+    device.write(RecordPosition { segment: header.segment, offset: 0 }, &header.encode())?;
     device.sync(header.segment)?;
-    let mut store = Store::new(device, appender, size);
-    store.enter(groups)?;
+    let mut store = WalStore::new(device, appender, size);
+    store.add_groups(groups)?;
     // The final record proves that the groups were there: otherwise damage to them would look like an interrupted
     // write.
     store.close()?;
@@ -96,7 +96,7 @@ pub fn format<D: Device>(
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum DamagedFile {
     /// A segment, from this position on.
-    Segment(Position),
+    Segment(RecordPosition),
     /// A group's promise file.
     Promises(GroupId),
     /// The summary.
@@ -105,7 +105,7 @@ pub enum DamagedFile {
 
 /// What a check of a log's files must know, beyond their contents.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Outline {
+pub struct LogOutline {
     /// Whether the log has a summary.
     pub has_summary: bool,
     /// Where the records of each earlier segment end, unless it is known to be damaged. A torn write may follow them.
@@ -114,20 +114,20 @@ pub struct Outline {
     pub promises: BTreeMap<GroupId, PromiseSlots>,
 }
 
-impl Outline {
-    fn of(appender: &Appender, is_damaged: impl Fn(u32) -> bool) -> Outline {
+impl LogOutline {
+    fn of(appender: &Appender, is_damaged: impl Fn(u32) -> bool) -> LogOutline {
         let ends = appender.ends.range(..appender.segment).filter(|(segment, _)| !is_damaged(**segment));
         let ends = ends.map(|(segment, end)| (*segment, *end)).collect();
-        Outline { has_summary: appender.is_second, ends, promises: BTreeMap::new() }
+        LogOutline { has_summary: appender.is_v2, ends, promises: BTreeMap::new() }
     }
 }
 
 /// An open log.
 #[derive(Debug)]
-pub struct Store<D> {
+pub struct WalStore<D> {
     device: D,
     appender: Appender,
-    reader: Reader,
+    reader: WalReader,
     promises: BTreeMap<GroupId, PromiseSlots>,
     /// The size of the next segment, if opening the log found a prepared one.
     spare: Option<u32>,
@@ -145,10 +145,10 @@ pub struct Store<D> {
     /// The damaged segments that are still needed.
     damaged: BTreeSet<u32>,
     /// The damage that has not been reported to the groups yet.
-    untold: Vec<(GroupId, LogDamage)>,
+    unreported: Vec<(GroupId, LogDamage)>,
 }
 
-impl<D: Device> Store<D> {
+impl<D: Device> WalStore<D> {
     /// Opens the log of `owner`. The recovered state is durable when this returns. New segments have
     /// `segment_bytes`, or more if a record needs it.
     ///
@@ -160,32 +160,32 @@ impl<D: Device> Store<D> {
     /// If `segment_bytes` is too small for a header and a record's head, or exceeds the maximum size of a segment.
     pub fn open(
         mut device: D,
-        owner: Owner,
+        owner: LogOwner,
         segment_bytes: u32,
         supported_format: u8,
-    ) -> Result<(Store<D>, Found), StoreError<D::Error>> {
-        let start = Start::read(&mut device, owner, None, supported_format)?;
-        if let Some(group) = start.found.lost.first().filter(|_| !start.recovery.appender.is_second) {
+    ) -> Result<(WalStore<D>, LogProblems), StoreError<D::Error>> {
+        let start = StartupCheck::read(&mut device, owner, None, supported_format)?;
+        if let Some(group) = start.problems.lost.first().filter(|_| !start.recovery.appender.is_v2) {
             return Err(StoreError::PromisesLost(*group));
         }
-        Store::resume(device, start, segment_bytes).map_err(StoreError::Device)
+        WalStore::resume(device, start, segment_bytes).map_err(StoreError::Device)
     }
 
     /// Makes the conclusions of a start durable. Each step leaves the evidence for the later ones, so after a crash the
     /// next start concludes the same.
-    fn resume(mut device: D, start: Start, segment_bytes: u32) -> Result<(Store<D>, Found), D::Error> {
-        let Start { recovery, found: problems, mut promises, newer, snapshots } = start;
+    fn resume(mut device: D, start: StartupCheck, segment_bytes: u32) -> Result<(WalStore<D>, LogProblems), D::Error> {
+        let StartupCheck { recovery, problems, mut promises, newer, snapshots } = start;
         let damaged: BTreeSet<u32> = problems.damage.iter().map(|damage| damage.segment).collect();
 
         // Records that were only in the page cache must reach the disk before a replica acknowledges them.
-        planted!(Bug::RecoveredNotSynced => Ok(()), else harden(&mut device, &recovery, &damaged))?;
+        planted!(Bug::RecoveredNotSynced => Ok(()), else sync_recovered(&mut device, &recovery, &damaged))?;
 
         for (group, slots) in &mut promises {
             let promise = recovery.appender.groups()[group].promise().max(slots.promise().unwrap_or_default());
             if !problems.lost.contains(group) {
                 // Unless the log was closed gracefully, a slot may be only in the page cache. And a truncation may have
                 // removed the copy in the log.
-                if !(recovery.closed && slots.is_whole() && slots.promise() == Some(promise)) {
+                if !(recovery.closed && slots.is_intact() && slots.promise() == Some(promise)) {
                     rewrite_promises(&mut device, *group, slots, promise)?;
                 }
             } else if !newer.contains_key(group) {
@@ -197,14 +197,14 @@ impl<D: Device> Store<D> {
 
         let spare = take_spare(&mut device, &recovery)?;
         let first = device.segments()?.into_iter().chain(damaged.first().copied()).min().unwrap_or(1);
-        let store = Store::new(device, recovery.appender, segment_bytes);
-        let mut store = Store { promises, spare, first, damaged, ..store };
+        let store = WalStore::new(device, recovery.appender, segment_bytes);
+        let mut store = WalStore { promises, spare, first, damaged, ..store };
         store.repair_end()?;
         store.raise_promises(&newer, &problems.lost)?;
-        store.keep_snapshots(&snapshots)?;
+        store.adopt_snapshots(&snapshots)?;
         for group in &problems.lost {
             store.device.set_aside(*group, &store.appender.groups()[group], store.appender.position())?;
-            store.leave(*group)?;
+            store.remove_group(*group)?;
         }
 
         // The old summary may say that the node stopped gracefully, which would vouch for a tail that is lost later.
@@ -219,23 +219,23 @@ impl<D: Device> Store<D> {
         if newer.is_empty() {
             return Ok(());
         }
-        let doubt = Record::Doubt(DoubtRecord { lost_tail: self.appender.is_second });
+        let doubt = WalRecord::Doubt(TruncationRecord { lost_tail: self.appender.is_v2 });
         for group in self.groups().keys().copied().collect::<Vec<_>>() {
             planted!(Bug::OlderLogVotes => Ok(()), else self.push(group, &doubt))?;
         }
         self.flush()?;
         for (group, promise) in newer.iter().filter(|(group, _)| !lost.contains(group)) {
-            self.push(*group, &Record::Promise(*promise))?;
+            self.push(*group, &WalRecord::Promise(*promise))?;
         }
         self.flush()?;
-        self.keep_promises(true)
+        self.write_promise_copies(true)
     }
 
     /// Begins logs at the snapshots that a start has `adopted`. Only then deletes those to which no log refers.
     /// Loading finds missing ones.
-    fn keep_snapshots(&mut self, adopted: &BTreeMap<GroupId, Slot>) -> Result<(), D::Error> {
+    fn adopt_snapshots(&mut self, adopted: &BTreeMap<GroupId, Slot>) -> Result<(), D::Error> {
         for (group, slot) in adopted {
-            self.push(*group, &Record::Snapshot(*slot))?;
+            self.push(*group, &WalRecord::Snapshot(*slot))?;
             self.flush()?;
         }
         let starts = self.groups().iter().map(|(group, state)| (*group, state.start()));
@@ -249,12 +249,15 @@ impl<D: Device> Store<D> {
         Ok(())
     }
 
-    fn new(device: D, appender: Appender, segment_bytes: u32) -> Store<D> {
-        assert!((HEADER + HEAD..=MAX_SEGMENT).contains(&segment_bytes), "segments of {segment_bytes} bytes");
-        Store {
+    fn new(device: D, appender: Appender, segment_bytes: u32) -> WalStore<D> {
+        assert!(
+            (SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES..=MAX_SEGMENT).contains(&segment_bytes),
+            "segments of {segment_bytes} bytes"
+        );
+        WalStore {
             device,
             appender,
-            reader: Reader::new(),
+            reader: WalReader::new(),
             promises: BTreeMap::new(),
             spare: None,
             segment_bytes,
@@ -264,7 +267,7 @@ impl<D: Device> Store<D> {
             summarised: None,
             is_closed: false,
             damaged: BTreeSet::new(),
-            untold: Vec::new(),
+            unreported: Vec::new(),
         }
     }
 
@@ -272,8 +275,8 @@ impl<D: Device> Store<D> {
     ///
     /// # Errors
     /// If the device fails.
-    pub fn raise_format(&mut self) -> Result<(), D::Error> {
-        if !std::mem::replace(&mut self.appender.is_second, true) {
+    pub fn upgrade_format(&mut self) -> Result<(), D::Error> {
+        if !std::mem::replace(&mut self.appender.is_v2, true) {
             // The summary comes first, because a seeded segment without one is a sign of damage.
             self.flush()?;
             self.write_summary()?;
@@ -291,12 +294,12 @@ impl<D: Device> Store<D> {
     /// Whether [`take_summary`](Self::take_summary) has one.
     pub fn is_summary_due(&self) -> bool {
         // If it described an unsynced record, each power failure would look like damage.
-        self.appender.is_second && self.is_synced() && self.summarised != Some(self.appender.sequence())
+        self.appender.is_v2 && self.is_synced() && self.summarised != Some(self.appender.sequence())
     }
 
     /// The next summary, if the log has the second format, is synced, and has changed since the last one. Summaries
     /// must be written in order. Skipping one is safe.
-    pub fn take_summary(&mut self) -> Option<Summary> {
+    pub fn take_summary(&mut self) -> Option<SegmentSummary> {
         self.is_summary_due().then(|| {
             self.summarised = Some(self.appender.sequence());
             self.appender.summary(self.is_closed)
@@ -311,10 +314,10 @@ impl<D: Device> Store<D> {
         self.take_summary().map_or(Ok(()), |summary| self.device.write_summary(&summary.to_bytes()))
     }
 
-    /// See [`Outline`].
-    pub fn outline(&self) -> Outline {
+    /// See [`LogOutline`].
+    pub fn outline(&self) -> LogOutline {
         let promises = self.promises.clone();
-        Outline { promises, ..Outline::of(&self.appender, |segment| self.damaged.contains(&segment)) }
+        LogOutline { promises, ..LogOutline::of(&self.appender, |segment| self.damaged.contains(&segment)) }
     }
 
     /// Heals damage, or begins to; see [`take_damage`](Self::take_damage). Returns false if it is known, or the file is
@@ -330,7 +333,7 @@ impl<D: Device> Store<D> {
             DamagedFile::Segment(at)
                 if (self.first..=next.segment).contains(&at.segment) && !self.damaged.contains(&at.segment) =>
             {
-                self.note_damage(at)?;
+                self.record_damage(at)?;
             }
             DamagedFile::Promises(group) if self.promises.contains_key(&group) => {
                 // The first copy must be durable while a slot is written.
@@ -341,7 +344,7 @@ impl<D: Device> Store<D> {
                 self.promises.insert(group, slots);
                 self.device.sync_names()?;
             }
-            DamagedFile::Summary if self.appender.is_second => {
+            DamagedFile::Summary if self.appender.is_v2 => {
                 self.flush()?;
                 self.summarised = None;
                 self.write_summary()?;
@@ -351,7 +354,7 @@ impl<D: Device> Store<D> {
         Ok(true)
     }
 
-    fn note_damage(&mut self, at: Position) -> Result<(), D::Error> {
+    fn record_damage(&mut self, at: RecordPosition) -> Result<(), D::Error> {
         self.damaged.insert(at.segment);
         if at.segment == self.position().segment {
             // The bases of the next segment come from memory, so only chosen entries remain in danger.
@@ -360,14 +363,14 @@ impl<D: Device> Store<D> {
         // Segments are deleted in order, so this also concerns the groups that only need an earlier one.
         let needs = |state: &GroupLog| state.oldest().is_some_and(|oldest| oldest <= at.segment);
         let concerned = self.appender.groups().iter().filter(|(_, state)| needs(state));
-        self.untold.extend(concerned.map(|(group, state)| (*group, state.damage_from(at))));
+        self.unreported.extend(concerned.map(|(group, state)| (*group, state.damage_from(at))));
         Ok(())
     }
 
     /// The damage that reads and reports have found since the last call. The replicas must get it before the result of
     /// that read.
     pub fn take_damage(&mut self) -> Vec<(GroupId, LogDamage)> {
-        std::mem::take(&mut self.untold)
+        std::mem::take(&mut self.unreported)
     }
 
     /// The damaged segments that are not deleted yet.
@@ -377,7 +380,7 @@ impl<D: Device> Store<D> {
 
     /// Continues in a new segment, whose bases are durable afterwards.
     fn leave_segment(&mut self) -> Result<(), D::Error> {
-        self.roll(self.appender.least_segment())?;
+        self.roll(self.appender.min_segment_bytes())?;
         self.flush()
     }
 
@@ -393,7 +396,7 @@ impl<D: Device> Store<D> {
     ///
     /// # Panics
     /// If one of them is there already.
-    pub fn enter(&mut self, groups: &[(GroupId, Incarnation)]) -> Result<(), D::Error> {
+    pub fn add_groups(&mut self, groups: &[(GroupId, Incarnation)]) -> Result<(), D::Error> {
         // First the slots, because a group without them may have lost a promise.
         for (group, incarnation) in groups {
             let (slots, content) = PromiseSlots::new(*incarnation, *group);
@@ -417,7 +420,7 @@ impl<D: Device> Store<D> {
     ///
     /// # Panics
     /// If the group is not there.
-    pub fn leave(&mut self, group: GroupId) -> Result<(), D::Error> {
+    pub fn remove_group(&mut self, group: GroupId) -> Result<(), D::Error> {
         while let Err(full) = self.appender.push_leave(group) {
             self.roll(full.size)?;
         }
@@ -429,12 +432,12 @@ impl<D: Device> Store<D> {
 
     /// Makes sure that the log can be continued, and read from its current segment on.
     fn repair_end(&mut self) -> Result<(), D::Error> {
-        let least = self.appender.least_segment();
+        let least = self.appender.min_segment_bytes();
         if self.appender.is_ended() {
             // Record the possible truncation before anything else.
             let size = self.next_segment(least)?;
             self.begin_segment(size)?;
-        } else if !self.appender.is_based() {
+        } else if !self.appender.has_bases() {
             // A crash occurred between the header of this segment and its bases.
             self.roll(least)?;
         }
@@ -448,11 +451,11 @@ impl<D: Device> Store<D> {
     ///
     /// # Panics
     /// If the group is unknown, or the record cannot follow the previous ones: a role's invariant is broken.
-    pub fn push(&mut self, group: GroupId, record: &Record) -> Result<(), D::Error> {
+    pub fn push(&mut self, group: GroupId, record: &WalRecord) -> Result<(), D::Error> {
         while let Err(full) = self.appender.push(group, record) {
             self.roll(full.size)?;
         }
-        if let Record::Snapshot(slot) = record {
+        if let WalRecord::Snapshot(slot) = record {
             self.snapshots.insert((group, *slot));
         }
         Ok(())
@@ -478,7 +481,7 @@ impl<D: Device> Store<D> {
     /// If it may not be durable: the store must not be used any more.
     pub fn sync(&mut self) -> Result<(), D::Error> {
         planted!(
-            Bug::SummaryUnsynced => if self.appender.is_second {
+            Bug::SummaryUnsynced => if self.appender.is_v2 {
                 self.device.write_summary(&self.appender.summary(false).to_bytes())?;
             },
             else {}
@@ -522,7 +525,7 @@ impl<D: Device> Store<D> {
     ///
     /// # Errors
     /// If the device fails.
-    pub fn keep_promises(&mut self, sync: bool) -> Result<(), D::Error> {
+    pub fn write_promise_copies(&mut self, sync: bool) -> Result<(), D::Error> {
         for (group, promise) in self.appender.take_promised() {
             let slots = self.promises.get_mut(&group).expect("opening the log creates the slots of every group");
             let (at, bytes) = slots.write(promise);
@@ -547,7 +550,7 @@ impl<D: Device> Store<D> {
     /// format.
     pub fn prepare(&mut self) {
         let position = self.appender.position();
-        let is_first = position.segment <= 1 + u32::from(self.appender.is_second);
+        let is_first = position.segment <= 1 + u32::from(self.appender.is_v2);
         if self.spare.is_none() && (!is_first || position.offset >= self.appender.segment_size() / 4) {
             self.device.prepare(position.segment + 1, self.segment_bytes);
         }
@@ -579,7 +582,7 @@ impl<D: Device> Store<D> {
             let read = self.reader.entries(&mut self.device, &self.appender, group, range, bytes)?;
             entries = read.entries;
             let Some(at) = read.damaged else { break };
-            self.note_damage(at)?;
+            self.record_damage(at)?;
         }
         Ok(entries)
     }
@@ -590,7 +593,7 @@ impl<D: Device> Store<D> {
     }
 
     /// The position of the next record.
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> RecordPosition {
         self.appender.position()
     }
 
@@ -645,7 +648,7 @@ impl<D: Device> Store<D> {
     /// # Errors
     /// If the device fails.
     pub fn erase(&mut self, now: Date, period: Span, force: bool) -> Result<Vec<GroupId>, D::Error> {
-        self.appender.ages.date(now, period);
+        self.appender.ages.date_undated(now, period);
         let is_old = |store: &Self| store.oldest_entry().is_some_and(|oldest| is_due(oldest, now, period));
         if !(force || is_old(self)) || !self.appender.ages.begin_round(now, period) {
             return Ok(Vec::new());
@@ -705,46 +708,46 @@ impl<D: Device> Store<D> {
     /// Begins the next segment, and makes its header durable.
     fn begin_segment(&mut self, size: u32) -> Result<(), D::Error> {
         let header = self.appender.begin_segment(size);
-        self.device.write(Position { segment: header.segment, offset: 0 }, &header.encode())?;
+        self.device.write(RecordPosition { segment: header.segment, offset: 0 }, &header.encode())?;
         self.device.sync(header.segment)
     }
 }
 
 /// A log that is only read. Nothing is repaired, so it may be that of a running node.
 #[derive(Debug)]
-pub struct ReadOnly<D> {
+pub struct ReadOnlyStore<D> {
     device: D,
     appender: Appender,
-    reader: Reader,
-    found: Found,
+    reader: WalReader,
+    problems: LogProblems,
 }
 
-impl<D: Device> ReadOnly<D> {
+impl<D: Device> ReadOnlyStore<D> {
     /// Reads the log of `owner`, with the conclusions of a start; if `end` is given, as it was when that was the
     /// position of the next record.
     ///
     /// # Errors
-    /// As [`Store::open`], except for lost promises.
+    /// As [`WalStore::open`], except for lost promises.
     pub fn open(
         mut device: D,
-        owner: Owner,
-        end: Option<Position>,
+        owner: LogOwner,
+        end: Option<RecordPosition>,
         supported_format: u8,
-    ) -> Result<ReadOnly<D>, StoreError<D::Error>> {
-        let Start { recovery, found: problems, snapshots, .. } =
-            Start::read(&mut device, owner, end, supported_format)?;
+    ) -> Result<ReadOnlyStore<D>, StoreError<D::Error>> {
+        let StartupCheck { recovery, problems, snapshots, .. } =
+            StartupCheck::read(&mut device, owner, end, supported_format)?;
         let mut appender = recovery.appender;
         let next = appender.position();
-        let lost_tail = appender.is_second;
+        let lost_tail = appender.is_v2;
         for (group, log) in &mut appender.groups {
             if problems.is_older_than_promises {
-                log.doubt(lost_tail);
+                log.mark_truncated(lost_tail);
             }
             if let Some(slot) = snapshots.get(group) {
-                log.apply(&Record::Snapshot(*slot), next).expect("a start only adopts newer snapshots");
+                log.apply(&WalRecord::Snapshot(*slot), next).expect("a start only adopts newer snapshots");
             }
         }
-        Ok(ReadOnly { device, appender, reader: Reader::new(), found: problems })
+        Ok(ReadOnlyStore { device, appender, reader: WalReader::new(), problems })
     }
 
     /// The state of each group.
@@ -753,26 +756,26 @@ impl<D: Device> ReadOnly<D> {
     }
 
     /// The position after the last record.
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> RecordPosition {
         self.appender.position()
     }
 
-    /// See [`Outline`].
-    pub fn outline(&self) -> Outline {
-        Outline::of(&self.appender, |segment| self.found.damage.iter().any(|damage| damage.segment == segment))
+    /// See [`LogOutline`].
+    pub fn outline(&self) -> LogOutline {
+        LogOutline::of(&self.appender, |segment| self.problems.damage.iter().any(|damage| damage.segment == segment))
     }
 
     /// The problems that a start would find.
-    pub fn found(&self) -> &Found {
-        &self.found
+    pub fn problems(&self) -> &LogProblems {
+        &self.problems
     }
 
-    /// See [`Store::entries`].
+    /// See [`WalStore::entries`].
     ///
     /// # Errors
     /// If the device fails.
     pub fn entries(&mut self, group: GroupId, range: (Slot, Slot)) -> Result<Vec<Bytes>, StoreError<D::Error>> {
-        let read = self.reader.entries(&mut self.device, &self.appender, group, range, STEP);
+        let read = self.reader.entries(&mut self.device, &self.appender, group, range, READ_BATCH_BYTES);
         let mut entries = read.map_err(StoreError::Device)?.entries;
         if entries.is_empty() && range.0 < range.1 {
             // Only the summary may have it.
@@ -788,7 +791,7 @@ impl<D: Device> ReadOnly<D> {
 ///
 /// A damaged segment is left alone, because writing to it may fail. New bases replace what the replicas' votes need of
 /// it.
-fn harden<D: Device>(device: &mut D, recovery: &Recovery, damaged: &BTreeSet<u32>) -> Result<(), D::Error> {
+fn sync_recovered<D: Device>(device: &mut D, recovery: &Recovery, damaged: &BTreeSet<u32>) -> Result<(), D::Error> {
     let (at, bytes) = &recovery.unproven;
     if !bytes.is_empty() && !damaged.contains(&at.segment) {
         device.write(*at, bytes)?;
@@ -809,7 +812,7 @@ fn rewrite_promises<D: Device>(
     for _ in 0..2 {
         let (at, mut bytes) = slots.write(ballot);
         // A disk that cannot read a block cannot change a part of it either.
-        bytes.resize(if at == 0 { promise::SECOND } else { promise::SLOT }, 0);
+        bytes.resize(if at == 0 { promise::SECOND_SLOT_OFFSET } else { promise::SLOT_BYTES }, 0);
         device.write_promise(group, at, &bytes)?;
         device.sync_promise(group)?;
     }
@@ -820,7 +823,9 @@ fn rewrite_promises<D: Device>(
 fn take_spare<D: Device>(device: &mut D, recovery: &Recovery) -> Result<Option<u32>, D::Error> {
     let Some(spare) = recovery.spare else { return Ok(None) };
     match u32::try_from(spare.size) {
-        Ok(size) if spare.blank && (HEADER + HEAD..=MAX_SEGMENT).contains(&size) => Ok(Some(size)),
+        Ok(size) if spare.blank && (SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES..=MAX_SEGMENT).contains(&size) => {
+            Ok(Some(size))
+        }
         // It is about to be replaced. The log may announce it, so after a crash its absence would prove a loss.
         _ if recovery.appender.is_ended() => Ok(None),
         _ => {

@@ -9,11 +9,11 @@
 //! | 0..8 | the text `DRACHSUM` |
 //! | 8..12 | CRC32C of the rest |
 //! | 12..14 | version of the format. All versions have the same first 14 bytes |
-//! | 14.. | the fields of [`Summary`], in the strict encoding |
+//! | 14.. | the fields of [`SegmentSummary`], in the strict encoding |
 
-use super::index::Position;
+use super::index::RecordPosition;
 use super::record::BaseRecord;
-use super::segment::{HeaderError, Owner};
+use super::segment::{HeaderError, LogOwner};
 use crate::ids::{DirectoryId, GroupId};
 use crate::wire::codec::{self, Encode, wire_struct};
 
@@ -22,11 +22,11 @@ const VERSION: u16 = 1;
 
 /// The state of a log after some records, all of which are synced.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Summary {
+pub struct SegmentSummary {
     /// The directory of the log.
     pub directory: DirectoryId,
     /// The position of the next record.
-    pub position: Position,
+    pub position: RecordPosition,
     /// The sequence number of the last record.
     pub sequence: u64,
     /// Its checksum.
@@ -36,10 +36,10 @@ pub struct Summary {
     /// The state of each group.
     pub bases: Vec<(GroupId, BaseRecord)>,
 }
-wire_struct!(Summary { directory, position, sequence, chain, is_closed, bases });
-wire_struct!(Position { segment, offset });
+wire_struct!(SegmentSummary { directory, position, sequence, chain, is_closed, bases });
+wire_struct!(RecordPosition { segment, offset });
 
-impl Summary {
+impl SegmentSummary {
     /// The contents of the file.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = [&MAGIC[..], &[0; 4], &VERSION.to_be_bytes()].concat();
@@ -53,7 +53,7 @@ impl Summary {
     ///
     /// # Errors
     /// If it is damaged, belongs to another directory, or has another version.
-    pub fn decode(owner: Owner, bytes: &[u8]) -> Result<Summary, HeaderError> {
+    pub fn decode(owner: LogOwner, bytes: &[u8]) -> Result<SegmentSummary, HeaderError> {
         let (checksum, rest) =
             bytes.strip_prefix(&MAGIC).and_then(<[u8]>::split_first_chunk).ok_or(HeaderError::Bad)?;
         let is_intact = u32::from_be_bytes(*checksum) == crc32c::crc32c(rest);
@@ -61,7 +61,7 @@ impl Summary {
         if u16::from_be_bytes(*version) != VERSION {
             return Err(HeaderError::Version(u16::from_be_bytes(*version)));
         }
-        codec::from_slice::<Summary>(body)
+        codec::from_slice::<SegmentSummary>(body)
             .ok()
             .filter(|summary| summary.directory == owner.directory)
             .ok_or(HeaderError::Bad)

@@ -2,35 +2,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::erasure::Ages;
-use super::index::Position;
-use super::record::Record;
-use super::segment::{self, HEAD, HEADER, Header, Kind, Owner, Place, Seed};
+use super::erasure::EntryAges;
+use super::index::RecordPosition;
+use super::record::WalRecord;
+use super::segment::{
+    self, ChecksumSeed, HeadFields, LogOwner, RECORD_HEAD_BYTES, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
+};
 use super::state::GroupLog;
-use super::summary::Summary;
+use super::summary::SegmentSummary;
 use crate::ids::{Ballot, GroupId, Incarnation, Slot};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::Encode;
 
 /// The current segment has no space for a record. Call [`Appender::end_segment`], then [`Appender::begin_segment`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct NoRoom {
+pub struct SegmentFull {
     /// The minimum size in bytes of a segment with space for the record.
     pub size: u32,
 }
 
 /// Bytes to write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Pending<'a> {
+pub struct PendingWrite<'a> {
     /// Their position in the log.
-    pub position: Position,
+    pub position: RecordPosition,
     /// The encoded records.
     pub bytes: &'a [u8],
 }
 
 /// Whether the current segment accepts more records.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Room {
+pub(crate) enum SegmentState {
     /// Yes, as long as there is space.
     Open,
     /// No: it has its end record.
@@ -45,16 +47,16 @@ pub(crate) enum Room {
 /// [`written`](Self::written), sync, call [`synced`](Self::synced).
 #[derive(Debug)]
 pub struct Appender {
-    pub(crate) owner: Owner,
+    pub(crate) owner: LogOwner,
     /// The seed of the current segment.
-    pub(crate) seed: Seed,
+    pub(crate) seed: ChecksumSeed,
     /// Whether the log has the second format: new segments are seeded, and it has a summary.
-    pub(crate) is_second: bool,
+    pub(crate) is_v2: bool,
     pub(crate) segment: u32,
     pub(crate) size: u32,
     /// The offset of the next record, and the end of `buffer`.
     pub(crate) offset: u32,
-    pub(crate) room: Room,
+    pub(crate) state: SegmentState,
     /// The sequence number of the last record.
     pub(crate) sequence: u64,
     pub(crate) chain: u32,
@@ -63,35 +65,35 @@ pub struct Appender {
     pub(crate) buffer: Vec<u8>,
     pub(crate) promised: BTreeSet<GroupId>,
     /// The segments at which reading can begin: the first one, and those that begin with a base of each group.
-    pub(crate) based: BTreeSet<u32>,
+    pub(crate) base_segments: BTreeSet<u32>,
     /// Where the unbroken records of each earlier segment end.
     pub(crate) ends: BTreeMap<u32, u32>,
-    pub(crate) ages: Ages,
+    pub(crate) ages: EntryAges,
 }
 
 impl Appender {
     /// A new log without groups, whose first segment has `size` bytes. Returns that segment's header, too, to be
-    /// written with [`Header::encode`].
-    pub fn new(owner: Owner, size: u32) -> (Appender, Header) {
+    /// written with [`SegmentHeader::encode`].
+    pub fn new(owner: LogOwner, size: u32) -> (Appender, SegmentHeader) {
         let appender = Appender {
             owner,
-            seed: Seed::NONE,
-            is_second: false,
+            seed: ChecksumSeed::NONE,
+            is_v2: false,
             segment: 1,
             size,
-            offset: HEADER,
-            room: Room::Open,
+            offset: SEGMENT_HEADER_BYTES,
+            state: SegmentState::Open,
             sequence: 0,
             chain: 0,
             synced: 0,
             groups: BTreeMap::new(),
             buffer: Vec::new(),
             promised: BTreeSet::new(),
-            based: BTreeSet::from([1]),
+            base_segments: BTreeSet::from([1]),
             ends: BTreeMap::new(),
-            ages: Ages::default(),
+            ages: EntryAges::default(),
         };
-        let header = Header {
+        let header = SegmentHeader {
             owner,
             segment: 1,
             size,
@@ -111,9 +113,9 @@ impl Appender {
     ///
     /// # Panics
     /// If the group is there already.
-    pub fn push_enter(&mut self, group: GroupId, incarnation: Incarnation) -> Result<(), NoRoom> {
+    pub fn push_enter(&mut self, group: GroupId, incarnation: Incarnation) -> Result<(), SegmentFull> {
         assert!(!self.groups.contains_key(&group), "{group} is there already");
-        self.append(group, Kind::Enter, 0, |out| incarnation.encode(out))?;
+        self.append(group, RecordKind::Enter, 0, |out| incarnation.encode(out))?;
         self.groups.insert(group, GroupLog::new(incarnation));
         Ok(())
     }
@@ -125,9 +127,9 @@ impl Appender {
     ///
     /// # Panics
     /// If the group is not there.
-    pub fn push_leave(&mut self, group: GroupId) -> Result<(), NoRoom> {
+    pub fn push_leave(&mut self, group: GroupId) -> Result<(), SegmentFull> {
         assert!(self.groups.contains_key(&group), "{group} is not there");
-        self.append(group, Kind::Leave, 0, |_| {})?;
+        self.append(group, RecordKind::Leave, 0, |_| {})?;
         self.groups.remove(&group);
         Ok(())
     }
@@ -139,10 +141,10 @@ impl Appender {
     ///
     /// # Panics
     /// If the group is unknown, or the record cannot follow the previous ones: a role's invariant is broken.
-    pub fn push(&mut self, group: GroupId, record: &Record) -> Result<(), NoRoom> {
-        let position = Position { segment: self.segment, offset: self.offset };
-        self.append(group, Kind::Data, 0, |out| record.encode(out))?;
-        self.ages.note(position.segment, record);
+    pub fn push(&mut self, group: GroupId, record: &WalRecord) -> Result<(), SegmentFull> {
+        let position = RecordPosition { segment: self.segment, offset: self.offset };
+        self.append(group, RecordKind::Data, 0, |out| record.encode(out))?;
+        self.ages.record(position.segment, record);
         let state = self.groups.get_mut(&group).expect("a node only has roles of its own groups");
         let before = state.promise();
         if let Err(violation) = state.apply(record, position) {
@@ -158,15 +160,16 @@ impl Appender {
     ///
     /// # Errors
     /// If the segment has no space for it.
-    pub fn push_closed(&mut self) -> Result<(), NoRoom> {
-        self.append(GroupId::NONE, Kind::Closed, 0, |_| {})
+    pub fn push_closed(&mut self) -> Result<(), SegmentFull> {
+        self.append(GroupId::NONE, RecordKind::Closed, 0, |_| {})
     }
 
     /// Adds the end record of a segment, unless it gets none. There is always space for it.
     pub fn end_segment(&mut self) {
-        if self.room == Room::Open {
-            self.append(GroupId::NONE, Kind::Continued, HEAD, |_| {}).expect("there is always room for the end record");
-            self.room = Room::Continued;
+        if self.state == SegmentState::Open {
+            self.append(GroupId::NONE, RecordKind::Continued, RECORD_HEAD_BYTES, |_| {})
+                .expect("there is always room for the end record");
+            self.state = SegmentState::Continued;
             self.ends.insert(self.segment, self.offset);
         }
     }
@@ -176,25 +179,25 @@ impl Appender {
     ///
     /// # Panics
     /// If the previous segment was not ended, written and synced.
-    pub fn begin_segment(&mut self, size: u32) -> Header {
+    pub fn begin_segment(&mut self, size: u32) -> SegmentHeader {
         assert!(self.buffer.is_empty() && self.synced == self.sequence, "the previous segment is not on disk");
-        assert!(self.room != Room::Open, "the previous segment has no end record");
+        assert!(self.state != SegmentState::Open, "the previous segment has no end record");
         assert!(
-            (self.least_segment()..=segment::MAX_SEGMENT).contains(&size),
+            (self.min_segment_bytes()..=segment::MAX_SEGMENT).contains(&size),
             "a segment of {size} bytes is too small"
         );
-        let maybe_truncated = self.room == Room::MaybeTruncated;
+        let maybe_truncated = self.state == SegmentState::MaybeTruncated;
         self.segment = self.segment.checked_add(1).expect("2^32 segments are never written");
         self.size = size;
-        self.offset = HEADER;
-        self.room = Room::Open;
+        self.offset = SEGMENT_HEADER_BYTES;
+        self.state = SegmentState::Open;
         let sequence = self.sequence + 1;
         let chain = self.chain;
         let bases = u16::try_from(self.groups.len()).expect("there are fewer than 2^16 groups");
         let owner = self.owner;
         let segment = self.segment;
-        let is_seeded = self.is_second;
-        let header = Header { owner, segment, size, sequence, chain, maybe_truncated, is_seeded, bases };
+        let is_seeded = self.is_v2;
+        let header = SegmentHeader { owner, segment, size, sequence, chain, maybe_truncated, is_seeded, bases };
         self.seed = header.seed();
         self.push_bases();
         header
@@ -203,25 +206,25 @@ impl Appender {
     /// Adds a base of each group, so that earlier segments can be deleted.
     ///
     /// # Panics
-    /// If there is no space. A new segment of [`least_segment`](Self::least_segment) bytes has enough.
+    /// If there is no space. A new segment of [`min_segment_bytes`](Self::min_segment_bytes) bytes has enough.
     pub(crate) fn push_bases(&mut self) {
-        let bases: Vec<(GroupId, Record)> =
-            self.groups.iter().map(|(group, state)| (*group, Record::Base(state.base()))).collect();
+        let bases: Vec<(GroupId, WalRecord)> =
+            self.groups.iter().map(|(group, state)| (*group, WalRecord::Base(state.base()))).collect();
         for (group, base) in bases {
             self.push(group, &base).expect("a segment has room for its bases");
         }
-        self.based.insert(self.segment);
+        self.base_segments.insert(self.segment);
     }
 
     /// The minimum size of a segment in bytes, with space for the bases.
-    pub(crate) fn least_segment(&self) -> u32 {
+    pub(crate) fn min_segment_bytes(&self) -> u32 {
         let mut bytes = Vec::new();
         let base = |state: &GroupLog| {
             bytes.clear();
-            Record::Base(state.base()).encode(&mut bytes);
-            HEAD + bytes.len() as u32
+            WalRecord::Base(state.base()).encode(&mut bytes);
+            RECORD_HEAD_BYTES + bytes.len() as u32
         };
-        HEADER + HEAD + self.groups.values().map(base).sum::<u32>()
+        SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES + self.groups.values().map(base).sum::<u32>()
     }
 
     /// The oldest segment that any group needs. Earlier ones can be deleted once everything is synced.
@@ -230,36 +233,36 @@ impl Appender {
         let needed = planted!(Bug::SegmentsGoEarly => oldest.max(), else oldest.min());
         let needed = needed.unwrap_or(self.segment);
         // Go back to a segment that begins with the bases, or an idle group would lose its promise.
-        let oldest = self.based.range(..=needed).next_back().copied().unwrap_or(1);
-        self.based.retain(|segment| *segment >= oldest);
+        let oldest = self.base_segments.range(..=needed).next_back().copied().unwrap_or(1);
+        self.base_segments.retain(|segment| *segment >= oldest);
         self.ends.retain(|segment, _| *segment >= oldest);
         self.ages.release(oldest);
         oldest
     }
 
     /// The state of all groups after the last record.
-    pub(crate) fn summary(&self, is_closed: bool) -> Summary {
+    pub(crate) fn summary(&self, is_closed: bool) -> SegmentSummary {
         let bases = self.groups.iter().map(|(group, state)| (*group, state.base())).collect();
         let Appender { owner, sequence, chain, .. } = *self;
-        Summary { directory: owner.directory, position: self.position(), sequence, chain, is_closed, bases }
+        SegmentSummary { directory: owner.directory, position: self.position(), sequence, chain, is_closed, bases }
     }
 
     pub(crate) fn is_seeded(&self) -> bool {
-        self.seed != Seed::NONE
+        self.seed != ChecksumSeed::NONE
     }
 
-    pub(crate) fn is_based(&self) -> bool {
-        self.based.contains(&self.segment)
+    pub(crate) fn has_bases(&self) -> bool {
+        self.base_segments.contains(&self.segment)
     }
 
     fn append(
         &mut self,
         group: GroupId,
-        kind: Kind,
+        kind: RecordKind,
         reserve: u32,
         body: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<(), NoRoom> {
-        let fields = Place {
+    ) -> Result<(), SegmentFull> {
+        let fields = HeadFields {
             seed: self.seed,
             segment: self.segment,
             offset: self.offset,
@@ -272,10 +275,10 @@ impl Appender {
         let length = u32::try_from(length).expect("a record is at most 1 GiB");
 
         // Every record leaves space for the segment's end record, which uses that space as its `reserve`.
-        let space = if self.room == Room::Open { self.size - self.offset + reserve } else { 0 };
-        if length + HEAD > space {
+        let space = if self.state == SegmentState::Open { self.size - self.offset + reserve } else { 0 };
+        if length + RECORD_HEAD_BYTES > space {
             self.buffer.truncate(start);
-            return Err(NoRoom { size: self.least_segment() + length });
+            return Err(SegmentFull { size: self.min_segment_bytes() + length });
         }
         self.offset += length;
         self.sequence += 1;
@@ -284,9 +287,9 @@ impl Appender {
     }
 
     /// The bytes to write before the next sync.
-    pub fn pending(&self) -> Pending<'_> {
+    pub fn pending(&self) -> PendingWrite<'_> {
         let offset = self.offset - self.buffer.len() as u32;
-        Pending { position: Position { segment: self.segment, offset }, bytes: &self.buffer }
+        PendingWrite { position: RecordPosition { segment: self.segment, offset }, bytes: &self.buffer }
     }
 
     /// Confirms that the pending bytes are written, but not yet synced. Keeps the buffer for the next records, unless
@@ -319,7 +322,7 @@ impl Appender {
     }
 
     /// The position of a slot's entry, including pending ones.
-    pub fn locate(&self, group: GroupId, slot: Slot) -> Option<Position> {
+    pub fn locate(&self, group: GroupId, slot: Slot) -> Option<RecordPosition> {
         self.groups.get(&group)?.locate(slot)
     }
 
@@ -329,8 +332,8 @@ impl Appender {
     }
 
     /// The position of the next record.
-    pub fn position(&self) -> Position {
-        Position { segment: self.segment, offset: self.offset }
+    pub fn position(&self) -> RecordPosition {
+        RecordPosition { segment: self.segment, offset: self.offset }
     }
 
     /// The size of the current segment in bytes.
@@ -340,7 +343,7 @@ impl Appender {
 
     /// Whether a new segment must begin before anything can be pushed.
     pub fn is_ended(&self) -> bool {
-        self.room != Room::Open
+        self.state != SegmentState::Open
     }
 
     /// The sequence number of the last record.

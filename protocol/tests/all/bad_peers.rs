@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use drachma_protocol::ids::{
-    AccountId, Attempt, Ballot, Epoch, GroupId, Incarnation, NodeId, Origin, ReplicaId, Slot, Term, TransferId, TxnId,
+    AccountId, Attempt, Ballot, Epoch, GroupId, Incarnation, NodeId, Origin, ReplicaId, ShardGeneration, Slot,
+    TransferId, TxnId,
 };
-use drachma_protocol::ledger::{Genesis, Limits};
+use drachma_protocol::ledger::{Genesis, LedgerLimits};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::client::{Call, QueryCall, Request, Response, Why};
-use drachma_protocol::message::command::{Capacity, Content, Entry, FORMAT, LeaderStart, Resolve, Verdict};
+use drachma_protocol::message::client::{Call, QueryCall, RefusalReason, Request, Response};
+use drachma_protocol::message::command::{Capacity, Entry, EntryContent, FORMAT, LeaderStart, Resolve, Verdict};
 use drachma_protocol::message::paxos::{
     Accept, ChosenEntries, Commit, Heartbeat, PreVoteReply, Prepare, Refused, StartElection, Synchronise,
 };
@@ -21,17 +22,17 @@ use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Date, LogTime, Moment, Span, Time};
 use drachma_protocol::txn::{Coordinator, Participant, TxnConfig};
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wal::record::RecoveredLog;
 use drachma_protocol::wire::codec::to_vec;
 
 const GROUP: GroupId = GroupId(1);
 const BALLOT: Ballot = Ballot { round: 1, replica: ReplicaId(2) };
 
 fn replica() -> Replica {
-    replica_of(Recovered { promise: BALLOT, ..Recovered::default() })
+    replica_of(RecoveredLog { promise: BALLOT, ..RecoveredLog::default() })
 }
 
-fn replica_of(recovered: Recovered) -> Replica {
+fn replica_of(recovered: RecoveredLog) -> Replica {
     let range = AccountRange { first: AccountId(1), last: AccountId(10) };
     let map = ShardMap::new(Layout::Range(vec![range]), vec![GROUP]);
     let genesis = Genesis {
@@ -39,7 +40,7 @@ fn replica_of(recovered: Recovered) -> Replica {
         map,
         accounts: 10,
         initial_balance: 10,
-        limits: Limits::default(),
+        limits: LedgerLimits::default(),
         ancestors: Vec::new(),
     };
     let config = ReplicaConfig {
@@ -52,17 +53,17 @@ fn replica_of(recovered: Recovered) -> Replica {
         snapshot_every: u64::MAX,
         parts: 16,
         seed: 7,
-        known_level: FORMAT,
+        supported_format: FORMAT,
     };
     Replica::new(config, recovered)
 }
 
 /// Passes a message from the leader on node 2, then a turn; returns the reported events.
-fn say(replica: &mut Replica, message: PaxosMessage) -> Vec<&'static str> {
-    say_from(2, replica, message)
+fn deliver(replica: &mut Replica, message: PaxosMessage) -> Vec<&'static str> {
+    deliver_from(2, replica, message)
 }
 
-fn say_from(node: u16, replica: &mut Replica, message: PaxosMessage) -> Vec<&'static str> {
+fn deliver_from(node: u16, replica: &mut Replica, message: PaxosMessage) -> Vec<&'static str> {
     let address = |node| Address { node: NodeId(node), group: GROUP, role: RoleKind::Leader };
     let mut effects = Effects::new(Address { role: RoleKind::Replica, ..address(1) });
     replica.step(Time(0), Input::Message { from: address(node), message: Message::Paxos(message) }, &mut effects);
@@ -75,14 +76,22 @@ fn say_from(node: u16, replica: &mut Replica, message: PaxosMessage) -> Vec<&'st
 }
 
 fn entry(format: u8) -> Bytes {
-    to_vec(&Entry { format, time: LogTime(0), date: Date(0), content: Content::Commands(Vec::new()) }).into()
+    to_vec(&Entry { format, time: LogTime(0), date: Date(0), content: EntryContent::Commands(Vec::new()) }).into()
 }
 
 fn synchronise(entries: Vec<Bytes>) -> PaxosMessage {
     let from = Slot(0);
     let start = Slot(0);
     let chosen = Slot(entries.len() as u64);
-    PaxosMessage::Synchronise(Synchronise { ballot: BALLOT, from, start, entries, last: true, chosen, life: 7 })
+    PaxosMessage::Synchronise(Synchronise {
+        ballot: BALLOT,
+        from,
+        start,
+        entries,
+        last: true,
+        chosen,
+        process_nonce: 7,
+    })
 }
 
 #[test]
@@ -104,7 +113,7 @@ fn a_query_that_writes_is_malformed_whoever_leads_and_confirmed_or_not() {
                 _ => None,
             })
             .collect();
-        assert_eq!(answers, [Response::refused(Why::Malformed)]);
+        assert_eq!(answers, [Response::refused(RefusalReason::Malformed)]);
     }
 }
 
@@ -122,7 +131,7 @@ fn an_entry_of_a_newer_version_is_refused_and_not_called_malformed() {
     // Nothing after its format version can be relied on.
     for newer in [entry(FORMAT + 1), Bytes::from_static(&[0x97, FORMAT + 2, 0xc1])] {
         let mut replica = replica();
-        assert_eq!(say(&mut replica, synchronise(vec![entry(FORMAT), newer])), ["ignore_newer"]);
+        assert_eq!(deliver(&mut replica, synchronise(vec![entry(FORMAT), newer])), ["ignore_newer"]);
     }
 }
 
@@ -130,9 +139,13 @@ fn an_entry_of_a_newer_version_is_refused_and_not_called_malformed() {
 fn bytes_that_are_no_entry_are_not_synchronised() {
     for bad in malformed() {
         let mut replica = replica();
-        assert_eq!(say(&mut replica, synchronise(vec![entry(FORMAT), bad.clone()])), ["ignore_malformed"], "{bad:?}");
+        assert_eq!(
+            deliver(&mut replica, synchronise(vec![entry(FORMAT), bad.clone()])),
+            ["ignore_malformed"],
+            "{bad:?}"
+        );
         assert_eq!((replica.chosen(), replica.accepted()), (Slot(0), Ballot::default()));
-        say(&mut replica, synchronise(vec![entry(FORMAT)]));
+        deliver(&mut replica, synchronise(vec![entry(FORMAT)]));
         assert_eq!((replica.chosen(), replica.ledger().applied()), (Slot(1), Slot(1)), "the good one is");
     }
 }
@@ -141,11 +154,11 @@ fn bytes_that_are_no_entry_are_not_synchronised() {
 fn bytes_that_are_no_entry_are_not_accepted() {
     for bad in malformed() {
         let mut replica = replica();
-        say(&mut replica, synchronise(vec![entry(FORMAT)]));
+        deliver(&mut replica, synchronise(vec![entry(FORMAT)]));
         let accept = |entry| PaxosMessage::Accept(Accept { ballot: BALLOT, slot: Slot(1), chosen: Slot(2), entry });
-        assert_eq!(say(&mut replica, accept(bad.clone())), ["ignore_malformed"], "{bad:?}");
+        assert_eq!(deliver(&mut replica, accept(bad.clone())), ["ignore_malformed"], "{bad:?}");
         assert_eq!(replica.chosen(), Slot(1));
-        say(&mut replica, accept(entry(FORMAT)));
+        deliver(&mut replica, accept(entry(FORMAT)));
         assert_eq!((replica.chosen(), replica.ledger().applied()), (Slot(2), Slot(2)), "the good one is");
     }
 }
@@ -154,10 +167,10 @@ fn bytes_that_are_no_entry_are_not_accepted() {
 fn what_came_early_is_looked_at_when_its_turn_comes() {
     for bad in malformed() {
         let mut replica = replica();
-        say(&mut replica, synchronise(vec![entry(FORMAT)]));
+        deliver(&mut replica, synchronise(vec![entry(FORMAT)]));
         let accept = |slot, entry| PaxosMessage::Accept(Accept { ballot: BALLOT, slot, chosen: Slot(3), entry });
-        say(&mut replica, accept(Slot(2), bad.clone()));
-        assert_eq!(say(&mut replica, accept(Slot(1), entry(FORMAT))), ["ignore_malformed"], "{bad:?}");
+        deliver(&mut replica, accept(Slot(2), bad.clone()));
+        assert_eq!(deliver(&mut replica, accept(Slot(1), entry(FORMAT))), ["ignore_malformed"], "{bad:?}");
         assert_eq!((replica.chosen(), replica.ledger().applied()), (Slot(2), Slot(2)));
     }
 }
@@ -168,7 +181,7 @@ fn bytes_that_are_no_entry_are_not_learned() {
         let mut replica = replica();
         let entries = vec![entry(FORMAT), bad.clone()];
         let chosen = PaxosMessage::ChosenEntries(ChosenEntries { start: Slot(0), entries, chosen: Slot(2) });
-        assert_eq!(say(&mut replica, chosen), ["ignore_malformed"], "{bad:?}");
+        assert_eq!(deliver(&mut replica, chosen), ["ignore_malformed"], "{bad:?}");
         assert_eq!(replica.chosen(), Slot(0));
     }
 }
@@ -186,8 +199,8 @@ fn leader(promise: Ballot) -> Leader {
         promise,
         capacity: Capacity::default(),
         seed: 7,
-        known_level: FORMAT,
-        first_level: FORMAT,
+        supported_format: FORMAT,
+        initial_format: FORMAT,
         first_members: None,
     })
 }
@@ -196,7 +209,7 @@ const LEADER: Address = Address { node: NodeId(1), group: GROUP, role: RoleKind:
 
 /// Passes this message from node 2 after the leader is lost, then a pre-vote reply that confirms the loss. Returns the
 /// ballot of the election.
-fn stands_with(leader: &mut Leader, incoming: Option<PaxosMessage>, effects: &mut Effects) -> Option<Ballot> {
+fn campaigns_with(leader: &mut Leader, incoming: Option<PaxosMessage>, effects: &mut Effects) -> Option<Ballot> {
     leader.step(leader.deadline().unwrap(), Input::Timer, effects);
     let now = leader.deadline().unwrap();
     let lost = PaxosMessage::PreVoteReply(PreVoteReply { round: 1, lost: true, ballot: BALLOT });
@@ -212,7 +225,7 @@ const LAST: Ballot = Ballot { round: u64::MAX, replica: ReplicaId(2) };
 #[test]
 fn after_the_last_ballot_no_node_starts_an_election() {
     let mut effects = Effects::new(LEADER);
-    assert_eq!(stands_with(&mut leader(LAST), None, &mut effects), None);
+    assert_eq!(campaigns_with(&mut leader(LAST), None, &mut effects), None);
     let mut was_notified = false;
     while let Some(effect) = effects.pop() {
         was_notified |= matches!(&effect, Effect::Trace(trace) if trace.name() == "no_ballot_left");
@@ -236,7 +249,7 @@ fn no_answer_of_a_peer_uses_up_the_ballots() {
         PaxosMessage::StartElection(StartElection { ballot: LAST }),
     ];
     for answer in answers {
-        let ballot = stands_with(&mut leader(BALLOT), Some(answer.clone()), &mut Effects::new(LEADER));
+        let ballot = campaigns_with(&mut leader(BALLOT), Some(answer.clone()), &mut Effects::new(LEADER));
         assert_eq!(ballot, Some(Ballot { round: 2, replica: ReplicaId(1) }), "after {answer:?}");
     }
 }
@@ -247,7 +260,15 @@ fn prepare(ballot: Ballot) -> PaxosMessage {
     let incarnation = Incarnation(2);
     let reached = Some(length);
     let question = 0;
-    PaxosMessage::Prepare(Prepare { ballot, accepted, length, chosen: length, incarnation, reached, question })
+    PaxosMessage::Prepare(Prepare {
+        ballot,
+        accepted,
+        length,
+        chosen: length,
+        incarnation,
+        reached,
+        request_number: question,
+    })
 }
 
 fn heartbeat(ballot: Ballot) -> PaxosMessage {
@@ -261,7 +282,7 @@ fn heartbeat(ballot: Ballot) -> PaxosMessage {
         chosen: length,
         succession,
         acknowledged,
-        kept: Slot(0),
+        chosen_on_all_disks: Slot(0),
         excuses_exhausted: false,
     })
 }
@@ -270,11 +291,11 @@ fn heartbeat(ballot: Ballot) -> PaxosMessage {
 fn no_candidate_or_leader_uses_up_the_ballots() {
     let mut replica = replica();
     for message in [prepare(LAST), heartbeat(LAST)] {
-        assert_eq!(say(&mut replica, message), ["ignore_malformed"]);
+        assert_eq!(deliver(&mut replica, message), ["ignore_malformed"]);
         assert_eq!(replica.promise(), BALLOT);
     }
     let next = Ballot { round: 2, ..BALLOT };
-    say(&mut replica, prepare(next));
+    deliver(&mut replica, prepare(next));
     assert_eq!(replica.promise(), next, "an election is won as ever");
 }
 
@@ -283,7 +304,7 @@ fn a_group_that_is_far_ahead_for_a_reason_is_followed_after_a_few_tries() {
     let mut replica = replica();
     let far = Ballot { round: 5 << 32, ..BALLOT };
     let tries = (1..100).find(|_| {
-        say(&mut replica, prepare(far));
+        deliver(&mut replica, prepare(far));
         replica.promise() == far
     });
     assert_eq!(tries, Some(5));
@@ -295,22 +316,22 @@ fn a_ballot_is_spoken_for_by_its_own_node_alone() {
     let accept = |slot| PaxosMessage::Accept(Accept { ballot: BALLOT, slot, chosen: slot, entry: entry(FORMAT) });
     let commit = || PaxosMessage::Commit(Commit { ballot: BALLOT, chosen: Slot(1) });
     for message in [synchronise(vec![entry(FORMAT)]), prepare(BALLOT), heartbeat(BALLOT)] {
-        assert_eq!(say_from(3, &mut replica, message), ["ignore_non_member"]);
+        assert_eq!(deliver_from(3, &mut replica, message), ["ignore_non_member"]);
     }
     assert_eq!((replica.chosen(), replica.accepted()), (Slot(0), Ballot::default()));
-    say(&mut replica, synchronise(vec![entry(FORMAT)]));
+    deliver(&mut replica, synchronise(vec![entry(FORMAT)]));
     for message in [accept(Slot(1)), commit()] {
-        assert_eq!(say_from(3, &mut replica, message), ["ignore_non_member"]);
+        assert_eq!(deliver_from(3, &mut replica, message), ["ignore_non_member"]);
     }
     assert_eq!((replica.chosen(), replica.accepted()), (Slot(1), BALLOT));
-    say(&mut replica, accept(Slot(1)));
-    say(&mut replica, accept(Slot(2)));
+    deliver(&mut replica, accept(Slot(1)));
+    deliver(&mut replica, accept(Slot(2)));
     assert_eq!(replica.chosen(), Slot(2), "messages of its own node are accepted");
 }
 
 /// The first entry of a leader that is not the group's first.
 fn start(ballot: Ballot) -> Bytes {
-    let content = Content::LeaderStart(LeaderStart { ballot, members: None, capacity: Capacity::default() });
+    let content = EntryContent::LeaderStart(LeaderStart { ballot, members: None, capacity: Capacity::default() });
     to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }).into()
 }
 
@@ -323,29 +344,29 @@ fn leaders_that_do_not_follow_each_other_get_into_no_log() {
     };
     for bad in bad {
         let mut learner = replica();
-        say(&mut learner, chosen(0, vec![start(BALLOT)]));
+        deliver(&mut learner, chosen(0, vec![start(BALLOT)]));
         assert_eq!(
-            say(&mut learner, chosen(1, vec![entry(FORMAT), start(bad)])),
+            deliver(&mut learner, chosen(1, vec![entry(FORMAT), start(bad)])),
             ["ignore_malformed"],
             "learned {bad}"
         );
         assert_eq!((learner.chosen(), learner.ledger().view().leader()), (Slot(1), BALLOT));
 
         let mut replica = replica();
-        assert_eq!(say(&mut replica, synchronise(vec![start(BALLOT), start(bad)])), ["ignore_malformed"], "{bad}");
-        say(&mut replica, synchronise(vec![start(BALLOT)]));
+        assert_eq!(deliver(&mut replica, synchronise(vec![start(BALLOT), start(bad)])), ["ignore_malformed"], "{bad}");
+        deliver(&mut replica, synchronise(vec![start(BALLOT)]));
         let accept = PaxosMessage::Accept(Accept { ballot: BALLOT, slot: Slot(1), chosen: Slot(2), entry: start(bad) });
-        assert_eq!(say(&mut replica, accept), ["ignore_malformed"], "accepted {bad}");
+        assert_eq!(deliver(&mut replica, accept), ["ignore_malformed"], "accepted {bad}");
         assert_eq!((replica.chosen(), replica.ledger().view().leader()), (Slot(1), BALLOT));
     }
 }
 
 #[test]
 fn a_replica_that_has_applied_nothing_yet_knows_the_last_leader_of_its_log() {
-    let recovered = Recovered { promise: BALLOT, chosen: Slot(9), leader: BALLOT, ..Recovered::default() };
+    let recovered = RecoveredLog { promise: BALLOT, chosen: Slot(9), leader: BALLOT, ..RecoveredLog::default() };
     let mut replica = replica_of(recovered);
     let forged = ChosenEntries { start: Slot(9), entries: vec![start(Ballot::default())], chosen: Slot(10) };
-    assert_eq!(say(&mut replica, PaxosMessage::ChosenEntries(forged)), ["ignore_malformed"]);
+    assert_eq!(deliver(&mut replica, PaxosMessage::ChosenEntries(forged)), ["ignore_malformed"]);
     assert_eq!(replica.chosen(), Slot(9));
 }
 
@@ -357,7 +378,7 @@ fn a_group_is_spoken_for_by_its_own_nodes_alone() {
     let map = ShardMap::new(layout, vec![GROUP, GroupId(2)]);
     let routes = || Routes::new([(GROUP, vec![NodeId(1)]), (GroupId(2), vec![NodeId(2)])]);
     let txn = TxnId { id: TransferId(7), first: AccountId(101) };
-    let attempt = Attempt { term: Term(1), home: GroupId(2), ballot: BALLOT, number: 1 };
+    let attempt = Attempt { generation: ShardGeneration(1), home: GroupId(2), ballot: BALLOT, number: 1 };
     let me = |role| Address { node: NodeId(1), group: GROUP, role };
     let mut participant = Participant::new(TxnConfig::new(me(RoleKind::Participant), routes(), map.clone(), 7));
     let mut coordinator = Coordinator::new(TxnConfig::new(me(RoleKind::Coordinator), routes(), map, 7));

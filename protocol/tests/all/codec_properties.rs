@@ -2,14 +2,14 @@
 //! that encoding, apart from the fields that a tolerant message may lack or have in addition.
 
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
+use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT};
 use drachma_protocol::message::hello::{Goodbye, Hello, Welcome};
 use drachma_protocol::message::paxos::{Accept, PaxosMessage};
 use drachma_protocol::message::txn::TxnMessage;
 use drachma_protocol::model::{Account, BATCH_LIMIT, Grant, NewAccount, Transfer};
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, from_slice, to_vec};
-use drachma_protocol::wire::frame::{self, FrameError, Kind, LIMIT_CLIENT, LIMIT_PEER};
+use drachma_protocol::wire::frame::{self, FrameError, FrameKind, LIMIT_CLIENT, LIMIT_PEER};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -17,7 +17,7 @@ use proptest::sample::Index;
 use crate::values;
 
 /// A type that is received from outside.
-trait Outside: Decode + Encode {
+trait WireMessage: Decode + Encode {
     /// Whether other bytes than its own encoding may decode to this value.
     fn is_tolerant(&self) -> bool {
         false
@@ -26,7 +26,7 @@ trait Outside: Decode + Encode {
 
 macro_rules! outside {
     ($($name:ty $(: $pattern:pat)?),+ $(,)?) => {$(
-        impl Outside for $name {
+        impl WireMessage for $name {
             $(fn is_tolerant(&self) -> bool {
                 matches!(self, $pattern)
             })?
@@ -37,12 +37,12 @@ outside! {
     Request: Request { call: Call::Map(_) | Call::Operator(_), .. },
     Response: Response::Map(_) | Response::Operator(_),
     Hello: _, Welcome: _, Goodbye: _,
-    Entry, TxnMessage, PaxosMessage, Record, Vec<Transfer>, Vec<NewAccount>,
+    Entry, TxnMessage, PaxosMessage, WalRecord, Vec<Transfer>, Vec<NewAccount>,
 }
 
 /// Decodes `bytes` as a `T`, which must either fail, or return a value with exactly this encoding, unless it is
 /// tolerant.
-fn reads_soundly<T: Outside>(bytes: &[u8]) -> Result<bool, TestCaseError> {
+fn reads_soundly<T: WireMessage>(bytes: &[u8]) -> Result<bool, TestCaseError> {
     let Ok(value) = from_slice::<T>(bytes) else { return Ok(false) };
     let form = to_vec(&value);
     prop_assert_eq!(value.encoded_len(), form.len(), "the counted size");
@@ -64,7 +64,7 @@ fn all_read_soundly(bytes: &[u8]) -> Result<(), TestCaseError> {
     reads_soundly::<Hello>(bytes)?;
     reads_soundly::<Welcome>(bytes)?;
     reads_soundly::<Goodbye>(bytes)?;
-    reads_soundly::<Record>(bytes)?;
+    reads_soundly::<WalRecord>(bytes)?;
     reads_soundly::<Vec<Transfer>>(bytes)?;
     reads_soundly::<Vec<NewAccount>>(bytes)?;
     Ok(())
@@ -72,7 +72,7 @@ fn all_read_soundly(bytes: &[u8]) -> Result<(), TestCaseError> {
 
 /// A change of some bytes.
 #[derive(Clone, Debug)]
-enum Change {
+enum Mutation {
     Set(Index, u8),
     Remove(Index),
     Insert(Index, u8),
@@ -103,7 +103,7 @@ fn longer_forms(byte: u8) -> Vec<Vec<u8>> {
 }
 
 /// Checks that longer forms of every number and length in a value are refused.
-fn has_one_form<T: Outside>(bytes: &[u8]) -> Result<(), TestCaseError> {
+fn has_one_form<T: WireMessage>(bytes: &[u8]) -> Result<(), TestCaseError> {
     for at in 0..bytes.len() {
         for form in longer_forms(bytes[at]) {
             reads_soundly::<T>(&[&bytes[..at], &form, &bytes[at + 1..]].concat())?;
@@ -112,12 +112,12 @@ fn has_one_form<T: Outside>(bytes: &[u8]) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-fn change() -> impl Strategy<Value = Change> {
+fn change() -> impl Strategy<Value = Mutation> {
     prop_oneof![
-        (any::<Index>(), interesting()).prop_map(|(at, byte)| Change::Set(at, byte)),
-        any::<Index>().prop_map(Change::Remove),
-        (any::<Index>(), interesting()).prop_map(|(at, byte)| Change::Insert(at, byte)),
-        any::<Index>().prop_map(Change::Cut),
+        (any::<Index>(), interesting()).prop_map(|(at, byte)| Mutation::Set(at, byte)),
+        any::<Index>().prop_map(Mutation::Remove),
+        (any::<Index>(), interesting()).prop_map(|(at, byte)| Mutation::Insert(at, byte)),
+        any::<Index>().prop_map(Mutation::Cut),
     ]
 }
 
@@ -126,17 +126,17 @@ fn interesting() -> impl Strategy<Value = u8> {
     prop_oneof![any::<u8>(), 0x90u8..=0x9f, 0xc0u8..=0xdf, 0u8..16]
 }
 
-fn changed(mut bytes: Vec<u8>, changes: &[Change]) -> Vec<u8> {
+fn changed(mut bytes: Vec<u8>, changes: &[Mutation]) -> Vec<u8> {
     for change in changes {
         match change {
-            Change::Insert(at, byte) => bytes.insert(at.index(bytes.len() + 1), *byte),
+            Mutation::Insert(at, byte) => bytes.insert(at.index(bytes.len() + 1), *byte),
             _ if bytes.is_empty() => {}
-            Change::Set(at, byte) => {
+            Mutation::Set(at, byte) => {
                 let at = at.index(bytes.len());
                 bytes[at] = *byte;
             }
-            Change::Remove(at) => drop(bytes.remove(at.index(bytes.len()))),
-            Change::Cut(at) => bytes.truncate(at.index(bytes.len())),
+            Mutation::Remove(at) => drop(bytes.remove(at.index(bytes.len()))),
+            Mutation::Cut(at) => bytes.truncate(at.index(bytes.len())),
         }
     }
     bytes
@@ -144,7 +144,10 @@ fn changed(mut bytes: Vec<u8>, changes: &[Change]) -> Vec<u8> {
 
 /// Checks that a value can be decoded, and that all small changes of its bytes are refused or decode to a value with
 /// those bytes.
-fn comes_back<T: Outside + PartialEq + std::fmt::Debug>(value: &T, changes: &[Change]) -> Result<(), TestCaseError> {
+fn round_trips<T: WireMessage + PartialEq + std::fmt::Debug>(
+    value: &T,
+    changes: &[Mutation],
+) -> Result<(), TestCaseError> {
     let bytes = to_vec(value);
     prop_assert_eq!(value.encoded_len(), bytes.len(), "the counted size");
     let read = from_slice::<T>(&bytes);
@@ -165,22 +168,22 @@ proptest! {
 
     #[test]
     fn requests_come_back(value in values::request(), changes in vec(change(), 1..4)) {
-        comes_back(&value, &changes)?;
+        round_trips(&value, &changes)?;
     }
 
     #[test]
     fn responses_come_back(value in values::response(), changes in vec(change(), 1..4)) {
-        comes_back(&value, &changes)?;
+        round_trips(&value, &changes)?;
     }
 
     #[test]
     fn entries_come_back(value in values::entry(), changes in vec(change(), 1..4)) {
-        comes_back(&value, &changes)?;
+        round_trips(&value, &changes)?;
     }
 
     #[test]
     fn transaction_messages_come_back(value in values::txn_message(), changes in vec(change(), 1..4)) {
-        comes_back(&value, &changes)?;
+        round_trips(&value, &changes)?;
     }
 
     #[test]
@@ -202,9 +205,9 @@ proptest! {
         goodbye in values::goodbye(),
         changes in vec(change(), 1..4),
     ) {
-        comes_back(&hello, &changes)?;
-        comes_back(&welcome, &changes)?;
-        comes_back(&goodbye, &changes)?;
+        round_trips(&hello, &changes)?;
+        round_trips(&welcome, &changes)?;
+        round_trips(&goodbye, &changes)?;
     }
 
     #[test]
@@ -233,14 +236,14 @@ proptest! {
         correlation in any::<u64>(),
     ) {
         let mut bytes = Vec::new();
-        frame::encode(&mut bytes, frame::NEWEST, Kind::Request, correlation, &value);
+        frame::encode(&mut bytes, frame::NEWEST, FrameKind::Request, correlation, &value);
         for cut in 0..bytes.len() {
             let length = frame::length(&bytes[..cut], LIMIT_CLIENT);
             prop_assert_eq!(length, Ok((cut >= frame::GUARDED).then_some(bytes.len())));
             prop_assert!(frame::decode(&bytes[..cut]).is_err());
         }
         let frame = frame::decode(&bytes).unwrap();
-        prop_assert_eq!((frame.kind, frame.correlation), (Kind::Request, correlation));
+        prop_assert_eq!((frame.kind, frame.correlation), (FrameKind::Request, correlation));
         prop_assert_eq!(from_slice::<Request>(frame.body), Ok(value));
     }
 }
@@ -276,26 +279,26 @@ fn the_longest_batch_fits_a_clients_frame_and_a_clients_frame_fits_an_accept() {
     };
     let batch = request(to_vec(&vec![transfer; BATCH_LIMIT]));
     let mut bytes = Vec::new();
-    frame::encode(&mut bytes, frame::NEWEST, Kind::Request, u64::MAX, &batch);
+    frame::encode(&mut bytes, frame::NEWEST, FrameKind::Request, u64::MAX, &batch);
     assert!(bytes.len() <= LIMIT_CLIENT, "{} bytes", bytes.len());
 
     // The largest request, wrapped in an entry and an accept, must fit a peer's frame.
     let spare = request(Vec::new());
     let mut overhead = Vec::new();
-    frame::encode(&mut overhead, frame::NEWEST, Kind::Request, u64::MAX, &spare);
+    frame::encode(&mut overhead, frame::NEWEST, FrameKind::Request, u64::MAX, &spare);
     let largest = request(vec![0; LIMIT_CLIENT - overhead.len() - 3]);
     let mut bytes = Vec::new();
-    frame::encode(&mut bytes, frame::NEWEST, Kind::Request, u64::MAX, &largest);
+    frame::encode(&mut bytes, frame::NEWEST, FrameKind::Request, u64::MAX, &largest);
     assert_eq!(bytes.len(), LIMIT_CLIENT);
     let Call::Command(command) = largest.call else { unreachable!("made above") };
     let time = drachma_protocol::time::LogTime(u64::MAX);
-    let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
+    let content = EntryContent::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
     let entry = to_vec(&Entry { format: FORMAT, time, date: drachma_protocol::time::Date(u64::MAX), content });
     let slot = drachma_protocol::ids::Slot(u64::MAX);
     let ballot = values::largest_ballot();
     let accept = PaxosMessage::Accept(Accept { ballot, slot, chosen: slot, entry: entry.into() });
     let mut bytes = Vec::new();
-    frame::encode(&mut bytes, frame::NEWEST, Kind::Paxos, u64::MAX, &accept);
+    frame::encode(&mut bytes, frame::NEWEST, FrameKind::Paxos, u64::MAX, &accept);
     assert!(bytes.len() <= LIMIT_PEER, "{} bytes", bytes.len());
     assert_eq!(frame::length(&bytes, LIMIT_PEER), Ok(Some(bytes.len())));
     let announced = bytes.len();

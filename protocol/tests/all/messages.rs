@@ -7,92 +7,96 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{Attempt, Ballot, Session, TxnId};
 use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
-use drachma_protocol::message::activity::{ActivityCall, ActivityPage, Period};
+use drachma_protocol::message::activity::{ActivityCall, ActivityInterval, ActivityPage};
 use drachma_protocol::message::changes::{
-    ChangesAnswer, ChangesCall, KeysQuestion, ListedRecord, RecordsPage, RecordsQuestion, ReplicaMark, RowsPage,
-    RowsQuestion, ShardKeys, StreamOrigin,
+    ChangesAnswer, ChangesCall, KeysRequest, ListedRecord, RecordsPage, RecordsRequest, ReplicaWatermark, RowsPage,
+    RowsRequest, ShardKeys, StreamOrigin,
 };
 use drachma_protocol::message::client::{
-    Call, CancelCall, CreatedDone, Found, GroupNodes, LeaderCall, LeaderDone, MapCall, MapDone, NodeAddress,
-    OutcomeDone, PingCall, PingDone, QueryCall, QueryDone, ReadCall, ReadDone, Refused, Request, Response,
-    TransactionDone, TransactionItem, TransactionsDone, TransfersDone, Why,
+    Call, CancelCall, CreatedDone, GroupNodes, LeaderCall, LeaderDone, MapCall, MapDone, NodeAddress, OutcomeDone,
+    PingCall, PingDone, QueryCall, QueryDone, ReadCall, ReadDone, RefusalReason, Refused, Request, Response,
+    TransactionDone, TransactionItem, TransactionsDone, TransfersDone, VersionedReply,
 };
 use drachma_protocol::message::command::{Capacity, ClientCommand, CommandKind};
 use drachma_protocol::message::cut::{
-    Check, CheckQuestion, CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, KeysCheck,
-    SumsQuestion, TrialBalance, Unfenced,
+    CheckRequest, CodeTotals, CompletenessRequest, CutAnswer, CutCall, CutRequest, FenceRefusal, GroupPosition,
+    KeysCheck, StateCheck, TrialBalance, TrialBalanceRequest,
 };
 use drachma_protocol::message::damage::{DamageStatus, Hole};
 use drachma_protocol::message::erasure::{ErasureStatus, RetentionStatus};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall, FaultsDone, LinkFaults};
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
-use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Goodbye, Hello, Welcome};
 use drachma_protocol::message::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
 use drachma_protocol::message::load::{
-    Advice, Crowding, DeadNode, DiskUse, GroupFigures, GroupLoad, GroupReport, Measurement, NodeReport, Outlook,
-    ShardSize,
+    BalanceAdvice, DeadNode, DiskUse, GroupLoad, GroupLoadStatus, GroupReport, Measurement, NodeReport,
+    PlacementStatus, ShardSize, ZoneRisk,
 };
 use drachma_protocol::message::members::{
-    ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
-    MembersDone, MembersResult, RaiseCall, RaiseDone, RaiseResult,
+    ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FinalizeUpgradeCall,
+    FinalizeUpgradeDone, FinalizeUpgradeResult, FollowerStatus, MembersCall, MembersDone, MembersResult,
 };
 use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus};
 use drachma_protocol::message::moves::{
-    AccountMove, AccountOrder, CancelReason, Destination, MoveAction, MoveOrder, OrderResult, Skip,
+    AccountMove, AccountOrder, AccountSkipReason, CancelReason, Destination, MoveAction, MoveOrder, OrderResult,
 };
 use drachma_protocol::message::operator::{
-    AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, AccountsCall, AccountsPage, ActorStatus,
-    ClockStatus, ClocksStatus, Counter, Founding, GuestsCall, GuestsPage, HistoryStatus, InDoubtPage, InDoubtRow,
-    KeysCall, KeysPage, KindPerformance, LeaderPhase, LeaderStatus, LeaderTransferCall, LeaderTransferDone,
-    LeaderTransferEnd, LedgerTotals, LogPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage,
-    NoArguments, NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance,
-    PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd, ReplicaStatus, RestoreCall,
-    RestoreDone, ShardStatus, ShardsPage, Totals, Whereabouts, WhereaboutsCall, WhereaboutsPage,
+    AccountLocation, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, AccountsCall,
+    AccountsPage, ActorStatus, BootstrapInfo, ClockStatus, ClocksStatus, Counter, HistoryStatus, InDoubtPage,
+    InDoubtRow, KeysCall, KeysPage, KindPerformance, LeaderPhase, LeaderStatus, LeaderTransferCall, LeaderTransferDone,
+    LeaderTransferResult, LedgerTotals, LocateAccountsCall, LocateAccountsPage, LogPage, MoveAccountsCall, MoveCall,
+    MoveDone, MovePhase, MoveStatus, MovedAccountsCall, MovedAccountsPage, MovesPage, NoArguments, NodeStatus,
+    OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance, PostedDigest, PostedPage,
+    ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult, ReplicaStatus, RestoreCall, RestoreDone, ShardStatus,
+    ShardsPage, Totals,
 };
 use drachma_protocol::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, PlacementCall, PlacementPage,
     StepWait,
 };
 use drachma_protocol::message::report::{
-    BeyondPass, LinesPage, PageLine, PostingsPass, ReportAnswer, ReportCall, ReportPass, ReportQuestion, SortedPage,
+    BeyondPass, LinesPage, PageLine, PostingsPass, ReportAnswer, ReportCall, ReportPageRequest, ReportPass, SortedPage,
     SortedPass,
 };
 use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::MemberRole;
 use drachma_protocol::model::{
-    Account, Action, Add, BATCH_LIMIT, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Expire, Filter, Freeze,
-    ItemResult, KEY_LIMIT, KeyIs, List, ListOf, Listed, ListedRows, Member, MemberChange, Members, NewAccount,
-    OPERATIONS_LIMIT, Operation, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason,
-    RecordFilter, Recorded, Reply, Rows, SMALL_TRANSACTIONS_LIMIT, Scan, Sides, Swap, Swapped, Terms, Transaction,
-    Transfer, Update, Updated, UpdatedAt, VALUE_LIMIT, VoidPending,
+    Account, AccountControls, Action, Add, AppliedUpdate, BATCH_LIMIT, Balance, BalanceCondition, BalancesAt,
+    CaptureHold, Condition, CreateResult, Expire, Freeze, IdRecord, ItemResult, KEY_LIMIT, KeyCondition, List,
+    ListFilter, ListOf, ListPage, ListedRows, Member, MemberChange, Members, NewAccount, OPERATIONS_LIMIT, Operation,
+    PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, REPLIES_LIMIT, Reason, RecordFilter, ReleaseHold,
+    Reply, SMALL_TRANSACTIONS_LIMIT, Scan, ScanRows, Sides, Swap, SwappedValues, Transaction, Transfer, Update,
+    UpdateRecord, VALUE_LIMIT,
 };
-use drachma_protocol::model::{Blame, Decision, Entry, HeldIs, Label, LedgerDefinition, Naming, Record, RecordReply};
 use drachma_protocol::model::{
-    Change, ChangeFilter, Changed, Checksums, Decided, Posting, PostingKind, Switch, Transition,
+    AccountClosure, Change, ChangeContent, ChangeFilter, Checksums, OutcomeChange, Posting, PostingKind, Transition,
 };
-use drachma_protocol::model::{Fence, Selector, Total, Turnover};
+use drachma_protocol::model::{AccountSelector, PeriodFence, Total, Turnover};
+use drachma_protocol::model::{
+    Decision, HeldCondition, Label, LedgerDefinition, Naming, Record, RecordReply, RejectionCause, StatementEntry,
+};
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
-use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, Mark};
+use drachma_protocol::placement::account_locations::{Location, MovedAccountList};
+use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, NodeMarker};
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
 };
 use drachma_protocol::placement::configuration::Configuration;
 use drachma_protocol::placement::event::{
-    AccountsGoal, Author, Event, EventKind, EventRequest, EventState, Figures, Goal, MembersGoal, MoveGoal, Order,
-    Pace, Skip as StepSkip, SkipCause, Stage, Step, Verb,
+    AccountsGoal, ClusterEvent, ClusterEventKind, EventAuthor, EventRequest, EventState, EventStep, Goal, MembersGoal,
+    MoveGoal, MovePace, MoveStats, OrderKind, SkipCause, StepOrder, StepSkip, StepStage,
 };
-use drachma_protocol::placement::guests::{GuestList, Location};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHARDS_LIMIT};
-use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
+use drachma_protocol::placement::map::{MovedAccountTally, Ownership, ShardMap};
 use drachma_protocol::placement::policy::{Policy, Setting};
-use drachma_protocol::time::Dated;
+use drachma_protocol::time::DateBasis;
 use drachma_protocol::wal::claim::{Claim, ClaimSource, Claims, Dismissal};
 use drachma_protocol::wal::lineage::{Leadership, Lineage, LogMark};
 use drachma_protocol::wire::codec::Nothing;
-use drachma_protocol::wire::frame::{Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
+use drachma_protocol::wire::frame::{FrameKind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
@@ -161,9 +165,9 @@ fn named<T: std::fmt::Debug>(all: &[(T, u64)]) -> Vec<(String, u64)> {
 
 /// The fields of a type that `serde` has derived: what it asks for.
 fn fields_of<T: DeserializeOwned>() -> &'static [&'static str] {
-    struct Asked(&'static [&'static str]);
+    struct FieldNames(&'static [&'static str]);
 
-    impl<'de> Deserializer<'de> for &mut Asked {
+    impl<'de> Deserializer<'de> for &mut FieldNames {
         type Error = de::value::Error;
 
         fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, de::value::Error> {
@@ -186,7 +190,7 @@ fn fields_of<T: DeserializeOwned>() -> &'static [&'static str] {
         }
     }
 
-    let mut asked = Asked(&[]);
+    let mut asked = FieldNames(&[]);
     assert!(T::deserialize(&mut asked).is_err());
     asked.0
 }
@@ -226,13 +230,13 @@ fn every_definition_matches_the_code() {
     records!(definitions, checked:
         Request, ClientCommand, Session, Transfer, TransfersDone, ItemResult, NewAccount,
         CreatedDone, ReadCall, ReadDone, Account, CancelCall, TxnId, OutcomeDone, ShardMap,
-        AccountRange, HashLayout, Refused, Nothing, Ballot, Posted, Attempt, Transaction, KeyIs,
-        BalanceIs, Balance, Put, Add, Swap, Scan, TransactionDone, TransactionsDone,
-        TransactionItem, Rows, Swapped, QueryCall, QueryDone, Found, WriteCall, WriteDone,
-        PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, Pend, PostPending,
-        VoidPending, List, Filter, Listed, PendingTransfer, BalancesAt, Recorded, Capacity,
+        AccountRange, HashLayout, Refused, Nothing, Ballot, PostedTransfer, Attempt, Transaction, KeyCondition,
+        BalanceCondition, Balance, Put, Add, Swap, Scan, TransactionDone, TransactionsDone,
+        TransactionItem, ScanRows, SwappedValues, QueryCall, QueryDone, VersionedReply, WriteCall, WriteDone,
+        PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, PlaceHold, CaptureHold,
+        ReleaseHold, List, ListFilter, ListPage, PendingTransfer, BalancesAt, IdRecord, Capacity,
         PingCall, PingDone, LeaderCall, LeaderDone, MoveOrder, Destination, Members, Member,
-        MemberChange, ClusterMap, NodeFact, GroupFact, Ownership, GuestTally, Location, GuestList,
+        MemberChange, ClusterMap, NodeFact, GroupFact, Ownership, MovedAccountTally, Location, MovedAccountList,
         AccountOrder, AccountMove,
     );
     tolerant_records!(definitions, checked:
@@ -242,34 +246,34 @@ fn every_definition_matches_the_code() {
         LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall, KeysPage,
         LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody,
         GroupSlot, FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus,
-        Founding, ShardsPage, ShardStatus, MoveCall, MoveDone, MovesPage, MoveStatus,
+        BootstrapInfo, ShardsPage, ShardStatus, MoveCall, MoveDone, MovesPage, MoveStatus,
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus,
-        GuestsCall, GuestsPage, WhereaboutsCall, WhereaboutsPage, Whereabouts, HistoryStatus,
+        MovedAccountsCall, MovedAccountsPage, LocateAccountsCall, LocateAccountsPage, AccountLocation, HistoryStatus,
         FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
         ErasureStatus, RetentionStatus, HoldsStatus, MemoryStatus, ProblemsPage, Problem,
-        DamageStatus, Hole, ClaimsCall, RestoreCall, RestoreDone, RaiseCall, RaiseDone,
+        DamageStatus, Hole, ClaimsCall, RestoreCall, RestoreDone, FinalizeUpgradeCall, FinalizeUpgradeDone,
     );
     choices!(definitions, checked, owned, KINDS:
         Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply,
         WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult
     );
     choices!(definitions, checked, named, ALL:
-        Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides,
-        LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult,
+        Caller, ConnectionRefusal, CommandKind, Reason, CreateResult, RefusalReason, LeaderPhase, Sides,
+        LeaderTransferResult, ReplaceDiskResult, Level, PendingState, FailpointStep, AccountSkipReason, OrderResult,
         MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact
     );
     records!(definitions, checked: Claims, Claim, Dismissal, Lineage, Leadership, LogMark);
     choices!(definitions, checked, owned, KINDS: ClaimSource);
-    records!(definitions, checked: HeldIs, Naming, LedgerDefinition, Decision, Record);
-    choices!(definitions, checked, owned, KINDS: Label, Blame, RecordReply);
-    records!(definitions, checked: Entry, Terms, Update, Updated, UpdatedAt);
-    choices!(definitions, checked, named, ALL: Dated, Freeze);
+    records!(definitions, checked: HeldCondition, Naming, LedgerDefinition, Decision, Record);
+    choices!(definitions, checked, owned, KINDS: Label, RejectionCause, RecordReply);
+    records!(definitions, checked: StatementEntry, AccountControls, Update, AppliedUpdate, UpdateRecord);
+    choices!(definitions, checked, named, ALL: DateBasis, Freeze);
     for pair in ["DatedAccount", "LedgerCode", "LabelledAccount", "AccountLabel", "RecordedOperation", "FoundRecord"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }
     records!(definitions, checked:
-        EventRequest, Pace, MoveGoal, MembersGoal, Event, Step, Order, Figures, StepSkip,
+        EventRequest, MovePace, MoveGoal, MembersGoal, ClusterEvent, EventStep, StepOrder, MoveStats, StepSkip,
         AccountsGoal, Policy, Configuration
     );
     tolerant_records!(definitions, checked:
@@ -277,28 +281,28 @@ fn every_definition_matches_the_code() {
         StepWait, PlacementCall, PlacementPage,
     );
     tolerant_records!(definitions, checked:
-        NodeReport, DiskUse, GroupReport, GroupLoad, ShardSize, Measurement, Outlook, GroupFigures,
-        Advice, DeadNode, Crowding, ActivityCall, ActivityPage, Period,
+        NodeReport, DiskUse, GroupReport, GroupLoad, ShardSize, Measurement, PlacementStatus, GroupLoadStatus,
+        BalanceAdvice, DeadNode, ZoneRisk, ActivityCall, ActivityPage, ActivityInterval,
     );
     records!(definitions, checked: AccessVersion, AccessList);
     tolerant_records!(definitions, checked: AccessCall, AccessPage, SetAccessCall, DenyCall, AccessRefusal);
-    records!(definitions, checked: CutCall, SumsQuestion, CompleteQuestion, GroupNow, TrialBalance, CodeTotals, Fence);
+    records!(definitions, checked: CutCall, TrialBalanceRequest, CompletenessRequest, GroupPosition, TrialBalance, CodeTotals, PeriodFence);
     choices!(definitions, checked, owned, KINDS:
-        CutQuestion, CutAnswer, ChangesCall, ChangesAnswer, Changed, Transition
+        CutRequest, CutAnswer, ChangesCall, ChangesAnswer, ChangeContent, Transition
     );
     records!(definitions, checked:
-        CheckQuestion, Check, Checksums, KeysCheck, StreamOrigin, ReplicaMark, RowsQuestion,
+        CheckRequest, StateCheck, Checksums, KeysCheck, StreamOrigin, ReplicaWatermark, RowsRequest,
         RowsPage
     );
-    records!(definitions, checked: KeysQuestion, ShardKeys, Change, ChangeFilter, Posting, Decided, Switch);
-    records!(definitions, checked: RecordsQuestion, RecordFilter, RecordsPage, ListedRecord);
-    choices!(definitions, checked, named, ALL: PostingKind, RaiseResult, Unfenced);
+    records!(definitions, checked: KeysRequest, ShardKeys, Change, ChangeFilter, Posting, OutcomeChange, AccountClosure);
+    records!(definitions, checked: RecordsRequest, RecordFilter, RecordsPage, ListedRecord);
+    choices!(definitions, checked, named, ALL: PostingKind, FinalizeUpgradeResult, FenceRefusal);
     for pair in ["AmountRange", "Moment", "Ancestor", "Creation", "KeyChange"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }
-    choices!(definitions, checked, owned, KINDS: CatalogOrder, CatalogResult, Goal, Author, Stage);
-    choices!(definitions, checked, named, ALL: Setting, Mark, EventKind, EventState, MemberRole, Verb, SkipCause);
+    choices!(definitions, checked, owned, KINDS: CatalogOrder, CatalogResult, Goal, EventAuthor, StepStage);
+    choices!(definitions, checked, named, ALL: Setting, NodeMarker, ClusterEventKind, EventState, MemberRole, OrderKind, SkipCause);
     for pair in
         ["SettingValue", "NodeMark", "NodeRole", "LeaderGoal", "Cancellation", "ShardPair", "AccountCount", "Partner"]
     {
@@ -307,9 +311,9 @@ fn every_definition_matches_the_code() {
     }
     choices!(definitions, checked, owned, KINDS: ReportCall, ReportPass, ReportAnswer);
     records!(definitions, checked:
-        ReportQuestion, BeyondPass, PostingsPass, SortedPass, LinesPage, PageLine, SortedPage
+        ReportPageRequest, BeyondPass, PostingsPass, SortedPass, LinesPage, PageLine, SortedPage
     );
-    records!(definitions, checked: Selector, Turnover, Total);
+    records!(definitions, checked: AccountSelector, Turnover, Total);
     for pair in ["Grouping", "GroupingLines", "GroupingChart", "GroupBy", "Reading", "NamedAccount"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
@@ -383,13 +387,17 @@ fn every_kind_of_frame_is_listed_with_its_limit() {
     let page = page();
     let rows = rows(&page, "| 20.. | body |\n");
     let limit = |kind| match kind {
-        Kind::Hello | Kind::Welcome | Kind::Goodbye => "4 KiB",
-        Kind::Request | Kind::Response | Kind::Tunnel | Kind::Bootstrap => "4 MiB",
-        Kind::Paxos | Kind::Txn | Kind::Cluster | Kind::Report => "4 MiB + 64 KiB",
-        Kind::Digest | Kind::Announcement | Kind::News | Kind::AccessWanted | Kind::AccessList => "4 MiB + 64 KiB",
+        FrameKind::Hello | FrameKind::Welcome | FrameKind::Goodbye => "4 KiB",
+        FrameKind::Request | FrameKind::Response | FrameKind::Tunnel | FrameKind::Bootstrap => "4 MiB",
+        FrameKind::Paxos | FrameKind::Txn | FrameKind::Cluster | FrameKind::Report => "4 MiB + 64 KiB",
+        FrameKind::Digest
+        | FrameKind::Announcement
+        | FrameKind::News
+        | FrameKind::AccessWanted
+        | FrameKind::AccessList => "4 MiB + 64 KiB",
     };
     let expected: Vec<(String, u64, &str)> =
-        Kind::ALL.into_iter().map(|kind| (format!("{kind:?}"), kind as u64, limit(kind))).collect();
+        FrameKind::ALL.into_iter().map(|kind| (format!("{kind:?}"), kind as u64, limit(kind))).collect();
     let found: Vec<(String, u64, &str)> =
         rows.iter().map(|(name, number, rest)| (name.clone(), *number, rest[1].as_str())).collect();
     assert_eq!(found, expected);
@@ -410,6 +418,6 @@ fn the_limits_match_the_code() {
     assert!(section.contains("| a value | 256 KiB |") && VALUE_LIMIT == 256 << 10);
     assert!(section.contains("| the replies to a transaction | 2 MiB |") && REPLIES_LIMIT == 2 << 20);
     assert!(section.contains("| shards | 4,096 |") && SHARDS_LIMIT == 4096);
-    let limits = drachma_protocol::ledger::Limits::default();
+    let limits = drachma_protocol::ledger::LedgerLimits::default();
     assert!(section.contains("| sessions of a group | 100,000 |") && limits.sessions == 100_000);
 }

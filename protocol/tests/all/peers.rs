@@ -10,19 +10,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::{GroupId, NodeId, ShardId, Term};
+use drachma_protocol::ids::{GroupId, NodeId, ShardGeneration, ShardId};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::command::{Command, Content, Entry};
+use drachma_protocol::message::command::{Command, Entry, EntryContent};
 use drachma_protocol::message::moves::{MoveCommand, MoveMessage};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::catalog::CatalogCommand;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
-use drachma_protocol::placement::keeper::MapMessage;
-use drachma_protocol::placement::map::{GuestTally, Ownership};
+use drachma_protocol::placement::map::{MovedAccountTally, Ownership};
+use drachma_protocol::placement::map_sync::MapMessage;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
-use drachma_protocol::wire::frame::{self, Kind};
+use drachma_protocol::wire::frame::{self, FrameKind};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
@@ -64,7 +64,7 @@ fn of_txn(message: TxnMessage) -> Sample {
 
 /// An entry for each command of this one.
 fn of_entry(Entry { time, date, content, .. }: Entry) -> Vec<Sample> {
-    let sample = |name: &str, content: Content| {
+    let sample = |name: &str, content: EntryContent| {
         (format!("Entry/{name}"), to_vec(&Entry { format: FORMAT, time, date, content }))
     };
     let alone = |command: Command| {
@@ -73,11 +73,13 @@ fn of_entry(Entry { time, date, content, .. }: Entry) -> Vec<Sample> {
             Command::Catalog(numbered) => format!("Commands/Catalog/{}", numbered.1.kind()),
             other => format!("Commands/{}", other.kind()),
         };
-        sample(&name, Content::Commands(vec![command]))
+        sample(&name, EntryContent::Commands(vec![command]))
     };
     match content {
-        Content::Commands(commands) => commands.into_iter().map(alone).collect(),
-        Content::Members(members) => vec![sample("Members", Content::Members(Members { level: FORMAT, ..members }))],
+        EntryContent::Commands(commands) => commands.into_iter().map(alone).collect(),
+        EntryContent::Members(members) => {
+            vec![sample("Members", EntryContent::Members(Members { format_version: FORMAT, ..members }))]
+        }
         other => vec![sample(other.kind(), other)],
     }
 }
@@ -86,12 +88,17 @@ fn of_entry(Entry { time, date, content, .. }: Entry) -> Vec<Sample> {
 fn of_maps() -> [Sample; 8] {
     let nodes = [1, 2, 3].map(NodeId);
     let groups = [
-        GroupFact::founding_placement(GroupId(0), nodes.to_vec()),
-        GroupFact::founding(GroupId(1), nodes.to_vec(), vec![NodeId(3)]),
+        GroupFact::bootstrap_placement(GroupId(0), nodes.to_vec()),
+        GroupFact::bootstrap(GroupId(1), nodes.to_vec(), vec![NodeId(3)]),
     ];
-    let mut map = ClusterMap::founding(nodes.map(|node| (node, format!("{node}:7101"))), groups);
-    let guests = GuestTally { count: 6, crossings: 7 };
-    map.owners.push(Ownership { shard: ShardId(4), term: Term(5), owner: GroupId(1), guests });
+    let mut map = ClusterMap::bootstrap(nodes.map(|node| (node, format!("{node}:7101"))), groups);
+    let guests = MovedAccountTally { count: 6, crossings: 7 };
+    map.owners.push(Ownership {
+        shard: ShardId(4),
+        generation: ShardGeneration(5),
+        owner: GroupId(1),
+        moved_accounts: guests,
+    });
     let map = Arc::new(map);
     let version = AccessVersion { group: GroupId(0), number: 8 };
     let messages = [
@@ -133,13 +140,13 @@ fn document() -> String {
 }
 
 /// Decodes a sample, and encodes it again.
-fn again(name: &str, bytes: &[u8]) -> Option<Vec<u8>> {
+fn reencode(name: &str, bytes: &[u8]) -> Option<Vec<u8>> {
     if name.starts_with("Entry/") {
         return from_slice::<Entry>(bytes).ok().map(|entry| to_vec(&entry));
     }
     let read = frame::decode(bytes).ok()?;
     let mut out = Vec::new();
-    if matches!(read.kind, Kind::Paxos | Kind::Txn) {
+    if matches!(read.kind, FrameKind::Paxos | FrameKind::Txn) {
         let (from, to, message) = peer::decode(read, NodeId(1), NodeId(2)).ok()?;
         peer::encode(&mut out, read.version, from, to, &message);
     } else {
@@ -153,7 +160,7 @@ fn changed(text: &str) -> Vec<&str> {
     let differs = |(name, hex): &(&str, &str)| {
         let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
-        again(name, &bytes).as_ref() != Some(&bytes)
+        reencode(name, &bytes).as_ref() != Some(&bytes)
     };
     text.lines().map(|line| line.split_once(' ').unwrap()).filter(differs).map(|(name, _)| name).collect()
 }
@@ -166,13 +173,13 @@ fn the_peer_vectors_have_every_kind_of_message_and_command() {
         ("Paxos", PaxosMessage::KINDS),
         ("Txn", TxnMessage::KINDS),
         ("Txn/Move", MoveMessage::KINDS),
-        ("Entry", Content::KINDS),
+        ("Entry", EntryContent::KINDS),
         ("Entry/Commands", Command::KINDS),
         ("Entry/Commands/Move", MoveCommand::KINDS),
         ("Entry/Commands/Catalog", CatalogCommand::KINDS),
     ];
     let cases = unions.iter().flat_map(|(outer, kinds)| kinds.iter().map(move |(kind, _)| format!("{outer}/{kind}")));
-    let of_peers = Kind::ALL.into_iter().filter(|kind| *kind >= Kind::Paxos).map(|kind| format!("{kind:?}"));
+    let of_peers = FrameKind::ALL.into_iter().filter(|kind| *kind >= FrameKind::Paxos).map(|kind| format!("{kind:?}"));
     for name in cases.chain(of_peers) {
         let is_one = |line: &str| line.strip_prefix(name.as_str()).is_some_and(|rest| rest.starts_with([' ', '/']));
         assert!(text.lines().any(is_one), "no {name} is drawn; add it in protocol/tests/all/values/");

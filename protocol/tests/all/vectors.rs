@@ -10,30 +10,30 @@ use drachma_protocol::ids::{
     AccountId, Ballot, ClusterId, Epoch, GroupId, NodeId, ReplicaId, Session, SessionId, Slot, TransferId, TxnId,
 };
 use drachma_protocol::message::client::{
-    Call, CancelCall, CreatedDone, Found, GroupNodes, MapCall, MapDone, NodeAddress, OutcomeDone, PingCall, PingDone,
-    QueryCall, QueryDone, ReadCall, ReadDone, Refused, Request, Response, TransactionDone, TransactionItem,
-    TransactionsDone, TransfersDone, Why,
+    Call, CancelCall, CreatedDone, GroupNodes, MapCall, MapDone, NodeAddress, OutcomeDone, PingCall, PingDone,
+    QueryCall, QueryDone, ReadCall, ReadDone, RefusalReason, Refused, Request, Response, TransactionDone,
+    TransactionItem, TransactionsDone, TransfersDone, VersionedReply,
 };
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Goodbye, Hello, Welcome};
 use drachma_protocol::message::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
 use drachma_protocol::message::operator::{
-    LeaderTransferCall, LeaderTransferDone, LeaderTransferEnd, NoArguments, OperatorAnswer, OperatorCall,
-    ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd,
+    LeaderTransferCall, LeaderTransferDone, LeaderTransferResult, NoArguments, OperatorAnswer, OperatorCall,
+    ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult,
 };
 use drachma_protocol::model::{
-    Account, Add, Balance, BalanceIs, Condition, CreateResult, Cursor, Filter, Flags, Grant, ItemResult, Key, KeyIs,
-    List, ListOf, Listed, ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer, PostPending,
-    Posted, Put, Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, TransferResult,
-    UserRole, VoidPending,
+    Account, Add, Balance, BalanceCondition, CaptureHold, Condition, CreateResult, Flags, Grant, IdRecord, ItemResult,
+    Key, KeyCondition, List, ListCursor, ListFilter, ListOf, ListPage, ListedRows, NewAccount, Operation, Outcome,
+    PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, Reason, ReleaseHold, Reply, Scan, ScanRows, Sides,
+    Swap, SwappedValues, Transaction, Transfer, TransferResult, UserRole,
 };
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::{Decode, Encode, Nothing, from_slice, to_vec};
-use drachma_protocol::wire::frame::{self, Kind};
+use drachma_protocol::wire::frame::{self, FrameKind};
 use rmp::Marker;
 use serde_json::{Map, Value, json};
 
@@ -176,10 +176,10 @@ fn transaction() -> Transaction {
     Transaction::new(
         TransferId(0xabc),
         vec![
-            Condition::Is(KeyIs { key: key("user/7"), value: None }),
-            Condition::IsNot(KeyIs { key: key("state"), value: Some(text("closed")) }),
-            Condition::AtLeast(BalanceIs { account: AccountId(17), balance: balance(false, 250) }),
-            Condition::AtMost(BalanceIs { account: AccountId(4_211), balance: balance(true, 1) }),
+            Condition::Is(KeyCondition { key: key("user/7"), value: None }),
+            Condition::IsNot(KeyCondition { key: key("state"), value: Some(text("closed")) }),
+            Condition::AtLeast(BalanceCondition { account: AccountId(17), balance: balance(false, 250) }),
+            Condition::AtMost(BalanceCondition { account: AccountId(4_211), balance: balance(true, 1) }),
         ],
         vec![
             Operation::Transfer(Transfer { id: TransferId(0), ..transfer() }),
@@ -191,20 +191,20 @@ fn transaction() -> Transaction {
             Operation::Get(key("state")),
             Operation::Scan(Scan { from: key("user/1"), to: Some(key("user/9")), limit: 10 }),
             Operation::Read(AccountId(17)),
-            Operation::Pend(Pend {
+            Operation::Hold(PlaceHold {
                 transfer: Transfer { id: TransferId(2), ..transfer() },
                 timeout: Some(Span::from_millis(60_000)),
             }),
-            Operation::Post(PostPending {
+            Operation::Capture(CaptureHold {
                 id: TransferId(3),
                 pending: TransferId(1),
                 debit,
                 credit,
                 amount: Some(5),
                 code: Some(7),
-                ..PostPending::default()
+                ..CaptureHold::default()
             }),
-            Operation::Void(VoidPending { id: TransferId(0), pending: TransferId(4), debit, credit }),
+            Operation::Release(ReleaseHold { id: TransferId(0), pending: TransferId(4), debit, credit }),
             Operation::Close(AccountId(18)),
             Operation::Open(AccountId(19)),
             Operation::Create(NewAccount { id: AccountId(20), ledger: 1, code: 1, ..NewAccount::default() }),
@@ -218,8 +218,8 @@ fn posting() -> Transaction {
     let id = TransferId(5);
     let debit = transfer.debit;
     let credit = transfer.credit;
-    let post = PostPending { id, pending: transfer.id, debit, credit, amount: None, ..PostPending::default() };
-    Transaction::new(id, Vec::new(), vec![Operation::Post(post)])
+    let post = CaptureHold { id, pending: transfer.id, debit, credit, amount: None, ..CaptureHold::default() };
+    Transaction::new(id, Vec::new(), vec![Operation::Capture(post)])
 }
 
 fn results() -> Vec<Value> {
@@ -263,7 +263,7 @@ fn values() -> Vec<Value> {
     }
     vectors.push(value("Transaction", "the body of Transaction and TransactOver", &transaction()));
     vectors.push(value("ListOf", "what is known of an id", &ListOf::Id(transfer().id)));
-    let filter = Filter { account: Some(AccountId(17)), code: Some(7), user_data_64: 9, ..Filter::default() };
+    let filter = ListFilter { account: Some(AccountId(17)), code: Some(7), user_data_64: 9, ..ListFilter::default() };
     vectors.push(value("ListOf", "an account's transfers with a code and user data", &ListOf::Matching(filter)));
     vectors.push(value("Transaction", "the posting of a pending transfer", &posting()));
     vectors.extend(results());
@@ -276,7 +276,7 @@ fn session() -> Session {
     Session { id: SessionId(0xfeed_0000_0000_0000_0000_0000_0000_beef), registered: Slot(77) }
 }
 
-fn whole<T: Encode>(name: &str, kind: Kind, correlation: u64, body: &T) -> Value {
+fn whole<T: Encode>(name: &str, kind: FrameKind, correlation: u64, body: &T) -> Value {
     let mut bytes = Vec::new();
     frame::encode(&mut bytes, frame::NEWEST, kind, correlation, body);
     let decoded = frame::decode(&bytes).unwrap();
@@ -314,18 +314,23 @@ fn pending() -> PendingTransfer {
 }
 
 /// A transfer that a transaction posted.
-fn posted() -> Posted {
+fn posted() -> PostedTransfer {
     let txn = TxnId { id: TransferId(42), first: transfer().debit };
-    Posted { transfer: transfer(), sides: Sides::Both, posted_at: Date(1_800_000_005_000_000), transaction: Some(txn) }
+    PostedTransfer {
+        transfer: transfer(),
+        sides: Sides::Both,
+        posted_at: Date(1_800_000_005_000_000),
+        transaction: Some(txn),
+    }
 }
 
 /// A record of the id of a pending transfer.
-fn recorded() -> Recorded {
+fn recorded() -> IdRecord {
     let at = Date(1_800_000_005_000_000);
     let state = Some(PendingState::Voided);
     let txn = TxnId::from(&transfer());
     let transfer = Some(transfer());
-    Recorded { txn, outcome: Outcome::Committed, at, transfer, state, blame: None, transaction: None }
+    IdRecord { txn, outcome: Outcome::Committed, at, transfer, state, blame: None, transaction: None }
 }
 
 /// A request for the second page of an account's postings, newest first.
@@ -336,7 +341,7 @@ fn list() -> Call {
         newest: true,
         since: Some(Date(1_800_000_000_000_000)),
         until: None,
-        from: Cursor::new(&[41]),
+        from: ListCursor::new(&[41]),
         limit: 100,
     };
     let operations = vec![Operation::List(list)];
@@ -352,17 +357,21 @@ fn replies() -> Vec<Reply> {
         Reply::Value(Some(text("open"))),
         Reply::Value(None),
         Reply::Account(Account { id: AccountId(17), ledger: 1, code: 1, credits_posted: 250, ..Account::default() }),
-        Reply::Rows(Rows { rows, next: Some(key("user/8")) }),
+        Reply::Rows(ScanRows { rows, next: Some(key("user/8")) }),
         Reply::Number(-7),
         Reply::Length(8),
-        Reply::Swapped(Swapped { left: Some(text("x")), right: None }),
-        Reply::Listed(Listed { rows: ListedRows::Pending(vec![pending()]), next: Cursor::new(&[7]), by: Vec::new() }),
-        Reply::Listed(Listed {
+        Reply::Swapped(SwappedValues { left: Some(text("x")), right: None }),
+        Reply::Listed(ListPage {
+            rows: ListedRows::Pending(vec![pending()]),
+            next: ListCursor::new(&[7]),
+            by: Vec::new(),
+        }),
+        Reply::Listed(ListPage {
             rows: ListedRows::Posted(vec![posted()]),
             next: None,
             by: vec!["payments".parse().ok()],
         }),
-        Reply::Listed(Listed { rows: ListedRows::Recorded(vec![recorded()]), next: None, by: Vec::new() }),
+        Reply::Listed(ListPage { rows: ListedRows::Recorded(vec![recorded()]), next: None, by: Vec::new() }),
     ]
 }
 
@@ -436,7 +445,7 @@ fn requests() -> Vec<Value> {
         ),
     ];
     let request = |(number, (name, group, call)): (u64, (&str, u16, Call))| {
-        whole(name, Kind::Request, number, &Request { group: GroupId(group), call })
+        whole(name, FrameKind::Request, number, &Request { group: GroupId(group), call })
     };
     (1..).zip(calls).map(request).collect()
 }
@@ -464,8 +473,8 @@ fn map() -> MapDone {
     }
 }
 
-fn found() -> Vec<Found> {
-    replies().into_iter().take(2).map(|reply| Found { reply, version: Slot(1200) }).collect()
+fn found() -> Vec<VersionedReply> {
+    replies().into_iter().take(2).map(|reply| VersionedReply { reply, version: Slot(1200) }).collect()
 }
 
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
@@ -483,13 +492,13 @@ fn responses() -> Vec<Value> {
         item(9, TransferResult::Retry, false),
     ];
     let account = Account { id: AccountId(4_211), ledger: 1, code: 1, credits_posted: 250, ..Account::default() };
-    let refused = Refused { why: Why::NotLeader, leader: Some(NodeId(3)), after: Span(0) };
-    let lagging = Refused { why: Why::Lagging, leader: Some(NodeId(3)), after: Span(0) };
+    let refused = Refused { why: RefusalReason::NotLeader, leader: Some(NodeId(3)), after: Span(0) };
+    let lagging = Refused { why: RefusalReason::Lagging, leader: Some(NodeId(3)), after: Span(0) };
     let ballot = Ballot { round: 7, replica: ReplicaId(2) };
     let grant = Grant::new("payments".parse().unwrap(), &[UserRole::Poster], Some(vec![1, 2]), None).unwrap();
-    let moved = LeaderTransferDone { end: LeaderTransferEnd::Moved, leader: NodeId(2), ballot };
+    let moved = LeaderTransferDone { end: LeaderTransferResult::Moved, leader: NodeId(2), ballot };
     let replica = Some(ReplicaId(4));
-    let admitted = ReplaceDiskDone { end: ReplaceDiskEnd::Admitted, replica, leader: NodeId(2), ballot };
+    let admitted = ReplaceDiskDone { end: ReplaceDiskResult::Admitted, replica, leader: NodeId(2), ballot };
     let responses = [
         ("the session is registered", Response::Registered(session())),
         ("all transfers committed", Response::Transfers(TransfersDone { items: Vec::new() })),
@@ -543,9 +552,9 @@ fn responses() -> Vec<Value> {
         ("what a replica has read", replica_read(Some(Span::from_millis(3)))),
         ("what a replica has read that does not know its age", replica_read(None)),
         ("the replica lags", Response::Refused(lagging)),
-        ("not at this level", Response::refused(Why::Level)),
+        ("not at this level", Response::refused(RefusalReason::Level)),
     ];
-    (1..).zip(&responses).map(|(number, (name, body))| whole(name, Kind::Response, number, body)).collect()
+    (1..).zip(&responses).map(|(number, (name, body))| whole(name, FrameKind::Response, number, body)).collect()
 }
 
 fn frames() -> Vec<Value> {
@@ -561,13 +570,13 @@ fn frames() -> Vec<Value> {
         token: None,
     };
     let client = Hello { cluster: Some(cluster), ..stranger.clone() };
-    let goodbye = Goodbye { refusal: Refusal::Cluster, text: "another cluster".to_owned() };
+    let goodbye = Goodbye { refusal: ConnectionRefusal::Cluster, text: "another cluster".to_owned() };
     let mut vectors = vec![
-        whole("a client that does not know the cluster", Kind::Hello, 0, &stranger),
-        whole("a client that knows the cluster", Kind::Hello, 0, &client),
-        whole("welcome", Kind::Welcome, 0, &Welcome { version: frame::NEWEST, cluster, node: NodeId(1) }),
-        whole("goodbye", Kind::Goodbye, 0, &goodbye),
-        whole("a tunnel to n2", Kind::Tunnel, 0, &NodeId(2)),
+        whole("a client that does not know the cluster", FrameKind::Hello, 0, &stranger),
+        whole("a client that knows the cluster", FrameKind::Hello, 0, &client),
+        whole("welcome", FrameKind::Welcome, 0, &Welcome { version: frame::NEWEST, cluster, node: NodeId(1) }),
+        whole("goodbye", FrameKind::Goodbye, 0, &goodbye),
+        whole("a tunnel to n2", FrameKind::Tunnel, 0, &NodeId(2)),
     ];
     vectors.extend(requests());
     vectors.extend(responses());
@@ -639,7 +648,7 @@ fn refused() -> Vec<Value> {
     frame::encode(
         &mut good,
         frame::NEWEST,
-        Kind::Request,
+        FrameKind::Request,
         8,
         &Request { group: GroupId::NONE, call: Call::Map(MapCall::default()) },
     );

@@ -98,14 +98,15 @@ fn node_status() -> NodeStatus {
         actors: vec![actor.clone(), actor],
         counters: vec![counter],
         version: "0.2.0".to_owned(),
-        known_level: 1,
+        supported_format: 1,
         memory: Box::default(),
         erasure: None,
     }
 }
 
 fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) -> NewerNodeStatus {
-    let NodeStatus { node, process, uptime, actors, counters, version, known_level, memory, erasure } = node_status();
+    let NodeStatus { node, process, uptime, actors, counters, version, supported_format: known_level, memory, erasure } =
+        node_status();
     let newer = |ActorStatus { group, role, depth, handled }| NewerActorStatus { group, role, depth, handled, busy };
     let actors = actors.into_iter().map(newer).collect();
     NewerNodeStatus {

@@ -1,14 +1,14 @@
 //! Reads and replaces the cluster's access list, and finds out where it is in force. Changes need the role `admin`.
 //!
-//! The list is the text of an `access.toml`. To change it, take a [`Survey`], edit its [current](Survey::current) list,
-//! [`submit`] that, and wait until it is [in force](wait_in_force).
+//! The list is the text of an `access.toml`. To change it, take a [`AccessSurvey`], edit its
+//! [current](AccessSurvey::current) list, [`submit`] that, and wait until it is [in force](wait_in_force).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::access::{AccessCall, DenyCall, SetAccessCall};
-use drachma_protocol::message::client::{Call, GroupNodes, Request, Response, Why};
+use drachma_protocol::message::client::{Call, GroupNodes, RefusalReason, Request, Response};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::catalog::CatalogResult;
 use tokio::time::{Instant, sleep};
@@ -16,29 +16,29 @@ use tokio::time::{Instant, sleep};
 pub use drachma_protocol::message::access::AccessPage;
 pub use drachma_protocol::placement::access::{AccessList, AccessVersion};
 
-use crate::admin::PAUSE;
+use crate::admin::RETRY_PAUSE;
 use crate::{Admin, Error};
 
 /// How long a change waits for nodes that do not respond at all.
-const SILENCE: Duration = Duration::from_secs(2);
+const SILENT_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The access lists that the nodes report.
 #[derive(Clone, Debug)]
-pub struct Survey {
+pub struct AccessSurvey {
     /// Every node, with its response if there was one.
     pub nodes: BTreeMap<NodeId, Option<AccessPage>>,
     /// The placement group, with its full voters.
     placement: Option<(GroupId, Vec<NodeId>)>,
 }
 
-impl Survey {
+impl AccessSurvey {
     /// Asks all nodes. Any user may, but only some roles get the texts.
-    pub async fn take(admin: &Admin, with_text: bool) -> Survey {
+    pub async fn take(admin: &Admin, with_text: bool) -> AccessSurvey {
         admin.client.refresh_map(admin.timeout).await;
         let placement = admin.client.map().placement.map(|group| {
             (group.group, group.nodes.iter().copied().filter(|node| !group.witnesses.contains(node)).collect())
         });
-        Survey { nodes: ask(admin, admin.nodes(), with_text).await, placement }
+        AccessSurvey { nodes: ask(admin, admin.nodes(), with_text).await, placement }
     }
 
     /// The nodes that have responded.
@@ -65,7 +65,7 @@ impl Survey {
         Ok(lists.filter(|list| list.version.group == *group).max_by_key(|list| list.version.number))
     }
 
-    /// The [current](Survey::current) list, or else the one on which the nodes [agree](Survey::agreed).
+    /// The [current](AccessSurvey::current) list, or else the one on which the nodes [agree](AccessSurvey::agreed).
     ///
     /// # Errors
     /// If there is neither.
@@ -146,7 +146,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
             return Err(if may_be_proposed { Error::PlacementUnconfirmed(group) } else { Error::PlacementDown(group) });
         };
         let request = Request { group, call: call.clone() };
-        match admin.client.request(node, &request, admin.timeout.min(SILENCE)).await {
+        match admin.client.request(node, &request, admin.timeout.min(SILENT_NODE_TIMEOUT)).await {
             Ok(Response::Operator(OperatorAnswer::Catalog(done))) => {
                 let CatalogResult::Submitted(number) = done.result else { return Ok(None) };
                 return Ok(Some(AccessVersion { group, number }));
@@ -154,7 +154,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
             Ok(Response::Operator(OperatorAnswer::AccessRefused(refusal))) => {
                 return Err(Error::AccessRefused(refusal.why));
             }
-            Ok(Response::Refused(refused)) if refused.why == Why::Denied => return Err(Error::NotAdmin),
+            Ok(Response::Refused(refused)) if refused.why == RefusalReason::Denied => return Err(Error::NotAdmin),
             // A leader that steps down refuses what it has proposed, too.
             Ok(Response::Refused(refused)) => {
                 leader = refused.leader.filter(|hint| *hint != node);
@@ -162,7 +162,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
             }
             _ => {}
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -198,7 +198,7 @@ pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
     let started_at = Instant::now();
     let mut nodes = admin.nodes();
     let count = nodes.len();
-    let quick = Admin { timeout: admin.timeout.min(SILENCE), ..admin.clone() };
+    let quick = Admin { timeout: admin.timeout.min(SILENT_NODE_TIMEOUT), ..admin.clone() };
     loop {
         let mut pages = ask(&quick, nodes, false).await;
         pages.retain(|_, page| {
@@ -213,11 +213,11 @@ pub async fn wait_in_force(admin: &Admin, version: AccessVersion) -> Coverage {
             return Coverage { nodes: count, lacking: lacking.collect() };
         }
         nodes = pages.into_keys().collect();
-        sleep(PAUSE).await;
+        sleep(RETRY_PAUSE).await;
     }
 }
 
-/// Makes these nodes refuse `token ID` or `certificate SERIAL` for ever. It needs no placement group.
+/// Makes these nodes refuse `token ID_BYTES` or `certificate SERIAL` for ever. It needs no placement group.
 ///
 /// # Errors
 /// If a node refuses it, and none has taken it.
@@ -236,7 +236,7 @@ pub async fn deny(admin: &Admin, nodes: &[NodeId], denial: String) -> Result<Cov
         let error = match response {
             Ok(Response::Operator(OperatorAnswer::Access(_))) => continue,
             Ok(Response::Operator(OperatorAnswer::AccessRefused(answer))) => Some(Error::AccessRefused(answer.why)),
-            Ok(Response::Refused(refused)) if refused.why == Why::Denied => Some(Error::NotAdmin),
+            Ok(Response::Refused(refused)) if refused.why == RefusalReason::Denied => Some(Error::NotAdmin),
             _ => None,
         };
         lacking.insert(node, error.as_ref().map_or(NO_RESPONSE.to_owned(), ToString::to_string));
@@ -253,14 +253,14 @@ mod tests {
     use super::*;
 
     /// n1 to n3 are the voters of g0. Each node has a list `(group, number, text)`, or does not respond.
-    fn survey(lists: [Option<(u16, u64, &str)>; 5]) -> Survey {
+    fn survey(lists: [Option<(u16, u64, &str)>; 5]) -> AccessSurvey {
         let page = |(group, number, text): (u16, u64, &str)| AccessPage {
             version: Some(AccessVersion { group: GroupId(group), number }),
             text: text.to_owned(),
             ..AccessPage::default()
         };
         let nodes = (1..).map(NodeId).zip(lists.map(|list| list.map(page))).collect();
-        Survey { nodes, placement: Some((GroupId(0), [1, 2, 3].map(NodeId).to_vec())) }
+        AccessSurvey { nodes, placement: Some((GroupId(0), [1, 2, 3].map(NodeId).to_vec())) }
     }
 
     #[test]

@@ -10,9 +10,9 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use tokio::time::{Instant, sleep};
 
 /// The longest wait for a group to elect a leader.
-pub(crate) const ELECTION: Duration = Duration::from_secs(5);
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between requests to a group without a leader.
-pub(crate) const PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// A client whose user is an operator, with the timeout for each response. Cheap to clone.
 #[derive(Clone)]
@@ -38,14 +38,14 @@ impl Admin {
     }
 
     /// The group's serving leader, with its status. Waits for an election: at most for the timeout, and at most 5 s.
-    pub async fn elected(&self, group: GroupId) -> Option<(NodeId, LeaderStatus)> {
-        let end = Instant::now() + self.timeout.min(ELECTION);
+    pub async fn await_leader(&self, group: GroupId) -> Option<(NodeId, LeaderStatus)> {
+        let end = Instant::now() + self.timeout.min(ELECTION_TIMEOUT);
         loop {
             let found = self.leader(group).await;
             if found.is_some() || Instant::now() >= end {
                 return found;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_PAUSE).await;
             // The group may have other members by now.
             self.client.refresh_map(self.timeout).await;
         }

@@ -50,21 +50,22 @@ pub(crate) async fn responding(admin: &Admin, nodes: &BTreeSet<NodeId>) -> BTree
 }
 
 /// The highest format version of an open group. A node that supports it can take any replica.
-pub(crate) fn highest_level(map: &ClusterMap) -> u8 {
-    map.open_groups().map(|fact| fact.level).max().unwrap_or_default()
+pub(crate) fn highest_format_version(map: &ClusterMap) -> u8 {
+    map.open_groups().map(|fact| fact.format_version).max().unwrap_or_default()
 }
 
 /// Those of these nodes that respond, and are not too old for any group.
 pub(crate) async fn eligible(admin: &Admin, map: &ClusterMap, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let statuses = node::statuses_of(admin, nodes.iter().copied().collect()).await;
-    let version = highest_level(map);
-    statuses.into_iter().filter(|(_, status)| status.known_level >= version).map(|(node, _)| node).collect()
+    let version = highest_format_version(map);
+    statuses.into_iter().filter(|(_, status)| status.supported_format >= version).map(|(node, _)| node).collect()
 }
 
 /// Checks that those of these nodes that respond support the format version.
 pub(crate) async fn upgraded(admin: &Admin, nodes: &[NodeId], level: u8) -> Result<(), Error> {
     let statuses = node::statuses_of(admin, nodes.to_vec()).await.into_iter();
-    let nodes: Vec<NodeId> = statuses.filter(|(_, status)| status.known_level < level).map(|(node, _)| node).collect();
+    let nodes: Vec<NodeId> =
+        statuses.filter(|(_, status)| status.supported_format < level).map(|(node, _)| node).collect();
     if nodes.is_empty() { Ok(()) } else { Err(Error::NotUpgraded { nodes, level }) }
 }
 
@@ -92,7 +93,7 @@ pub(crate) async fn can_host(admin: &Admin, map: &ClusterMap, new: &[(NodeId, u8
         return Err(Error::NewMemberSilent(*node));
     }
     let old: BTreeMap<NodeId, u8> =
-        new.iter().copied().filter(|(node, level)| statuses[node].known_level < *level).collect();
+        new.iter().copied().filter(|(node, level)| statuses[node].supported_format < *level).collect();
     match old.values().copied().max() {
         Some(level) => Err(Error::NotUpgraded { nodes: old.into_keys().collect(), level }),
         None => Ok(()),

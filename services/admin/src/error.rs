@@ -3,9 +3,9 @@
 use drachma_client::ClientError;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId, Slot};
 use drachma_protocol::message::members::MembersResult;
-use drachma_protocol::message::operator::{LeaderTransferEnd, OperatorAnswer, ReplaceDiskEnd};
+use drachma_protocol::message::operator::{LeaderTransferResult, OperatorAnswer, ReplaceDiskResult};
 use drachma_protocol::placement::cluster::GROUPS_PER_NODE_LIMIT;
-use drachma_protocol::placement::event::{EventState, STEPS_LIMIT, Skip, SkipCause, TEXT_LIMIT};
+use drachma_protocol::placement::event::{EventState, STEPS_LIMIT, SkipCause, StepSkip, TEXT_LIMIT};
 use drachma_protocol::placer::{GoalRefusal, members_refusal};
 
 use crate::Role;
@@ -102,7 +102,7 @@ pub enum Error {
     DiskNeeded { node: NodeId, group: GroupId },
     /// The group has not admitted the node's new disk.
     #[error("{}", disk_refusal(*.node, *.group, *.end))]
-    DiskNotAdmitted { node: NodeId, group: GroupId, end: ReplaceDiskEnd },
+    DiskNotAdmitted { node: NodeId, group: GroupId, end: ReplaceDiskResult },
 
     /// The node cannot be removed.
     #[error("{node} has a replica of {group}")]
@@ -195,7 +195,7 @@ pub enum Error {
     EventCancelled(u64),
     /// The event has skipped this step, and perhaps others.
     #[error("{}", .0.text)]
-    StepSkipped(Skip),
+    StepSkipped(StepSkip),
 
     /// The node is not one of the group's `voters`.
     #[error("{node} has no replica of {group}; its nodes are {}", list(.voters))]
@@ -208,7 +208,7 @@ pub enum Error {
     NeverLeads { node: NodeId, group: GroupId, role: Role },
     /// `leader` leads the group instead of `node`.
     #[error("{}", transfer_refusal(*.node, *.group, *.leader, *.end))]
-    LeaderNotTransferred { node: NodeId, group: GroupId, leader: NodeId, end: LeaderTransferEnd },
+    LeaderNotTransferred { node: NodeId, group: GroupId, leader: NodeId, end: LeaderTransferResult },
     /// The new leader has not begun to serve within the timeout.
     #[error("{node} was elected leader of {group}, but does not serve yet")]
     LeaderNotServing { node: NodeId, group: GroupId },
@@ -243,10 +243,10 @@ pub enum Error {
     UpgradeNeedsNode(NodeId),
     /// A group's upgrade cannot be finalized now.
     #[error("{0} is changing its members, so its format level cannot be raised")]
-    RaiseBusy(GroupId),
+    FinalizeBusy(GroupId),
     /// A replica still has data of an earlier format version.
     #[error("{node} has not reported a snapshot of {group} since its format level was raised")]
-    NoSnapshotSinceRaise { node: NodeId, group: GroupId },
+    NoSnapshotSinceUpgrade { node: NodeId, group: GroupId },
 }
 
 impl Error {
@@ -258,7 +258,7 @@ impl Error {
     /// The error's class.
     pub fn kind(&self) -> ErrorKind {
         match self {
-            Error::StepSkipped(Skip { cause: SkipCause::Silent, .. }) => ErrorKind::Unavailable,
+            Error::StepSkipped(StepSkip { cause: SkipCause::Silent, .. }) => ErrorKind::Unavailable,
             Error::Client(ClientError::Identity(_))
             | Error::NoSuchConfiguration { .. }
             | Error::SettingInvalid
@@ -275,7 +275,7 @@ impl Error {
             | Error::GroupIdReserved { .. }
             | Error::NoReplica { .. }
             | Error::NeverLeads { .. }
-            | Error::LeaderNotTransferred { end: LeaderTransferEnd::NotMember, .. } => ErrorKind::Invalid,
+            | Error::LeaderNotTransferred { end: LeaderTransferResult::NotMember, .. } => ErrorKind::Invalid,
             Error::AlreadyMoving { .. }
             | Error::NoClaim { .. }
             | Error::MovesLost { .. }
@@ -305,8 +305,8 @@ impl Error {
             | Error::NewerEntry { .. }
             | Error::NotUpgraded { .. }
             | Error::UpgradeNeedsNode(_)
-            | Error::RaiseBusy(_)
-            | Error::NoSnapshotSinceRaise { .. }
+            | Error::FinalizeBusy(_)
+            | Error::NoSnapshotSinceUpgrade { .. }
             | Error::NeedsDowntime { .. }
             | Error::NodeNeeded { .. }
             | Error::NotRestarted(_)
@@ -335,24 +335,26 @@ impl Error {
     }
 }
 
-fn disk_refusal(node: NodeId, group: GroupId, end: ReplaceDiskEnd) -> String {
+fn disk_refusal(node: NodeId, group: GroupId, end: ReplaceDiskResult) -> String {
     match end {
-        ReplaceDiskEnd::Admitted | ReplaceDiskEnd::Already => format!("{node} is a member of {group}"),
-        ReplaceDiskEnd::NotMember => format!("{node} has no replica of {group}"),
-        ReplaceDiskEnd::Down => format!("{group} cannot reach {node}"),
-        ReplaceDiskEnd::NoQuorum => format!("too few other replicas of {group} are up to change its members"),
-        ReplaceDiskEnd::Busy => format!("{group} is changing its members"),
+        ReplaceDiskResult::Admitted | ReplaceDiskResult::Already => format!("{node} is a member of {group}"),
+        ReplaceDiskResult::NotMember => format!("{node} has no replica of {group}"),
+        ReplaceDiskResult::Down => format!("{group} cannot reach {node}"),
+        ReplaceDiskResult::NoQuorum => format!("too few other replicas of {group} are up to change its members"),
+        ReplaceDiskResult::Busy => format!("{group} is changing its members"),
     }
 }
 
-fn transfer_refusal(node: NodeId, group: GroupId, leader: NodeId, end: LeaderTransferEnd) -> String {
+fn transfer_refusal(node: NodeId, group: GroupId, leader: NodeId, end: LeaderTransferResult) -> String {
     let leads = format!("{leader} leads {group}");
     match end {
-        LeaderTransferEnd::Moved | LeaderTransferEnd::Already => format!("{leads}: it was elected in the meantime"),
-        LeaderTransferEnd::NotMember => format!("{node} has no replica of {group}"),
-        LeaderTransferEnd::Down => format!("{node} is unreachable or does not vote; {leads}"),
-        LeaderTransferEnd::Lagging => format!("{node} is too far behind in the log; {leads}"),
-        LeaderTransferEnd::NotTaken => format!("{node} did not take over in time; {leads}"),
-        LeaderTransferEnd::Busy => format!("another leader transfer of {group} is in progress; {leads}"),
+        LeaderTransferResult::Moved | LeaderTransferResult::Already => {
+            format!("{leads}: it was elected in the meantime")
+        }
+        LeaderTransferResult::NotMember => format!("{node} has no replica of {group}"),
+        LeaderTransferResult::Down => format!("{node} is unreachable or does not vote; {leads}"),
+        LeaderTransferResult::Lagging => format!("{node} is too far behind in the log; {leads}"),
+        LeaderTransferResult::NotTaken => format!("{node} did not take over in time; {leads}"),
+        LeaderTransferResult::Busy => format!("another leader transfer of {group} is in progress; {leads}"),
     }
 }

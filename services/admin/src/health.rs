@@ -7,12 +7,12 @@ use drachma_protocol::message::health::{Impact, Problem};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::quorum::Quorum;
 
-use crate::replicas::{self, Absence, Group};
+use crate::replicas::{self, Absence, SurveyedGroup};
 use crate::text::list;
 use crate::{Admin, Error, Role};
 
 /// A voter that lacks more entries than this cannot replace another one at once.
-const LAG: u64 = 1_000;
+const MAX_VOTER_LAG: u64 = 1_000;
 
 /// A survey of the cluster's nodes, replicas and problems.
 #[derive(Clone, Debug)]
@@ -20,47 +20,48 @@ pub struct Health {
     /// Every node, with its address.
     pub nodes: BTreeMap<NodeId, String>,
     /// Every data group, by id.
-    pub groups: Vec<Group>,
+    pub groups: Vec<SurveyedGroup>,
     /// The placement group, if the cluster has one.
-    pub placement: Option<Group>,
+    pub placement: Option<SurveyedGroup>,
     /// The problems that the nodes report.
-    pub reports: Reports,
+    pub reports: ProblemReports,
 }
 
 impl Health {
     /// Asks all nodes. Needs no quorum.
     pub async fn take(admin: &Admin) -> Health {
         let nodes = admin.client.map().nodes.into_iter().map(|known| (known.node, known.address)).collect();
-        let (mut groups, reports) = tokio::join!(replicas::with_placement_group(admin), Reports::fetch(admin));
+        let (mut groups, reports) = tokio::join!(replicas::with_placement_group(admin), ProblemReports::fetch(admin));
         let placement = groups.pop_if(|group| group.is_placement);
         Health { nodes, groups, placement, reports }
     }
 
     /// Everything that needs an operator; nothing if all nodes are up and all voters in sync.
-    pub fn findings(&self) -> Vec<Finding> {
-        let of_data = self.groups.iter().filter_map(|group| redundancy(group, &self.reports));
-        of_data.chain(self.placement_finding()).chain(of_nodes(self)).collect()
+    pub fn findings(&self) -> Vec<HealthFinding> {
+        let of_data = self.groups.iter().filter_map(|group| redundancy_finding(group, &self.reports));
+        of_data.chain(self.placement_finding()).chain(node_findings(self)).collect()
     }
 
     /// Why a group does not serve; `None` if it does.
-    pub fn outage(&self, group: &Group) -> Option<String> {
-        redundancy(group, &self.reports).filter(Finding::is_outage).map(|finding| finding.detail)
+    pub fn outage(&self, group: &SurveyedGroup) -> Option<String> {
+        redundancy_finding(group, &self.reports).filter(HealthFinding::is_outage).map(|finding| finding.detail)
     }
 
     /// The number of further voters that a group survives losing, whichever they are.
-    pub fn tolerance(&self, group: &Group) -> usize {
-        let in_sync = self.reports.dependable(group);
+    pub fn tolerance(&self, group: &SurveyedGroup) -> usize {
+        let in_sync = self.reports.in_sync_voters(group);
         let full = group.nodes(Role::Voter).filter(|node| in_sync.contains(node)).count();
         in_sync.len().saturating_sub(voters(group).count() / 2 + 1).min(full.saturating_sub(1))
     }
 
-    /// The finding that the placement service is down, which is no [outage](Finding::is_outage), or has lost a voter.
-    fn placement_finding(&self) -> Option<Finding> {
-        self.placement_outage().or_else(|| redundancy(self.placement.as_ref()?, &self.reports))
+    /// The finding that the placement service is down, which is no [outage](HealthFinding::is_outage), or has lost a
+    /// voter.
+    fn placement_finding(&self) -> Option<HealthFinding> {
+        self.placement_outage().or_else(|| redundancy_finding(self.placement.as_ref()?, &self.reports))
     }
 
     /// The finding that the placement service is down; `None` if it works.
-    pub fn placement_outage(&self) -> Option<Finding> {
+    pub fn placement_outage(&self) -> Option<HealthFinding> {
         let detail = match &self.placement {
             Some(group) => self.outage(group)?,
             None => "the cluster has no placement group".to_owned(),
@@ -68,7 +69,7 @@ impl Health {
         let advice = "requests are not affected. Start the nodes of the placement group; if they are lost for good, run `drachma \
                       cluster placement reset`";
         let group = self.placement.as_ref().map(|group| group.id);
-        Some(Finding {
+        Some(HealthFinding {
             kind: PLACEMENT_DOWN.to_owned(),
             node: None,
             group,
@@ -85,10 +86,11 @@ impl Health {
                 return None; // It has stopped already, and stopping a node may be the cure.
             }
             let responding: Vec<NodeId> = voters(group).filter(|node| self.reports.0.contains_key(node)).collect();
-            let is_affected = responding.iter().any(|node| stopping.contains(node)) && suffice(group, &responding);
-            let mut left = self.reports.dependable(group);
+            let is_affected = responding.iter().any(|node| stopping.contains(node)) && can_serve(group, &responding);
+            let mut left = self.reports.in_sync_voters(group);
             left.retain(|node| !stopping.contains(node));
-            (is_affected && !suffice(group, &left)).then(|| format!("{} would have {}", group.id, count(group, &left)))
+            (is_affected && !can_serve(group, &left))
+                .then(|| format!("{} would have {}", group.id, describe_voters(group, &left)))
         })
     }
 
@@ -96,7 +98,7 @@ impl Health {
     ///
     /// # Errors
     /// If a node does not exist.
-    pub fn obstacles(&self, stopping: &[NodeId]) -> Result<Vec<Finding>, Error> {
+    pub fn obstacles(&self, stopping: &[NodeId]) -> Result<Vec<HealthFinding>, Error> {
         if let Some(node) = stopping.iter().find(|node| !self.nodes.contains_key(node)) {
             return Err(Error::NoSuchNode(*node));
         }
@@ -111,16 +113,16 @@ impl Health {
 
 /// The problems of each node that responds.
 #[derive(Clone, Debug)]
-pub struct Reports(pub(crate) BTreeMap<NodeId, Vec<Problem>>);
+pub struct ProblemReports(pub(crate) BTreeMap<NodeId, Vec<Problem>>);
 
-impl Reports {
-    async fn fetch(admin: &Admin) -> Reports {
+impl ProblemReports {
+    async fn fetch(admin: &Admin) -> ProblemReports {
         let answers = admin.ask_nodes(admin.nodes(), OperatorCall::Problems(NoArguments {})).await;
         let report = |(node, answer)| match answer {
             OperatorAnswer::Problems(page) => Some((node, page.problems)),
             _ => None,
         };
-        Reports(answers.into_iter().filter_map(report).collect())
+        ProblemReports(answers.into_iter().filter_map(report).collect())
     }
 
     /// All problems with their nodes, except those which only repeat that another node or the placement group is down.
@@ -147,13 +149,13 @@ impl Reports {
     }
 
     /// Why a group cannot serve, even after an election; `None` if it can.
-    pub fn outage(&self, group: &Group) -> Option<String> {
+    pub fn outage(&self, group: &SurveyedGroup) -> Option<String> {
         let stop = self.all().find(|(_, problem)| problem.impact == Impact::Group && problem.concerns(group.id));
         if let Some((_, problem)) = stop {
             return Some(problem.text.clone());
         }
         let working: Vec<NodeId> = voters(group).filter(|node| self.works(*node, group.id)).collect();
-        if suffice(group, &working) {
+        if can_serve(group, &working) {
             return None;
         }
         // A voter that only lacks a leader is a survivor, and not one of the missing.
@@ -167,43 +169,43 @@ impl Reports {
                 && replicas.any(|replica| replica.status.as_ref().is_some_and(|status| status.length.0 == 0))
         };
         let ready: Vec<NodeId> = voters(group).filter(|node| is_ready(node) && !is_blank(node)).collect();
-        Some(if suffice(group, &ready) {
+        Some(if can_serve(group, &ready) {
             format!("no quorum: {} are up, but have no leader in common", list(&ready))
         } else {
-            format!("no quorum: {}", count(group, &ready))
+            format!("no quorum: {}", describe_voters(group, &ready))
         })
     }
 
     /// The voters that work, and that the leader could use for its next entry.
-    pub(crate) fn dependable(&self, group: &Group) -> Vec<NodeId> {
+    pub(crate) fn in_sync_voters(&self, group: &SurveyedGroup) -> Vec<NodeId> {
         let followers = group.leader().map_or(&[][..], |(_, leader)| &leader.followers);
         let follows = |node| {
-            followers
-                .iter()
-                .any(|follower| follower.node == node && follower.is_heard && follower.votes && follower.lag <= LAG)
+            followers.iter().any(|follower| {
+                follower.node == node && follower.is_heard && follower.votes && follower.lag <= MAX_VOTER_LAG
+            })
         };
         voters(group).filter(|node| self.works(*node, group.id) && follows(*node)).collect()
     }
 }
 
-pub(crate) fn voters(group: &Group) -> impl Iterator<Item = NodeId> {
+pub(crate) fn voters(group: &SurveyedGroup) -> impl Iterator<Item = NodeId> {
     group.nodes(Role::Voter).chain(group.nodes(Role::Witness))
 }
 
 /// Whether these voters can serve alone: a majority with a full replica.
-pub(crate) fn suffice(group: &Group, nodes: &[NodeId]) -> bool {
+pub(crate) fn can_serve(group: &SurveyedGroup, nodes: &[NodeId]) -> bool {
     group.nodes(Role::Voter).any(|node| nodes.contains(&node))
         && Quorum::new(voters(group).count()).is_quorum(nodes.len())
 }
 
-fn count(group: &Group, working: &[NodeId]) -> String {
+fn describe_voters(group: &SurveyedGroup, working: &[NodeId]) -> String {
     let missing = voters(group).filter(|node| !working.contains(node));
     format!("{} of {} voters, without {}", working.len(), voters(group).count(), list(missing))
 }
 
 /// Something that needs an operator. Its texts may come from nodes: escape them before you display them.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Finding {
+pub struct HealthFinding {
     /// A stable name, such as `node_down`.
     pub kind: String,
     /// The node that it concerns, if only one.
@@ -218,14 +220,14 @@ pub struct Finding {
     pub is_past: bool,
 }
 
-impl Finding {
+impl HealthFinding {
     /// Whether a group does not serve.
     pub fn is_outage(&self) -> bool {
         self.kind == UNAVAILABLE
     }
 
-    fn of_group(kind: &str, group: &Group, detail: String, advice: &str) -> Finding {
-        Finding {
+    fn of_group(kind: &str, group: &SurveyedGroup, detail: String, advice: &str) -> HealthFinding {
+        HealthFinding {
             kind: kind.to_owned(),
             node: None,
             group: Some(group.id),
@@ -244,19 +246,19 @@ const PLACEMENT_DOWN: &str = "placement_down";
 const LEADERLESS: [&str; 2] = ["no_quorum", "no_leader"];
 
 /// The finding for a group that does not serve, or has a voter that is not in sync.
-fn redundancy(group: &Group, reports: &Reports) -> Option<Finding> {
+fn redundancy_finding(group: &SurveyedGroup, reports: &ProblemReports) -> Option<HealthFinding> {
     let no_leader = || group.leader().is_none().then(|| "no leader".to_owned());
     if let Some(reason) = reports.outage(group).or_else(no_leader) {
-        return Some(Finding::of_group(UNAVAILABLE, group, reason, "`drachma status` shows every replica"));
+        return Some(HealthFinding::of_group(UNAVAILABLE, group, reason, "`drachma status` shows every replica"));
     }
-    let in_sync = reports.dependable(group);
+    let in_sync = reports.in_sync_voters(group);
     (in_sync.len() < voters(group).count()).then(|| {
         let advice = "check with `drachma cluster health --may-stop NODE` before you stop another node";
-        Finding::of_group("redundancy_lost", group, count(group, &in_sync), advice)
+        HealthFinding::of_group("redundancy_lost", group, describe_voters(group, &in_sync), advice)
     })
 }
 
-fn of_nodes(Health { nodes, groups, reports, .. }: &Health) -> Vec<Finding> {
+fn node_findings(Health { nodes, groups, reports, .. }: &Health) -> Vec<HealthFinding> {
     let silent = nodes.iter().filter(|(node, _)| !reports.0.contains_key(node)).map(|(node, address)| {
         let (kind, advice) = match replicas::absence(groups, *node) {
             Absence::Down => (
@@ -266,21 +268,21 @@ fn of_nodes(Health { nodes, groups, reports, .. }: &Health) -> Vec<Finding> {
             state => ("node_unreachable", format!("{node} is {state}, but other nodes hear it: check the network")),
         };
         let detail = format!("no response from {address}");
-        Finding { kind: kind.to_owned(), node: Some(*node), group: None, detail, advice, is_past: false }
+        HealthFinding { kind: kind.to_owned(), node: Some(*node), group: None, detail, advice, is_past: false }
     });
     let reported = reports.all().map(|(node, problem)| {
         let Problem { kind, group, text, advice, is_past, .. } = problem.clone();
-        Finding { kind, node: Some(node), group, detail: text, advice, is_past }
+        HealthFinding { kind, node: Some(node), group, detail: text, advice, is_past }
     });
     silent.chain(reported).collect()
 }
 
 /// Why a group needs one of the `stopping` nodes; `None` if it does not.
-pub(crate) fn obstacle(group: &Group, reports: &Reports, stopping: &[NodeId]) -> Option<Finding> {
+pub(crate) fn obstacle(group: &SurveyedGroup, reports: &ProblemReports, stopping: &[NodeId]) -> Option<HealthFinding> {
     if !group.replicas.iter().any(|replica| stopping.contains(&replica.node)) {
         return None;
     }
-    let needed = |detail, advice| Some(Finding::of_group("still_needed", group, detail, advice));
+    let needed = |detail, advice| Some(HealthFinding::of_group("still_needed", group, detail, advice));
     if group.members.as_ref().is_some_and(|members| !members.is_settled()) {
         return needed("its members are changing".to_owned(), "wait until `drachma group member list` shows no change");
     }
@@ -290,21 +292,21 @@ pub(crate) fn obstacle(group: &Group, reports: &Reports, stopping: &[NodeId]) ->
     if let Some(why) = reports.outage(group) {
         return needed(why, "`drachma cluster health` says what to do first");
     }
-    let mut left = reports.dependable(group);
+    let mut left = reports.in_sync_voters(group);
     left.retain(|node| !stopping.contains(node));
-    if !suffice(group, &left) {
+    if !can_serve(group, &left) {
         let others: Vec<NodeId> = voters(group).filter(|node| !stopping.contains(node)).collect();
-        let advice = if suffice(group, &others) {
+        let advice = if can_serve(group, &others) {
             "wait until its other voters are up and in sync"
         } else {
             "stop fewer of its nodes at once, or give it more voters with `drachma group member add`"
         };
-        return needed(format!("it would have {}", count(group, &left)), advice);
+        return needed(format!("it would have {}", describe_voters(group, &left)), advice);
     }
     // The present leader may be the only one that reaches all others.
     let could_lead = |node: NodeId| {
         let reached: Vec<NodeId> = left.iter().copied().filter(|peer| !reports.are_cut_off(node, *peer)).collect();
-        left.contains(&node) && suffice(group, &reached)
+        left.contains(&node) && can_serve(group, &reached)
     };
     if group.nodes(Role::Voter).any(could_lead) {
         return None;

@@ -9,11 +9,11 @@ use drachma_protocol::time::Date;
 
 use crate::Admin;
 use crate::health::Health;
-use crate::replicas::Group;
+use crate::replicas::SurveyedGroup;
 
 /// The transactions in doubt in all groups.
 #[derive(Clone, Debug, Default)]
-pub struct Survey {
+pub struct InDoubtSurvey {
     /// The oldest first; at most 1,000 from each group.
     pub transactions: Vec<InDoubt>,
     /// The number of further rows that the groups have. A transaction has one in each group that holds it.
@@ -39,10 +39,10 @@ pub struct InDoubt {
     pub action: Option<Action>,
 }
 
-impl Survey {
+impl InDoubtSurvey {
     /// Asks the most advanced replica of each group, so it needs no quorum.
-    pub async fn take(admin: &Admin, health: &Health) -> Survey {
-        let source = |group: &Group| {
+    pub async fn take(admin: &Admin, health: &Health) -> InDoubtSurvey {
+        let source = |group: &SurveyedGroup| {
             let statuses = group.replicas.iter().filter_map(|replica| Some((replica.node, replica.status.as_ref()?)));
             let (node, _) = statuses.filter(|(_, status)| !status.witness).max_by_key(|(_, status)| status.applied)?;
             Some((node, group.id))
@@ -56,10 +56,10 @@ impl Survey {
         let pages: BTreeMap<_, _> = sources.into_iter().zip(answers).filter_map(page).collect();
         let silent = health.groups.iter().map(|group| group.id).filter(|id| !pages.contains_key(id)).collect();
         let serves = |id| health.groups.iter().any(|group| group.id == id && health.outage(group).is_none());
-        Survey { silent, ..Survey::of(pages, serves) }
+        InDoubtSurvey { silent, ..InDoubtSurvey::of(pages, serves) }
     }
 
-    fn of(pages: BTreeMap<GroupId, InDoubtPage>, serves: impl Fn(GroupId) -> bool) -> Survey {
+    fn of(pages: BTreeMap<GroupId, InDoubtPage>, serves: impl Fn(GroupId) -> bool) -> InDoubtSurvey {
         let omitted = pages.values().map(|page| page.total.saturating_sub(page.rows.len() as u64)).sum();
         let mut parts: BTreeMap<TxnId, Vec<(GroupId, InDoubtRow)>> = BTreeMap::new();
         for (group, page) in pages {
@@ -69,7 +69,7 @@ impl Survey {
         }
         let mut transactions: Vec<_> = parts.into_values().filter_map(|rows| merge(&rows, &serves)).collect();
         transactions.sort_by_key(|in_doubt| in_doubt.since);
-        Survey { transactions, omitted, silent: Vec::new() }
+        InDoubtSurvey { transactions, omitted, silent: Vec::new() }
     }
 }
 
@@ -97,7 +97,7 @@ fn merge(rows: &[(GroupId, InDoubtRow)], serves: impl Fn(GroupId) -> bool) -> Op
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::{AccountId, Attempt, Ballot, Term, TransferId};
+    use drachma_protocol::ids::{AccountId, Attempt, Ballot, ShardGeneration, TransferId};
 
     use super::*;
 
@@ -105,7 +105,7 @@ mod tests {
     fn a_transaction_waits_for_the_group_that_can_end_it() {
         let row = InDoubtRow {
             txn: TxnId { id: TransferId(1), first: AccountId(1) },
-            attempt: Attempt { term: Term(1), home: GroupId(1), ballot: Ballot::default(), number: 1 },
+            attempt: Attempt { generation: ShardGeneration(1), home: GroupId(1), ballot: Ballot::default(), number: 1 },
             since: Date(5),
             waiting: false,
             groups: [1, 2, 3].map(GroupId).to_vec(),
@@ -114,7 +114,7 @@ mod tests {
         let waits_for = |holders: &[u16], down: u16| {
             let page = InDoubtPage { rows: vec![row.clone()], total: 1, waiting: 0, date: Date(9) };
             let pages = holders.iter().map(|group| (GroupId(*group), page.clone())).collect();
-            let survey = Survey::of(pages, |group| group.0 != down);
+            let survey = InDoubtSurvey::of(pages, |group| group.0 != down);
             assert_eq!((survey.transactions.len(), survey.omitted), (1, 0));
             survey.transactions[0].waits_for.iter().map(|group| group.0).collect::<Vec<_>>()
         };

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use drachma_protocol::ids::{Ballot, GroupId, NodeId};
 use drachma_protocol::message::operator::{
-    LeaderPhase, LeaderTransferCall, LeaderTransferDone, LeaderTransferEnd, NoArguments, OperatorAnswer, OperatorCall,
+    LeaderPhase, LeaderTransferCall, LeaderTransferDone, LeaderTransferResult, NoArguments, OperatorAnswer,
+    OperatorCall,
 };
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +16,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// A completed leader transfer.
 #[derive(Clone, Copy, Debug)]
-pub struct Transferred {
+pub struct CompletedTransfer {
     /// The previous leader; the node itself if it was the leader already.
     pub from: NodeId,
     /// The new leader's ballot.
@@ -26,17 +27,17 @@ pub struct Transferred {
 ///
 /// # Errors
 /// If the node has no full voting replica of the group, or does not serve as its leader within the timeout.
-pub async fn transfer(admin: &Admin, group: GroupId, node: NodeId) -> Result<Transferred, Error> {
+pub async fn transfer(admin: &Admin, group: GroupId, node: NodeId) -> Result<CompletedTransfer, Error> {
     check(admin, group, node)?;
     let deadline = Instant::now() + admin.timeout;
     let (from, LeaderTransferDone { leader, end, ballot, .. }) = order(admin, group, node, deadline).await?;
-    if leader != node || !matches!(end, LeaderTransferEnd::Moved | LeaderTransferEnd::Already) {
+    if leader != node || !matches!(end, LeaderTransferResult::Moved | LeaderTransferResult::Already) {
         return Err(Error::LeaderNotTransferred { node, group, leader, end });
     }
     loop {
         let answer = admin.ask(node, group, OperatorCall::LeaderStatus(NoArguments {})).await;
         if matches!(answer, Ok(OperatorAnswer::LeaderStatus(status)) if status.phase == LeaderPhase::Serving) {
-            return Ok(Transferred { from, ballot });
+            return Ok(CompletedTransfer { from, ballot });
         }
         if Instant::now() >= deadline {
             return Err(Error::LeaderNotServing { node, group });

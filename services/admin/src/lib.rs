@@ -75,6 +75,7 @@
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod access;
+mod account_locations;
 mod admin;
 pub mod audit;
 mod checks;
@@ -82,24 +83,23 @@ mod error;
 mod estimate;
 pub mod event;
 pub mod group;
-mod guests;
 pub mod health;
 pub mod in_doubt;
 pub mod leader;
 pub mod member;
 pub mod node;
 pub mod placement;
+mod placement_client;
 pub mod replay;
 pub mod replicas;
 pub mod reshard;
 pub mod restart;
-mod service;
 pub mod shard;
 mod text;
 pub mod upgrade;
 
 pub use admin::{Admin, FullReplicas};
-pub use drachma_protocol::model::{MemberRole as Role, Standing};
+pub use drachma_protocol::model::{MemberRole as Role, MemberState};
 pub use error::{Error, ErrorKind};
 pub use text::{bytes, count, list};
 

@@ -1,18 +1,18 @@
-//! Lists and removes nodes, and repairs their cluster maps. To empty a node, see [`Plan::drain`].
+//! Lists and removes nodes, and repairs their cluster maps. To empty a node, see [`MembershipPlan::drain`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::activity::{ActivityCall, Period};
+use drachma_protocol::message::activity::{ActivityCall, ActivityInterval};
 use drachma_protocol::message::members::{ClusterCall, ClusterDone};
 use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult};
 use drachma_protocol::time::Date;
 use tokio::time::{Instant, sleep};
 
-use crate::event::{Following, Until};
-use crate::member::Plan;
+use crate::event::{EventWatcher, FollowUntil};
+use crate::member::MembershipPlan;
 use crate::replicas::{self, Absence};
 use crate::{Admin, Error, checks};
 
@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// A present or former node of the cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Node {
+pub struct NodeSummary {
     /// Its id.
     pub id: NodeId,
     /// Its address, `host:port`.
@@ -29,14 +29,14 @@ pub struct Node {
     /// Its zone.
     pub zone: Option<String>,
     /// Whether it responds.
-    pub state: State,
+    pub state: NodeAvailability,
     /// The groups that have a replica on it, or are about to get one; the placement group last.
     pub groups: Vec<GroupId>,
 }
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum State {
+pub enum NodeAvailability {
     /// It responds.
     Up,
     /// It does not respond.
@@ -49,21 +49,21 @@ pub enum State {
 ///
 /// # Errors
 /// If no node responds.
-pub async fn list(admin: &Admin) -> Result<Vec<Node>, Error> {
+pub async fn list(admin: &Admin) -> Result<Vec<NodeSummary>, Error> {
     let map = admin.cluster_map().await?;
     let present = checks::present(&map);
     let up = checks::responding(admin, &present).await;
     let groups = if up.len() < present.len() { replicas::with_placement_group(admin).await } else { Vec::new() };
-    let nodes = map.nodes.iter().map(|fact| Node {
+    let nodes = map.nodes.iter().map(|fact| NodeSummary {
         id: fact.node,
         address: fact.address.to_string(),
         zone: fact.zone.clone(),
         state: if fact.is_removed {
-            State::Removed
+            NodeAvailability::Removed
         } else if up.contains(&fact.node) {
-            State::Up
+            NodeAvailability::Up
         } else {
-            State::Absent(replicas::absence(&groups, fact.node))
+            NodeAvailability::Absent(replicas::absence(&groups, fact.node))
         },
         groups: map.groups_on(&[fact.node]).map(|fact| fact.group).collect(),
     });
@@ -85,11 +85,11 @@ pub(crate) async fn statuses_of(admin: &Admin, nodes: Vec<NodeId>) -> BTreeMap<N
 }
 
 /// The writes that all responding nodes have answered in the last complete `periods` before `now`, the oldest first.
-pub async fn activity(admin: &Admin, now: Date, periods: u32) -> Vec<Period> {
+pub async fn activity(admin: &Admin, now: Date, periods: u32) -> Vec<ActivityInterval> {
     // One more, because a node may have begun the next period when it responds.
     let call = OperatorCall::Activity(ActivityCall { periods: periods.saturating_add(1) });
     let page = |(_, answer)| if let OperatorAnswer::Activity(page) = answer { Some(page) } else { None };
-    Period::sum(admin.ask_nodes(admin.nodes(), call).await.into_iter().filter_map(page), now, periods)
+    ActivityInterval::sum(admin.ask_nodes(admin.nodes(), call).await.into_iter().filter_map(page), now, periods)
 }
 
 /// Removes nodes from the cluster; their ids are never used again. Skips those that are removed already. Their replicas
@@ -106,8 +106,8 @@ pub async fn remove(admin: &Admin, nodes: &[NodeId]) -> Result<(), Error> {
     for view in replicas::groups_of(admin, &map, &left).await? {
         if map.is_placement(view.group) {
             // It comes last, so the nodes have nothing else.
-            if let Some(request) = Plan::drain(admin, &left, &[]).await?.event() {
-                Following::submit(admin, request).await?.follow(admin, Until::Ended, |_| {}).await?;
+            if let Some(request) = MembershipPlan::drain(admin, &left, &[]).await?.event() {
+                EventWatcher::submit(admin, request).await?.follow(admin, FollowUntil::Ended, |_| {}).await?;
             }
         } else if let Some(node) = view.members.nodes().find(|node| left.contains(node)) {
             return Err(Error::NodeInUse { node, group: view.group });

@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
-pub use drachma_protocol::message::load::Outlook;
+pub use drachma_protocol::message::load::PlacementStatus;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 pub use drachma_protocol::message::placer::PlacementPage;
 use drachma_protocol::message::placer::{EventSummary, EventsCall, PlacementCall};
-pub use drachma_protocol::placement::catalog::Mark;
+pub use drachma_protocol::placement::catalog::NodeMarker;
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult};
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFact, GroupStage};
 pub use drachma_protocol::placement::policy::Setting;
 use drachma_protocol::quorum::Quorum;
 use tokio::time::{Instant, sleep};
 
-use crate::admin::PAUSE;
-use crate::event::{self, EventKind, Following, Goal, Until};
+use crate::admin::RETRY_PAUSE;
+use crate::event::{self, ClusterEventKind, EventWatcher, FollowUntil, Goal};
 use crate::node::order_all;
-use crate::service::Service;
+use crate::placement_client::PlacementClient;
 use crate::{Admin, Error, access, checks};
 
 /// A leader transfer works without the placement group, and must not wait long for it.
@@ -33,7 +33,10 @@ const FIRST_SUCCESSOR: u16 = 1000;
 /// # Errors
 /// If the placement group is down, or does not keep that configuration.
 pub async fn show(admin: &Admin, number: Option<u64>) -> Result<PlacementPage, Error> {
-    match (Service::find(admin).await?.ask(admin, OperatorCall::Placement(PlacementCall { number })).await?, number) {
+    match (
+        PlacementClient::find(admin).await?.ask(admin, OperatorCall::Placement(PlacementCall { number })).await?,
+        number,
+    ) {
         (OperatorAnswer::Placement(page), Some(number)) if page.configuration.is_none() || number == 0 => {
             Err(Error::NoSuchConfiguration { number, oldest: page.oldest.max(1), newest: page.newest })
         }
@@ -44,16 +47,16 @@ pub async fn show(admin: &Admin, number: Option<u64>) -> Result<PlacementPage, E
 
 /// The state of the placement group, without a configuration.
 #[derive(Clone, Debug)]
-pub struct Overview {
+pub struct PlacementOverview {
     /// The settings, the marks, and the placer's conclusions.
     pub page: PlacementPage,
     /// The open events, the newest first.
     pub events: Vec<EventSummary>,
 }
 
-impl Overview {
+impl PlacementOverview {
     /// Asks the placement group's nodes once; `None` if none of them leads.
-    pub async fn take(admin: &Admin) -> Option<Overview> {
+    pub async fn take(admin: &Admin) -> Option<PlacementOverview> {
         let group = admin.client.map().placement?.group;
         let (leader, _) = admin.leader(group).await?;
         let ask = |call| admin.ask(leader, group, call);
@@ -61,7 +64,7 @@ impl Overview {
             (OperatorCall::Placement(PlacementCall { number: Some(0) }), OperatorCall::Events(EventsCall { ended: 0 }));
         match tokio::join!(ask(calls.0), ask(calls.1)) {
             (Ok(OperatorAnswer::Placement(page)), Ok(OperatorAnswer::Events(open))) => {
-                Some(Overview { page: *page, events: open.events })
+                Some(PlacementOverview { page: *page, events: open.events })
             }
             _ => None,
         }
@@ -89,19 +92,19 @@ pub async fn set(admin: &Admin, values: Vec<(Setting, u64)>) -> Result<(), Error
 ///
 /// # Errors
 /// If the placement group is down, a node that gets a mark does not exist, or a spare is too old for the groups.
-pub async fn mark(admin: &Admin, nodes: &[NodeId], mark: Option<Mark>) -> Result<(), Error> {
+pub async fn mark(admin: &Admin, nodes: &[NodeId], mark: Option<NodeMarker>) -> Result<(), Error> {
     if mark.is_some() {
         let map = admin.cluster_map().await?;
         checks::nodes(&map, nodes)?;
-        if mark == Some(Mark::Spare) {
-            checks::upgraded(admin, nodes, checks::highest_level(&map)).await?;
+        if mark == Some(NodeMarker::Spare) {
+            checks::upgraded(admin, nodes, checks::highest_format_version(&map)).await?;
         }
     }
     change(admin, CatalogOrder::Mark(nodes.iter().map(|node| (*node, mark)).collect())).await
 }
 
 async fn change(admin: &Admin, order: CatalogOrder) -> Result<(), Error> {
-    match Service::find(admin).await?.order(admin, order).await? {
+    match PlacementClient::find(admin).await?.order(admin, order).await? {
         CatalogResult::Done(_) => Ok(()),
         _ => Err(Error::SettingInvalid),
     }
@@ -109,7 +112,7 @@ async fn change(admin: &Admin, order: CatalogOrder) -> Result<(), Error> {
 
 /// The plan for replacing a lost placement group. Its events, settings, marks and configurations are lost with it.
 #[derive(Debug)]
-pub struct Reset {
+pub struct ResetPlan {
     /// The groups to close. After an interrupted reset, some nodes may still take an earlier one for open.
     pub lost: Vec<GroupId>,
     /// The new group. It has a new id, because the old one's replicas may return.
@@ -119,15 +122,15 @@ pub struct Reset {
     up: BTreeSet<NodeId>,
 }
 
-impl Reset {
+impl ResetPlan {
     /// Plans a successor on nodes that are up, and not too old for it.
     ///
     /// # Errors
     /// If the placement group has a leader, or no majority of all nodes responds.
-    pub async fn plan(admin: &Admin) -> Result<Reset, Error> {
+    pub async fn plan(admin: &Admin) -> Result<ResetPlan, Error> {
         let map = admin.cluster_map().await?;
         if let Some(fact) = map.placement_group()
-            && let Some((leader, _)) = admin.elected(fact.group).await
+            && let Some((leader, _)) = admin.await_leader(fact.group).await
         {
             return Err(Error::PlacementAlive { group: fact.group, leader });
         }
@@ -142,9 +145,9 @@ impl Reset {
             founders = current;
         }
         let lost = map.groups.iter().filter(|fact| !fact.is_data() && fact.stage != GroupStage::Reserved);
-        Ok(Reset {
+        Ok(ResetPlan {
             lost: lost.map(|fact| fact.group).collect(),
-            successor: GroupFact::founding_placement(group, founders),
+            successor: GroupFact::bootstrap_placement(group, founders),
             silent: checks::present(&map).difference(&up).copied().collect(),
             up,
         })
@@ -154,13 +157,13 @@ impl Reset {
     ///
     /// # Errors
     /// If no majority of all nodes agrees.
-    pub async fn execute(&self, admin: &Admin, progress: impl FnMut(&Following)) -> Result<(), Error> {
+    pub async fn execute(&self, admin: &Admin, progress: impl FnMut(&EventWatcher)) -> Result<(), Error> {
         for lost in &self.lost {
             self.close(admin, *lost).await?;
         }
-        let goals = vec![Goal::Found(Box::new(self.successor.clone()))];
-        let request = event::request(EventKind::ScaleUp, self.successor.group.to_string(), goals);
-        Following::direct(admin, request).await?.follow(admin, Until::Ended, progress).await
+        let goals = vec![Goal::Bootstrap(Box::new(self.successor.clone()))];
+        let request = event::request(ClusterEventKind::ScaleUp, self.successor.group.to_string(), goals);
+        EventWatcher::direct(admin, request).await?.follow(admin, FollowUntil::Ended, progress).await
     }
 
     /// Repeats the order, because a node that has missed a reset learns of that successor only after it has closed the
@@ -177,7 +180,7 @@ impl Reset {
             if Instant::now() >= end {
                 return Err(Error::NoMajority { group: self.successor.group, up: agreed, nodes });
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 }

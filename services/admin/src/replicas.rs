@@ -12,7 +12,7 @@ use drachma_protocol::message::operator::{
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::ClusterMap;
 
-use crate::{Admin, Error, Role, Standing};
+use crate::{Admin, Error, MemberState, Role};
 
 /// The state of a node that does not respond.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -34,7 +34,7 @@ impl fmt::Display for Absence {
 
 /// A group with all its replicas.
 #[derive(Clone, Debug)]
-pub struct Group {
+pub struct SurveyedGroup {
     /// Its id.
     pub id: GroupId,
     /// Whether it is the placement group.
@@ -42,29 +42,30 @@ pub struct Group {
     /// The newest members that a replica has reported.
     pub members: Option<Members>,
     /// The voters first.
-    pub replicas: Vec<Replica>,
+    pub replicas: Vec<SurveyedReplica>,
 }
 
 /// A replica, with the reports of its roles if they respond.
 #[derive(Clone, Debug)]
-pub struct Replica {
+pub struct SurveyedReplica {
     /// Its node.
     pub node: NodeId,
     /// Its role in the group.
-    pub standing: Standing,
+    pub state: MemberState,
     /// Its log positions; `None` if it does not respond.
     pub status: Option<ReplicaStatus>,
     /// The state of its leader role, which a follower has too.
     pub leader: Option<LeaderStatus>,
 }
 
-impl Group {
-    fn of(known: &GroupNodes, is_placement: bool) -> Group {
+impl SurveyedGroup {
+    fn of(known: &GroupNodes, is_placement: bool) -> SurveyedGroup {
         let role = |node| if known.witnesses.contains(node) { Role::Witness } else { Role::Voter };
         let voters = known.nodes.iter().map(|node| (*node, role(node)));
         let roles = voters.chain(known.read_only.iter().map(|node| (*node, Role::ReadOnly)));
-        let replica = |(node, role)| Replica { node, standing: Standing::Member(role), status: None, leader: None };
-        Group { id: known.group, is_placement, members: None, replicas: roles.map(replica).collect() }
+        let replica =
+            |(node, role)| SurveyedReplica { node, state: MemberState::Member(role), status: None, leader: None };
+        SurveyedGroup { id: known.group, is_placement, members: None, replicas: roles.map(replica).collect() }
     }
 
     /// Makes the replicas those of the newest members that one has reported. Returns the nodes that this adds.
@@ -74,11 +75,11 @@ impl Group {
         let Some(members) = &self.members else { return Vec::new() };
         let mut old = std::mem::take(&mut self.replicas);
         let mut added = Vec::new();
-        for (node, state) in members.nodes().filter_map(|node| Some((node, Standing::of(members, node)?))) {
+        for (node, state) in members.nodes().filter_map(|node| Some((node, MemberState::of(members, node)?))) {
             let known = old.extract_if(.., |replica| replica.node == node).next();
             added.extend(known.is_none().then_some(node));
             let (status, leader) = known.map_or((None, None), |replica| (replica.status, replica.leader));
-            self.replicas.push(Replica { node, standing: state, status, leader });
+            self.replicas.push(SurveyedReplica { node, state, status, leader });
         }
         added
     }
@@ -110,14 +111,15 @@ impl Group {
 
     /// The nodes that have this role now.
     pub fn nodes(&self, role: Role) -> impl Iterator<Item = NodeId> + use<'_> {
-        let has =
-            move |replica: &&Replica| [Standing::Member(role), Standing::Leaving(role)].contains(&replica.standing);
+        let has = move |replica: &&SurveyedReplica| {
+            [MemberState::Member(role), MemberState::Leaving(role)].contains(&replica.state)
+        };
         self.replicas.iter().filter(has).map(|replica| replica.node)
     }
 }
 
 /// Whether a node that does not respond is down, or only unreachable.
-pub fn absence(groups: &[Group], node: NodeId) -> Absence {
+pub fn absence(groups: &[SurveyedGroup], node: NodeId) -> Absence {
     let responds =
         groups.iter().flat_map(|group| &group.replicas).any(|replica| replica.node == node && replica.status.is_some());
     if !responds && groups.iter().any(|group| group.is_in_touch_with(node)) {
@@ -132,33 +134,34 @@ fn lag(followers: &[FollowerStatus], node: NodeId) -> Option<u64> {
 }
 
 /// Surveys the replicas of all data groups, by group id.
-pub async fn of_all_groups(admin: &Admin) -> Vec<Group> {
+pub async fn of_all_groups(admin: &Admin) -> Vec<SurveyedGroup> {
     survey_until_clear(admin, false).await
 }
 
 /// The same, followed by the placement group.
-pub async fn with_placement_group(admin: &Admin) -> Vec<Group> {
+pub async fn with_placement_group(admin: &Admin) -> Vec<SurveyedGroup> {
     survey_until_clear(admin, true).await
 }
 
-async fn survey_until_clear(admin: &Admin, has_placement: bool) -> Vec<Group> {
+async fn survey_until_clear(admin: &Admin, has_placement: bool) -> Vec<SurveyedGroup> {
     /// Time for the others to notice that a node has just stopped, so that it is not called unreachable.
-    const NOTICE: Duration = Duration::from_millis(500);
+    const DETECTION_DELAY: Duration = Duration::from_millis(500);
     let groups = survey(admin, has_placement).await;
-    let is_clear = |replica: &Replica| replica.status.is_some() || absence(&groups, replica.node) == Absence::Down;
+    let is_clear =
+        |replica: &SurveyedReplica| replica.status.is_some() || absence(&groups, replica.node) == Absence::Down;
     if groups.iter().flat_map(|group| &group.replicas).all(is_clear) {
         return groups;
     }
-    tokio::time::sleep(NOTICE).await;
+    tokio::time::sleep(DETECTION_DELAY).await;
     survey(admin, has_placement).await
 }
 
 /// Asks the replicas that the map names, and then those that these name.
-async fn survey(admin: &Admin, has_placement: bool) -> Vec<Group> {
+async fn survey(admin: &Admin, has_placement: bool) -> Vec<SurveyedGroup> {
     let map = admin.client.map();
-    let mut groups: Vec<Group> = map.groups.iter().map(|known| Group::of(known, false)).collect();
+    let mut groups: Vec<SurveyedGroup> = map.groups.iter().map(|known| SurveyedGroup::of(known, false)).collect();
     groups.sort_by_key(|group| group.id);
-    groups.extend(map.placement.filter(|_| has_placement).map(|known| Group::of(&known, true)));
+    groups.extend(map.placement.filter(|_| has_placement).map(|known| SurveyedGroup::of(&known, true)));
     let known = groups.iter().flat_map(|group| group.replicas.iter().map(|replica| (replica.node, group.id))).collect();
     ask(admin, &mut groups, known).await;
     let mut further = Vec::new();
@@ -169,7 +172,7 @@ async fn survey(admin: &Admin, has_placement: bool) -> Vec<Group> {
     groups
 }
 
-async fn ask(admin: &Admin, groups: &mut [Group], targets: Vec<(NodeId, GroupId)>) {
+async fn ask(admin: &Admin, groups: &mut [SurveyedGroup], targets: Vec<(NodeId, GroupId)>) {
     let all = |call| admin.ask_replicas(&targets, call);
     let (statuses, leaders) =
         tokio::join!(all(OperatorCall::ReplicaStatus(NoArguments {})), all(OperatorCall::LeaderStatus(NoArguments {})));
@@ -194,8 +197,8 @@ pub(crate) struct LeaderView {
 }
 
 /// Asks the leader of a group; waits for an election if necessary.
-pub(crate) async fn led(admin: &Admin, group: GroupId) -> Result<LeaderView, Error> {
-    match admin.elected(group).await {
+pub(crate) async fn leader_view(admin: &Admin, group: GroupId) -> Result<LeaderView, Error> {
+    match admin.await_leader(group).await {
         Some((leader, LeaderStatus { members: Some(members), .. })) => {
             Ok(LeaderView { group, leader, members: *members })
         }
@@ -208,7 +211,7 @@ pub(crate) async fn groups_of(admin: &Admin, map: &ClusterMap, nodes: &[NodeId])
     let hosted: Vec<_> = map.groups_on(nodes).map(|fact| fact.group).collect();
     let mut groups = Vec::new();
     for group in hosted {
-        groups.push(led(admin, group).await?);
+        groups.push(leader_view(admin, group).await?);
     }
     groups.retain(|view| view.members.nodes().any(|node| nodes.contains(&node)));
     Ok(groups)

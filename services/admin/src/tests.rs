@@ -9,16 +9,16 @@ use crate::{
 };
 
 /// Calls every operation.
-async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reader) -> Result<(), Error> {
+async fn everything(admin: Admin, place: group::GroupSpec, mut reader: replay::ReplicaLogReader) -> Result<(), Error> {
     let admin = &admin;
     let node = NodeId(1);
     let group = GroupId(1);
-    let pace = shard::Pace::default();
+    let pace = shard::MovePace::default();
     replicas::of_all_groups(admin).await;
     health::Health::take(admin).await;
     leader::transfer(admin, group, node).await?;
     reader.next(admin).await?;
-    audit::audit(admin.client(), None, Vec::new().into_iter(), audit::SETTLE).await;
+    audit::audit(admin.client(), None, Vec::new().into_iter(), audit::SETTLE_TIMEOUT).await;
 
     node::list(admin).await?;
     node::statuses(admin).await;
@@ -32,27 +32,28 @@ async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reade
 
     reshard::present(admin).await?;
     reshard::sample(admin, drachma_protocol::time::Date(0), |_| {}).await?;
-    reshard::Review::take(admin, &[]).await?;
-    reshard::stop(admin, shard::Stop::Pause, |_, _| {}).await?;
+    reshard::PlanReview::take(admin, &[]).await?;
+    reshard::stop(admin, shard::StopAction::Pause, |_, _| {}).await?;
 
     shard::moves(admin).await;
-    shard::stop(admin, &[shard::Selection::All], shard::Stop::Pause, |_| {}).await?;
-    shard::Plan::balance(admin, &[]).await?;
-    let request = shard::Plan::move_to(admin, &[shard::Selection::All], group).await?.event().expect("never run");
-    event::Following::submit(admin, request.clone()).await?.follow(admin, event::Until::Ended, |_| {}).await?;
-    event::Following::direct(admin, request).await?;
-    event::Following::get(admin, 1).await?;
+    shard::stop(admin, &[shard::ShardSelection::All], shard::StopAction::Pause, |_| {}).await?;
+    shard::ShardMovePlan::balance(admin, &[]).await?;
+    let request =
+        shard::ShardMovePlan::move_to(admin, &[shard::ShardSelection::All], group).await?.event().expect("never run");
+    event::EventWatcher::submit(admin, request.clone()).await?.follow(admin, event::FollowUntil::Ended, |_| {}).await?;
+    event::EventWatcher::direct(admin, request).await?;
+    event::EventWatcher::get(admin, 1).await?;
     event::list(admin, 1).await?;
-    event::control(admin, 1, event::Control::Pause).await?;
+    event::control(admin, 1, event::EventControl::Pause).await?;
     placement::show(admin, None).await?;
     placement::set(admin, Vec::new()).await?;
     placement::mark(admin, &[node], None).await?;
-    placement::Reset::plan(admin).await?.execute(admin, |_| {}).await?;
+    placement::ResetPlan::plan(admin).await?.execute(admin, |_| {}).await?;
 
-    member::Plan::add(admin, group, &[node], Role::Voter, false).await?;
-    member::Plan::remove(admin, group, &[node], false).await?.steps()[0].estimate(admin).await?;
-    member::Plan::replace(admin, node, node).await?;
-    member::Plan::drain(admin, &[node], &[]).await?;
+    member::MembershipPlan::add(admin, group, &[node], Role::Voter, false).await?;
+    member::MembershipPlan::remove(admin, group, &[node], false).await?.steps()[0].estimate(admin).await?;
+    member::MembershipPlan::replace(admin, node, node).await?;
+    member::MembershipPlan::drain(admin, &[node], &[]).await?;
     member::cancel(admin, group).await?;
     member::disk::groups(admin, node).await?;
     member::disk::admit(admin, group, node, Instant::now()).await?;
@@ -60,8 +61,8 @@ async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reade
     group::relocate(admin, &place).await?;
     group::resume(admin, group, |_| {}).await?;
     group::dismiss(admin, group, &[], "", false).await?;
-    group::Addition::plan(admin, &place, false).await?;
-    if let group::Removal::Working { rebalance, .. } = group::Removal::plan(admin, group).await? {
+    group::AdditionPlan::plan(admin, &place, false).await?;
+    if let group::RemovalPlan::Working { rebalance, .. } = group::RemovalPlan::plan(admin, group).await? {
         rebalance.forecast(admin, pace).await?;
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::members::{RaiseCall, RaiseDone, RaiseResult};
+use drachma_protocol::message::members::{FinalizeUpgradeCall, FinalizeUpgradeDone, FinalizeUpgradeResult};
 use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
 use tokio::time::{Instant, sleep};
 
@@ -17,28 +17,28 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The versions of all nodes, and the format versions of all open groups.
 #[derive(Clone, Debug)]
-pub struct Survey {
+pub struct FormatSurvey {
     /// The status of each node; `None` if it does not respond.
     pub nodes: BTreeMap<NodeId, Option<NodeStatus>>,
     /// The groups, including the placement group.
-    pub groups: BTreeMap<GroupId, GroupLevel>,
+    pub groups: BTreeMap<GroupId, GroupFormat>,
 }
 
 /// The format version of a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct GroupLevel {
+pub struct GroupFormat {
     /// The highest format version that a replica has applied.
-    pub level: u8,
+    pub format_version: u8,
     /// The replicas that have no snapshot in that version yet, or do not respond.
     pub behind: Vec<NodeId>,
 }
 
-impl Survey {
+impl FormatSurvey {
     /// Asks all nodes and replicas.
     ///
     /// # Errors
     /// If no node responds.
-    pub async fn take(admin: &Admin) -> Result<Survey, Error> {
+    pub async fn take(admin: &Admin) -> Result<FormatSurvey, Error> {
         let map = admin.cluster_map().await?;
         let replicas: Vec<(NodeId, GroupId)> =
             map.open_groups().flat_map(|fact| fact.nodes().map(move |node| (node, fact.group))).collect();
@@ -49,36 +49,40 @@ impl Survey {
         );
         let nodes: BTreeMap<NodeId, Option<NodeStatus>> =
             map.present_nodes().map(|fact| (fact.node, statuses.remove(&fact.node))).collect();
-        let mut groups: BTreeMap<GroupId, GroupLevel> =
-            map.open_groups().map(|fact| (fact.group, GroupLevel { level: fact.level, behind: Vec::new() })).collect();
+        let mut groups: BTreeMap<GroupId, GroupFormat> = map
+            .open_groups()
+            .map(|fact| (fact.group, GroupFormat { format_version: fact.format_version, behind: Vec::new() }))
+            .collect();
         // The map lags behind the logs.
         for ((_, group), answer) in replicas.iter().zip(leaders) {
             if let (Ok(OperatorAnswer::LeaderStatus(status)), Some(group)) = (answer, groups.get_mut(group)) {
-                group.level = status.members.map_or(group.level, |members| members.level.max(group.level));
+                group.format_version = status
+                    .members
+                    .map_or(group.format_version, |members| members.format_version.max(group.format_version));
             }
         }
         for ((node, group), answer) in replicas.iter().zip(stored) {
             let Some(group) = groups.get_mut(group) else { continue };
-            if !has_snapshot(answer.as_ref().ok(), group.level) {
+            if !has_snapshot(answer.as_ref().ok(), group.format_version) {
                 group.behind.push(*node);
             }
         }
-        Ok(Survey { nodes, groups })
+        Ok(FormatSurvey { nodes, groups })
     }
 
-    /// The format version that [`finish`] aims at: the highest that a responding node supports, or a group has.
+    /// The format version that [`finalize`] aims at: the highest that a responding node supports, or a group has.
     pub fn target(&self) -> u8 {
-        let known = self.nodes.values().flatten().map(|status| status.known_level);
-        known.chain(self.groups.values().map(|group| group.level)).max().unwrap_or_default()
+        let known = self.nodes.values().flatten().map(|status| status.supported_format);
+        known.chain(self.groups.values().map(|group| group.format_version)).max().unwrap_or_default()
     }
 
-    /// Checks that every node responds, and knows the [target](Survey::target).
+    /// Checks that every node responds, and knows the [target](FormatSurvey::target).
     ///
     /// # Errors
     /// The nodes that are in the way.
     pub fn check_nodes(&self) -> Result<(), Error> {
         let level = self.target();
-        let is_old = |status: &&NodeStatus| status.known_level < level;
+        let is_old = |status: &&NodeStatus| status.supported_format < level;
         let nodes: Vec<NodeId> = self.nodes.values().flatten().filter(is_old).map(|status| status.node).collect();
         if !nodes.is_empty() {
             return Err(Error::NotUpgraded { nodes, level });
@@ -91,7 +95,7 @@ impl Survey {
 /// Whether a replica's answer shows a snapshot in this format version. A missing answer does not, because the replica
 /// may hang while its node responds.
 fn has_snapshot(answer: Option<&OperatorAnswer>, version: u8) -> bool {
-    matches!(answer, Some(OperatorAnswer::ReplicaStatus(status)) if status.stored_level >= version)
+    matches!(answer, Some(OperatorAnswer::ReplicaStatus(status)) if status.snapshot_format >= version)
 }
 
 /// Moves all groups to the highest format version that the nodes support, and returns it once every replica has a
@@ -101,20 +105,20 @@ fn has_snapshot(answer: Option<&OperatorAnswer>, version: u8) -> bool {
 /// # Errors
 /// At once if a node is down or has an older version; otherwise if a group makes no progress for a minute, or for the
 /// timeout if that is longer. Call it again to continue.
-pub async fn finish(admin: &Admin, mut finalized: impl FnMut(GroupId, u8)) -> Result<u8, Error> {
+pub async fn finalize(admin: &Admin, mut finalized: impl FnMut(GroupId, u8)) -> Result<u8, Error> {
     let limit = admin.timeout.max(STEP_TIMEOUT);
     let mut deadline = Instant::now() + limit;
     loop {
         // Survey again in each round, because a group may be bootstrapped with the old format version meanwhile.
-        let survey = Survey::take(admin).await?;
+        let survey = FormatSurvey::take(admin).await?;
         survey.check_nodes()?;
         let target = survey.target();
         let mut obstacle = None;
         let mut is_done = true;
         for (group, known) in survey.groups {
-            if known.level < target {
+            if known.format_version < target {
                 is_done = false;
-                match raise(admin, group, target).await {
+                match finalize_group(admin, group, target).await {
                     Ok(version) => {
                         finalized(group, version);
                         deadline = Instant::now() + limit;
@@ -123,7 +127,7 @@ pub async fn finish(admin: &Admin, mut finalized: impl FnMut(GroupId, u8)) -> Re
                 }
             } else if let Some(node) = known.behind.first() {
                 is_done = false;
-                obstacle = Some(Error::NoSnapshotSinceRaise { node: *node, group });
+                obstacle = Some(Error::NoSnapshotSinceUpgrade { node: *node, group });
             }
         }
         match obstacle {
@@ -135,16 +139,19 @@ pub async fn finish(admin: &Admin, mut finalized: impl FnMut(GroupId, u8)) -> Re
 }
 
 /// Orders one group to finalize its upgrade; returns its format version afterwards.
-async fn raise(admin: &Admin, group: GroupId, level: u8) -> Result<u8, Error> {
-    let (leader, _) = admin.elected(group).await.ok_or(Error::NoLeader(group))?;
-    match admin.ask(leader, group, OperatorCall::Raise(RaiseCall { level })).await? {
-        OperatorAnswer::Raise(RaiseDone { result, level: present, node }) => match (result, node) {
-            (RaiseResult::Raised, _) => Ok(present),
-            (RaiseResult::Down, Some(node)) => Err(Error::UpgradeNeedsNode(node)),
-            (RaiseResult::OldBuild, Some(node)) => Err(Error::NotUpgraded { nodes: vec![node], level }),
-            (RaiseResult::NoSnapshot, Some(node)) => Err(Error::NoSnapshotSinceRaise { node, group }),
-            _ => Err(Error::RaiseBusy(group)),
-        },
+async fn finalize_group(admin: &Admin, group: GroupId, level: u8) -> Result<u8, Error> {
+    let (leader, _) = admin.await_leader(group).await.ok_or(Error::NoLeader(group))?;
+    match admin.ask(leader, group, OperatorCall::FinalizeUpgrade(FinalizeUpgradeCall { format_version: level })).await?
+    {
+        OperatorAnswer::FinalizeUpgrade(FinalizeUpgradeDone { result, format_version: present, node }) => {
+            match (result, node) {
+                (FinalizeUpgradeResult::Finalized, _) => Ok(present),
+                (FinalizeUpgradeResult::Down, Some(node)) => Err(Error::UpgradeNeedsNode(node)),
+                (FinalizeUpgradeResult::OldBuild, Some(node)) => Err(Error::NotUpgraded { nodes: vec![node], level }),
+                (FinalizeUpgradeResult::NoSnapshot, Some(node)) => Err(Error::NoSnapshotSinceUpgrade { node, group }),
+                _ => Err(Error::FinalizeBusy(group)),
+            }
+        }
         other => Err(Error::unexpected(&other)),
     }
 }

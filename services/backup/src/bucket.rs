@@ -37,7 +37,7 @@ fn configure(variables: Settings) -> Result<AmazonS3Builder, String> {
     let setting = |name: &str| variables.get(&format!("AWS_{}", name.to_uppercase())).or(profile.get(name));
     let mut builder = AmazonS3Builder::new();
     if let Some(file) = setting("ca_bundle") {
-        builder = builder.with_client_options(trusting(file)?);
+        builder = builder.with_client_options(options_with_ca_bundle(file)?);
     }
     // A bucket with Object Lock refuses objects without a checksum. Some other stores refuse the header.
     if !setting("request_checksum_calculation").is_some_and(|mode| mode.eq_ignore_ascii_case("when_required")) {
@@ -64,7 +64,7 @@ fn configure(variables: Settings) -> Result<AmazonS3Builder, String> {
 }
 
 /// Trusts only the certificates in a PEM file.
-fn trusting(file: &str) -> Result<ClientOptions, String> {
+fn options_with_ca_bundle(file: &str) -> Result<ClientOptions, String> {
     let text = text_file::read(Path::new(file)).map_err(|error| format!("cannot read the CA bundle {error}"))?;
     let found = Certificate::from_pem_bundle(text.as_bytes()).ok().filter(|found| !found.is_empty());
     let found = found.ok_or_else(|| format!("the CA bundle {file} must contain certificates in PEM format"))?;
@@ -154,7 +154,7 @@ impl Source<'_> {
 }
 
 /// Runs a `credential_process`. Returns the credentials, and their expiry in microseconds since 1970.
-async fn ask_process(line: &str) -> Result<(AwsCredential, Option<u64>), String> {
+async fn run_credential_process(line: &str) -> Result<(AwsCredential, Option<u64>), String> {
     let failed = |why: &dyn std::fmt::Display| format!("the credential_process of the AWS profile failed: {why}");
     let mut command = tokio::process::Command::new("/bin/sh");
     command.args(["-c", line]).stdin(Stdio::null()).kill_on_drop(true);
@@ -188,7 +188,7 @@ impl ProfileCredentials {
         }
         let (credential, expiry) = match Source::of(&profile(&self.variables)?)? {
             Some(Source::Keys(credential)) => (credential, None),
-            Some(Source::Process(line)) => ask_process(line).await?,
+            Some(Source::Process(line)) => run_credential_process(line).await?,
             None => return Err("the AWS profile no longer has credentials".to_owned()),
         };
         let until = expiry.map_or(now + REFRESH, |expiry| now.midpoint(expiry));
@@ -282,6 +282,6 @@ credential_process = echo '{"AccessKeyId":"'$$'","SecretAccessKey":"s","Expirati
         let first = process.at(0).await.unwrap();
         assert_eq!(first, process.at(29 * REFRESH).await.unwrap());
         assert_ne!(first, process.at(31 * REFRESH).await.unwrap());
-        assert!(ask_process("echo expired >&2; exit 1").await.unwrap_err().contains("expired"));
+        assert!(run_credential_process("echo expired >&2; exit 1").await.unwrap_err().contains("expired"));
     }
 }

@@ -4,7 +4,7 @@ use drachma_client::ChangesError;
 use drachma_formats::date;
 use drachma_types::ids::ClusterId;
 use drachma_types::model::KeyParts;
-use drachma_types::stream::chain::{FIRST, Flaw};
+use drachma_types::stream::chain::{BackupCorruption, FIRST_TIMESTAMP};
 use drachma_types::time::Timestamp;
 
 /// Why a backup cannot be written, read or restored.
@@ -30,7 +30,7 @@ pub enum Error {
         /// The object.
         object: String,
         /// What is wrong with it.
-        flaw: Flaw,
+        flaw: BackupCorruption,
     },
     /// The objects are intact, but their changes break a rule or differ from a check.
     #[error("the books are wrong in {place}: {cause}; do not restore beyond it, and run `drachma cluster audit`")]
@@ -101,13 +101,13 @@ pub enum Error {
 
 /// The approximate date of a timestamp, for people.
 pub fn moment(timestamp: Timestamp) -> String {
-    if timestamp <= FIRST { "the founding".to_owned() } else { date::show(timestamp.0 / 1000) }
+    if timestamp <= FIRST_TIMESTAMP { "the founding".to_owned() } else { date::show(timestamp.0 / 1000) }
 }
 
-fn advice(corruption: &Flaw) -> &'static str {
+fn advice(corruption: &BackupCorruption) -> &'static str {
     match corruption {
-        Flaw::Level(_) => "use a newer release",
-        Flaw::Large(_) => "use such a machine, or put it back from a copy if it was replaced",
+        BackupCorruption::FormatVersion(_) => "use a newer release",
+        BackupCorruption::TooLarge(_) => "use such a machine, or put it back from a copy if it was replaced",
         _ => "put it back from a copy, or start a new backup in another location",
     }
 }

@@ -32,7 +32,7 @@ pub fn create_file(path: &Path, bytes: &[u8]) -> io::Result<bool> {
 
 fn create_with(path: &Path, bytes: &[u8], link: fn(&Path, &Path) -> io::Result<()>) -> io::Result<bool> {
     let path = std::path::absolute(path)?;
-    let staged = beside(&path, unique()?);
+    let staged = temporary_path(&path, unique_suffix()?);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&staged)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     // SMB does not rename open files.
@@ -54,13 +54,13 @@ fn create_with(path: &Path, bytes: &[u8], link: fn(&Path, &Path) -> io::Result<(
 }
 
 /// A temporary name. Listings of `object_store` skip names that end with `#` and digits.
-fn beside(path: &Path, number: u64) -> PathBuf {
+fn temporary_path(path: &Path, number: u64) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!("#{number}"));
     name.into()
 }
 
-fn unique() -> io::Result<u64> {
+fn unique_suffix() -> io::Result<u64> {
     Ok(u64::from_le_bytes(random().map_err(io::Error::other)?).max(1))
 }
 
@@ -71,9 +71,9 @@ fn unique() -> io::Result<u64> {
 /// to the *claim*, which therefore has one file at a time. Only the claim's file is renamed to the target. Any writer
 /// may do that, so a killed writer blocks no other, and nothing needs a timeout.
 fn rename_once(staged: &Path, path: &Path) -> io::Result<bool> {
-    let number = unique()?;
-    let own = beside(path, number);
-    let claim = beside(path, 0);
+    let number = unique_suffix()?;
+    let own = temporary_path(path, number);
+    let claim = temporary_path(path, 0);
     let name = number.to_string();
     private_directories().create(&own)?;
     let claimed = fs::rename(staged, own.join(&name)).and_then(|()| fs::rename(&own, &claim));
@@ -141,8 +141,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("object");
         for left in ["first", "too late"] {
-            fs::create_dir(beside(&path, 0)).unwrap();
-            fs::write(beside(&path, 0).join("7"), left).unwrap();
+            fs::create_dir(temporary_path(&path, 0)).unwrap();
+            fs::write(temporary_path(&path, 0).join("7"), left).unwrap();
             assert!(!create_with(&path, b"own", no_link).unwrap());
             assert_eq!(fs::read_to_string(&path).unwrap(), "first");
             assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);

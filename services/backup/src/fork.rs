@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use drachma_client::{ChangeCursor, ChangeFilter, Client};
 use drachma_types::ids::TxnId;
-use drachma_types::model::{Change, Changed};
-use drachma_types::stream::chain::Part;
+use drachma_types::model::{Change, ChangeContent};
+use drachma_types::stream::chain::BackupPart;
 use drachma_types::time::Timestamp;
 
 use crate::write::{TIMEOUT, WINDOW_BYTES};
@@ -15,14 +15,14 @@ use crate::{Backup, Error};
 
 /// Identifies a sequence of transactions. It leaves out keys, whose changes the cluster drops.
 #[derive(Default)]
-struct Trace {
+struct HistoryDigest {
     hasher: DefaultHasher,
     last: Option<(Timestamp, TxnId)>,
 }
 
-impl Trace {
+impl HistoryDigest {
     fn add(&mut self, rows: &[Change]) {
-        for row in rows.iter().filter(|row| is_kept(row)) {
+        for row in rows.iter().filter(|row| is_permanent(row)) {
             let position = (row.at.timestamp, row.txn);
             if self.last.replace(position) != Some(position) {
                 (row.at.timestamp.0, row.txn.id.0, row.txn.first.0).hash(&mut self.hasher);
@@ -32,26 +32,27 @@ impl Trace {
 }
 
 /// Whether the cluster keeps a row permanently.
-fn is_kept(row: &Change) -> bool {
-    !matches!(row.what, Changed::Key(_))
+fn is_permanent(row: &Change) -> bool {
+    !matches!(row.what, ChangeContent::Key(_))
 }
 
 impl Backup {
     /// Compares the backup, from its last object with rows to its end, with the cluster. Returns the timestamp of its
     /// last transaction.
     pub(crate) async fn compare_end(&self, client: &Client) -> Result<Option<Timestamp>, Error> {
-        let before = self.before(self.last.tip.newest).await?;
-        let mut own = Trace::default();
+        let before = self.position_before(self.last.tip.newest).await?;
+        let mut own = HistoryDigest::default();
         if before.number < self.last.number {
             let number = before.number + 1;
-            let (link, ..) = self.link(number).await?.ok_or_else(|| Error::Missing(self.store.place(number)))?;
+            let (link, ..) =
+                self.read_link(number).await?.ok_or_else(|| Error::Missing(self.store.object_url(number)))?;
             for packed in &link.parts {
-                if let Part::Changes(batch) = self.store.unpack(number, packed)? {
+                if let BackupPart::Changes(batch) = self.store.unpack(number, packed)? {
                     own.add(&batch.rows);
                 }
             }
         }
-        if self.trace(client, before.tip.end..self.end()).await?.hasher.finish() != own.hasher.finish() {
+        if self.cluster_digest(client, before.tip.end..self.end()).await?.hasher.finish() != own.hasher.finish() {
             return Err(Error::Diverged(self.store.url.clone()));
         }
         Ok(own.last.map(|(timestamp, _)| timestamp))
@@ -78,15 +79,15 @@ impl Backup {
     }
 
     /// Hashes a range of the cluster's stream. Waits while a group is down.
-    async fn trace(&self, client: &Client, range: Range<Timestamp>) -> Result<Trace, Error> {
+    async fn cluster_digest(&self, client: &Client, range: Range<Timestamp>) -> Result<HistoryDigest, Error> {
         let from = ChangeCursor::before(client.cluster(), range.start);
         let mut changes = loop {
-            if let Some(changes) = self.streamed(client.changes(from, ChangeFilter::LEDGER, TIMEOUT).await)? {
+            if let Some(changes) = self.stream_result(client.changes(from, ChangeFilter::LEDGER, TIMEOUT).await)? {
                 break changes.window_bytes(WINDOW_BYTES).with_all_rights();
             }
         };
         changes.stop_at(Some(range.end));
-        let mut digest = Trace::default();
+        let mut digest = HistoryDigest::default();
         let mut timeouts = 0;
         loop {
             match self.next_window(&mut changes, &mut timeouts).await? {

@@ -47,7 +47,7 @@ pub fn check_location(url: &str) -> Result<(), String> {
 pub fn check_local(path: &str) -> Result<(), String> {
     let (first, rest) = path.split_once('/').unwrap_or((path, ""));
     // Scripts also produce two slashes, as in `$HOME/backup` when HOME is `/`.
-    let is_share = path.strip_prefix("//").is_some_and(|rest| !Path::new("/").join(first_of(rest)).exists());
+    let is_share = path.strip_prefix("//").is_some_and(|rest| !Path::new("/").join(first_component(rest)).exists());
     let is_bucket = first.eq_ignore_ascii_case("s3") && rest.starts_with('/');
     if first == "~" {
         Err("the shell has not expanded `~`; write the full path".to_owned())
@@ -60,7 +60,7 @@ pub fn check_local(path: &str) -> Result<(), String> {
     }
 }
 
-fn first_of(path: &str) -> &str {
+fn first_component(path: &str) -> &str {
     path.split('/').next().unwrap_or_default()
 }
 

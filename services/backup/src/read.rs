@@ -6,37 +6,40 @@ use bytes::Bytes;
 use drachma_types::ids::{ClusterId, GroupId};
 use drachma_types::message::changes::StreamOrigin;
 use drachma_types::model::{Change, KeyParts};
-use drachma_types::stream::chain::{BackupFounding, FIRST, Flaw, Link, Part, Stretch, Tip, UsersAt, hash_of};
-use drachma_types::stream::{Replay, Window};
+use drachma_types::stream::chain::{
+    BackupCorruption, BackupHeader, BackupLink, BackupPart, BackupTip, ChangeBatch, FIRST_TIMESTAMP, UsersLocation,
+    hash_of,
+};
+use drachma_types::stream::{ChangeWindow, Replay};
 use drachma_types::time::{Date, Timestamp};
 use drachma_types::wal::lineage::LogMark;
 use tokio::sync::watch;
 
 use crate::Error;
-use crate::marks::Marks;
-use crate::store::{Activity, Store, machine_memory};
+use crate::log_marks::LogMarks;
+use crate::store::{BackupActivity, BackupStore, machine_memory};
 
 /// An estimate of the memory for an account in the books.
 const ACCOUNT_BYTES: u64 = 256;
 
 /// A position in the chain, just after an object.
 #[derive(Clone)]
-pub(crate) struct After {
+pub(crate) struct ChainPosition {
     pub(crate) number: u64,
     pub(crate) hash: Bytes,
-    pub(crate) tip: Tip,
-    pub(crate) users_at: Option<UsersAt>,
+    pub(crate) tip: BackupTip,
+    pub(crate) users_at: Option<UsersLocation>,
     pub(crate) marks: Vec<(GroupId, LogMark)>,
 }
 
 /// A backup, as far as it was written when it was opened.
 pub struct Backup {
-    pub(crate) store: Store,
-    pub(crate) founding: BackupFounding,
-    pub(crate) first: After,
-    pub(crate) last: After,
+    pub(crate) store: BackupStore,
+    pub(crate) header: BackupHeader,
+    pub(crate) first: ChainPosition,
+    pub(crate) last: ChainPosition,
     /// The marks for the next object.
-    pub(crate) next_marks: Marks,
+    pub(crate) next_marks: LogMarks,
 }
 
 impl Backup {
@@ -56,13 +59,13 @@ impl Backup {
     /// # Errors
     /// Otherwise those of [`Backup::open`].
     pub async fn open_readable(url: &str, key: Option<&Path>) -> Result<(Backup, Option<Error>), Error> {
-        let store = Store::open(url, key, false)?;
+        let store = BackupStore::open(url, key, false)?;
         let bootstrap = store.get(0).await?;
-        let numbers = store.numbers().await?;
+        let numbers = store.list_numbers().await?;
         let mut backup = match bootstrap {
-            Some(bootstrap) => Backup::found(store, &bootstrap)?,
+            Some(bootstrap) => Backup::from_header(store, &bootstrap)?,
             None if numbers.is_empty() => return Err(Error::Usage(format!("there is no backup in {url}"))),
-            None => return Err(Error::Missing(store.place(0))),
+            None => return Err(Error::Missing(store.object_url(0))),
         };
         // Binary search for the last readable object, beginning at the end. Format versions never decrease, because no
         // writer continues a backup that it cannot read.
@@ -70,9 +73,9 @@ impl Backup {
         let mut beyond = number;
         let mut newer = None;
         while number > backup.last.number {
-            match backup.after(number).await {
+            match backup.position_after(number).await {
                 Ok(after) => backup.last = after,
-                Err(error @ Error::Object { flaw: Flaw::Level(_), .. }) => {
+                Err(error @ Error::Object { flaw: BackupCorruption::FormatVersion(_), .. }) => {
                     beyond = number;
                     newer = Some(error);
                 }
@@ -84,31 +87,32 @@ impl Backup {
     }
 
     /// A backup that consists of only this bootstrap object.
-    pub(crate) fn found(mut store: Store, bytes: &Bytes) -> Result<Backup, Error> {
-        let bootstrap: BackupFounding = store.unseal(0, bytes)?;
-        if !bootstrap.origin.is_possible() {
-            return Err(store.flawed(0, Flaw::Invalid("its shards or opening accounts are impossible")));
+    pub(crate) fn from_header(mut store: BackupStore, bytes: &Bytes) -> Result<Backup, Error> {
+        let bootstrap: BackupHeader = store.unseal(0, bytes)?;
+        if !bootstrap.origin.is_valid() {
+            return Err(store.corrupt(0, BackupCorruption::Invalid("its shards or opening accounts are impossible")));
         }
-        let first = After { number: 0, hash: hash_of(bytes), tip: Tip::EMPTY, users_at: None, marks: Vec::new() };
-        store.be_patient();
-        Ok(Backup { store, founding: bootstrap, last: first.clone(), first, next_marks: Marks::default() })
+        let first =
+            ChainPosition { number: 0, hash: hash_of(bytes), tip: BackupTip::EMPTY, users_at: None, marks: Vec::new() };
+        store.enable_retries();
+        Ok(Backup { store, header: bootstrap, last: first.clone(), first, next_marks: LogMarks::default() })
     }
 
     pub(crate) async fn up_to(mut self, last: Option<&u64>) -> Result<Backup, Error> {
         if let Some(&last) = last {
-            self.last = self.after(last).await?;
+            self.last = self.position_after(last).await?;
         }
         Ok(self)
     }
 
     /// The cluster that was backed up.
     pub fn cluster(&self) -> ClusterId {
-        self.founding.cluster
+        self.header.cluster
     }
 
     /// The state before its first change.
     pub fn origin(&self) -> &StreamOrigin {
-        &self.founding.origin
+        &self.header.origin
     }
 
     /// The backup has all changes below this timestamp.
@@ -132,34 +136,35 @@ impl Backup {
     }
 
     /// Follows the progress of reading or writing.
-    pub fn activity(&self) -> watch::Receiver<Activity> {
+    pub fn activity(&self) -> watch::Receiver<BackupActivity> {
         self.store.activity.subscribe()
     }
 
     /// An object with its hash and size, if it exists.
-    pub(crate) async fn link(&self, number: u64) -> Result<Option<(Link, Bytes, usize)>, Error> {
+    pub(crate) async fn read_link(&self, number: u64) -> Result<Option<(BackupLink, Bytes, usize)>, Error> {
         let Some(bytes) = self.store.get(number).await? else { return Ok(None) };
-        let link: Link = self.store.unseal(number, &bytes)?;
-        if link.backup != self.founding.id {
-            Err(self.store.flawed(number, Flaw::Foreign))
+        let link: BackupLink = self.store.unseal(number, &bytes)?;
+        if link.backup != self.header.id {
+            Err(self.store.corrupt(number, BackupCorruption::Foreign))
         } else if link.number != number {
-            Err(self.store.flawed(number, Flaw::Unlinked))
+            Err(self.store.corrupt(number, BackupCorruption::Unlinked))
         } else {
             Ok(Some((link, hash_of(&bytes), bytes.len())))
         }
     }
 
-    pub(crate) async fn after(&self, number: u64) -> Result<After, Error> {
-        let (link, hash, _) = self.link(number).await?.ok_or_else(|| Error::Missing(self.store.place(number)))?;
-        Ok(After { number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks })
+    pub(crate) async fn position_after(&self, number: u64) -> Result<ChainPosition, Error> {
+        let (link, hash, _) =
+            self.read_link(number).await?.ok_or_else(|| Error::Missing(self.store.object_url(number)))?;
+        Ok(ChainPosition { number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks })
     }
 
     /// The position before the object that covers a timestamp, by binary search.
-    pub(crate) async fn before(&self, timestamp: Timestamp) -> Result<After, Error> {
+    pub(crate) async fn position_before(&self, timestamp: Timestamp) -> Result<ChainPosition, Error> {
         let mut before = self.first.clone();
         let mut beyond = self.last.number;
         while beyond - before.number > 1 {
-            let middle = self.after(before.number.midpoint(beyond)).await?;
+            let middle = self.position_after(before.number.midpoint(beyond)).await?;
             if middle.tip.end <= timestamp { before = middle } else { beyond = middle.number }
         }
         Ok(before)
@@ -170,13 +175,17 @@ impl Backup {
         self.last.tip.has_keys_at(self.end())
     }
 
-    pub(crate) fn parts(&self, after: After) -> Parts<'_> {
-        Parts { backup: self, tip: after.tip.clone(), object: after, packed: Vec::new().into_iter() }
+    pub(crate) fn parts(&self, after: ChainPosition) -> PartReader<'_> {
+        PartReader { backup: self, tip: after.tip.clone(), object: after, packed: Vec::new().into_iter() }
     }
 
     /// The changes from a timestamp on, without the opening accounts.
     pub fn windows(&self, since: Timestamp) -> Windows<'_> {
-        Windows { parts: self.parts(self.first.clone()), since: since.max(FIRST), has_begun: since <= FIRST }
+        Windows {
+            parts: self.parts(self.first.clone()),
+            since: since.max(FIRST_TIMESTAMP),
+            has_begun: since <= FIRST_TIMESTAMP,
+        }
     }
 
     /// Replays all changes below `cut`, and returns the books at the cut. `each` sees every transaction with the books
@@ -225,12 +234,12 @@ impl Backup {
                 part => part?,
             };
             let Some(part) = part else { break };
-            let Some(transactions) = part.below(since, cut) else { break };
+            let Some(transactions) = part.transactions_below(since, cut) else { break };
             for rows in transactions {
-                books.apply(rows).map_err(|error| parts.wrong(error))?;
+                books.apply(rows).map_err(|error| parts.books_error(error))?;
                 each(rows, &books).await?;
             }
-            part.settle(&parts.tip, &mut books).map_err(|error| parts.wrong(error))?;
+            part.apply_keys_and_checks(&parts.tip, &mut books).map_err(|error| parts.books_error(error))?;
             has_keys = parts.tip.has_keys_at(cut);
         }
         let lost = (!has_keys).then(|| books.lost.clone());
@@ -255,25 +264,25 @@ pub(crate) fn fits(accounts: u64, memory: Option<u64>) -> Result<(), Error> {
 }
 
 /// The parts of a backup in their order. Holds one object at a time.
-pub(crate) struct Parts<'a> {
+pub(crate) struct PartReader<'a> {
     backup: &'a Backup,
     /// The state after the last part.
-    pub(crate) tip: Tip,
-    object: After,
+    pub(crate) tip: BackupTip,
+    object: ChainPosition,
     packed: std::vec::IntoIter<Bytes>,
 }
 
-impl Parts<'_> {
-    pub(crate) async fn next(&mut self) -> Result<Option<Part>, Error> {
-        let Backup { store, founding: bootstrap, last, .. } = self.backup;
+impl PartReader<'_> {
+    pub(crate) async fn next(&mut self) -> Result<Option<BackupPart>, Error> {
+        let Backup { store, header: bootstrap, last, .. } = self.backup;
         loop {
             let number = self.object.number;
             if let Some(packed) = self.packed.next() {
                 let part = store.unpack(number, &packed)?;
                 self.tip
-                    .pass(&part, bootstrap.origin.layout.shards())
-                    .map_err(|corruption| store.flawed(number, corruption))?;
-                let rows = if let Part::Changes(batch) = &part { batch.rows.len() } else { 0 };
+                    .advance(&part, bootstrap.origin.layout.shards())
+                    .map_err(|corruption| store.corrupt(number, corruption))?;
+                let rows = if let BackupPart::Changes(batch) = &part { batch.rows.len() } else { 0 };
                 store.activity.send_modify(|activity| {
                     activity.changes += rows as u64;
                     activity.position = self.tip.end;
@@ -283,26 +292,28 @@ impl Parts<'_> {
 
             // The current object is exhausted. Check it against its summary.
             if self.tip != self.object.tip {
-                return Err(store.flawed(number, Flaw::Invalid("its summary differs from its parts")));
+                return Err(store.corrupt(number, BackupCorruption::Invalid("its summary differs from its parts")));
             }
             if number == last.number {
                 return if self.object.hash == last.hash {
                     Ok(None)
                 } else {
-                    Err(store.flawed(number, Flaw::Unlinked))
+                    Err(store.corrupt(number, BackupCorruption::Unlinked))
                 };
             }
 
             // Load the next object, which must name the current one by its hash.
-            let found = self.backup.link(number + 1).await?;
-            let (link, hash, size) = found.ok_or_else(|| Error::Missing(store.place(number + 1)))?;
+            let found = self.backup.read_link(number + 1).await?;
+            let (link, hash, size) = found.ok_or_else(|| Error::Missing(store.object_url(number + 1)))?;
             if link.previous != self.object.hash {
-                return Err(store.flawed(link.number, Flaw::Unlinked));
+                return Err(store.corrupt(link.number, BackupCorruption::Unlinked));
             }
             let earlier = self.object.users_at.map(|users_at| users_at.object);
             let newest = if link.users.is_some() { Some(link.number) } else { earlier };
             if link.users_at.map(|users_at| users_at.object) != newest {
-                return Err(store.flawed(link.number, Flaw::Invalid("it does not point to the newest users")));
+                return Err(
+                    store.corrupt(link.number, BackupCorruption::Invalid("it does not point to the newest users"))
+                );
             }
             let done = number as f64 / last.number as f64;
             store.activity.send_modify(|activity| {
@@ -310,20 +321,20 @@ impl Parts<'_> {
                 activity.done = done;
             });
             self.object =
-                After { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
+                ChainPosition { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
             self.packed = link.parts.into_iter();
         }
     }
 
     /// The error for a broken rule in the last part.
-    pub(crate) fn wrong(&self, cause: impl ToString) -> Error {
-        Error::Books { place: self.backup.store.place(self.object.number), cause: cause.to_string() }
+    pub(crate) fn books_error(&self, cause: impl ToString) -> Error {
+        Error::Books { place: self.backup.store.object_url(self.object.number), cause: cause.to_string() }
     }
 }
 
 /// The changes of a backup; see [`Backup::windows`].
 pub struct Windows<'a> {
-    parts: Parts<'a>,
+    parts: PartReader<'a>,
     since: Timestamp,
     has_begun: bool,
 }
@@ -333,14 +344,14 @@ impl Windows<'_> {
     ///
     /// # Errors
     /// If an object is missing or damaged, or the store fails.
-    pub async fn next(&mut self) -> Result<Option<Window>, Error> {
+    pub async fn next(&mut self) -> Result<Option<ChangeWindow>, Error> {
         let backup = self.parts.backup;
         if !self.has_begun {
-            self.parts = backup.parts(backup.before(self.since).await?);
+            self.parts = backup.parts(backup.position_before(self.since).await?);
             self.has_begun = true;
         }
         while let Some(part) = self.parts.next().await? {
-            if let Part::Changes(Stretch { until, trimmed, mut rows, lost, .. }) = part
+            if let BackupPart::Changes(ChangeBatch { until, trimmed, mut rows, lost, .. }) = part
                 && until > self.since
             {
                 let since = std::mem::replace(&mut self.since, until);
@@ -349,7 +360,7 @@ impl Windows<'_> {
                 let is_current = until == backup.end();
                 let complete = if is_current { backup.complete() } else { self.parts.tip.complete };
                 let newest = rows.last().map(|row| row.at.timestamp).unwrap_or_default();
-                return Ok(Some(Window {
+                return Ok(Some(ChangeWindow {
                     since,
                     until,
                     rows,

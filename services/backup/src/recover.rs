@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use drachma_types::ids::ClusterId;
 use drachma_types::message::changes::StreamOrigin;
-use drachma_types::stream::chain::{Part, Tip};
+use drachma_types::stream::chain::{BackupPart, BackupTip};
 
-use crate::store::{Store, random};
+use crate::store::{BackupStore, random};
 use crate::{Backup, Error, KnownUsers};
 
 /// The size at which an object is stored, in bytes.
@@ -16,7 +16,10 @@ impl Backup {
     ///
     /// # Errors
     /// Those of `each`; if an object is missing or damaged.
-    pub async fn each_part<E: From<Error>>(&self, mut each: impl FnMut(&Part, &Tip) -> Result<(), E>) -> Result<(), E> {
+    pub async fn each_part<E: From<Error>>(
+        &self,
+        mut each: impl FnMut(&BackupPart, &BackupTip) -> Result<(), E>,
+    ) -> Result<(), E> {
         let mut parts = self.parts(self.first.clone());
         while let Some(part) = parts.next().await? {
             each(&part, &parts.tip)?;
@@ -27,31 +30,31 @@ impl Backup {
 }
 
 /// A new backup that is written from its parts, without a cluster.
-pub struct Assembly {
+pub struct BackupBuilder {
     backup: Backup,
-    tip: Tip,
+    tip: BackupTip,
     packed: Vec<Bytes>,
     bytes: usize,
 }
 
-impl Assembly {
+impl BackupBuilder {
     /// Creates a backup in an empty location. Its cluster id is random, so that no cluster can extend it.
     ///
     /// # Errors
     /// If the location is not empty, or cannot be written.
-    pub async fn create(url: &str, origin: StreamOrigin) -> Result<Assembly, Error> {
+    pub async fn create(url: &str, origin: StreamOrigin) -> Result<BackupBuilder, Error> {
         let cluster = ClusterId(u128::from_le_bytes(random()?));
-        let backup = Backup::create_in(Store::open(url, None, true)?, cluster, origin).await?;
-        Ok(Assembly { backup, tip: Tip::EMPTY, packed: Vec::new(), bytes: 0 })
+        let backup = Backup::create_in(BackupStore::open(url, None, true)?, cluster, origin).await?;
+        Ok(BackupBuilder { backup, tip: BackupTip::EMPTY, packed: Vec::new(), bytes: 0 })
     }
 
     /// Appends a part.
     ///
     /// # Errors
     /// If it does not continue the earlier parts, or cannot be stored.
-    pub async fn add(&mut self, part: &Part) -> Result<(), Error> {
-        let corrupt = |corruption| self.backup.store.flawed(self.backup.last.number + 1, corruption);
-        self.tip.pass(part, self.backup.origin().layout.shards()).map_err(corrupt)?;
+    pub async fn add(&mut self, part: &BackupPart) -> Result<(), Error> {
+        let corrupt = |corruption| self.backup.store.corrupt(self.backup.last.number + 1, corruption);
+        self.tip.advance(part, self.backup.origin().layout.shards()).map_err(corrupt)?;
         let packed = part.pack().map_err(corrupt)?;
         self.bytes += packed.len();
         self.packed.push(packed);

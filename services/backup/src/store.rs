@@ -9,7 +9,9 @@ use std::time::{Duration, Instant, SystemTime};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use bytes::Bytes;
 use drachma_types::format::STREAM;
-use drachma_types::stream::chain::{self, Envelope, Flaw, LARGEST_PART, OBJECT_LIMIT, PART_LIMIT, Part};
+use drachma_types::stream::chain::{
+    self, BackupCorruption, BackupPart, Envelope, LARGEST_PART, OBJECT_LIMIT, PART_LIMIT,
+};
 use drachma_types::time::Timestamp;
 use drachma_types::wire::codec::{Decode, Encode, from_slice, to_vec};
 use drachma_types::wire::hex::from_hex;
@@ -24,20 +26,20 @@ use crate::location::Location;
 use crate::{Error, bucket, files};
 
 /// How long requests are retried once the bucket has responded before.
-const PATIENCE: Duration = Duration::from_secs(120);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause before a failed request is repeated.
-pub(crate) const PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The memory that a machine must have for each byte of a large part. Decoding a forged one can take an estimated half
 /// of that.
 const MEMORY_PER_BYTE: u64 = 128;
 /// The memory size that is assumed if the operating system does not report it.
 const ASSUMED_MEMORY: u64 = 16 << 30;
 /// The bytes by which an object may exceed its largest part: it has smaller ones, too.
-const BESIDE_PART: u64 = OBJECT_LIMIT as u64 - PART_LIMIT as u64;
+const OBJECT_OVERHEAD: u64 = OBJECT_LIMIT as u64 - PART_LIMIT as u64;
 
 /// What a command has done so far, for progress lines and metrics.
 #[derive(Clone, Debug, Default)]
-pub struct Activity {
+pub struct BackupActivity {
     /// The rows that it has stored or verified.
     pub changes: u64,
     /// The size of their objects.
@@ -61,11 +63,11 @@ pub struct Activity {
 
 /// Reads and writes the numbered objects of a backup. Object 0 is the bootstrap object.
 #[derive(Clone)]
-pub(crate) struct Store {
+pub(crate) struct BackupStore {
     pub(crate) url: String,
-    pub(crate) activity: watch::Sender<Activity>,
+    pub(crate) activity: watch::Sender<BackupActivity>,
     /// How long failed requests are repeated. Zero at first, so that a wrong address fails at once.
-    pub(crate) patience: Duration,
+    pub(crate) retry_timeout: Duration,
     /// The size of the machine's memory, in bytes.
     pub(crate) memory: u64,
     objects: Arc<dyn ObjectStore>,
@@ -107,13 +109,13 @@ fn explain(error: &object_store::Error) -> String {
     if text.contains(&root) { text + hint } else { format!("{text}: {root}{hint}") }
 }
 
-fn name(number: u64) -> Name {
+fn object_name(number: u64) -> Name {
     if number == 0 { Name::from("founding") } else { Name::from(format!("changes/{number:012}")) }
 }
 
-impl Store {
+impl BackupStore {
     /// With `creates`, a missing directory is created. A bucket never is.
-    pub(crate) fn open(url: &str, key: Option<&Path>, creates: bool) -> Result<Store, Error> {
+    pub(crate) fn open(url: &str, key: Option<&Path>, creates: bool) -> Result<BackupStore, Error> {
         let key = key.map(read_key).transpose()?.map(Arc::new);
         let unusable = |cause: &dyn std::fmt::Display| Error::Usage(format!("cannot use {url} for a backup: {cause}"));
         let (objects, directory): (Arc<dyn ObjectStore>, _) =
@@ -135,10 +137,10 @@ impl Store {
                 }
             };
         let url = url.trim_end_matches('/').to_owned();
-        Ok(Store {
+        Ok(BackupStore {
             url,
             activity: watch::Sender::default(),
-            patience: Duration::ZERO,
+            retry_timeout: Duration::ZERO,
             memory: machine_memory().unwrap_or(ASSUMED_MEMORY),
             objects,
             directory,
@@ -147,41 +149,42 @@ impl Store {
     }
 
     /// From now on, retries requests during an outage of a bucket. The errors of a directory are not transient.
-    pub(crate) fn be_patient(&mut self) {
+    pub(crate) fn enable_retries(&mut self) {
         if self.directory.is_none() {
-            self.patience = PATIENCE;
+            self.retry_timeout = RETRY_TIMEOUT;
         }
     }
 
     /// The URL of an object.
-    pub(crate) fn place(&self, number: u64) -> String {
-        format!("{}/{}", self.url, name(number))
+    pub(crate) fn object_url(&self, number: u64) -> String {
+        format!("{}/{}", self.url, object_name(number))
     }
 
-    pub(crate) fn flawed(&self, number: u64, flaw: impl Into<Flaw>) -> Error {
-        Error::Object { object: self.place(number), flaw: flaw.into() }
+    pub(crate) fn corrupt(&self, number: u64, flaw: impl Into<BackupCorruption>) -> Error {
+        Error::Object { object: self.object_url(number), flaw: flaw.into() }
     }
 
     /// Checks that this machine can decode a part of this size. The rows of one timestamp cannot be divided, and grow
     /// with the number of groups. So a fixed limit would end a large cluster's backup, and none would let a forged
     /// object take any amount of memory.
-    fn admit(&self, bytes: u64) -> Result<(), Flaw> {
+    fn check_part_size(&self, bytes: u64) -> Result<(), BackupCorruption> {
         if bytes > LARGEST_PART.into() {
-            return Err(Flaw::Invalid("it is too large"));
+            return Err(BackupCorruption::Invalid("it is too large"));
         }
         let needed = bytes * MEMORY_PER_BYTE;
         let fits = bytes <= PART_LIMIT.into() || needed <= self.memory;
-        if fits { Ok(()) } else { Err(Flaw::Large(needed.div_ceil(1 << 30))) }
+        if fits { Ok(()) } else { Err(BackupCorruption::TooLarge(needed.div_ceil(1 << 30))) }
     }
 
     /// A packed part of an object.
-    pub(crate) fn unpack(&self, number: u64, packed: &[u8]) -> Result<Part, Error> {
-        let part = self.admit(chain::unpacked_len(packed).into()).and_then(|()| chain::unpack(packed, LARGEST_PART));
-        part.map_err(|corruption| self.flawed(number, corruption))
+    pub(crate) fn unpack(&self, number: u64, packed: &[u8]) -> Result<BackupPart, Error> {
+        let part =
+            self.check_part_size(chain::unpacked_len(packed).into()).and_then(|()| chain::unpack(packed, LARGEST_PART));
+        part.map_err(|corruption| self.corrupt(number, corruption))
     }
 
     /// Reports what the command is waiting for.
-    pub(crate) fn wait_for(&self, waiting: Option<String>) {
+    pub(crate) fn set_waiting(&self, waiting: Option<String>) {
         self.activity
             .send_if_modified(|activity| std::mem::replace(&mut activity.waiting, waiting) != activity.waiting);
     }
@@ -197,33 +200,33 @@ impl Store {
                 Ok(answer) => {
                     // Only clear a wait of this request. The scan for missing objects must not clear the writer's.
                     if has_waited {
-                        self.wait_for(None);
+                        self.set_waiting(None);
                     }
                     return Ok(answer);
                 }
                 Err(error) => explain(&error),
             };
-            if began.elapsed() >= self.patience {
+            if began.elapsed() >= self.retry_timeout {
                 return Err(Error::Store { place, cause: error });
             }
             // The text contains durations, so updating it would report every attempt as a new event.
             if !self.activity.borrow().waiting.as_ref().is_some_and(|text| text.starts_with("waiting for the store")) {
-                self.wait_for(Some(format!("waiting for the store: {error}")));
+                self.set_waiting(Some(format!("waiting for the store: {error}")));
             }
             has_waited = true;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
     /// The numbers of the objects after the bootstrap object, in ascending order.
-    pub(crate) async fn numbers(&self) -> Result<Vec<u64>, Error> {
+    pub(crate) async fn list_numbers(&self) -> Result<Vec<u64>, Error> {
         self.retry(self.url.clone(), || async {
             let mut numbers = Vec::new();
             let mut listed = self.objects.list(Some(&Name::from("changes")));
             while let Some(object) = listed.next().await {
                 let location = object?.location;
                 let number = location.filename().and_then(|filename| filename.parse().ok());
-                numbers.extend(number.filter(|number| name(*number) == location));
+                numbers.extend(number.filter(|number| object_name(*number) == location));
             }
             numbers.sort_unstable();
             Ok(numbers)
@@ -232,9 +235,9 @@ impl Store {
     }
 
     /// Whether an object exists.
-    pub(crate) async fn has(&self, number: u64) -> Result<bool, Error> {
-        self.retry(self.place(number), || async {
-            match self.objects.head(&name(number)).await {
+    pub(crate) async fn exists(&self, number: u64) -> Result<bool, Error> {
+        self.retry(self.object_url(number), || async {
+            match self.objects.head(&object_name(number)).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(false),
                 found => found.map(|_| true),
             }
@@ -254,7 +257,7 @@ impl Store {
         }
         for number in numbers {
             // A listing may lag, so each gap is confirmed.
-            if listed.binary_search(&name(number)).is_err() && !self.has(number).await? {
+            if listed.binary_search(&object_name(number)).is_err() && !self.exists(number).await? {
                 return Ok(Some(number));
             }
         }
@@ -263,9 +266,9 @@ impl Store {
 
     /// The bytes of an object, if it exists.
     pub(crate) async fn get(&self, number: u64) -> Result<Option<Bytes>, Error> {
-        let found = self.retry(self.place(number), || async {
-            match self.objects.get(&name(number)).await {
-                Ok(object) => match self.admit(object.meta.size.saturating_sub(BESIDE_PART)) {
+        let found = self.retry(self.object_url(number), || async {
+            match self.objects.get(&object_name(number)).await {
+                Ok(object) => match self.check_part_size(object.meta.size.saturating_sub(OBJECT_OVERHEAD)) {
                     Ok(()) => Ok(Ok(Some(object.bytes().await?))),
                     Err(corruption) => Ok(Err(corruption)),
                 },
@@ -273,19 +276,19 @@ impl Store {
                 Err(error) => Err(error),
             }
         });
-        found.await?.map_err(|corruption| self.flawed(number, corruption))
+        found.await?.map_err(|corruption| self.corrupt(number, corruption))
     }
 
     /// Writes an object unless it exists, and returns whether it did. After a lost response, it may find its own.
     pub(crate) async fn create(&self, number: u64, bytes: &Bytes) -> Result<bool, Error> {
-        self.retry(self.place(number), || async {
+        self.retry(self.object_url(number), || async {
             // Check that the previous object exists. Otherwise a deleted or unmounted directory would be created again,
             // with a hole.
             if let Some(previous) = number.checked_sub(1) {
-                self.objects.head(&name(previous)).await?;
+                self.objects.head(&object_name(previous)).await?;
             }
             if let Some(directory) = &self.directory {
-                let path = directory.join(name(number).as_ref());
+                let path = directory.join(object_name(number).as_ref());
                 let bytes = bytes.clone();
                 let created = tokio::task::spawn_blocking(move || {
                     path.parent().filter(|_| number == 1).map_or(Ok(()), files::create_directory)?;
@@ -295,7 +298,7 @@ impl Store {
                     .await?
                     .map_err(|error| object_store::Error::Generic { store: "file", source: error.into() });
             }
-            match self.objects.put_opts(&name(number), bytes.clone().into(), PutMode::Create.into()).await {
+            match self.objects.put_opts(&object_name(number), bytes.clone().into(), PutMode::Create.into()).await {
                 Ok(_) => Ok(true),
                 Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
                 Err(error) => Err(error),
@@ -313,17 +316,17 @@ impl Store {
                 .map_err(|_| Error::Usage("cannot encrypt the backup".to_owned()))?;
             content.extend(nonce);
         }
-        Ok(Envelope { level: STREAM, is_encrypted: self.key.is_some(), content: content.into() }.seal())
+        Ok(Envelope { format_version: STREAM, is_encrypted: self.key.is_some(), content: content.into() }.seal())
     }
 
     /// Decrypts and decodes an object. A wrong key is a usage error for the bootstrap object, and a corruption for any
     /// other.
     pub(crate) fn unseal<T: Decode>(&self, number: u64, bytes: &Bytes) -> Result<T, Error> {
-        let Envelope { level, is_encrypted, content } =
-            Envelope::open(bytes).map_err(|corruption| self.flawed(number, corruption))?;
+        let Envelope { format_version: level, is_encrypted, content } =
+            Envelope::open(bytes).map_err(|corruption| self.corrupt(number, corruption))?;
         let refused = |text: &str| match number {
             0 => Error::Usage(format!("the backup in {} {text}", self.url)),
-            _ => self.flawed(number, Flaw::Foreign),
+            _ => self.corrupt(number, BackupCorruption::Foreign),
         };
         let decoded = match (&self.key, is_encrypted) {
             (None, false) => from_slice(&content),
@@ -337,6 +340,6 @@ impl Store {
                 from_slice(plain.map_err(|_| wrong())?)
             }
         };
-        decoded.map_err(|error| self.flawed(number, error))
+        decoded.map_err(|error| self.corrupt(number, error))
     }
 }

@@ -7,22 +7,22 @@ use bytes::Bytes;
 use drachma_types::ids::{AccountId, ClusterId, TransferId, TxnId};
 use drachma_types::message::changes::{ShardKeys, StreamOrigin};
 use drachma_types::message::command::FORMAT;
-use drachma_types::message::cut::Check;
+use drachma_types::message::cut::StateCheck;
 use drachma_types::model::{
-    Change, Changed, Decided, Decision, Key, KeyParts, Operation, Outcome, Posting, PostingKind, Record, Sides,
-    Transfer, TxnName, Value,
+    Change, ChangeContent, Decision, Key, KeyParts, Operation, Outcome, OutcomeChange, Posting, PostingKind, Record,
+    Sides, Transfer, TxnName, Value,
 };
 use drachma_types::placement::access::{AccessList, AccessVersion};
 use drachma_types::placement::layout::Layout;
 use drachma_types::rng::Rng;
-use drachma_types::stream::Window;
-use drachma_types::stream::chain::{Envelope, FIRST, Flaw, Part, Stretch, Tip};
+use drachma_types::stream::ChangeWindow;
+use drachma_types::stream::chain::{BackupCorruption, BackupPart, BackupTip, ChangeBatch, Envelope, FIRST_TIMESTAMP};
 use drachma_types::time::{Date, Moment, Timestamp};
 use drachma_types::wire::codec::to_vec;
 use tempfile::TempDir;
 
-use crate::patrol::{PAGE, Patrol};
-use crate::store::Store;
+use crate::missing_objects::{MissingObjectScan, PAGE};
+use crate::store::BackupStore;
 use crate::{Backup, Error, KnownUsers};
 
 fn url(directory: &Path) -> &str {
@@ -36,17 +36,17 @@ fn object(directory: &TempDir, number: u64) -> PathBuf {
 /// A writer for a cluster with two shards, and two accounts with 10 each.
 async fn writer(directory: &TempDir) -> Result<Backup, Error> {
     let origin = StreamOrigin { layout: Layout::hash(2), accounts: 2, initial_balance: 10, ancestors: Vec::new() };
-    Backup::create_in(Store::open(url(directory.path()), None, true)?, ClusterId(1), origin).await
+    Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId(1), origin).await
 }
 
-async fn append(backup: &mut Backup, part: &Part) -> bool {
+async fn append(backup: &mut Backup, part: &BackupPart) -> bool {
     let mut tip = backup.last.tip.clone();
-    tip.pass(part, 2).unwrap();
+    tip.advance(part, 2).unwrap();
     backup.append(vec![part.pack().unwrap()], &tip).await.unwrap().is_some()
 }
 
 /// A backup with an object for each part.
-async fn written(parts: &[Part]) -> (TempDir, Backup) {
+async fn written(parts: &[BackupPart]) -> (TempDir, Backup) {
     let directory = tempfile::tempdir().unwrap();
     let mut backup = writer(&directory).await.unwrap();
     for part in parts {
@@ -55,7 +55,7 @@ async fn written(parts: &[Part]) -> (TempDir, Backup) {
     (directory, backup)
 }
 
-async fn complaint(directory: &TempDir) -> String {
+async fn verify_error(directory: &TempDir) -> String {
     let verified = async { Backup::open(url(directory.path()), None).await?.verify().await };
     verified.await.unwrap_err().to_string()
 }
@@ -64,21 +64,21 @@ fn transfer(id: u128, amount: u128) -> Transfer {
     Transfer { id: TransferId(id), debit: AccountId(1), credit: AccountId(2), amount, ledger: 1, ..Transfer::default() }
 }
 
-fn row(at: u64, id: u128, what: Changed) -> Change {
+fn row(at: u64, id: u128, what: ChangeContent) -> Change {
     let at = Moment { date: Date(0), timestamp: Timestamp(at) };
     Change { at, txn: TxnId { id: TransferId(id), first: AccountId(1) }, by: None, what }
 }
 
 fn posted(at: u64, id: u128, amount: u128, kind: PostingKind) -> Change {
-    row(at, id, Changed::Posted(Posting { transfer: transfer(id, amount), sides: Sides::Both, kind }))
+    row(at, id, ChangeContent::Posted(Posting { transfer: transfer(id, amount), sides: Sides::Both, kind }))
 }
 
 fn paid(at: u64, id: u128, amount: u128) -> Change {
     posted(at, id, amount, PostingKind::Alone)
 }
 
-fn changes(until: u64, rows: Vec<Change>) -> Part {
-    Part::Changes(Stretch {
+fn changes(until: u64, rows: Vec<Change>) -> BackupPart {
+    BackupPart::Changes(ChangeBatch {
         until: Timestamp(until),
         complete: Date(0),
         trimmed: None,
@@ -87,7 +87,7 @@ fn changes(until: u64, rows: Vec<Change>) -> Part {
     })
 }
 
-fn three() -> [Part; 3] {
+fn three() -> [BackupPart; 3] {
     [1, 2, 3].map(|n| changes(10 * n + 5, vec![paid(10 * n, n.into(), 1)]))
 }
 
@@ -113,16 +113,16 @@ async fn every_flipped_byte_and_every_wrong_object_is_found() {
     for at in 0..bytes.len() {
         let mut flipped = bytes.clone();
         flipped[at] ^= 1;
-        assert_eq!(Envelope::open(&flipped.into()), Err(Flaw::Checksum));
-        assert_eq!(Envelope::open(&bytes[..at].to_vec().into()), Err(Flaw::Checksum));
+        assert_eq!(Envelope::open(&flipped.into()), Err(BackupCorruption::Checksum));
+        assert_eq!(Envelope::open(&bytes[..at].to_vec().into()), Err(BackupCorruption::Checksum));
     }
     for (source, text) in [(object(&other, 2), "another backup"), (object(&directory, 1), "does not continue")] {
         fs::copy(source, &second).unwrap();
-        assert!(complaint(&directory).await.contains(text), "{text}");
+        assert!(verify_error(&directory).await.contains(text), "{text}");
         assert!(matches!(writer(&directory).await, Err(Error::Object { .. })), "{text}");
     }
     fs::remove_file(&second).unwrap();
-    assert!(complaint(&directory).await.contains("000000000002 is missing"));
+    assert!(verify_error(&directory).await.contains("000000000002 is missing"));
     assert!(matches!(writer(&directory).await, Err(Error::Missing(_))), "no writer continues beyond a hole");
 }
 
@@ -145,7 +145,7 @@ async fn a_directory_that_vanishes_is_not_created_again_with_a_hole() {
 }
 
 #[tokio::test]
-async fn a_patrol_misses_any_object_until_it_is_back_and_looks_at_a_page_a_round() {
+async fn the_scan_reports_a_missing_object_until_it_is_back_and_checks_a_page_per_round() {
     let (directory, backup) = written(&three()).await;
     let (other, _) = written(&[]).await;
     let last = 2 * PAGE + 9;
@@ -154,7 +154,7 @@ async fn a_patrol_misses_any_object_until_it_is_back_and_looks_at_a_page_a_round
     for number in 4..=last {
         fs::hard_link(object(&directory, 1), object(&directory, number)).unwrap();
     }
-    let mut patrol = Patrol::new(&backup);
+    let mut patrol = MissingObjectScan::new(&backup);
     // Both ends are missed at once, wherever the pages are.
     for (path, rounds) in [
         (object(&directory, PAGE + 7), 1),
@@ -170,23 +170,26 @@ async fn a_patrol_misses_any_object_until_it_is_back_and_looks_at_a_page_a_round
         for _ in 0..2 {
             assert!(matches!(patrol.round(last).await, Err(Error::Missing(place)) if place == url(&path)), "{path:?}");
         }
-        assert!(matches!(Patrol::new(&backup).all(last).await, Err(Error::Missing(_))), "{path:?}");
+        assert!(matches!(MissingObjectScan::new(&backup).scan_all(last).await, Err(Error::Missing(_))), "{path:?}");
         fs::rename(&aside, &path).unwrap();
         patrol.round(last).await.unwrap();
     }
     fs::copy(other.path().join("founding"), founding).unwrap();
-    assert!(matches!(patrol.run().await, Err(Error::Object { flaw: Flaw::Foreign, .. })));
+    assert!(matches!(patrol.run().await, Err(Error::Object { flaw: BackupCorruption::Foreign, .. })));
 }
 
 #[tokio::test]
-async fn a_forged_founding_does_not_exhaust_the_memory() {
+async fn a_forged_bootstrap_object_does_not_exhaust_the_memory() {
     let founded = async |accounts, initial_balance| {
         let directory = tempfile::tempdir().unwrap();
         let origin = StreamOrigin { layout: Layout::hash(2), accounts, initial_balance, ancestors: Vec::new() };
-        Backup::create_in(Store::open(url(directory.path()), None, true)?, ClusterId(1), origin).await
+        Backup::create_in(BackupStore::open(url(directory.path()), None, true)?, ClusterId(1), origin).await
     };
     for (accounts, balance) in [(u64::MAX, 0), (2, u128::MAX)] {
-        assert!(matches!(founded(accounts, balance).await, Err(Error::Object { flaw: Flaw::Invalid(_), .. })));
+        assert!(matches!(
+            founded(accounts, balance).await,
+            Err(Error::Object { flaw: BackupCorruption::Invalid(_), .. })
+        ));
     }
     let largest = founded(StreamOrigin::ACCOUNTS_LIMIT, 1).await.unwrap();
     let fits = |memory| crate::read::fits(largest.origin().accounts, Some(memory));
@@ -195,22 +198,22 @@ async fn a_forged_founding_does_not_exhaust_the_memory() {
 }
 
 #[tokio::test]
-async fn a_higher_format_level_is_neither_read_nor_continued() {
+async fn a_newer_format_version_is_neither_read_nor_continued() {
     let (directory, _) = written(&three()).await;
     let envelope = Envelope::open(&fs::read(object(&directory, 3)).unwrap().into()).unwrap();
-    fs::write(object(&directory, 3), Envelope { level: FORMAT + 1, ..envelope }.seal()).unwrap();
-    assert!(complaint(&directory).await.contains("use a newer release"));
-    assert!(matches!(writer(&directory).await, Err(Error::Object { flaw: Flaw::Level(_), .. })));
+    fs::write(object(&directory, 3), Envelope { format_version: FORMAT + 1, ..envelope }.seal()).unwrap();
+    assert!(verify_error(&directory).await.contains("use a newer release"));
+    assert!(matches!(writer(&directory).await, Err(Error::Object { flaw: BackupCorruption::FormatVersion(_), .. })));
 }
 
 #[tokio::test]
-async fn the_part_before_a_higher_format_level_can_be_restored() {
+async fn the_part_before_a_newer_format_version_can_be_restored() {
     let (directory, _) = written(&three()).await;
     let open = async || Backup::open_readable(url(directory.path()), None).await.unwrap();
     assert!(matches!(open().await, (backup, None) if backup.end() == Timestamp(35)));
-    for (number, end) in [(3, Timestamp(25)), (2, Timestamp(15)), (1, Tip::EMPTY.end)] {
+    for (number, end) in [(3, Timestamp(25)), (2, Timestamp(15)), (1, BackupTip::EMPTY.end)] {
         let envelope = Envelope::open(&fs::read(object(&directory, number)).unwrap().into()).unwrap();
-        fs::write(object(&directory, number), Envelope { level: FORMAT + 1, ..envelope }.seal()).unwrap();
+        fs::write(object(&directory, number), Envelope { format_version: FORMAT + 1, ..envelope }.seal()).unwrap();
         let (backup, newer) = open().await;
         assert!(newer.unwrap().to_string().contains(&format!("{number:012} has format level")));
         assert_eq!((backup.end(), backup.verify().await.unwrap().transactions), (end, number - 1));
@@ -225,16 +228,16 @@ async fn intact_objects_with_wrong_books_are_refused() {
     let record = Record { decision: Decision::of(None, Date(0)), operations, ..Record::cancelled(name, Date(0)) };
     let leg = posted(2, 1, 1, PostingKind::Within);
     let record = Some(to_vec(&record).into());
-    let decided = Decided { id: leg.txn, outcome: Outcome::Committed, digest: None, blame: None, record };
-    let check = Part::Check(Check { cut: Timestamp(5), sums: Default::default(), keys: None });
+    let decided = OutcomeChange { id: leg.txn, outcome: Outcome::Committed, digest: None, blame: None, record };
+    let check = BackupPart::Check(StateCheck { cut: Timestamp(5), sums: Default::default(), keys: None });
     for (parts, text) in [
         (vec![changes(5, vec![paid(2, 1, 11)])], "the books are wrong"),
         (vec![changes(5, vec![paid(2, 1, 1)]), changes(9, vec![paid(7, 1, 1)])], "has two outcomes"),
         (vec![changes(5, vec![leg.clone()])], "but no outcome"),
-        (vec![changes(5, vec![leg, row(2, 1, Changed::Outcome(decided.into()))])], "lacks a posting"),
+        (vec![changes(5, vec![leg, row(2, 1, ChangeContent::Outcome(decided.into()))])], "lacks a posting"),
         (vec![changes(5, Vec::new()), check], "the books are wrong"),
     ] {
-        let said = complaint(&written(&parts).await.0).await;
+        let said = verify_error(&written(&parts).await.0).await;
         assert!(said.contains(text), "{said}");
     }
 }
@@ -244,15 +247,15 @@ fn pair(key: &'static str, value: &'static str) -> (Key, Value) {
 }
 
 fn put(at: u64, (key, value): (Key, Value)) -> Change {
-    row(at, at.into(), Changed::Key((key, Some(value))))
+    row(at, at.into(), ChangeContent::Key((key, Some(value))))
 }
 
-fn page(rows: Vec<(Key, Value)>, last: u64) -> Part {
-    Part::Keys(ShardKeys { rows, next: None, last: Timestamp(last) })
+fn page(rows: Vec<(Key, Value)>, last: u64) -> BackupPart {
+    BackupPart::Keys(ShardKeys { rows, next: None, last: Timestamp(last) })
 }
 
-fn gap(until: u64, lost: KeyParts, rows: Vec<Change>) -> Part {
-    Part::Changes(Stretch {
+fn gap(until: u64, lost: KeyParts, rows: Vec<Change>) -> BackupPart {
+    BackupPart::Changes(ChangeBatch {
         until: Timestamp(until),
         complete: Date(0),
         trimmed: Some(Timestamp(until - 5)),
@@ -267,8 +270,9 @@ async fn values_of_one_timestamp_that_exceed_a_part_become_a_gap_in_the_keys() {
     for (count, trimmed) in [(190, None), (200, Some(Timestamp(5)))] {
         let puts = (0..count).map(|n| put(5, (Key::new(format!("large/{n}")).unwrap(), value.clone())));
         let rows = [paid(5, 1, 1)].into_iter().chain(puts).collect();
-        let (_directory, backup) = written(&[Window { until: Timestamp(6), rows, ..Window::default() }.into()]).await;
-        let window = backup.windows(FIRST).next().await.unwrap().unwrap();
+        let (_directory, backup) =
+            written(&[ChangeWindow { until: Timestamp(6), rows, ..ChangeWindow::default() }.into()]).await;
+        let window = backup.windows(FIRST_TIMESTAMP).next().await.unwrap().unwrap();
         assert_eq!((window.trimmed, &window.rows[0]), (trimmed, &paid(5, 1, 1)));
         assert_eq!(window.rows.len(), if trimmed.is_some() { 1 } else { 1 + count });
         assert_eq!(backup.last.tip.next_scan().is_some(), trimmed.is_some());
@@ -285,21 +289,24 @@ async fn ledger_rows_of_one_timestamp_may_exceed_a_part_on_a_machine_with_the_me
         .map(|id| {
             let id = paid(5, id, 1).txn;
             let record = Some(record.clone());
-            let decided = Decided { id, outcome: Outcome::Committed, digest: None, blame: None, record };
-            row(5, id.id.0, Changed::Outcome(decided.into()))
+            let decided = OutcomeChange { id, outcome: Outcome::Committed, digest: None, blame: None, record };
+            row(5, id.id.0, ChangeContent::Outcome(decided.into()))
         })
         .collect();
-    let window = Window { until: Timestamp(6), rows: rows.clone(), ..Window::default() };
+    let window = ChangeWindow { until: Timestamp(6), rows: rows.clone(), ..ChangeWindow::default() };
     let (_directory, mut backup) = written(&[window.into()]).await;
 
     // The first refuses the object, and the second its part.
     for (gib, needed) in [(4, 7), (8, 9)] {
         backup.store.memory = gib << 30;
-        let refused = backup.windows(FIRST).next().await.err();
-        assert!(matches!(refused, Some(Error::Object { flaw: Flaw::Large(gib), .. }) if gib == needed), "{refused:?}");
+        let refused = backup.windows(FIRST_TIMESTAMP).next().await.err();
+        assert!(
+            matches!(refused, Some(Error::Object { flaw: BackupCorruption::TooLarge(gib), .. }) if gib == needed),
+            "{refused:?}"
+        );
     }
     backup.store.memory = 9 << 30;
-    assert!(backup.windows(FIRST).next().await.unwrap().unwrap().rows == rows);
+    assert!(backup.windows(FIRST_TIMESTAMP).next().await.unwrap().unwrap().rows == rows);
 
     backup.store.memory = u64::MAX;
     let forged = backup.store.unpack(1, &[0xff; 8]).unwrap_err().to_string();
@@ -344,7 +351,10 @@ async fn a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
         changes(30, vec![put(24, pair("a", "2")), put(27, pair("b", "2"))]),
     ])
     .await;
-    assert_eq!(backup.verify().await.unwrap().periods, [(FIRST, Timestamp(10)), (Timestamp(25), Timestamp(30))]);
+    assert_eq!(
+        backup.verify().await.unwrap().periods,
+        [(FIRST_TIMESTAMP, Timestamp(10)), (Timestamp(25), Timestamp(30))]
+    );
     let keys = async |cut, without_keys| {
         let books = backup.replay::<Error>(Timestamp(cut), without_keys, async |_, _| Ok(())).await;
         books.map(|books| books.keys.into_iter().collect::<Vec<_>>())
@@ -387,7 +397,7 @@ async fn the_last_object_leads_to_the_newest_users_and_to_no_older_ones() {
 
     backup.last.users_at = older;
     assert!(append(&mut backup, &changes(11, Vec::new())).await);
-    assert!(complaint(&directory).await.contains("does not point to the newest users"));
+    assert!(verify_error(&directory).await.contains("does not point to the newest users"));
     fs::remove_file(object(&directory, 3)).unwrap();
     assert!(matches!(opened.users().await, Err(Error::Missing(_))));
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use drachma_types::placement::access::AccessList;
-use drachma_types::stream::chain::{Flaw, SavedUsers};
+use drachma_types::stream::chain::{BackupCorruption, SavedUsers};
 use drachma_types::time::Date;
 
 use crate::{Backup, Error};
@@ -56,10 +56,13 @@ impl Backup {
     /// If their object is missing or damaged.
     pub async fn users(&self) -> Result<KnownUsers, Error> {
         let Some(users_at) = self.last.users_at else { return Ok(KnownUsers::default()) };
-        let (link, ..) =
-            self.link(users_at.object).await?.ok_or_else(|| Error::Missing(self.store.place(users_at.object)))?;
-        let saved =
-            link.users.ok_or_else(|| self.store.flawed(users_at.object, Flaw::Invalid("it lacks the users")))?;
+        let (link, ..) = self
+            .read_link(users_at.object)
+            .await?
+            .ok_or_else(|| Error::Missing(self.store.object_url(users_at.object)))?;
+        let saved = link
+            .users
+            .ok_or_else(|| self.store.corrupt(users_at.object, BackupCorruption::Invalid("it lacks the users")))?;
         let denials = saved.denials.lines().take(DENIALS_LIMIT).map(str::to_owned).collect();
         Ok(KnownUsers { list: Some(saved.list), confirmed: users_at.confirmed, denials })
     }

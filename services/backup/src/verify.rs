@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use drachma_types::ids::{AccountId, TransferId, TxnId};
-use drachma_types::model::{Changed, Label, LedgerDefinition, Transition};
-use drachma_types::stream::chain::Part;
+use drachma_types::model::{ChangeContent, Label, LedgerDefinition, Transition};
+use drachma_types::stream::chain::BackupPart;
 use drachma_types::stream::{LatePostings, LedgerSums, Verifier};
 use drachma_types::time::Timestamp;
 
@@ -17,13 +17,13 @@ use crate::read::fits_memory;
 use crate::{Backup, Error};
 
 /// The number of ids that are sorted in memory: 32 MiB.
-const RUN: usize = 1 << 20;
+const IDS_PER_RUN: usize = 1 << 20;
 /// The size of an id in the temporary file, in bytes.
-const ID: usize = 32;
+const ID_BYTES: usize = 32;
 
 /// What a correct backup contains.
 #[derive(Clone, Debug)]
-pub struct Verified {
+pub struct VerificationReport {
     /// The number of its objects, including the bootstrap object.
     pub objects: u64,
     /// The number of its transactions.
@@ -47,38 +47,38 @@ impl Backup {
     ///
     /// # Errors
     /// The first damaged object or broken rule.
-    pub async fn verify(&self) -> Result<Verified, Error> {
+    pub async fn verify(&self) -> Result<VerificationReport, Error> {
         fits_memory(self.origin())?;
         let mut verifier = Verifier::new(self.origin());
         let mut parts = self.parts(self.first.clone());
-        let mut ids = Ids::default();
+        let mut ids = DuplicateFinder::default();
         let mut definitions = BTreeMap::new();
         while let Some(part) = parts.next().await? {
-            verifier.apply(&part, &parts.tip, &mut ids.unsorted).map_err(|fault| parts.wrong(fault))?;
-            if let Part::Changes(changes) = &part {
+            verifier.apply(&part, &parts.tip, &mut ids.unsorted).map_err(|fault| parts.books_error(fault))?;
+            if let BackupPart::Changes(changes) = &part {
                 for row in &changes.rows {
-                    if let Changed::Transition(transition) = &row.what
+                    if let ChangeContent::Transition(transition) = &row.what
                         && let Transition::Created((_, Some(Label::Ledger(definition)))) = &**transition
                     {
                         definitions.insert(definition.number, definition.clone());
                     }
                 }
             }
-            if ids.unsorted.len() >= RUN {
+            if ids.unsorted.len() >= IDS_PER_RUN {
                 ids.spill().map_err(Error::Temporary)?;
             }
             // Decoding never waits, and the caller may want to show progress.
             tokio::task::yield_now().await;
         }
         let wrong = |cause| Error::Books { place: self.store.url.clone(), cause };
-        if let Some(id) = ids.repeated().map_err(Error::Temporary)? {
+        if let Some(id) = ids.find_duplicate().map_err(Error::Temporary)? {
             return Err(wrong(format!("id {id} has two outcomes")));
         }
         let ledgers = verifier.sums().map_err(wrong)?;
         let late = verifier.late();
         let Verifier { transactions, checks, periods, .. } = verifier;
         let checked = (checks > 0).then_some(parts.tip.checked);
-        Ok(Verified {
+        Ok(VerificationReport {
             objects: self.last.number + 1,
             transactions,
             checks,
@@ -93,7 +93,7 @@ impl Backup {
 
 /// Finds a duplicate id with an external merge sort.
 #[derive(Default)]
-struct Ids {
+struct DuplicateFinder {
     unsorted: Vec<TxnId>,
     file: Option<File>,
     runs: Vec<Run>,
@@ -109,7 +109,7 @@ struct Run {
 impl Run {
     fn next(&mut self, file: &File) -> io::Result<Option<TxnId>> {
         if self.read.is_empty() {
-            let mut bytes = vec![0; (self.unread.end - self.unread.start).min(512 * ID as u64) as usize];
+            let mut bytes = vec![0; (self.unread.end - self.unread.start).min(512 * ID_BYTES as u64) as usize];
             file.read_exact_at(&mut bytes, self.unread.start)?;
             self.unread.start += bytes.len() as u64;
             self.read.extend(bytes.as_chunks::<16>().0.as_chunks::<2>().0.iter().rev().map(|pair| {
@@ -121,11 +121,11 @@ impl Run {
     }
 }
 
-impl Ids {
+impl DuplicateFinder {
     fn spill(&mut self) -> io::Result<()> {
         let file = self.file.take().map_or_else(tempfile::tempfile, Ok)?;
         let start = self.runs.last().map_or(0, |run| run.unread.end);
-        self.runs.push(Run { unread: start..start + (self.unsorted.len() * ID) as u64, read: Vec::new() });
+        self.runs.push(Run { unread: start..start + (self.unsorted.len() * ID_BYTES) as u64, read: Vec::new() });
         self.unsorted.sort_unstable();
         let mut out = io::BufWriter::with_capacity(1 << 16, self.file.insert(file));
         for txn in self.unsorted.drain(..) {
@@ -134,7 +134,7 @@ impl Ids {
         out.flush()
     }
 
-    fn repeated(mut self) -> io::Result<Option<TxnId>> {
+    fn find_duplicate(mut self) -> io::Result<Option<TxnId>> {
         self.spill()?;
         let Some(file) = &self.file else { return Ok(None) };
         let mut heads = BinaryHeap::new();
@@ -160,13 +160,13 @@ mod tests {
     fn an_id_is_found_twice_in_different_runs() {
         let txn = |id| TxnId { id: TransferId(id), first: AccountId(u128::MAX - id) };
         for again in [None, Some(txn(0)), Some(txn(2999))] {
-            let mut ids = Ids::default();
+            let mut ids = DuplicateFinder::default();
             for run in 0..3 {
                 ids.unsorted.extend((0..1000).rev().map(|n| txn(3 * n + run)));
                 ids.spill().unwrap();
             }
             ids.unsorted.extend(again);
-            assert_eq!(ids.repeated().unwrap(), again);
+            assert_eq!(ids.find_duplicate().unwrap(), again);
         }
     }
 }

@@ -11,18 +11,20 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use drachma_client::{ChangeCursor, ChangeFilter, Changes, ChangesError, Client, CursorError, Status};
 use drachma_types::ids::{ClusterId, ShardId};
-use drachma_types::message::changes::{KeysQuestion, StreamOrigin};
-use drachma_types::message::cut::Check;
+use drachma_types::message::changes::{KeysRequest, StreamOrigin};
+use drachma_types::message::cut::StateCheck;
 use drachma_types::model::{Change, UserRole};
-use drachma_types::stream::Window;
-use drachma_types::stream::chain::{BackupFounding, KeyState, Link, Packed, Part, SavedUsers, Tip, UsersAt, hash_of};
+use drachma_types::stream::ChangeWindow;
+use drachma_types::stream::chain::{
+    BackupHeader, BackupLink, BackupPart, BackupTip, KeyState, PackedParts, SavedUsers, UsersLocation, hash_of,
+};
 use drachma_types::time::{Date, Timestamp};
 use tokio::sync::watch;
 
-use crate::marks::Marks;
-use crate::patrol::Patrol;
-use crate::read::After;
-use crate::store::{PAUSE, Store, random};
+use crate::log_marks::LogMarks;
+use crate::missing_objects::MissingObjectScan;
+use crate::read::ChainPosition;
+use crate::store::{BackupStore, RETRY_PAUSE, random};
 use crate::{Backup, Error, KnownUsers};
 
 /// The size of a window's rows in memory, in bytes.
@@ -38,9 +40,9 @@ const CHECK_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 /// The timeout of other requests. They are repeated after it.
 pub(crate) const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
 /// How often the leaders are asked for their current cut.
-const SIGHTING_PERIOD: Duration = Duration::from_secs(1);
+const CUT_POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The time between two small windows. A scan uses it; otherwise it spares the cluster many small requests.
-const BREAK: Duration = Duration::from_millis(200);
+const IDLE_PAUSE: Duration = Duration::from_millis(200);
 /// How long a writer that is stopped may take. Docker kills it after 10 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// The part of that time in which it reads the last changes.
@@ -49,9 +51,9 @@ const LAST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 const SAMPLE_OBJECTS: usize = 32;
 const SAMPLE_BYTES: usize = 32 << 20;
 /// A run gives up the keys after this number of scans.
-const SCANS: u32 = 10;
+const MAX_KEY_SCANS: u32 = 10;
 /// Only a reader of everything may ask this. Another user's origin would silently lack the opening accounts.
-const PROBE: KeysQuestion = KeysQuestion { shard: ShardId(0), from: None, mark: Timestamp(0) };
+const PROBE: KeysRequest = KeysRequest { shard: ShardId(0), from: None, watermark: Timestamp(0) };
 
 impl Backup {
     /// Opens the backup of a cluster for writing, and creates it if the location is empty.
@@ -62,17 +64,21 @@ impl Backup {
     pub async fn create(client: &Client, url: &str, key: Option<&Path>) -> Result<Backup, Error> {
         client.shard_keys(PROBE, None).await?;
         let origin = client.origin(None).await?;
-        Backup::create_in(Store::open(url, key, true)?, client.cluster(), origin).await
+        Backup::create_in(BackupStore::open(url, key, true)?, client.cluster(), origin).await
     }
 
-    pub(crate) async fn create_in(store: Store, cluster: ClusterId, origin: StreamOrigin) -> Result<Backup, Error> {
-        let numbers = store.numbers().await?;
+    pub(crate) async fn create_in(
+        store: BackupStore,
+        cluster: ClusterId,
+        origin: StreamOrigin,
+    ) -> Result<Backup, Error> {
+        let numbers = store.list_numbers().await?;
         if numbers.is_empty() && store.get(0).await?.is_none() {
-            let bootstrap = BackupFounding { id: u128::from_le_bytes(random()?), cluster, origin };
+            let bootstrap = BackupHeader { id: u128::from_le_bytes(random()?), cluster, origin };
             store.create(0, &store.seal(&bootstrap)?).await?;
         }
-        let bytes = store.get(0).await?.ok_or_else(|| Error::Missing(store.place(0)))?;
-        let backup = Backup::found(store, &bytes)?;
+        let bytes = store.get(0).await?.ok_or_else(|| Error::Missing(store.object_url(0)))?;
+        let backup = Backup::from_header(store, &bytes)?;
         let url = backup.store.url.clone();
         if backup.cluster() != cluster {
             return Err(Error::OtherCluster { url, found: backup.cluster(), expected: cluster });
@@ -86,7 +92,7 @@ impl Backup {
         // A listing may miss an object that another writer has just added, so each gap is confirmed.
         for number in 1..numbers.last().copied().unwrap_or(0) {
             if numbers.binary_search(&number).is_err() {
-                backup.after(number).await?;
+                backup.position_after(number).await?;
             }
         }
         backup.sample(&numbers).await?;
@@ -98,7 +104,7 @@ impl Backup {
         let start = usize::from_le_bytes(random()?) % numbers.len().max(1);
         let mut bytes = 0;
         for number in numbers[start..].iter().chain(&numbers[..start]).take(SAMPLE_OBJECTS) {
-            bytes += self.link(*number).await?.ok_or_else(|| Error::Missing(self.store.place(*number)))?.2;
+            bytes += self.read_link(*number).await?.ok_or_else(|| Error::Missing(self.store.object_url(*number)))?.2;
             if bytes >= SAMPLE_BYTES {
                 break;
             }
@@ -122,11 +128,11 @@ impl Backup {
         follows: bool,
         stop: impl Future<Output = ()>,
     ) -> Result<bool, Error> {
-        let scan = Patrol::new(self);
+        let scan = MissingObjectScan::new(self);
         let mut stop = pin!(stop);
-        self.report(0, 0, None);
+        self.report_progress(0, 0, None);
         if follows {
-            self.store.patience = Duration::MAX;
+            self.store.retry_timeout = Duration::MAX;
             // `create` has just found all objects.
             self.store.activity.send_modify(|activity| activity.intact_at = Some(SystemTime::now()));
             return tokio::select! {
@@ -138,7 +144,7 @@ impl Backup {
             return Ok(false);
         }
         tokio::select! {
-            found = scan.all(self.last.number) => found.map(|()| true),
+            found = scan.scan_all(self.last.number) => found.map(|()| true),
             () = stop => Ok(false),
         }
     }
@@ -151,10 +157,10 @@ impl Backup {
         follows: bool,
         stop: impl Future<Output = ()>,
     ) -> Result<bool, Error> {
-        let marks = Marks::new(&self.last.marks);
+        let marks = LogMarks::new(&self.last.marks);
         self.next_marks = marks.clone();
         // If no node responds now, the nodes will refuse the comparisons of a user who is no operator.
-        if client.grant(PAUSE).await.is_ok_and(|grant| !grant.has(UserRole::Operator)) {
+        if client.grant(RETRY_PAUSE).await.is_ok_and(|grant| !grant.has(UserRole::Operator)) {
             return self.write_changes(client, users, follows, stop).await;
         }
         let diverged = Error::Diverged(self.store.url.clone());
@@ -184,17 +190,17 @@ impl Backup {
         loop {
             let begin = async {
                 if is_overtaken {
-                    self.pass_others().await?;
+                    self.skip_to_end().await?;
                 }
-                Run::begin(self, client, users, follows).await
+                WriterRun::begin(self, client, users, follows).await
             };
             let mut run = tokio::select! {
                 run = begin => run?,
                 () = &mut stop => return Ok(false),
             };
             match tokio::select! { ending = run.run() => Some(ending?), () = &mut stop => None } {
-                Some(Ending::Done) => return Ok(true),
-                Some(Ending::Overtaken) => is_overtaken = true,
+                Some(WriterOutcome::Done) => return Ok(true),
+                Some(WriterOutcome::Overtaken) => is_overtaken = true,
                 None => {
                     let place = run.backup.store.url.clone();
                     let cause = "timed out while storing the last changes; the next run reads them again".to_owned();
@@ -206,16 +212,17 @@ impl Backup {
     }
 
     /// Moves the end past the objects of other writers.
-    async fn pass_others(&mut self) -> Result<(), Error> {
-        while let Some((link, hash, _)) = self.link(self.last.number + 1).await? {
-            self.last = After { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
+    async fn skip_to_end(&mut self) -> Result<(), Error> {
+        while let Some((link, hash, _)) = self.read_link(self.last.number + 1).await? {
+            self.last =
+                ChainPosition { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
         }
-        self.report(0, 0, None);
+        self.report_progress(0, 0, None);
         Ok(())
     }
 
     /// Stores the next object, and returns its size; `None` if another writer was first.
-    pub(crate) async fn append(&mut self, parts: Vec<Bytes>, tip: &Tip) -> Result<Option<usize>, Error> {
+    pub(crate) async fn append(&mut self, parts: Vec<Bytes>, tip: &BackupTip) -> Result<Option<usize>, Error> {
         self.append_link(parts, tip, None, None).await
     }
 
@@ -229,19 +236,19 @@ impl Backup {
     async fn append_link(
         &mut self,
         parts: Vec<Bytes>,
-        tip: &Tip,
+        tip: &BackupTip,
         users: Option<SavedUsers>,
         confirmed: Option<Date>,
     ) -> Result<Option<usize>, Error> {
         let number = self.last.number + 1;
         let previous = self.last.hash.clone();
         let users_at = match users {
-            Some(_) => Some(UsersAt { object: number, confirmed }),
-            None => self.last.users_at.map(|last| UsersAt { confirmed: last.confirmed.max(confirmed), ..last }),
+            Some(_) => Some(UsersLocation { object: number, confirmed }),
+            None => self.last.users_at.map(|last| UsersLocation { confirmed: last.confirmed.max(confirmed), ..last }),
         };
         let marks = self.next_marks.to_vec();
-        let bytes = self.store.seal(&Link {
-            backup: self.founding.id,
+        let bytes = self.store.seal(&BackupLink {
+            backup: self.header.id,
             number,
             previous,
             tip: tip.clone(),
@@ -253,12 +260,12 @@ impl Backup {
         if !self.store.create(number, &bytes).await? {
             return Ok(None);
         }
-        self.last = After { number, hash: hash_of(&bytes), tip: tip.clone(), users_at, marks };
+        self.last = ChainPosition { number, hash: hash_of(&bytes), tip: tip.clone(), users_at, marks };
         Ok(Some(bytes.len()))
     }
 
     /// Reports stored changes. The end of an idle cluster's backup does not move, so `current_at` may be later.
-    fn report(&self, changes: u64, bytes: usize, current_at: Option<SystemTime>) {
+    fn report_progress(&self, changes: u64, bytes: usize, current_at: Option<SystemTime>) {
         let end =
             (self.last.number > 0).then(|| (UNIX_EPOCH + Duration::from_nanos(self.end().0)).min(SystemTime::now()));
         self.store.activity.send_modify(|activity| {
@@ -271,7 +278,7 @@ impl Backup {
 }
 
 #[derive(Eq, PartialEq)]
-enum Ending {
+enum WriterOutcome {
     Done,
     /// Another writer has stored the next object.
     Overtaken,
@@ -280,7 +287,7 @@ enum Ending {
 /// The parts of the next object.
 #[derive(Default)]
 struct Draft {
-    parts: Packed,
+    parts: PackedParts,
     /// The same parts while they are being stored, which a stop may interrupt.
     finished: Vec<Bytes>,
     changes: u64,
@@ -289,7 +296,7 @@ struct Draft {
 }
 
 /// The work of a writer until another one overtakes it.
-struct Run<'a> {
+struct WriterRun<'a> {
     backup: &'a mut Backup,
     client: &'a Client,
     users: &'a watch::Receiver<KnownUsers>,
@@ -298,30 +305,30 @@ struct Run<'a> {
     changes: Changes,
     follows: bool,
     /// The state after the draft.
-    tip: Tip,
+    tip: BackupTip,
     draft: Draft,
     /// The cluster's cut when the run began.
     goal: Timestamp,
     /// The timestamp of the run's first row, from which progress is measured.
     first: Option<Timestamp>,
     /// The cluster's cut at a recent time. Only leaders can tell the backup's age: a follower may be cut off.
-    sighting: (SystemTime, Timestamp),
+    recent_cut: (SystemTime, Timestamp),
     /// The number of timeouts since the last window.
     timeouts: u32,
     scans: u32,
 }
 
-impl<'a> Run<'a> {
+impl<'a> WriterRun<'a> {
     async fn begin(
         backup: &'a mut Backup,
         client: &'a Client,
         users: &'a watch::Receiver<KnownUsers>,
         follows: bool,
-    ) -> Result<Run<'a>, Error> {
+    ) -> Result<WriterRun<'a>, Error> {
         let tip = backup.last.tip.clone();
         let began = SystemTime::now();
         let goal = loop {
-            if let Some(cut) = backup.answered(client.cut(None, TIMEOUT).await).await? {
+            if let Some(cut) = backup.leaders_result(client.cut(None, TIMEOUT).await).await? {
                 break cut;
             }
         };
@@ -333,7 +340,7 @@ impl<'a> Run<'a> {
         let draft = Draft::default();
         let recent_cut = (began, goal);
         let stored_users = backup.users().await?;
-        Ok(Run {
+        Ok(WriterRun {
             backup,
             client,
             users,
@@ -344,7 +351,7 @@ impl<'a> Run<'a> {
             draft,
             goal,
             first: None,
-            sighting: recent_cut,
+            recent_cut,
             timeouts: 0,
             scans: 0,
         })
@@ -352,8 +359,8 @@ impl<'a> Run<'a> {
 
     /// Reads the stream and stores objects. After reaching the goal, it scans any missing keys and then takes a check,
     /// which ends the run unless it follows the cluster.
-    async fn run(&mut self) -> Result<Ending, Error> {
-        let mut check = None::<Check>;
+    async fn run(&mut self) -> Result<WriterOutcome, Error> {
+        let mut check = None::<StateCheck>;
         let mut next_check = Instant::now();
         let mut stored = Instant::now();
         loop {
@@ -365,22 +372,22 @@ impl<'a> Run<'a> {
             let reached = check.take_if(|check| check.cut <= self.tip.end);
             let is_checked = reached.is_some();
             if let Some(check) = reached {
-                self.add(Part::Check(check))?;
+                self.add(BackupPart::Check(check))?;
                 self.changes.stop_at(None);
             }
 
             if is_checked || self.draft.parts.bytes >= OBJECT_BYTES || stored.elapsed() >= OBJECT_PERIOD {
                 stored = Instant::now();
                 if !self.store().await? {
-                    return Ok(Ending::Overtaken);
+                    return Ok(WriterOutcome::Overtaken);
                 }
             }
 
             if is_checked && self.follows {
                 next_check = Instant::now() + CHECK_PERIOD;
             } else if is_checked && self.tip.has_keys_at(self.tip.end) {
-                return Ok(Ending::Done);
-            } else if is_checked && self.scans >= SCANS {
+                return Ok(WriterOutcome::Done);
+            } else if is_checked && self.scans >= MAX_KEY_SCANS {
                 return Err(Error::KeysTooFast);
             }
             if check.is_some() || self.tip.end < self.goal {
@@ -389,25 +396,25 @@ impl<'a> Run<'a> {
 
             // The writer has caught up, so there is time for a check or for a scan of the keys.
             let has_keys = matches!(self.tip.keys, KeyState::Valid(_));
-            if (has_keys || self.scans >= SCANS) && Instant::now() >= next_check {
+            if (has_keys || self.scans >= MAX_KEY_SCANS) && Instant::now() >= next_check {
                 check = self.check().await?;
             } else if has_time && has_keys {
-                tokio::time::sleep(BREAK).await;
+                tokio::time::sleep(IDLE_PAUSE).await;
             } else if has_time {
-                self.scan().await?;
+                self.scan_keys().await?;
             }
         }
     }
 
-    /// Stores the draft after [`Run::run`] was interrupted, and then what the cluster has acknowledged since, if that
-    /// is quick.
+    /// Stores the draft after [`WriterRun::run`] was interrupted, and then what the cluster has acknowledged since, if
+    /// that is quick.
     async fn stop(&mut self) -> Result<(), Error> {
         let mut is_stored = self.store().await?;
         if is_stored {
             tokio::time::timeout(LAST_READ_TIMEOUT, self.catch_up()).await.unwrap_or(Ok(()))?;
             is_stored = self.store().await?;
         }
-        if is_stored { Ok(()) } else { self.backup.pass_others().await }
+        if is_stored { Ok(()) } else { self.backup.skip_to_end().await }
     }
 
     async fn catch_up(&mut self) -> Result<(), Error> {
@@ -431,17 +438,17 @@ impl<'a> Run<'a> {
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
         self.draft.changes += window.rows.len() as u64;
         self.add(window.into())?;
-        if self.tip.end >= self.sighting.1 {
-            self.draft.current_at = Some(self.sighting.0);
+        if self.tip.end >= self.recent_cut.1 {
+            self.draft.current_at = Some(self.recent_cut.0);
             let now = SystemTime::now();
-            if !now.duration_since(self.sighting.0).is_ok_and(|age| age < SIGHTING_PERIOD)
-                && let Some(cut) = self.backup.answered(self.client.cut(None, TIMEOUT).await).await?
+            if !now.duration_since(self.recent_cut.0).is_ok_and(|age| age < CUT_POLL_PERIOD)
+                && let Some(cut) = self.backup.leaders_result(self.client.cut(None, TIMEOUT).await).await?
             {
-                self.sighting = (now, cut);
+                self.recent_cut = (now, cut);
             }
         }
         if self.draft.parts.is_empty() {
-            self.backup.report(0, 0, self.draft.current_at);
+            self.backup.report_progress(0, 0, self.draft.current_at);
         }
         let since_first = |timestamp: Timestamp| self.first.map_or(0, |first| timestamp.0.saturating_sub(first.0));
         let done = (since_first(self.tip.end) as f64 / since_first(self.goal).max(1) as f64).min(1.0);
@@ -454,33 +461,33 @@ impl<'a> Run<'a> {
 
     /// Adds pages of keys for the length of one pause. The stream must be read in between, or the cluster drops more
     /// changes of keys, which leaves another gap.
-    async fn scan(&mut self) -> Result<(), Error> {
+    async fn scan_keys(&mut self) -> Result<(), Error> {
         let began = Instant::now();
         while let Some(question) = self.tip.next_scan()
-            && began.elapsed() < BREAK
+            && began.elapsed() < IDLE_PAUSE
             && self.draft.parts.bytes < OBJECT_BYTES
-            && let Some(page) = self.backup.streamed(self.client.shard_keys(question, TIMEOUT).await)?
+            && let Some(page) = self.backup.stream_result(self.client.shard_keys(question, TIMEOUT).await)?
         {
             self.scans += u32::from(matches!(self.tip.keys, KeyState::Missing(_)));
-            self.add(Part::Keys(page))?;
+            self.add(BackupPart::Keys(page))?;
         }
         Ok(())
     }
 
     /// Takes a check, and lets the stream stop at its cut.
-    async fn check(&mut self) -> Result<Option<Check>, Error> {
+    async fn check(&mut self) -> Result<Option<StateCheck>, Error> {
         // Moves the dates of quiet groups, so that reports as of now can use the backup. Nothing else depends on it.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let _ = self.client.cut(Some(Date(now.as_micros() as u64)), TIMEOUT).await;
         self.read().await?;
-        let check = self.backup.answered(self.client.check(CHECK_TIMEOUT).await).await?;
+        let check = self.backup.leaders_result(self.client.check(CHECK_TIMEOUT).await).await?;
         self.changes.stop_at(check.as_ref().map(|check| check.cut));
         Ok(check)
     }
 
-    fn add(&mut self, part: Part) -> Result<(), Error> {
+    fn add(&mut self, part: BackupPart) -> Result<(), Error> {
         let added = self.draft.parts.add(part, &mut self.tip, self.backup.origin().layout.shards());
-        added.map_err(|corruption| self.backup.store.flawed(self.backup.last.number + 1, corruption))
+        added.map_err(|corruption| self.backup.store.corrupt(self.backup.last.number + 1, corruption))
     }
 
     /// Stores the draft if it has anything, and the users if they have changed. False if another writer was first.
@@ -488,7 +495,7 @@ impl<'a> Run<'a> {
         if !self.draft.parts.is_empty() {
             let finished = std::mem::take(&mut self.draft.parts).finish();
             self.draft.finished =
-                finished.map_err(|corruption| self.backup.store.flawed(self.backup.last.number + 1, corruption))?;
+                finished.map_err(|corruption| self.backup.store.corrupt(self.backup.last.number + 1, corruption))?;
         }
         let mut users = self.stored_users.clone();
         users.merge(self.users.borrow().clone());
@@ -502,11 +509,11 @@ impl<'a> Run<'a> {
         let Some(size) = appended else { return Ok(false) };
         self.stored_users = users;
         if self.draft.finished.is_empty() {
-            self.backup.report(0, size, None);
+            self.backup.report_progress(0, size, None);
             return Ok(true);
         }
         let Draft { changes, current_at, .. } = std::mem::take(&mut self.draft);
-        self.backup.report(changes, size, current_at);
+        self.backup.report_progress(changes, size, current_at);
         Ok(true)
     }
 }
@@ -516,7 +523,7 @@ impl Backup {
     async fn stream(&self, client: &Client, from: Timestamp, newest: Option<Timestamp>) -> Result<Changes, Error> {
         loop {
             let request = client.changes(ChangeCursor::before(client.cluster(), from), ChangeFilter::ALL, TIMEOUT);
-            if let Some(changes) = self.streamed(request.await)? {
+            if let Some(changes) = self.stream_result(request.await)? {
                 return Ok(changes
                     .window_bytes(WINDOW_BYTES)
                     .read_ahead()
@@ -533,16 +540,16 @@ impl Backup {
         &self,
         changes: &mut Changes,
         timeouts: &mut u32,
-    ) -> Result<Option<Option<Window>>, Error> {
+    ) -> Result<Option<Option<ChangeWindow>>, Error> {
         let timeout = TIMEOUT.map(|base| base * (1 << (*timeouts).min(8)));
-        let answer = self.streamed(changes.next(timeout).await)?;
+        let answer = self.stream_result(changes.next(timeout).await)?;
         *timeouts = if answer.is_some() { 0 } else { timeouts.saturating_add(1) };
         Ok(answer)
     }
 
     /// The answer of the stream; `None` if the request must be repeated.
-    pub(crate) fn streamed<T>(&self, answer: Result<T, ChangesError>) -> Result<Option<T>, Error> {
-        self.store.wait_for(answer.as_ref().err().map(ToString::to_string));
+    pub(crate) fn stream_result<T>(&self, answer: Result<T, ChangesError>) -> Result<Option<T>, Error> {
+        self.store.set_waiting(answer.as_ref().err().map(ToString::to_string));
         match answer {
             Err(ChangesError::Waiting(_)) => Ok(None),
             Err(ChangesError::Cursor(CursorError::Lost)) => Err(Error::Diverged(self.store.url.clone())),
@@ -551,13 +558,13 @@ impl Backup {
     }
 
     /// The answer of the leaders; `None`, after a pause, if the request must be repeated.
-    async fn answered<T>(&self, answer: Result<T, Status>) -> Result<Option<T>, Error> {
+    async fn leaders_result<T>(&self, answer: Result<T, Status>) -> Result<Option<T>, Error> {
         match answer {
             Ok(answer) => Ok(Some(answer)),
             Err(Status::Denied) => Err(ChangesError::Denied.into()),
             Err(_) => {
-                self.store.wait_for(Some("waiting for a leader in every group; see `drachma status`".to_owned()));
-                tokio::time::sleep(PAUSE).await;
+                self.store.set_waiting(Some("waiting for a leader in every group; see `drachma status`".to_owned()));
+                tokio::time::sleep(RETRY_PAUSE).await;
                 Ok(None)
             }
         }

@@ -46,7 +46,7 @@ impl Budget {
         let share = known.upgrade().unwrap_or_else(|| {
             Arc::new(Share {
                 budget: Arc::clone(self),
-                own: AtomicUsize::new(0),
+                used: AtomicUsize::new(0),
                 report: Semaphore::new(1),
                 trial_balance: Arc::new(Semaphore::new(1)),
             })
@@ -59,7 +59,7 @@ impl Budget {
 /// One user's share of a server.
 pub(crate) struct Share {
     budget: Arc<Budget>,
-    own: AtomicUsize,
+    used: AtomicUsize,
     /// The user's reports wait for each other here. Those of different users take turns in the groups.
     pub(crate) report: Semaphore,
     /// The same for its trial balances, which should not wait for a long report.
@@ -69,13 +69,13 @@ pub(crate) struct Share {
 /// The memory that is charged to one request, until this is dropped.
 pub(crate) struct Charge {
     share: Arc<Share>,
-    by: Grant,
+    grant: Grant,
     bytes: usize,
 }
 
 impl Charge {
     pub(crate) fn new(share: Arc<Share>, grant: Grant) -> Charge {
-        Charge { share, by: grant, bytes: 0 }
+        Charge { share, grant, bytes: 0 }
     }
 
     /// Adds the memory of a report. A few greedy users shrink every share below that, so a report that does not fit
@@ -90,14 +90,14 @@ impl Charge {
     /// Changes the charge. Returns false, and changes nothing, if the user's share is too small.
     #[must_use]
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
-        let Share { own, budget, .. } = &*self.share;
+        let Share { used: own, budget, .. } = &*self.share;
         match bytes.checked_sub(self.bytes) {
             Some(more) if more > 0 => {
                 // Other threads charge at the same time, so each counter is checked and raised in one step.
                 let held = own.fetch_add(more, Relaxed);
                 let raise = |used| {
                     let pool = Pool { limit: budget.limit, used, own: Some(held) };
-                    self.by.may_take(more, pool).then_some(used + more)
+                    self.grant.may_take(more, pool).then_some(used + more)
                 };
                 if budget.used.fetch_update(Relaxed, Relaxed, raise).is_err() {
                     own.fetch_sub(more, Relaxed);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_has_one_share_of_the_memory_and_greedy_users_leave_room() {
+    fn a_user_has_one_share_of_the_memory_and_greedy_users_leave_capacity() {
         let budget = Budget::new(BUDGET);
         let reader = |user: &str| charge(&budget, user, UserRole::Reader);
         let mut first = reader("greedy");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_cannot_take_the_same_room() {
+    fn threads_cannot_reserve_the_same_memory() {
         let budget = Budget::new(BUDGET);
         let holders = AtomicUsize::new(0);
         let contend = |user| {

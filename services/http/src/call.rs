@@ -19,10 +19,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use crate::budget::Charge;
-use crate::guard::{last, refuse};
+use crate::guard::{closing_response, refuse};
 use crate::problem::{Problem, kinds};
 use crate::users::Session;
-use crate::{Shared, strict};
+use crate::{ServiceState, strict};
 
 /// Maximum size of a body in bytes.
 const BODY_LIMIT: usize = 1 << 20;
@@ -41,8 +41,8 @@ const RECORD_MEMORY: usize = 64 << 10;
 const RECORDS_AT_ONCE: u32 = 128;
 
 /// How long a request waits for the cluster, in seconds: by default, and at most.
-const WAIT: u64 = 5;
-pub(crate) const LONGEST_WAIT: u64 = 30;
+const DEFAULT_WAIT_SECS: u64 = 5;
+pub(crate) const MAX_WAIT_SECS: u64 = 30;
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const PREFER: HeaderName = HeaderName::from_static("prefer");
@@ -50,39 +50,39 @@ const PREFER: HeaderName = HeaderName::from_static("prefer");
 pub(crate) const JSON: &str = "application/json";
 
 /// What a handler returns.
-pub(crate) type Answer = Result<Response, Problem>;
+pub(crate) type HandlerResult = Result<Response, Problem>;
 
 /// Extracts a [`Call`], and the parameters of its path and query as a `P`.
-pub(crate) struct With<P>(pub(crate) Call, pub(crate) P);
+pub(crate) struct CallWith<P>(pub(crate) Call, pub(crate) P);
 
 /// The parameters of a request that has none.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Nothing {}
 
-impl<P: DeserializeOwned> FromRequest<Arc<Shared>> for With<P> {
+impl<P: DeserializeOwned> FromRequest<Arc<ServiceState>> for CallWith<P> {
     type Rejection = Response;
 
-    async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<With<P>, Response> {
+    async fn from_request(request: Request, shared: &Arc<ServiceState>) -> Result<CallWith<P>, Response> {
         let (call, pairs) = Call::admit(request, shared).await?;
-        Ok(With(call, strict::parameters(pairs).map_err(Problem::into_response)?))
+        Ok(CallWith(call, strict::parameters(pairs).map_err(Problem::into_response)?))
     }
 }
 
 /// The same for a handler that parses its parameters itself.
 pub(crate) struct WithPairs(pub(crate) Call, pub(crate) Vec<(String, String)>);
 
-impl FromRequest<Arc<Shared>> for WithPairs {
+impl FromRequest<Arc<ServiceState>> for WithPairs {
     type Rejection = Response;
 
-    async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<WithPairs, Response> {
+    async fn from_request(request: Request, shared: &Arc<ServiceState>) -> Result<WithPairs, Response> {
         Call::admit(request, shared).await.map(|(call, pairs)| WithPairs(call, pairs))
     }
 }
 
 /// A request whose token is valid, and whose body has arrived.
 pub(crate) struct Call {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ServiceState>,
     session: Arc<Session>,
     grant: Option<Grant>,
     headers: HeaderMap,
@@ -93,7 +93,7 @@ pub(crate) struct Call {
 
 impl Call {
     /// Authenticates a request, and reads its body within the user's memory budget.
-    async fn admit(request: Request, shared: &Arc<Shared>) -> Result<(Call, Vec<(String, String)>), Response> {
+    async fn admit(request: Request, shared: &Arc<ServiceState>) -> Result<(Call, Vec<(String, String)>), Response> {
         let (mut parts, body) = request.into_parts();
         let (session, grant) = match authorize(&parts, shared) {
             Ok(found) => found,
@@ -104,10 +104,11 @@ impl Call {
             return Err(refuse(body, kinds::OVERLOADED.problem()).await);
         }
         let limit = if parts.uri.path() == "/v1/batch" { BATCH_LIMIT } else { BODY_LIMIT };
-        let mut body =
-            read(body, limit, |bytes| charge.resize(REQUEST_MEMORY + MEMORY_PER_BYTE * bytes)).await.map_err(last)?;
+        let mut body = read_body(body, limit, |bytes| charge.resize(REQUEST_MEMORY + MEMORY_PER_BYTE * bytes))
+            .await
+            .map_err(closing_response)?;
         // Generated clients in Go and Java send `null` for a body that was not given.
-        if matches!(strict::unmarked(&body).trim_ascii(), b"" | b"null") && is_json(&parts.headers) {
+        if matches!(strict::strip_bom(&body).trim_ascii(), b"" | b"null") && is_json(&parts.headers) {
             body.clear();
         }
         let pairs = pairs(&mut parts).await.map_err(Problem::into_response)?;
@@ -155,8 +156,8 @@ impl Call {
 
     /// Lets the caller wait longer than other requests may: up to this many seconds.
     pub(crate) fn allow_wait(&mut self, longest: u64) {
-        let seconds = preferred_seconds(&self.headers).unwrap_or(WAIT).min(longest);
-        self.until += Duration::from_secs(seconds.saturating_sub(LONGEST_WAIT));
+        let seconds = preferred_seconds(&self.headers).unwrap_or(DEFAULT_WAIT_SECS).min(longest);
+        self.until += Duration::from_secs(seconds.saturating_sub(MAX_WAIT_SECS));
     }
 
     /// Whether the caller has said how long it wants to wait.
@@ -165,7 +166,7 @@ impl Call {
     }
 
     /// The name in `Idempotency-Key`. The IETF's draft puts it in quotes; most clients do not.
-    pub(crate) fn name(&self) -> Result<TxnName, Problem> {
+    pub(crate) fn idempotency_key(&self) -> Result<TxnName, Problem> {
         let invalid = |detail: String| kinds::INVALID_REQUEST.because(detail).in_parameter("Idempotency-Key");
         let mut values = self.headers.get_all(IDEMPOTENCY_KEY).into_iter();
         let missing = || kinds::IDEMPOTENCY_KEY_REQUIRED.problem().in_parameter("Idempotency-Key");
@@ -197,23 +198,23 @@ impl Call {
         accept.is_some_and(|accept| accept.contains("text/csv") && !accept.contains(JSON))
     }
 
-    pub(crate) fn ok(self, value: &impl Serialize) -> Answer {
+    pub(crate) fn ok(self, value: &impl Serialize) -> HandlerResult {
         self.json(StatusCode::OK, value)
     }
 
-    pub(crate) fn json(self, status: StatusCode, value: &impl Serialize) -> Answer {
+    pub(crate) fn json(self, status: StatusCode, value: &impl Serialize) -> HandlerResult {
         // Receipts take two to three times the bytes of their requests.
-        let bytes = to_json_with_room(value, 3 * self.body.len());
+        let bytes = to_json_with_capacity(value, 3 * self.body.len());
         self.respond(status, JSON, bytes)
     }
 
     /// The response stays charged until it is sent, so a caller that does not read holds up only its own token.
-    pub(crate) fn respond(self, status: StatusCode, media_type: &'static str, bytes: Vec<u8>) -> Answer {
+    pub(crate) fn respond(self, status: StatusCode, media_type: &'static str, bytes: Vec<u8>) -> HandlerResult {
         let mut charge = self.charge;
         if !charge.resize(bytes.capacity()) {
             return Err(kinds::OVERLOADED.problem());
         }
-        Ok(response(status, media_type, Bytes::from_owner(Charged { bytes, _charge: charge })))
+        Ok(response(status, media_type, Bytes::from_owner(ChargedBody { bytes, _charge: charge })))
     }
 }
 
@@ -222,22 +223,22 @@ pub(crate) fn memory_of_records(count: u32) -> usize {
     RECORD_MEMORY * count.min(RECORDS_AT_ONCE) as usize
 }
 
-struct Charged {
+struct ChargedBody {
     bytes: Vec<u8>,
     _charge: Charge,
 }
 
-impl AsRef<[u8]> for Charged {
+impl AsRef<[u8]> for ChargedBody {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
-    to_json_with_room(value, 0)
+    to_json_with_capacity(value, 0)
 }
 
-fn to_json_with_room(value: &impl Serialize, capacity: usize) -> Vec<u8> {
+fn to_json_with_capacity(value: &impl Serialize, capacity: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(capacity.max(512));
     serde_json::to_writer(&mut bytes, value).expect("responses have only strings as keys");
     bytes.push(b'\n');
@@ -253,7 +254,7 @@ pub(crate) fn response(status: StatusCode, media_type: &'static str, body: impl 
     response
 }
 
-fn authorize(parts: &Parts, shared: &Shared) -> Result<(Arc<Session>, Option<Grant>), Problem> {
+fn authorize(parts: &Parts, shared: &ServiceState) -> Result<(Arc<Session>, Option<Grant>), Problem> {
     let found = shared.users.authenticate(&parts.headers)?;
     let reads = || matches!(parts.method, Method::GET | Method::HEAD) || parts.uri.path() == "/v1/reads";
     if shared.users.is_read_only() && !reads() {
@@ -263,7 +264,7 @@ fn authorize(parts: &Parts, shared: &Shared) -> Result<(Arc<Session>, Option<Gra
 }
 
 /// Reads a body. `reserve` is called as the bytes arrive, so merely announcing a large body reserves nothing.
-pub(crate) async fn read(
+pub(crate) async fn read_body(
     mut body: Body,
     limit: usize,
     mut reserve: impl FnMut(usize) -> bool,
@@ -342,7 +343,7 @@ fn preferred_seconds(headers: &HeaderMap) -> Option<u64> {
 }
 
 fn wait(headers: &HeaderMap) -> Duration {
-    Duration::from_secs(preferred_seconds(headers).unwrap_or(WAIT).clamp(1, LONGEST_WAIT))
+    Duration::from_secs(preferred_seconds(headers).unwrap_or(DEFAULT_WAIT_SECS).clamp(1, MAX_WAIT_SECS))
 }
 
 #[cfg(test)]
@@ -366,9 +367,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_is_read_up_to_its_limit_while_there_is_room() {
+    async fn a_body_is_read_up_to_its_limit_while_there_is_capacity() {
         let read = async |length: usize, capacity: usize| {
-            let body = read(Body::from(vec![b' '; length]), 10, |bytes| bytes <= capacity).await;
+            let body = read_body(Body::from(vec![b' '; length]), 10, |bytes| bytes <= capacity).await;
             body.map(|bytes| bytes.len()).map_err(|problem| problem.status())
         };
         assert_eq!(read(10, 10).await, Ok(10));

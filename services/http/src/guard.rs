@@ -88,11 +88,11 @@ pub(crate) async fn refuse(body: Body, problem: Problem) -> Response {
     if is_short && matches!(timeout(DISCARD_TIMEOUT, axum::body::to_bytes(body, DISCARD_BYTES)).await, Ok(Ok(_))) {
         return problem.into_response();
     }
-    last(problem)
+    closing_response(problem)
 }
 
 /// A response after which the connection closes, because the end of its request was not reached.
-pub(crate) fn last(problem: Problem) -> Response {
+pub(crate) fn closing_response(problem: Problem) -> Response {
     ([(CONNECTION, HeaderValue::from_static("close"))], problem).into_response()
 }
 

@@ -51,7 +51,7 @@ pub use crate::strict::body as parse_body;
 use crate::users::Users;
 
 /// The configuration of the HTTP server.
-pub struct Front {
+pub struct ServiceConfig {
     /// How the server reaches the cluster. `cluster` must be set. The first endpoint should be the server's own node.
     pub options: Options,
     /// Who may call.
@@ -67,14 +67,14 @@ pub struct Front {
 }
 
 /// Looks up the rights of a token's user.
-pub type Tokens = Arc<dyn Fn(TokenHash) -> Result<Grant, TokenRefusal> + Send + Sync>;
+pub type TokenLookup = Arc<dyn Fn(TokenHash) -> Result<Grant, TokenRefusal> + Send + Sync>;
 
 /// Who may call the server, and with which rights.
 pub enum Access {
     /// The users that have tokens. The function is called for every request, so a revocation takes effect at once. Each
     /// token gets its own client, whose connections present that token, so the server never acts with the rights of its
     /// own certificate.
-    Tokens(Tokens),
+    Tokens(TokenLookup),
     /// One person, read-only, with the identity in the options: `drachma console`.
     Console {
         /// A secret that `POST /v1/session` exchanges for a token, once.
@@ -83,7 +83,7 @@ pub enum Access {
 }
 
 /// The state that all requests share.
-struct Shared {
+struct ServiceState {
     users: Users,
     cluster: String,
     is_cut_off: Arc<AtomicBool>,
@@ -97,11 +97,11 @@ pub type Service = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + 
 ///
 /// # Panics
 /// If `config.options.cluster` is not set.
-pub fn service(config: Front) -> Service {
-    let Front { options, access, is_loopback, is_cut_off, stopping, memory } = config;
+pub fn service(config: ServiceConfig) -> Service {
+    let ServiceConfig { options, access, is_loopback, is_cut_off, stopping, memory } = config;
     let cluster = options.cluster.expect("the options of an HTTP server name its cluster");
     let users = Users::new(options, access, memory);
-    let shared = Arc::new(Shared { users, cluster: cluster.to_string(), is_cut_off, stopping });
+    let shared = Arc::new(ServiceState { users, cluster: cluster.to_string(), is_cut_off, stopping });
     let routes: Router = api::routes()
         .merge(console::routes())
         .fallback(guard::not_found)

@@ -21,7 +21,7 @@ use crate::problem::{Problem, kinds};
 /// # Errors
 /// Where it is wrong, and how.
 pub fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
-    let bytes = unmarked(bytes);
+    let bytes = strip_bom(bytes);
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let error = match T::deserialize(Strict(&mut json)).and_then(|value| json.end().map(|()| value)) {
         Ok(value) => return Ok(value),
@@ -46,7 +46,7 @@ pub fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
 }
 
 /// A body without the byte order mark that .NET and PowerShell put before it.
-pub(crate) fn unmarked(bytes: &[u8]) -> &[u8] {
+pub(crate) fn strip_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn name_in_batch(bytes: &[u8], index: usize) -> Option<TxnName> {
     let mut name = None;
     // The body may be broken after the name.
     let _ =
-        NameFinder { index, name: &mut name }.deserialize(&mut serde_json::Deserializer::from_slice(unmarked(bytes)));
+        NameFinder { index, name: &mut name }.deserialize(&mut serde_json::Deserializer::from_slice(strip_bom(bytes)));
     name
 }
 
@@ -172,11 +172,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<D> {
     }
 
     fn deserialize_struct<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_map(Object(visitor))
+        self.0.deserialize_map(StructVisitor(visitor))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_str(Word(visitor))
+        self.0.deserialize_str(EnumVisitor(visitor))
     }
 
     forward_to_deserialize_any! {
@@ -212,9 +212,9 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Strict<V> {
 }
 
 /// Visits a struct, without naming its Rust type in errors.
-struct Object<V>(V);
+struct StructVisitor<V>(V);
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Object<V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for StructVisitor<V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -227,9 +227,9 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Object<V> {
 }
 
 /// Visits an enum, which is always a string.
-struct Word<V>(V);
+struct EnumVisitor<V>(V);
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Word<V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for EnumVisitor<V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

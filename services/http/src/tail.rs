@@ -12,38 +12,38 @@ use std::time::Duration;
 
 use drachma_client::books::EventBatch;
 use drachma_client::{
-    AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, Client, Timestamp, TxnId, Window,
+    AccountId, Change, ChangeCursor, ChangeFilter, ChangeWindow, Changes, ChangesError, Client, Timestamp, TxnId,
 };
-use drachma_types::model::{Changed, Outcome, Transition};
+use drachma_types::model::{ChangeContent, Outcome, Transition};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// The memory of the requests of one token that read changes at the same time, in bytes. Further ones wait.
-const READING: usize = 32 << 20;
+const READ_MEMORY_BYTES: usize = 32 << 20;
 /// The memory of a tail's window, in bytes.
 const WINDOW_BYTES: usize = 1 << 20;
 /// A request that had caught up, or whose node is cut off, fails after this long without a window. Its client then
 /// tries another node.
-pub(crate) const STALL: Duration = Duration::from_secs(4);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often the polls learn that nothing has happened, and how long a tail pauses after an error.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// A poll's position in the stream.
 #[derive(Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct PollPosition {
     pub(crate) cursor: ChangeCursor,
     /// When that was last known to be the end of the stream.
     pub(crate) current_at: Option<Instant>,
 }
 
 /// Why a poll stops waiting.
-pub(crate) enum Wake {
+pub(crate) enum WakeReason {
     /// It should read from its position: there may be a transaction, or an error.
     Read,
     /// The stream has stalled.
     Stalled(ChangesError),
     /// Its time is over.
-    Time,
+    TimedOut,
 }
 
 /// The readers of changes of one token.
@@ -55,7 +55,7 @@ pub(crate) struct Tail {
 #[derive(Default)]
 struct Polls {
     waiting: BTreeMap<u64, Poll>,
-    last: u64,
+    last_id: u64,
     /// Whether a task reads for them.
     is_followed: bool,
     /// Whether a poll was added since that task last checked.
@@ -66,14 +66,14 @@ struct Poll {
     filter: ChangeFilter,
     /// The filter by which the stream must be read for it. That of events is wider than `filter`.
     source: ChangeFilter,
-    place: Place,
-    wake: oneshot::Sender<(Place, Wake)>,
+    position: PollPosition,
+    wake: oneshot::Sender<(PollPosition, WakeReason)>,
 }
 
 /// Removes a poll whose request is dropped.
-struct Waiting<'a>(&'a Tail, u64);
+struct PollGuard<'a>(&'a Tail, u64);
 
-impl Drop for Waiting<'_> {
+impl Drop for PollGuard<'_> {
     fn drop(&mut self) {
         self.0.polls().waiting.remove(&self.1);
     }
@@ -88,7 +88,7 @@ fn rank(cursor: &ChangeCursor) -> Rank {
 
 impl Tail {
     pub(crate) fn new() -> Arc<Tail> {
-        Arc::new(Tail { reading: Semaphore::new(READING), polls: Mutex::default() })
+        Arc::new(Tail { reading: Semaphore::new(READ_MEMORY_BYTES), polls: Mutex::default() })
     }
 
     fn polls(&self) -> MutexGuard<'_, Polls> {
@@ -96,8 +96,8 @@ impl Tail {
     }
 
     /// Waits until a request may read with this much memory; `None` if the time is over first.
-    pub(crate) async fn turn(&self, bytes: usize, until: Instant) -> Option<SemaphorePermit<'_>> {
-        timeout_at(until, self.reading.acquire_many(bytes.min(READING) as u32)).await.ok()?.ok()
+    pub(crate) async fn acquire(&self, bytes: usize, until: Instant) -> Option<SemaphorePermit<'_>> {
+        timeout_at(until, self.reading.acquire_many(bytes.min(READ_MEMORY_BYTES) as u32)).await.ok()?.ok()
     }
 
     /// Waits for a change that the filter may select. Nothing that it selects lies between the given position and the
@@ -106,43 +106,49 @@ impl Tail {
         self: &Arc<Tail>,
         client: &Client,
         (filter, source): (&ChangeFilter, &ChangeFilter),
-        position: Place,
+        position: PollPosition,
         until: Instant,
-    ) -> (Place, Wake) {
+    ) -> (PollPosition, WakeReason) {
         let (wake, mut woken) = oneshot::channel();
         let waiting = {
             let mut polls = self.polls();
-            let number = polls.last + 1;
-            polls
-                .waiting
-                .insert(number, Poll { filter: filter.clone(), source: source.clone(), place: position, wake });
-            polls.last = number;
+            let number = polls.last_id + 1;
+            polls.waiting.insert(number, Poll { filter: filter.clone(), source: source.clone(), position, wake });
+            polls.last_id = number;
             polls.has_grown = true;
             if !std::mem::replace(&mut polls.is_followed, true) {
                 tokio::spawn(Arc::clone(self).follow(client.clone()));
             }
-            Waiting(self, number)
+            PollGuard(self, number)
         };
         if let Ok(Ok(woken)) = timeout_at(until, &mut woken).await {
             return woken;
         }
         let poll = self.polls().waiting.remove(&waiting.1);
         // A poll that is gone was woken in this very moment.
-        poll.map_or_else(|| woken.try_recv().unwrap_or((position, Wake::Read)), |poll| (poll.place, Wake::Time))
+        poll.map_or_else(
+            || woken.try_recv().unwrap_or((position, WakeReason::Read)),
+            |poll| (poll.position, WakeReason::TimedOut),
+        )
     }
 
     /// Reads for the polls as long as there are any.
     async fn follow(self: Arc<Tail>, client: Client) {
         loop {
             let Some((from, filter)) = self.polls().begin() else { return };
-            let result = match client.changes(from, filter.clone(), Some(STALL)).await {
+            let result = match client.changes(from, filter.clone(), Some(STALL_TIMEOUT)).await {
                 Ok(changes) => self.read(changes.window_bytes(WINDOW_BYTES).with_all_commits(), &filter).await,
                 Err(error) => Err(error),
             };
             if let Err(error) = result {
                 // Any other error may be about one poll only, so each finds out for itself.
-                let reason =
-                    || if let ChangesError::Waiting(_) = error { Wake::Stalled(error.clone()) } else { Wake::Read };
+                let reason = || {
+                    if let ChangesError::Waiting(_) = error {
+                        WakeReason::Stalled(error.clone())
+                    } else {
+                        WakeReason::Read
+                    }
+                };
                 for poll in std::mem::take(&mut self.polls().waiting).into_values() {
                     poll.end(reason());
                 }
@@ -156,14 +162,14 @@ impl Tail {
         let mut notified_at = Instant::now();
         loop {
             let before = changes.cursor();
-            let Some(window) = changes.next(Some(STALL)).await? else { return Ok(()) };
+            let Some(window) = changes.next(Some(STALL_TIMEOUT)).await? else { return Ok(()) };
             let mut polls = self.polls();
             let after = changes.cursor();
             let is_served =
-                |poll: &Poll| rank(&poll.place.cursor) >= rank(&before) && union(filter, &poll.source) == *filter;
+                |poll: &Poll| rank(&poll.position.cursor) >= rank(&before) && union(filter, &poll.source) == *filter;
             let must_widen = std::mem::take(&mut polls.has_grown) && !polls.waiting.values().all(is_served);
             if after != before || !window.rows.is_empty() || must_widen || notified_at.elapsed() >= PAUSE {
-                polls.tell(&window, after, is_served);
+                polls.notify(&window, after, is_served);
                 notified_at = Instant::now();
             }
             if must_widen || polls.waiting.is_empty() {
@@ -177,38 +183,38 @@ impl Polls {
     /// The cursor and the filter that serve all polls. Without any, the task ends.
     fn begin(&mut self) -> Option<(ChangeCursor, ChangeFilter)> {
         self.is_followed = !self.waiting.is_empty();
-        let from = self.waiting.values().map(|poll| poll.place.cursor).min_by_key(rank)?;
+        let from = self.waiting.values().map(|poll| poll.position.cursor).min_by_key(rank)?;
         Some((from, self.waiting.values().map(|poll| poll.source.clone()).reduce(|one, other| union(&one, &other))?))
     }
 
     /// Wakes the polls that a window may concern, and moves the others to its end. Skips the polls whose position or
     /// filter the window does not cover.
-    fn tell(&mut self, window: &Window, end: ChangeCursor, is_served: impl Fn(&Poll) -> bool) {
+    fn notify(&mut self, window: &ChangeWindow, end: ChangeCursor, is_served: impl Fn(&Poll) -> bool) {
         let is_filtered = self.waiting.values().any(|poll| !poll.filter.has_whole_ledger());
-        let index = News::of(&window.rows, is_filtered);
+        let index = WindowIndex::of(&window.rows, is_filtered);
         let now = Instant::now();
         let is_woken = |_: &u64, poll: &mut Poll| {
             if !is_served(poll) {
                 return false;
             }
-            if index.concern(&poll.filter, rank(&poll.place.cursor)) {
+            if index.may_match(&poll.filter, rank(&poll.position.cursor)) {
                 return true;
             }
-            let Place { cursor, current_at } = &mut poll.place;
+            let PollPosition { cursor, current_at } = &mut poll.position;
             *cursor = std::cmp::max_by_key(*cursor, end, rank);
             *current_at = (window.is_current && window.until >= cursor.timestamp).then_some(now).or(*current_at);
             false
         };
         for (_, poll) in self.waiting.extract_if(.., is_woken) {
-            poll.end(Wake::Read);
+            poll.end(WakeReason::Read);
         }
     }
 }
 
 impl Poll {
-    fn end(self, reason: Wake) {
+    fn end(self, reason: WakeReason) {
         // Its request may be gone.
-        let _ = self.wake.send((self.place, reason));
+        let _ = self.wake.send((self.position, reason));
     }
 }
 
@@ -241,32 +247,32 @@ enum Topic {
 /// The last transaction of a window for each topic and key. Applying a thousand filters to every row would take too
 /// long.
 #[derive(Default)]
-struct News<'a> {
+struct WindowIndex<'a> {
     topics: BTreeMap<Topic, Rank>,
     keys: BTreeMap<&'a [u8], Rank>,
 }
 
-impl<'a> News<'a> {
+impl<'a> WindowIndex<'a> {
     /// Must find every topic by which [`ChangeFilter::selects`] selects a row, or an [`EventBatch`] a record. Records
     /// are only decoded if a poll `is_filtered`.
-    fn of(rows: &'a [Change], is_filtered: bool) -> News<'a> {
-        let mut index = News::default();
+    fn of(rows: &'a [Change], is_filtered: bool) -> WindowIndex<'a> {
+        let mut index = WindowIndex::default();
         for row in rows {
             let at = (row.at.timestamp, Some(row.txn));
             let mut note = |topic| _ = index.topics.insert(topic, at);
             match &row.what {
-                Changed::Key((key, _)) => {
+                ChangeContent::Key((key, _)) => {
                     index.keys.insert(key.as_bytes(), at);
                     continue;
                 }
-                Changed::Transition(transition) if let Transition::Created((new, _)) = &**transition => {
+                ChangeContent::Transition(transition) if let Transition::Created((new, _)) = &**transition => {
                     note(Topic::Code(new.code))
                 }
-                Changed::Outcome(decided) if is_filtered => {
+                ChangeContent::Outcome(decided) if is_filtered => {
                     if decided.outcome != Outcome::Committed {
                         note(Topic::Account(decided.id.first));
                     }
-                    if let Some(record) = decided.decoded() {
+                    if let Some(record) = decided.decode_record() {
                         let subjects =
                             record.operations.iter().flat_map(|(_, operation)| operation.subjects()).flatten();
                         for account in subjects.filter_map(|subject| subject.account()) {
@@ -284,13 +290,13 @@ impl<'a> News<'a> {
                 }
                 _ => {}
             }
-            if let Changed::Transition(transition) = &row.what {
+            if let ChangeContent::Transition(transition) = &row.what {
                 note(Topic::Ledger(transition.ledger()));
                 for account in transition.accounts() {
                     note(Topic::Account(account));
                 }
             }
-            if let Some((transfer, _)) = row.what.sided() {
+            if let Some((transfer, _)) = row.what.transfer_and_sides() {
                 note(Topic::Account(transfer.debit));
                 note(Topic::Account(transfer.credit));
                 note(Topic::Ledger(transfer.ledger));
@@ -302,7 +308,7 @@ impl<'a> News<'a> {
     }
 
     /// Whether a filter may select a row after a position.
-    fn concern(&self, filter: &ChangeFilter, after: Rank) -> bool {
+    fn may_match(&self, filter: &ChangeFilter, after: Rank) -> bool {
         let has_key = |prefix: &[u8]| {
             let keys = self.keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
             keys.take_while(|(key, _)| key.starts_with(prefix)).any(|(_, at)| *at > after)

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::budget::{BUDGET, Budget, Share};
 use crate::problem::{Problem, kinds};
 use crate::tail::Tail;
-use crate::{Access, Tokens};
+use crate::{Access, TokenLookup};
 
 /// How often a session is checked for a revoked token.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
@@ -56,16 +56,16 @@ impl Session {
 }
 
 /// The tokens in use. Each has its hash here, so that only its first request computes that.
-type Known = HashMap<Token, (TokenHash, Arc<Session>)>;
-type Sessions = Mutex<Known>;
+type SessionsByToken = HashMap<Token, (TokenHash, Arc<Session>)>;
+type Sessions = Mutex<SessionsByToken>;
 
-fn lock(sessions: &Sessions) -> MutexGuard<'_, Known> {
+fn lock(sessions: &Sessions) -> MutexGuard<'_, SessionsByToken> {
     sessions.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The callers of the HTTP server.
 pub(crate) enum Users {
-    Tokens { rights: Tokens, options: Options, sessions: Arc<Sessions>, budget: Arc<Budget> },
+    Tokens { rights: TokenLookup, options: Options, sessions: Arc<Sessions>, budget: Arc<Budget> },
     Console { code: [u8; 32], expires: Instant, token: OnceLock<Token>, session: Arc<Session> },
 }
 
@@ -138,7 +138,7 @@ fn bearer(headers: &HeaderMap) -> Option<Token> {
 }
 
 /// Closes a token's connections when it is revoked or idle.
-async fn expire(sessions: Weak<Sessions>, token: Token, rights: Tokens) {
+async fn expire(sessions: Weak<Sessions>, token: Token, rights: TokenLookup) {
     loop {
         sleep(CHECK_EVERY).await;
         let Some(sessions) = sessions.upgrade() else { return };

@@ -7,15 +7,15 @@ use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::UserName;
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{Certificate, Denial, Directory, FileError, JOIN_DAYS, NODE_DAYS, Serial, USER_DAYS, expiry};
+use drachma_tls::{Certificate, Denial, Directory, FileError, JOIN_DAYS, NODE_DAYS, Serial, USER_DAYS, expiry_warning};
 
 use crate::cli::block_on;
-use crate::cli::context::present;
+use crate::cli::context::current_settings;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::grants::{RightsArgs, warn_of_shared_names};
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::users::{self, Users};
+use crate::cli::users::{self, UserStore};
 
 /// `drachma access cert`.
 #[derive(Args, Clone, Debug)]
@@ -84,14 +84,14 @@ pub(crate) fn cert(args: CertArgs, globals: &Globals) -> Outcome {
     let (settings, directory) = users::directory(args.dir, globals)?;
     let (created, advice) = match args.command {
         CertCommand::Show { file: Some(file) } => return show(&[file], globals.output),
-        CertCommand::Show { file: None } => return show(&all_in(directory.path())?, globals.output),
+        CertCommand::Show { file: None } => return show(&pem_files(directory.path())?, globals.output),
         CertCommand::Create => create(&directory, &settings)?,
         CertCommand::User(args) => return block_on(user(&directory, args, globals)),
         CertCommand::Revoke { name, serial } => return block_on(revoke(&directory, name, serial, globals)),
         CertCommand::Renew { names, days } => block_on(renew(&directory, &names, days, globals))?,
         CertCommand::Join { node: NodeId(0), .. } => return Err(Failure::usage("nodes are numbered from n1")),
         CertCommand::Join { node, zone } => {
-            let settings = present(globals, &settings);
+            let settings = current_settings(globals, &settings);
             let seeds =
                 if globals.endpoints.is_empty() { settings.seeds(Some(node)) } else { globals.endpoints.clone() };
             let advice =
@@ -102,7 +102,7 @@ pub(crate) fn cert(args: CertArgs, globals: &Globals) -> Outcome {
     print((created, advice), globals)
 }
 
-fn print((created, advice): Created, globals: &Globals) -> Outcome {
+fn print((created, advice): CreatedFiles, globals: &Globals) -> Outcome {
     let rows: Vec<Vec<Cell>> = created.iter().map(|file| vec![Cell::text(file.display())]).collect();
     if !rows.is_empty() {
         output::print(globals.output, &["created"], &rows)?;
@@ -114,11 +114,11 @@ fn print((created, advice): Created, globals: &Globals) -> Outcome {
 }
 
 /// The new files, and what to do next.
-type Created = (Vec<PathBuf>, String);
+type CreatedFiles = (Vec<PathBuf>, String);
 
-fn create(directory: &Directory, settings: &Settings) -> Result<Created, FileError> {
+fn create(directory: &Directory, settings: &Settings) -> Result<CreatedFiles, FileError> {
     let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();
-    let created = directory.complete(&nodes, settings.restored_users().map(|users| users.text.as_str()))?;
+    let created = directory.create_missing(&nodes, settings.restored_users().map(|users| users.text.as_str()))?;
     let mut advice = if created.is_empty() {
         "Nothing is missing. `drachma access cert renew` replaces certificates".to_owned()
     } else {
@@ -144,12 +144,12 @@ async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outco
         return print((created, advice), globals);
     }
     let user = rights.user(&name, directory, globals).await?.expect("it has a role");
-    let users = Users::find(directory, globals).await?;
+    let users = UserStore::find(directory, globals).await?;
     let changed = users.change(|users, _| directory.add_user(users, &user, days)).await?;
     let advice = old.map(|old| format!("Earlier certificates of {name} are valid again {}", unless(old)));
     print((vec![changed.result.clone()], advice.unwrap_or_default()), globals)?;
     warn_of_shared_names(&changed.users);
-    users.conclude(&format!("Added {name} to"), &changed).await
+    users.report_change(&format!("Added {name} to"), &changed).await
 }
 
 async fn revoke(directory: &Directory, name: UserName, serial: Option<Serial>, globals: &Globals) -> Outcome {
@@ -168,7 +168,7 @@ async fn renew(
     names: &[UserName],
     days: Option<u16>,
     globals: &Globals,
-) -> Result<Created, Failure> {
+) -> Result<CreatedFiles, Failure> {
     let mut created = Vec::new();
     for name in names {
         if let Ok(node) = name.as_str().parse() {
@@ -179,7 +179,7 @@ async fn renew(
         let mut known = users::last_seen(directory).into_iter().chain(directory.read_access());
         let users = match known.find(|users| users.access().has(name)) {
             Some(users) => users,
-            None => Users::find(directory, globals).await?.read().await?,
+            None => UserStore::find(directory, globals).await?.read().await?,
         };
         created.push(directory.renew_user(&users, name, days.unwrap_or(USER_DAYS))?);
     }
@@ -188,7 +188,7 @@ async fn renew(
     Ok((created, advice.to_owned()))
 }
 
-fn all_in(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
+fn pem_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     let unusable = |reason: String| {
         FileError::new(directory, format!("{reason}; `drachma access cert create` creates certificates"))
     };
@@ -213,7 +213,8 @@ fn show(files: &[PathBuf], format: Format) -> Outcome {
         let path = all.first().filter(|own| !own.is_authority).map(|own| own.path(all[1..].iter()));
         for certificate in &all {
             let is_used = path.as_ref().is_none_or(|path| path.iter().any(|link| std::ptr::eq(*link, certificate)));
-            let Certificate { names, title, serial, begins, expires, is_authority, .. } = certificate.clone();
+            let Certificate { names, title, serial, not_before: begins, expires, is_authority, .. } =
+                certificate.clone();
             // Every file contains the CA.
             if is_authority && !seen.insert((title.clone(), serial.clone(), is_used)) {
                 continue;
@@ -221,7 +222,8 @@ fn show(files: &[PathBuf], format: Format) -> Outcome {
             let problem = match drachma_tls::now() {
                 _ if !is_used => Some("only trusted; not an issuer of this file's certificate".to_owned()),
                 now if now < begins => Some("is not valid yet".to_owned()),
-                now => (certificate.due() <= now).then(|| expiry(u64::try_from(expires - now).unwrap_or(0))),
+                now => (certificate.renewal_due_at() <= now)
+                    .then(|| expiry_warning(u64::try_from(expires - now).unwrap_or(0))),
             };
             if is_used && problem.is_some() {
                 exit = Exit::Failed;

@@ -16,7 +16,7 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::grants::warn_of_shared_names;
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::users::{self, Users, advised, seed, split_header};
+use crate::cli::users::{self, UserStore, change_failure, seed, split_header};
 use crate::cli::{Context, block_on};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -135,11 +135,11 @@ async fn apply(context: &Context, directory: &Directory, path: &Path, format: Fo
         )),
         _ => Ok(()),
     };
-    if survey.current().map_err(advised)?.is_none() {
+    if survey.current().map_err(change_failure)?.is_none() {
         check_exported(survey.agreed().ok().map(|list| list.version))?;
         return seed(&admin, directory, text.to_owned()).await;
     }
-    let users = Users::of(directory, admin, format);
+    let users = UserStore::of(directory, admin, format);
     let changed = users.change(|present, version| {
         check_exported(version)?;
         // Keep the revocations of removed users. Otherwise adding such a user again would revive its stolen
@@ -150,7 +150,7 @@ async fn apply(context: &Context, directory: &Directory, path: &Path, format: Fo
     });
     let changed = changed.await?;
     warn_of_shared_names(&changed.users);
-    users.conclude(&format!("Stored {} as", path.display()), &changed).await
+    users.report_change(&format!("Stored {} as", path.display()), &changed).await
 }
 
 async fn status(admin: &Admin, format: Format) -> Outcome {

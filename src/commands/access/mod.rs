@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::Failure;
 
 /// `drachma access`.
@@ -42,7 +42,7 @@ impl AccessArgs {
                 return Err(Failure::usage("`access whoami` takes no --dir").hint("choose the user with --identity"));
             }
             AccessCommand::Whoami => {
-                Action::connected(Needs::Nothing, async |context, _| whoami::whoami(context).await)
+                Action::connected(Requires::Nothing, async |context, _| whoami::whoami(context).await)
             }
             AccessCommand::Token(args) => Action::standalone(move |globals| token::token(args, globals)),
             AccessCommand::Cert(args) => Action::standalone(move |globals| cert::cert(args, globals)),

@@ -11,7 +11,7 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::grants::{RightsArgs, warn_of_shared_names};
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::users::{self, Users};
+use crate::cli::users::{self, UserStore};
 
 /// `drachma access token`.
 #[derive(Args, Clone, Debug)]
@@ -58,7 +58,7 @@ pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
                 create(&directory, (user, token), rights, globals).await
             }
             TokenCommand::List => {
-                let users = Users::find(&directory, globals).await?.read().await?;
+                let users = UserStore::find(&directory, globals).await?.read().await?;
                 output::print(
                     globals.output,
                     &["user", "id"],
@@ -82,7 +82,7 @@ async fn create(
     globals: &Globals,
 ) -> Outcome {
     let new = rights.user(&user, directory, globals).await?;
-    let users = Users::find(directory, globals).await?;
+    let users = UserStore::find(directory, globals).await?;
     let changed = users.change(|users, _| {
         new.iter().try_for_each(|new| users.add_user(new, "add a token"))?;
         users.add_token(&user, token.digest())
@@ -96,7 +96,7 @@ async fn create(
             output::print(globals.output, &["user", "id", "token"], &[row])?;
         }
     }
-    let exit = users.conclude(&format!("Added token {} of {user} to", token.digest().id()), &changed).await;
+    let exit = users.report_change(&format!("Added token {} of {user} to", token.digest().id()), &changed).await;
     if new.is_some() {
         warn_of_shared_names(&changed.users);
     }

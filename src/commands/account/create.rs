@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::accounts::{NUMBERED_LEDGER, account_name, account_number, ledger_name};
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::tables::{self, Column, Created};
 use crate::cli::{Context, output, rights};
@@ -60,7 +60,9 @@ impl CreateArgs {
                 let account = account_name(word).map_err(Failure::usage)?;
                 accounts.push(Create { ledger: ledger.clone().into(), account, rule, code, history: !no_history });
             }
-            return Ok(Action::connected(Needs::Data, async move |context, _| named(context, &accounts).await));
+            return Ok(Action::connected(Requires::Data, async move |context, _| {
+                create_named(context, &accounts).await
+            }));
         }
         let mut accounts = Vec::new();
         for word in &words {
@@ -73,7 +75,7 @@ impl CreateArgs {
                 ..NewAccount::default()
             });
         }
-        Ok(Action::connected(Needs::Data, async move |context, _| numbered(context, &accounts).await))
+        Ok(Action::connected(Requires::Data, async move |context, _| create_numbered(context, &accounts).await))
     }
 }
 
@@ -85,7 +87,7 @@ enum Creation {
 }
 
 /// Creates accounts one after the other, and stops at an error that the next ones would have, too.
-async fn named(context: &Context, accounts: &[Create]) -> Outcome {
+async fn create_named(context: &Context, accounts: &[Create]) -> Outcome {
     let mut rows = Vec::new();
     let mut outcome = Ok(Exit::Done);
     for create in accounts {
@@ -102,13 +104,17 @@ async fn named(context: &Context, accounts: &[Create]) -> Outcome {
         }
     }
     if !rows.is_empty() {
-        tables::outcome(context.format, &[Column::text("account", "/name"), Column::text("result", "/result")], rows)?;
+        tables::print_outcome(
+            context.format,
+            &[Column::text("account", "/name"), Column::text("result", "/result")],
+            rows,
+        )?;
     }
     outcome
 }
 
 /// Exit status 1 if an account exists with different content or is outside all ranges, 3 if a response is missing.
-async fn numbered(context: &Context, accounts: &[NewAccount]) -> Outcome {
+async fn create_numbered(context: &Context, accounts: &[NewAccount]) -> Outcome {
     let results = context.client.create_accounts(accounts, Some(context.timeout)).await;
     if let Some(denied) = results.iter().position(|result| *result == Err(Status::Denied)) {
         rights::explain(context, Status::Denied, &[Operation::Create(accounts[denied])]).await;
@@ -130,7 +136,11 @@ async fn numbered(context: &Context, accounts: &[NewAccount]) -> Outcome {
         }
         rows.push(json!({"number": account.id.to_string(), "result": word}));
     }
-    tables::outcome(context.format, &[Column::number("account", "/number"), Column::text("result", "/result")], rows)?;
+    tables::print_outcome(
+        context.format,
+        &[Column::number("account", "/number"), Column::text("result", "/result")],
+        rows,
+    )?;
     for (account, _) in accounts.iter().zip(results).filter(|(_, result)| *result == Ok(CreateResult::Moved)) {
         let ranges = ranges(&context.client.map().map);
         output::remark(format!(

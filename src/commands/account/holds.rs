@@ -10,7 +10,7 @@ use crate::cli::exit::Outcome;
 use crate::cli::paging::{self, PageArgs, TransferKey};
 use crate::cli::tables::Column;
 
-const HOLD: &[Column] = &[
+const HOLD_COLUMNS: &[Column] = &[
     Column::text("transaction", "/transaction"),
     Column::text("from", "/from"),
     Column::text("to", "/to"),
@@ -53,5 +53,5 @@ pub(super) async fn holds(context: &Context, args: &HoldsArgs) -> Outcome {
             }
         }
     }
-    args.page.print(context, HOLD, rows.into_iter())
+    args.page.print(context, HOLD_COLUMNS, rows.into_iter())
 }

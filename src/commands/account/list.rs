@@ -5,7 +5,7 @@ use drachma_client::books::{self, LedgerRef, Pattern};
 use drachma_formats::literals::read;
 use drachma_http::json::responses::Account;
 
-use super::show::ACCOUNT;
+use super::show::ACCOUNT_COLUMNS;
 use crate::cli::Context;
 use crate::cli::exit::{Failure, Outcome};
 use crate::cli::paging::{self, PageArgs};
@@ -31,14 +31,14 @@ pub(super) async fn list(context: &Context, args: &ListArgs) -> Outcome {
     let Some(pattern) = &args.pattern else {
         let accounts = of_ledger(context, &args.ledger, args.code).await?;
         let rows = accounts.into_iter().map(|account| (account.name.to_string(), Account::from(account)));
-        return args.page.print(context, ACCOUNT, rows);
+        return args.page.print(context, ACCOUNT_COLUMNS, rows);
     };
     let limit = args.page.limit.unwrap_or(u32::MAX);
     let (accounts, next) = paging::collect(paging::cursor(&args.page.from)?, limit, async |page| {
         context.books.accounts_by_name(&args.ledger, Some(pattern), args.code, page, Some(context.timeout)).await
     })
     .await?;
-    paging::print(context, ACCOUNT, accounts.into_iter().map(Account::from).collect(), next)
+    paging::print(context, ACCOUNT_COLUMNS, accounts.into_iter().map(Account::from).collect(), next)
 }
 
 /// The accounts of a ledger, or those with a code. Needs only the right to read that ledger.

@@ -10,7 +10,7 @@ mod update;
 
 use clap::Subcommand;
 
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::Failure;
 
 /// `drachma account`.
@@ -44,27 +44,27 @@ impl AccountCommand {
             AccountCommand::Create(args) => args.action()?,
             AccountCommand::Show(args) => args.action()?,
             AccountCommand::List(args) => {
-                Action::connected(Needs::Data, async move |context, _| list::list(context, &args).await)
+                Action::connected(Requires::Data, async move |context, _| list::list(context, &args).await)
             }
             AccountCommand::Statement(args) => {
-                Action::connected(Needs::Data, async move |context, _| statement::statement(context, &args).await)
+                Action::connected(Requires::Data, async move |context, _| statement::statement(context, &args).await)
             }
             AccountCommand::Holds(args) => {
-                Action::connected(Needs::Data, async move |context, _| holds::holds(context, &args).await)
+                Action::connected(Requires::Data, async move |context, _| holds::holds(context, &args).await)
             }
             AccountCommand::Update(args) => args.action()?,
             AccountCommand::Updates(args) => {
-                Action::connected(Needs::Data, async move |context, _| statement::updates(context, &args).await)
+                Action::connected(Requires::Data, async move |context, _| statement::updates(context, &args).await)
             }
             AccountCommand::Close(args) => {
-                Action::connected(Needs::Data, async move |context, _| update::set_closed(context, args, true).await)
+                Action::connected(Requires::Data, async move |context, _| update::set_closed(context, args, true).await)
             }
-            AccountCommand::Open(args) => {
-                Action::connected(Needs::Data, async move |context, _| update::set_closed(context, args, false).await)
-            }
+            AccountCommand::Open(args) => Action::connected(Requires::Data, async move |context, _| {
+                update::set_closed(context, args, false).await
+            }),
             AccountCommand::Move(args) => {
                 args.ledger.check(&args.accounts).map_err(Failure::usage)?;
-                Action::connected(Needs::OperatorAndData, async move |context, _| {
+                Action::connected(Requires::OperatorAndData, async move |context, _| {
                     moves::move_accounts(context, &args).await
                 })
             }

@@ -9,7 +9,7 @@ use drachma_protocol::placement::plan::reshard::PlannedMove;
 
 use crate::cli::Context;
 use crate::cli::account_moves::execute;
-use crate::cli::accounts::{LedgerArg, Target};
+use crate::cli::accounts::{AccountTarget, LedgerArg};
 use crate::cli::exit::{Failure, Outcome};
 use crate::cli::moves::MoveOptions;
 
@@ -41,8 +41,10 @@ pub(crate) async fn move_accounts(context: &Context, args: &MoveArgs) -> Outcome
     let mut accounts = BTreeSet::new();
     for account in &args.accounts {
         accounts.insert(match args.ledger.target(account).map_err(Failure::usage)? {
-            Target::Numbered(id) => id,
-            Target::Named(ledger, name) => context.books.account(&ledger, &name, Some(context.timeout)).await?.raw.id,
+            AccountTarget::Numbered(id) => id,
+            AccountTarget::Named(ledger, name) => {
+                context.books.account(&ledger, &name, Some(context.timeout)).await?.raw.id
+            }
         });
     }
     let present = reshard::present(&context.admin()).await?;

@@ -3,13 +3,13 @@
 use clap::Args;
 use drachma_http::json::responses::Account;
 
-use crate::cli::accounts::{LedgerArg, Target, in_whole_units};
-use crate::cli::action::{Action, Needs};
+use crate::cli::accounts::{AccountTarget, LedgerArg, in_whole_units};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::tables::{self, Column};
 use crate::cli::{Context, advice, output};
 
-pub(super) const ACCOUNT: &[Column] = &[
+pub(super) const ACCOUNT_COLUMNS: &[Column] = &[
     Column::text("account", "/name"),
     Column::text("ledger", "/ledger"),
     Column::number("code", "/code"),
@@ -40,20 +40,20 @@ pub(crate) struct ShowArgs {
 impl ShowArgs {
     pub(super) fn action(self) -> Result<Action, Failure> {
         let target = self.ledger.target(&self.account).map_err(Failure::usage)?;
-        Ok(Action::connected(Needs::Data, async move |context, _| show(context, target, self.metadata).await))
+        Ok(Action::connected(Requires::Data, async move |context, _| show(context, target, self.metadata).await))
     }
 }
 
 /// Exit status 1 if the account does not exist, 3 if it cannot be read in time.
-async fn show(context: &Context, target: Target, with_metadata: bool) -> Outcome {
+async fn show(context: &Context, target: AccountTarget, with_metadata: bool) -> Outcome {
     let timeout = Some(context.timeout);
     let account = match target {
-        Target::Numbered(id) => {
+        AccountTarget::Numbered(id) => {
             let answer = context.client.read(id, timeout).await;
-            let found = answer.account.map_err(|status| advice::not_read(&[id], status))?;
+            let found = answer.account.map_err(|status| advice::read_failure(&[id], status))?;
             Account::from(in_whole_units(found.ok_or_else(|| advice::no_account(id))?))
         }
-        Target::Named(ledger, name) => {
+        AccountTarget::Named(ledger, name) => {
             let mut account = Account::from(context.books.account(&ledger, &name, timeout).await?);
             if with_metadata {
                 let metadata = context.books.metadata(&ledger, &name, timeout).await?;
@@ -61,11 +61,11 @@ async fn show(context: &Context, target: Target, with_metadata: bool) -> Outcome
                     let count = metadata.pairs.len();
                     output::remark(format!("These are only the first {count} pairs; deleting some shows the next"));
                 }
-                account = account.with(metadata);
+                account = account.with_metadata(metadata);
             }
             account
         }
     };
-    tables::print(context.format, ACCOUNT, [account])?;
+    tables::print(context.format, ACCOUNT_COLUMNS, [account])?;
     Ok(Exit::Done)
 }

@@ -12,7 +12,7 @@ use crate::cli::output::{self, Cell, Format};
 use crate::cli::tables::{self, Column};
 use crate::cli::{Context, paging};
 
-const ENTRY: &[Column] = &[
+const ENTRY_COLUMNS: &[Column] = &[
     Column::text("at", "/at"),
     Column::text("effective_at", "/effective_at"),
     Column::text("transaction", "/transaction"),
@@ -25,7 +25,7 @@ const ENTRY: &[Column] = &[
     Column::text("metadata", "/metadata"),
 ];
 
-const UPDATE: &[Column] = &[
+const UPDATE_COLUMNS: &[Column] = &[
     Column::text("at", "/at"),
     Column::text("transaction", "/transaction"),
     Column::text("by", "/by"),
@@ -103,13 +103,13 @@ pub(super) async fn statement(context: &Context, StatementArgs { history, effect
     output::print(context.format, &["account", "ledger", "opening", "closing", "complete"], &[head])?;
     output::line("")?;
     if !updates.rows.is_empty() {
-        tables::print(context.format, UPDATE, updates.rows.into_iter().map(TermsChange::from))?;
+        tables::print(context.format, UPDATE_COLUMNS, updates.rows.into_iter().map(TermsChange::from))?;
         output::line("")?;
         if updates.next.is_some() {
             output::remark("More updates may exist; `drachma account updates` lists them");
         }
     }
-    paging::print(context, ENTRY, page.rows.into_iter().map(Entry::from).collect(), page.next)
+    paging::print(context, ENTRY_COLUMNS, page.rows.into_iter().map(Entry::from).collect(), page.next)
 }
 
 /// Joins the pages of a statement until it has `limit` entries.
@@ -137,5 +137,5 @@ pub(super) async fn updates(context: &Context, args: &HistoryArgs) -> Outcome {
         context.books.updates(&args.ledger, &args.account, args.period(false), page, Some(context.timeout)).await
     })
     .await?;
-    paging::print(context, UPDATE, updates.into_iter().map(TermsChange::from).collect(), next)
+    paging::print(context, UPDATE_COLUMNS, updates.into_iter().map(TermsChange::from).collect(), next)
 }

@@ -5,7 +5,7 @@ use drachma_client::books::{AccountRef, AccountUpdate, Amount, Freeze, LedgerNam
 use drachma_formats::literals::{name_argument, read};
 use drachma_http::json::responses::Account;
 
-use super::show::ACCOUNT;
+use super::show::ACCOUNT_COLUMNS;
 use crate::cli::accounts::ledger_name;
 use crate::cli::action::Action;
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -66,6 +66,6 @@ pub(super) async fn set_closed(context: &Context, args: AccountArgs, is_closed: 
     LevelArgs::default().require_linearizable(context)?;
     let account =
         context.books.set_closed(&args.ledger.into(), &args.account, is_closed, Some(context.timeout)).await?;
-    tables::outcome(context.format, ACCOUNT, [Account::from(account)])?;
+    tables::print_outcome(context.format, ACCOUNT_COLUMNS, [Account::from(account)])?;
     Ok(Exit::Done)
 }

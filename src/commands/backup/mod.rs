@@ -11,22 +11,22 @@ use std::time::SystemTime;
 use clap::{Args, Subcommand};
 use drachma_actors::signals::StopSignals;
 use drachma_admin::count;
-use drachma_backup::{Activity, Backup, KnownUsers, Verified, moment};
+use drachma_backup::{Backup, BackupActivity, KnownUsers, VerificationReport, moment};
 use drachma_client::ChangeCursor;
 use drachma_client::books::Amount;
 use drachma_formats::bytes::to_hex;
-use drachma_protocol::stream::chain::FIRST;
+use drachma_protocol::stream::chain::FIRST_TIMESTAMP;
 use drachma_protocol::time::Timestamp;
 use serde_json::json;
 use tokio::sync::watch;
 
 use self::users::{UNCONFIRMED, UserWatch};
-use crate::cli::backups::{progress, shown, warn_of_late};
+use crate::cli::backups::{warn_of_late_postings, with_interruptible_progress, with_progress};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::metrics::{metrics_page, serve_metrics};
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::{Context, ask, block_on};
+use crate::cli::{Context, block_on, run_connected};
 
 /// Words that are more likely a guess at a subcommand than the name of a new directory.
 const GUESSED_COMMANDS: [&str; 16] = [
@@ -88,12 +88,14 @@ pub(crate) fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
                 "`drachma backup verify URL` shows what a backup has. To back up into a new directory, write ./{word}"
             )))
         }
-        (None, Some(url)) => ask(globals, async |context| context.with_data(write(url, &args, context)).await),
+        (None, Some(url)) => {
+            run_connected(globals, async |context| context.with_data(write(url, &args, context)).await)
+        }
         (Some(BackupCommand::Restore(args)), None) if !has_write_options => restore::restore(args, globals),
         (Some(BackupCommand::Recover(args)), None) if !has_write_options => recover::recover(args, globals),
         (Some(BackupCommand::Verify { url }), None) if !has_write_options => block_on(async {
             let backup = Backup::open(url, args.key.as_deref()).await?;
-            let verified = shown(backup.activity(), "verified", backup.verify()).await?;
+            let verified = with_interruptible_progress(backup.activity(), "verified", backup.verify()).await?;
             print(&backup, &verified, &backup.users().await?, globals.output)
         }),
         _ => Err(Failure::usage("write the subcommand directly after `backup`, and without --follow or --metrics")),
@@ -130,9 +132,9 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
             ended = backup.extend(&context.client, &known, args.follow, stopped) => ended.map_err(Failure::from),
         }
     };
-    let is_done = progress(activity.clone(), "stored", work).await?;
+    let is_done = with_progress(activity.clone(), "stored", work).await?;
 
-    let Activity { changes, bytes, alarm, .. } = activity.borrow().clone();
+    let BackupActivity { changes, bytes, alarm, .. } = activity.borrow().clone();
     if !is_done && !args.follow {
         output::remark(format!(
             "Interrupted after storing {changes} changes; run the command again to finish the backup"
@@ -159,7 +161,7 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
 }
 
 /// The page for Prometheus. A backup without changes is as old as the command.
-fn metrics(activity: &Activity, has_users: bool, began: SystemTime) -> String {
+fn metrics(activity: &BackupActivity, has_users: bool, began: SystemTime) -> String {
     let current_at = activity.current_at.unwrap_or(began);
     let age = activity
         .intact_at
@@ -176,9 +178,9 @@ fn metrics(activity: &Activity, has_users: bool, began: SystemTime) -> String {
     metrics_page("backup", &rows)
 }
 
-fn print(backup: &Backup, verified: &Verified, saved: &KnownUsers, format: Format) -> Outcome {
-    let Verified { objects, transactions, checks, checked, ledgers, definitions, periods, late } = verified;
-    warn_of_late(*late);
+fn print(backup: &Backup, verified: &VerificationReport, saved: &KnownUsers, format: Format) -> Outcome {
+    let VerificationReport { objects, transactions, checks, checked, ledgers, definitions, periods, late } = verified;
+    warn_of_late_postings(*late);
     let cursor = |cut: Timestamp| ChangeCursor::before(backup.cluster(), cut).to_string();
     let hash = to_hex(backup.hash());
     let end = backup.end();
@@ -224,7 +226,7 @@ fn print(backup: &Backup, verified: &Verified, saved: &KnownUsers, format: Forma
     let contents = [count(objects, "object"), count(transactions, "transaction"), count(checks, "check")];
     let mut lines = vec![format!("contents    {}", contents.join(", "))];
     lines.extend(periods.iter().map(|(from, to)| format!("restorable  from {} to {}", moment(*from), moment(*to))));
-    if *periods != [(FIRST, end)] {
+    if *periods != [(FIRST_TIMESTAMP, end)] {
         lines.push(format!(
             "restorable  from the founding to {}, with --without-lost-keys or --without-keys",
             moment(end)

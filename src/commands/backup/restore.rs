@@ -14,8 +14,8 @@ use drachma_config::{Settings, TlsMode};
 use drachma_formats::date;
 use drachma_formats::literals::not_an_option;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
-use drachma_protocol::ledger::{Copies, Obstacle, Restore, ShardMessage};
-use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::ledger::{Restore, RestoreBlocker, RestoreProgress, ShardMessage};
+use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::moves::CopyState;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
 use drachma_protocol::model::{Change, TxnName};
@@ -28,19 +28,20 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
 use crate::cli::progress::Progress;
-use crate::cli::{Context, block_on, configured, data_dir, settings};
+use crate::cli::{Context, block_on, data_dir, settings, settings_without_warnings};
 use crate::local::tls;
 
 /// The number of messages that are sent at once. Up to two batches are in flight.
-const WAVE: usize = 64;
+const BATCH_SIZE: usize = 64;
 /// The minimum timeout of a message. A batch has 2 MiB, which every replica writes and applies.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const MIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the restore may make no progress before the command gives up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A replay that is shorter than this shows no progress.
-const QUIET: Duration = Duration::from_secs(1);
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
-const ANEW: &str = "repeat the first run's options, or delete the new cluster's data directories and start again";
+const START_OVER_HINT: &str =
+    "repeat the first run's options, or delete the new cluster's data directories and start again";
 
 /// The arguments of `drachma backup restore`.
 #[derive(Args, Debug, Default)]
@@ -75,11 +76,11 @@ pub(crate) struct RestoreArgs {
 }
 
 /// Ends a replay: a fault of the backup, or any other failure.
-struct Stopped(Failure);
+struct ReplayFailure(Failure);
 
-impl From<drachma_backup::Error> for Stopped {
-    fn from(error: drachma_backup::Error) -> Stopped {
-        Stopped(Failure::from(error))
+impl From<drachma_backup::Error> for ReplayFailure {
+    fn from(error: drachma_backup::Error) -> ReplayFailure {
+        ReplayFailure(Failure::from(error))
     }
 }
 
@@ -99,9 +100,11 @@ pub(crate) fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
                 prepare(args, &backup, &saved, chosen.unwrap_or(backup.end()), file, globals).await
             }
             None => {
-                let context = Context::connect(globals).await.map_err(|failure| hinted(failure, &args.url, globals))?;
-                let cut = founded_cut(&args.url, &backup, chosen, &context).await?;
-                load(args, &backup, cut, &configured(globals)?, &context).await
+                let context = Context::connect(globals)
+                    .await
+                    .map_err(|failure| with_prepare_hint(failure, &args.url, globals))?;
+                let cut = bootstrap_cut(&args.url, &backup, chosen, &context).await?;
+                load(args, &backup, cut, &settings_without_warnings(globals)?, &context).await
             }
         }
     })
@@ -132,7 +135,7 @@ fn how_to_prepare(url: &str) -> String {
 }
 
 /// A cluster that does not respond has probably not been prepared, if its configuration lacks `[restore]`.
-fn hinted(failure: Failure, url: &str, globals: &Globals) -> Failure {
+fn with_prepare_hint(failure: Failure, url: &str, globals: &Globals) -> Failure {
     let is_plain = globals.endpoints.is_empty() && settings(globals).is_ok_and(|loaded| !loaded.is_restored());
     if is_plain { failure.hint(how_to_prepare(url)) } else { failure }
 }
@@ -153,7 +156,7 @@ async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timest
         return if backup.proves(&cursor).await? { Ok(Some(cut)) } else { Err(Failure::usage(CursorError::Lost)) };
     }
     if let Some(date) = args.at.map(Date) {
-        return match first(backup, |row| row.at.date >= date).await? {
+        return match find_first(backup, |row| row.at.date >= date).await? {
             Some((_, true)) => Err(Failure::usage("the backup has no change before this date")),
             Some((cut, false)) => Ok(Some(cut)),
             None if date <= backup.complete() => Ok(Some(backup.end())),
@@ -172,14 +175,17 @@ async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timest
         (Some(row.txn.id) == id && account.is_none_or(|account| account == row.txn.first)) || Some(row.txn.id) == name
     };
     let missing = || {
-        Failure::usage(format!("the backup has no transaction `{}`", output::visible(text)))
+        Failure::usage(format!("the backup has no transaction `{}`", output::printable(text)))
             .hint(format!("`drachma changes --backup {}` lists its transactions", args.url))
     };
-    Ok(Some(first(backup, is_wanted).await?.ok_or_else(missing)?.0))
+    Ok(Some(find_first(backup, is_wanted).await?.ok_or_else(missing)?.0))
 }
 
 /// The timestamp of the first row that satisfies `predicate`, and whether it is the very first of the backup.
-async fn first(backup: &Backup, predicate: impl Fn(&Change) -> bool) -> Result<Option<(Timestamp, bool)>, Failure> {
+async fn find_first(
+    backup: &Backup,
+    predicate: impl Fn(&Change) -> bool,
+) -> Result<Option<(Timestamp, bool)>, Failure> {
     let mut windows = backup.windows(Timestamp(1));
     let mut is_first = true;
     while let Some(window) = windows.next().await? {
@@ -210,13 +216,13 @@ async fn replay(
             let now = row.at.timestamp.0;
             let (bar, start) = progress.get_or_insert_with(|| (Progress::new(Duration::from_secs(1)), now));
             let share = now.saturating_sub(*start) as f64 / cut.0.saturating_sub(*start).max(1) as f64;
-            if began.elapsed() >= QUIET {
-                bar.draw_share(began.elapsed(), share, || format!("{verb} {count} transactions"));
+            if began.elapsed() >= PROGRESS_DELAY {
+                bar.draw_fraction(began.elapsed(), share, || format!("{verb} {count} transactions"));
             }
             // Replaying never waits, and the batch in flight needs this thread in order to be sent.
             tokio::task::yield_now().await;
         }
-        each(transaction, books).await.map_err(Stopped)
+        each(transaction, books).await.map_err(ReplayFailure)
     };
     let replayed = if args.without_lost_keys {
         backup.replay_without_lost_keys(cut, each).await
@@ -224,16 +230,16 @@ async fn replay(
         backup.replay(cut, args.without_keys, each).await.map(|books| (books, None))
     };
     if let Some((bar, _)) = &progress {
-        bar.end();
+        bar.finish();
     }
-    let (mut books, lost) = replayed.map_err(|Stopped(failure)| failure)?;
-    if let planted @ 1.. = books.remove_planted_keys() {
+    let (mut books, lost) = replayed.map_err(|ReplayFailure(failure)| failure)?;
+    if let planted @ 1.. = books.remove_forged_keys() {
         output::remark(format!(
             "warning: {planted} of the reserved keys are left out, because they were not set as charts of accounts. When they were \
              written, any poster could write them"
         ));
     }
-    crate::cli::backups::warn_of_late(books.late);
+    crate::cli::backups::warn_of_late_postings(books.late);
     if let Some(lost) = lost {
         output::remark(format!("warning: the keys of {lost} are left out, because the backup lacks changes of them"));
     }
@@ -295,13 +301,13 @@ async fn prepare(
 }
 
 /// The cut for which the cluster was bootstrapped. Fails unless the cluster fits the backup and the options.
-async fn founded_cut(
+async fn bootstrap_cut(
     url: &str,
     backup: &Backup,
     chosen: Option<Timestamp>,
     context: &Context,
 ) -> Result<Timestamp, Failure> {
-    let origin = context.client.origin(Some(context.timeout.max(TIMEOUT))).await.map_err(Failure::unavailable)?;
+    let origin = context.client.origin(Some(context.timeout.max(MIN_TIMEOUT))).await.map_err(Failure::unavailable)?;
     let own = backup.origin();
     let mismatch = |reason: String| Err(Failure::usage(reason).hint(how_to_prepare(url)));
     let Some(&(cluster, cut)) = origin.ancestors.last() else {
@@ -323,7 +329,7 @@ async fn founded_cut(
 
 async fn load(args: &RestoreArgs, backup: &Backup, cut: Timestamp, prepared: &Settings, context: &Context) -> Outcome {
     // First, so that a cluster that already serves never gets the advice to begin again.
-    let sender = Sender::open(&args.url, context).await?;
+    let sender = RestoreSender::open(&args.url, context).await?;
     users::check_unchanged(backup, prepared).await?;
     let replayed = copy(args, backup, cut, sender).await?;
     if context.format == output::Format::Table {
@@ -335,9 +341,9 @@ async fn load(args: &RestoreArgs, backup: &Backup, cut: Timestamp, prepared: &Se
 }
 
 /// Restores a whole backup into a cluster that was bootstrapped for it.
-pub(super) async fn fill(url: &str, backup: &Backup, context: &Context) -> Result<(), Failure> {
+pub(super) async fn restore_all(url: &str, backup: &Backup, context: &Context) -> Result<(), Failure> {
     let args = RestoreArgs { url: url.to_owned(), ..RestoreArgs::default() };
-    copy(&args, backup, backup.end(), Sender::open(url, context).await?).await.map(drop)
+    copy(&args, backup, backup.end(), RestoreSender::open(url, context).await?).await.map(drop)
 }
 
 /// Moves every shard from the backup into the cluster. Returns what [`replay`] does.
@@ -345,7 +351,7 @@ async fn copy(
     args: &RestoreArgs,
     backup: &Backup,
     cut: Timestamp,
-    mut sender: Sender,
+    mut sender: RestoreSender,
 ) -> Result<(Replay, u64), Failure> {
     let mut restore = Restore::new(&backup.origin().layout, cut);
     let replayed = replay(args, backup, cut, async |transaction, books| {
@@ -362,38 +368,38 @@ async fn copy(
 }
 
 /// Delivers messages to the leaders of the new cluster, through failovers.
-struct Sender {
+struct RestoreSender {
     admin: Admin,
     timeout: Duration,
     owners: Vec<GroupId>,
     leaders: BTreeMap<GroupId, NodeId>,
-    copies: Copies,
+    copies: RestoreProgress,
     queue: Vec<ShardMessage>,
     /// The last batch that was sent, whose responses have not been awaited yet.
-    under_way: Option<Attempt>,
+    in_flight: Option<SentBatch>,
 }
 
 /// Messages that were sent once. Calls and failures are identified by their index in `messages`.
-struct Attempt {
+struct SentBatch {
     messages: Vec<ShardMessage>,
     calls: JoinSet<(usize, NodeId, Result<Response, ClientError>)>,
     failed: BTreeMap<usize, String>,
 }
 
-impl Sender {
+impl RestoreSender {
     /// Offers every shard, and so learns what an earlier run has copied.
-    async fn open(url: &str, context: &Context) -> Result<Sender, Failure> {
-        let timeout = context.timeout.max(TIMEOUT);
+    async fn open(url: &str, context: &Context) -> Result<RestoreSender, Failure> {
+        let timeout = context.timeout.max(MIN_TIMEOUT);
         let owners = context.client.map().map.owners;
-        let offers = Copies::offers(owners.len());
-        let mut sender = Sender {
+        let offers = RestoreProgress::offers(owners.len());
+        let mut sender = RestoreSender {
             admin: context.admin(),
             timeout,
             owners,
             leaders: BTreeMap::new(),
-            copies: Copies::default(),
+            copies: RestoreProgress::default(),
             queue: Vec::new(),
-            under_way: None,
+            in_flight: None,
         };
         sender.send(offers).await?;
         if sender.copies.is_empty() {
@@ -405,9 +411,9 @@ impl Sender {
 
     /// Queues the pieces that the cluster lacks, and sends them once they fill a batch.
     async fn push(&mut self, restore: &mut Restore) -> Result<(), Failure> {
-        self.queue.extend(self.copies.lacking(restore).map_err(hindered)?);
-        while self.queue.len() >= WAVE {
-            let batch: Vec<_> = self.queue.drain(..WAVE).collect();
+        self.queue.extend(self.copies.missing_pieces(restore).map_err(copy_failure)?);
+        while self.queue.len() >= BATCH_SIZE {
+            let batch: Vec<_> = self.queue.drain(..BATCH_SIZE).collect();
             let next = self.attempt(batch).await;
             self.complete_before(Some(next)).await?;
         }
@@ -416,12 +422,12 @@ impl Sender {
 
     /// Waits until the batch before `next` has taken effect. The cluster then works on `next` while the command
     /// prepares another.
-    async fn complete_before(&mut self, next: Option<Attempt>) -> Result<(), Failure> {
-        let Some(earlier) = std::mem::replace(&mut self.under_way, next) else { return Ok(()) };
+    async fn complete_before(&mut self, next: Option<SentBatch>) -> Result<(), Failure> {
+        let Some(earlier) = std::mem::replace(&mut self.in_flight, next) else { return Ok(()) };
         let mut again: Vec<_> = self.failures(earlier).await?.into_iter().map(|(message, _)| message).collect();
         if !again.is_empty() {
             // A piece has no effect before its predecessor, and would only time out.
-            again.extend(self.under_way.take().into_iter().flat_map(|next| next.messages));
+            again.extend(self.in_flight.take().into_iter().flat_map(|next| next.messages));
             self.leaders.clear();
         }
         self.send(again).await
@@ -432,15 +438,15 @@ impl Sender {
         self.complete_before(None).await?;
         let queue = std::mem::take(&mut self.queue);
         self.send(queue).await?;
-        let again = self.copies.seals_again().map_err(hindered)?;
+        let again = self.copies.repeat_seals().map_err(copy_failure)?;
         self.send(again).await?;
-        let ends = self.copies.ends(restore).map_err(hindered)?;
+        let ends = self.copies.ends(restore).map_err(copy_failure)?;
         self.send(ends).await
     }
 
     /// Repeats the messages until each has taken effect. Those of a shard are in order.
     async fn send(&mut self, messages: Vec<ShardMessage>) -> Result<(), Failure> {
-        for batch in messages.chunks(WAVE) {
+        for batch in messages.chunks(BATCH_SIZE) {
             let mut pending = batch.to_vec();
             let mut last_progress = Instant::now();
             while !pending.is_empty() {
@@ -451,7 +457,7 @@ impl Sender {
                     last_progress = Instant::now();
                 }
                 if let Some((_, reason)) = failed.first() {
-                    if last_progress.elapsed() > PATIENCE {
+                    if last_progress.elapsed() > STALL_TIMEOUT {
                         let hint = "`drachma status` shows why. Run the command again to continue the restore";
                         return Err(Failure::unavailable(reason).hint(hint));
                     }
@@ -465,7 +471,7 @@ impl Sender {
     }
 
     /// Sends each message once.
-    async fn attempt(&mut self, messages: Vec<ShardMessage>) -> Attempt {
+    async fn attempt(&mut self, messages: Vec<ShardMessage>) -> SentBatch {
         let mut calls = JoinSet::new();
         let mut failed = BTreeMap::new();
         let mut looked_up = Vec::new();
@@ -473,7 +479,7 @@ impl Sender {
             let group = self.owners[usize::from(shard.0)];
             if !self.leaders.contains_key(&group) && !looked_up.contains(&group) {
                 looked_up.push(group);
-                self.leaders.extend(self.admin.elected(group).await.map(|(node, _)| (group, node)));
+                self.leaders.extend(self.admin.await_leader(group).await.map(|(node, _)| (group, node)));
             }
             let Some(&node) = self.leaders.get(&group) else {
                 failed.insert(index, format!("{group} has no leader"));
@@ -484,20 +490,22 @@ impl Sender {
             let timeout = self.timeout;
             calls.spawn(async move { (index, node, client.request(node, &request, timeout).await) });
         }
-        Attempt { messages, calls, failed }
+        SentBatch { messages, calls, failed }
     }
 
     /// Takes the responses. Returns the messages that must be repeated, in order and with the reasons.
-    async fn failures(&mut self, attempt: Attempt) -> Result<Vec<(ShardMessage, String)>, Failure> {
-        let Attempt { messages, calls, mut failed } = attempt;
+    async fn failures(&mut self, attempt: SentBatch) -> Result<Vec<(ShardMessage, String)>, Failure> {
+        let SentBatch { messages, calls, mut failed } = attempt;
         for (index, node, response) in calls.join_all().await {
             match response {
                 Ok(Response::Operator(OperatorAnswer::Restore(done))) => {
                     let unknown =
                         |_| Failure::failed(format!("unexpected response from {node}. Does it run another version?"));
-                    self.copies.on_progress(messages[index].0, done.decoded().map_err(unknown)?).map_err(hindered)?;
+                    self.copies
+                        .on_progress(messages[index].0, done.decoded().map_err(unknown)?)
+                        .map_err(copy_failure)?;
                 }
-                Ok(Response::Refused(refused)) if refused.why == Why::Denied => {
+                Ok(Response::Refused(refused)) if refused.why == RefusalReason::Denied => {
                     return Err(Failure::failed(
                         "denied: a restore needs the roles operator and manager, without bounds",
                     ));
@@ -514,11 +522,12 @@ impl Sender {
 }
 
 /// Why the copies cannot be completed.
-fn hindered(obstacle: Obstacle) -> Failure {
+fn copy_failure(obstacle: RestoreBlocker) -> Failure {
     let copy = match obstacle {
-        Obstacle::Copy(copy) => copy,
-        Obstacle::OtherRows(shard) => {
-            return Failure::failed(format!("an earlier run has copied other rows into shard {shard}")).hint(ANEW);
+        RestoreBlocker::Copy(copy) => copy,
+        RestoreBlocker::OtherRows(shard) => {
+            return Failure::failed(format!("an earlier run has copied other rows into shard {shard}"))
+                .hint(START_OVER_HINT);
         }
     };
     let shard = copy.stream.id.shard;
@@ -536,7 +545,7 @@ fn hindered(obstacle: Obstacle) -> Failure {
             "it has another format level than a new cluster of this version",
             "restore with the version that created this cluster, or create the cluster again with this version",
         ),
-        _ => ("its copy differs from the backup", ANEW),
+        _ => ("its copy differs from the backup", START_OVER_HINT),
     };
     Failure::failed(format!("{group} cannot take shard {shard}: {reason}")).hint(hint)
 }

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use drachma_admin::access::Survey;
+use drachma_admin::access::AccessSurvey;
 use drachma_admin::{Admin, count};
 use drachma_backup::{Backup, KnownUsers};
 use drachma_client::Client;
@@ -21,11 +21,11 @@ use crate::cli::output;
 use crate::cli::users::{warn_of_direct_revocations, without_header};
 
 /// The pause between two surveys of a running backup.
-const PERIOD: Duration = Duration::from_secs(5);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a survey waits for a silent node.
-const SILENCE: Duration = Duration::from_secs(3);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a backup that is stopped waits for a last survey.
-const LAST_SURVEY: Duration = Duration::from_secs(1);
+const LAST_SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) const UNCONFIRMED: &str =
     "the nodes cannot confirm the access list, so the backup may lack changes of users";
@@ -45,7 +45,7 @@ pub(super) struct UserWatch {
 
 impl UserWatch {
     pub(super) fn new(client: Client) -> UserWatch {
-        UserWatch { admin: Admin::new(client, SILENCE), known: watch::Sender::default() }
+        UserWatch { admin: Admin::new(client, SURVEY_TIMEOUT), known: watch::Sender::default() }
     }
 
     /// Repeats the first [survey](UserWatch::survey) until it confirms the list, or the timeout has passed.
@@ -82,14 +82,14 @@ impl UserWatch {
                 .hint("`drachma access cert user NAME --role backup` creates such a user"));
         }
         let began = now();
-        let survey = Survey::take(&self.admin, false).await;
+        let survey = AccessSurvey::take(&self.admin, false).await;
         let held = self.known.borrow().list.clone();
         let list = match survey.newest() {
             // The backup never goes back to an earlier list, so it must not look current if its own was forged.
             Ok(newest) if held.as_ref().is_some_and(|held| held.version.rank() > newest.version.rank()) => None,
             Ok(newest) if held.as_ref().is_some_and(|held| held.version == newest.version) => held,
             // A node that has just withdrawn the right sends no text.
-            Ok(_) => Survey::take(&self.admin, true).await.newest().ok().filter(|list| !list.text.is_empty()),
+            Ok(_) => AccessSurvey::take(&self.admin, true).await.newest().ok().filter(|list| !list.text.is_empty()),
             Err(_) => None,
         };
         let has_no_users = grant.user().is_none() && survey.pages().next().is_some() && !survey.has_list();
@@ -102,7 +102,7 @@ impl UserWatch {
     /// Keeps asking, and reports when the list can no longer be confirmed.
     pub(super) async fn follow(&self, is_confirmed: &watch::Sender<bool>) -> Result<Infallible, Failure> {
         loop {
-            tokio::time::sleep(PERIOD).await;
+            tokio::time::sleep(SURVEY_INTERVAL).await;
             let is_confirmed_now = self.survey().await?;
             if is_confirmed.send_replace(is_confirmed_now) && !is_confirmed_now {
                 output::remark(format!("warning: {UNCONFIRMED}"));
@@ -113,7 +113,7 @@ impl UserWatch {
     /// Catches a revocation that was made just before the backup is stopped.
     pub(super) async fn finish(&self) {
         // The changes that were read must still be stored, whatever happens here.
-        let _ = tokio::time::timeout(LAST_SURVEY, self.survey()).await;
+        let _ = tokio::time::timeout(LAST_SURVEY_TIMEOUT, self.survey()).await;
     }
 }
 

@@ -9,16 +9,17 @@ use clap::{Args, Subcommand};
 use drachma_backup::Backup;
 use drachma_client::books::{Events, LedgerName, LedgerRef};
 use drachma_client::{
-    ChangeCursor, ChangeFilter, Changed, Changes, ChangesError, ClusterId, CursorError, Date, Status, Timestamp, Window,
+    ChangeContent, ChangeCursor, ChangeFilter, ChangeWindow, Changes, ChangesError, ClusterId, CursorError, Date,
+    Status, Timestamp,
 };
 use drachma_formats::date;
 use drachma_http::{ChangeTransaction, Event};
 use drachma_protocol::model::{Label, Transition};
-use drachma_protocol::stream::Opening;
+use drachma_protocol::stream::OpeningWindows;
 use serde::Serialize;
 
-use crate::cli::accounts::{LedgerArg, Target, not_in_backup};
-use crate::cli::action::{Action, Needs};
+use crate::cli::accounts::{AccountTarget, LedgerArg, not_in_backup};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Format};
 use crate::cli::{Context, block_on};
@@ -34,8 +35,8 @@ pub(crate) struct ChangesArgs {
     #[command(subcommand)]
     command: Option<ChangesCommand>,
     /// Where to begin: after the `cursor` of a line, at a date, at the `start`, or `now`
-    #[arg(long, value_name = "CURSOR|DATE|start|now", default_value = "start", value_parser = place)]
-    from: Place,
+    #[arg(long, value_name = "CURSOR|DATE|start|now", default_value = "start", value_parser = parse_start)]
+    from: StartPosition,
     /// Keep printing new changes
     #[arg(long, conflicts_with = "backup")]
     follow: bool,
@@ -76,17 +77,17 @@ pub(super) struct Selection {
 
 /// The value of `--from`.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Place {
+pub(super) enum StartPosition {
     Cursor(ChangeCursor),
     Before(Timestamp),
     Now,
 }
 
-pub(super) fn place(text: &str) -> Result<Place, String> {
+pub(super) fn parse_start(text: &str) -> Result<StartPosition, String> {
     match (text, text.parse()) {
-        ("start", _) => Ok(Place::Before(Timestamp(0))),
-        ("now", _) => Ok(Place::Now),
-        (_, Ok(cursor)) => Ok(Place::Cursor(cursor)),
+        ("start", _) => Ok(StartPosition::Before(Timestamp(0))),
+        ("now", _) => Ok(StartPosition::Now),
+        (_, Ok(cursor)) => Ok(StartPosition::Cursor(cursor)),
         _ => {
             let micros = date::parse(text)
                 .map_err(|error| format!("not a whole cursor, `start` or `now`; as a date: {error}"))?;
@@ -94,7 +95,7 @@ pub(super) fn place(text: &str) -> Result<Place, String> {
             if u128::from(micros) > now.as_micros() {
                 return Err("this date is in the future; `--from now --follow` prints what comes".to_owned());
             }
-            Ok(Place::Before(Date(micros).into()))
+            Ok(StartPosition::Before(Date(micros).into()))
         }
     }
 }
@@ -107,7 +108,7 @@ impl ChangesArgs {
         self.selection.check().map_err(Failure::usage)?;
         Ok(match self.backup.clone() {
             Some(url) => Action::standalone(move |globals| block_on(of_backup(&url, &self, globals.output))),
-            None => Action::connected(Needs::Data, async move |context, _| changes(context, &self).await),
+            None => Action::connected(Requires::Data, async move |context, _| changes(context, &self).await),
         })
     }
 
@@ -134,8 +135,8 @@ impl Selection {
     fn filter(&self, ledger: Option<u32>) -> Result<ChangeFilter, Failure> {
         let target = self.account.as_ref().map(|word| self.ledger.target(word)).transpose().map_err(Failure::usage)?;
         let account = target.and_then(|target| match target {
-            Target::Numbered(id) => Some(id),
-            Target::Named(_, account) => ledger.map(|ledger| account.id(ledger)),
+            AccountTarget::Numbered(id) => Some(id),
+            AccountTarget::Named(_, account) => ledger.map(|ledger| account.id(ledger)),
         });
         Ok(ChangeFilter { of_ledger: true, ledger, account, code: self.code, keys: None })
     }
@@ -152,7 +153,7 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
         return of_backup(url, args, context.format).await;
     }
     let deadline = Some(context.timeout);
-    let mut waits = Waits::default();
+    let mut waits = WaitReporter::default();
     let filter = args.with_keys(args.selection.resolve(context).await?);
     let from = waits.cursor(context, args.from).await?;
     let mut stream = loop {
@@ -164,7 +165,7 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
         };
         match opened {
             Ok(stream) => break stream,
-            Err(error) => waits.bear(context, error)?,
+            Err(error) => waits.check_retryable(context, error)?,
         }
     };
     let mut needs_end = !args.follow;
@@ -184,12 +185,12 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
                 }
                 printed?
             }
-            Ok(None) => return Ok(ended(stream.cursor(), context.format)),
+            Ok(None) => return Ok(print_end_cursor(stream.cursor(), context.format)),
             Err(error) => {
                 if error == ChangesError::Waiting(Vec::new()) {
                     context.require_restored().await?;
                 }
-                waits.bear(context, error).map(|()| false)?
+                waits.check_retryable(context, error).map(|()| false)?
             }
         };
     }
@@ -234,31 +235,31 @@ impl Stream {
 
 /// Reports what the command is waiting for. It remembers the last message, to avoid repeating it.
 #[derive(Default)]
-pub(super) struct Waits(Option<String>);
+pub(super) struct WaitReporter(Option<String>);
 
-impl Waits {
+impl WaitReporter {
     /// The cursor of a start position. For `now`, it waits for all groups.
-    pub(super) async fn cursor(&mut self, context: &Context, start: Place) -> Result<ChangeCursor, Failure> {
+    pub(super) async fn cursor(&mut self, context: &Context, start: StartPosition) -> Result<ChangeCursor, Failure> {
         match start {
-            Place::Cursor(cursor) => loop {
+            StartPosition::Cursor(cursor) => loop {
                 match context.client.require_past(cursor, Some(context.timeout)).await {
                     Ok(()) => break Ok(cursor),
-                    Err(error) => self.bear(context, error)?,
+                    Err(error) => self.check_retryable(context, error)?,
                 }
             },
-            Place::Before(timestamp) => Ok(ChangeCursor::before(context.client.cluster(), timestamp)),
-            Place::Now => loop {
+            StartPosition::Before(timestamp) => Ok(ChangeCursor::before(context.client.cluster(), timestamp)),
+            StartPosition::Now => loop {
                 if let Some(cut) = self.cut(context).await? {
                     match context.client.cursor_at(cut, Some(context.timeout)).await {
                         Ok(cursor) => break Ok(cursor),
-                        Err(error) => self.bear(context, error)?,
+                        Err(error) => self.check_retryable(context, error)?,
                     }
                 }
             },
         }
     }
 
-    fn say(&mut self, awaited: String) {
+    fn report(&mut self, awaited: String) {
         if self.0.as_ref() != Some(&awaited) {
             output::remark(format!("Waiting for {awaited}; `drachma status` shows why"));
             self.0 = Some(awaited);
@@ -271,18 +272,18 @@ impl Waits {
             Err(Status::Denied) => Err(Failure::failed(ChangesError::Denied)),
             Err(_) => {
                 context.require_accepted()?;
-                self.say("a group that does not respond".to_owned());
+                self.report("a group that does not respond".to_owned());
                 Ok(None)
             }
         }
     }
 
     /// Reports a transient error and returns `Ok`, so that the caller retries. Any other error becomes a failure.
-    pub(super) fn bear(&mut self, context: &Context, error: ChangesError) -> Result<(), Failure> {
+    pub(super) fn check_retryable(&mut self, context: &Context, error: ChangesError) -> Result<(), Failure> {
         match error {
             ChangesError::Waiting(groups) => {
                 context.require_accepted()?;
-                self.say(if groups.is_empty() { "a move to end".to_owned() } else { output::list(groups) });
+                self.report(if groups.is_empty() { "a move to end".to_owned() } else { output::list(groups) });
                 Ok(())
             }
             ChangesError::Cursor(error) => Err(refused(error)),
@@ -318,9 +319,9 @@ pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> 
     let cluster = backup.cluster();
     let end = ChangeCursor::before(cluster, backup.end());
     let from = match args.from {
-        Place::Cursor(cursor) => cursor.in_stream(cluster, backup.origin()).map_err(refused)?,
-        Place::Before(timestamp) => ChangeCursor::before(cluster, timestamp),
-        Place::Now => end,
+        StartPosition::Cursor(cursor) => cursor.in_stream(cluster, backup.origin()).map_err(refused)?,
+        StartPosition::Before(timestamp) => ChangeCursor::before(cluster, timestamp),
+        StartPosition::Now => end,
     };
     if (from.timestamp, from.txn) > (end.timestamp, end.txn) {
         return Err(Failure::usage(format!("--from is beyond the end of the backup, {end}")));
@@ -329,19 +330,19 @@ pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> 
         return Err(refused(CursorError::Lost));
     }
     let ledger = match &args.selection.ledger.ledger {
-        Some(LedgerRef::Name(name)) => Some(defined(&backup, name).await?),
+        Some(LedgerRef::Name(name)) => Some(find_ledger_number(&backup, name).await?),
         Some(LedgerRef::Number(number)) => Some(*number),
         None => None,
     };
     let filter = args.with_keys(args.selection.filter(ledger)?);
-    let mut opening = Opening::new(backup.origin(), &from);
+    let mut opening = OpeningWindows::new(backup.origin(), &from);
     let mut windows = backup.windows(from.timestamp);
     while !output::is_closed() {
         let window = match opening.next() {
             Some(window) => Some(window),
             None => windows.next().await?,
         };
-        let Some(mut window) = window else { return Ok(ended(backup.cursor(), format)) };
+        let Some(mut window) = window else { return Ok(print_end_cursor(backup.cursor(), format)) };
         let is_concerned = filter.keys.as_ref().is_some_and(|prefix| window.lost.has_prefix(prefix));
         if is_concerned && window.trimmed.is_some_and(|trimmed| trimmed >= from.timestamp) {
             let after = ChangeCursor::before(cluster, window.until);
@@ -356,12 +357,12 @@ pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> 
 }
 
 /// Finds the number of a ledger in a backup.
-async fn defined(backup: &Backup, name: &LedgerName) -> Result<u32, Failure> {
+async fn find_ledger_number(backup: &Backup, name: &LedgerName) -> Result<u32, Failure> {
     let mut windows = backup.windows(Timestamp(0));
     let mut others = Vec::new();
     while let Some(window) = windows.next().await? {
         for row in window.rows {
-            if let Changed::Transition(transition) = row.what
+            if let ChangeContent::Transition(transition) = row.what
                 && let Transition::Created((_, Some(Label::Ledger(ledger)))) = *transition
             {
                 if ledger.name == *name {
@@ -374,7 +375,7 @@ async fn defined(backup: &Backup, name: &LedgerName) -> Result<u32, Failure> {
     Err(Failure::failed(not_in_backup(name, others)))
 }
 
-fn print(cluster: ClusterId, window: &Window) -> std::io::Result<()> {
+fn print(cluster: ClusterId, window: &ChangeWindow) -> std::io::Result<()> {
     print_lines(window.transactions().filter_map(|rows| ChangeTransaction::new(cluster, rows)))
 }
 
@@ -389,7 +390,7 @@ fn print_lines(lines: impl Iterator<Item = impl Serialize>) -> std::io::Result<(
 }
 
 /// Prints the cursor from which to continue. Each line has one, too, but a filter may have selected no line.
-fn ended(cursor: ChangeCursor, format: Format) -> Exit {
+fn print_end_cursor(cursor: ChangeCursor, format: Format) -> Exit {
     if format == Format::Table {
         output::remark(format!("Continue with --from {cursor}"));
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use drachma_admin::audit::{self, AuditReport, Opening, SETTLE, Verdict};
+use drachma_admin::audit::{self, AuditReport, AuditVerdict, OpeningBalances, SETTLE_TIMEOUT};
 
 use crate::cli::Context;
 use crate::cli::exit::{Exit, Outcome};
@@ -16,19 +16,20 @@ use crate::cli::output::{self, Cell, Format};
 pub(crate) async fn audit(context: &Context, settle: Option<Duration>) -> Outcome {
     let Context { client, settings, verified, format, .. } = context;
     // The opening balances are only known if the configuration is this cluster's.
-    let opening = verified.then(|| Opening { accounts: settings.accounts(), balance: settings.initial_balance() });
-    let report = audit::audit(client, opening, std::iter::empty(), settle.unwrap_or(SETTLE)).await;
+    let opening =
+        verified.then(|| OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() });
+    let report = audit::audit(client, opening, std::iter::empty(), settle.unwrap_or(SETTLE_TIMEOUT)).await;
     print(&report, *format)?;
     Ok(report.verdict.into())
 }
 
 /// The exit status of a command that has nothing worse to report.
-impl From<Verdict> for Exit {
-    fn from(verdict: Verdict) -> Exit {
+impl From<AuditVerdict> for Exit {
+    fn from(verdict: AuditVerdict) -> Exit {
         match verdict {
-            Verdict::Clean => Exit::Done,
-            Verdict::Violated => Exit::Failed,
-            Verdict::Incomplete => Exit::Unavailable,
+            AuditVerdict::Clean => Exit::Done,
+            AuditVerdict::Violated => Exit::Failed,
+            AuditVerdict::Incomplete => Exit::Unavailable,
         }
     }
 }
@@ -38,9 +39,9 @@ fn print(report: &AuditReport, format: Format) -> std::io::Result<()> {
         return output::json_line(report);
     }
     let verdict = match report.verdict {
-        Verdict::Clean => "clean",
-        Verdict::Incomplete => "incomplete",
-        Verdict::Violated => "violated",
+        AuditVerdict::Clean => "clean",
+        AuditVerdict::Incomplete => "incomplete",
+        AuditVerdict::Violated => "violated",
     };
     let cells = vec![
         Cell::Text(verdict.to_owned()),

@@ -9,8 +9,8 @@ use drachma_protocol::placement::layout::Layout;
 use crate::cli::exit::{Exit, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
-use crate::cli::survey::Survey;
-use crate::cli::{Context, configured, data_dir};
+use crate::cli::survey::ClusterSurvey;
+use crate::cli::{Context, data_dir, settings_without_warnings};
 use crate::local::{data, tls};
 
 /// `drachma cluster config`.
@@ -28,7 +28,7 @@ pub(crate) enum ConfigCommand {
 /// Exit status 3 if no node responds.
 pub(crate) async fn export(context: &Context) -> Outcome {
     crate::cli::rights::require_operator(context).await?;
-    let survey = Survey::take(&context.client, context.timeout).await?;
+    let survey = ClusterSurvey::take(&context.client, context.timeout).await?;
     let settings = survey.settings(context.verified.then(|| context.settings.clone()), &context.client)?;
     output::value(settings.export().trim_end().as_bytes())?;
     Ok(Exit::Done)
@@ -39,8 +39,8 @@ pub(crate) async fn export(context: &Context) -> Outcome {
 /// # Errors
 /// Exit status 2, with the location, if it is invalid.
 pub(crate) fn check(globals: &Globals) -> Outcome {
-    let written = configured(globals)?;
-    let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
+    let written = settings_without_warnings(globals)?;
+    let settings = data::settings_from_all(&written, &data_dir(globals, &written))?;
     let directory = tls::directory(&settings, &data_dir(globals, &settings));
     let users = crate::cli::users::last_seen(&directory);
     let access_warnings = users
@@ -72,7 +72,7 @@ pub(crate) fn check(globals: &Globals) -> Outcome {
         ("name", Cell::text(settings.name())),
         ("cluster", settings.known_id().map_or(Cell::None, Cell::text)),
         ("data_dir", Cell::text(settings.data_dir().display())),
-        ("tls", Cell::text(settings.tls_mode().word())),
+        ("tls", Cell::text(settings.tls_mode().name())),
         ("http", Cell::list(http)),
         ("http_threads", settings.http_threads().map_or(Cell::None, Cell::number)),
         ("nodes", Cell::number(settings.nodes().len())),

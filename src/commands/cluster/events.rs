@@ -1,19 +1,19 @@
 //! `drachma cluster events`: lists and controls the changes that the placement group executes.
 
 use clap::{Args, Subcommand};
-use drachma_admin::event::{self, Control, EventSummary, Following, Stage};
-use drachma_protocol::placement::event::{Author, Step};
+use drachma_admin::event::{self, EventControl, EventSummary, EventWatcher, StepStage};
+use drachma_protocol::placement::event::{EventAuthor, EventStep};
 use drachma_protocol::placer::summary;
 
 use crate::cli::Context;
-use crate::cli::events::{progress, took, waiting};
+use crate::cli::events::{describe_wait, duration_cell, progress};
 use crate::cli::exit::{Exit, Outcome};
 use crate::cli::output::{self, Cell, Format};
 
-const EVENTS: [&str; 6] = ["id", "kind", "state", "by", "progress", "detail"];
+const EVENT_COLUMNS: [&str; 6] = ["id", "kind", "state", "by", "progress", "detail"];
 /// The further fields of an event in JSON.
-const FIELDS: [&str; 7] = ["subject", "reason", "steps", "done", "skipped", "submitted", "changed"];
-const STEPS: [&str; 6] = ["event", "step", "goal", "stage", "ms", "detail"];
+const JSON_FIELDS: [&str; 7] = ["subject", "reason", "steps", "done", "skipped", "submitted", "changed"];
+const STEP_COLUMNS: [&str; 6] = ["event", "step", "goal", "stage", "ms", "detail"];
 
 /// `drachma cluster events`.
 #[derive(Args, Clone, Debug)]
@@ -61,10 +61,10 @@ pub(crate) async fn events(context: &Context, args: &EventsArgs) -> Outcome {
     let admin = &context.admin();
     let (id, control) = match args.command {
         None => return print(context, &event::list(admin, args.limit).await?),
-        Some(EventsCommand::Show { id }) => return show(context, &Following::get(admin, id).await?),
-        Some(EventsCommand::Pause { id }) => (id, Control::Pause),
-        Some(EventsCommand::Resume { id }) => (id, Control::Resume),
-        Some(EventsCommand::Cancel { id }) => (id, Control::Cancel),
+        Some(EventsCommand::Show { id }) => return show(context, &EventWatcher::get(admin, id).await?),
+        Some(EventsCommand::Pause { id }) => (id, EventControl::Pause),
+        Some(EventsCommand::Resume { id }) => (id, EventControl::Resume),
+        Some(EventsCommand::Cancel { id }) => (id, EventControl::Cancel),
     };
     print(context, &[summary(event::control(admin, id, control).await?.event(), None)])
 }
@@ -73,8 +73,8 @@ fn print(context: &Context, events: &[EventSummary]) -> Outcome {
     let is_json = context.format == Format::Json;
     let row = |event: &EventSummary| {
         let by = match &event.by {
-            Author::User(user) => Cell::maybe(user.as_ref().map(|user| user.as_str())),
-            Author::Placer(_) => Cell::text("placer"),
+            EventAuthor::User(user) => Cell::maybe(user.as_ref().map(|user| user.as_str())),
+            EventAuthor::Placer(_) => Cell::text("placer"),
         };
         let mut row = vec![Cell::number(event.number), Cell::text(event.kind), Cell::text(event.state), by];
         row.push(Cell::text(progress(event.done as usize, event.steps as usize)));
@@ -88,33 +88,33 @@ fn print(context: &Context, events: &[EventSummary]) -> Outcome {
         }
         row
     };
-    let headers = [&EVENTS[..], if is_json { &FIELDS } else { &[] }].concat();
+    let headers = [&EVENT_COLUMNS[..], if is_json { &JSON_FIELDS } else { &[] }].concat();
     output::print(context.format, &headers, &events.iter().map(row).collect::<Vec<_>>())?;
     Ok(Exit::Done)
 }
 
 /// Prints the event's row, and then one for each step.
-fn show(context: &Context, following: &Following) -> Outcome {
+fn show(context: &Context, following: &EventWatcher) -> Outcome {
     let event = following.event();
     let waits = following.waits();
     print(context, &[summary(event, waits.first())])?;
-    let row = |(index, (goal, step)): (u32, (_, &Step))| {
-        let wait = waits.iter().find(|wait| wait.step == index).map(waiting);
+    let row = |(index, (goal, step)): (u32, (_, &EventStep))| {
+        let wait = waits.iter().find(|wait| wait.step == index).map(describe_wait);
         let (stage, detail) = match &step.stage {
-            Stage::Planned(_) => ("planned", wait),
-            Stage::Sending(_) => ("ordering", wait),
-            Stage::Running(_) => ("running", wait),
-            Stage::Cancelling(_) => ("cancelling", wait),
-            Stage::Done(_) => ("done", None),
-            Stage::Skipped(skip) => ("skipped", Some(skip.text.clone())),
+            StepStage::Planned(_) => ("planned", wait),
+            StepStage::Sending(_) => ("ordering", wait),
+            StepStage::Running(_) => ("running", wait),
+            StepStage::Cancelling(_) => ("cancelling", wait),
+            StepStage::Done(_) => ("done", None),
+            StepStage::Skipped(skip) => ("skipped", Some(skip.text.clone())),
         };
         let event = Cell::number(event.number);
         let index = Cell::number(index + 1);
-        vec![event, index, Cell::text(goal), Cell::text(stage), took(step), Cell::maybe(detail)]
+        vec![event, index, Cell::text(goal), Cell::text(stage), duration_cell(step), Cell::maybe(detail)]
     };
     if context.format == Format::Table {
         output::line("")?;
     }
-    output::print(context.format, &STEPS, &(0..).zip(event.goals()).map(row).collect::<Vec<_>>())?;
+    output::print(context.format, &STEP_COLUMNS, &(0..).zip(event.goals()).map(row).collect::<Vec<_>>())?;
     Ok(Exit::Done)
 }

@@ -1,7 +1,7 @@
 //! `drachma cluster health`: lists problems, or checks whether nodes may stop.
 
 use clap::Args;
-use drachma_admin::health::{Finding, Health};
+use drachma_admin::health::{Health, HealthFinding};
 use drachma_protocol::ids::NodeId;
 
 use crate::cli::Context;
@@ -48,13 +48,13 @@ pub(crate) async fn health(context: &Context, args: &HealthArgs) -> Outcome {
         }
         return Ok(Exit::Done);
     }
-    Ok(if findings.iter().any(Finding::is_outage) { Exit::Unavailable } else { Exit::Failed })
+    Ok(if findings.iter().any(HealthFinding::is_outage) { Exit::Unavailable } else { Exit::Failed })
 }
 
 /// Tables have the advice below them, each piece once.
-fn print(format: Format, findings: &[Finding]) -> std::io::Result<()> {
+fn print(format: Format, findings: &[HealthFinding]) -> std::io::Result<()> {
     let width = HEADERS.len() - usize::from(format == Format::Table);
-    let row = |Finding { kind, node, group, detail, advice, .. }: &Finding| {
+    let row = |HealthFinding { kind, node, group, detail, advice, .. }: &HealthFinding| {
         [Cell::text(kind), Cell::maybe(*node), Cell::maybe(*group), Cell::text(detail), Cell::text(advice)][..width]
             .to_vec()
     };

@@ -8,7 +8,7 @@ use clap::Args;
 use drachma_actors::waiting::{CallError, call_all};
 use drachma_client::Identity;
 use drachma_config::{Settings, TlsMode};
-use drachma_protocol::bootstrap::{Answer, Init, Refusal, Step};
+use drachma_protocol::bootstrap::{FounderState, Init, InitRefusal, InitStep};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_tls::{Credentials, Directory};
 use tokio::time::sleep;
@@ -16,17 +16,17 @@ use tokio::time::sleep;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
-use crate::cli::startup::READY;
-use crate::cli::survey::Survey;
+use crate::cli::startup::READY_TIMEOUT;
+use crate::cli::survey::ClusterSurvey;
 use crate::cli::{block_on, connect, data_dir, identity, settings};
-use crate::local::bootstrap::{CONFIGURED_ID, Record, explain};
+use crate::local::bootstrap::{CONFIGURED_ID, ClusterIdFile, explain};
 use crate::local::{DirectoryLock, tls};
 
 /// The pause before nodes that were not ready are asked again.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for a response of the running cluster.
-const RESPONSE: Duration = Duration::from_secs(5);
-const REPEAT: &str = "start `drachma node` on every node of the configuration, and repeat this command";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+const REPEAT_HINT: &str = "start `drachma node` on every node of the configuration, and repeat this command";
 
 /// `drachma cluster init`.
 #[derive(Args, Clone, Debug)]
@@ -58,8 +58,8 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
             return Err(Failure::usage(format!("{} has the id {id}, so --replace cannot apply", settings.origin()))
                 .hint("first remove `id` from the configuration, here and on every node"));
         }
-        Some(_) => Record(settings.origin().into()),
-        None => args.record.clone().map_or_else(|| Record::beside(settings.origin()), Record),
+        Some(_) => ClusterIdFile(settings.origin().into()),
+        None => args.record.clone().map_or_else(|| ClusterIdFile::beside(settings.origin()), ClusterIdFile),
     };
     let _lock = DirectoryLock::wait(&record.0.with_file_name("."))?;
     let identity = identity(globals, &settings);
@@ -68,7 +68,7 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
             .hint("name owner.pem from `drachma access cert create` with --identity"));
     }
     let tls = tls::directory(&settings, &data_dir(globals, &settings));
-    let copy = Record(tls.path().join(format!("{}.id", settings.name())));
+    let copy = ClusterIdFile(tls.path().join(format!("{}.id", settings.name())));
     let mut recorded = if settings.known_id().is_some() { settings.known_id() } else { record.read(&settings)? };
     let mut source = record.0.clone();
     // Fall back to the copy, except for a restore: that creates no empty ledger, and may be tried several times with
@@ -78,7 +78,7 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
         source.clone_from(&copy.0);
     }
 
-    let mut run = Run {
+    let mut run = InitDriver {
         addresses: if globals.endpoints.is_empty() { settings.endpoints() } else { globals.endpoints.clone() },
         credentials: identity.file().map(|file| Credentials::load(&file)).transpose()?,
         identity,
@@ -88,8 +88,8 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
         record,
         copy,
         settings,
-        begun: Instant::now(),
-        timeout: globals.timeout.unwrap_or(READY),
+        started_at: Instant::now(),
+        timeout: globals.timeout.unwrap_or(READY_TIMEOUT),
         has_created: false,
     };
     let id = block_on(async {
@@ -104,56 +104,57 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
 }
 
 /// Drives the `Init` state machine: calls the founders, and writes the files with the cluster's id.
-struct Run {
+struct InitDriver {
     settings: Settings,
     addresses: Vec<String>,
     identity: Identity,
     credentials: Option<Credentials>,
     tls: Directory,
-    record: Record,
+    record: ClusterIdFile,
     /// A second record among the certificates, which an admin keeps when the configuration is checked out anew.
-    copy: Record,
+    copy: ClusterIdFile,
     recorded: Option<ClusterId>,
     /// The file that has `recorded`.
     source: PathBuf,
-    begun: Instant,
+    started_at: Instant,
     timeout: Duration,
     has_created: bool,
 }
 
-impl Run {
+impl InitDriver {
     async fn create(&mut self, replaces: Option<ClusterId>) -> Result<ClusterId, Failure> {
         let founders = self.settings.nodes().iter().map(|node| node.id).collect();
         // A cluster that exists needs no users from this machine.
-        let users = tls::first_users(&self.settings, &self.tls);
+        let users = tls::initial_users(&self.settings, &self.tls);
         let init = Init::new(founders, self.settings.shape(), users.clone().unwrap_or_default());
         let mut init = init.with_record(self.recorded, replaces);
         let mut has_remarked = false;
         loop {
-            let (answers, errors) = self.ask().await?;
+            let (answers, errors) = self.poll_founders().await?;
             let orders = match init.step(answers) {
-                Step::Done(id) => return Ok(id),
-                Step::Refuse(refusal) => return Err(self.refused(refusal)),
-                Step::Wait(nodes) => {
+                InitStep::Done(id) => return Ok(id),
+                InitStep::Refuse(refusal) => return Err(self.refused(refusal)),
+                InitStep::Wait(nodes) => {
                     let nodes = output::list(&nodes);
                     if !self.has_created && !std::mem::replace(&mut has_remarked, true) {
                         output::remark(format!("Waiting for {nodes}"));
                     }
-                    self.pause(Failure::unavailable(format!("no response from {nodes}{errors}")).hint(REPEAT)).await?;
+                    self.pause(Failure::unavailable(format!("no response from {nodes}{errors}")).hint(REPEAT_HINT))
+                        .await?;
                     continue;
                 }
-                _ if self.begun.elapsed() >= self.timeout => {
+                _ if self.started_at.elapsed() >= self.timeout => {
                     return Err(
-                        Failure::unavailable("the nodes have not finished in time; see their logs").hint(REPEAT)
+                        Failure::unavailable("the nodes have not finished in time; see their logs").hint(REPEAT_HINT)
                     );
                 }
-                Step::Send(orders) => orders,
-                Step::Create(charter, orders) => {
+                InitStep::Send(orders) => orders,
+                InitStep::Create(charter, orders) => {
                     // Record the id before any node is formatted, so that no cluster exists without its record.
                     self.write_record(charter.cluster)?;
                     if let Some(users) = &charter.users {
-                        self.tls.remember_first(users);
-                        crate::cli::users::remark_on_first_users(&self.settings, &self.tls);
+                        self.tls.save_first_list(users);
+                        crate::cli::users::warn_of_inherited_users(&self.settings, &self.tls);
                     }
                     self.has_created = true;
                     orders
@@ -170,7 +171,7 @@ impl Run {
     }
 
     /// The founders' answers, and a line for each address without one.
-    async fn ask(&self) -> Result<(BTreeMap<NodeId, Answer>, String), Failure> {
+    async fn poll_founders(&self) -> Result<(BTreeMap<NodeId, FounderState>, String), Failure> {
         let mut answers = BTreeMap::new();
         let mut errors = String::new();
         let mut refusal = None;
@@ -188,7 +189,7 @@ impl Run {
                 Err(CallError::Refused(reason)) => refusal = Some(Failure::usage(format!("{address}: {reason}"))),
             }
         }
-        let is_member = |node: &NodeId| matches!(answers.get(node), Some(Answer::Member(_)));
+        let is_member = |node: &NodeId| matches!(answers.get(node), Some(FounderState::Member(_)));
         if self.settings.nodes().iter().any(|founder| is_member(&founder.id)) {
             // Refusals do not matter then: a node that has lost its disk may have lost its access.toml, too.
             return Ok((answers, errors));
@@ -210,7 +211,7 @@ impl Run {
                         "cluster {id} exists, but the first election of {groups} needs a majority of the voters"
                     ))
                     .hint(format!(
-                        "{REPEAT}. If one was emptied since, it has no vote: mount its old volume. If a majority is lost, \
+                        "{REPEAT_HINT}. If one was emptied since, it has no vote: mount its old volume. If a majority is lost, \
                          only --replace {id} on emptied nodes helps, which loses all payments that other groups have taken"
                     ))
                 }
@@ -225,19 +226,19 @@ impl Run {
     /// turned out to be that of the configuration.
     async fn unstarted_groups(&mut self, id: ClusterId) -> Result<Vec<GroupId>, Failure> {
         let settings = self.settings.clone().with_id(id);
-        let connected = connect(&settings, self.addresses.clone(), self.identity.clone(), Some(RESPONSE)).await;
+        let connected = connect(&settings, self.addresses.clone(), self.identity.clone(), Some(RESPONSE_TIMEOUT)).await;
         let client = connected.map_err(|error| match error {
             drachma_client::ClientError::Unreachable(_) | drachma_client::ClientError::Waiting(_) => {
-                Failure::unavailable(error).hint(REPEAT)
+                Failure::unavailable(error).hint(REPEAT_HINT)
             }
             _ => Failure::usage(error),
         })?;
-        crate::cli::rights::require_operator_of(&client, RESPONSE).await?;
-        let survey = Survey::take(&client, RESPONSE).await?;
+        crate::cli::rights::require_operator_of(&client, RESPONSE_TIMEOUT).await?;
+        let survey = ClusterSurvey::take(&client, RESPONSE_TIMEOUT).await?;
         let settings = survey.settings(Some(settings), &client)?;
         self.write_record(id)?;
-        let unstarted = survey.map.open_groups().filter(|fact| fact.may_found()).map(|fact| fact.group);
-        Ok(unstarted.filter(|group| settings.first_map().group(*group).is_some()).collect())
+        let unstarted = survey.map.open_groups().filter(|fact| fact.may_bootstrap()).map(|fact| fact.group);
+        Ok(unstarted.filter(|group| settings.initial_map().group(*group).is_some()).collect())
     }
 
     fn write_record(&mut self, id: ClusterId) -> Result<(), Failure> {
@@ -254,26 +255,26 @@ impl Run {
 
     /// Returns `failure` if the time is up.
     async fn pause(&self, failure: Failure) -> Result<(), Failure> {
-        sleep(PAUSE).await;
-        if self.begun.elapsed() < self.timeout { Ok(()) } else { Err(failure) }
+        sleep(POLL_INTERVAL).await;
+        if self.started_at.elapsed() < self.timeout { Ok(()) } else { Err(failure) }
     }
 
-    fn refused(&self, refusal: Refusal) -> Failure {
+    fn refused(&self, refusal: InitRefusal) -> Failure {
         let refusal = match (refusal, self.settings.known_id()) {
             // Nodes with this configuration report its id as a part of their shape.
-            (Refusal::OtherShape(..), Some(id)) => Refusal::Recorded(id),
-            (Refusal::OtherShape(node, shape), None) => match shape.split_once(CONFIGURED_ID) {
+            (InitRefusal::OtherShape(..), Some(id)) => InitRefusal::Recorded(id),
+            (InitRefusal::OtherShape(node, shape), None) => match shape.split_once(CONFIGURED_ID) {
                 Some((_, id)) => {
                     return Failure::failed(format!("{node} is configured for cluster {}, but has no data", id.trim()))
                         .hint("mount the nodes' volumes. If the data is lost, see docs/operations/backup.md#restore-a-backup");
                 }
-                None => Refusal::OtherShape(node, shape),
+                None => InitRefusal::OtherShape(node, shape),
             },
             (refusal, _) => refusal,
         };
         let reason = explain(&refusal, &self.settings, &self.source);
         match refusal {
-            Refusal::Recorded(id) => {
+            InitRefusal::Recorded(id) => {
                 let how = if self.record.0 == Path::new(self.settings.origin()) {
                     "remove `id` from the configuration".to_owned()
                 } else {
@@ -284,8 +285,8 @@ impl Run {
                      ledger, {how}"
                 ))
             }
-            Refusal::OtherShape(..) => Failure::usage(reason).hint("restart all nodes with the same configuration"),
-            Refusal::NotEmpty(..) | Refusal::OtherCluster { .. } => {
+            InitRefusal::OtherShape(..) => Failure::usage(reason).hint("restart all nodes with the same configuration"),
+            InitRefusal::NotEmpty(..) | InitRefusal::OtherCluster { .. } => {
                 Failure::failed(reason).hint("check the addresses in the configuration, and which volumes are mounted")
             }
         }

@@ -12,8 +12,8 @@ mod upgrade;
 use clap::Subcommand;
 
 use self::config::ConfigCommand;
-use crate::cli::action::{Action, Needs};
-use crate::cli::ask;
+use crate::cli::action::{Action, Requires};
+use crate::cli::run_connected;
 
 /// `drachma cluster`.
 #[derive(Debug, Subcommand)]
@@ -47,24 +47,26 @@ impl ClusterCommand {
         match self {
             ClusterCommand::Init(args) => Action::standalone(move |globals| init::init(&args, globals)),
             ClusterCommand::Health(args) => {
-                Action::connected(Needs::Operator, async move |context, _| health::health(context, &args).await)
+                Action::connected(Requires::Operator, async move |context, _| health::health(context, &args).await)
             }
-            ClusterCommand::Audit => Action::connected(Needs::OperatorAndData, async |context, globals| {
+            ClusterCommand::Audit => Action::connected(Requires::OperatorAndData, async |context, globals| {
                 audit::audit(context, globals.timeout).await
             }),
             ClusterCommand::Events(args) => {
-                Action::connected(Needs::Operator, async move |context, _| events::events(context, &args).await)
+                Action::connected(Requires::Operator, async move |context, _| events::events(context, &args).await)
             }
-            ClusterCommand::Placement(args) => Action::connected(Needs::Operator, async move |context, globals| {
+            ClusterCommand::Placement(args) => Action::connected(Requires::Operator, async move |context, globals| {
                 placement::placement(context, &args, globals).await
             }),
             ClusterCommand::Config(ConfigCommand::Check) => Action::standalone(config::check),
-            ClusterCommand::Config(ConfigCommand::Export) => Action::standalone(|globals| ask(globals, config::export)),
+            ClusterCommand::Config(ConfigCommand::Export) => {
+                Action::standalone(|globals| run_connected(globals, config::export))
+            }
             ClusterCommand::RollingRestart(args) => {
                 Action::standalone(move |globals| rolling_restart::rolling_restart(&args, globals))
             }
             ClusterCommand::Upgrade(command) => {
-                Action::connected(Needs::Operator, async move |context, _| upgrade::upgrade(context, command).await)
+                Action::connected(Requires::Operator, async move |context, _| upgrade::upgrade(context, command).await)
             }
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use drachma_admin::placement::{self, Mark, PlacementPage, Reset, Setting};
+use drachma_admin::placement::{self, NodeMarker, PlacementPage, ResetPlan, Setting};
 use drachma_admin::shard::ranges;
 use drachma_admin::{Admin, Error};
 use drachma_formats::units;
@@ -12,7 +12,7 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::UserRole;
 use drachma_protocol::placement::cluster::{GroupFact, GroupStage};
 use drachma_protocol::placement::configuration::Configuration;
-use drachma_protocol::placement::policy::{Policy, Unit};
+use drachma_protocol::placement::policy::{Policy, SettingUnit};
 use drachma_protocol::time::Span;
 use drachma_tls::Directory;
 use serde_json::json;
@@ -21,11 +21,11 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::users::{self, without_header};
-use crate::cli::watch::{self, Watch};
-use crate::cli::{Context, data_dir, outlook};
+use crate::cli::watch::{self, StatusLine};
+use crate::cli::{Context, data_dir, placement_status};
 use crate::local::tls;
 
-const GROUPS: [&str; 5] = ["group", "voters", "witnesses", "read_only", "shards"];
+const GROUP_COLUMNS: [&str; 5] = ["group", "voters", "witnesses", "read_only", "shards"];
 
 /// `drachma cluster placement`.
 #[derive(Args, Clone, Debug)]
@@ -76,21 +76,21 @@ pub(crate) async fn placement(context: &Context, args: &PlacementArgs, globals: 
 fn show(context: &Context, page: &PlacementPage) -> Outcome {
     let configuration = page.configuration.clone().unwrap_or_default();
     let open = configuration.groups.iter().filter(|fact| fact.stage == GroupStage::Open);
-    let mut columns = GROUPS.to_vec();
+    let mut columns = GROUP_COLUMNS.to_vec();
     let mut rows: Vec<_> = open.clone().map(|fact| group_row(fact, &configuration)).into_iter().collect();
     // The load is only known for the current configuration.
     let is_newest = configuration.number == page.newest;
     if is_newest {
-        columns.extend(outlook::COLUMNS);
+        columns.extend(placement_status::COLUMNS);
         for (row, fact) in rows.iter_mut().zip(open.clone()) {
-            row.extend(outlook::cells(&page.outlook, fact.group));
+            row.extend(placement_status::cells(&page.status, fact.group));
         }
     }
     let marked = |wanted| {
         page.marks.iter().filter(|(_, mark)| *mark == wanted).map(|(node, _)| node.to_string()).collect::<Vec<_>>()
     };
-    let spares = marked(Mark::Spare);
-    let maintenance = marked(Mark::Maintenance);
+    let spares = marked(NodeMarker::Spare);
+    let maintenance = marked(NodeMarker::Maintenance);
 
     if context.format == Format::Json {
         let object = |headers: &[&str], row: &[Cell]| serde_json::from_str(&output::object(headers, row)).ok();
@@ -107,7 +107,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
             "settings": settings,
             "spares": spares,
             "maintenance": maintenance,
-            "outlook": is_newest.then(|| outlook::object(&page.outlook)),
+            "outlook": is_newest.then(|| placement_status::object(&page.status)),
         }))?;
         return Ok(Exit::Done);
     }
@@ -115,21 +115,21 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
     output::line(headline(page, configuration.number))?;
     output::print(context.format, &columns, &rows)?;
     // A spare keeps its mark after a repair, but cannot serve for another.
-    let spare = |(node, _): &(NodeId, Mark)| {
+    let spare = |(node, _): &(NodeId, NodeMarker)| {
         if is_newest && open.clone().any(|fact| fact.has(*node)) {
             format!("{node} (in use)")
         } else {
             node.to_string()
         }
     };
-    let spares: Vec<_> = page.marks.iter().filter(|(_, mark)| *mark == Mark::Spare).map(spare).collect();
+    let spares: Vec<_> = page.marks.iter().filter(|(_, mark)| *mark == NodeMarker::Spare).map(spare).collect();
     for (title, nodes) in [("Spares", spares), ("In maintenance", maintenance)] {
         if !nodes.is_empty() {
             output::line(format!("{title}: {}", output::list(nodes)))?;
         }
     }
     if is_newest {
-        for line in outlook::lines(&page.outlook) {
+        for line in placement_status::lines(&page.status) {
             output::line(line)?;
         }
     }
@@ -190,14 +190,14 @@ async fn set(context: &Context, values: &[(Setting, u64)]) -> Outcome {
 /// Replaces a lost placement group by an empty one, and gives that the access list.
 async fn reset(context: &Context, is_confirmed: bool, file: Option<&Path>, globals: &Globals) -> Outcome {
     let admin = &context.admin();
-    let reset = Reset::plan(admin).await?;
+    let reset = ResetPlan::plan(admin).await?;
     if !is_confirmed {
         return Err(Failure::usage("a reset loses the placement group's events, settings, marks and configurations")
             .hint("if its nodes can return, start them instead; add --yes to confirm"));
     }
     let directory = tls::directory(&context.settings, &data_dir(globals, &context.settings));
-    let users = for_successor(admin, &directory, file).await?;
-    let outcome = Watch::new(1).run(async |watch| {
+    let users = successor_access_list(admin, &directory, file).await?;
+    let outcome = StatusLine::new(1).run(async |watch| {
         reset
             .execute(admin, |now| {
                 for wait in now.waits() {
@@ -206,7 +206,7 @@ async fn reset(context: &Context, is_confirmed: bool, file: Option<&Path>, globa
             })
             .await
     });
-    if watch::conclude(outcome.await)? == Exit::Interrupted {
+    if watch::hint_if_interrupted(outcome.await)? == Exit::Interrupted {
         return Ok(Exit::Interrupted);
     }
     let GroupFact { group, voters, .. } = &reset.successor;
@@ -232,9 +232,11 @@ fn settings() -> impl Iterator<Item = Setting> {
 fn value(name: Setting, policy: &Policy) -> String {
     let value = policy.get(name);
     match name.unit() {
-        Unit::Choice(words) => words.get(value as usize).map_or_else(|| value.to_string(), |word| (*word).to_owned()),
-        Unit::Duration(..) => units::show_span(Span(value)),
-        Unit::Percent(..) => format!("{value}%"),
+        SettingUnit::Choice(words) => {
+            words.get(value as usize).map_or_else(|| value.to_string(), |word| (*word).to_owned())
+        }
+        SettingUnit::Duration(..) => units::show_span(Span(value)),
+        SettingUnit::Percent(..) => format!("{value}%"),
     }
 }
 
@@ -244,17 +246,17 @@ fn setting(text: &str) -> Result<(Setting, u64), String> {
     let unknown = || format!("there is no setting `{name}`; they are {}", output::list(settings().map(Setting::name)));
     let setting = settings().find(|setting| setting.name() == name).ok_or_else(unknown)?;
     let (value, expected) = match setting.unit() {
-        Unit::Choice(words) => {
+        SettingUnit::Choice(words) => {
             (words.iter().position(|word| *word == text).map(|at| at as u64), format!("one of {}", output::list(words)))
         }
-        Unit::Duration(least, most) => {
+        SettingUnit::Duration(least, most) => {
             let [least, most] = [least, most].map(|micros| units::show_span(Span(micros)));
             (
                 units::parse(text).ok().map(|duration| units::span(duration).0),
                 format!("a duration with a unit, from {least} to {most}"),
             )
         }
-        Unit::Percent(least, most) => {
+        SettingUnit::Percent(least, most) => {
             (text.strip_suffix('%').unwrap_or(text).parse().ok(), format!("a percentage from {least} to {most}"))
         }
     };
@@ -266,7 +268,7 @@ fn setting(text: &str) -> Result<(Setting, u64), String> {
 ///
 /// # Errors
 /// If the file is unusable; or, without one, if the nodes do not agree.
-pub(super) async fn for_successor(
+pub(super) async fn successor_access_list(
     admin: &Admin,
     directory: &Directory,
     file: Option<&Path>,

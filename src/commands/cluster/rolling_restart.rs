@@ -7,8 +7,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
-use drachma_admin::restart::{self, Step};
-use drachma_admin::upgrade::Survey;
+use drachma_admin::restart::{self, RestartStep};
+use drachma_admin::upgrade::FormatSurvey;
 use drachma_admin::{Admin, Error};
 use drachma_config::address::split;
 use drachma_formats::units;
@@ -20,8 +20,8 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::progress::Progress;
-use crate::cli::version::known_level;
-use crate::cli::{Context, block_on, configured, data_dir, rights};
+use crate::cli::version::supported_format;
+use crate::cli::{Context, block_on, data_dir, rights, settings_without_warnings};
 use crate::local::LocalCluster;
 
 /// `drachma cluster rolling-restart`.
@@ -55,9 +55,9 @@ pub(crate) struct RollingRestartArgs {
 }
 
 /// Shorter waits are normal, and not shown.
-const QUIET: Duration = Duration::from_secs(3);
+const PROGRESS_DELAY: Duration = Duration::from_secs(3);
 /// Interval between checks of a local process.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How nodes are restarted.
 enum Restarter {
@@ -81,7 +81,7 @@ pub(crate) fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> O
         rights::require_operator(&context).await?;
         let admin = context.admin();
         if local.is_some() && args.binary.is_none() {
-            check_own_level(&admin).await?;
+            check_own_format_version(&admin).await?;
         }
         let steps = restart::plan(&admin, &args.nodes, args.allow_downtime).await?;
         let mut restarter = match local {
@@ -102,7 +102,7 @@ pub(crate) fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> O
 
 /// The cluster of `drachma up`, with a program that is known to run.
 async fn attach(args: &RollingRestartArgs, globals: &Globals) -> Result<LocalCluster, Failure> {
-    let settings = configured(globals)?;
+    let settings = settings_without_warnings(globals)?;
     let data = data_dir(globals, &settings);
     let refusal = |reason: String| {
         Failure::usage(reason).hint("for other nodes, name the command that restarts one with --command")
@@ -128,24 +128,31 @@ async fn check_program(binary: &Path, wait: Duration) -> Result<(), String> {
     let output = output.map_err(|error| error.to_string())?;
     match String::from_utf8_lossy(&output.stderr).lines().next() {
         _ if output.stdout.starts_with(b"drachma ") => Ok(()),
-        Some(line) => Err(format!("its --version says: {}", output::visible(line))),
+        Some(line) => Err(format!("its --version says: {}", output::printable(line))),
         None => Err("its --version is not that of drachma".to_owned()),
     }
 }
 
 /// Refuses to stop a node that this program is too old to start again. That mistake is easy to make, because `--binary`
 /// is not remembered between runs.
-async fn check_own_level(admin: &Admin) -> Result<(), Failure> {
-    let survey = Survey::take(admin).await?;
-    let Some((id, group)) = survey.groups.iter().find(|(_, group)| group.level > known_level()) else { return Ok(()) };
-    let failure = Failure::usage(format!("this program is too old for {id}, which has format level {}", group.level));
+async fn check_own_format_version(admin: &Admin) -> Result<(), Failure> {
+    let survey = FormatSurvey::take(admin).await?;
+    let Some((id, group)) = survey.groups.iter().find(|(_, group)| group.format_version > supported_format()) else {
+        return Ok(());
+    };
+    let failure =
+        Failure::usage(format!("this program is too old for {id}, which has format level {}", group.format_version));
     Err(failure.hint("call the new program, or name it with --binary"))
 }
 
 /// The command of each step's node. `all` has the addresses of all nodes of the cluster.
-fn commands(template: &str, steps: &[Step], all: &[(NodeId, String)]) -> Result<BTreeMap<NodeId, String>, Failure> {
+fn commands(
+    template: &str,
+    steps: &[RestartStep],
+    all: &[(NodeId, String)],
+) -> Result<BTreeMap<NodeId, String>, Failure> {
     let mut commands: BTreeMap<NodeId, String> = BTreeMap::new();
-    for Step { node, address, .. } in steps {
+    for RestartStep { node, address, .. } in steps {
         // A node chooses its own address, and must not be able to run anything on this machine.
         let host = split(address).0;
         let is_plain = !host.starts_with('-')
@@ -171,8 +178,8 @@ fn commands(template: &str, steps: &[Step], all: &[(NodeId, String)]) -> Result<
     Ok(commands)
 }
 
-fn print_plan(format: Format, steps: &[Step], restarter: &Restarter) -> io::Result<()> {
-    let row = |step: &Step| {
+fn print_plan(format: Format, steps: &[RestartStep], restarter: &Restarter) -> io::Result<()> {
+    let row = |step: &RestartStep| {
         vec![
             Cell::text(step.node),
             Cell::text(if step.is_up { "up" } else { "down" }),
@@ -187,9 +194,19 @@ fn print_plan(format: Format, steps: &[Step], restarter: &Restarter) -> io::Resu
     output::print(format, &headers, &steps.iter().map(row).collect::<Vec<_>>())
 }
 
-async fn run(admin: &Admin, steps: &[Step], restarter: &mut Restarter, wait: Duration, format: Format) -> Outcome {
+async fn run(
+    admin: &Admin,
+    steps: &[RestartStep],
+    restarter: &mut Restarter,
+    wait: Duration,
+    format: Format,
+) -> Outcome {
     let nodes: Vec<NodeId> = steps.iter().map(|step| step.node).collect();
-    let mut report = Report { progress: Progress::without_end(), begun: Instant::now(), told: Instant::now() };
+    let mut report = RestartProgress {
+        progress: Progress::indeterminate(),
+        started_at: Instant::now(),
+        last_event_at: Instant::now(),
+    };
     let mut rows = Vec::new();
     let mut outcome = Ok(Exit::Done);
     for (done, step) in steps.iter().enumerate() {
@@ -210,7 +227,7 @@ async fn run(admin: &Admin, steps: &[Step], restarter: &mut Restarter, wait: Dur
             }
         }
     }
-    report.progress.end();
+    report.progress.finish();
     if !rows.is_empty() {
         output::print(format, &["node", "state", "transferred", "ms"], &rows)?;
     }
@@ -220,34 +237,34 @@ async fn run(admin: &Admin, steps: &[Step], restarter: &mut Restarter, wait: Dur
 /// Returns the groups whose leadership was transferred.
 async fn restart_node(
     admin: &Admin,
-    (step, restarted): (&Step, &[NodeId]),
+    (step, restarted): (&RestartStep, &[NodeId]),
     restarter: &mut Restarter,
     wait: Duration,
-    report: &mut Report,
+    report: &mut RestartProgress,
 ) -> Result<Vec<GroupId>, Failure> {
     let node = step.node;
-    let on_wait = |reason: &str| report.waits(&format!("{node} cannot stop yet: {reason}"));
+    let on_wait = |reason: &str| report.show_waiting(&format!("{node} cannot stop yet: {reason}"));
     let transferred = restart::prepare(admin, step, restarted, wait, on_wait).await?;
-    report.tell(&format!("restarting {node} with `{}`", restarter.describe(node)));
+    report.print_event(&format!("restarting {node} with `{}`", restarter.describe(node)));
     if !step.downtime.is_empty() {
-        report.tell(&format!("unavailable until it is back: {}", output::list(&step.downtime)));
+        report.print_event(&format!("unavailable until it is back: {}", output::list(&step.downtime)));
     }
     let since = Instant::now();
     restarter.restart(node, wait).await?;
-    let on_wait = |reason: &str| report.waits(&format!("{node} is not back yet: {reason}"));
+    let on_wait = |reason: &str| report.show_waiting(&format!("{node} is not back yet: {reason}"));
     tokio::select! {
         back = restart::await_return(admin, node, since, wait, on_wait) => back?,
-        reason = restarter.exit(node) => return Err(Error::NotBack { node, why: reason }.into()),
+        reason = restarter.wait_for_exit(node) => return Err(Error::NotBack { node, why: reason }.into()),
     }
-    report.tell(&format!("{node} is back"));
+    report.print_event(&format!("{node} is back"));
     Ok(transferred)
 }
 
 impl Restarter {
-    fn local(cluster: LocalCluster, steps: &[Step]) -> Result<Restarter, Failure> {
+    fn local(cluster: LocalCluster, steps: &[RestartStep]) -> Result<Restarter, Failure> {
         let here = cluster.local_nodes();
         match steps.iter().find(|step| !here.contains(&step.node)) {
-            Some(Step { node, .. }) => {
+            Some(RestartStep { node, .. }) => {
                 let failure = Failure::usage(format!("{node} has joined on another machine, or in another directory"));
                 Err(failure.hint("name only the local nodes, and restart the others with --command"))
             }
@@ -279,12 +296,12 @@ impl Restarter {
     }
 
     /// Waits until a local node has exited, and returns its last output. For other nodes it never returns.
-    async fn exit(&mut self, node: NodeId) -> String {
+    async fn wait_for_exit(&mut self, node: NodeId) -> String {
         let Restarter::Local(cluster) = self else { return std::future::pending().await };
         while cluster.is_running(node) {
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
-        format!("it has exited: {}", cluster.last_words(node))
+        format!("it has exited: {}", cluster.log_tail(node))
     }
 }
 
@@ -305,21 +322,21 @@ async fn execute(line: &str, wait: Duration) -> Result<(), String> {
 }
 
 /// The progress on standard error.
-struct Report {
+struct RestartProgress {
     progress: Progress,
-    begun: Instant,
-    told: Instant,
+    started_at: Instant,
+    last_event_at: Instant,
 }
 
-impl Report {
-    fn tell(&mut self, text: &str) {
-        self.told = Instant::now();
-        self.progress.tell(self.begun.elapsed(), text);
+impl RestartProgress {
+    fn print_event(&mut self, text: &str) {
+        self.last_event_at = Instant::now();
+        self.progress.print_event(self.started_at.elapsed(), text);
     }
 
-    fn waits(&mut self, reason: &str) {
-        if self.told.elapsed() >= QUIET {
-            self.progress.draw(self.begun.elapsed(), |_| output::visible(reason).into_owned());
+    fn show_waiting(&mut self, reason: &str) {
+        if self.last_event_at.elapsed() >= PROGRESS_DELAY {
+            self.progress.draw(self.started_at.elapsed(), |_| output::printable(reason).into_owned());
         }
     }
 }
@@ -334,7 +351,7 @@ mod tests {
 
     /// The commands if only the first nodes are named.
     fn filled_for(named: usize, template: &str, addresses: &[&str]) -> Result<Vec<String>, String> {
-        let step = |(node, address): (u16, &&str)| Step {
+        let step = |(node, address): (u16, &&str)| RestartStep {
             node: NodeId(node),
             address: (*address).to_owned(),
             is_up: true,
@@ -343,7 +360,7 @@ mod tests {
             downtime: Vec::new(),
             obstacle: None,
         };
-        let steps: Vec<Step> = (1..).zip(addresses).map(step).collect();
+        let steps: Vec<RestartStep> = (1..).zip(addresses).map(step).collect();
         let nodes: Vec<_> = steps.iter().map(|step| (step.node, step.address.clone())).collect();
         commands(template, &steps[..named], &nodes)
             .map(|all| all.into_values().collect())

@@ -1,13 +1,13 @@
 //! `drachma cluster upgrade`: shows program and format versions, and finalizes an upgrade.
 
 use clap::Subcommand;
-use drachma_admin::upgrade::{self, Survey};
+use drachma_admin::upgrade::{self, FormatSurvey};
 
 use crate::cli::Context;
 use crate::cli::advice::unfinished_upgrade;
 use crate::cli::exit::{Exit, Outcome};
 use crate::cli::output::{self, Cell};
-use crate::cli::version::known_level;
+use crate::cli::version::supported_format;
 
 /// `drachma cluster upgrade`.
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -33,12 +33,12 @@ pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outco
     let admin = &context.admin();
     match command {
         UpgradeCommand::Status => {
-            let survey = Survey::take(admin).await?;
+            let survey = FormatSurvey::take(admin).await?;
             output::print(context.format, &HEADERS, &rows(&survey))?;
             let target = survey.target();
             if let Err(error) = survey.check_nodes() {
                 output::remark(format!("hint: {error}"));
-            } else if survey.groups.values().any(|group| group.level < target) {
+            } else if survey.groups.values().any(|group| group.format_version < target) {
                 output::remark(unfinished_upgrade(target));
             }
         }
@@ -46,9 +46,9 @@ pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outco
             // A restore needs the format version with which the cluster was created.
             context.require_restored().await?;
             let report = |group, version| output::remark(format!("Raised {group} to format level {version}"));
-            let version = upgrade::finish(admin, report).await?;
+            let version = upgrade::finalize(admin, report).await?;
             output::remark(format!("All groups are at format level {version}"));
-            if version < known_level() {
+            if version < supported_format() {
                 output::remark(
                     "hint: the nodes are older than this program; `drachma cluster rolling-restart` comes first",
                 );
@@ -60,14 +60,14 @@ pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outco
 
 /// A row for each node, with the newest format version that it supports; then one for each group, with the one that it
 /// uses.
-fn rows(survey: &Survey) -> Vec<Vec<Cell>> {
+fn rows(survey: &FormatSurvey) -> Vec<Vec<Cell>> {
     let nodes = survey.nodes.iter().map(|(node, status)| match status {
         Some(status) => {
             vec![
                 Cell::text(node),
                 Cell::None,
                 Cell::text(&status.version),
-                Cell::number(status.known_level),
+                Cell::number(status.supported_format),
                 Cell::None,
             ]
         }
@@ -79,7 +79,7 @@ fn rows(survey: &Survey) -> Vec<Vec<Cell>> {
         } else {
             Cell::text(format!("no snapshot of this level reported by {}", output::list(&group.behind)))
         };
-        vec![Cell::None, Cell::text(id), Cell::None, Cell::number(group.level), remark]
+        vec![Cell::None, Cell::text(id), Cell::None, Cell::number(group.format_version), remark]
     });
     nodes.chain(groups).collect()
 }

@@ -1,6 +1,6 @@
 //! Prints the moves that `group add` and `group remove` plan, and the expected gain.
 
-use drachma_admin::group::{Forecast, Rebalance, Route};
+use drachma_admin::group::{Forecast, MoveEstimate, Rebalance};
 use drachma_admin::shard;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::placement::layout::Layout;
@@ -25,7 +25,7 @@ pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &Mov
     let Some(forecast) = rebalance.forecast(&context.admin(), options.pace.into()).await? else { return Ok(()) };
     let routes = &forecast.routes;
     let map = context.client.map().map;
-    let row = |((from, to), route): (&(GroupId, GroupId), &Route)| {
+    let row = |((from, to), route): (&(GroupId, GroupId), &MoveEstimate)| {
         let counts = [route.accounts, route.bytes, route.disk_bytes, route.seconds.ceil() as u64].map(Cell::number);
         [Cell::text(from), Cell::text(to), Cell::text(shard::ranges(&route.shards))].into_iter().chain(counts).collect()
     };
@@ -42,10 +42,10 @@ pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &Mov
         map.owners.len(),
         if options.dry_run { "would move" } else { "will move" },
         output::bytes(routes.values().map(|route| route.bytes).fold(0, u64::saturating_add)),
-        watch::time(forecast.seconds.ceil() as u64)
+        watch::format_estimate(forecast.seconds.ceil() as u64)
     ));
     output::remark(capacity(&forecast, &map.layout));
-    if let moved @ 1.. = map.guest_count() {
+    if let moved @ 1.. = map.moved_account_count() {
         output::remark(format!(
             "hint: {moved} moved accounts go with their host shards, which may separate accounts that pay each other. \
              Run `drachma reshard plan` again afterwards"

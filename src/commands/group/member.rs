@@ -1,8 +1,8 @@
 //! `drachma group member`: changes which nodes have replicas of which groups.
 
 use clap::{Args, Subcommand};
-use drachma_admin::member::{self, Plan};
-use drachma_admin::replicas::{self, Group};
+use drachma_admin::member::{self, MembershipPlan};
+use drachma_admin::replicas::{self, SurveyedGroup};
 use drachma_admin::{Error, Role};
 use drachma_protocol::ids::{GroupId, NodeId};
 
@@ -90,10 +90,10 @@ pub(crate) async fn member(context: &Context, command: &MemberCommand, globals: 
                 (_, true) => Role::Witness,
                 _ => Role::Voter,
             };
-            execute(context, Plan::add(admin, *group, nodes, role, *even).await?, options).await
+            execute(context, MembershipPlan::add(admin, *group, nodes, role, *even).await?, options).await
         }
         MemberCommand::Remove { group, nodes, even, options } => {
-            execute(context, Plan::remove(admin, *group, nodes, *even).await?, options).await
+            execute(context, MembershipPlan::remove(admin, *group, nodes, *even).await?, options).await
         }
         MemberCommand::Replace { old, new, options } => replace(context, *old, *new, options).await,
         MemberCommand::Cancel { group } => cancel(context, *group).await,
@@ -118,10 +118,10 @@ async fn list(context: &Context) -> Outcome {
             vec![
                 Cell::text(group.id),
                 Cell::text(replica.node),
-                Cell::text(replica.standing.role()),
+                Cell::text(replica.state.role()),
                 state,
                 group.lag(replica.node).map_or(Cell::None, Cell::number),
-                Cell::maybe(replica.standing.change()),
+                Cell::maybe(replica.state.describe_change()),
             ]
         }));
     }
@@ -130,13 +130,13 @@ async fn list(context: &Context) -> Outcome {
 }
 
 /// Exit status 3 if a data group has no leader.
-pub(super) fn require_leaders(groups: &[Group]) -> Outcome {
+pub(super) fn require_leaders(groups: &[SurveyedGroup]) -> Outcome {
     let leaderless = groups.iter().find(|group| !group.is_placement && group.leader().is_none());
     leaderless.map_or(Ok(Exit::Done), |group| Err(Error::NoLeader(group.id).into()))
 }
 
 async fn replace(context: &Context, old: NodeId, new: NodeId, options: &ChangeOptions) -> Outcome {
-    let plan = Plan::replace(&context.admin(), old, new).await?;
+    let plan = MembershipPlan::replace(&context.admin(), old, new).await?;
     let is_complete = plan.omitted().is_none();
     if plan.steps().is_empty() && is_complete {
         output::remark(format!("Nothing to do: {old} is in no group"));

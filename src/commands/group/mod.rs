@@ -6,9 +6,9 @@ mod member;
 mod replace_disk;
 
 use clap::{Args, Subcommand};
-use drachma_admin::event::{Event, Goal, Stage};
-use drachma_admin::group::{self, Addition, Removal, ResumeEvent};
-use drachma_admin::shard::Survey;
+use drachma_admin::event::{ClusterEvent, Goal, StepStage};
+use drachma_admin::group::{self, AdditionPlan, RemovalPlan, ResumeEvent};
+use drachma_admin::shard::ShardSurvey;
 use drachma_admin::{Role, replicas};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Members;
@@ -19,9 +19,9 @@ use crate::cli::events::EventOptions;
 use crate::cli::exit::{Exit, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::members::{self, ChangeOptions};
-use crate::cli::moves::{self, MoveOptions, Pace};
+use crate::cli::moves::{self, MoveOptions, RateLimitArgs};
 use crate::cli::output::{self, Cell};
-use crate::cli::watch::{self, Watch};
+use crate::cli::watch::{self, StatusLine};
 
 /// `drachma group`.
 #[derive(Clone, Debug, Subcommand)]
@@ -35,13 +35,13 @@ pub(crate) enum GroupCommand {
     Add {
         /// The group and its nodes
         #[command(flatten)]
-        place: Place,
+        place: GroupNodesArgs,
         /// Move no shards to it
         #[arg(long)]
         empty: bool,
         /// How fast shards move
         #[command(flatten)]
-        pace: Pace,
+        pace: RateLimitArgs,
         /// Print the planned moves and the expected capacity, without changing anything
         #[arg(long)]
         dry_run: bool,
@@ -55,7 +55,7 @@ pub(crate) enum GroupCommand {
         group: GroupId,
         /// How fast shards move
         #[command(flatten)]
-        pace: Pace,
+        pace: RateLimitArgs,
         /// Print the planned moves and the expected capacity, without changing anything
         #[arg(long)]
         dry_run: bool,
@@ -72,7 +72,7 @@ pub(crate) enum GroupCommand {
     Relocate {
         /// The group and its nodes
         #[command(flatten)]
-        place: Place,
+        place: GroupNodesArgs,
         /// How to make the change
         #[command(flatten)]
         options: ChangeOptions,
@@ -83,7 +83,7 @@ pub(crate) enum GroupCommand {
 
 /// A group and its intended voters.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct GroupNodesArgs {
     /// The group
     pub group: GroupId,
     /// The nodes with a full replica
@@ -97,14 +97,14 @@ pub(crate) struct Place {
     pub even: bool,
 }
 
-impl From<&Place> for group::Place {
-    fn from(Place { group, nodes, witness, even }: &Place) -> group::Place {
-        group::Place { group: *group, nodes: nodes.clone(), witnesses: witness.clone(), even: *even }
+impl From<&GroupNodesArgs> for group::GroupSpec {
+    fn from(GroupNodesArgs { group, nodes, witness, even }: &GroupNodesArgs) -> group::GroupSpec {
+        group::GroupSpec { group: *group, nodes: nodes.clone(), witnesses: witness.clone(), even: *even }
     }
 }
 
 /// Seconds until a group's resumption gets a status line.
-const QUIET: u64 = 2;
+const QUIET_SECONDS: u64 = 2;
 
 /// Runs a command.
 ///
@@ -112,7 +112,7 @@ const QUIET: u64 = 2;
 /// Exit status 2 if a node or group does not exist, 1 if the change or a move is refused, 3 if a group has no leader or
 /// nodes do not respond, 130 if it is interrupted.
 pub(crate) async fn group(context: &Context, command: &GroupCommand, globals: &Globals) -> Outcome {
-    let moving = |pace: &Pace, dry_run: &bool, event: &EventOptions| MoveOptions {
+    let moving = |pace: &RateLimitArgs, dry_run: &bool, event: &EventOptions| MoveOptions {
         pace: *pace,
         detach: false,
         dry_run: *dry_run,
@@ -140,7 +140,7 @@ async fn list(context: &Context) -> Outcome {
     // Refresh the map, so that the client knows the newest groups.
     context.client.cluster_map(context.timeout).await?;
     let admin = &context.admin();
-    let (groups, survey) = tokio::join!(replicas::of_all_groups(admin), Survey::take(admin));
+    let (groups, survey) = tokio::join!(replicas::of_all_groups(admin), ShardSurvey::take(admin));
     let mut rows = Vec::new();
     for group in &groups {
         let shards: Vec<_> = survey.shards().filter(|shard| shard.ownership.owner == group.id).collect();
@@ -149,7 +149,7 @@ async fn list(context: &Context) -> Outcome {
         row.extend([Role::Voter, Role::Witness, Role::ReadOnly].map(|role| Cell::list(group.nodes(role))));
         row.extend([Cell::number(shards.len()), accounts.map_or(Cell::None, Cell::number)]);
         row.push(group.disk_bytes().map_or(Cell::None, Cell::number));
-        row.push(Cell::maybe(group.members.as_ref().and_then(Members::in_progress)));
+        row.push(Cell::maybe(group.members.as_ref().and_then(Members::describe_change)));
         rows.push(row);
     }
     let headers = ["group", "leader", "voters", "witnesses", "read_only", "shards", "accounts", "disk_bytes", "change"];
@@ -157,10 +157,10 @@ async fn list(context: &Context) -> Outcome {
     member::require_leaders(&groups)
 }
 
-async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOptions) -> Outcome {
+async fn add(context: &Context, place: &GroupNodesArgs, is_empty: bool, options: MoveOptions) -> Outcome {
     let admin = &context.admin();
     let group = place.group;
-    let addition = Addition::plan(admin, &place.into(), is_empty).await?;
+    let addition = AdditionPlan::plan(admin, &place.into(), is_empty).await?;
     if let Some(rebalance) = &addition.rebalance {
         forecast::show(context, rebalance, &options).await?;
     }
@@ -171,7 +171,7 @@ async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOpti
     let exists = addition.exists;
     let nodes = output::list(addition.nodes());
     if options.dry_run {
-        if let Some(reason) = addition.crowding() {
+        if let Some(reason) = addition.zone_risk() {
             output::remark(format!("warning: {reason}; that needs --force"));
         }
         output::remark(format!("Dry run: {group} {} on {nodes}", if exists { "exists" } else { "would be created" }));
@@ -182,8 +182,8 @@ async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOpti
     let request = addition.event()?;
     let is_balanced =
         addition.rebalance.is_some() && request.iter().all(|request| !request.goals.iter().any(Goal::is_move));
-    let report = |event: &Event| {
-        if event.goals().all(|(goal, step)| goal.is_move() || matches!(step.stage, Stage::Done(_))) {
+    let report = |event: &ClusterEvent| {
+        if event.goals().all(|(goal, step)| goal.is_move() || matches!(step.stage, StepStage::Done(_))) {
             report_group();
         }
         moves::report(context, event, &options)
@@ -202,8 +202,8 @@ async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOpti
 }
 
 async fn remove(context: &Context, group: GroupId, options: MoveOptions) -> Outcome {
-    let removal = Removal::plan(&context.admin(), group).await?;
-    if let Removal::Working { rebalance, .. } = &removal {
+    let removal = RemovalPlan::plan(&context.admin(), group).await?;
+    if let RemovalPlan::Working { rebalance, .. } = &removal {
         forecast::show(context, rebalance, &options).await?;
     }
     let Some(request) = removal.event(group)? else {
@@ -211,14 +211,14 @@ async fn remove(context: &Context, group: GroupId, options: MoveOptions) -> Outc
         return Ok(Exit::Done);
     };
     if options.dry_run {
-        let state = if matches!(removal, Removal::NeverLed) { " has never had a leader, and" } else { "" };
+        let state = if matches!(removal, RemovalPlan::NeverLed) { " has never had a leader, and" } else { "" };
         output::remark(format!("Dry run: {group}{state} would be removed"));
         return Ok(Exit::Done);
     }
     if moves::run(context, request, &options, |event| moves::report(context, event, &options)).await? != Exit::Done {
         return Ok(Exit::Interrupted);
     }
-    let Removal::Working { freed, .. } = removal else {
+    let RemovalPlan::Working { freed, .. } = removal else {
         output::remark(format!("{group} was removed; it has never had a leader"));
         return Ok(Exit::Done);
     };
@@ -231,7 +231,7 @@ async fn remove(context: &Context, group: GroupId, options: MoveOptions) -> Outc
 }
 
 async fn resume(context: &Context, group: GroupId) -> Outcome {
-    let resumed = Watch::new(QUIET).run(async |watch| {
+    let resumed = StatusLine::new(QUIET_SECONDS).run(async |watch| {
         let progress = |event| match event {
             ResumeEvent::Waiting(node, slot) => watch.status(format!("{node} has not applied slot {slot} yet")),
             ResumeEvent::Resumed(node, slot) => {
@@ -244,5 +244,5 @@ async fn resume(context: &Context, group: GroupId) -> Outcome {
         }
         Ok(())
     });
-    watch::conclude(resumed.await)
+    watch::hint_if_interrupted(resumed.await)
 }

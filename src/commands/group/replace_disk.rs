@@ -6,13 +6,13 @@ use clap::Args;
 use drachma_admin::member::disk;
 use drachma_admin::{Admin, Error};
 use drachma_protocol::ids::{NodeId, ReplicaId};
-use drachma_protocol::message::operator::ReplaceDiskEnd;
+use drachma_protocol::message::operator::ReplaceDiskResult;
 use tokio::time::Instant;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
-use crate::cli::{Context, advice, configured, data_dir};
+use crate::cli::{Context, advice, data_dir, settings_without_warnings};
 use crate::local::{DirectoryLock, LocalCluster, data};
 
 /// `drachma group member replace-disk`.
@@ -26,7 +26,7 @@ pub(crate) struct ReplaceDiskArgs {
 }
 
 /// How long the node may take to start.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The default timeout of the admission. It is long, because the node has to copy the whole state.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -44,7 +44,7 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
     let placement = disk::placement_group(admin, args.node);
     prepare(admin, args, globals).await?;
     if let Some(group) = placement {
-        match admin.elected(group).await {
+        match admin.await_leader(group).await {
             Some(_) => groups.push(group),
             None => output::remark(format!(
                 "warning: the placement group {group} has no leader. Repeat this command once it has one; if it is lost for good, \
@@ -63,8 +63,8 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
     let mut rows = Vec::new();
     for group in groups {
         let begun = Instant::now();
-        let done = disk::admit(admin, group, args.node, deadline).await.map_err(advice::of_repeated_order)?;
-        let state = if done.end == ReplaceDiskEnd::Already { "already a member" } else { "admitted" };
+        let done = disk::admit(admin, group, args.node, deadline).await.map_err(advice::failure_after_retries)?;
+        let state = if done.end == ReplaceDiskResult::Already { "already a member" } else { "admitted" };
         rows.push(vec![
             Cell::text(group),
             Cell::text(args.node),
@@ -79,7 +79,7 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
 
 /// Ensures that the node runs, if `up` has started its cluster here.
 async fn prepare(admin: &Admin, args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure> {
-    let settings = configured(globals)?;
+    let settings = settings_without_warnings(globals)?;
     let node = args.node;
     let root = data_dir(globals, &settings);
     let attached =
@@ -89,7 +89,7 @@ async fn prepare(admin: &Admin, args: ReplaceDiskArgs, globals: &Globals) -> Res
         Err(error) if args.discard => return Err(error.into()),
         Err(_) => return Ok(()), // It runs elsewhere and gets the request.
     };
-    if data::is_elsewhere(cluster.settings(), &root, node) {
+    if data::is_remote(cluster.settings(), &root, node) {
         let failure =
             Failure::usage(format!("{node} has joined on another machine, so --discard cannot move its data"));
         return if args.discard { Err(failure) } else { Ok(()) };
@@ -118,7 +118,7 @@ async fn prepare(admin: &Admin, args: ReplaceDiskArgs, globals: &Globals) -> Res
     }
     cluster.start(node)?;
     drop(lock);
-    cluster.wait_ready(node, READY).await.map_err(|error| {
+    cluster.wait_ready(node, READY_TIMEOUT).await.map_err(|error| {
         Failure::usage(format!(
             "{error}\nif its data is lost for good, `drachma group member replace-disk {node} --discard` starts it from an \
              empty directory"

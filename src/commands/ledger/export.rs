@@ -35,7 +35,7 @@ pub(crate) async fn export(context: Option<&Context>, args: &ExportArgs, format:
     let destination = Destination::new(&args.directory)?;
     let as_of = args.source.as_of()?;
     let summary =
-        args.source.place.read(context, as_of, async |source| source.export(&destination, args.format).await).await?;
+        args.source.input.read(context, as_of, async |source| source.export(&destination, args.format).await).await?;
     output::print(format, &summary.headers, &summary.rows)?;
     Ok(Exit::Done)
 }

@@ -14,7 +14,7 @@ use drachma_http::json::responses::Ledger;
 use drachma_protocol::model::SCALE_LIMIT;
 
 use self::trial_balance::{TrialBalanceArgs, trial_balance};
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::tables::{self, Column, Created};
@@ -73,18 +73,18 @@ impl LedgerCommand {
             _ => {}
         }
         Ok(match self {
-            LedgerCommand::Report(args) if args.place.backup.is_some() => {
+            LedgerCommand::Report(args) if args.input.backup.is_some() => {
                 Action::standalone(move |globals| block_on(report::report(None, &args, globals)))
             }
-            LedgerCommand::TrialBalance(args) if args.source.place.backup.is_some() => {
+            LedgerCommand::TrialBalance(args) if args.source.input.backup.is_some() => {
                 Action::standalone(move |globals| block_on(trial_balance(None, &args, globals.output)))
             }
-            LedgerCommand::Export(args) if args.source.place.backup.is_some() => {
+            LedgerCommand::Export(args) if args.source.input.backup.is_some() => {
                 Action::standalone(move |globals| block_on(export::export(None, &args, globals.output)))
             }
-            command => {
-                Action::connected(Needs::Data, async move |context, globals| ledger(context, &command, globals).await)
-            }
+            command => Action::connected(Requires::Data, async move |context, globals| {
+                ledger(context, &command, globals).await
+            }),
         })
     }
 }
@@ -106,7 +106,7 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand, globals: 
             };
             let columns =
                 [Column::text("ledger", "/name"), Column::number("scale", "/scale"), Column::text("result", "/result")];
-            tables::outcome(context.format, &columns, [Created::new(made.is_new, Ledger::from(made.value))])?;
+            tables::print_outcome(context.format, &columns, [Created::new(made.is_new, Ledger::from(made.value))])?;
         }
         LedgerCommand::List => {
             let ledgers = paging::all(async |page| books.ledgers(page, timeout).await).await?;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use drachma_backup::export::{AsOf, FileFormat};
 use drachma_client::books::{
-    AccountType, By, Chart, Code, Date, Dated, Error, Figures, LedgerName, LedgerRef, Pattern, Report, ReportRequest,
-    Sum,
+    AccountType, Chart, Code, Date, DateBasis, Error, Figures, GroupBy, LedgerName, LedgerRef, Pattern, Report,
+    ReportRequest, Sum,
 };
-use drachma_formats::escape::defuse;
+use drachma_formats::escape::escape_formulas;
 use drachma_formats::json::Table;
 use drachma_formats::{date, text_file};
 use drachma_http::json::reports;
@@ -17,7 +17,7 @@ use drachma_http::json::text::DateTime;
 use drachma_protocol::model::Total;
 
 use super::export::{file_format, print_as};
-use super::source::PlaceArgs;
+use super::source::BackupSourceArgs;
 use crate::cli::advice::IMPORTED_LATER;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
@@ -41,7 +41,7 @@ pub(crate) const CHART_HELP: &str = r#"The file has up to 200 lines. An account 
 The types are asset, liability, equity, income and expense."#;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Lines {
+enum GroupByArg {
     /// The lines of the ledger's chart of accounts
     Chart,
     /// The names of accounts
@@ -58,7 +58,7 @@ pub(crate) struct ReportArgs {
     ledger: LedgerRef,
     /// What the lines are [default: chart; with --depth, name]
     #[arg(long, value_enum)]
-    by: Option<Lines>,
+    by: Option<GroupByArg>,
     /// Cut names after this many segments: with 1, customer:alice counts as customer
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     depth: Option<u8>,
@@ -87,7 +87,7 @@ pub(crate) struct ReportArgs {
     #[arg(long = "as", value_name = "FORMAT", value_parser = file_format())]
     format: Option<FileFormat>,
     #[command(flatten)]
-    pub(crate) place: PlaceArgs,
+    pub(crate) input: BackupSourceArgs,
     /// Use the chart in this JSON file instead of the backup's
     #[arg(long, value_name = "FILE", requires = "backup")]
     chart: Option<PathBuf>,
@@ -112,9 +112,9 @@ pub(crate) struct ClosePeriodArgs {
 impl ReportArgs {
     fn request(&self) -> Result<ReportRequest, Failure> {
         let by = match (self.by, self.depth) {
-            (None | Some(Lines::Chart), None) => By::Chart,
-            (Some(Lines::Code), None) => By::Code,
-            (None | Some(Lines::Name), depth) => By::Name(depth.unwrap_or(u8::MAX)),
+            (None | Some(GroupByArg::Chart), None) => GroupBy::Chart,
+            (Some(GroupByArg::Code), None) => GroupBy::Code,
+            (None | Some(GroupByArg::Name), depth) => GroupBy::Name(depth.unwrap_or(u8::MAX)),
             (Some(_), Some(_)) => return Err(Failure::usage("--depth needs --by name")),
         };
         Ok(ReportRequest {
@@ -123,7 +123,7 @@ impl ReportArgs {
             line: self.line.clone(),
             since: self.since.map(Date),
             until: self.until.map(Date),
-            dates: if self.effective { Dated::Effective } else { Dated::Posted },
+            dates: if self.effective { DateBasis::Effective } else { DateBasis::Posted },
             balances: !self.no_balances,
             recompute: self.recompute,
         })
@@ -146,10 +146,10 @@ pub(crate) async fn report(context: Option<&Context>, args: &ReportArgs, globals
         Some(report) => report,
         None => {
             let as_of = AsOf::of_report(&request);
-            args.place.read(context, as_of, async |source| source.report(&args.ledger, &request, chart).await).await?
+            args.input.read(context, as_of, async |source| source.report(&args.ledger, &request, chart).await).await?
         }
     };
-    if request.by == By::Chart && request.line.is_none() && report.lines.iter().any(|line| line.kind.is_none()) {
+    if request.by == GroupBy::Chart && request.line.is_none() && report.lines.iter().any(|line| line.kind.is_none()) {
         output::remark(UNASSIGNED_ACCOUNTS);
     }
     let outcome = check_report(&report, &request);
@@ -193,7 +193,7 @@ fn print_tables(report: &Report, request: &ReportRequest, format: Option<FileFor
     let mut lines = Table { headers: [&["label", "type"], amounts].concat(), rows: Vec::new() };
     for line in &report.lines {
         // Unlike an export, this file is for a spreadsheet.
-        let label = if format == Some(FileFormat::Csv) { defuse(&line.label) } else { line.label.clone() };
+        let label = if format == Some(FileFormat::Csv) { escape_formulas(&line.label) } else { line.label.clone() };
         lines.rows.push(row(vec![Cell::Text(label), Cell::maybe(line.kind.map(AccountType::name))], line.figures));
     }
     if let Some(format) = format {
@@ -206,7 +206,7 @@ fn print_tables(report: &Report, request: &ReportRequest, format: Option<FileFor
         output::line("")?;
         output::print(Format::Table, &[&["total"], amounts].concat(), &totals)?;
     }
-    if request.dates == Dated::Effective {
+    if request.dates == DateBasis::Effective {
         output::remark(if report.complete {
             "The period is closed, so these figures are final"
         } else {
@@ -240,8 +240,9 @@ async fn of_cluster(
         found => found?,
     };
     let is_empty = |report: &Report| report.all.debits.units == Total::ZERO && report.all.credits.units == Total::ZERO;
-    if is_empty(&found) && request.until.is_some() && request.dates == Dated::Posted {
-        let other = ReportRequest { by: By::Code, dates: Dated::Effective, balances: false, ..request.clone() };
+    if is_empty(&found) && request.until.is_some() && request.dates == DateBasis::Posted {
+        let other =
+            ReportRequest { by: GroupBy::Code, dates: DateBasis::Effective, balances: false, ..request.clone() };
         // If it takes long, it has many transfers to read, but perhaps none of these accounts.
         match context.books.report(ledger, &other, Some(context.timeout)).await {
             Ok(other) if is_empty(&other) => {}
@@ -356,7 +357,7 @@ mod tests {
         };
         let equal = Turnover { debits: 5.into(), credits: 5.into() };
         let unequal = Turnover { debits: 5.into(), credits: 4.into() };
-        let whole = ReportRequest::new(By::Code);
+        let whole = ReportRequest::new(GroupBy::Code);
         assert!(passes(&whole, equal, equal));
         assert!(!passes(&whole, equal, unequal));
         assert!(!passes(&whole, unequal, equal));

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use drachma_backup::Backup;
-use drachma_backup::export::{AsOf, ExportError, Source};
+use drachma_backup::export::{AsOf, ExportError, ExportSource};
 use drachma_client::ChangesError;
 use drachma_formats::date;
 use drachma_protocol::stream::ChangeCursor;
@@ -12,7 +12,7 @@ use drachma_protocol::time::Date;
 
 use crate::cli::accounts::not_in_backup;
 use crate::cli::advice::IMPORTED_LATER;
-use crate::cli::backups::{shown, warn_of_late};
+use crate::cli::backups::{warn_of_late_postings, with_interruptible_progress};
 use crate::cli::exit::Failure;
 use crate::cli::{Context, output, rights};
 
@@ -29,12 +29,12 @@ pub(crate) struct SourceArgs {
     #[arg(long)]
     cursor: Option<ChangeCursor>,
     #[command(flatten)]
-    pub(crate) place: PlaceArgs,
+    pub(crate) input: BackupSourceArgs,
 }
 
 /// The backup that a report reads instead of a cluster.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct PlaceArgs {
+pub(crate) struct BackupSourceArgs {
     /// Read this backup instead of a cluster: a directory, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "URL", value_parser = crate::cli::files::location)]
     pub(crate) backup: Option<String>,
@@ -55,24 +55,25 @@ impl SourceArgs {
     }
 }
 
-impl PlaceArgs {
+impl BackupSourceArgs {
     /// Opens the backup or else the cluster, and runs `work` on it until it ends or the user interrupts it.
     pub(super) async fn read<T>(
         &self,
         context: Option<&Context>,
         as_of: AsOf,
-        work: impl AsyncFnOnce(&mut Source<'_>) -> Result<T, ExportError>,
+        work: impl AsyncFnOnce(&mut ExportSource<'_>) -> Result<T, ExportError>,
     ) -> Result<T, Failure> {
         let mut source = match (&self.backup, context) {
             (Some(url), _) => {
                 let backup = Backup::open(url, self.key.as_deref()).await?;
-                shown(backup.activity(), "verified", Source::of_backup(backup, as_of)).await?
+                with_interruptible_progress(backup.activity(), "verified", ExportSource::of_backup(backup, as_of))
+                    .await?
             }
-            (None, Some(context)) => Source::of_cluster(&context.books, context.timeout, as_of).await?,
+            (None, Some(context)) => ExportSource::of_cluster(&context.books, context.timeout, as_of).await?,
             (None, None) => return Err(Failure::usage("there is no cluster to read; name a backup with --backup")),
         };
-        warn_of_late(source.late_postings());
-        let result = shown(source.activity(), "read", work(&mut source)).await;
+        warn_of_late_postings(source.late_postings());
+        let result = with_interruptible_progress(source.activity(), "read", work(&mut source)).await;
         if source.is_imported_later() {
             output::remark(IMPORTED_LATER);
         }

@@ -35,7 +35,7 @@ pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalance
     let found = match (context, args.source.as_of()?) {
         (Some(context), AsOf::Cursor(None)) => context.books.trial_balance(&ledger, Some(context.timeout)).await?,
         (_, as_of) => {
-            args.source.place.read(context, as_of, async |source| source.trial_balance(&ledger).await).await?
+            args.source.input.read(context, as_of, async |source| source.trial_balance(&ledger).await).await?
         }
     };
     let outcome = check_balanced(found.total.balance);

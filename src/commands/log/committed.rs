@@ -2,7 +2,7 @@
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, PageCall};
-use drachma_protocol::model::{Posted, Sides, UserName};
+use drachma_protocol::model::{PostedTransfer, Sides, UserName};
 
 use crate::cli::context::unexpected;
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -26,7 +26,7 @@ pub(crate) async fn committed(context: &Context, target: &str) -> Outcome {
         let mut from = 0;
         loop {
             let call = OperatorCall::Posted(PageCall { from, limit: PAGE });
-            let page = match context.ask(node, group, call).await {
+            let page = match context.call(node, group, call).await {
                 Ok(OperatorAnswer::Posted(page)) => page,
                 Ok(other) => return Err(unexpected(&other)),
                 Err(_) => {
@@ -48,7 +48,7 @@ pub(crate) async fn committed(context: &Context, target: &str) -> Outcome {
     Ok(exit)
 }
 
-fn row(node: NodeId, group: GroupId, posted: &Posted, by: Option<&UserName>) -> Vec<Cell> {
+fn row(node: NodeId, group: GroupId, posted: &PostedTransfer, by: Option<&UserName>) -> Vec<Cell> {
     let sides = match posted.sides {
         Sides::Debit => "debit",
         Sides::Credit => "credit",

@@ -7,15 +7,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use drachma_admin::replay::{Event, Item, LogRecord, Reader};
-use drachma_formats::json::Data;
-use drachma_formats::literals::{Expected, name_argument};
+use drachma_admin::replay::{LogItem, LogRecord, RecordEvent, ReplicaLogReader};
+use drachma_formats::json::ByteString;
+use drachma_formats::literals::{InvalidLiteral, name_argument};
 use drachma_protocol::ids::{GroupId, NodeId, TransferId};
 
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::version::known_level;
+use crate::cli::version::supported_format;
 use crate::cli::{Context, target, text};
 
 /// `drachma log`.
@@ -54,13 +54,13 @@ enum LogCommand {
 impl LogArgs {
     pub(crate) fn action(self) -> Action {
         if let Some(LogCommand::Committed(args)) = self.command {
-            return Action::connected(Needs::OperatorAndData, async move |context, _| {
+            return Action::connected(Requires::OperatorAndData, async move |context, _| {
                 committed::committed(context, &args.target).await
             });
         }
         match self.offline.clone() {
             Some(directory) => Action::standalone(move |globals| offline::log(&directory, &self, globals.output)),
-            None => Action::connected(Needs::Operator, async move |context, _| log(context, &self).await),
+            None => Action::connected(Requires::Operator, async move |context, _| log(context, &self).await),
         }
     }
 }
@@ -68,7 +68,7 @@ impl LogArgs {
 const HEADERS: [&str; 13] =
     ["node", "group", "slot", "date", "id", "first", "record", "account", "balance", "key", "value", "reason", "by"];
 /// Polling interval of `--follow`.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Prints the records of a target's logs. With `--follow` it continues until it is interrupted or the reader of its
 /// output has gone away.
@@ -84,15 +84,17 @@ pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
     }
     let replicas = target::replicas(&args.target, &context.topology()).map_err(Failure::usage)?;
     let several = replicas.len() > 1;
-    let reader = |(group, node): (GroupId, NodeId)| Reader::new(node, context.settings.genesis(group), known_level());
-    let mut readers: Vec<Reader> = replicas.into_iter().map(reader).collect();
+    let reader = |(group, node): (GroupId, NodeId)| {
+        ReplicaLogReader::new(node, context.settings.genesis(group), supported_format())
+    };
+    let mut readers: Vec<ReplicaLogReader> = replicas.into_iter().map(reader).collect();
     let mut exit = Exit::Done;
     let mut counts = vec![0; readers.len()];
     // With `--follow`, a replica's failure is reported once for as long as it lasts.
     let mut failures = vec![None; readers.len()];
     loop {
         for ((reader, printed), last) in readers.iter_mut().zip(&mut counts).zip(&mut failures) {
-            let failure = print_on(context, args, reader, printed, several).await.err();
+            let failure = print_new_records(context, args, reader, printed, several).await.err();
             let before = std::mem::replace(last, failure.as_ref().map(|failure| failure.message.clone()));
             if let Some(failure) = failure.filter(|_| before != *last) {
                 exit = failure.report(context.format);
@@ -111,11 +113,11 @@ pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
                 _ => Ok(exit),
             };
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn id_or_name(text: &str) -> Result<TransferId, Expected> {
+fn id_or_name(text: &str) -> Result<TransferId, InvalidLiteral> {
     text.parse().or_else(|_| name_argument(text).map(|name| name.id()))
 }
 
@@ -125,10 +127,10 @@ fn unknown(txn: TransferId) -> Failure {
 }
 
 /// Prints the further entries that a replica has applied, up to its limit.
-async fn print_on(
+async fn print_new_records(
     context: &Context,
     args: &LogArgs,
-    reader: &mut Reader,
+    reader: &mut ReplicaLogReader,
     printed: &mut u64,
     several: bool,
 ) -> Result<(), Failure> {
@@ -138,11 +140,11 @@ async fn print_on(
     let group = reader.group();
     while let Some(item) = reader.next(&admin).await? {
         match item {
-            Item::Gap(start) => output::remark(format!(
+            LogItem::Gap(start) => output::remark(format!(
                 "{node} has the log of {group} only from slot {start}; older entries are in a snapshot, so balances and \
                  values are not shown. `drachma log committed {node}` lists all transfers"
             )),
-            Item::Entry(records) => {
+            LogItem::Entry(records) => {
                 for record in records.iter().filter(|record| wanted(args, record)) {
                     if args.limit.is_some_and(|limit| *printed >= limit) {
                         return Ok(());
@@ -166,19 +168,19 @@ fn wanted(args: &LogArgs, record: &LogRecord) -> bool {
 /// A record for people, such as `<1f, Update, 7, 250>`.
 fn line(LogRecord { txn, event, by, .. }: &LogRecord) -> String {
     let event = match event {
-        Event::Start => "Start".to_owned(),
-        Event::Update(account, balance) => format!("Update, {account}, {balance}"),
-        Event::Set(key, value) => {
+        RecordEvent::Start => "Start".to_owned(),
+        RecordEvent::Update(account, balance) => format!("Update, {account}, {balance}"),
+        RecordEvent::Set(key, value) => {
             let value = value.as_ref().map_or_else(|| text::ABSENT.to_owned(), |value| text::brief(value.as_bytes()));
-            format!("Update, {}, {value}", output::visible_bytes(key.as_bytes()))
+            format!("Update, {}, {value}", output::printable_bytes(key.as_bytes()))
         }
-        Event::Commit => "Commit".to_owned(),
-        Event::Abort(_) => "Abort".to_owned(),
+        RecordEvent::Commit => "Commit".to_owned(),
+        RecordEvent::Abort(_) => "Abort".to_owned(),
     };
     format!("<{}, {event}>{}", txn.id, by.as_ref().map_or_else(String::new, |user| format!(" by {user}")))
 }
 
-fn print(format: Format, reader: &Reader, record: &LogRecord) -> Result<(), Failure> {
+fn print(format: Format, reader: &ReplicaLogReader, record: &LogRecord) -> Result<(), Failure> {
     if format == Format::Table {
         output::line(line(record))?;
         return Ok(());
@@ -189,19 +191,19 @@ fn print(format: Format, reader: &Reader, record: &LogRecord) -> Result<(), Fail
     let mut value = Cell::None;
     let mut reason = Cell::None;
     let word = match &record.event {
-        Event::Start => "start",
-        Event::Update(id, new) => {
+        RecordEvent::Start => "start",
+        RecordEvent::Update(id, new) => {
             account = Cell::number(id);
             balance = Cell::number(new);
             "update"
         }
-        Event::Set(name, new) => {
-            key = Data::key(name).into();
-            value = Data::value(new.as_ref()).into();
+        RecordEvent::Set(name, new) => {
+            key = ByteString::key(name).into();
+            value = ByteString::value(new.as_ref()).into();
             "update"
         }
-        Event::Commit => "commit",
-        Event::Abort(cause) => {
+        RecordEvent::Commit => "commit",
+        RecordEvent::Abort(cause) => {
             reason = Cell::maybe(*cause);
             "abort"
         }

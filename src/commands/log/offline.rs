@@ -5,14 +5,14 @@ use std::path::Path;
 use drachma_actors::storage::LogReader;
 use drachma_formats::bytes::to_hex;
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::message::command::{Content, Entry};
+use drachma_protocol::message::command::{Entry, EntryContent};
 use drachma_protocol::wire::codec::from_stored;
-use drachma_trace::Words;
+use drachma_trace::Description;
 
 use super::LogArgs;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::version::known_level;
+use crate::cli::version::supported_format;
 
 const HEADERS: [&str; 7] = ["group", "slot", "chosen", "date", "bytes", "commands", "entry"];
 
@@ -21,7 +21,7 @@ const HEADERS: [&str; 7] = ["group", "slot", "chosen", "date", "bytes", "command
 /// # Errors
 /// Exit status 2 if the directory is unusable or lacks the group, 1 if the log has no such entries.
 pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
-    let mut reader = LogReader::open(directory, known_level()).map_err(Failure::usage)?;
+    let mut reader = LogReader::open(directory, supported_format()).map_err(Failure::usage)?;
     let mut groups: Vec<GroupId> = reader.groups().keys().copied().collect();
     if args.target != "all" {
         let place = directory.display();
@@ -63,12 +63,12 @@ pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
 
 fn print(format: Format, (group, slot, is_chosen): (GroupId, Slot, bool), bytes: &[u8]) -> Result<(), Failure> {
     let entry = from_stored::<Entry>(bytes);
-    let words: Vec<Words> = match &entry {
-        Ok(Entry { content: Content::Commands(all), .. }) if !all.is_empty() => {
-            all.iter().map(Words::of_command).collect()
+    let words: Vec<Description> = match &entry {
+        Ok(Entry { content: EntryContent::Commands(all), .. }) if !all.is_empty() => {
+            all.iter().map(Description::of_command).collect()
         }
-        Ok(entry) => vec![Words::of_entry(entry)],
-        Err(error) => vec![Words::new(format!("not an entry: {error}"))],
+        Ok(entry) => vec![Description::of_entry(entry)],
+        Err(error) => vec![Description::new(format!("not an entry: {error}"))],
     };
     let lines = words
         .into_iter()
@@ -76,7 +76,7 @@ fn print(format: Format, (group, slot, is_chosen): (GroupId, Slot, bool), bytes:
     if format == Format::Table {
         let doubt = if is_chosen { "" } else { " (not known to be chosen)" };
         for line in lines {
-            output::line(format!("{group} slot {slot}{doubt}: {}", output::visible_bytes(line.as_bytes())))?;
+            output::line(format!("{group} slot {slot}{doubt}: {}", output::printable_bytes(line.as_bytes())))?;
         }
         return Ok(());
     }

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use drachma_actors::storage::{self, Checked, StorageError};
+use drachma_actors::storage::{self, CheckReport, StorageError};
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::version::known_level;
+use crate::cli::version::supported_format;
 
 /// `drachma node disk`.
 #[derive(Clone, Debug, Subcommand)]
@@ -29,12 +29,13 @@ pub(crate) enum DiskCommand {
 /// # Errors
 /// Exit status 2 if the directory cannot be checked. The exit status is 1 if a file is damaged.
 pub(crate) fn disk(DiskCommand::Check { directory }: &DiskCommand, format: Format) -> Outcome {
-    let Checked { bytes, damaged } = storage::check(directory, known_level()).map_err(|error| match error {
-        StorageError::InUse { .. } => {
-            Failure::usage(error).hint("a running node checks its files itself; see `drachma cluster health`")
-        }
-        error => Failure::usage(error),
-    })?;
+    let CheckReport { bytes, damaged } =
+        storage::check(directory, supported_format()).map_err(|error| match error {
+            StorageError::InUse { .. } => {
+                Failure::usage(error).hint("a running node checks its files itself; see `drachma cluster health`")
+            }
+            error => Failure::usage(error),
+        })?;
     if damaged.is_empty() {
         if format == Format::Table {
             output::line(format!("no damage in {} ({} MiB read)", directory.display(), bytes.div_ceil(1 << 20)))?;

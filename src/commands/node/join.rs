@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use drachma_actors::node::NodeError;
-use drachma_actors::storage::{self, Joining, private};
+use drachma_actors::storage::{self, JoiningDirectory, private};
 use drachma_client::{Client, ClientError, Identity, Options};
 use drachma_config::{NodeConfig, OwnAddresses, Settings, TlsMode, address};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::members::ClusterCall;
-use drachma_protocol::message::operator::{Founding, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::{BootstrapInfo, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
 use drachma_tls::files::{self, Protection};
 use drachma_tls::{Credentials, FileError};
@@ -22,21 +22,21 @@ use drachma_tls::{Credentials, FileError};
 use crate::cli::context::unexpected;
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
-use crate::cli::survey::{Survey, ask, valid_map};
-use crate::cli::version::known_level;
+use crate::cli::survey::{ClusterSurvey, call_node, valid_map};
+use crate::cli::version::supported_format;
 use crate::cli::{connect, output};
 use crate::local::{data, tls};
 
 /// How long one search for the cluster lasts, unless a timeout is given.
-const SEARCH: Duration = Duration::from_secs(2);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a joining node waits for each response, unless a timeout is given.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node waits for its own name to resolve, unless a timeout is given, and the pause between two attempts.
 const NAME_TIMEOUT: Duration = Duration::from_secs(120);
-const NAME_PAUSE: Duration = Duration::from_millis(250);
+const NAME_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A node that needs a data directory.
-pub(super) struct Applicant<'a> {
+pub(super) struct JoiningNode<'a> {
     pub(super) node: NodeId,
     /// The configuration on this machine, or the built-in sample.
     pub(super) settings: &'a Settings,
@@ -47,36 +47,40 @@ pub(super) struct Applicant<'a> {
 }
 
 /// A running cluster.
-pub(super) struct Found {
+pub(super) struct DiscoveredCluster {
     pub(super) client: Client,
-    pub(super) survey: Survey,
+    pub(super) survey: ClusterSurvey,
     /// The node's settings in it.
     pub(super) settings: Settings,
 }
 
-impl Applicant<'_> {
+impl JoiningNode<'_> {
     /// Looks for the cluster once.
-    pub(super) async fn find(&self) -> Result<Found, Failure> {
-        let client = self.connect(self.globals.timeout.unwrap_or(SEARCH)).await?.map_err(no_seed)?;
-        let survey = Survey::take(&client, self.globals.timeout.unwrap_or(PATIENCE)).await?;
+    pub(super) async fn find(&self) -> Result<DiscoveredCluster, Failure> {
+        let client = self.connect(self.globals.timeout.unwrap_or(SEARCH_TIMEOUT)).await?.map_err(no_seed)?;
+        let survey = ClusterSurvey::take(&client, self.globals.timeout.unwrap_or(RESPONSE_TIMEOUT)).await?;
         let settings = survey.settings(self.is_configured().then(|| self.settings.clone()), &client)?;
-        Ok(Found { client, survey, settings })
+        Ok(DiscoveredCluster { client, survey, settings })
     }
 
     /// Joins the cluster as a new node, or continues an attempt that was interrupted.
-    pub(super) async fn join(&self, found: Found, resumed: Option<Joining>) -> Result<(), Failure> {
-        let Found { client, survey, settings } = found;
+    pub(super) async fn join(
+        &self,
+        found: DiscoveredCluster,
+        resumed: Option<JoiningDirectory>,
+    ) -> Result<(), Failure> {
+        let DiscoveredCluster { client, survey, settings } = found;
         let node = self.node;
         let directory = self.directory();
         let address = self.address().ok_or_else(|| {
             Failure::usage(format!("there is no node {node} in the running cluster"))
                 .hint("a new node needs --address HOST:PORT, at which nodes and clients reach it")
         })?;
-        let timeout = self.globals.timeout.unwrap_or(PATIENCE);
+        let timeout = self.globals.timeout.unwrap_or(RESPONSE_TIMEOUT);
 
         // A node that cannot start should not use up its id.
         self.check_address(settings.clone(), address)?;
-        self.install_tls(&settings, &survey.founding)?;
+        self.install_tls(&settings, &survey.bootstrap)?;
 
         // Create the directory before joining. The order names it, so a repeated attempt is recognized as the same
         // node.
@@ -84,7 +88,7 @@ impl Applicant<'_> {
             Some(joining) => joining,
             None => {
                 data::format_with(&settings, &survey.map, self.root, node)?;
-                let joining = Joining::resume(&directory, node).map_err(Failure::usage)?;
+                let joining = JoiningDirectory::resume(&directory, node).map_err(Failure::usage)?;
                 joining.ok_or_else(|| Failure::usage(format!("another process uses {}", directory.display())))?
             }
         };
@@ -99,22 +103,23 @@ impl Applicant<'_> {
         }
 
         let order = ClusterOrder::Join((node, address.to_owned(), joining.directory()));
-        let result =
-            match ask(&client, survey.first, OperatorCall::ChangeCluster(ClusterCall { order }), timeout).await? {
-                OperatorAnswer::ChangeCluster(done) => done.result,
-                other => return Err(unexpected(&other)),
-            };
+        let result = match call_node(&client, survey.first, OperatorCall::ChangeCluster(ClusterCall { order }), timeout)
+            .await?
+        {
+            OperatorAnswer::ChangeCluster(done) => done.result,
+            other => return Err(unexpected(&other)),
+        };
         if let Some(refusal) = self.refusal(&result, address, &survey.map) {
             joining.discard().map_err(Failure::usage)?;
             return Err(refusal);
         }
 
-        let map = valid_map(ask(&client, survey.first, OperatorCall::Cluster(NoArguments {}), timeout).await?)?;
+        let map = valid_map(call_node(&client, survey.first, OperatorCall::Cluster(NoArguments {}), timeout).await?)?;
         let adopted = (!self.is_configured()).then(|| settings.to_toml());
         joining.finish(&map, adopted.as_deref()).map_err(Failure::usage)?;
         output::remark(format!("{node} has joined cluster `{}` at {address}", settings.name()));
-        let version = map.founding_level();
-        if version > known_level() {
+        let version = map.bootstrap_format_version();
+        if version > supported_format() {
             output::remark(format!(
                 "warning: the cluster has format level {version}, so {node} can take no replica until it is upgraded"
             ));
@@ -123,8 +128,8 @@ impl Applicant<'_> {
     }
 
     /// Formats the directory of a node that the cluster knows. Only a founder has the first `users`.
-    pub(super) fn format(&self, found: &Found, users: Option<String>) -> Result<(), Failure> {
-        self.install_tls(&found.settings, &found.survey.founding)?;
+    pub(super) fn format(&self, found: &DiscoveredCluster, users: Option<String>) -> Result<(), Failure> {
+        self.install_tls(&found.settings, &found.survey.bootstrap)?;
         let identity = data::identity(&found.settings, self.node);
         let adopted = (!self.is_configured()).then(|| found.settings.to_toml());
         let directory = data::lock_vacant(self.root, self.node)?;
@@ -153,7 +158,7 @@ impl Applicant<'_> {
     /// The configuration that the node would have at `address`; `None` if it was removed.
     pub(super) fn config_at(&self, settings: Settings, address: &str) -> Result<Option<NodeConfig>, Failure> {
         let mut map = settings.cluster_map().clone();
-        map.merge(&ClusterMap::founding([(self.node, address.to_owned())], []));
+        map.merge(&ClusterMap::bootstrap([(self.node, address.to_owned())], []));
         Ok(settings.with_map(map).of_node(self.node, self.own)?.node_config(self.node, self.directory()))
     }
 
@@ -210,7 +215,7 @@ impl Applicant<'_> {
             return Err(Failure::unavailable("there are no other nodes"));
         }
         if let Some(file) = self.identity_file() {
-            files::close_to_group(&file);
+            files::remove_group_access(&file);
             files::read(&file, Protection::Secret)?;
         }
         let identity = self.identity_file().map_or(Identity::None, Identity::File);
@@ -222,7 +227,7 @@ impl Applicant<'_> {
     }
 
     /// Puts the node's identity file and the cluster's `access.toml` in their places, unless they are there.
-    fn install_tls(&self, settings: &Settings, bootstrap: &Founding) -> Result<(), Failure> {
+    fn install_tls(&self, settings: &Settings, bootstrap: &BootstrapInfo) -> Result<(), Failure> {
         if settings.tls_mode() == TlsMode::Off {
             return Ok(());
         }
@@ -313,7 +318,7 @@ pub(super) fn wait_for_name(listen: &str, timeout: Option<Duration>) -> Result<(
                 "warning: waiting until {name} resolves to this machine ({error}); --listen avoids this"
             ));
         }
-        std::thread::sleep(NAME_PAUSE);
+        std::thread::sleep(NAME_RETRY_INTERVAL);
     }
     Ok(())
 }
@@ -334,7 +339,7 @@ fn no_seed(error: ClientError) -> Failure {
 }
 
 /// The failure of a node that cannot start.
-pub(super) fn failure(error: &NodeError) -> Failure {
+pub(super) fn start_failure(error: &NodeError) -> Failure {
     match error {
         NodeError::Listen { address, error } => cannot_listen(address, error),
         NodeError::Serve { what, error: cause, .. } if cause.kind() == ErrorKind::AddrInUse => Failure::usage(format!(

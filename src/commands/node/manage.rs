@@ -1,9 +1,9 @@
 //! `drachma node list`, `drain`, `mark`, `remove` and `sync`.
 
 use clap::Subcommand;
-use drachma_admin::member::Plan;
-use drachma_admin::node::{self, Node, State};
-use drachma_admin::placement::{self, Mark};
+use drachma_admin::member::MembershipPlan;
+use drachma_admin::node::{self, NodeAvailability, NodeSummary};
+use drachma_admin::placement::{self, NodeMarker};
 use drachma_protocol::ids::NodeId;
 
 use crate::cli::exit::{Exit, Outcome};
@@ -11,7 +11,7 @@ use crate::cli::globals::Globals;
 use crate::cli::members::{ChangeOptions, execute};
 use crate::cli::output::{self, Cell};
 use crate::cli::rights::require_operator;
-use crate::cli::{Context, ask};
+use crate::cli::{Context, run_connected};
 
 /// The commands of `drachma node` that ask a running cluster.
 #[derive(Clone, Debug, Subcommand)]
@@ -67,13 +67,13 @@ pub(crate) enum ManageCommand {
 /// # Errors
 /// Exit status 2 if a node does not exist, 1 if the change is refused, 3 if the cluster does not respond.
 pub(crate) fn manage(command: &ManageCommand, globals: &Globals) -> Outcome {
-    ask(globals, async |context| {
+    run_connected(globals, async |context| {
         require_operator(context).await?;
         match command {
             ManageCommand::List => list(context).await,
             ManageCommand::Drain { nodes, to, options } => drain(context, nodes, to, options).await,
             ManageCommand::Mark { nodes, spare, clear, .. } => {
-                let mark = (!clear).then_some(if *spare { Mark::Spare } else { Mark::Maintenance });
+                let mark = (!clear).then_some(if *spare { NodeMarker::Spare } else { NodeMarker::Maintenance });
                 set_mark(context, nodes, mark).await
             }
             ManageCommand::Remove { nodes } => remove(context, nodes).await,
@@ -83,11 +83,11 @@ pub(crate) fn manage(command: &ManageCommand, globals: &Globals) -> Outcome {
 }
 
 async fn list(context: &Context) -> Outcome {
-    let row = |Node { id, address, zone, state, groups }| {
+    let row = |NodeSummary { id, address, zone, state, groups }| {
         let state = match state {
-            State::Up => Cell::text("up"),
-            State::Absent(absence) => Cell::text(absence),
-            State::Removed => Cell::text("removed"),
+            NodeAvailability::Up => Cell::text("up"),
+            NodeAvailability::Absent(absence) => Cell::text(absence),
+            NodeAvailability::Removed => Cell::text("removed"),
         };
         vec![Cell::text(id), Cell::Text(address), Cell::maybe(zone), state, Cell::list(groups)]
     };
@@ -97,7 +97,7 @@ async fn list(context: &Context) -> Outcome {
 }
 
 async fn drain(context: &Context, nodes: &[NodeId], to: &[NodeId], options: &ChangeOptions) -> Outcome {
-    let plan = Plan::drain(&context.admin(), nodes, to).await?;
+    let plan = MembershipPlan::drain(&context.admin(), nodes, to).await?;
     if plan.steps().is_empty() && plan.omitted().is_none() {
         output::remark(format!("Nothing to do: no group has a replica on {}", output::list(nodes)));
     }
@@ -118,9 +118,9 @@ async fn sync(context: &Context, node: NodeId, from: NodeId) -> Outcome {
 }
 
 /// `drachma node mark`.
-async fn set_mark(context: &Context, nodes: &[NodeId], mark: Option<Mark>) -> Outcome {
+async fn set_mark(context: &Context, nodes: &[NodeId], mark: Option<NodeMarker>) -> Outcome {
     placement::mark(&context.admin(), nodes, mark).await?;
-    let word = mark.map(|mark| if mark == Mark::Spare { "spare" } else { "maintenance" });
+    let word = mark.map(|mark| if mark == NodeMarker::Spare { "spare" } else { "maintenance" });
     let rows: Vec<_> = nodes.iter().map(|node| vec![Cell::text(node), Cell::maybe(word)]).collect();
     output::print(context.format, &["node", "mark"], &rows)?;
     Ok(Exit::Done)

@@ -10,7 +10,7 @@ mod wait;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::Failure;
 use crate::cli::target::TargetArgs;
 
@@ -61,7 +61,7 @@ impl NodeCommand {
             NodeCommand::Start(args) => Action::standalone(move |globals| processes::start(&args, globals)),
             NodeCommand::Stop(args) => Action::standalone(move |globals| processes::stop(&args, globals)),
             NodeCommand::Fail(args) => Action::standalone(move |globals| processes::fail(&args, globals)),
-            NodeCommand::Ping => Action::connected(Needs::Operator, async |context, _| ping::ping(context).await),
+            NodeCommand::Ping => Action::connected(Requires::Operator, async |context, _| ping::ping(context).await),
             NodeCommand::Manage(command) => Action::standalone(move |globals| manage::manage(&command, globals)),
             NodeCommand::Disk(command) => Action::standalone(move |globals| disk::disk(&command, globals.output)),
         }

@@ -21,14 +21,14 @@ pub(crate) async fn ping(context: &Context) -> Outcome {
     let mut exit = Exit::Done;
     let nodes = &context.topology().nodes;
     let call = || OperatorCall::NodeStatus(NoArguments {});
-    let answers = context.ask_all(nodes.iter().map(|node| (node.id, GroupId::NONE, call())).collect()).await;
+    let answers = context.call_all(nodes.iter().map(|node| (node.id, GroupId::NONE, call())).collect()).await;
     let groups =
         if answers.iter().any(Result::is_err) { replicas::of_all_groups(&context.admin()).await } else { Vec::new() };
     for (node, mut answer) in nodes.iter().zip(answers) {
         // Timed one by one, over the existing connection.
         let sent_at = Instant::now();
         if answer.is_ok() {
-            answer = context.ask(node.id, GroupId::NONE, call()).await;
+            answer = context.call(node.id, GroupId::NONE, call()).await;
         }
         let took = sent_at.elapsed().as_micros() as u64;
         let mut row = vec![Cell::text(node.id), Cell::text(&node.address)];

@@ -9,17 +9,17 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
 use crate::cli::target::TargetArgs;
-use crate::cli::{Context, block_on, data_dir, present, rights, settings, startup, target};
+use crate::cli::{Context, block_on, current_settings, data_dir, rights, settings, startup, target};
 use crate::local::{DirectoryLock, LocalCluster, LocalError, data};
 
 /// The longest time for a node to recover its log and serve requests.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest time for its replicas to catch up.
-const CAUGHT_UP: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long `node stop` waits for an election, or for other voters to catch up, and how often it looks.
-const SETTLE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(100);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const HEADERS: [&str; 2] = ["node", "state"];
 
@@ -37,7 +37,7 @@ fn attach(args: &TargetArgs, globals: &Globals) -> Result<LocalCluster, Failure>
     let settings = settings(globals)?;
     let data = data_dir(globals, &settings);
     // A wrong target is reported even if no cluster runs.
-    target::nodes(&args.target, &present(globals, &settings)).map_err(Failure::usage)?;
+    target::nodes(&args.target, &current_settings(globals, &settings)).map_err(Failure::usage)?;
     Ok(LocalCluster::attach(settings, data)?.with_identity(globals.identity.clone()))
 }
 
@@ -46,7 +46,7 @@ fn select(cluster: &LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Fail
         "all" => cluster.local_nodes(),
         target => target::nodes(target, cluster.settings()).map_err(Failure::usage)?,
     };
-    if let Some(node) = nodes.iter().find(|node| data::is_elsewhere(cluster.settings(), cluster.data(), **node)) {
+    if let Some(node) = nodes.iter().find(|node| data::is_remote(cluster.settings(), cluster.data(), **node)) {
         let failure = Failure::usage(format!("{node} has joined on another machine, or in another directory"));
         return Err(failure.hint("start and stop it there"));
     }
@@ -79,20 +79,20 @@ async fn require_majorities(stopping: &[NodeId], globals: &Globals) -> Result<()
     rights::require_operator(&context).await?;
     let began = Instant::now();
     while let Some(reason) = Health::take(&context.admin()).await.majority_lost_without(stopping) {
-        if began.elapsed() >= globals.timeout.unwrap_or(SETTLE) {
+        if began.elapsed() >= globals.timeout.unwrap_or(MAJORITY_TIMEOUT) {
             return Err(Failure::failed(format!(
                 "stopping {} would cost a majority: {reason}",
                 output::list(stopping)
             )));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Like [`stop`], for the given cluster, and without checking its majorities.
 pub(crate) fn stop_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &Globals) -> Outcome {
-    end(cluster, args, globals, "stopped", LocalCluster::stop)
+    terminate(cluster, args, globals, "stopped", LocalCluster::stop)
 }
 
 /// Kills nodes to simulate a crash, and waits for the end of their processes.
@@ -105,10 +105,10 @@ pub(crate) fn fail(args: &TargetArgs, globals: &Globals) -> Outcome {
 
 /// Like [`fail`], in this cluster.
 pub(crate) fn fail_in(cluster: &mut LocalCluster, args: &TargetArgs, globals: &Globals) -> Outcome {
-    end(cluster, args, globals, "killed", LocalCluster::kill_all)
+    terminate(cluster, args, globals, "killed", LocalCluster::kill_all)
 }
 
-fn end(
+fn terminate(
     cluster: &mut LocalCluster,
     args: &TargetArgs,
     globals: &Globals,
@@ -162,9 +162,9 @@ fn launch(cluster: &mut LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, 
 
 async fn catch_up(cluster: &mut LocalCluster, nodes: &[NodeId], globals: &Globals) -> Outcome {
     for node in nodes {
-        cluster.wait_ready(*node, READY).await?;
+        cluster.wait_ready(*node, READY_TIMEOUT).await?;
     }
-    let deadline = Instant::now() + globals.timeout.unwrap_or(CAUGHT_UP);
+    let deadline = Instant::now() + globals.timeout.unwrap_or(CATCH_UP_TIMEOUT);
     let mut rows = Vec::new();
     let mut exit = Exit::Done;
     for node in nodes {
@@ -181,7 +181,7 @@ async fn catch_up(cluster: &mut LocalCluster, nodes: &[NodeId], globals: &Global
         rows.push(vec![Cell::text(node), Cell::text(state)]);
     }
     if exit == Exit::Unavailable {
-        startup::require_operator(cluster, CAUGHT_UP).await.map_err(|failure| Failure {
+        startup::require_operator(cluster, CATCH_UP_TIMEOUT).await.map_err(|failure| Failure {
             message: format!("started {}, but cannot watch the progress: {}", output::list(nodes), failure.message),
             ..failure
         })?;

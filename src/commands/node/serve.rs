@@ -6,23 +6,23 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use drachma_actors::logging;
-use drachma_actors::node::{self, Api, NodeError};
-use drachma_actors::signals::Stop;
+use drachma_actors::node::{self, HttpApiFactory, NodeError};
+use drachma_actors::signals::ShutdownSignal;
 use drachma_actors::storage::{self, StorageError};
 use drachma_client::{Identity, Options};
 use drachma_config::address::{address, bindable, listen, on_this_machine};
 use drachma_config::{NodeConfig, OwnAddresses, Settings, StorageConfig, Timers};
-use drachma_http::{Access, Front};
+use drachma_http::{Access, ServiceConfig};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::Certificate;
 use drachma_tls::files::{self, Protection};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
-use super::join::{Applicant, failure, wait_for_name};
+use super::join::{JoiningNode, start_failure, wait_for_name};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::logging::start_logging;
-use crate::cli::{block_on, configured, data_dir, output};
+use crate::cli::{block_on, data_dir, output, settings_without_warnings};
 use crate::local::data;
 
 /// The end of the help text, which `drachma node` also prints if it has no arguments.
@@ -73,7 +73,7 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
             "this build contains planted bugs for tests and runs no nodes; build it without the feature `planted`",
         ));
     }
-    let stop = Stop::on_signals(Exit::Done.status().into())?;
+    let stop = ShutdownSignal::on_signals(Exit::Done.status().into())?;
     logging::start()?;
     if let Some(parent) = args.die_with_parent {
         die_with(parent)?;
@@ -83,14 +83,14 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
     let id = args.id;
     let own = OwnAddresses { address: args.address, listen: args.listen, metrics: args.metrics, http: args.http };
     let globals = &Globals { identity: identity(globals), ..globals.clone() };
-    let written = configured(globals)?.with_node_identity(globals.identity.clone());
+    let written = settings_without_warnings(globals)?.with_node_identity(globals.identity.clone());
     let root = data_dir(globals, &written);
-    let joiner = Applicant { node: id, settings: &written, root: &root, own: &own, globals };
+    let joiner = JoiningNode { node: id, settings: &written, root: &root, own: &own, globals };
     // A node without a configuration finds its settings for logging in its data directory.
     if joiner.is_configured() {
         start_logging(written.log())?;
     }
-    block_on(Box::pin(joiner.enter()))?;
+    block_on(Box::pin(joiner.ensure_data_directory()))?;
 
     // Combine the configuration, the stored cluster map and the command line.
     let settings = settings_of(id, written.clone(), &root)?.with_node_identity(globals.identity.clone());
@@ -103,7 +103,7 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
         });
     };
     let zone = args.zone.or(config.zone.clone()).or(joiner.zone_in_file()?);
-    let storage = StorageConfig { known_level: crate::cli::version::known_level(), ..config.storage };
+    let storage = StorageConfig { supported_format: crate::cli::version::supported_format(), ..config.storage };
     let sharing = std::env::var(crate::local::NODES_VARIABLE).ok().and_then(|nodes| nodes.parse().ok());
     let memory = config.memory.on_this_machine(sharing.unwrap_or(1));
     // The nodes of a local cluster start together, so one that is missing was stopped on purpose.
@@ -132,12 +132,12 @@ pub(crate) fn serve(args: ServeArgs, globals: &Globals) -> Outcome {
             }
         });
     };
-    node::run(&config, &stop, api(&config), ready).map_err(|error| failure(&error))?;
+    node::run(&config, &stop, api(&config), ready).map_err(|error| start_failure(&error))?;
     Ok(Exit::Done)
 }
 
 /// The HTTP API, which enters the cluster through its own node.
-fn api(config: &NodeConfig) -> Api {
+fn api(config: &NodeConfig) -> HttpApiFactory {
     let options = Options {
         cluster: Some(config.cluster),
         identity: config.tls.as_ref().map_or(Identity::None, |tls| Identity::File(tls.identity.clone())),
@@ -146,7 +146,7 @@ fn api(config: &NodeConfig) -> Api {
     let is_loopback = config.http.as_ref().is_some_and(|http| http.is_local);
     let memory = usize::try_from(config.memory.buffers()).unwrap_or(usize::MAX);
     Box::new(move |tokens, is_cut_off, stopping| {
-        drachma_http::service(Front {
+        drachma_http::service(ServiceConfig {
             options,
             access: Access::Tokens(tokens),
             is_loopback,
@@ -175,7 +175,7 @@ fn settings_of(node: NodeId, mut settings: Settings, root: &Path) -> Result<Sett
     if settings.is_sample() && adopted.exists() {
         settings = Settings::load(Some(&adopted))?.without_addresses();
     }
-    Ok(data::joined(&settings, root, node)?)
+    Ok(data::settings_from_node(&settings, root, node)?)
 }
 
 /// Makes the system end this process with its parent, in whatever way the parent ends.

@@ -4,29 +4,30 @@ use std::cell::RefCell;
 use std::future::pending;
 use std::time::{Duration, Instant};
 
-use drachma_actors::storage::{self, Joining};
-use drachma_actors::waiting::{self, Call};
-use drachma_protocol::bootstrap::Admission;
+use drachma_actors::storage::{self, JoiningDirectory};
+use drachma_actors::waiting::{self, InitCall};
+use drachma_protocol::bootstrap::JoinMode;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::join::{Applicant, Found, failure, wait_for_name};
+use super::join::{DiscoveredCluster, JoiningNode, start_failure, wait_for_name};
 use crate::cli::exit::{Exit, Failure};
 use crate::local::bootstrap::Founder;
 
 /// The pause between two searches for the cluster.
-const PAUSE: Duration = Duration::from_millis(500);
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which the node repeats what it waits for.
-const REMINDER: Duration = Duration::from_secs(60);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
-impl Applicant<'_> {
+impl JoiningNode<'_> {
     /// Returns once the node has a data directory. Can be interrupted and repeated.
-    pub(super) async fn enter(&self) -> Result<(), Failure> {
+    pub(super) async fn ensure_data_directory(&self) -> Result<(), Failure> {
         let directory = self.directory();
         let is_vacant = || storage::is_vacant(&directory).map_err(Failure::usage);
         // An unreadable directory is passed on, so that starting the node reports the error.
         let may_be_joining = !is_vacant()? && storage::identity(&directory).is_ok();
-        let joining = if may_be_joining { Joining::resume(&directory, self.node).ok().flatten() } else { None };
+        let joining =
+            if may_be_joining { JoiningDirectory::resume(&directory, self.node).ok().flatten() } else { None };
         if joining.is_none() && !is_vacant()? {
             return Ok(());
         }
@@ -46,11 +47,11 @@ impl Applicant<'_> {
         };
         match entry {
             None => Ok(()),
-            Some((found, Admission::NewNode)) => self.join(found, joining).await,
-            Some((found, Admission::Founder(charter))) => self.format(&found, charter.users),
+            Some((found, JoinMode::NewNode)) => self.join(found, joining).await,
+            Some((found, JoinMode::Founder(charter))) => self.format(&found, charter.users),
             // The cluster knows this id, and no other process answers for it, so the node has lost its disk. It has
             // forgotten its promises, and must not vote until it is admitted again.
-            Some((found, Admission::WithoutVote)) if !found.survey.responded.contains(&self.node) => {
+            Some((found, JoinMode::WithoutVote)) if !found.survey.responded.contains(&self.node) => {
                 self.format(&found, None)?;
                 let node = self.node;
                 self.warn(&format!(
@@ -81,9 +82,9 @@ impl Applicant<'_> {
                 let mut founder = founder.borrow_mut();
                 let Some(state) = founder.state()? else { break };
                 match call {
-                    Call::Ask(reply) => drop(reply.send(state)),
-                    Call::Order(order, _done) if self.is_founder() => founder.obey(*order)?,
-                    Call::Order(..) => {}
+                    InitCall::GetState(reply) => drop(reply.send(state)),
+                    InitCall::Order(order, _done) if self.is_founder() => founder.execute(*order)?,
+                    InitCall::Order(..) => {}
                 }
                 if founder.state()?.is_none() {
                     break;
@@ -93,7 +94,7 @@ impl Applicant<'_> {
         };
         tokio::select! {
             biased;
-            served = waiting::serve(&config, self.reason(), sender) => served.map_err(|error| failure(&error)),
+            served = waiting::serve(&config, self.reason(), sender) => served.map_err(|error| start_failure(&error)),
             answered = answer => answered,
         }
     }
@@ -103,7 +104,7 @@ impl Applicant<'_> {
         &self,
         founder: &RefCell<Founder<'_>>,
         is_joining: bool,
-    ) -> Result<Option<(Found, Admission)>, Failure> {
+    ) -> Result<Option<(DiscoveredCluster, JoinMode)>, Failure> {
         let mut logged: Option<(String, Instant)> = None;
         loop {
             let found = self.find().await;
@@ -111,7 +112,7 @@ impl Applicant<'_> {
             let mut detail = String::new();
             match (found, state) {
                 (_, None) if !is_joining => return Ok(None),
-                (Ok(found), None) => return Ok(Some((found, Admission::NewNode))),
+                (Ok(found), None) => return Ok(Some((found, JoinMode::NewNode))),
                 (Ok(found), Some(state)) => {
                     let admission = state.on_cluster(found.client.cluster(), &found.survey.map);
                     return Ok(Some((found, admission)));
@@ -125,11 +126,11 @@ impl Applicant<'_> {
                 (Err(failure), _) => return Err(failure),
             }
             let line = format!("{}: {}{detail}", self.directory().display(), self.reason());
-            if logged.as_ref().is_none_or(|(last, at)| *last != line || at.elapsed() >= REMINDER) {
+            if logged.as_ref().is_none_or(|(last, at)| *last != line || at.elapsed() >= REMINDER_INTERVAL) {
                 self.warn(&line);
                 logged = Some((line, Instant::now()));
             }
-            sleep(PAUSE).await;
+            sleep(SEARCH_INTERVAL).await;
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use drachma_admin::reshard::{self, Mistake, Part};
-use drachma_admin::shard::Stop;
+use drachma_admin::reshard::{self, InvalidMove, MoveField};
+use drachma_admin::shard::StopAction;
 use drachma_formats::plan_file::{Column, PlanFile};
 use drachma_formats::text_file;
 use drachma_protocol::message::operator::AccountMoveStatus;
@@ -32,12 +32,12 @@ pub(super) async fn apply(context: &Context, ApplyArgs { plan, options }: &Apply
         file.fill_groups(&reshard::present(&context.admin()).await?)?;
     }
     let map = context.client.cluster_map(context.timeout).await.map(|_| context.client.map())?;
-    reshard::check(&map, file.moves()).map_err(|Mistake { index, part, message }| {
+    reshard::check(&map, file.moves()).map_err(|InvalidMove { index, part, message }| {
         let column = match part {
-            Part::Account => Column::Account,
-            Part::From => Column::From,
-            Part::To => Column::To,
-            Part::Host => Column::Host,
+            MoveField::Account => Column::Account,
+            MoveField::From => Column::From,
+            MoveField::To => Column::To,
+            MoveField::Host => Column::Host,
         };
         file.error(index, column, message)
     })?;
@@ -46,8 +46,8 @@ pub(super) async fn apply(context: &Context, ApplyArgs { plan, options }: &Apply
 }
 
 /// `drachma reshard pause` and `cancel`.
-pub(super) async fn stop(context: &Context, how: Stop) -> Outcome {
-    let result = if how == Stop::Pause { "paused" } else { "cancelled" };
+pub(super) async fn stop(context: &Context, how: StopAction) -> Outcome {
+    let result = if how == StopAction::Pause { "paused" } else { "cancelled" };
     let mut rows = Vec::new();
     let admin = &context.admin();
     let mut events = Vec::new();

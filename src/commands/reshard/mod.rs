@@ -7,7 +7,7 @@ mod plan;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use drachma_admin::shard::Stop;
+use drachma_admin::shard::StopAction;
 
 pub(crate) use apply::ApplyArgs;
 pub(crate) use plan::PlanArgs;
@@ -53,7 +53,7 @@ pub(crate) async fn reshard(context: &Context, args: &ReshardArgs) -> Outcome {
         ReshardCommand::Plan(args) => plan::plan(context, args).await,
         ReshardCommand::Apply(args) => apply::apply(context, args).await,
         ReshardCommand::Export { plan } => export::export(context, plan).await,
-        ReshardCommand::Pause => apply::stop(context, Stop::Pause).await,
-        ReshardCommand::Cancel => apply::stop(context, Stop::Cancel).await,
+        ReshardCommand::Pause => apply::stop(context, StopAction::Pause).await,
+        ReshardCommand::Cancel => apply::stop(context, StopAction::Cancel).await,
     }
 }

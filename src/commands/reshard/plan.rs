@@ -11,7 +11,7 @@ use drachma_formats::run_file::{Mapping, PaymentOptions, Scenario};
 use drachma_formats::{date, text_file};
 use drachma_protocol::ids::{AccountId, ShardId};
 use drachma_protocol::placement::plan::reshard::{
-    PLAN_LIMIT, Proposal, SAMPLE_LIMIT, Sample, for_workload, from_history,
+    PLAN_LIMIT, ReshardProposal, SAMPLE_LIMIT, TrafficSample, for_workload, from_history,
 };
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Date;
@@ -21,11 +21,11 @@ use crate::cli::Context;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::rights::require_operator;
-use crate::cli::watch::Watch;
+use crate::cli::watch::StatusLine;
 use crate::import::files::TransactionFiles;
 
 /// From this load of the busiest group on, relative to the mean, the user is warned.
-const UNEVEN: f64 = 1.25;
+const IMBALANCE_WARNING: f64 = 1.25;
 /// The period of the history that is planned for by default.
 const RECENT: &str = "1h";
 /// Maximum number of moves in the table of a preview. JSON has all of them.
@@ -69,15 +69,15 @@ struct Summary<'a> {
 /// The transactions to plan for.
 enum Traffic {
     Since(Date),
-    Exactly(Sample),
+    Exactly(TrafficSample),
 }
 
 /// Returns the number of sampled transactions, and the plan for them.
-async fn propose(context: &Context, traffic: Traffic, limit: usize) -> Result<(usize, Proposal), Failure> {
+async fn propose(context: &Context, traffic: Traffic, limit: usize) -> Result<(usize, ReshardProposal), Failure> {
     let admin = &context.admin();
     let planner = if matches!(traffic, Traffic::Since(_)) { from_history } else { for_workload };
     let mut planned = None;
-    let exit = Watch::new(1).run(async |watch| {
+    let exit = StatusLine::new(1).run(async |watch| {
         let present = reshard::present(admin).await?;
         let sample = match traffic {
             Traffic::Since(date) => {
@@ -116,7 +116,7 @@ pub(crate) async fn preview_run(context: &Context, scenario: &Scenario, options:
 }
 
 /// Prints the moves and their effect. With these `options`, `reshard plan` writes the same plan.
-fn preview(format: Format, proposal: &Proposal, effect: &str, options: &str) -> Outcome {
+fn preview(format: Format, proposal: &ReshardProposal, effect: &str, options: &str) -> Outcome {
     let shown = if format == Format::Json { usize::MAX } else { MOVES_SHOWN };
     let mut rows = Vec::new();
     for (planned, transfers) in proposal.moves.iter().take(shown) {
@@ -172,7 +172,7 @@ fn require_replaceable(path: &Path) -> Result<(), Failure> {
 }
 
 /// Samples files of payments if the options or the first row show a ledger's name, and otherwise scenarios.
-async fn sample_files(context: &Context, args: &PlanArgs) -> Result<Sample, Failure> {
+async fn sample_files(context: &Context, args: &PlanArgs) -> Result<TrafficSample, Failure> {
     let options = PaymentOptions { ledger: args.ledger.clone(), code: None, mappings: args.column.clone() };
     let mut payments = TransactionFiles::default();
     let mut scenario = Scenario::new(1, 1);
@@ -198,8 +198,8 @@ fn is_drawn(rng: &mut Rng, rows: usize) -> bool {
     rng.below(rows as u64) < SAMPLE_LIMIT as u64
 }
 
-fn sample_scenario(scenario: &Scenario) -> Sample {
-    let mut sample = Sample::default();
+fn sample_scenario(scenario: &Scenario) -> TrafficSample {
+    let mut sample = TrafficSample::default();
     let mut rng = Rng::new(0);
     for index in (0..scenario.len()).filter(|_| is_drawn(&mut rng, scenario.len())) {
         let action = scenario.row(index).action;
@@ -210,8 +210,8 @@ fn sample_scenario(scenario: &Scenario) -> Sample {
     sample
 }
 
-async fn sample_payments(context: &Context, files: &TransactionFiles) -> Result<Sample, Failure> {
-    let mut sample = Sample::default();
+async fn sample_payments(context: &Context, files: &TransactionFiles) -> Result<TrafficSample, Failure> {
+    let mut sample = TrafficSample::default();
     let mut rng = Rng::new(0);
     let layout = context.client.map().map.layout;
     let rows = files.rows().try_fold(0, |count, row| row.map(|_| count + 1))?;
@@ -228,7 +228,7 @@ async fn sample_payments(context: &Context, files: &TransactionFiles) -> Result<
         let mut accounts = vec![home];
         for transfer in &row.payment.transfers {
             let ledger = context.books.ledger(&transfer.ledger, Some(context.timeout)).await;
-            let ledger = ledger.map_err(|error| row.position.blame(error))?;
+            let ledger = ledger.map_err(|error| row.position.locate(error))?;
             accounts.extend([transfer.from.id(ledger.number), transfer.to.id(ledger.number)]);
         }
         sample.push(accounts);
@@ -237,7 +237,7 @@ async fn sample_payments(context: &Context, files: &TransactionFiles) -> Result<
 }
 
 /// The effect of a plan, in a sentence.
-fn describe(Proposal { moves, effect }: &Proposal, is_history: bool) -> String {
+fn describe(ReshardProposal { moves, effect }: &ReshardProposal, is_history: bool) -> String {
     let now = effect.share_now() * 100.0;
     let after = effect.share_after() * 100.0;
     let basis = format!("on {}{} transactions", effect.transactions, if is_history { " later" } else { "" });
@@ -257,7 +257,7 @@ fn report(
     format: Format,
     (plan, sentence): (&str, &str),
     sampled: usize,
-    Proposal { moves, effect }: &Proposal,
+    ReshardProposal { moves, effect }: &ReshardProposal,
 ) -> Outcome {
     let moves = moves.len();
     let busiest = effect.busiest;
@@ -276,11 +276,11 @@ fn report(
     } else {
         output::line(format!(
             "{sentence}. {} has {moves} {}.",
-            output::visible(plan),
+            output::printable(plan),
             if moves == 1 { "move" } else { "moves" }
         ))?;
     }
-    if moves > 0 && busiest >= UNEVEN {
+    if moves > 0 && busiest >= IMBALANCE_WARNING {
         output::remark(format!("warning: afterwards the busiest group has {busiest:.1} times the mean load"));
     }
     Ok(Exit::Done)
@@ -288,13 +288,13 @@ fn report(
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::placement::plan::reshard::Effect;
+    use drachma_protocol::placement::plan::reshard::ReshardEffect;
 
     use super::*;
 
     #[test]
     fn the_best_share_is_never_worse_than_the_present_one() {
-        let mut proposal = Proposal { moves: Vec::new(), effect: Effect::default() };
+        let mut proposal = ReshardProposal { moves: Vec::new(), effect: ReshardEffect::default() };
         let effect = &mut proposal.effect;
         effect.transactions = 100;
         effect.across_now = 12;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use drachma_admin::shard::Selection;
+use drachma_admin::shard::ShardSelection;
 use drachma_protocol::ids::GroupId;
 
 use crate::cli::moves::MoveOptions;
@@ -21,7 +21,7 @@ pub(crate) enum ShardCommand {
     Move {
         /// The shards: s5, s5,s7, s5-s9, or `all`
         #[arg(required = true, value_delimiter = ',')]
-        shards: Vec<Selection>,
+        shards: Vec<ShardSelection>,
         /// The target group
         group: GroupId,
         /// How to move them
@@ -32,13 +32,13 @@ pub(crate) enum ShardCommand {
     Pause {
         /// The shards: s5, s5,s7, s5-s9, or `all`
         #[arg(required = true, value_delimiter = ',')]
-        shards: Vec<Selection>,
+        shards: Vec<ShardSelection>,
     },
     /// Cancel moves; the shards stay where they are
     Cancel {
         /// The shards: s5, s5,s7, s5-s9, or `all`
         #[arg(required = true, value_delimiter = ',')]
-        shards: Vec<Selection>,
+        shards: Vec<ShardSelection>,
     },
     /// Move shards to the groups named in a file of `Shard,Cluster,Range` lines
     Load {

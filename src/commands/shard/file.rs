@@ -15,7 +15,7 @@ use crate::cli::output;
 
 /// What is wrong with a file.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) struct Wrong {
+pub(super) struct ShardFileError {
     /// From 1; `None` if it concerns the whole file.
     pub(super) line: Option<usize>,
     pub(super) message: String,
@@ -26,10 +26,10 @@ pub(super) fn targets(
     text: &str,
     layout: &Layout,
     groups: &BTreeSet<GroupId>,
-) -> Result<BTreeMap<ShardId, GroupId>, Wrong> {
+) -> Result<BTreeMap<ShardId, GroupId>, ShardFileError> {
     let mut named: BTreeMap<ShardId, (GroupId, usize)> = BTreeMap::new();
     for (number, line) in (1..).zip(text.lines()) {
-        let invalid = |message| Wrong { line: Some(number), message };
+        let invalid = |message| ShardFileError { line: Some(number), message };
         let Some((range, group)) = shards_row(line).filter(|((first, last), _)| first <= last) else {
             if line.trim().is_empty() || number == 1 && line.trim().to_ascii_lowercase().starts_with("shard") {
                 continue;
@@ -48,7 +48,7 @@ pub(super) fn targets(
         }
     }
     if named.is_empty() {
-        return Err(Wrong { line: None, message: "the file has no lines such as `D1,g2,1-30`".to_owned() });
+        return Err(ShardFileError { line: None, message: "the file has no lines such as `D1,g2,1-30`".to_owned() });
     }
     Ok(named.into_iter().map(|(shard, (group, _))| (shard, group)).collect())
 }
@@ -57,8 +57,10 @@ pub(super) fn targets(
 fn shards((first, last): (u128, u128), layout: &Layout) -> Result<RangeInclusive<usize>, String> {
     match layout {
         Layout::Range(ranges) => {
-            let begin = border(ranges, first, |range| range.first.0).map_err(|near| inside("begins", first, &near))?;
-            let end = border(ranges, last, |range| range.last.0).map_err(|near| inside("ends", last, &near))?;
+            let begin = find_boundary(ranges, first, |range| range.first.0)
+                .map_err(|near| misaligned("begins", first, &near))?;
+            let end =
+                find_boundary(ranges, last, |range| range.last.0).map_err(|near| misaligned("ends", last, &near))?;
             Ok(begin..=end)
         }
         Layout::Hash(_) if last < layout.shards() as u128 => Ok(first as usize..=last as usize),
@@ -70,13 +72,13 @@ fn shards((first, last): (u128, u128), layout: &Layout) -> Result<RangeInclusive
 }
 
 /// The shard with this boundary, or else the nearest boundaries below and above.
-fn border(ranges: &[AccountRange], id: u128, of: fn(&AccountRange) -> u128) -> Result<usize, Vec<u128>> {
+fn find_boundary(ranges: &[AccountRange], id: u128, of: fn(&AccountRange) -> u128) -> Result<usize, Vec<u128>> {
     ranges
         .binary_search_by_key(&id, of)
         .map_err(|above| ranges.iter().take(above + 1).skip(above.saturating_sub(1)).map(of).collect())
 }
 
-fn inside(verb: &str, id: u128, nearest: &[u128]) -> String {
+fn misaligned(verb: &str, id: u128, nearest: &[u128]) -> String {
     let nearest: Vec<String> = nearest.iter().map(ToString::to_string).collect();
     format!(
         "a range must cover whole shards, but no shard {verb} at {id}; the nearest {verb} at {}",
@@ -95,7 +97,7 @@ mod tests {
         Layout::Range((0..4).map(range).collect())
     }
 
-    fn read(text: &str, layout: &Layout) -> Result<Vec<(u16, u16)>, Wrong> {
+    fn read(text: &str, layout: &Layout) -> Result<Vec<(u16, u16)>, ShardFileError> {
         let targets = targets(text, layout, &[1, 2].map(GroupId).into())?;
         Ok(targets.into_iter().map(|(shard, group)| (shard.0, group.0)).collect())
     }

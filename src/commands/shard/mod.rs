@@ -6,7 +6,9 @@ mod file;
 use std::collections::BTreeSet;
 
 use drachma_admin::Error;
-use drachma_admin::shard::{self, Plan, Selection, Shard, Step, Stop, StoppedMove, Survey};
+use drachma_admin::shard::{
+    self, ShardMovePlan, ShardMoveStep, ShardSelection, ShardSurvey, StopAction, StoppedMove, SurveyedShard,
+};
 use drachma_formats::text_file;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::MoveStatus;
@@ -19,10 +21,10 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::moves::{MoveOptions, report, run};
 use crate::cli::output::{self, Cell, Format};
 
-const SHARDS: [&str; 10] =
+const SHARD_COLUMNS: [&str; 10] =
     ["shard", "group", "term", "range", "accounts", "keys", "key_bytes", "to", "phase", "remark"];
 /// The further fields of a move in JSON.
-const PROGRESS: [&str; 6] = ["bytes", "bytes_per_second", "rounds", "rows_left", "attempts", "waits_for"];
+const PROGRESS_FIELDS: [&str; 6] = ["bytes", "bytes_per_second", "rounds", "rows_left", "attempts", "waits_for"];
 
 /// Runs a command.
 ///
@@ -34,10 +36,10 @@ pub(crate) async fn shard(context: &Context, command: &ShardCommand) -> Outcome 
     match command {
         ShardCommand::List { moving } => list(context, *moving).await,
         ShardCommand::Move { shards, group, options } => {
-            execute(context, Plan::move_to(admin, shards, *group).await?, options).await
+            execute(context, ShardMovePlan::move_to(admin, shards, *group).await?, options).await
         }
-        ShardCommand::Pause { shards } => stop(context, shards, Stop::Pause).await,
-        ShardCommand::Cancel { shards } => stop(context, shards, Stop::Cancel).await,
+        ShardCommand::Pause { shards } => stop(context, shards, StopAction::Pause).await,
+        ShardCommand::Cancel { shards } => stop(context, shards, StopAction::Cancel).await,
         ShardCommand::Load { file, options } => {
             let text = text_file::read(file).map_err(Failure::usage)?;
             let targets =
@@ -45,10 +47,10 @@ pub(crate) async fn shard(context: &Context, command: &ShardCommand) -> Outcome 
                     let at = error.line.map_or_else(String::new, |line| format!(":{line}"));
                     Failure::usage(format!("{}{at}: {}", file.display(), error.message))
                 })?;
-            execute(context, Plan::new(admin, &targets).await?, options).await
+            execute(context, ShardMovePlan::new(admin, &targets).await?, options).await
         }
         ShardCommand::Balance { without, options } => {
-            execute(context, Plan::balance(admin, without).await?, options).await
+            execute(context, ShardMovePlan::balance(admin, without).await?, options).await
         }
     }
 }
@@ -59,10 +61,10 @@ fn groups(context: &Context) -> BTreeSet<GroupId> {
 
 /// Exit status 3 if a group has no leader, so that its moves are unknown.
 async fn list(context: &Context, moving: bool) -> Outcome {
-    let survey = Survey::take(&context.admin()).await;
+    let survey = ShardSurvey::take(&context.admin()).await;
     let is_json = context.format == Format::Json;
     let mut rows = Vec::new();
-    for Shard { id: shard, ownership: owner, size, last_move: status } in survey.shards() {
+    for SurveyedShard { id: shard, ownership: owner, size, last_move: status } in survey.shards() {
         if moving && !status.is_some_and(shard::is_in_progress) {
             continue;
         }
@@ -72,7 +74,8 @@ async fn list(context: &Context, moving: bool) -> Outcome {
             }
             Layout::Hash(_) => None,
         };
-        let mut row = vec![Cell::text(shard), Cell::text(owner.owner), Cell::number(owner.term.0), Cell::maybe(range)];
+        let mut row =
+            vec![Cell::text(shard), Cell::text(owner.owner), Cell::number(owner.generation.0), Cell::maybe(range)];
         let sizes = [size.map(|size| size.accounts), size.map(|size| size.keys), size.map(|size| size.key_bytes)];
         row.extend(sizes.map(|size| size.map_or(Cell::None, Cell::number)));
         row.push(Cell::maybe(status.map(|status| status.target)));
@@ -81,8 +84,8 @@ async fn list(context: &Context, moving: bool) -> Outcome {
         row.extend(status.filter(|_| is_json).into_iter().flat_map(progress));
         rows.push(row);
     }
-    let mut headers = SHARDS.to_vec();
-    headers.extend(PROGRESS.iter().filter(|_| is_json));
+    let mut headers = SHARD_COLUMNS.to_vec();
+    headers.extend(PROGRESS_FIELDS.iter().filter(|_| is_json));
     if !is_json && matches!(survey.map().layout, Layout::Hash(_)) {
         const RANGE_COLUMN: usize = 3;
         headers.remove(RANGE_COLUMN);
@@ -101,7 +104,7 @@ fn progress(status: &MoveStatus) -> impl Iterator<Item = Cell> + use<> {
 }
 
 /// Executes a plan and prints a row for each move, or only shows the plan.
-async fn execute(context: &Context, plan: Plan, options: &MoveOptions) -> Outcome {
+async fn execute(context: &Context, plan: ShardMovePlan, options: &MoveOptions) -> Outcome {
     let Some(request) = plan.event() else {
         output::remark("Nothing to move");
         return Ok(Exit::Done);
@@ -112,8 +115,8 @@ async fn execute(context: &Context, plan: Plan, options: &MoveOptions) -> Outcom
     run(context, request, options, |event| report(context, event, options)).await
 }
 
-fn show(context: &Context, plan: &Plan) -> Outcome {
-    let row = |step: &Step| {
+fn show(context: &Context, plan: &ShardMovePlan) -> Outcome {
+    let row = |step: &ShardMoveStep| {
         let sizes = step.size.into_iter().flat_map(|size| [size.accounts, size.keys, size.key_bytes, size.disk_bytes]);
         [Cell::text(step.shard), Cell::text(step.from), Cell::text(step.to)]
             .into_iter()
@@ -127,7 +130,7 @@ fn show(context: &Context, plan: &Plan) -> Outcome {
 }
 
 /// Pauses or cancels moves. Exit status 1 if a shard that is named is not moving.
-async fn stop(context: &Context, selections: &[Selection], how: Stop) -> Outcome {
+async fn stop(context: &Context, selections: &[ShardSelection], how: StopAction) -> Outcome {
     let mut exit = Exit::Done;
     let warn = |StoppedMove { shard, from, result, .. }: &StoppedMove| {
         if result.is_none() {
@@ -142,8 +145,8 @@ async fn stop(context: &Context, selections: &[Selection], how: Stop) -> Outcome
     }
     let row = |StoppedMove { shard, from, to, result }: &StoppedMove| {
         let result = match result {
-            Some(Stop::Pause) => "paused",
-            Some(Stop::Cancel) => "cancelled",
+            Some(StopAction::Pause) => "paused",
+            Some(StopAction::Cancel) => "cancelled",
             None => "moved",
         };
         vec![Cell::text(shard), Cell::text(from), Cell::text(to), Cell::text(result)]

@@ -1,7 +1,7 @@
 //! Shows and cancels transfers and transactions that have an id instead of a name.
 
 use drachma_client::{LookupError, Status};
-use drachma_formats::json::{Blame, Found, Lookup, Verdict};
+use drachma_formats::json::{Blame, FoundTransaction, Lookup, Verdict};
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{Key, Outcome as Settled, Reason};
 use drachma_protocol::placement::map::ShardMap;
@@ -33,7 +33,7 @@ pub(super) async fn search(context: &Context, id: TransferId) -> Outcome {
         return not_found(context, id);
     }
     let map = context.client.map().map;
-    let rows = records.iter().map(|record| Found::new(record, &verdict(record.outcome.into()), &map));
+    let rows = records.iter().map(|record| FoundTransaction::new(record, &verdict(record.outcome.into()), &map));
     output::print_rows(context.format, rows)?;
     Ok(if records.iter().any(|record| record.outcome == Settled::Committed) { Exit::Done } else { Exit::Failed })
 }
@@ -71,7 +71,7 @@ pub(super) async fn cancel(context: &Context, id: TransferId, owner: &IdOwner) -
 async fn print(context: &Context, txn: TxnId, settled: Settled) -> Result<(), Failure> {
     let status = Status::from(settled);
     let row = Lookup { id: txn.id, verdict: verdict(status), blame: blame(context, txn, status).await };
-    Ok(output::outcome(context.format, [row])?)
+    Ok(output::print_outcome(context.format, [row])?)
 }
 
 fn not_found(context: &Context, id: TransferId) -> Outcome {

@@ -11,7 +11,7 @@ use drachma_http::json::responses::Transaction;
 use drachma_protocol::time::Date;
 use serde_json::{Value, json};
 
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Failure, Outcome};
 use crate::cli::output::{self, Format};
 use crate::cli::tables::Column;
@@ -95,7 +95,7 @@ enum OutcomeArg {
 impl ListArgs {
     pub(super) fn action(self) -> Result<Action, Failure> {
         let filter = self.filter()?;
-        Ok(Action::connected(Needs::Data, async move |context, _| list(context, &self, &filter).await))
+        Ok(Action::connected(Requires::Data, async move |context, _| list(context, &self, &filter).await))
     }
 
     fn filter(&self) -> Result<TransactionFilter, Failure> {

@@ -9,7 +9,7 @@ mod show;
 
 use clap::Subcommand;
 
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::Failure;
 
 /// `drachma txn`.
@@ -19,12 +19,12 @@ pub(crate) enum TxnCommand {
     Run(Box<run::RunArgs>),
     /// Show a transaction's outcome, and what has happened to it since
     #[command(after_help = "The exit status is 0 only if it has committed.")]
-    Show(show::Selection),
+    Show(show::TxnSelectorArgs),
     /// List or search named transactions, newest first
     List(Box<list::ListArgs>),
     /// Force a final outcome: block a transaction permanently, unless it has committed
     #[command(after_help = "This undoes nothing. The exit status is 0 only if the transaction will never commit.")]
-    Cancel(show::Selection),
+    Cancel(show::TxnSelectorArgs),
     /// Pay a hold in full or in part, and release the rest
     Capture(follow_up::AmountsArgs),
     /// Release a hold
@@ -39,7 +39,7 @@ impl TxnCommand {
     pub(crate) fn action(self) -> Result<Action, Failure> {
         Ok(match self {
             TxnCommand::Run(args) => {
-                Action::connected(Needs::Data, async move |context, _| run::run(context, &args).await)
+                Action::connected(Requires::Data, async move |context, _| run::run(context, &args).await)
             }
             TxnCommand::Show(selection) => selection.show()?,
             TxnCommand::List(args) => args.action()?,
@@ -48,7 +48,7 @@ impl TxnCommand {
             TxnCommand::Release(args) => args.action()?,
             TxnCommand::Reverse(args) => args.reverse()?,
             TxnCommand::InDoubt => {
-                Action::connected(Needs::Operator, async |context, _| in_doubt::in_doubt(context).await)
+                Action::connected(Requires::Operator, async |context, _| in_doubt::in_doubt(context).await)
             }
         })
     }

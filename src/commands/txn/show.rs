@@ -12,13 +12,13 @@ use drachma_protocol::model::{Key, TxnName};
 
 use super::by_id::{self, IdOwner};
 use super::list::transfer_rows;
-use crate::cli::action::{Action, Needs};
+use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Format};
 use crate::cli::tables::{self, Column};
 use crate::cli::{Context, text, verdict};
 
-const RECORD: &[Column] = &[
+const RECORD_COLUMNS: &[Column] = &[
     Column::text("name", "/id"),
     Column::text("outcome", "/outcome"),
     Column::text("code", "/code"),
@@ -40,7 +40,7 @@ const RECORD: &[Column] = &[
     Column::text("by", "/by"),
 ];
 
-const TRANSFER: &[Column] = &[
+const TRANSFER_COLUMNS: &[Column] = &[
     Column::text("from", "/transfer/from"),
     Column::text("to", "/transfer/to"),
     Column::number("amount", "/transfer/amount"),
@@ -53,12 +53,12 @@ const TRANSFER: &[Column] = &[
 ];
 
 /// A problem's `outcome` is left out: it is that of the request, and could be misread as that of the transaction.
-const PROBLEM: &[Column] = &[Column::text("name", "/id"), Column::text("code", "/code")];
+const PROBLEM_COLUMNS: &[Column] = &[Column::text("name", "/id"), Column::text("code", "/code")];
 
 /// The transaction to show or cancel.
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("transaction").required(true))]
-pub(crate) struct Selection {
+pub(crate) struct TxnSelectorArgs {
     /// The name of the transaction
     #[arg(value_name = "NAME", value_parser = name_argument, allow_hyphen_values = true, group = "transaction")]
     word: Option<TxnName>,
@@ -76,24 +76,24 @@ pub(crate) struct Selection {
     key: Option<Key>,
 }
 
-enum Selected {
+enum TxnSelector {
     Name(TxnName),
     Id(TransferId, Option<IdOwner>),
 }
 
-impl Selection {
-    fn selected(self) -> Result<Selected, Failure> {
+impl TxnSelectorArgs {
+    fn selected(self) -> Result<TxnSelector, Failure> {
         let owner = self.account.map(IdOwner::Account).or(self.key.map(IdOwner::Key));
-        let selected = self.word.or(self.name).map(Selected::Name).or(self.id.map(|id| Selected::Id(id, owner)));
+        let selected = self.word.or(self.name).map(TxnSelector::Name).or(self.id.map(|id| TxnSelector::Id(id, owner)));
         selected.ok_or_else(|| Failure::usage("give the name of a transaction, or --id"))
     }
 
     pub(super) fn show(self) -> Result<Action, Failure> {
         let selected = self.selected()?;
-        Ok(Action::connected(Needs::Data, async move |context, _| match selected {
-            Selected::Name(name) => show(context, &name).await,
-            Selected::Id(id, Some(owner)) => by_id::show(context, id, &owner).await,
-            Selected::Id(id, None) => by_id::search(context, id).await,
+        Ok(Action::connected(Requires::Data, async move |context, _| match selected {
+            TxnSelector::Name(name) => show(context, &name).await,
+            TxnSelector::Id(id, Some(owner)) => by_id::show(context, id, &owner).await,
+            TxnSelector::Id(id, None) => by_id::search(context, id).await,
         }))
     }
 
@@ -104,13 +104,13 @@ impl Selection {
                 .hint(format!("write `--name {word}`, or `--id {word}` with --account or --key")));
         }
         match self.selected()? {
-            Selected::Name(name) => {
-                Ok(Action::connected(Needs::Data, async move |context, _| cancel(context, &name).await))
+            TxnSelector::Name(name) => {
+                Ok(Action::connected(Requires::Data, async move |context, _| cancel(context, &name).await))
             }
-            Selected::Id(id, Some(owner)) => {
-                Ok(Action::connected(Needs::Data, async move |context, _| by_id::cancel(context, id, &owner).await))
+            TxnSelector::Id(id, Some(owner)) => {
+                Ok(Action::connected(Requires::Data, async move |context, _| by_id::cancel(context, id, &owner).await))
             }
-            Selected::Id(_, None) => Err(Failure::usage("an id belongs to an account or a key")
+            TxnSelector::Id(_, None) => Err(Failure::usage("an id belongs to an account or a key")
                 .hint("add --account with the debit account, or --key with the first key")),
         }
     }
@@ -124,7 +124,7 @@ fn looks_like_id(name: &TxnName) -> bool {
 async fn show(context: &Context, name: &TxnName) -> Outcome {
     let details = match context.books.get(name, Some(context.timeout)).await {
         Err(error) if error.code() == Some(Code::NoSuchTransaction) => {
-            tables::print(context.format, PROBLEM, [Problem::from(error).about(name)])?;
+            tables::print(context.format, PROBLEM_COLUMNS, [Problem::from(error).about(name)])?;
             output::remark("Not found yet; it may still arrive. `drachma txn cancel` blocks it permanently");
             if looks_like_id(name) {
                 output::remark(format!("If this is the id of a transfer, use `drachma txn show --id {name}`"));
@@ -136,10 +136,10 @@ async fn show(context: &Context, name: &TxnName) -> Outcome {
     let status = Status::from(details.receipt.outcome);
     let has_transfers = !details.receipt.transfers.is_empty();
     let transaction = Transaction::from(details);
-    tables::print(context.format, RECORD, [&transaction])?;
+    tables::print(context.format, RECORD_COLUMNS, [&transaction])?;
     if context.format == Format::Table && has_transfers {
         output::line("")?;
-        tables::print(context.format, TRANSFER, transfer_rows(&transaction))?;
+        tables::print(context.format, TRANSFER_COLUMNS, transfer_rows(&transaction))?;
     }
     Ok(verdict::exit(status))
 }
@@ -148,12 +148,12 @@ async fn show(context: &Context, name: &TxnName) -> Outcome {
 async fn cancel(context: &Context, name: &TxnName) -> Outcome {
     match Cancellation::new(name, context.books.cancel(name, Some(context.timeout)).await?) {
         Ok(cancellation) => {
-            tables::outcome(context.format, tables::PAYMENT, [cancellation])?;
+            tables::print_outcome(context.format, tables::PAYMENT, [cancellation])?;
             output::remark(format!("No transaction will ever commit under the name {name}"));
             Ok(Exit::Done)
         }
         Err(problem) => {
-            tables::outcome(context.format, PROBLEM, [problem])?;
+            tables::print_outcome(context.format, PROBLEM_COLUMNS, [problem])?;
             let word = text::quoted(name.as_str());
             output::remark(format!("Nothing was undone. `drachma txn show {word}` shows what it did"));
             output::remark("To undo it, use `drachma txn reverse` or `drachma txn release`");

@@ -5,17 +5,17 @@
 
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, Session, SessionId, TransferId, TxnId};
 use drachma_protocol::message::activity::ActivityCall;
-use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, Request, Response, Why};
+use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, RefusalReason, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::hello::ConnectionRefusal;
 use drachma_protocol::message::operator::{AccountsCall, NoArguments, OperatorCall, OutcomesCall, PageCall};
 use drachma_protocol::model::{BATCH_LIMIT, Flags, NewAccount, TransferResult};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::to_vec;
-use drachma_protocol::wire::frame::Kind;
+use drachma_protocol::wire::frame::FrameKind;
 
-use crate::support::{Heard, Line, Rig, raw_command, raw_frame, transfer};
+use crate::support::{RawConnection, Received, TestCluster, raw_command, raw_frame, transfer};
 
 const G1: GroupId = GroupId(1);
 
@@ -63,13 +63,13 @@ fn every_call(deadline: Span) -> Vec<Call> {
 
 #[test]
 fn every_call_to_every_group_with_every_deadline_is_answered() {
-    let mut cluster = Rig::small("calls");
+    let mut cluster = TestCluster::small("calls");
     for node in cluster.nodes() {
-        let mut line = cluster.caller(node);
+        let mut line = cluster.raw_client(node);
         for group in [0, 1, 2, 3, u16::MAX] {
             for deadline in [0, 1, 5_000_000, u64::MAX] {
                 for call in every_call(Span(deadline)) {
-                    let response = line.answer(group, call.clone());
+                    let response = line.call(group, call.clone());
                     // The placement group serves only operators.
                     let here = matches!((group, &call), (1 | 2, _) | (0, Call::Operator(_)));
                     let own = matches!(
@@ -80,7 +80,11 @@ fn every_call_to_every_group_with_every_deadline_is_answered() {
                             )
                     );
                     if !here && !own {
-                        assert_eq!(why(&response), Some(Why::WrongNode), "g{group} {call:?}: {response:?}");
+                        assert_eq!(
+                            refusal_reason(&response),
+                            Some(RefusalReason::WrongNode),
+                            "g{group} {call:?}: {response:?}"
+                        );
                     }
                 }
             }
@@ -91,23 +95,23 @@ fn every_call_to_every_group_with_every_deadline_is_answered() {
 
 #[test]
 fn a_deadline_of_zero_is_over_at_once() {
-    let mut cluster = Rig::small("deadline");
+    let mut cluster = TestCluster::small("deadline");
     let leader = cluster.leader(1);
-    let mut line = cluster.caller(leader);
+    let mut line = cluster.raw_client(leader);
     let command = |kind, body| Call::Command(ClientCommand { deadline: Span(0), ..raw_command(kind, 1, body) });
     let local = to_vec(&vec![transfer(1, 1, 2, 1)]);
     let across = to_vec(&vec![transfer(2, 1, 1001, 1)]);
-    let before = cluster.settled();
-    assert_eq!(line.refused(1, command(CommandKind::Transfers, local)), Why::Expired);
-    let Response::Transfers(done) = line.answer(1, command(CommandKind::TransfersAcross, across)) else {
+    let before = cluster.quiescent_state();
+    assert_eq!(line.refused(1, command(CommandKind::Transfers, local)), RefusalReason::Expired);
+    let Response::Transfers(done) = line.call(1, command(CommandKind::TransfersAcross, across)) else {
         panic!("no batch")
     };
     assert_eq!(done.items.iter().map(|item| item.result).collect::<Vec<_>>(), [TransferResult::Unknown]);
-    assert_eq!(cluster.settled(), before);
+    assert_eq!(cluster.quiescent_state(), before);
     cluster.assert_unharmed();
 }
 
-fn why(response: &Response) -> Option<Why> {
+fn refusal_reason(response: &Response) -> Option<RefusalReason> {
     match response {
         Response::Refused(refused) => Some(refused.why),
         _ => None,
@@ -116,13 +120,13 @@ fn why(response: &Response) -> Option<Why> {
 
 #[test]
 fn a_request_that_is_cut_off_or_has_a_rest_or_an_unknown_tag_is_malformed() {
-    let mut cluster = Rig::small("requests");
-    let before = cluster.settled();
+    let mut cluster = TestCluster::small("requests");
+    let before = cluster.quiescent_state();
     let leader = cluster.leader(1);
     let refused = |what: &str, body: &[u8]| {
-        let mut line = cluster.caller(leader);
-        line.say(&raw_frame(Kind::Request as u16, 9, body));
-        assert_eq!(line.refusal(), Refusal::Malformed, "{what}");
+        let mut line = cluster.raw_client(leader);
+        line.send_bytes(&raw_frame(FrameKind::Request as u16, 9, body));
+        assert_eq!(line.refusal(), ConnectionRefusal::Malformed, "{what}");
     };
     for call in every_call(Span(1)) {
         let body = to_vec(&Request { group: G1, call: call.clone() });
@@ -145,7 +149,7 @@ fn a_request_that_is_cut_off_or_has_a_rest_or_an_unknown_tag_is_malformed() {
     // Announces four thousand million ids in nine bytes.
     refused("an endless array", &[0x92, 1, 0x92, 6, 0x92, 10, 0x91, 0xdd, 0xff, 0xff, 0xff, 0xff, 0x92, 1, 1]);
     refused("nested arrays", &[0x91; 4_000]);
-    assert_eq!(cluster.settled(), before);
+    assert_eq!(cluster.quiescent_state(), before);
     cluster.assert_unharmed();
 }
 
@@ -184,9 +188,9 @@ fn bad_bodies(item: &[u8]) -> Vec<(&'static str, u32, Vec<u8>)> {
     bodies
 }
 
-fn session(line: &mut Line) -> Session {
+fn session(line: &mut RawConnection) -> Session {
     let body = to_vec(&SessionId(0xabcd));
-    match line.answer(1, Call::Command(raw_command(CommandKind::Register, 1, body))) {
+    match line.call(1, Call::Command(raw_command(CommandKind::Register, 1, body))) {
         Response::Registered(session) => session,
         other => panic!("{other:?}"),
     }
@@ -194,10 +198,10 @@ fn session(line: &mut Line) -> Session {
 
 #[test]
 fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas_alike() {
-    let mut cluster = Rig::small("commands");
-    let before = cluster.settled();
+    let mut cluster = TestCluster::small("commands");
+    let before = cluster.quiescent_state();
     let leader = cluster.leader(1);
-    let mut line = cluster.caller(leader);
+    let mut line = cluster.raw_client(leader);
     let session = session(&mut line);
     let local = to_vec(&transfer(1, 1, 2, 1));
     let across = to_vec(&transfer(1, 1, 1001, 1));
@@ -218,7 +222,7 @@ fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas
             let command = raw_command(kind, count, body);
             let session = (kind == CommandKind::CreateAccounts).then_some(session);
             let call = Call::Command(ClientCommand { session, sequence: n as u64 + 1, ..command });
-            assert_eq!(line.refused(1, call), Why::Malformed, "{kind:?}: {what}");
+            assert_eq!(line.refused(1, call), RefusalReason::Malformed, "{kind:?}: {what}");
         }
     }
     for (what, body) in [
@@ -229,21 +233,21 @@ fn a_command_whose_body_is_not_what_the_envelope_says_is_refused_by_all_replicas
         ("cut off", vec![0xcf, 1, 2]),
     ] {
         let why = line.refused(1, Call::Command(raw_command(CommandKind::Register, 1, body)));
-        assert_eq!(why, Why::Malformed, "Register: {what}");
+        assert_eq!(why, RefusalReason::Malformed, "Register: {what}");
     }
-    assert_eq!(cluster.settled(), before);
+    assert_eq!(cluster.quiescent_state(), before);
     cluster.assert_unharmed();
 }
 
 #[test]
 fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
     const ROUNDS: u64 = 2_000;
-    let mut cluster = Rig::small("mutated");
+    let mut cluster = TestCluster::small("mutated");
     let seed = u64::from(std::process::id());
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
     let leader = cluster.leader(1);
-    let mut line = cluster.caller(leader);
+    let mut line = cluster.raw_client(leader);
     let session = session(&mut line);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, flags: Flags::NONE, ..NewAccount::default() };
     let good = [
@@ -270,7 +274,7 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
         let command = raw_command(*kind, count, body);
         // Short, so that a transfer waiting for one in doubt gives up soon.
         let deadline = Span::from_millis(5_000);
-        line.ask(
+        line.send_request(
             correlation,
             1,
             Call::Command(ClientCommand { session, sequence: correlation + 1, deadline, ..command }),
@@ -280,12 +284,12 @@ fn whatever_bytes_a_command_has_it_is_answered_and_the_replicas_agree() {
     let mut done = 0;
     let mut malformed = 0;
     while !open.is_empty() {
-        match line.hear() {
-            Heard::Answer(correlation, response) => {
+        match line.receive() {
+            Received::Answer(correlation, response) => {
                 assert!(open.remove(&correlation), "{correlation} is answered twice");
-                match why(&response) {
+                match refusal_reason(&response) {
                     None => done += 1,
-                    Some(Why::Malformed) => malformed += 1,
+                    Some(RefusalReason::Malformed) => malformed += 1,
                     Some(_) => {}
                 }
             }

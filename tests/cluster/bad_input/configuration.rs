@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::support::{Scratch, configuration};
+use crate::support::{ScratchDir, configuration};
 
 /// Every command that would start something.
 const STARTS: [&[&str]; 5] = [
@@ -15,7 +15,7 @@ const STARTS: [&[&str]; 5] = [
 
 #[track_caller]
 fn refused_everywhere(name: &str, text: &str, place: &str, part: &str) {
-    let scratch = Scratch::new(name);
+    let scratch = ScratchDir::new(name);
     scratch.file("cluster.toml", text);
     scratch.file("f.csv", "1,2,1\n");
     let before = scratch.content();
@@ -42,7 +42,7 @@ fn a_group_that_names_an_unknown_node_is_refused_with_its_place() {
 
 #[test]
 fn an_even_number_of_replicas_is_allowed_and_warned_about() {
-    let scratch = Scratch::new("even");
+    let scratch = ScratchDir::new("even");
     scratch.file("cluster.toml", &configuration(4, &[&[1, 2, 3, 4], &[1, 2]]));
     let output = scratch.run(&["cluster", "config", "check"]);
     let printed = String::from_utf8_lossy(&output.stderr);
@@ -55,7 +55,7 @@ fn an_even_number_of_replicas_is_allowed_and_warned_about() {
 
 #[test]
 fn a_port_in_use_is_named_and_nothing_is_changed_or_left_running() {
-    let scratch = Scratch::new("port");
+    let scratch = ScratchDir::new("port");
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = holder.local_addr().unwrap().to_string();
     let text = format!(
@@ -77,7 +77,7 @@ fn a_port_in_use_is_named_and_nothing_is_changed_or_left_running() {
         assert_eq!(std::fs::read(&path).unwrap(), bytes, "{path:?}");
     }
     scratch.refused(&["down"], 3, &["no cluster was started with `drachma up`"]);
-    let elsewhere = Scratch::new("port_elsewhere");
+    let elsewhere = ScratchDir::new("port_elsewhere");
     elsewhere.file("cluster.toml", &text);
     let before = elsewhere.content();
     elsewhere.refused(&["up", "--detach"], 2, &taken);

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use drachma::local::ports;
 
-use crate::support::{Running, Scratch, command, content, until};
+use crate::support::{KillOnDrop, ScratchDir, command, content, wait_until};
 
 /// Two nodes with a group each. The port is not part of the shape.
 fn text(port: u16, name: &str, balance: u32) -> String {
@@ -17,8 +17,8 @@ fn text(port: u16, name: &str, balance: u32) -> String {
 }
 
 /// Both nodes, formatted in `data`.
-fn formatted(name: &str) -> Scratch {
-    let scratch = Scratch::new(name);
+fn formatted(name: &str) -> ScratchDir {
+    let scratch = ScratchDir::new(name);
     scratch.file("cluster.toml", &text(free_port(), "one", 10));
     scratch.initialize();
     scratch
@@ -26,7 +26,7 @@ fn formatted(name: &str) -> Scratch {
 
 /// The first of two ports that stay free until the tests have ended.
 fn free_port() -> u16 {
-    let taken = ports::take(2, std::process::id().into()).unwrap();
+    let taken = ports::reserve(2, std::process::id().into()).unwrap();
     let first = taken.ports[0];
     std::mem::forget(taken);
     first
@@ -42,7 +42,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// Refused with exit status 2, and not a byte has changed.
 #[track_caller]
-fn refused(scratch: &Scratch, arguments: &[&str], parts: &[&str]) {
+fn refused(scratch: &ScratchDir, arguments: &[&str], parts: &[&str]) {
     let before = scratch.content();
     scratch.refused(arguments, 2, parts);
     assert!(scratch.content() == before, "{arguments:?} has changed something");
@@ -89,8 +89,8 @@ fn an_edited_configuration_shuts_nobody_out() {
     // A node whose disk was replaced gets the id of the others, and what was decided with it.
     output(&["node", "stop", "n1", "--allow-downtime"]);
     std::fs::remove_dir_all(scratch.0.join("data/n1")).unwrap();
-    let _n1 = Running(command(&scratch.0, N1).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-    until("n1 has a directory", || scratch.0.join("data/n1/identity").exists());
+    let _n1 = KillOnDrop(command(&scratch.0, N1).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    wait_until("n1 has a directory", || scratch.0.join("data/n1/identity").exists());
     let bootstrapped = |node: &str| {
         let text = std::fs::read_to_string(scratch.0.join("data").join(node).join("identity")).unwrap();
         let cluster = text.lines().find(|line| line.starts_with("cluster ")).unwrap().to_owned();

@@ -4,15 +4,17 @@ use std::io::Write;
 use std::time::Instant;
 
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId};
-use drachma_protocol::message::client::{Call, MapCall, Request, Response, Why};
+use drachma_protocol::message::client::{Call, MapCall, RefusalReason, Request, Response};
 use drachma_protocol::message::command::CommandKind;
-use drachma_protocol::message::hello::{Caller, Hello, Refusal};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Hello};
 use drachma_protocol::message::operator::{NoArguments, OperatorCall};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wire::codec::to_vec;
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT, LIMIT_HELLO};
+use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_CLIENT, LIMIT_HELLO};
 
-use crate::support::{Heard, Line, PATIENCE, Rig, client_hello, hello_frame, raw_command, raw_frame, seal, transfer};
+use crate::support::{
+    RawConnection, Received, TIMEOUT, TestCluster, client_hello, hello_frame, raw_command, raw_frame, seal, transfer,
+};
 
 const N1: NodeId = NodeId(1);
 
@@ -21,7 +23,7 @@ fn request_of(total: usize) -> Vec<u8> {
     let frame = |body: usize| {
         let call = Call::Command(raw_command(CommandKind::Transfers, 1, vec![0xc1; body]));
         let mut out = Vec::new();
-        frame::encode(&mut out, frame::NEWEST, Kind::Request, 5, &Request { group: GroupId(1), call });
+        frame::encode(&mut out, frame::NEWEST, FrameKind::Request, 5, &Request { group: GroupId(1), call });
         out
     };
     let around = frame(100_000).len() - 100_000;
@@ -32,54 +34,59 @@ fn request_of(total: usize) -> Vec<u8> {
 
 #[test]
 fn a_frame_at_each_limit_passes_and_one_byte_more_is_too_large() {
-    let mut cluster = Rig::small("limits");
-    let before = cluster.settled();
+    let mut cluster = TestCluster::small("limits");
+    let before = cluster.quiescent_state();
     let leader = cluster.leader(1);
     // A real Hello is smaller than its limit. A frame at the limit is read and found malformed.
-    for (total, refusal) in [(LIMIT_HELLO, Refusal::Malformed), (LIMIT_HELLO + 1, Refusal::TooLarge)] {
-        let mut line = cluster.line(leader);
-        line.say(&raw_frame(Kind::Hello as u16, 0, &vec![0; total - frame::HEADER]));
+    for (total, refusal) in
+        [(LIMIT_HELLO, ConnectionRefusal::Malformed), (LIMIT_HELLO + 1, ConnectionRefusal::TooLarge)]
+    {
+        let mut line = cluster.raw_connection(leader);
+        line.send_bytes(&raw_frame(FrameKind::Hello as u16, 0, &vec![0; total - frame::HEADER]));
         assert_eq!(line.refusal(), refusal, "{total}");
     }
     // The largest request goes through the log of every replica: chosen, applied, and rejected by all of them in the
     // same way.
-    let mut line = cluster.caller(leader);
-    line.say(&request_of(LIMIT_CLIENT));
-    match line.hear() {
-        Heard::Answer(5, Response::Refused(refused)) => assert_eq!(refused.why, Why::Malformed),
+    let mut line = cluster.raw_client(leader);
+    line.send_bytes(&request_of(LIMIT_CLIENT));
+    match line.receive() {
+        Received::Answer(5, Response::Refused(refused)) => assert_eq!(refused.why, RefusalReason::Malformed),
         other => panic!("{other:?}"),
     }
     // Refused as soon as its length has arrived: before the rest, and before memory is allocated.
-    line.say(&request_of(LIMIT_CLIENT + 1)[..8]);
-    assert_eq!(line.refusal(), Refusal::TooLarge);
-    assert_eq!(cluster.count(leader, "frames_too_large"), 2);
+    line.send_bytes(&request_of(LIMIT_CLIENT + 1)[..8]);
+    assert_eq!(line.refusal(), ConnectionRefusal::TooLarge);
+    assert_eq!(cluster.counter(leader, "frames_too_large"), 2);
     for announced in [0u32, 11, u32::MAX] {
-        let mut line = cluster.caller(leader);
+        let mut line = cluster.raw_client(leader);
         let mut bytes = announced.to_be_bytes().to_vec();
         bytes.resize(64, 0);
-        line.say(&bytes);
+        line.send_bytes(&bytes);
         let refusal = line.refusal();
-        assert_eq!(refusal, if announced == u32::MAX { Refusal::TooLarge } else { Refusal::Malformed });
+        assert_eq!(
+            refusal,
+            if announced == u32::MAX { ConnectionRefusal::TooLarge } else { ConnectionRefusal::Malformed }
+        );
     }
-    assert_eq!(cluster.settled(), before);
+    assert_eq!(cluster.quiescent_state(), before);
     cluster.assert_unharmed();
 }
 
 #[test]
 fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_are_counted() {
-    let mut cluster = Rig::small("frames");
-    let before = cluster.settled();
+    let mut cluster = TestCluster::small("frames");
+    let before = cluster.quiescent_state();
     let map = to_vec(&Request { group: GroupId::NONE, call: Call::Map(MapCall::default()) });
-    let good = raw_frame(Kind::Request as u16, 1, &map);
+    let good = raw_frame(FrameKind::Request as u16, 1, &map);
     // Flips every bit of the checksum and of the bytes it covers, one at a time. The length has a separate check.
     for bit in 32..good.len() * 8 {
-        let mut line = cluster.caller(N1);
+        let mut line = cluster.raw_client(N1);
         let mut bad = good.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
-        line.say(&bad);
-        assert_eq!(line.refusal(), Refusal::Malformed, "bit {bit}");
+        line.send_bytes(&bad);
+        assert_eq!(line.refusal(), ConnectionRefusal::Malformed, "bit {bit}");
     }
-    assert_eq!(cluster.count(N1, "frames_bad_checksum"), (good.len() * 8 - 32) as u64);
+    assert_eq!(cluster.counter(N1, "frames_bad_checksum"), (good.len() * 8 - 32) as u64);
     let version = |version, flags| {
         let mut bad = good.clone();
         bad[10] = version;
@@ -95,44 +102,44 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
         raw_frame(0, 1, &map),
         raw_frame(4, 1, &map),
         raw_frame(u16::MAX, 1, &map),
-        raw_frame(Kind::Welcome as u16, 1, &map),
-        raw_frame(Kind::Response as u16, 1, &map),
-        raw_frame(Kind::Paxos as u16, 1, &map),
-        raw_frame(Kind::Txn as u16, 1, &map),
+        raw_frame(FrameKind::Welcome as u16, 1, &map),
+        raw_frame(FrameKind::Response as u16, 1, &map),
+        raw_frame(FrameKind::Paxos as u16, 1, &map),
+        raw_frame(FrameKind::Txn as u16, 1, &map),
         hello_frame(&client_hello()), // A second Hello.
-        raw_frame(Kind::Request as u16, 1, &[]),
+        raw_frame(FrameKind::Request as u16, 1, &[]),
     ];
     for (n, bytes) in unexpected.iter().enumerate() {
-        let mut line = cluster.caller(N1);
-        line.say(bytes);
-        assert_eq!(line.refusal(), Refusal::Malformed, "{n}");
+        let mut line = cluster.raw_client(N1);
+        line.send_bytes(bytes);
+        assert_eq!(line.refusal(), ConnectionRefusal::Malformed, "{n}");
     }
     // The same before Hello, when only Hello is accepted.
     for bytes in unexpected.iter().filter(|bytes| !bytes.starts_with(&hello_frame(&client_hello())[..8])).chain([&good])
     {
-        let mut line = cluster.line(N1);
-        line.say(bytes);
-        assert_eq!(line.refusal(), Refusal::Malformed);
+        let mut line = cluster.raw_connection(N1);
+        line.send_bytes(bytes);
+        assert_eq!(line.refusal(), ConnectionRefusal::Malformed);
     }
     // Two requests with the same correlation id: the second cannot be distinguished from the first.
-    let mut line = cluster.caller(N1);
-    let read = |line: &mut Line| {
+    let mut line = cluster.raw_client(N1);
+    let read = |line: &mut RawConnection| {
         let body = to_vec(&vec![transfer(1, 199_999, 199_998, 1)]);
-        line.ask(3, 1, Call::Command(raw_command(CommandKind::Transfers, 1, body)));
+        line.send_request(3, 1, Call::Command(raw_command(CommandKind::Transfers, 1, body)));
     };
     let leader = cluster.leader(1);
     if leader == N1 {
         read(&mut line);
         read(&mut line);
         loop {
-            match line.hear() {
-                Heard::Answer(3, _) => {}
-                Heard::Goodbye(goodbye) => break assert_eq!(goodbye.refusal, Refusal::Malformed),
+            match line.receive() {
+                Received::Answer(3, _) => {}
+                Received::Goodbye(goodbye) => break assert_eq!(goodbye.refusal, ConnectionRefusal::Malformed),
                 other => panic!("{other:?}"),
             }
         }
     }
-    let after = cluster.settled();
+    let after = cluster.quiescent_state();
     assert_eq!(after[&GroupId(2)], before[&GroupId(2)]);
     assert_eq!(after[&GroupId(1)].ledgers, before[&GroupId(1)].ledgers);
     cluster.assert_unharmed();
@@ -140,8 +147,8 @@ fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_ar
 
 #[test]
 fn garbage_on_the_port_is_refused_before_and_after_hello() {
-    let mut cluster = Rig::small("garbage");
-    let before = cluster.settled();
+    let mut cluster = TestCluster::small("garbage");
+    let before = cluster.quiescent_state();
     let seed = u64::from(std::process::id());
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
@@ -155,30 +162,33 @@ fn garbage_on_the_port_is_refused_before_and_after_hello() {
     texts.extend((0..60).map(|_| (0..rng.below(9_000) + 24).map(|_| rng.next_u64() as u8).collect()));
     for (n, text) in texts.iter().enumerate() {
         for node in cluster.nodes() {
-            let mut line = cluster.line(node);
+            let mut line = cluster.raw_connection(node);
             if n % 2 == 1 {
                 line.hello();
             }
-            line.say(text);
+            line.send_bytes(text);
             // So that the node does not wait for the rest of a possible frame.
             line.stream().shutdown(std::net::Shutdown::Write).ok();
-            match line.hear() {
-                Heard::Closed => {}
-                Heard::Goodbye(word) => {
-                    assert!(matches!(word.refusal, Refusal::TooLarge | Refusal::Malformed), "{n}: {word:?}");
+            match line.receive() {
+                Received::Closed => {}
+                Received::Goodbye(word) => {
+                    assert!(
+                        matches!(word.refusal, ConnectionRefusal::TooLarge | ConnectionRefusal::Malformed),
+                        "{n}: {word:?}"
+                    );
                 }
                 other => panic!("{n}: {other:?}"),
             }
         }
     }
-    assert_eq!(cluster.settled(), before);
+    assert_eq!(cluster.quiescent_state(), before);
     cluster.assert_unharmed();
 }
 
 #[test]
 fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
-    let mut cluster = Rig::small("stranger");
-    let cluster_id = cluster.cluster.settings().cluster_id();
+    let mut cluster = TestCluster::small("stranger");
+    let cluster_id = cluster.local.settings().cluster_id();
     let peer = Hello {
         lowest: 1,
         highest: frame::NEWEST,
@@ -191,50 +201,51 @@ fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
     };
     let other = Some(ClusterId(cluster_id.0 ^ 1));
     let cases = [
-        (peer.clone(), Refusal::Stranger),
-        (Hello { node: Some(N1), ..peer.clone() }, Refusal::Stranger),
-        (Hello { node: None, ..peer.clone() }, Refusal::Stranger),
-        (Hello { node: Some(NodeId(2)), directory: None, ..peer.clone() }, Refusal::Stranger),
-        (Hello { node: Some(NodeId(2)), cluster: None, ..peer.clone() }, Refusal::Stranger),
-        (Hello { node: Some(NodeId(2)), cluster: other, ..peer.clone() }, Refusal::Cluster),
-        (Hello { cluster: other, ..client_hello() }, Refusal::Cluster),
-        (Hello { cluster: other, caller: Caller::Operator, ..client_hello() }, Refusal::Cluster),
-        (Hello { lowest: frame::NEWEST + 1, highest: 255, ..client_hello() }, Refusal::Version),
-        (Hello { lowest: 1, highest: frame::NEWEST - 1, ..client_hello() }, Refusal::Version),
-        (Hello { lowest: 2, highest: 1, ..client_hello() }, Refusal::Version),
+        (peer.clone(), ConnectionRefusal::Stranger),
+        (Hello { node: Some(N1), ..peer.clone() }, ConnectionRefusal::Stranger),
+        (Hello { node: None, ..peer.clone() }, ConnectionRefusal::Stranger),
+        (Hello { node: Some(NodeId(2)), directory: None, ..peer.clone() }, ConnectionRefusal::Stranger),
+        (Hello { node: Some(NodeId(2)), cluster: None, ..peer.clone() }, ConnectionRefusal::Stranger),
+        (Hello { node: Some(NodeId(2)), cluster: other, ..peer.clone() }, ConnectionRefusal::Cluster),
+        (Hello { cluster: other, ..client_hello() }, ConnectionRefusal::Cluster),
+        (Hello { cluster: other, caller: Caller::Operator, ..client_hello() }, ConnectionRefusal::Cluster),
+        (Hello { lowest: frame::NEWEST + 1, highest: 255, ..client_hello() }, ConnectionRefusal::Version),
+        (Hello { lowest: 1, highest: frame::NEWEST - 1, ..client_hello() }, ConnectionRefusal::Version),
+        (Hello { lowest: 2, highest: 1, ..client_hello() }, ConnectionRefusal::Version),
     ];
     for (hello, refusal) in &cases {
-        let mut line = cluster.line(N1);
-        line.say(&hello_frame(hello));
+        let mut line = cluster.raw_connection(N1);
+        line.send_bytes(&hello_frame(hello));
         assert_eq!(line.refusal(), *refusal, "{hello:?}");
     }
-    assert_eq!(cluster.count(N1, "hello_refused"), cases.len() as u64);
+    assert_eq!(cluster.counter(N1, "hello_refused"), cases.len() as u64);
     // A connection accepted as a peer may neither send client requests nor anything that is not a message.
-    for bytes in [request_of(100_000), raw_frame(Kind::Paxos as u16, 0, &[0xc1]), raw_frame(Kind::Txn as u16, 0, b"x")]
+    for bytes in
+        [request_of(100_000), raw_frame(FrameKind::Paxos as u16, 0, &[0xc1]), raw_frame(FrameKind::Txn as u16, 0, b"x")]
     {
-        let mut line = cluster.line(N1);
-        line.say(&hello_frame(&Hello { node: Some(NodeId(2)), ..peer.clone() }));
-        assert!(matches!(line.hear(), Heard::Welcome));
-        line.say(&bytes);
-        assert_eq!(line.refusal(), Refusal::Malformed);
+        let mut line = cluster.raw_connection(N1);
+        line.send_bytes(&hello_frame(&Hello { node: Some(NodeId(2)), ..peer.clone() }));
+        assert!(matches!(line.receive(), Received::Welcome));
+        line.send_bytes(&bytes);
+        assert_eq!(line.refusal(), ConnectionRefusal::Malformed);
     }
     cluster.assert_unharmed();
 }
 
 #[test]
 fn a_node_that_comes_back_with_another_directory_is_no_voter() {
-    let mut cluster = Rig::small("wiped");
+    let mut cluster = TestCluster::small("wiped");
     cluster.assert_serves(1);
     let n3 = NodeId(3);
-    cluster.cluster.kill(n3).expect("killed");
-    let data = cluster.cluster.data().to_owned();
+    cluster.local.kill(n3).expect("killed");
+    let data = cluster.local.data().to_owned();
     std::fs::remove_dir_all(data.join("n3")).expect("removed");
-    cluster.cluster.start(n3).expect("started");
-    let Rig { cluster: local, client, .. } = &mut cluster;
+    cluster.local.start(n3).expect("started");
+    let TestCluster { local, client, .. } = &mut cluster;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(local.wait_ready(n3, PATIENCE)).expect("it serves, and says what it is");
+    runtime.block_on(local.wait_ready(n3, TIMEOUT)).expect("it serves, and says what it is");
     drop(client.clone());
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     loop {
         let status = cluster.replica(n3, 1);
         if status.foreign {
@@ -246,24 +257,30 @@ fn a_node_that_comes_back_with_another_directory_is_no_voter() {
     // Without another voter there is no majority; the non-member does not count.
     let leader = cluster.leader(1);
     let other = [N1, NodeId(2)].into_iter().find(|node| *node != leader).expect("one of two");
-    cluster.cluster.kill(other).expect("killed");
+    cluster.local.kill(other).expect("killed");
     let answer =
         cluster.block_on(cluster.client.transfer(transfer(77, 1, 2, 1), Some(std::time::Duration::from_secs(2))));
     assert!(!answer.status.is_final(), "{answer:?}");
-    cluster.cluster.start(other).expect("started");
-    let answer = cluster.block_on(cluster.client.transfer(transfer(77, 1, 2, 1), Some(PATIENCE)));
+    cluster.local.start(other).expect("started");
+    let answer = cluster.block_on(cluster.client.transfer(transfer(77, 1, 2, 1), Some(TIMEOUT)));
     assert_eq!(answer.status, drachma_client::Status::Committed);
 }
 
 #[test]
 fn a_client_that_never_reads_is_cut_off_and_nobody_else_notices() {
-    let mut cluster = Rig::small("unread");
+    let mut cluster = TestCluster::small("unread");
     let leader = cluster.leader(1);
-    let line = cluster.caller(leader);
+    let line = cluster.raw_client(leader);
     let mut frames = Vec::new();
     for correlation in 0..1_000 {
         let call = Call::Operator(OperatorCall::NodeStatus(NoArguments {}));
-        frame::encode(&mut frames, frame::NEWEST, Kind::Request, correlation, &Request { group: GroupId::NONE, call });
+        frame::encode(
+            &mut frames,
+            frame::NEWEST,
+            FrameKind::Request,
+            correlation,
+            &Request { group: GroupId::NONE, call },
+        );
     }
     // The node continues to read until too many responses are waiting; then it closes the connection.
     let began = Instant::now();
@@ -279,11 +296,11 @@ fn a_client_that_never_reads_is_cut_off_and_nobody_else_notices() {
             break;
         }
         output += 1_000;
-        assert!(began.elapsed() < PATIENCE, "after {output} requests it is still listened to");
+        assert!(began.elapsed() < TIMEOUT, "after {output} requests it is still listened to");
         if output.is_multiple_of(10_000) {
             cluster.assert_serves(u128::from(output));
         }
     }
-    assert_eq!(cluster.count(leader, "slow_clients_disconnected"), 1, "after {output} requests");
+    assert_eq!(cluster.counter(leader, "slow_clients_disconnected"), 1, "after {output} requests");
     cluster.assert_unharmed();
 }

@@ -2,16 +2,16 @@
 
 use drachma_client::{Status, TransactionAnswer};
 use drachma_protocol::ids::{AccountId, Epoch, TransferId};
-use drachma_protocol::message::client::{Call, QueryCall, Response, Why};
+use drachma_protocol::message::client::{Call, QueryCall, RefusalReason, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
-    Add, Balance, BalanceIs, Condition, KEY_LIMIT, Key, KeyIs, OPERATIONS_LIMIT, Operation, Outcome, Put, Reason,
-    Reply, SMALL_TRANSACTIONS_LIMIT, Scan, Swap, Transaction, TransferResult, VALUE_LIMIT, Value,
+    Add, Balance, BalanceCondition, Condition, KEY_LIMIT, Key, KeyCondition, OPERATIONS_LIMIT, Operation, Outcome, Put,
+    Reason, Reply, SMALL_TRANSACTIONS_LIMIT, Scan, Swap, Transaction, TransferResult, VALUE_LIMIT, Value,
 };
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::to_vec;
 
-use crate::support::{Heard, Line, PATIENCE, Rig, raw_command, transfer};
+use crate::support::{RawConnection, Received, TIMEOUT, TestCluster, raw_command, transfer};
 
 fn key(text: impl Into<String>) -> Key {
     Key::new(text.into()).unwrap()
@@ -41,9 +41,9 @@ fn when(id: u128, conditions: Vec<Condition>, operations: Vec<Operation>) -> Tra
     Transaction { conditions, ..of(id, operations) }
 }
 
-impl Rig {
+impl TestCluster {
     fn transact(&self, transaction: &Transaction) -> TransactionAnswer {
-        self.block_on(self.client.transact(transaction, Some(PATIENCE)))
+        self.block_on(self.client.transact(transaction, Some(TIMEOUT)))
     }
 
     #[track_caller]
@@ -63,15 +63,15 @@ impl Rig {
 
     #[track_caller]
     fn holds(&self, name: &str, expected: Option<&str>) {
-        let replies = self.block_on(self.client.query(&[get(name)], Some(PATIENCE))).unwrap();
+        let replies = self.block_on(self.client.query(&[get(name)], Some(TIMEOUT))).unwrap();
         assert_eq!(replies, [Reply::Value(expected.map(value))], "{name}");
     }
 
     /// A connection to the leader of the group that owns a key, and the group.
-    fn line_to(&mut self, name: &str) -> (Line, u16) {
+    fn line_to(&mut self, name: &str) -> (RawConnection, u16) {
         let group = self.client.map().map.owner_of_key(&key(name)).0;
         let leader = self.leader(group);
-        (self.caller(leader), group)
+        (self.raw_client(leader), group)
     }
 
     /// A key of a group, in its own part.
@@ -94,7 +94,7 @@ fn replaced(bytes: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
 
 #[test]
 fn keys_and_values_at_their_limits_are_kept_and_one_byte_more_is_refused() {
-    let mut cluster = Rig::small("sizes");
+    let mut cluster = TestCluster::small("sizes");
     let name = "k".repeat(KEY_LIMIT);
     cluster.commits(&of(1, vec![put(&name, "held")]));
     cluster.holds(&name, Some("held"));
@@ -102,8 +102,12 @@ fn keys_and_values_at_their_limits_are_kept_and_one_byte_more_is_refused() {
     let good = to_vec(&of(2, vec![put(&name, "other")]));
     let long = [&[0xc5, 4, 1][..], name.as_bytes(), b"k"].concat();
     let bad = replaced(&good, &[&[0xc5, 4, 0][..], name.as_bytes()].concat(), &long);
-    assert_eq!(line.refused(group, raw(bad)), Why::Malformed);
-    assert_eq!(line.refused(group, raw(replaced(&good, &[0xc5, 4, 0], &[0xc4, 0]))), Why::Malformed, "an empty key");
+    assert_eq!(line.refused(group, raw(bad)), RefusalReason::Malformed);
+    assert_eq!(
+        line.refused(group, raw(replaced(&good, &[0xc5, 4, 0], &[0xc4, 0]))),
+        RefusalReason::Malformed,
+        "an empty key"
+    );
     cluster.holds(&name, Some("held"));
 
     let large = "v".repeat(VALUE_LIMIT);
@@ -114,7 +118,7 @@ fn keys_and_values_at_their_limits_are_kept_and_one_byte_more_is_refused() {
     let bad = replaced(&good, &[&[0xc6, 0, 4, 0, 0][..], large.as_bytes()].concat(), &{
         [&[0xc6, 0, 4, 0, 1][..], large.as_bytes(), b"v"].concat()
     });
-    assert_eq!(line.refused(group, raw(bad)), Why::Malformed);
+    assert_eq!(line.refused(group, raw(bad)), RefusalReason::Malformed);
     let append = |id, text: &str| of(id, vec![Operation::Append(Put { key: key("large"), value: value(text) })]);
     cluster.rejects(&append(5, "v"), Reason::TooLarge);
     assert_eq!(cluster.commits(&append(6, "")), [Reply::Length(VALUE_LIMIT as u64)]);
@@ -140,19 +144,19 @@ fn keys_and_values_at_their_limits_are_kept_and_one_byte_more_is_refused() {
 
 #[test]
 fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
-    let mut cluster = Rig::small("operations");
+    let mut cluster = TestCluster::small("operations");
     let add = || Operation::Add(Add { key: key("counter"), delta: 1 });
     let replies = cluster.commits(&of(1, vec![add(); OPERATIONS_LIMIT]));
     assert_eq!(replies.last(), Some(&Reply::Number(OPERATIONS_LIMIT as i64)));
     let (mut line, group) = cluster.line_to("counter");
     let over = of(2, vec![add(); OPERATIONS_LIMIT + 1]);
-    assert_eq!(line.refused(group, raw(to_vec(&over))), Why::Malformed);
+    assert_eq!(line.refused(group, raw(to_vec(&over))), RefusalReason::Malformed);
     assert_eq!(cluster.transact(&over).status, Status::Unknown, "the library only knows that it is malformed");
-    let exists = || Condition::IsNot(KeyIs { key: key("counter"), value: None });
+    let exists = || Condition::IsNot(KeyCondition { key: key("counter"), value: None });
     let full = when(3, vec![exists(); OPERATIONS_LIMIT - 1], vec![add()]);
     cluster.commits(&full);
     let over = when(4, vec![exists(); OPERATIONS_LIMIT], vec![add()]);
-    assert_eq!(line.refused(group, raw(to_vec(&over))), Why::Malformed, "conditions count, too");
+    assert_eq!(line.refused(group, raw(to_vec(&over))), RefusalReason::Malformed, "conditions count, too");
     // Across both groups.
     let here = cluster.name_of(1);
     let there = cluster.name_of(2);
@@ -161,16 +165,16 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
     let over = to_vec(&of(6, spread(OPERATIONS_LIMIT + 1)));
     let leader = cluster.leader(1);
     let over = ClientCommand { kind: CommandKind::TransactionAcross, ..raw_command(CommandKind::Transaction, 1, over) };
-    assert_eq!(cluster.caller(leader).refused(1, Call::Command(over)), Why::Malformed);
+    assert_eq!(cluster.raw_client(leader).refused(1, Call::Command(over)), RefusalReason::Malformed);
 
     let query = |operations| {
-        let deadline = Span(PATIENCE.as_micros() as u64);
+        let deadline = Span(TIMEOUT.as_micros() as u64);
         Call::Query(QueryCall { operations, confirmed: true, deadline, epoch: Epoch(1) })
     };
-    let answer = line.answer(group, query(vec![get("counter"); OPERATIONS_LIMIT]));
+    let answer = line.call(group, query(vec![get("counter"); OPERATIONS_LIMIT]));
     assert!(matches!(answer, Response::Queried(_)), "{answer:?}");
-    assert_eq!(line.refused(group, query(vec![get("counter"); OPERATIONS_LIMIT + 1])), Why::Malformed);
-    assert_eq!(line.refused(group, query(vec![add()])), Why::Malformed, "a query only reads");
+    assert_eq!(line.refused(group, query(vec![get("counter"); OPERATIONS_LIMIT + 1])), RefusalReason::Malformed);
+    assert_eq!(line.refused(group, query(vec![add()])), RefusalReason::Malformed, "a query only reads");
     cluster.holds("counter", Some("1025"));
 
     let mget = |count: usize| cluster.cli(&[vec!["kv", "mget"], vec!["counter"; count]].concat());
@@ -184,9 +188,9 @@ fn as_many_operations_as_the_limit_are_carried_out_and_one_more_is_refused() {
 
 #[test]
 fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
-    let mut cluster = Rig::small("small-transactions");
+    let mut cluster = TestCluster::small("small-transactions");
     let leader = cluster.leader(1);
-    let mut line = cluster.caller(leader);
+    let mut line = cluster.raw_client(leader);
     let call =
         |count: usize, body| Call::Command(raw_command(CommandKind::TransactionsAcrossAtOnce, count as u32, body));
     let whole = |all: Vec<Transaction>| call(all.len(), to_vec(&all));
@@ -207,17 +211,17 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
         call(2, [&two[..], &[0]].concat()),
     ];
     for (index, call) in malformed.into_iter().enumerate() {
-        assert_eq!(line.refused(1, call), Why::Malformed, "{index}");
+        assert_eq!(line.refused(1, call), RefusalReason::Malformed, "{index}");
     }
     // None is listed as a replay, so nothing of the above took effect.
     for valid in [payments(SMALL_TRANSACTIONS_LIMIT), vec![of(2, sized(fits))]] {
-        let response = line.answer(1, whole(valid));
+        let response = line.call(1, whole(valid));
         // On a busy machine, some results follow later.
-        let late = response.late().len();
+        let late = response.waiting_indexes().len();
         assert!(matches!(&response, Response::Transactions(done) if done.items.len() == late), "{response:?}");
         for _ in 0..late {
-            let received = line.hear();
-            let Heard::Answer(_, Response::Late(item)) = received else { panic!("{received:?}") };
+            let received = line.receive();
+            let Received::Answer(_, Response::Late(item)) = received else { panic!("{received:?}") };
             assert_eq!((item.done.result, item.done.replayed), (TransferResult::Done(Outcome::Committed), false));
         }
     }
@@ -226,11 +230,12 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
 
 #[test]
 fn conditions_on_what_does_not_exist_have_one_meaning() {
-    let mut cluster = Rig::small("conditions");
+    let mut cluster = TestCluster::small("conditions");
     let here = cluster.name_of(1);
     let there = cluster.name_of(2);
-    let is = |name: &str, text: Option<&str>| Condition::Is(KeyIs { key: key(name), value: text.map(value) });
-    let is_not = |name: &str, text: Option<&str>| Condition::IsNot(KeyIs { key: key(name), value: text.map(value) });
+    let is = |name: &str, text: Option<&str>| Condition::Is(KeyCondition { key: key(name), value: text.map(value) });
+    let is_not =
+        |name: &str, text: Option<&str>| Condition::IsNot(KeyCondition { key: key(name), value: text.map(value) });
     for (n, missing) in [(0, "missing"), (10, &there[..])] {
         let write = || vec![put(&here, "written")];
         cluster.rejects(&when(n + 1, vec![is(missing, Some("x"))], write()), Reason::Condition);
@@ -241,7 +246,7 @@ fn conditions_on_what_does_not_exist_have_one_meaning() {
     }
     let balance = Balance { negative: false, magnitude: 0 };
     for (n, account) in [(20, 199_999), (21, 299_999), (22, 5_000)] {
-        let least = Condition::AtLeast(BalanceIs { account: AccountId(account), balance });
+        let least = Condition::AtLeast(BalanceCondition { account: AccountId(account), balance });
         cluster
             .rejects(&when(n, vec![is(&here, Some("written")), least], vec![put(&here, "x")]), Reason::NoSuchAccount);
         cluster.rejects(&of(n + 10, vec![put(&here, "x"), Operation::Read(AccountId(account))]), Reason::NoSuchAccount);
@@ -252,7 +257,7 @@ fn conditions_on_what_does_not_exist_have_one_meaning() {
 
 #[test]
 fn an_account_in_several_operations_counts_by_its_net_effect() {
-    let mut cluster = Rig::small("net");
+    let mut cluster = TestCluster::small("net");
     // Account 1 has 10: within g1, and across both groups.
     cluster.commits(&of(1, vec![pay(1, 2, 15), pay(2, 1, 10)]));
     cluster.commits(&of(2, vec![pay(1, 1001, 15), pay(1001, 1, 15), pay(1, 2, 1)]));
@@ -262,7 +267,7 @@ fn an_account_in_several_operations_counts_by_its_net_effect() {
     cluster.rejects(&of(6, vec![pay(1, 2, 0), pay(1, 1001, 1)]), Reason::ZeroAmount);
     cluster.rejects(&of(7, vec![pay(1, 2, u128::MAX), pay(2, 1, u128::MAX)]), Reason::Overflow);
     cluster.commits(&of(8, vec![pay(1, 1001, 4)]));
-    let read = |id| match cluster.block_on(cluster.client.read(AccountId(id), Some(PATIENCE))).account {
+    let read = |id| match cluster.block_on(cluster.client.read(AccountId(id), Some(TIMEOUT))).account {
         Ok(Some(account)) => account.balance().magnitude,
         other => panic!("{other:?}"),
     };
@@ -272,7 +277,7 @@ fn an_account_in_several_operations_counts_by_its_net_effect() {
 
 #[test]
 fn counters_that_are_none_or_overflow_are_rejected_and_change_nothing() {
-    let mut cluster = Rig::small("counters");
+    let mut cluster = TestCluster::small("counters");
     let add = |name: &str, delta| Operation::Add(Add { key: key(name), delta });
     for (n, text) in [(1, "text"), (2, ""), (3, "007"), (4, "+1"), (5, "9223372036854775808"), (6, "1.5")] {
         cluster.commits(&of(100 + n, vec![put("wrong", text)]));
@@ -295,7 +300,7 @@ fn counters_that_are_none_or_overflow_are_rejected_and_change_nothing() {
 
 #[test]
 fn transactions_that_contradict_themselves_are_malformed() {
-    let mut cluster = Rig::small("faults");
+    let mut cluster = TestCluster::small("faults");
     let scan = |to: &str| Operation::Scan(Scan { from: key("a/1"), to: Some(key(to)), limit: 10 });
     let swap = |left: &str, right: &str| Operation::Swap(Swap { left: key(left), right: key(right) });
     let with_id = |id| Operation::Transfer(transfer(id, 1, 2, 1));
@@ -310,12 +315,12 @@ fn transactions_that_contradict_themselves_are_malformed() {
     for (n, operations) in (1..).zip(faults) {
         let (mut line, group) = cluster.line_to("a");
         let transaction = of(n, operations);
-        assert_eq!(line.refused(group, raw(to_vec(&transaction))), Why::Malformed, "{transaction:?}");
+        assert_eq!(line.refused(group, raw(to_vec(&transaction))), RefusalReason::Malformed, "{transaction:?}");
     }
     let (mut line, group) = cluster.line_to("a");
-    let deadline = Span(PATIENCE.as_micros() as u64);
+    let deadline = Span(TIMEOUT.as_micros() as u64);
     let apart = QueryCall { operations: vec![scan("b/1")], confirmed: true, deadline, epoch: Epoch(1) };
-    assert_eq!(line.refused(group, Call::Query(apart)), Why::Malformed, "a scan over what is placed apart");
+    assert_eq!(line.refused(group, Call::Query(apart)), RefusalReason::Malformed, "a scan over what is placed apart");
     let output = cluster.cli(&["kv", "scan", "a/1", "--to", "b/1"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("share the part before the first `/`"), "{output:?}");
@@ -333,18 +338,18 @@ fn transactions_that_contradict_themselves_are_malformed() {
 
 #[test]
 fn more_than_a_reply_may_have_is_rejected() {
-    let mut cluster = Rig::small("replies");
+    let mut cluster = TestCluster::small("replies");
     let large = "v".repeat(VALUE_LIMIT);
     let names: Vec<String> = (0..9).map(|n| format!("large/{n}")).collect();
     for (n, half) in (1..).zip(names.chunks(5)) {
         cluster.commits(&of(n, half.iter().map(|name| put(name, &large)).collect()));
     }
     let gets: Vec<Operation> = names.iter().map(|name| get(name)).collect();
-    assert_eq!(cluster.block_on(cluster.client.query(&gets[..7], Some(PATIENCE))).map(|replies| replies.len()), Ok(7));
-    let all = cluster.block_on(cluster.client.query(&gets, Some(PATIENCE)));
+    assert_eq!(cluster.block_on(cluster.client.query(&gets[..7], Some(TIMEOUT))).map(|replies| replies.len()), Ok(7));
+    let all = cluster.block_on(cluster.client.query(&gets, Some(TIMEOUT)));
     assert_eq!(all, Err(Status::Rejected(Reason::TooLarge)), "2 MiB and more");
     let scan = Operation::Scan(Scan { from: key("large/"), to: None, limit: 1024 });
-    match &cluster.block_on(cluster.client.query(&[scan], Some(PATIENCE))).unwrap()[..] {
+    match &cluster.block_on(cluster.client.query(&[scan], Some(TIMEOUT))).unwrap()[..] {
         [Reply::Rows(found)] => {
             assert!((1..9).contains(&found.rows.len()), "{}", found.rows.len());
             assert_eq!(found.next, Some(key(&names[found.rows.len()][..])), "where to go on");

@@ -6,23 +6,23 @@ use drachma_client::Status;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 
-use crate::support::{PATIENCE, Rig, configuration, content, transfer, until};
+use crate::support::{TIMEOUT, TestCluster, configuration, content, transfer, wait_until};
 
 const N1: NodeId = NodeId(1);
 
 /// A single node that was shut down gracefully after some transfers.
-fn stopped(name: &str) -> Rig {
-    let mut cluster = Rig::start(name, &configuration(1, &[&[1], &[1]]));
+fn stopped(name: &str) -> TestCluster {
+    let mut cluster = TestCluster::start(name, &configuration(1, &[&[1], &[1]]));
     let transfers: Vec<_> = (1..=40).map(|n| transfer(n, n, n + 980, 1)).collect();
-    let answers = cluster.block_on(cluster.client.transfers(&transfers, Some(PATIENCE)));
+    let answers = cluster.block_on(cluster.client.transfers(&transfers, Some(TIMEOUT)));
     assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
     // With the next entries, the log records that these are chosen.
     assert_eq!(
-        cluster.block_on(cluster.client.transfer(transfer(41, 41, 1021, 1), Some(PATIENCE))).status,
+        cluster.block_on(cluster.client.transfer(transfer(41, 41, 1021, 1), Some(TIMEOUT))).status,
         Status::Committed
     );
-    until("the node has a summary", || cluster.cluster.data().join("n1/summary").exists());
-    cluster.cluster.stop_all().unwrap();
+    wait_until("the node has a summary", || cluster.local.data().join("n1/summary").exists());
+    cluster.local.stop_all().unwrap();
     cluster
 }
 
@@ -35,7 +35,7 @@ fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
     // Same cluster, same node, same groups; only the directory's random id differs.
     let one = stopped("mine");
     let other = stopped("foreign");
-    let [own, foreign] = [&one, &other].map(|cluster| cluster.cluster.data().join("n1"));
+    let [own, foreign] = [&one, &other].map(|cluster| cluster.local.data().join("n1"));
     std::fs::remove_dir_all(own.join("segments")).unwrap();
     for name in ["segments", "summary"] {
         std::fs::rename(foreign.join(name), own.join(name)).unwrap();
@@ -57,22 +57,22 @@ fn the_log_of_another_directory_is_refused_and_left_as_it_is() {
 #[test]
 fn lost_entries_are_named_and_what_is_put_back_is_all_there() {
     let mut cluster = stopped("restored");
-    let segments = content(&cluster.cluster.data().join("n1/segments"));
+    let segments = content(&cluster.local.data().join("n1/segments"));
     let used: Vec<_> = segments.iter().filter(|(_, bytes)| bytes.starts_with(b"DRACHLOG")).collect();
     for (path, _) in used.iter() {
         write(path, "From: me\nTo: you\n");
     }
-    cluster.cluster.start(N1).unwrap();
-    until("the replica names its lost entries", || {
+    cluster.local.start(N1).unwrap();
+    wait_until("the replica names its lost entries", || {
         let status = cluster.try_ask(N1, GroupId(1), OperatorCall::ReplicaStatus(NoArguments {}));
         let Some(OperatorAnswer::ReplicaStatus(status)) = status else { return false };
         status.damage.holes.iter().any(|hole| hole.is_lost && hole.what == "log entries")
     });
-    cluster.cluster.stop_all().unwrap();
+    cluster.local.stop_all().unwrap();
     for (path, bytes) in used.iter() {
         write(path, bytes);
     }
     cluster.start_node(N1);
-    let answer = cluster.block_on(cluster.client.transfer(transfer(7, 7, 987, 1), Some(PATIENCE)));
+    let answer = cluster.block_on(cluster.client.transfer(transfer(7, 7, 987, 1), Some(TIMEOUT)));
     assert_eq!((answer.status, answer.replayed), (Status::Committed, true));
 }

@@ -5,21 +5,23 @@ use std::net::TcpListener;
 
 use bytes::Bytes;
 use drachma_client::{Client, ClientError, Options};
-use drachma_protocol::ids::{Attempt, Ballot, GroupId, Incarnation, NodeId, ReplicaId, Slot, Term, TxnId};
+use drachma_protocol::ids::{Attempt, Ballot, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration, Slot, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::command::{Capacity, Content, Entry, FORMAT, LeaderStart, Resolve, Verdict};
-use drachma_protocol::message::hello::{Hello, Refusal, Welcome};
+use drachma_protocol::message::command::{Capacity, Entry, EntryContent, FORMAT, LeaderStart, Resolve, Verdict};
+use drachma_protocol::message::hello::{ConnectionRefusal, Hello, Welcome};
 use drachma_protocol::message::paxos::{Accept, ChosenEntries, Heartbeat, Prepare, Refused};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
 use drachma_protocol::time::{Date, LogTime, Moment};
 use drachma_protocol::wire::codec::to_vec;
-use drachma_protocol::wire::frame::{self, Kind};
+use drachma_protocol::wire::frame::{self, FrameKind};
 use drachma_tls::{Credentials, files};
 
-use crate::support::company::{Company, unchecked};
-use crate::support::{Heard, Line, Rig, Scratch, client_hello, hello_frame, raw_frame, transfer, until};
+use crate::support::company_ca::{CompanyCa, unchecked};
+use crate::support::{
+    RawConnection, Received, ScratchDir, TestCluster, client_hello, hello_frame, raw_frame, transfer, wait_until,
+};
 
-fn entry(content: Content) -> Bytes {
+fn entry(content: EntryContent) -> Bytes {
     to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }).into()
 }
 
@@ -33,8 +35,8 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
     let reached = Some(slot);
     let learn = |entry| PaxosMessage::ChosenEntries(ChosenEntries { start: slot, entries: vec![entry], chosen });
     let start = LeaderStart { ballot: Ballot::default(), members: None, capacity: Capacity::default() };
-    let forged = entry(Content::Commands(Vec::new()));
-    let prepare = Prepare { ballot: last, accepted, length, chosen, incarnation, reached, question: 0 };
+    let forged = entry(EntryContent::Commands(Vec::new()));
+    let prepare = Prepare { ballot: last, accepted, length, chosen, incarnation, reached, request_number: 0 };
     let higher = Ballot { round: 1_000, ..ballot };
     let succession = Vec::new();
     let acknowledged = Vec::new();
@@ -45,19 +47,19 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
         chosen: slot,
         succession,
         acknowledged,
-        kept: Slot(0),
+        chosen_on_all_disks: Slot(0),
         excuses_exhausted: false,
     };
     let paxos = [
         ("the last ballot", PaxosMessage::Prepare(prepare)),
-        ("an entry that cannot be applied", learn(entry(Content::LeaderStart(start)))),
+        ("an entry that cannot be applied", learn(entry(EntryContent::LeaderStart(start)))),
         ("an entry that was not chosen", learn(forged.clone())),
         ("an entry under the leader's ballot", PaxosMessage::Accept(Accept { ballot, slot, chosen, entry: forged })),
         ("a refusal", PaxosMessage::Refused(Refused { ballot, promised: last, incarnation, accepted, reached })),
         ("the heartbeat of a false leader", PaxosMessage::Heartbeat(heartbeat)),
     ];
     let txn = TxnId::from(&transfer(7, 1001, 1, 1_000_000));
-    let attempt = Attempt { term: Term(1), home: GroupId(2), ballot, number: 1 };
+    let attempt = Attempt { generation: ShardGeneration(1), home: GroupId(2), ballot, number: 1 };
     let commit = Resolve { txn, attempt, verdict: Verdict::Commit, at: Moment::default(), values: Vec::new() };
     let paxos = paxos.into_iter().map(|(what, message)| (what, Message::Paxos(message)));
     paxos.chain([("another group's commit", Message::Txn(TxnMessage::Resolve(commit)))]).collect()
@@ -83,16 +85,16 @@ fn attack(hello: &Hello, from: NodeId, to: NodeId, message: &Message) -> Vec<u8>
 
 #[test]
 fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
-    let mut cluster = Rig::secure("forged", &[]);
-    let before = cluster.settled();
+    let mut cluster = TestCluster::secure("forged", &[]);
+    let before = cluster.quiescent_state();
     let leader = cluster.leader(1);
     let followers: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
     let victim = followers[0];
     let other = followers[1];
     let status = || cluster.replica(victim, 1);
     let authority = std::fs::read_to_string(cluster.identity("ca")).unwrap();
-    let foreign = Company::new().issue(&[&format!("{leader}.node.drachma"), "node.drachma"]);
-    let plain = || Line::open(&cluster.address(victim));
+    let foreign = CompanyCa::new().issue(&[&format!("{leader}.node.drachma"), "node.drachma"]);
+    let plain = || RawConnection::open(&cluster.address(victim));
     let ballot = Ballot { replica: ReplicaId(leader.0.into()), ..status().promise };
     let forgeries = forgeries(ballot, status().length);
     for (what, message) in &forgeries {
@@ -100,32 +102,32 @@ fn forged_messages_of_a_node_reach_no_role_without_its_certificate() {
             (plain(), Some("requires TLS")),
             (plain().with_tls(unchecked(&authority, None)), None),
             (plain().with_tls(unchecked(&authority, Some(&foreign))), None),
-            (cluster.line_as("owner", victim), Some("has the certificate of a user")),
-            (cluster.line_as(&other.to_string(), victim), Some("has the certificate of n")),
+            (cluster.raw_connection_as("owner", victim), Some("has the certificate of a user")),
+            (cluster.raw_connection_as(&other.to_string(), victim), Some("has the certificate of n")),
         ];
         for (mut line, expected) in callers {
-            line.say(&attack(&cluster.hello_of(leader), leader, victim, message));
-            match (line.hear(), expected) {
-                (Heard::Goodbye(word), Some(text)) if word.refusal == Refusal::Stranger && word.text.contains(text) => {
-                }
-                (Heard::Closed, None) => {}
+            line.send_bytes(&attack(&cluster.hello_of(leader), leader, victim, message));
+            match (line.receive(), expected) {
+                (Received::Goodbye(word), Some(text))
+                    if word.refusal == ConnectionRefusal::Stranger && word.text.contains(text) => {}
+                (Received::Closed, None) => {}
                 wrong => panic!("{what}: {wrong:?}"),
             }
         }
-        let mut user = cluster.line_as("owner", victim);
-        user.say(&attack(&client_hello(), leader, victim, message));
-        assert!(matches!(user.hear(), Heard::Welcome));
-        assert_eq!(user.refusal(), Refusal::Malformed, "{what}, after a client's Hello");
+        let mut user = cluster.raw_connection_as("owner", victim);
+        user.send_bytes(&attack(&client_hello(), leader, victim, message));
+        assert!(matches!(user.receive(), Received::Welcome));
+        assert_eq!(user.refusal(), ConnectionRefusal::Malformed, "{what}, after a client's Hello");
     }
-    assert_eq!(cluster.count(victim, "peer_messages_misrouted"), 0);
+    assert_eq!(cluster.counter(victim, "peer_messages_misrouted"), 0);
     assert!(status().promise.round < 1_000);
     assert!(cluster.log(victim).contains("audit: refused a connection"));
 
     // With the right certificate the same bytes arrive.
-    let mut genuine = cluster.line_as(&leader.to_string(), victim);
-    genuine.say(&attack(&cluster.hello_of(leader), leader, victim, &forgeries[0].1));
-    until("the message arrives", || cluster.count(victim, "peer_messages_misrouted") == 1);
-    assert_eq!(cluster.settled(), before);
+    let mut genuine = cluster.raw_connection_as(&leader.to_string(), victim);
+    genuine.send_bytes(&attack(&cluster.hello_of(leader), leader, victim, &forgeries[0].1));
+    wait_until("the message arrives", || cluster.counter(victim, "peer_messages_misrouted") == 1);
+    assert_eq!(cluster.quiescent_state(), before);
     cluster.assert_unharmed();
 }
 
@@ -135,22 +137,22 @@ fn play_node(listener: &TcpListener, identity: &str) -> usize {
     let mut stream = rustls::StreamOwned::new(tls, listener.accept().unwrap().0);
     let welcome = Welcome { version: frame::NEWEST, cluster: drachma_protocol::ids::ClusterId(1), node: NodeId(1) };
     let mut received = Vec::new();
-    let _ = std::io::Write::write_all(&mut stream, &raw_frame(Kind::Welcome as u16, 0, &to_vec(&welcome)));
+    let _ = std::io::Write::write_all(&mut stream, &raw_frame(FrameKind::Welcome as u16, 0, &to_vec(&welcome)));
     let _ = stream.read_to_end(&mut received);
     received.len()
 }
 
 #[test]
 fn a_client_sends_no_request_to_a_rogue_node() {
-    let scratch = Scratch::new("rogue");
-    let company = Company::new();
+    let scratch = ScratchDir::new("rogue");
+    let company = CompanyCa::new();
     let file = scratch.0.join("user.pem");
     files::write(&file, &format!("Domain: example.com\n{}", company.issue(&["a.user.example.com"]))).unwrap();
     let names = ["n1.node.example.com", "node.example.com"];
     let only_client = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for (identity, expected) in [
-        (Company::new().issue(&names), "not from a CA in the identity file"),
+        (CompanyCa::new().issue(&names), "not from a CA in the identity file"),
         (company.issue(&["b.user.example.com"]), "not valid for name"),
         (company.issue(&["*.example.com", "*.node.example.com"]), "wildcards do not count"),
         (company.issue_with(&names, |params| params.extended_key_usages = only_client), "not trusted"),
@@ -167,11 +169,11 @@ fn a_client_sends_no_request_to_a_rogue_node() {
 
 #[test]
 fn a_node_sends_nothing_to_another_node_at_its_peers_address() {
-    let mut cluster = Rig::secure("impostor", &[]);
-    cluster.cluster.kill(NodeId(1)).unwrap();
+    let mut cluster = TestCluster::secure("impostor", &[]);
+    cluster.local.kill(NodeId(1)).unwrap();
     let listener = TcpListener::bind(cluster.address(NodeId(1))).unwrap();
     let stolen = std::fs::read_to_string(cluster.identity("n2")).unwrap();
-    until("n3 reports the wrong certificate", || {
+    wait_until("n3 reports the wrong certificate", || {
         assert_eq!(play_node(&listener, &stolen), 0);
         cluster.log(NodeId(3)).contains("link refused")
     });

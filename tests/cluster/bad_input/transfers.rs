@@ -2,7 +2,7 @@
 
 use drachma_client::Status;
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, Session, SessionId, TransferId, TxnId};
-use drachma_protocol::message::client::{Call, Response, Why};
+use drachma_protocol::message::client::{Call, RefusalReason, Response};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::level::Level;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, OutcomesCall};
@@ -11,26 +11,26 @@ use drachma_protocol::model::{
 };
 use drachma_protocol::wire::codec::to_vec;
 
-use crate::support::{Line, PATIENCE, Rig, batch, raw_command, transfer};
+use crate::support::{RawConnection, TIMEOUT, TestCluster, batch, raw_command, transfer};
 
 const G1: GroupId = GroupId(1);
 const G2: GroupId = GroupId(2);
 
-impl Rig {
+impl TestCluster {
     #[track_caller]
     fn assert_rejected(&self, transfer: Transfer, reason: Reason) {
-        let answer = self.block_on(self.client.transfer(transfer, Some(PATIENCE)));
+        let answer = self.block_on(self.client.transfer(transfer, Some(TIMEOUT)));
         assert_eq!(answer.status, Status::Rejected(reason), "{transfer:?}");
     }
 
     fn outcome(&self, id: u128, first: u128) -> Option<Outcome> {
         let txn = TxnId { id: TransferId(id), first: AccountId(first) };
         // Made final first, so that a lagging replica cannot hide it.
-        self.block_on(self.client.lookup(txn, Some(PATIENCE))).expect("an answer")
+        self.block_on(self.client.lookup(txn, Some(TIMEOUT))).expect("an answer")
     }
 
     fn create(&self, new: &[NewAccount]) {
-        let results = self.block_on(self.client.create_accounts(new, Some(PATIENCE)));
+        let results = self.block_on(self.client.create_accounts(new, Some(TIMEOUT)));
         assert!(results.iter().all(|result| *result == Ok(CreateResult::Created)), "{results:?}");
     }
 }
@@ -41,7 +41,7 @@ fn new_account(id: u128, ledger: u32, flags: Flags) -> NewAccount {
 
 #[test]
 fn what_cannot_be_moved_is_rejected_with_its_reason_for_ever_and_moves_nothing() {
-    let mut cluster = Rig::small("rejected");
+    let mut cluster = TestCluster::small("rejected");
     cluster.create(&[
         new_account(100_001, 2, Flags::NONE),
         new_account(200_001, 2, Flags::NONE),
@@ -50,7 +50,7 @@ fn what_cannot_be_moved_is_rejected_with_its_reason_for_ever_and_moves_nothing()
         new_account(100_003, 1, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS),
         new_account(200_003, 1, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS),
     ]);
-    let before = cluster.settled();
+    let before = cluster.quiescent_state();
     // Within g1, and from g1 to g2.
     let cases = [
         (transfer(1, 1, 2, 0), Reason::ZeroAmount),
@@ -85,7 +85,7 @@ fn what_cannot_be_moved_is_rejected_with_its_reason_for_ever_and_moves_nothing()
     let mut expected = before.clone();
     expected.get_mut(&G1).unwrap().ids += cases.len() as u64;
     // A participant that has voted yes keeps the outcome, too.
-    let after = cluster.settled();
+    let after = cluster.quiescent_state();
     expected.get_mut(&G2).unwrap().ids = after[&G2].ids;
     assert!(after[&G2].ids <= before[&G2].ids + cases.len() as u64);
     assert_eq!(after, expected, "only the ids that now have an outcome differ");
@@ -94,8 +94,8 @@ fn what_cannot_be_moved_is_rejected_with_its_reason_for_ever_and_moves_nothing()
 
 #[test]
 fn the_command_line_says_the_reason_and_ends_with_1() {
-    let mut cluster = Rig::small("cli");
-    let before = cluster.settled();
+    let mut cluster = TestCluster::small("cli");
+    let before = cluster.quiescent_state();
     let cases: [(&[&str], &str); 5] = [
         (&["1", "2", "0"], "zero_amount"),
         (&["1", "1", "5"], "same_account"),
@@ -116,14 +116,14 @@ fn the_command_line_says_the_reason_and_ends_with_1() {
     let mut expected = before;
     expected.get_mut(&G1).unwrap().ids += 4;
     expected.get_mut(&G2).unwrap().ids += 1; // It had voted yes on the transfer across groups.
-    assert_eq!(cluster.settled(), expected);
+    assert_eq!(cluster.quiescent_state(), expected);
     cluster.assert_unharmed();
 }
 
 #[test]
 fn an_id_with_other_content_is_refused_and_the_first_content_still_answers() {
-    let mut cluster = Rig::small("conflict");
-    let moved = |transfer| cluster.block_on(cluster.client.transfer(transfer, Some(PATIENCE)));
+    let mut cluster = TestCluster::small("conflict");
+    let moved = |transfer| cluster.block_on(cluster.client.transfer(transfer, Some(TIMEOUT)));
     for first in [transfer(1, 1, 2, 3), transfer(2, 1, 1001, 3)] {
         assert_eq!(moved(first).status, Status::Committed);
         let others = [
@@ -137,20 +137,20 @@ fn an_id_with_other_content_is_refused_and_the_first_content_still_answers() {
             Transfer { user_data_64: 1, ..first },
             Transfer { user_data_32: 1, ..first },
         ];
-        let before = cluster.settled();
+        let before = cluster.quiescent_state();
         for other in others {
             assert_eq!(moved(other).status, Status::IdConflict(Some(Outcome::Committed)), "{other:?}");
             assert_eq!(cluster.outcome(first.id.0, 1), Some(Outcome::Committed));
         }
         let again = moved(first);
         assert_eq!((again.status, again.replayed), (Status::Committed, true));
-        assert_eq!(cluster.settled(), before, "a conflict is not recorded");
+        assert_eq!(cluster.quiescent_state(), before, "a conflict is not recorded");
         // The same id under a different debit account is a different id.
         assert_eq!(moved(Transfer { debit: AccountId(4), ..first }).status, Status::Committed);
     }
     // Within one batch: one of the two takes effect, the other conflicts.
     let answers =
-        cluster.block_on(cluster.client.transfers(&[transfer(9, 5, 6, 1), transfer(9, 5, 6, 2)], Some(PATIENCE)));
+        cluster.block_on(cluster.client.transfers(&[transfer(9, 5, 6, 1), transfer(9, 5, 6, 2)], Some(TIMEOUT)));
     let mut statuses: Vec<Status> = answers.iter().map(|answer| answer.status).collect();
     statuses.sort_by_key(|status| *status != Status::Committed);
     assert_eq!(statuses, [Status::Committed, Status::IdConflict(Some(Outcome::Committed))]);
@@ -167,17 +167,17 @@ fn an_id_with_other_content_is_refused_and_the_first_content_still_answers() {
 #[test]
 fn amounts_that_overflow_are_rejected_and_the_largest_fits() {
     const ALL: u128 = u128::MAX;
-    let mut cluster = Rig::small("overflow");
+    let mut cluster = TestCluster::small("overflow");
     let a = 100_011;
     let b = 100_012;
     let x = 200_011;
     let y = 200_012;
     cluster.create(&[a, b, x, y].map(|id| new_account(id, 3, Flags::NONE)));
     let three = |id, debit, credit, amount| Transfer { ledger: 3, ..transfer(id, debit, credit, amount) };
-    let moved = |transfer| cluster.block_on(cluster.client.transfer(transfer, Some(PATIENCE))).status;
+    let moved = |transfer| cluster.block_on(cluster.client.transfer(transfer, Some(TIMEOUT))).status;
     assert_eq!(moved(three(1, a, b, ALL - 5)), Status::Committed);
     assert_eq!(moved(three(2, x, y, ALL)), Status::Committed);
-    let before = cluster.settled();
+    let before = cluster.quiescent_state();
     for (n, (debit, credit, amount)) in [
         (a, b, ALL),
         (a, b, 6),
@@ -192,7 +192,7 @@ fn amounts_that_overflow_are_rejected_and_the_largest_fits() {
     {
         cluster.assert_rejected(three(10 + n as u128, debit, credit, amount), Reason::Overflow);
     }
-    let after = cluster.settled();
+    let after = cluster.quiescent_state();
     for (group, state) in &after {
         assert_eq!((&state.changed, state.posted), (&before[group].changed, before[group].posted), "{group}");
         assert_eq!(state.ledgers, before[group].ledgers, "{group}");
@@ -204,28 +204,28 @@ fn amounts_that_overflow_are_rejected_and_the_largest_fits() {
 
 #[test]
 fn a_payment_with_the_id_0_is_refused_by_clients_and_nodes() {
-    let mut cluster = Rig::small("zero");
-    let before = cluster.settled();
+    let mut cluster = TestCluster::small("zero");
+    let before = cluster.quiescent_state();
     let refused = TransferResult::Done(Outcome::Rejected(Reason::ZeroId));
     let leader = cluster.leader(1);
-    let mut line = cluster.caller(leader);
+    let mut line = cluster.raw_client(leader);
     // Within g1, and from g1 to g2.
     for (kind, credit) in [(CommandKind::Transfers, 2), (CommandKind::TransfersAcross, 1001)] {
         let payment = transfer(0, 1, credit, 1);
-        let answer = cluster.block_on(cluster.client.transfer(payment, Some(PATIENCE)));
+        let answer = cluster.block_on(cluster.client.transfer(payment, Some(TIMEOUT)));
         assert_eq!((answer.status, answer.attempts), (Status::Rejected(Reason::ZeroId), 0));
         let session = cluster.client.session();
-        let answer = cluster.block_on(session.transfer(payment, Level::Session, Some(PATIENCE))).unwrap().answer;
+        let answer = cluster.block_on(session.transfer(payment, Level::Session, Some(TIMEOUT))).unwrap().answer;
         assert_eq!((answer.status, answer.attempts), (Status::Rejected(Reason::ZeroId), 0));
-        let Response::Transfers(done) = line.answer(1, batch(kind, &[payment, payment])) else { panic!("a batch") };
+        let Response::Transfers(done) = line.call(1, batch(kind, &[payment, payment])) else { panic!("a batch") };
         assert_eq!(done.items.iter().map(|item| item.result).collect::<Vec<_>>(), [refused; 2], "{kind:?}");
     }
-    assert_eq!(cluster.settled(), before);
+    assert_eq!(cluster.quiescent_state(), before);
     cluster.assert_unharmed();
 }
 
-fn register(line: &mut Line, group: u16) -> Session {
-    match line.answer(group, Call::Command(raw_command(CommandKind::Register, 1, to_vec(&SessionId(0x5e55))))) {
+fn register(line: &mut RawConnection, group: u16) -> Session {
+    match line.call(group, Call::Command(raw_command(CommandKind::Register, 1, to_vec(&SessionId(0x5e55))))) {
         Response::Registered(session) => session,
         other => panic!("{other:?}"),
     }
@@ -234,9 +234,9 @@ fn register(line: &mut Line, group: u16) -> Session {
 #[test]
 fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
     assert_eq!(BATCH_LIMIT, 8190);
-    let mut cluster = Rig::small("batch");
+    let mut cluster = TestCluster::small("batch");
     let leader = cluster.leader(1);
-    let mut line = cluster.caller(leader);
+    let mut line = cluster.raw_client(leader);
     // The largest transfers possible.
     let large = |n: u128, debit, credit| Transfer {
         id: TransferId(u128::MAX - n),
@@ -252,10 +252,10 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
     };
     for (kind, credit, start) in [(CommandKind::Transfers, 2, 0), (CommandKind::TransfersAcross, 1002, 10_000)] {
         let transfers: Vec<Transfer> = (0..=BATCH_LIMIT as u128).map(|n| large(start + n, 1, credit)).collect();
-        let before = cluster.settled();
-        assert_eq!(line.refused(1, batch(kind, &transfers)), Why::Malformed, "{kind:?}");
-        assert_eq!(cluster.settled(), before, "{kind:?}");
-        let Response::Transfers(done) = line.answer(1, batch(kind, &transfers[..BATCH_LIMIT])) else {
+        let before = cluster.quiescent_state();
+        assert_eq!(line.refused(1, batch(kind, &transfers)), RefusalReason::Malformed, "{kind:?}");
+        assert_eq!(cluster.quiescent_state(), before, "{kind:?}");
+        let Response::Transfers(done) = line.call(1, batch(kind, &transfers[..BATCH_LIMIT])) else {
             panic!("a batch at the limit is answered");
         };
         assert_eq!(done.items.len(), BATCH_LIMIT, "{kind:?}: all of another ledger, so all rejected");
@@ -273,15 +273,15 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
         let session = Some(session);
         Call::Command(drachma_protocol::message::command::ClientCommand { session, sequence, ..command })
     };
-    assert_eq!(line.refused(1, create(&new, 1)), Why::Malformed);
-    let Response::Created(done) = line.answer(1, create(&new[..BATCH_LIMIT], 2)) else { panic!("created") };
+    assert_eq!(line.refused(1, create(&new, 1)), RefusalReason::Malformed);
+    let Response::Created(done) = line.call(1, create(&new[..BATCH_LIMIT], 2)) else { panic!("created") };
     assert_eq!(done.results, vec![CreateResult::Created; BATCH_LIMIT]);
     let outcomes = |count: usize| {
         let txn = |n| TxnId { id: TransferId(n as u128), first: AccountId(1) };
         Call::Operator(OperatorCall::Outcomes(OutcomesCall { ids: (0..count).map(txn).collect() }))
     };
-    assert_eq!(line.refused(1, outcomes(BATCH_LIMIT + 1)), Why::Malformed);
-    let Response::Operator(OperatorAnswer::Outcomes(page)) = line.answer(1, outcomes(BATCH_LIMIT)) else {
+    assert_eq!(line.refused(1, outcomes(BATCH_LIMIT + 1)), RefusalReason::Malformed);
+    let Response::Operator(OperatorAnswer::Outcomes(page)) = line.call(1, outcomes(BATCH_LIMIT)) else {
         panic!("outcomes");
     };
     assert_eq!(page.outcomes.len(), BATCH_LIMIT);
@@ -290,10 +290,10 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
 
 #[test]
 fn sessions_that_are_unknown_or_overtaxed_are_refused() {
-    let mut cluster = Rig::small("sessions");
-    let before = cluster.settled();
+    let mut cluster = TestCluster::small("sessions");
+    let before = cluster.quiescent_state();
     let leader = cluster.leader(1);
-    let mut line = cluster.caller(leader);
+    let mut line = cluster.raw_client(leader);
     let session = register(&mut line, 1);
     let create = |session, sequence| {
         let command = raw_command(CommandKind::CreateAccounts, 1, to_vec(&vec![new_account(1, 1, Flags::NONE)]));
@@ -302,13 +302,13 @@ fn sessions_that_are_unknown_or_overtaxed_are_refused() {
     let stranger = Session { id: SessionId(1), ..session };
     let earlier = Session { registered: drachma_protocol::ids::Slot(0), ..session };
     for unknown in [None, Some(stranger), Some(earlier)] {
-        assert_eq!(line.refused(1, create(unknown, 1)), Why::UnknownSession, "{unknown:?}");
+        assert_eq!(line.refused(1, create(unknown, 1)), RefusalReason::UnknownSession, "{unknown:?}");
     }
     // The window: a sequence number 1,024 below the highest is refused, the next one is not.
-    assert!(matches!(line.answer(1, create(Some(session), 5_000)), Response::Created(_)));
-    assert_eq!(line.refused(1, create(Some(session), 5_000 - 1024)), Why::SessionWindow);
-    assert!(matches!(line.answer(1, create(Some(session), 5_000 - 1023)), Response::Created(_)));
-    assert_eq!(cluster.settled()[&G2], before[&G2]);
+    assert!(matches!(line.call(1, create(Some(session), 5_000)), Response::Created(_)));
+    assert_eq!(line.refused(1, create(Some(session), 5_000 - 1024)), RefusalReason::SessionWindow);
+    assert!(matches!(line.call(1, create(Some(session), 5_000 - 1023)), Response::Created(_)));
+    assert_eq!(cluster.quiescent_state()[&G2], before[&G2]);
     let moved = Epoch(u64::MAX);
     let read = |account| {
         Call::Read(drachma_protocol::message::client::ReadCall {
@@ -317,6 +317,6 @@ fn sessions_that_are_unknown_or_overtaxed_are_refused() {
             epoch: moved,
         })
     };
-    assert_eq!(line.refused(1, read(1001)), Why::Moved, "an account of g2");
+    assert_eq!(line.refused(1, read(1001)), RefusalReason::Moved, "an account of g2");
     cluster.assert_unharmed();
 }

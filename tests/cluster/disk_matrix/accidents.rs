@@ -5,12 +5,12 @@ use std::process::Command;
 use drachma_protocol::ids::NodeId;
 
 use super::faults::Accident;
-use super::{Checked, End, NODES, Trial, directory, run};
+use super::{Checked, NODES, Trial, TrialOutcome, directory, run};
 use crate::disks::{fill, move_to_small_disk};
 
 impl Trial<'_> {
     /// Lets an accident happen to some nodes, and returns once it is over.
-    pub(super) fn suffer(&mut self, accident: Accident, nodes: &[NodeId]) -> Checked {
+    pub(super) fn inject_accident(&mut self, accident: Accident, nodes: &[NodeId]) -> Checked {
         let script = match accident {
             Accident::Fill => return self.fill_disks(nodes),
             Accident::Delete(names) => format!("rm -r $node/{names}"),
@@ -27,17 +27,19 @@ impl Trial<'_> {
         }
         self.eventually(|trial| {
             match nodes.iter().find(|node| !trial.cluster.log(**node).contains("another program")) {
-                Some(node) => Err((End::Unnoticed, format!("{node} says nothing"))),
+                Some(node) => Err((TrialOutcome::Unnoticed, format!("{node} says nothing"))),
                 None => Ok(()),
             }
         })
     }
 
     fn fill_disks(&mut self, nodes: &[NodeId]) -> Checked {
-        self.cluster.cluster.stop(&NODES).unwrap();
+        self.cluster.local.stop(&NODES).unwrap();
         self.mounted.extend(nodes.iter().map(|node| move_to_small_disk(&self.cluster, *node, 96).unwrap()));
         self.start(&NODES)?;
-        self.eventually(|trial| trial.command("leader move g1 n1").map_err(|output| (End::NeedsOperator, output)))?;
+        self.eventually(|trial| {
+            trial.command("leader move g1 n1").map_err(|output| (TrialOutcome::NeedsOperator, output))
+        })?;
         for has_restarted in [false, true] {
             for node in nodes {
                 fill(&directory(&self.cluster, *node), 0);
@@ -49,10 +51,11 @@ impl Trial<'_> {
             } else {
                 self.books.check_refusal()?;
             }
-            self.command(&format!("backup full-{has_restarted}")).map_err(|output| (End::GroupDown, output))?;
+            self.command(&format!("backup full-{has_restarted}"))
+                .map_err(|output| (TrialOutcome::GroupDown, output))?;
             self.check_processes()?;
             if !has_restarted {
-                self.cluster.cluster.kill_all(nodes).unwrap();
+                self.cluster.local.kill_all(nodes).unwrap();
                 self.start(nodes)?;
             }
         }

@@ -3,9 +3,9 @@
 use drachma_protocol::rng::Rng;
 use serde_json::{Value, json};
 
-use super::{Checked, End};
+use super::{Checked, TrialOutcome};
 use crate::http::api::{Api, Reply};
-use crate::support::{PATIENCE, Rig};
+use crate::support::{TIMEOUT, TestCluster};
 
 const ACCOUNTS: usize = 12;
 /// Payments in a batch.
@@ -26,36 +26,36 @@ fn payment(number: usize) -> Value {
 }
 
 fn require(is_right: bool, evidence: impl FnOnce() -> String) -> Checked {
-    if is_right { Ok(()) } else { Err((End::WrongAnswer, evidence())) }
+    if is_right { Ok(()) } else { Err((TrialOutcome::WrongAnswer, evidence())) }
 }
 
 /// The body of a response that must be 200.
 fn body(reply: Reply) -> Checked<Value> {
     match reply.status {
         200 => Ok(reply.json),
-        429 | 503 => Err((End::GroupDown, reply.text)),
-        _ => Err((End::WrongAnswer, reply.text)),
+        429 | 503 => Err((TrialOutcome::GroupDown, reply.text)),
+        _ => Err((TrialOutcome::WrongAnswer, reply.text)),
     }
 }
 
-pub(super) struct Books {
+pub(super) struct ModelClient {
     api: Api,
     /// The dates of the acknowledged payments. A payment that was lost and made again would get a new date.
     pub(super) dates: Vec<String>,
     pads: usize,
 }
 
-impl Books {
-    pub(super) fn of(cluster: &Rig, dates: Vec<String>) -> Books {
-        Books { api: Api::new(cluster), pads: dates.len() * 1000, dates }
+impl ModelClient {
+    pub(super) fn of(cluster: &TestCluster, dates: Vec<String>) -> ModelClient {
+        ModelClient { api: Api::new(cluster), pads: dates.len() * 1000, dates }
     }
 
     /// Creates the ledger and its accounts.
-    pub(super) fn open(cluster: &Rig) -> Books {
-        let books = Books::of(cluster, Vec::new());
-        books.api.put("/v1/ledgers/PTS", json!({"number": 7, "scale": 0})).is(201);
+    pub(super) fn open(cluster: &TestCluster) -> ModelClient {
+        let books = ModelClient::of(cluster, Vec::new());
+        books.api.put("/v1/ledgers/PTS", json!({"number": 7, "scale": 0})).assert_status(201);
         for account in 0..ACCOUNTS {
-            books.api.put(&format!("/v1/ledgers/PTS/accounts/a{account}"), json!({"rule": "none"})).is(201);
+            books.api.put(&format!("/v1/ledgers/PTS/accounts/a{account}"), json!({"rule": "none"})).assert_status(201);
         }
         books
     }
@@ -64,18 +64,20 @@ impl Books {
     pub(super) fn pad(&mut self) {
         self.pads += 1;
         let write = |part| json!({"key": format!("{part}/pad"), "put": "padding.".repeat(1_000)});
-        self.api.pay(&format!("pad:{}", self.pads), &json!({"writes": (0..8).map(write).collect::<Vec<_>>()})).is(201);
+        self.api
+            .pay(&format!("pad:{}", self.pads), &json!({"writes": (0..8).map(write).collect::<Vec<_>>()}))
+            .assert_status(201);
     }
 
     /// Sends payments until each has a final answer, which must be their record. Returns their dates.
     fn send(&self, numbers: &[usize]) -> Checked<Vec<String>> {
         let payments: Vec<_> = numbers.iter().copied().map(payment).collect();
-        let end = std::time::Instant::now() + PATIENCE;
+        let end = std::time::Instant::now() + TIMEOUT;
         let answer = loop {
             match body(self.api.post("/v1/batch", json!({"transactions": payments})))? {
                 answer if answer["unknown"] == 0 => break answer,
                 answer if std::time::Instant::now() > end => {
-                    return Err((End::GroupDown, format!("{:.500}", answer.to_string())));
+                    return Err((TrialOutcome::GroupDown, format!("{:.500}", answer.to_string())));
                 }
                 _ => {}
             }
@@ -150,7 +152,7 @@ impl Books {
     /// For a group that may wait for its last replica, but must not guess.
     pub(super) fn check_balances_if_served(&self) -> Checked {
         match self.check_balances(&self.api.with("Prefer", "wait=8")) {
-            Err((End::GroupDown, _)) => Ok(()),
+            Err((TrialOutcome::GroupDown, _)) => Ok(()),
             result => result,
         }
     }

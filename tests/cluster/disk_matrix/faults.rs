@@ -6,7 +6,7 @@ use drachma_protocol::rng::Rng;
 
 /// What happens to a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Kind {
+pub(super) enum DamageKind {
     Flip,
     /// A block has zeros.
     Zero,
@@ -22,7 +22,7 @@ pub(super) enum Kind {
 
 /// A file of a node; of g1, if each group has one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum File {
+pub(super) enum TargetFile {
     /// A full segment of the log.
     Log,
     /// The newest segment.
@@ -30,7 +30,7 @@ pub(super) enum File {
     Summary,
     Promises,
     Snapshot,
-    SnapshotTwin,
+    SnapshotMirror,
     /// Rows of the history. Each node loses other ones.
     Rows,
     /// Their index by attributes.
@@ -38,14 +38,14 @@ pub(super) enum File {
     /// The index by which a retry is recognised.
     Ids,
     Map,
-    MapTwin,
+    MapMirror,
     Identity,
-    IdentityTwin,
+    IdentityMirror,
 }
 
 /// What the nodes do when the damage comes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum State {
+pub(super) enum NodeActivity {
     Stopped,
     /// They were killed.
     Crashed,
@@ -58,11 +58,11 @@ pub(super) enum State {
 
 /// The damage of one node.
 #[derive(Clone, Copy)]
-pub(super) struct Harm {
-    pub(super) kind: Kind,
-    pub(super) file: File,
+pub(super) struct NodeDamage {
+    pub(super) kind: DamageKind,
+    pub(super) file: TargetFile,
     /// Where, in thousandths of the file's data.
-    pub(super) place: usize,
+    pub(super) position: usize,
 }
 
 /// What another program does to a running node. Names are relative to its directory, and may have wildcards.
@@ -99,16 +99,16 @@ const ACCIDENTS: [(Accident, usize); 14] = [
 /// A row of the matrix.
 pub(super) struct Fault {
     /// The damage to n1, n2 and n3, in this order. Later nodes may have none.
-    pub(super) harms: Vec<Harm>,
-    pub(super) state: State,
+    pub(super) damage: Vec<NodeDamage>,
+    pub(super) state: NodeActivity,
     /// An accident instead, with its number of nodes.
     pub(super) accident: Option<(Accident, usize)>,
     is_random: bool,
 }
 
 impl Fault {
-    pub(super) fn has(&self, kind: Kind) -> bool {
-        self.harms.iter().any(|harm| harm.kind == kind)
+    pub(super) fn has(&self, kind: DamageKind) -> bool {
+        self.damage.iter().any(|harm| harm.kind == kind)
     }
 }
 
@@ -118,11 +118,11 @@ impl fmt::Display for Fault {
         if let Some((accident, count)) = self.accident {
             return f.write_str(&format!("accident: {accident:?} x{count}").to_lowercase());
         }
-        let place = |harm: &Harm| if self.is_random { format!("@{}", harm.place) } else { String::new() };
+        let place = |harm: &NodeDamage| if self.is_random { format!("@{}", harm.position) } else { String::new() };
         let mut harms: Vec<_> =
-            self.harms.iter().map(|harm| format!("{:?} {:?}{}", harm.kind, harm.file, place(harm))).collect();
+            self.damage.iter().map(|harm| format!("{:?} {:?}{}", harm.kind, harm.file, place(harm))).collect();
         harms.dedup();
-        let title = match self.harms.len() {
+        let title = match self.damage.len() {
             0 => "none".to_owned(),
             _ if self.is_random => format!("random: {}", harms.join(" + ")),
             count => format!("{} x{count}", harms.join(" + ")),
@@ -132,38 +132,38 @@ impl fmt::Display for Fault {
 }
 
 /// Faults of every kind in every file, on each number of replicas.
-type Block<'a> = (&'a [Kind], &'a [File], &'a [usize], State);
+type Block<'a> = (&'a [DamageKind], &'a [TargetFile], &'a [usize], NodeActivity);
 
 /// Whether a file can suffer this. A full segment has no older version of its own, and the identity never changes.
-fn is_possible(kind: Kind, file: File) -> bool {
-    kind != Kind::Older || !matches!(file, File::Log | File::Identity | File::IdentityTwin)
+fn is_possible(kind: DamageKind, file: TargetFile) -> bool {
+    kind != DamageKind::Older || !matches!(file, TargetFile::Log | TargetFile::Identity | TargetFile::IdentityMirror)
 }
 
 /// The fixed faults, and a number of random ones.
 pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
-    use File::{Attributes, Identity, IdentityTwin, Ids, Log, Map, MapTwin, Promises, Rows, Snapshot};
-    use File::{SnapshotTwin, Summary, Tail};
-    use Kind::{Flip, Missing, Older, Swap, Truncate, Unreadable, Zero};
-    use State::{Cold, Crashed, Late, Running, Stopped};
-    const KINDS: [Kind; 7] = [Flip, Zero, Truncate, Missing, Swap, Older, Unreadable];
-    const FILES: [File; 13] = [
+    use DamageKind::{Flip, Missing, Older, Swap, Truncate, Unreadable, Zero};
+    use NodeActivity::{Cold, Crashed, Late, Running, Stopped};
+    use TargetFile::{Attributes, Identity, IdentityMirror, Ids, Log, Map, MapMirror, Promises, Rows, Snapshot};
+    use TargetFile::{SnapshotMirror, Summary, Tail};
+    const KINDS: [DamageKind; 7] = [Flip, Zero, Truncate, Missing, Swap, Older, Unreadable];
+    const FILES: [TargetFile; 13] = [
         Log,
         Tail,
         Summary,
         Promises,
         Snapshot,
-        SnapshotTwin,
+        SnapshotMirror,
         Rows,
         Attributes,
         Ids,
         Map,
-        MapTwin,
+        MapMirror,
         Identity,
-        IdentityTwin,
+        IdentityMirror,
     ];
     let blocks: [Block<'_>; 15] = [
         (&KINDS, &[Log, Tail, Summary, Promises, Snapshot, Rows, Map], &[1], Stopped),
-        (&[Flip, Missing], &[SnapshotTwin, Attributes, Ids, MapTwin, Identity, IdentityTwin], &[1], Stopped),
+        (&[Flip, Missing], &[SnapshotMirror, Attributes, Ids, MapMirror, Identity, IdentityMirror], &[1], Stopped),
         (&[Zero, Unreadable], &[Ids, Identity], &[1], Stopped),
         (&[Flip, Missing, Unreadable], &[Log, Snapshot, Rows, Map], &[1], Running),
         (&[Zero], &[Ids, Attributes], &[1], Running),
@@ -179,10 +179,14 @@ pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
         (&[Older], &[Tail], &[1, 2], Late),
     ];
     let mut faults = Vec::new();
-    let mut add = |harms: Vec<(Kind, File)>, state| {
+    let mut add = |harms: Vec<(DamageKind, TargetFile)>, state| {
         // Different entries on each node; and in a file of promises, different slots.
-        let harms = harms.into_iter().zip([330, 670, 480]).map(|((kind, file), place)| Harm { kind, file, place });
-        faults.push(Fault { harms: harms.collect(), state, accident: None, is_random: false });
+        let harms = harms.into_iter().zip([330, 670, 480]).map(|((kind, file), place)| NodeDamage {
+            kind,
+            file,
+            position: place,
+        });
+        faults.push(Fault { damage: harms.collect(), state, accident: None, is_random: false });
     };
     add(Vec::new(), Stopped);
     for (kinds, files, counts, state) in blocks {
@@ -196,24 +200,24 @@ pub(super) fn all(rng: &mut Rng, random: u64) -> Vec<Fault> {
     add(vec![(Flip, Log), (Flip, Snapshot)], Stopped);
     add(vec![(Flip, Log), (Flip, Snapshot), (Flip, Rows)], Stopped);
     for accident in ACCIDENTS {
-        faults.push(Fault { harms: Vec::new(), state: Running, accident: Some(accident), is_random: false });
+        faults.push(Fault { damage: Vec::new(), state: Running, accident: Some(accident), is_random: false });
     }
 
     // Each node loses another kind of file, so every unit keeps a copy wherever the damage is.
     for _ in 0..random {
         let mut files = FILES;
         rng.shuffle(&mut files);
-        let harm = |file: &File| {
+        let harm = |file: &TargetFile| {
             let kind = KINDS[rng.below(KINDS.len() as u64) as usize];
-            Harm {
+            NodeDamage {
                 kind: if is_possible(kind, *file) { kind } else { Flip },
                 file: *file,
-                place: rng.below(950) as usize,
+                position: rng.below(950) as usize,
             }
         };
         let harms = files[..3].iter().map(harm).collect();
         faults.push(Fault {
-            harms,
+            damage: harms,
             state: [Stopped, Running, Cold][rng.below(3) as usize],
             accident: None,
             is_random: true,

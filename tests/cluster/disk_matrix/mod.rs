@@ -7,9 +7,9 @@
 
 mod accidents;
 mod books;
+mod damage;
 mod faults;
 mod sectors;
-mod wounds;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,19 +22,19 @@ use drachma::local::data;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::rng::Rng;
 
-use crate::disks::{Mounted, mount};
+use crate::disks::{Tmpfs, mount};
 use crate::support::tls::TLS;
-use crate::support::{PATIENCE, Rig, Scratch, configuration, seed, setting, skip, text, until};
-use books::Books;
-use faults::{Accident, Fault, Kind, State};
+use crate::support::{ScratchDir, TIMEOUT, TestCluster, configuration, env_number, seed, skip, text, wait_until};
+use books::ModelClient;
+use damage::InjectedDamage;
+use faults::{Accident, DamageKind, Fault, NodeActivity};
 use sectors::Disk;
-use wounds::Wound;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// How a trial ends. Only the first passes.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum End {
+enum TrialOutcome {
     Healed,
     /// A process has ended, or refuses to start.
     NodeDown,
@@ -49,18 +49,18 @@ enum End {
     NotTried,
 }
 
-const ENDS: [(End, &str); 7] = [
-    (End::Healed, "healed"),
-    (End::NodeDown, "node down"),
-    (End::GroupDown, "group down"),
-    (End::WrongAnswer, "wrong answer"),
-    (End::Unnoticed, "harmful and unnoticed"),
-    (End::NeedsOperator, "needs an operator"),
-    (End::NotTried, "not tried"),
+const OUTCOMES: [(TrialOutcome, &str); 7] = [
+    (TrialOutcome::Healed, "healed"),
+    (TrialOutcome::NodeDown, "node down"),
+    (TrialOutcome::GroupDown, "group down"),
+    (TrialOutcome::WrongAnswer, "wrong answer"),
+    (TrialOutcome::Unnoticed, "harmful and unnoticed"),
+    (TrialOutcome::NeedsOperator, "needs an operator"),
+    (TrialOutcome::NotTried, "not tried"),
 ];
 
 /// A failed trial, with the evidence.
-type Checked<T = ()> = Result<T, (End, String)>;
+type Checked<T = ()> = Result<T, (TrialOutcome, String)>;
 
 /// Two groups on three nodes, whose history files have 64 rows each.
 fn settings(snapshot_every_bytes: u64, scrub_every: &str) -> String {
@@ -79,16 +79,16 @@ fn run(command: &mut Command) {
 }
 
 /// A stopped cluster, from which the trials start.
-struct Base {
-    scratch: Scratch,
+struct Baseline {
+    scratch: ScratchDir,
     dates: Vec<String>,
     /// An earlier snapshot of each node.
     snapshots: BTreeMap<NodeId, Vec<u8>>,
 }
 
 /// Starts a copy of the directories in `data`, on a `disk` if there is one. Only damage makes it take a snapshot.
-fn copy_of(data: &Path, disk: Option<&Disk>, scrub_every: &str) -> Rig {
-    let scratch = Scratch::new("disks");
+fn copy_of(data: &Path, disk: Option<&Disk>, scrub_every: &str) -> TestCluster {
+    let scratch = ScratchDir::new("disks");
     scratch.file("cluster.toml", &(settings(256 << 20, scrub_every) + TLS));
     let copy = scratch.0.join("data");
     match disk {
@@ -97,59 +97,59 @@ fn copy_of(data: &Path, disk: Option<&Disk>, scrub_every: &str) -> Rig {
     }
     // Unlike the standard library, it keeps hard links.
     run(Command::new("cp").arg("-a").args(["n1", "n2", "n3", "tls"].map(|name| data.join(name))).arg(copy.join(".")));
-    Rig::resume("disks", scratch)
+    TestCluster::resume("disks", scratch)
 }
 
-fn directory(cluster: &Rig, node: NodeId) -> PathBuf {
-    data::directory(cluster.cluster.data(), node)
+fn directory(cluster: &TestCluster, node: NodeId) -> PathBuf {
+    data::directory(cluster.local.data(), node)
 }
 
-impl Base {
-    fn prepare() -> Checked<Base> {
-        let mut first = Rig::with_http("disks", &settings(1 << 20, "6s"));
-        let mut books = Books::open(&first);
+impl Baseline {
+    fn prepare() -> Checked<Baseline> {
+        let mut first = TestCluster::with_http("disks", &settings(1 << 20, "6s"));
+        let mut books = ModelClient::open(&first);
         let mut snapshots = BTreeMap::new();
         for payments in [20, 480] {
             books.pay(payments)?;
             let applied = NODES.map(|node| first.replica(node, 1).applied.0).into_iter().max().unwrap();
             // Until the log has recorded a new snapshot, the old one stays, and a start goes back to it.
-            while NODES.iter().any(|node| wounds::snapshot_slots(&directory(&first, *node)).min() < Some(applied)) {
+            while NODES.iter().any(|node| damage::snapshot_slots(&directory(&first, *node)).min() < Some(applied)) {
                 books.pad();
                 // Or the log would grow for as long as a slow disk takes, and every start would replay it.
-                until("the snapshots are written", || {
-                    !NODES.iter().any(|node| wounds::writes_snapshot(&directory(&first, *node)))
+                wait_until("the snapshots are written", || {
+                    !NODES.iter().any(|node| damage::writes_snapshot(&directory(&first, *node)))
                 });
             }
             if payments == 20 {
-                first.cluster.stop_all().unwrap();
-                snapshots = NODES.map(|node| (node, wounds::snapshot_bytes(&directory(&first, node)))).into();
+                first.local.stop_all().unwrap();
+                snapshots = NODES.map(|node| (node, damage::snapshot_bytes(&directory(&first, node)))).into();
                 first.start_all();
             }
         }
-        first.cluster.stop_all().unwrap();
+        first.local.stop_all().unwrap();
 
-        let mut cluster = copy_of(first.cluster.data(), None, "6s");
-        let mut books = Books::of(&cluster, books.dates);
-        let segments = |node: NodeId| wounds::segments(&directory(&cluster, node)).len();
+        let mut cluster = copy_of(first.local.data(), None, "6s");
+        let mut books = ModelClient::of(&cluster, books.dates);
+        let segments = |node: NodeId| damage::segments(&directory(&cluster, node)).len();
         // At least one full segment after every snapshot.
         let wanted = NODES.map(|node| (node, segments(node) + 2));
         while wanted.iter().any(|(node, count)| segments(*node) < *count) {
             books.pay(2)?;
             books.pad();
         }
-        cluster.cluster.stop_all().unwrap();
-        Ok(Base { scratch: cluster.scratch, dates: books.dates, snapshots })
+        cluster.local.stop_all().unwrap();
+        Ok(Baseline { scratch: cluster.scratch, dates: books.dates, snapshots })
     }
 }
 
 /// One fault, on its own cluster.
 struct Trial<'a> {
-    base: &'a Base,
+    base: &'a Baseline,
     fault: &'a Fault,
     disk: Option<&'a Disk>,
-    mounted: Vec<Mounted>,
-    cluster: Rig,
-    books: Books,
+    mounted: Vec<Tmpfs>,
+    cluster: TestCluster,
+    books: ModelClient,
 }
 
 impl Trial<'_> {
@@ -158,45 +158,46 @@ impl Trial<'_> {
         // The elections and these payments make the files differ from their older versions.
         (0..10).try_for_each(|_| self.books.pay(2))?;
         match state {
-            State::Stopped | State::Late => {
+            NodeActivity::Stopped | NodeActivity::Late => {
                 // Nodes that stop together hand over, and the third might miss entries that the other two then lose.
-                self.cluster.cluster.stop(&NODES[..1]).unwrap();
-                self.cluster.cluster.stop(&NODES[1..]).unwrap();
+                self.cluster.local.stop(&NODES[..1]).unwrap();
+                self.cluster.local.stop(&NODES[1..]).unwrap();
             }
-            State::Crashed => {
+            NodeActivity::Crashed => {
                 self.await_summaries()?;
-                self.cluster.cluster.kill_all(&NODES).unwrap();
+                self.cluster.local.kill_all(&NODES).unwrap();
             }
-            State::Running | State::Cold => {}
+            NodeActivity::Running | NodeActivity::Cold => {}
         }
 
         if let Some((accident, count)) = self.fault.accident {
-            self.suffer(accident, &NODES[..count])?;
+            self.inject_accident(accident, &NODES[..count])?;
         }
         let inject_on = |(node, harm): (NodeId, _)| {
-            wounds::inflict(self.base, (node, &directory(&self.cluster, node)), harm, self.disk)
+            damage::inject(self.base, (node, &directory(&self.cluster, node)), harm, self.disk)
         };
-        let injected: Vec<Wound> = NODES.into_iter().zip(&self.fault.harms).map(inject_on).collect();
-        if state == State::Late {
+        let injected: Vec<InjectedDamage> = NODES.into_iter().zip(&self.fault.damage).map(inject_on).collect();
+        if state == NodeActivity::Late {
             self.start(&NODES[..2])?;
             self.books.check_balances_if_served()?;
         }
         self.start(&NODES)?;
-        if state != State::Cold {
+        if state != NodeActivity::Cold {
             self.read_everything()?;
         }
-        self.await_healing(&injected)?;
+        self.await_repair(&injected)?;
 
         // The repairs must be durable, and complete.
         self.check_processes()?;
-        self.cluster.cluster.stop(&NODES).unwrap();
+        self.cluster.local.stop(&NODES).unwrap();
         for node in NODES {
             let directory = directory(&self.cluster, node).display().to_string();
-            self.command(&format!("node disk check {directory}")).map_err(|output| (End::Unnoticed, output))?;
+            self.command(&format!("node disk check {directory}"))
+                .map_err(|output| (TrialOutcome::Unnoticed, output))?;
         }
         self.start(&NODES)?;
         self.books.check()?;
-        self.command("cluster audit").map_err(|output| (End::WrongAnswer, output))?;
+        self.command("cluster audit").map_err(|output| (TrialOutcome::WrongAnswer, output))?;
         self.check_processes()
     }
 
@@ -208,22 +209,22 @@ impl Trial<'_> {
                 directory(&trial.cluster, node).join("summary").metadata().and_then(|metadata| metadata.modified())
             };
             let are_new = NODES.into_iter().all(|node| written(node).is_ok_and(|at| at > paid));
-            if are_new { Ok(()) } else { Err((End::NotTried, "a node writes no summary".to_owned())) }
+            if are_new { Ok(()) } else { Err((TrialOutcome::NotTried, "a node writes no summary".to_owned())) }
         })
     }
 
     fn start(&mut self, nodes: &[NodeId]) -> Checked {
         for node in nodes.iter() {
-            self.cluster.cluster.start(*node).unwrap();
+            self.cluster.local.start(*node).unwrap();
         }
-        let Rig { cluster, runtime, .. } = &mut self.cluster;
-        let ready = nodes.iter().try_for_each(|node| runtime.block_on(cluster.wait_ready(*node, PATIENCE)));
-        ready.map_err(|error| (End::NodeDown, error.to_string()))
+        let TestCluster { local: cluster, runtime, .. } = &mut self.cluster;
+        let ready = nodes.iter().try_for_each(|node| runtime.block_on(cluster.wait_ready(*node, TIMEOUT)));
+        ready.map_err(|error| (TrialOutcome::NodeDown, error.to_string()))
     }
 
     fn check_processes(&mut self) -> Checked {
-        let ended = NODES.into_iter().find(|node| self.cluster.cluster.exit_status(*node).is_some());
-        ended.map_or(Ok(()), |node| Err((End::NodeDown, self.cluster.cluster.last_words(node))))
+        let ended = NODES.into_iter().find(|node| self.cluster.local.exit_status(*node).is_some());
+        ended.map_or(Ok(()), |node| Err((TrialOutcome::NodeDown, self.cluster.local.log_tail(node))))
     }
 
     /// Returns what a command has printed, as an error unless its exit status is 0.
@@ -235,7 +236,7 @@ impl Trial<'_> {
 
     /// Keeps paying until `attempt` succeeds. That reads nothing old.
     fn eventually<T>(&mut self, attempt: impl Fn(&Self) -> Checked<T>) -> Checked<T> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             self.check_processes()?;
             self.books.pay(1)?;
@@ -248,32 +249,32 @@ impl Trial<'_> {
 
     /// Compares the books with each damaged replica as the leader, and then with a backup.
     fn read_everything(&mut self) -> Checked {
-        for node in &NODES[..self.fault.harms.len().max(1)] {
+        for node in &NODES[..self.fault.damage.len().max(1)] {
             self.eventually(|trial| {
-                trial.command(&format!("leader move g1 {node}")).map_err(|output| (End::NeedsOperator, output))
+                trial.command(&format!("leader move g1 {node}")).map_err(|output| (TrialOutcome::NeedsOperator, output))
             })?;
             self.books.check()?;
         }
-        self.command("backup saved").map_err(|output| (End::GroupDown, output))?;
-        self.command("backup verify saved").map_err(|output| (End::WrongAnswer, output))?;
+        self.command("backup saved").map_err(|output| (TrialOutcome::GroupDown, output))?;
+        self.command("backup verify saved").map_err(|output| (TrialOutcome::WrongAnswer, output))?;
         let sums = self.command("ledger trial-balance --ledger PTS --backup saved --output json");
-        match sums.map_err(|output| (End::WrongAnswer, output))? {
+        match sums.map_err(|output| (TrialOutcome::WrongAnswer, output))? {
             sums if sums.contains(&format!(r#""debits":"{}""#, self.books.turnover())) => Ok(()),
-            sums => Err((End::WrongAnswer, format!("the backup has {sums}"))),
+            sums => Err((TrialOutcome::WrongAnswer, format!("the backup has {sums}"))),
         }
     }
 
-    fn await_healing(&mut self, injected: &[Wound]) -> Checked {
+    fn await_repair(&mut self, injected: &[InjectedDamage]) -> Checked {
         // A node that has lost many files at once suspects its disk.
         let loses_all = matches!(self.fault.accident, Some((Accident::Delete("" | "*") | Accident::Replace(""), _)));
         let line = format!("cluster health --ignore disk_low{}", if loses_all { ",disk_failing" } else { "" });
-        let health = |trial: &Self| trial.command(&line).map_err(|output| (End::NeedsOperator, output));
+        let health = |trial: &Self| trial.command(&line).map_err(|output| (TrialOutcome::NeedsOperator, output));
         // The disks come first: on a busy machine, commands take the time of the repairs, which have a low priority.
-        let repaired = self.eventually(|_| match injected.iter().find(|damage| damage.is_open()) {
-            Some(damage) => Err((End::Unnoticed, format!("{damage} is still damaged"))),
+        let repaired = self.eventually(|_| match injected.iter().find(|damage| damage.is_unrepaired()) {
+            Some(damage) => Err((TrialOutcome::Unnoticed, format!("{damage} is still damaged"))),
             None => Ok(()),
         });
-        if !matches!(repaired, Ok(()) | Err((End::Unnoticed, _))) {
+        if !matches!(repaired, Ok(()) | Err((TrialOutcome::Unnoticed, _))) {
             return repaired;
         }
         self.eventually(health).and(repaired)
@@ -281,25 +282,25 @@ impl Trial<'_> {
 }
 
 fn can_mount() -> bool {
-    let scratch = Scratch::new("disks");
-    mount("size=1m", &scratch.0).then(|| Mounted(scratch.0.clone())).is_some()
+    let scratch = ScratchDir::new("disks");
+    mount("size=1m", &scratch.0).then(|| Tmpfs(scratch.0.clone())).is_some()
 }
 
 /// Runs a trial. With `DRACHMA_KEEP`, one that fails keeps its files.
-fn try_fault(base: &Base, fault: &Fault) -> Checked {
-    let not_tried = |_| (End::NotTried, "see the panic above".to_owned());
-    let disk = fault.has(Kind::Unreadable).then(|| catch_unwind(Disk::mount).map_err(not_tried)).transpose()?;
+fn try_fault(base: &Baseline, fault: &Fault) -> Checked {
+    let not_tried = |_| (TrialOutcome::NotTried, "see the panic above".to_owned());
+    let disk = fault.has(DamageKind::Unreadable).then(|| catch_unwind(Disk::mount).map_err(not_tried)).transpose()?;
     let scrub_every = if fault.accident.is_some() { "7d" } else { "6s" };
     let cluster = catch_unwind(AssertUnwindSafe(|| copy_of(&base.scratch.0.join("data"), disk.as_ref(), scrub_every)))
         .map_err(not_tried)?;
-    let books = Books::of(&cluster, base.dates.clone());
+    let books = ModelClient::of(&cluster, base.dates.clone());
     let mut trial = Trial { base, fault, disk: disk.as_ref(), mounted: Vec::new(), cluster, books };
     let result = catch_unwind(AssertUnwindSafe(|| trial.run())).unwrap_or_else(|panic| Err(not_tried(panic)));
     // An exit explains every other failure.
     let result = result.or_else(|failure| trial.check_processes().and(Err(failure)));
     if result.is_err() && std::env::var_os("DRACHMA_KEEP").is_some() {
         let kept = std::env::temp_dir().join(format!("drachma-{}", fault.to_string().replace([' ', '/'], "_")));
-        drop(Command::new("cp").arg("-aT").arg(trial.cluster.cluster.data().join(".")).arg(&kept).output());
+        drop(Command::new("cp").arg("-aT").arg(trial.cluster.local.data().join(".")).arg(&kept).output());
         println!("kept: {}", kept.display());
     }
     result
@@ -309,15 +310,15 @@ fn try_fault(base: &Base, fault: &Fault) -> Checked {
 #[ignore = "takes a quarter of an hour; `./check.sh disks` runs it"]
 fn every_fault_of_the_matrix_heals() {
     let mut rng = Rng::new(seed("every_fault_of_the_matrix_heals"));
-    let mut faults = faults::all(&mut rng, setting("DRACHMA_RANDOM_FAULTS", 20));
+    let mut faults = faults::all(&mut rng, env_number("DRACHMA_RANDOM_FAULTS", 20));
     if let Ok(parts) = std::env::var("DRACHMA_FAULTS") {
         faults.retain(|fault| parts.split(',').any(|part| fault.to_string().contains(part)));
     }
-    if faults.iter().any(|fault| fault.has(Kind::Unreadable))
-        && let Some(why) = Disk::obstacle()
+    if faults.iter().any(|fault| fault.has(DamageKind::Unreadable))
+        && let Some(why) = Disk::missing_requirement()
     {
         skip(&format!("read errors need {why}"));
-        faults.retain(|fault| !fault.has(Kind::Unreadable));
+        faults.retain(|fault| !fault.has(DamageKind::Unreadable));
     }
     if !can_mount() {
         skip("filling a disk needs the right to mount");
@@ -325,21 +326,21 @@ fn every_fault_of_the_matrix_heals() {
     }
     assert!(!faults.is_empty(), "no fault is selected");
 
-    let base = Base::prepare().unwrap();
+    let base = Baseline::prepare().unwrap();
     let left = Mutex::new(faults.iter());
     let ends = Mutex::new(Vec::new());
     let next = || left.lock().unwrap().next();
     let work = || {
         while let Some(fault) = next() {
             let begun = Instant::now();
-            let (end, evidence) = try_fault(&base, fault).err().unwrap_or((End::Healed, String::new()));
+            let (end, evidence) = try_fault(&base, fault).err().unwrap_or((TrialOutcome::Healed, String::new()));
             let name = fault.to_string();
             let seconds = begun.elapsed().as_secs();
-            println!("{}", format!("{name:<40} {seconds:>3} s  {} {evidence}", ENDS[end as usize].1).trim_end());
+            println!("{}", format!("{name:<40} {seconds:>3} s  {} {evidence}", OUTCOMES[end as usize].1).trim_end());
             ends.lock().unwrap().push(end);
         }
     };
-    let jobs = setting("DRACHMA_JOBS", std::thread::available_parallelism().unwrap().get() as u64);
+    let jobs = env_number("DRACHMA_JOBS", std::thread::available_parallelism().unwrap().get() as u64);
     std::thread::scope(|scope| {
         for _ in 0..jobs {
             drop(scope.spawn(work));
@@ -347,7 +348,7 @@ fn every_fault_of_the_matrix_heals() {
     });
 
     let ends = ends.into_inner().unwrap();
-    let counts = ENDS.map(|(end, name)| format!("{} {name}", ends.iter().filter(|other| **other == end).count()));
+    let counts = OUTCOMES.map(|(end, name)| format!("{} {name}", ends.iter().filter(|other| **other == end).count()));
     println!("{} trials: {}", ends.len(), counts.join(", "));
-    assert!(ends.iter().all(|end| *end == End::Healed), "not every fault has healed");
+    assert!(ends.iter().all(|end| *end == TrialOutcome::Healed), "not every fault has healed");
 }

@@ -9,22 +9,22 @@ use std::process::Command;
 use rustix::fs::{Advice, fadvise};
 
 use super::run;
-use crate::support::Scratch;
+use crate::support::ScratchDir;
 
 /// It is sparse. Nodes leave a reserve of some hundred megabytes.
 const SIZE: u64 = 4 << 30;
 /// A marker begins at a multiple of its size, in its file and so in the image.
-const MARK: usize = size_of::<u128>();
+const MARKER_BYTES: usize = size_of::<u128>();
 
 /// A mounted image.
 pub(super) struct Disk {
-    scratch: Scratch,
+    scratch: ScratchDir,
     image: File,
 }
 
 impl Disk {
     /// What this machine lacks to mount such a disk, if anything.
-    pub(super) fn obstacle() -> Option<&'static str> {
+    pub(super) fn missing_requirement() -> Option<&'static str> {
         let has_kernel = std::fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.contains("btrfs"));
         let is_possible =
             rustix::process::geteuid().is_root() && has_kernel && Command::new("mkfs.btrfs").output().is_ok();
@@ -32,7 +32,7 @@ impl Disk {
     }
 
     pub(super) fn mount() -> Disk {
-        let scratch = Scratch::new("sectors");
+        let scratch = ScratchDir::new("sectors");
         let path = scratch.0.join("image");
         let disk = Disk { image: File::create_new(&path).unwrap(), scratch };
         disk.image.set_len(SIZE).unwrap();
@@ -48,16 +48,21 @@ impl Disk {
     }
 
     /// Makes the block at an offset of a file unreadable. A random marker in that block shows where the image has it.
-    pub(super) fn spoil(&self, file: &File, offset: u64) {
+    pub(super) fn make_unreadable(&self, file: &File, offset: u64) {
         let marker = drachma::id::random().unwrap().to_be_bytes();
-        let start = offset.min(file.metadata().unwrap().len() - MARK as u64) / MARK as u64 * MARK as u64;
+        let start = offset.min(file.metadata().unwrap().len() - MARKER_BYTES as u64) / MARKER_BYTES as u64
+            * MARKER_BYTES as u64;
         file.write_all_at(&marker, start).and_then(|()| file.sync_all()).unwrap();
         let mut part = vec![0; 1 << 20];
         let found = (0..SIZE).step_by(part.len()).find_map(|begin| {
             self.image.read_exact_at(&mut part, begin).unwrap();
-            Some(begin + (part.as_chunks::<MARK>().0.iter().position(|chunk| *chunk == marker)? * MARK) as u64)
+            Some(
+                begin
+                    + (part.as_chunks::<MARKER_BYTES>().0.iter().position(|chunk| *chunk == marker)? * MARKER_BYTES)
+                        as u64,
+            )
         });
-        self.image.write_all_at(&[0; MARK], found.expect("the image has the mark")).unwrap();
+        self.image.write_all_at(&[0; MARKER_BYTES], found.expect("the image has the mark")).unwrap();
         fadvise(file, 0, None, Advice::DontNeed).unwrap();
         let error = file.read_at(&mut [0], start).expect_err("the block is unreadable");
         assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::api::{Api, leg, one};
 use super::{checks, run, start};
-use crate::support::Rig;
+use crate::support::TestCluster;
 
 #[test]
 fn a_token_has_only_its_users_rights() {
@@ -32,115 +32,122 @@ fn a_token_has_only_its_users_rights() {
     );
 }
 
-fn the_rights_are_those_of_the_token(cluster: &Rig, api: &Api) {
+fn the_rights_are_those_of_the_token(cluster: &TestCluster, api: &Api) {
     let [till, reports] =
         cluster.tokens(["till --role poster", "reports --role reader"]).map(|token| (api.as_user(&token), token));
     let body = one("alice", "bank", "1.00");
-    reports.0.pay("h13", &body).fails(403, "denied");
-    reports.0.cancel("h13").fails(403, "denied");
-    till.0.put("/v1/ledgers/EUR/accounts/h13", json!({})).fails(403, "denied");
+    reports.0.pay("h13", &body).assert_problem(403, "denied");
+    reports.0.cancel("h13").assert_problem(403, "denied");
+    till.0.put("/v1/ledgers/EUR/accounts/h13", json!({})).assert_problem(403, "denied");
     let dated = json!({"transfers": body["transfers"], "effective_at": "2020-01-01T00:00:00Z"});
-    till.0.pay("h13", &dated).fails(403, "denied");
-    till.0.get("/v1/cluster").fails(403, "denied");
-    till.0.get("/v1/whoami").is(200).has(json!({"user": "till", "roles": ["poster"], "read_only": false}));
-    till.0.pay("h13", &body).is(201);
+    till.0.pay("h13", &dated).assert_problem(403, "denied");
+    till.0.get("/v1/cluster").assert_problem(403, "denied");
+    till.0.get("/v1/whoami").assert_status(200).has(json!({"user": "till", "roles": ["poster"], "read_only": false}));
+    till.0.pay("h13", &body).assert_status(201);
     api.transaction("h13").has(json!({"by": "till"}));
-    reports.0.transaction("h13").is(200).has(json!({"by": null}));
+    reports.0.transaction("h13").assert_status(200).has(json!({"by": null}));
 
-    cluster.says(0, &format!("access token revoke {}", till.1));
-    let refused = till.0.pay("h13:revoked", &body).fails(401, "unauthenticated");
+    cluster.run_cli(0, &format!("access token revoke {}", till.1));
+    let refused = till.0.pay("h13:revoked", &body).assert_problem(401, "unauthenticated");
     assert_eq!(refused.header("www-authenticate"), "Bearer");
-    api.transaction("h13:revoked").is(404);
+    api.transaction("h13:revoked").assert_status(404);
 }
 
-fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(cluster: &Rig, api: &Api) {
+fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(cluster: &TestCluster, api: &Api) {
     let [new, old] = cluster
         .tokens(["new --role poster", "old --role poster --max-amount unlimited"])
         .map(|token| api.as_user(&token));
-    api.put("/v1/ledgers/HUGE", json!({"number": 128, "scale": 0})).is(201);
-    api.put("/v1/ledgers/HUGE/accounts/b", json!({})).is(201);
+    api.put("/v1/ledgers/HUGE", json!({"number": 128, "scale": 0})).assert_status(201);
+    api.put("/v1/ledgers/HUGE/accounts/b", json!({})).assert_status(201);
     for name in ["a", "c", "d"] {
-        api.put(&format!("/v1/ledgers/HUGE/accounts/{name}"), json!({"rule": "none"})).is(201);
+        api.put(&format!("/v1/ledgers/HUGE/accounts/{name}"), json!({"rule": "none"})).assert_status(201);
     }
     let leg = |from, to, amount: u128| json!({"ledger": "HUGE", "from": from, "to": to, "amount": amount.to_string()});
     let to_and_fro = |from, to, amount| json!({"transfers": [leg(from, to, amount), leg(to, from, amount)]});
     let most = 1 << 88;
     let large = 1 << 89;
     new.get("/v1/whoami").has(json!({"max_amount": "309485009821345068724781056"}));
-    api.pay("huge:1", &to_and_fro("a", "b", u128::MAX - 10)).fails(403, "denied").says("max_amount");
-    new.pay("huge:1", &to_and_fro("a", "b", most + 1)).fails(403, "denied");
-    new.pay("huge:1", &to_and_fro("a", "b", most)).is(201);
+    api.pay("huge:1", &to_and_fro("a", "b", u128::MAX - 10))
+        .assert_problem(403, "denied")
+        .assert_contains("max_amount");
+    new.pay("huge:1", &to_and_fro("a", "b", most + 1)).assert_problem(403, "denied");
+    new.pay("huge:1", &to_and_fro("a", "b", most)).assert_status(201);
 
     // These name no amount.
     let hold = json!({"transfers": [leg("a", "b", large)], "hold": {"expires": false}});
-    new.pay("huge:hold", &hold).fails(403, "denied");
-    old.pay("huge:hold", &hold).is(201);
-    new.follow("huge:2", "huge:hold/capture", json!({"full": true})).fails(403, "denied");
-    new.follow("huge:2", "huge:hold/release", json!({})).is(201);
-    old.pay("huge:paid", &json!({"transfers": [leg("a", "b", large)]})).is(201);
-    new.follow("huge:3", "huge:paid/reverse", json!({"full": true})).fails(403, "denied");
+    new.pay("huge:hold", &hold).assert_problem(403, "denied");
+    old.pay("huge:hold", &hold).assert_status(201);
+    new.follow("huge:2", "huge:hold/capture", json!({"full": true})).assert_problem(403, "denied");
+    new.follow("huge:2", "huge:hold/release", json!({})).assert_status(201);
+    old.pay("huge:paid", &json!({"transfers": [leg("a", "b", large)]})).assert_status(201);
+    new.follow("huge:3", "huge:paid/reverse", json!({"full": true})).assert_problem(403, "denied");
     let sweep = json!({"transfers": [{"ledger": "HUGE", "from": "b", "to": "a", "sweep": true}]});
-    new.pay("huge:3", &sweep).fails(403, "denied");
+    new.pay("huge:3", &sweep).assert_problem(403, "denied");
 
-    old.pay("huge:4", &to_and_fro("c", "d", u128::MAX)).is(201);
+    old.pay("huge:4", &to_and_fro("c", "d", u128::MAX)).assert_status(201);
     let sum = "680564733843114866966034595138435547134";
-    api.get("/v1/ledgers/HUGE/trial-balance").is(200).has(json!({"debits": sum, "credits": sum, "balance": "0"}));
-    cluster.says(0, "backup huge");
+    api.get("/v1/ledgers/HUGE/trial-balance")
+        .assert_status(200)
+        .has(json!({"debits": sum, "credits": sum, "balance": "0"}));
+    cluster.run_cli(0, "backup huge");
     for source in ["", " --backup huge"] {
-        cluster.expect(0, &format!("ledger trial-balance --ledger HUGE{source}"), sum);
+        cluster.assert_cli(0, &format!("ledger trial-balance --ledger HUGE{source}"), sum);
     }
 }
 
-fn a_page_in_a_browser_cannot_pay(cluster: &Rig, api: &Api) {
+fn a_page_in_a_browser_cannot_pay(cluster: &TestCluster, api: &Api) {
     let body = one("alice", "bank", "1.00");
     let cookie = format!("token={}", cluster.owner_token());
     let basic = format!("Basic {}", cluster.owner_token());
-    api.without("Authorization").with("Cookie", &cookie).pay("h14", &body).fails(401, "unauthenticated");
-    api.with("Authorization", &basic).pay("h14", &body).fails(401, "unauthenticated");
+    api.without("Authorization").with("Cookie", &cookie).pay("h14", &body).assert_problem(401, "unauthenticated");
+    api.with("Authorization", &basic).pay("h14", &body).assert_problem(401, "unauthenticated");
     for form in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; application/json"] {
-        api.with("Content-Type", form).pay("h14", &body).fails(415, "unsupported_media_type");
+        api.with("Content-Type", form).pay("h14", &body).assert_problem(415, "unsupported_media_type");
     }
     // Without CORS, the preflight fails.
     let page = api.without("Authorization").with("Origin", "https://evil.example");
-    page.with("Access-Control-Request-Method", "POST").ask("OPTIONS", "/v1/transactions", "").is(405);
+    page.with("Access-Control-Request-Method", "POST").ask("OPTIONS", "/v1/transactions", "").assert_status(405);
     for rebound in
         [api.with("Host", "evil.example:7100"), api.with("Host", "localhost.evil.example"), api.without("Host")]
     {
-        rebound.pay("h14", &body).fails(421, "wrong_host");
+        rebound.pay("h14", &body).assert_problem(421, "wrong_host");
         for path in ["/", "/v1/health"].iter() {
-            drop(rebound.get(path).fails(421, "wrong_host"));
+            drop(rebound.get(path).assert_problem(421, "wrong_host"));
         }
     }
-    api.transaction("h14").is(404);
+    api.transaction("h14").assert_status(404);
 }
 
-fn stored_markup_stays_data(_: &Rig, api: &Api) {
+fn stored_markup_stays_data(_: &TestCluster, api: &Api) {
     api.open(&[("h15", "0.00")]);
     let metadata = json!({"<b>": "<img src=x onerror=alert(1)>\u{0}\r\n"});
     let key = "../../v1/h15?<script>";
     let writes = json!([{"key": key, "put": "</script>"}]);
     let body = json!({"transfers": [leg("bank", "h15", "1.00")], "reference": "=cmd|' /c'!A1", "metadata": metadata, "writes": writes});
-    api.pay("h15", &body).is(201);
+    api.pay("h15", &body).assert_status(201);
     let shown = api.with("Accept", "text/html").transaction("h15").has(json!({"metadata": metadata}));
     assert_eq!(shown.header("content-type"), "application/json");
     api.post("/v1/reads", json!({"keys": [{"key": key}]})).has(json!({"keys": [{"key": key, "value": "</script>"}]}));
-    api.with("Accept", "text/csv").get("/v1/ledgers/EUR/accounts/h15/entries").is(200).says(",\"'=cmd|' /c'!A1\"\r\n");
+    api.with("Accept", "text/csv")
+        .get("/v1/ledgers/EUR/accounts/h15/entries")
+        .assert_status(200)
+        .assert_contains(",\"'=cmd|' /c'!A1\"\r\n");
     for path in
         ["/problems/%3Cscript%3E", "/console/../Cargo.toml", "/console/..%2Fopenapi.json", "/v1/ledgers/EUR/../.."]
     {
-        assert!(!api.get(path).fails(404, "not_found").text.contains("<script"));
+        assert!(!api.get(path).assert_problem(404, "not_found").text.contains("<script"));
     }
 }
 
-fn the_first_contact_is_plain_http(cluster: &Rig, api: &Api) {
+fn the_first_contact_is_plain_http(cluster: &TestCluster, api: &Api) {
     // The cluster's own connections use TLS, with certificates that no browser accepts.
     assert!(cluster.client.identity().is_some() && cluster.http(cluster.nodes()[0]).starts_with("http://127.0.0.1:"));
     for path in ["/", "/v1/health", "/v1/openapi.json"] {
-        assert_eq!(api.without("Authorization").get(path).is(200).header("strict-transport-security"), "");
+        assert_eq!(api.without("Authorization").get(path).assert_status(200).header("strict-transport-security"), "");
     }
 }
 
-fn another_tenant_can_neither_use_up_a_name_nor_see_it(cluster: &Rig, api: &Api) {
+fn another_tenant_can_neither_use_up_a_name_nor_see_it(cluster: &TestCluster, api: &Api) {
     let users =
         ["shop --role poster --ledgers 978 --names shop", "rival --role poster --ledgers 392 --names rival --keys all"];
     let [shop, rival] = cluster.tokens(users).map(|token| api.as_user(&token));
@@ -153,75 +160,77 @@ fn another_tenant_can_neither_use_up_a_name_nor_see_it(cluster: &Rig, api: &Api)
     // This id is another one.
     let of_keys = TxnId { id: txn.id, first: ShardMap::reserved(map.shard_of(txn.first).unwrap()) };
     assert!(matches!(cluster.block_on(native.settle(of_keys, None)).status, Status::Rejected(_)));
-    rival.cancel("shop:1").fails(403, "denied");
+    rival.cancel("shop:1").assert_problem(403, "denied");
 
     let body = one("alice", "bank", "1.00");
-    shop.pay("shopping:1", &body).fails(403, "denied");
-    shop.pay("shop:1", &body).is(201);
-    rival.transaction("shop:1").fails(404, "no_such_transaction");
-    rival.get("/v1/ledgers/EUR/accounts/alice").fails(403, "denied");
+    shop.pay("shopping:1", &body).assert_problem(403, "denied");
+    shop.pay("shop:1", &body).assert_status(201);
+    rival.transaction("shop:1").assert_problem(404, "no_such_transaction");
+    rival.get("/v1/ledgers/EUR/accounts/alice").assert_problem(403, "denied");
     // The name is the rival's, but the ledger is not.
-    api.pay("rival:1", &body).is(201);
+    api.pay("rival:1", &body).assert_status(201);
     let own = json!({"transfers": [{"ledger": "JPY", "from": "bank", "to": "nobody", "amount": "1"}]});
-    rival.pay("rival:1", &own).fails(422, "idempotency_conflict").has(json!({"existing": null}));
-    rival.transaction("rival:1").fails(404, "no_such_transaction");
-    rival.get("/v1/ledgers").is(200).has(json!({"data": [{"name": "JPY"}]}));
+    rival.pay("rival:1", &own).assert_problem(422, "idempotency_conflict").has(json!({"existing": null}));
+    rival.transaction("rival:1").assert_problem(404, "no_such_transaction");
+    rival.get("/v1/ledgers").assert_status(200).has(json!({"data": [{"name": "JPY"}]}));
 }
 
-fn another_ledgers_manager_cannot_take_an_accounts_number(cluster: &Rig, api: &Api) {
+fn another_ledgers_manager_cannot_take_an_accounts_number(cluster: &TestCluster, api: &Api) {
     cluster.add_users(&["squatter --role manager --ledgers 392 --names all"]);
     let [squatter] = cluster.tokens(["squatter"]).map(|token| api.as_user(&token));
     let id = "seller:bob".parse::<AccountName>().unwrap().account(978);
     let created = cluster.block_on(cluster.client_as("squatter").create_accounts(&[NewAccount::new(id, 392)], None));
     assert_eq!(created, [Ok(CreateResult::Moved)]);
-    squatter.put(&format!("/v1/ledgers/JPY/accounts/~{}", id.0), json!({})).is(400);
-    squatter.pay("h20", &json!({"create": [{"ledger": "JPY", "name": format!("~{}", id.0)}]})).is(400);
-    squatter.put("/v1/ledgers/JPY/accounts/seller:bob", json!({})).is(201);
-    api.put("/v1/ledgers/EUR/accounts/seller:bob", json!({})).is(201).has(json!({"number": id.0.to_string()}));
+    squatter.put(&format!("/v1/ledgers/JPY/accounts/~{}", id.0), json!({})).assert_status(400);
+    squatter.pay("h20", &json!({"create": [{"ledger": "JPY", "name": format!("~{}", id.0)}]})).assert_status(400);
+    squatter.put("/v1/ledgers/JPY/accounts/seller:bob", json!({})).assert_status(201);
+    api.put("/v1/ledgers/EUR/accounts/seller:bob", json!({}))
+        .assert_status(201)
+        .has(json!({"number": id.0.to_string()}));
 }
 
-fn a_ledgers_scale_needs_no_keys_and_never_changes(cluster: &Rig, api: &Api) {
+fn a_ledgers_scale_needs_no_keys_and_never_changes(cluster: &TestCluster, api: &Api) {
     let users = ["keyless --role poster --ledgers 978 --names all", "keyed --role poster --keys all"];
     let [keyless, keyed] = cluster.tokens(users).map(|token| api.as_user(&token));
-    keyless.post("/v1/reads", json!({"keys": [{"key": "a"}]})).fails(403, "denied");
-    keyless.pay("h21", &one("alice", "bank", "1.00")).is(201);
-    keyed.put("/v1/ledgers/USD", json!({"number": 840, "scale": 2})).fails(403, "denied");
+    keyless.post("/v1/reads", json!({"keys": [{"key": "a"}]})).assert_problem(403, "denied");
+    keyless.pay("h21", &one("alice", "bank", "1.00")).assert_status(201);
+    keyed.put("/v1/ledgers/USD", json!({"number": 840, "scale": 2})).assert_problem(403, "denied");
     for (name, number, scale) in [("EUR", 978, 0), ("EUR", 979, 2), ("EURO", 978, 0)] {
         api.put(&format!("/v1/ledgers/{name}"), json!({"number": number, "scale": scale}))
-            .fails(409, "exists_different");
+            .assert_problem(409, "exists_different");
     }
-    keyless.get("/v1/ledgers/EUR").is(200).has(json!({"name": "EUR", "number": 978, "scale": 2}));
+    keyless.get("/v1/ledgers/EUR").assert_status(200).has(json!({"name": "EUR", "number": 978, "scale": 2}));
 }
 
-fn a_retry_cannot_pay_in_another_cluster(cluster: &Rig, api: &Api) {
+fn a_retry_cannot_pay_in_another_cluster(cluster: &TestCluster, api: &Api) {
     let (other, owner) = start("http-other", &[1]);
     owner.open(&[("alice", "100.00")]);
     let digest = |token: String| token.parse::<drachma_tls::Token>().unwrap().digest().to_string();
     let shared = digest(cluster.owner_token());
     let own = digest(other.owner_token());
     let there = owner.as_user(&cluster.owner_token());
-    there.get("/v1/whoami").fails(401, "unauthenticated");
+    there.get("/v1/whoami").assert_problem(401, "unauthenticated");
     other.edit_access(|text| text.replace(&own, &shared));
 
     let body = one("alice", "bank", "1.00");
-    let first = api.pay("h27", &body).is(201);
+    let first = api.pay("h27", &body).assert_status(201);
     let cluster_id = first.header("drachma-cluster");
-    let refused = there.with("Drachma-Cluster", cluster_id).pay("h27", &body).fails(421, "wrong_cluster");
+    let refused = there.with("Drachma-Cluster", cluster_id).pay("h27", &body).assert_problem(421, "wrong_cluster");
     assert_ne!(refused.header("drachma-cluster"), cluster_id);
     assert_eq!(there.balance("alice"), "100.00");
-    api.with("Drachma-Cluster", cluster_id).pay("h27", &body).replays(&first);
+    api.with("Drachma-Cluster", cluster_id).pay("h27", &body).assert_replays(&first);
 }
 
-fn a_denial_says_that_the_account_may_be_missing(cluster: &Rig, api: &Api) {
+fn a_denial_says_that_the_account_may_be_missing(cluster: &TestCluster, api: &Api) {
     let [bounded] =
         cluster.tokens(["bounded --role poster --ledgers 978 --names all"]).map(|token| api.as_user(&token));
-    bounded.pay("h29", &one("alcie", "bank", "1.00")).fails(403, "denied").says("does not exist");
-    bounded.pay("h29", &one("alice", "bank", "1.00")).is(201);
+    bounded.pay("h29", &one("alcie", "bank", "1.00")).assert_problem(403, "denied").assert_contains("does not exist");
+    bounded.pay("h29", &one("alice", "bank", "1.00")).assert_status(201);
     let typo = api.pay("h29:owner", &one("alcie", "bank", "1.00"));
-    typo.fails(402, "no_such_account").has(json!({"account": "alcie", "pointer": "#/transfers/0"}));
+    typo.assert_problem(402, "no_such_account").has(json!({"account": "alcie", "pointer": "#/transfers/0"}));
 }
 
-fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(cluster: &Rig, api: &Api) {
+fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(cluster: &TestCluster, api: &Api) {
     let [spy] = cluster.tokens(["spy --role manager --ledgers 392 --names spy"]).map(|token| api.as_user(&token));
     let probe = |ledger: &str, account: &str| {
         let number = format!("~{}", account.parse::<AccountName>().unwrap().account(978).0);
@@ -253,5 +262,5 @@ fn a_name_of_another_ledger_looks_like_one_that_does_not_exist(cluster: &Rig, ap
         output.map(general).into_iter().collect::<Vec<_>>()
     };
     assert_eq!(probe("EUR", "alice"), probe("XYZ", "nobody"));
-    spy.get("/v1/ledgers/jpy").fails(403, "denied").says("did you mean JPY?");
+    spy.get("/v1/ledgers/jpy").assert_problem(403, "denied").assert_contains("did you mean JPY?");
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::support::{PATIENCE, Rig};
+use crate::support::{TIMEOUT, TestCluster};
 
 /// A caller of one node. By default it is the owner, and waits as long as it can.
 #[derive(Clone)]
@@ -32,7 +32,7 @@ pub(crate) fn one(from: &str, to: &str, amount: &str) -> Value {
 }
 
 impl Api {
-    pub(crate) fn new(cluster: &Rig) -> Api {
+    pub(crate) fn new(cluster: &TestCluster) -> Api {
         let address = |node| cluster.http(node).trim_start_matches("http://").to_owned();
         let usual = [
             ("Host", "localhost"),
@@ -64,7 +64,7 @@ impl Api {
     /// Sends the head of a request, with a header that says how its body ends.
     pub(crate) fn begin(&self, method: &str, path: &str, framing: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.addresses[0]).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let headers: String = self.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
         stream.write_all(format!("{method} {path} HTTP/1.1\r\n{headers}{framing}\r\n\r\n").as_bytes()).unwrap();
         stream
@@ -82,7 +82,7 @@ impl Api {
     pub(crate) fn ask(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Reply {
         let wait =
             self.headers.get("Prefer").map(|header| Duration::from_secs(header["wait=".len()..].parse().unwrap()));
-        let end = Instant::now() + wait.unwrap_or(PATIENCE);
+        let end = Instant::now() + wait.unwrap_or(TIMEOUT);
         loop {
             let reply = Reply::read(self.send(method, path, &body));
             let may_repeat = !self.is_strict || reply.text.contains("cannot connect to the cluster");
@@ -140,11 +140,11 @@ impl Api {
         let create: Vec<Value> = accounts.iter().map(|(name, _)| json!({"ledger": "EUR", "name": name})).collect();
         let transfers: Vec<Value> = accounts.iter().map(|(name, amount)| leg("bank", name, amount)).collect();
         let key = format!("open:{}", accounts[0].0.replace('@', "."));
-        self.pay(&key, &json!({"create": create, "transfers": transfers})).is(201);
+        self.pay(&key, &json!({"create": create, "transfers": transfers})).assert_status(201);
     }
 
     pub(crate) fn account(&self, name: &str) -> Value {
-        self.get(&format!("/v1/ledgers/EUR/accounts/{name}")).is(200).json
+        self.get(&format!("/v1/ledgers/EUR/accounts/{name}")).assert_status(200).json
     }
 
     pub(crate) fn balance(&self, name: &str) -> Value {
@@ -156,7 +156,7 @@ impl Api {
         let mut rows = Vec::new();
         let mut query = query.to_owned();
         loop {
-            let page = self.get(&format!("{path}?limit={limit}&{query}")).is(200).json;
+            let page = self.get(&format!("{path}?limit={limit}&{query}")).assert_status(200).json;
             let data = page["data"].as_array().unwrap();
             assert!(data.len() <= limit, "{page}");
             rows.extend_from_slice(data);
@@ -237,14 +237,14 @@ impl Reply {
     }
 
     #[track_caller]
-    pub(crate) fn is(self, status: u16) -> Reply {
+    pub(crate) fn assert_status(self, status: u16) -> Reply {
         assert_eq!(self.status, status, "{}", self.text);
         self
     }
 
     #[track_caller]
-    pub(crate) fn fails(self, status: u16, code: &str) -> Reply {
-        self.is(status).has(json!({"code": code}))
+    pub(crate) fn assert_problem(self, status: u16, code: &str) -> Reply {
+        self.assert_status(status).has(json!({"code": code}))
     }
 
     #[track_caller]
@@ -254,14 +254,14 @@ impl Reply {
     }
 
     #[track_caller]
-    pub(crate) fn says(self, words: &str) -> Reply {
+    pub(crate) fn assert_contains(self, words: &str) -> Reply {
         assert!(self.text.contains(words), "no `{words}` in {}", self.text);
         self
     }
 
     /// It has the same status and the same bytes as an earlier reply, and is marked as a replay.
     #[track_caller]
-    pub(crate) fn replays(&self, first: &Reply) {
+    pub(crate) fn assert_replays(&self, first: &Reply) {
         assert_eq!((self.status, &self.text, self.header("idempotent-replayed")), (first.status, &first.text, "true"));
     }
 }

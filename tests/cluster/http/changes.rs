@@ -11,7 +11,7 @@ use super::api::{Api, Reply, assert_has, leg, one};
 use super::events::{events_have_names_and_decimals, events_keep_to_the_rights};
 use super::{checks, run, start_with};
 use crate::members::{copy_all, put_back};
-use crate::support::{Rig, configuration, text, until};
+use crate::support::{TestCluster, configuration, text, wait_until};
 
 #[test]
 fn the_change_stream_is_read_in_pages() {
@@ -38,26 +38,26 @@ fn the_change_stream_is_read_in_pages() {
 }
 
 /// Copies the disk of a node, and returns a function that sets it back to the copy.
-fn copy_disk(cluster: &mut Rig, node: NodeId) -> impl FnOnce(&mut Rig) + use<> {
-    let directory = data::directory(cluster.cluster.data(), node);
+fn copy_disk(cluster: &mut TestCluster, node: NodeId) -> impl FnOnce(&mut TestCluster) + use<> {
+    let directory = data::directory(cluster.local.data(), node);
     let copy = directory.with_extension("copy");
-    cluster.cluster.stop_all().unwrap();
+    cluster.local.stop_all().unwrap();
     copy_all(&directory, &copy);
     cluster.start_all();
     move |cluster| {
-        cluster.cluster.stop_all().unwrap();
+        cluster.local.stop_all().unwrap();
         put_back(cluster, node, &copy);
         cluster.start_all();
     }
 }
 
-fn cursors_of_lost_changes_are_refused(cluster: &mut Rig, api: &Api) {
+fn cursors_of_lost_changes_are_refused(cluster: &mut TestCluster, api: &Api) {
     let [tenant] = cluster.tokens(["yen --role reader --ledgers 392 --names all"]).map(|token| api.as_user(&token));
     let before = now(api);
     let body = one("bank", "alice", "5.00");
-    api.pay("kept", &body).is(201);
+    api.pay("kept", &body).assert_status(201);
     let cursors = |name: &str| {
-        let page = get(api, &format!("from={before}")).is(200).json;
+        let page = get(api, &format!("from={before}")).assert_status(200).json;
         let own =
             page["transactions"].as_array().unwrap().iter().find(|transaction| transaction["name"] == name).unwrap();
         let unselected = [(api, "code=999"), (&tenant, "keys=")];
@@ -67,9 +67,9 @@ fn cursors_of_lost_changes_are_refused(cluster: &mut Rig, api: &Api) {
     };
     let kept = cursors("kept");
     let set_back = copy_disk(cluster, NodeId(1));
-    api.pay("lost", &body).is(201);
+    api.pay("lost", &body).assert_status(201);
     let lost = cursors("lost");
-    let event = || api.get(&format!("/v1/events?from={}", kept[0])).is(200).json["data"][0].clone();
+    let event = || api.get(&format!("/v1/events?from={}", kept[0])).assert_status(200).json["data"][0].clone();
     let first = event();
     let mut follower = cluster.spawn(&format!("changes --from {} --follow", kept[0]));
     let mut followed = BufReader::new(follower.stdout.take().unwrap()).lines();
@@ -79,12 +79,12 @@ fn cursors_of_lost_changes_are_refused(cluster: &mut Rig, api: &Api) {
     // First the cluster is behind the cursors, and then beyond them, with the same payment.
     for _ in 0..2 {
         for (from, api) in lost.iter().flat_map(|from| [(from, api), (from, &tenant)]) {
-            api.get(&format!("/v1/changes?from={from}")).fails(409, "cursor_diverged");
-            get(api, &format!("from={from}")).fails(409, "cursor_diverged");
+            api.get(&format!("/v1/changes?from={from}")).assert_problem(409, "cursor_diverged");
+            get(api, &format!("from={from}")).assert_problem(409, "cursor_diverged");
         }
-        api.pay("lost", &body).is(201);
+        api.pay("lost", &body).assert_status(201);
     }
-    api.get(&format!("/v1/events?from={}", lost[0])).fails(409, "cursor_diverged");
+    api.get(&format!("/v1/events?from={}", lost[0])).assert_problem(409, "cursor_diverged");
     a_payment_that_is_sent_again_keeps_its_event(&first, &event());
     assert!(followed.next().is_none(), "a reader that kept running must not get the payment twice");
     let output = follower.wait_with_output().unwrap();
@@ -92,14 +92,14 @@ fn cursors_of_lost_changes_are_refused(cluster: &mut Rig, api: &Api) {
     for line in
         [format!("changes --from {}", lost[0]), format!("ledger trial-balance --ledger EUR --cursor {}", lost[0])]
     {
-        cluster.expect(2, &line, "old disks");
+        cluster.assert_cli(2, &line, "old disks");
     }
-    cluster.says(0, "backup again");
+    cluster.run_cli(0, "backup again");
     for command in ["changes --backup again --from", "backup restore again --prepare new.toml --cursor"] {
-        cluster.expect(2, &format!("{command} {}", lost[0]), "old disks");
+        cluster.assert_cli(2, &format!("{command} {}", lost[0]), "old disks");
     }
 
-    cluster.says(0, "shard move s0 g2");
+    cluster.run_cli(0, "shard move s0 g2");
     for from in kept {
         assert_eq!(names(&read(api, &from, "limit=10")), ["lost"]);
         assert!(read(&tenant, &from, "limit=10").is_empty());
@@ -113,25 +113,25 @@ fn a_payment_that_is_sent_again_keeps_its_event(first: &Value, second: &Value) {
 
 #[test]
 fn an_unreadable_transaction_is_reported_and_can_be_skipped() {
-    let mut cluster = Rig::with_http("http-unreadable", &configuration(2, &[&[1], &[2]]));
+    let mut cluster = TestCluster::with_http("http-unreadable", &configuration(2, &[&[1], &[2]]));
     let api = Api::new(&cluster);
     let [tenant] = cluster.tokens(["one --role reader --ledgers 1 --names all"]).map(|token| api.as_user(&token));
     let from = now(&api);
     let set_back = copy_disk(&mut cluster, NodeId(2));
     for (id, credit) in [(1, 2), (2, 1001), (3, 3)] {
-        cluster.says(0, &format!("transfer 1 {credit} 1 --id {id}"));
+        cluster.run_cli(0, &format!("transfer 1 {credit} 1 --id {id}"));
     }
     // The second transfer loses its credit side.
     set_back(&mut cluster);
     let credits =
         |all: &[Value]| json!(all.iter().map(|transaction| &transaction["changes"][0]["credit"]).collect::<Vec<_>>());
-    let page = get(&tenant, &format!("from={from}")).is(200).has(json!({"has_more": true})).json;
+    let page = get(&tenant, &format!("from={from}")).assert_status(200).has(json!({"has_more": true})).json;
     assert_eq!(credits(page["transactions"].as_array().unwrap()), json!(["2"]));
-    let problem = get(&tenant, &format!("from={}", cursor(&page))).fails(409, "unreadable_change").json;
+    let problem = get(&tenant, &format!("from={}", cursor(&page))).assert_problem(409, "unreadable_change").json;
     assert!(text(&cluster.cli(&["cluster", "health"]).stdout).contains("unreadable_change"));
 
     let after = problem["detail"].as_str().unwrap().split_once("continue from ").unwrap().1.split('.').next().unwrap();
-    cluster.expect(1, &format!("changes --from {from}"), after);
+    cluster.assert_cli(1, &format!("changes --from {from}"), after);
     for api in [&api, &tenant] {
         assert_eq!(credits(&read(api, after, "limit=10")), json!(["3"]));
     }
@@ -142,12 +142,12 @@ fn a_cursor_beyond_the_restored_cut_is_refused() {
     let [cut, beyond] = [10, 11].map(|timestamp| ChangeCursor::before(ClusterId(7), Timestamp(timestamp)));
     let users = "[[user]]\nname = 'owner'\nroles = ['operator', 'admin']";
     let restore = format!("[restore]\nusers = {users:?}\ncut = \"{cut}\"\nancestors = []\nnonce = \"a\"\n");
-    let cluster = Rig::with_http("http-diverged", &(configuration(1, &[&[1], &[1]]) + &restore));
+    let cluster = TestCluster::with_http("http-diverged", &(configuration(1, &[&[1], &[1]]) + &restore));
     let resumed = ChangeCursor { cluster: cluster.client.cluster(), ..cut };
     Api::new(&cluster)
         .get(&format!("/v1/changes?from={beyond}"))
-        .fails(409, "cursor_diverged")
-        .says(&resumed.to_string());
+        .assert_problem(409, "cursor_diverged")
+        .assert_contains(&resumed.to_string());
 }
 
 /// Sends long polls, and returns when they have all given up their turns to read, for which the last request has
@@ -156,12 +156,12 @@ fn idle_polls(api: &Api, queries: &[&str]) -> Vec<TcpStream> {
     let from = now(api);
     let polls: Vec<_> =
         queries.iter().map(|query| api.send("GET", &format!("/v1/changes?from={from}&{query}"), "")).collect();
-    api.with("Prefer", "wait=1").get("/v1/whoami").is(200);
-    until("a request gets its turn", || get(api, &format!("from={from}&limit=10000")).status == 200);
+    api.with("Prefer", "wait=1").get("/v1/whoami").assert_status(200);
+    wait_until("a request gets its turn", || get(api, &format!("from={from}&limit=10000")).status == 200);
     polls
 }
 
-fn a_token_holds_many_polls_and_each_gets_its_own_change(cluster: &Rig, api: &Api) {
+fn a_token_holds_many_polls_and_each_gets_its_own_change(cluster: &TestCluster, api: &Api) {
     let [reader] = cluster.tokens(["polls --role reader --keys all"]).map(|token| api.as_user(&token));
     api.open(&[("paid", "0.00"), ("poor", "0.00"), ("held", "0.00")]);
     let hold = json!({"transfers": [leg("bank", "held", "1.00")], "hold": {"seconds": 600}});
@@ -183,29 +183,29 @@ fn a_token_holds_many_polls_and_each_gets_its_own_change(cluster: &Rig, api: &Ap
     for (number, (poll, (_, body))) in polls.into_iter().zip(&cases).enumerate() {
         let name = format!("poll:{number}");
         api.pay(&name, body);
-        Reply::read(poll).is(200).has(json!({"transactions": [{"name": name}]}));
+        Reply::read(poll).assert_status(200).has(json!({"transactions": [{"name": name}]}));
     }
-    reader.get("/v1/ledgers/EUR/accounts/paid/entries").is(200);
-    api.pay("poll:last", &json!({"create": [{"ledger": "EUR", "name": "last", "code": 9}]})).is(201);
+    reader.get("/v1/ledgers/EUR/accounts/paid/entries").assert_status(200);
+    api.pay("poll:last", &json!({"create": [{"ledger": "EUR", "name": "last", "code": 9}]})).assert_status(201);
     for poll in quiet {
-        drop(Reply::read(poll).is(200).has(json!({"transactions": [{"name": "poll:last"}]})));
+        drop(Reply::read(poll).assert_status(200).has(json!({"transactions": [{"name": "poll:last"}]})));
     }
 }
 
-fn idle_polls_end_with_their_cursors_when_the_node_stops(cluster: &mut Rig, api: &Api) {
+fn idle_polls_end_with_their_cursors_when_the_node_stops(cluster: &mut TestCluster, api: &Api) {
     let from = now(api);
     let polls = idle_polls(api, &["code=999"; 200]);
     // Small polls read side by side, and one that is still in its first read has no cursor. This one outlasts those
     // reads.
-    api.with("Prefer", "wait=1").get(&format!("/v1/changes?from={from}&code=999")).is(200);
-    cluster.cluster.stop_all().unwrap();
+    api.with("Prefer", "wait=1").get(&format!("/v1/changes?from={from}&code=999")).assert_status(200);
+    cluster.local.stop_all().unwrap();
     let ended = json!({"transactions": [], "cursor": from, "has_more": true});
     for poll in polls {
-        drop(Reply::read(poll).is(200).has(ended.clone()));
+        drop(Reply::read(poll).assert_status(200).has(ended.clone()));
     }
 }
 
-fn the_trial_balances_of_one_token_do_not_delay_those_of_another(cluster: &Rig, api: &Api) {
+fn the_trial_balances_of_one_token_do_not_delay_those_of_another(cluster: &TestCluster, api: &Api) {
     let [greedy] =
         cluster.tokens(["greedy --role reader --ledgers 392 --names greedy"]).map(|token| api.as_user(&token));
     let sums: Vec<_> = (0..200).map(|_| greedy.send("GET", "/v1/ledgers/JPY/trial-balance", "")).collect();
@@ -213,8 +213,8 @@ fn the_trial_balances_of_one_token_do_not_delay_those_of_another(cluster: &Rig, 
         stream.set_nonblocking(true).unwrap();
     }
     let answered = || sums.iter().filter(|stream| stream.peek(&mut [0]).is_ok()).count();
-    until("the queue moves", || answered() > 0);
-    api.get("/v1/ledgers/EUR/trial-balance").is(200);
+    wait_until("the queue moves", || answered() > 0);
+    api.get("/v1/ledgers/EUR/trial-balance").assert_status(200);
     assert!(answered() < 100, "it has waited for {} others", answered());
 }
 
@@ -228,7 +228,7 @@ fn cursor(page: &Value) -> String {
 }
 
 pub(super) fn now(api: &Api) -> String {
-    cursor(&get(api, "from=now").is(200).has(json!({"has_more": false})).json)
+    cursor(&get(api, "from=now").assert_status(200).has(json!({"has_more": false})).json)
 }
 
 /// The transactions of all pages.
@@ -236,7 +236,7 @@ fn read(api: &Api, from: &str, query: &str) -> Vec<Value> {
     let mut transactions = Vec::new();
     let mut from = from.to_owned();
     loop {
-        let page = get(api, &format!("from={from}&{query}")).is(200).json;
+        let page = get(api, &format!("from={from}&{query}")).assert_status(200).json;
         transactions.extend_from_slice(page["transactions"].as_array().unwrap());
         if page["has_more"] == false {
             return transactions;
@@ -249,15 +249,15 @@ fn names(transactions: &[Value]) -> Vec<&str> {
     transactions.iter().filter_map(|transaction| transaction["name"].as_str()).collect()
 }
 
-fn every_change_has_its_type(_: &Rig, api: &Api) {
+fn every_change_has_its_type(_: &TestCluster, api: &Api) {
     let from = now(api);
-    api.put("/v1/ledgers/USD", json!({"number": 840, "scale": 2})).is(201);
+    api.put("/v1/ledgers/USD", json!({"number": 840, "scale": 2})).assert_status(201);
     api.open(&[("bob", "5.00")]);
-    api.pay("hold", &json!({"transfers": [leg("bob", "bank", "3.00")], "hold": {"seconds": 600}})).is(201);
-    api.follow("capture", "hold/capture", json!({"amounts": ["2.00"]})).is(201);
-    api.pay("much", &one("bob", "bank", "9.00")).is(402);
-    api.pay("put", &json!({"writes": [{"key": "k/1", "put": "v"}]})).is(201);
-    api.pay("delete", &json!({"writes": [{"key": "k/1", "delete": true}]})).is(201);
+    api.pay("hold", &json!({"transfers": [leg("bob", "bank", "3.00")], "hold": {"seconds": 600}})).assert_status(201);
+    api.follow("capture", "hold/capture", json!({"amounts": ["2.00"]})).assert_status(201);
+    api.pay("much", &one("bob", "bank", "9.00")).assert_status(402);
+    api.pay("put", &json!({"writes": [{"key": "k/1", "put": "v"}]})).assert_status(201);
+    api.pay("delete", &json!({"writes": [{"key": "k/1", "delete": true}]})).assert_status(201);
 
     let all = read(api, &from, "keys=");
     let bob = api.account("bob")["number"].clone();
@@ -284,25 +284,25 @@ fn every_change_has_its_type(_: &Rig, api: &Api) {
     assert_eq!(names(&read(api, &from, "code=999&keys=k/")), ["put", "delete"]);
 }
 
-fn a_long_poll_ends_with_a_change_and_advances_without_one(_: &Rig, api: &Api) {
+fn a_long_poll_ends_with_a_change_and_advances_without_one(_: &TestCluster, api: &Api) {
     let from = now(api);
     let poll = api.send("GET", &format!("/v1/changes?from={from}"), "");
     // Only one group has a part in this, and the other stays quiet.
-    api.cancel("b8").is(200);
-    Reply::read(poll).is(200).has(json!({"transactions": [{"name": "b8"}]}));
+    api.cancel("b8").assert_status(200);
+    Reply::read(poll).assert_status(200).has(json!({"transactions": [{"name": "b8"}]}));
     let nothing = api.with("Prefer", "wait=1").get(&format!("/v1/changes?from={from}&code=999"));
-    let next = cursor(&nothing.is(200).has(json!({"transactions": [], "has_more": false})).json);
+    let next = cursor(&nothing.assert_status(200).has(json!({"transactions": [], "has_more": false})).json);
     assert!(next > from && read(api, &next, "limit=1").is_empty());
 }
 
-fn a_tenant_sees_nothing_of_the_others(cluster: &Rig, api: &Api) {
+fn a_tenant_sees_nothing_of_the_others(cluster: &TestCluster, api: &Api) {
     let users = ["shop --role poster --ledgers 978 --names shop", "rival --role poster --ledgers 392 --names rival"];
     let [shop, rival] = cluster.tokens(users).map(|token| api.as_user(&token));
     let from = now(api);
-    shop.pay("shop:1", &one("alice", "bank", "1.00")).is(201);
-    shop.pay("shop:2", &one("alice", "bank", "999.00")).is(402);
-    shop.cancel("shop:3").is(200);
-    api.pay("b26", &json!({"writes": [{"key": "secret", "put": "1"}]})).is(201);
+    shop.pay("shop:1", &one("alice", "bank", "1.00")).assert_status(201);
+    shop.pay("shop:2", &one("alice", "bank", "999.00")).assert_status(402);
+    shop.cancel("shop:3").assert_status(200);
+    api.pay("b26", &json!({"writes": [{"key": "secret", "put": "1"}]})).assert_status(201);
 
     assert_eq!(names(&read(&shop, &from, "keys=")), ["shop:1", "shop:2", "shop:3"]);
     assert_eq!(read(&shop, &from, "keys=")[0]["by"], Value::Null);
@@ -313,54 +313,55 @@ fn a_tenant_sees_nothing_of_the_others(cluster: &Rig, api: &Api) {
     assert!(!seen.is_empty() && changes.all(|change| change["ledger"] == 392), "{seen:?}");
 }
 
-fn a_wrong_cursor_or_filter_is_refused(_: &Rig, api: &Api) {
+fn a_wrong_cursor_or_filter_is_refused(_: &TestCluster, api: &Api) {
     let own = now(api);
     let foreign = ChangeCursor::start(ClusterId(7));
-    get(api, &format!("from={foreign}")).fails(400, "invalid_request").says("another cluster");
+    get(api, &format!("from={foreign}")).assert_problem(400, "invalid_request").assert_contains("another cluster");
     for (name, value) in [("from", &own[..48]), ("limit", "0"), ("account", "alice"), ("code", "65536")] {
-        get(api, &format!("{name}={value}")).fails(400, "invalid_request").has(json!({"parameter": name}));
+        get(api, &format!("{name}={value}")).assert_problem(400, "invalid_request").has(json!({"parameter": name}));
     }
     // Cut off within its transaction, it names another one.
-    get(api, &format!("from={}", &own[..own.len() - 1])).fails(409, "cursor_diverged");
+    get(api, &format!("from={}", &own[..own.len() - 1])).assert_problem(409, "cursor_diverged");
     // Forged ones: a transaction that never was, and a time that has not come.
     let forged = |timestamp| ChangeCursor { timestamp: Timestamp(timestamp), ..own.parse().unwrap() };
     for timestamp in [7, 1 << 62, u64::MAX] {
-        api.get(&format!("/v1/changes?from={}", forged(timestamp))).fails(409, "cursor_diverged");
+        api.get(&format!("/v1/changes?from={}", forged(timestamp))).assert_problem(409, "cursor_diverged");
     }
     api.get(&format!("/v1/changes?from={}", ChangeCursor { txn: None, ..forged(u64::MAX) }))
-        .fails(400, "invalid_request");
-    get(api, "ledger=GBP").fails(404, "no_such_ledger");
+        .assert_problem(400, "invalid_request");
+    get(api, "ledger=GBP").assert_problem(404, "no_such_ledger");
 }
 
-fn dropped_changes_of_keys_are_reported(cluster: &Rig, api: &Api) {
+fn dropped_changes_of_keys_are_reported(cluster: &TestCluster, api: &Api) {
     let from = now(api);
     for round in 0..4 {
         let put = json!({"key": "b9", "put": round.to_string().repeat(30_000)});
-        api.pay(&format!("b9:{round}"), &json!({"transfers": [leg("bank", "alice", "1.00")], "writes": [put]})).is(201);
+        api.pay(&format!("b9:{round}"), &json!({"transfers": [leg("bank", "alice", "1.00")], "writes": [put]}))
+            .assert_status(201);
     }
-    get(api, &format!("from={from}&keys=")).fails(410, "keys_trimmed");
-    cluster.expect(1, &format!("changes --from {from} --keys b"), "keys_trimmed");
+    get(api, &format!("from={from}&keys=")).assert_problem(410, "keys_trimmed");
+    cluster.assert_cli(1, &format!("changes --from {from} --keys b"), "keys_trimmed");
     assert_eq!(names(&read(api, &from, "limit=10")), ["b9:0", "b9:1", "b9:2", "b9:3"]);
     assert!(read(api, &now(api), "keys=").is_empty());
 }
 
-fn a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point(cluster: &Rig, api: &Api) {
+fn a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point(cluster: &TestCluster, api: &Api) {
     let users = ["good --role poster --names good --keys good", "evil --role poster --names evil --keys evil"];
     let [good, evil] = cluster.tokens(users).map(|token| api.as_user(&token));
-    cluster.says(0, "backup b");
+    cluster.run_cli(0, "backup b");
     let from = now(api);
-    good.pay("good:1", &json!({"writes": [{"key": "good/order", "put": "paid"}]})).is(201);
+    good.pay("good:1", &json!({"writes": [{"key": "good/order", "put": "paid"}]})).assert_status(201);
     for (round, text) in ["x".repeat(30_000).as_str(), "x", "x", "x"].into_iter().enumerate() {
-        evil.pay(&format!("evil:{round}"), &json!({"writes": [{"key": "evil/1", "append": text}]})).is(201);
+        evil.pay(&format!("evil:{round}"), &json!({"writes": [{"key": "evil/1", "append": text}]})).assert_status(201);
     }
-    good.pay("good:2", &one("bank", "alice", "1.00")).is(201);
-    get(&evil, &format!("from={from}&keys=")).fails(410, "keys_trimmed");
+    good.pay("good:2", &one("bank", "alice", "1.00")).assert_status(201);
+    get(&evil, &format!("from={from}&keys=")).assert_problem(410, "keys_trimmed");
     assert_eq!(names(&read(&good, &from, "keys=&code=999")), ["good:1"]);
 
-    cluster.says(0, "backup b");
-    cluster.expect(0, &format!("changes --backup b --from {from} --keys good/"), "key_set");
-    cluster.expect(2, "backup restore b --before good:2 --prepare new.toml", "lacks the keys of `evil`");
-    cluster.expect(
+    cluster.run_cli(0, "backup b");
+    cluster.assert_cli(0, &format!("changes --backup b --from {from} --keys good/"), "key_set");
+    cluster.assert_cli(2, "backup restore b --before good:2 --prepare new.toml", "lacks the keys of `evil`");
+    cluster.assert_cli(
         0,
         "backup restore b --before good:2 --prepare new.toml --without-lost-keys",
         "the keys of `evil` are left out",

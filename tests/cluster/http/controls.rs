@@ -8,7 +8,7 @@ use super::api::{Api, Reply, assert_has, count, leg, one};
 use super::changes::now;
 use super::schema::assert_obeys;
 use super::{checks, run, start};
-use crate::support::{Rig, until};
+use crate::support::{TestCluster, wait_until};
 
 #[test]
 fn accounts_are_frozen_overdrawn_forced_and_annotated() {
@@ -59,36 +59,36 @@ fn get(api: &Api, rest: &str) -> Reply {
     reply
 }
 
-fn a_freeze_rejects_what_it_says(_: &Rig, api: &Api) {
+fn a_freeze_rejects_what_it_says(_: &TestCluster, api: &Api) {
     api.open(&[("f:dana", "100.00")]);
     let hold = json!({"transfers": [leg("f:dana", "bank", "10.00")], "hold": {"expires": false}});
     for name in ["f:h1", "f:h2"] {
-        api.pay(name, &hold).is(201);
+        api.pay(name, &hold).assert_status(201);
     }
     let updated = json!([{"ledger": "EUR", "name": "f:dana", "frozen": "debits", "overdraft_limit": null}]);
-    api.pay("f:1", &frozen("f:dana", "debits")).is(201).has(json!({"updated": updated, "transfers": []}));
+    api.pay("f:1", &frozen("f:dana", "debits")).assert_status(201).has(json!({"updated": updated, "transfers": []}));
     get(api, "f:dana").has(json!({"frozen": "debits", "closed": false, "spendable": "80.00"}));
     let blamed = json!({"account": "f:dana", "pointer": "#/transfers/0"});
-    api.pay("f:2", &one("f:dana", "bank", "1.00")).fails(402, "frozen").has(blamed);
-    api.pay("f:3", &hold).fails(402, "frozen");
-    api.pay("f:4", &one("bank", "f:dana", "1.00")).is(201);
-    api.follow("f:5", "f:h1/capture", json!({"full": true})).is(201);
+    api.pay("f:2", &one("f:dana", "bank", "1.00")).assert_problem(402, "frozen").has(blamed);
+    api.pay("f:3", &hold).assert_problem(402, "frozen");
+    api.pay("f:4", &one("bank", "f:dana", "1.00")).assert_status(201);
+    api.follow("f:5", "f:h1/capture", json!({"full": true})).assert_status(201);
 
-    api.pay("f:6", &frozen("f:dana", "all")).is(201);
-    api.pay("f:7", &one("bank", "f:dana", "1.00")).fails(402, "frozen");
-    api.follow("f:8", "f:h2/capture", json!({"full": true})).fails(402, "frozen");
-    api.follow("f:9", "f:h2/release", json!({})).is(201);
-    api.pay("f:10", &frozen("f:dana", "no")).is(201);
-    api.pay("f:11", &one("f:dana", "bank", "91.00")).is(201);
+    api.pay("f:6", &frozen("f:dana", "all")).assert_status(201);
+    api.pay("f:7", &one("bank", "f:dana", "1.00")).assert_problem(402, "frozen");
+    api.follow("f:8", "f:h2/capture", json!({"full": true})).assert_problem(402, "frozen");
+    api.follow("f:9", "f:h2/release", json!({})).assert_status(201);
+    api.pay("f:10", &frozen("f:dana", "no")).assert_status(201);
+    api.pay("f:11", &one("f:dana", "bank", "91.00")).assert_status(201);
 
     let missing = json!({"account": "f:ghost", "pointer": "#/update/0"});
-    api.pay("f:12", &frozen("f:ghost", "all")).fails(402, "no_such_account").has(missing);
+    api.pay("f:12", &frozen("f:ghost", "all")).assert_problem(402, "no_such_account").has(missing);
     api.pay("f:13", &frozen("f:dana", "yes"))
-        .fails(400, "invalid_request")
+        .assert_problem(400, "invalid_request")
         .has(json!({"pointer": "#/update/0/frozen"}));
 }
 
-fn no_debit_that_is_sent_after_a_freeze_commits(_: &Rig, api: &Api) {
+fn no_debit_that_is_sent_after_a_freeze_commits(_: &TestCluster, api: &Api) {
     let shops = ["busy:0", "busy:1", "busy:2", "busy:3"];
     api.open(&[("busy", "1000000.00")]);
     api.open(&shops.map(|shop| (shop, "0.00")));
@@ -107,125 +107,126 @@ fn no_debit_that_is_sent_after_a_freeze_commits(_: &Rig, api: &Api) {
                         paid.fetch_add(1, Ordering::SeqCst);
                         continue;
                     }
-                    reply.fails(402, "frozen");
+                    reply.assert_problem(402, "frozen");
                     if is_later {
                         return;
                     }
                 }
             });
         }
-        until("payments flow", || paid.load(Ordering::SeqCst) >= 20);
-        api.pay("busy:freeze", &frozen("busy", "debits")).is(201);
+        wait_until("payments flow", || paid.load(Ordering::SeqCst) >= 20);
+        api.pay("busy:freeze", &frozen("busy", "debits")).assert_status(201);
         let balance = api.balance("busy");
         is_frozen.store(true, Ordering::SeqCst);
-        until("the earlier debits are answered", || {
+        wait_until("the earlier debits are answered", || {
             balance == format!("{}.00", 1_000_000 - paid.load(Ordering::SeqCst))
         });
     });
     assert_eq!(api.balance("busy"), format!("{}.00", 1_000_000 - paid.into_inner()));
 }
 
-fn a_limit_is_exact_and_may_be_below_the_debt(_: &Rig, api: &Api) {
+fn a_limit_is_exact_and_may_be_below_the_debt(_: &TestCluster, api: &Api) {
     let mut opening = limit("l:dana", "500.00");
     opening["create"] = json!([{"ledger": "EUR", "name": "l:dana"}]);
-    api.pay("l:1", &opening).is(201);
-    api.pay("l:2", &one("l:dana", "bank", "500.01")).fails(402, "exceeds_credits");
+    api.pay("l:1", &opening).assert_status(201);
+    api.pay("l:2", &one("l:dana", "bank", "500.01")).assert_problem(402, "exceeds_credits");
     let replies = api.race(8, |api, index| api.pay(&format!("l:race:{index}"), &one("l:dana", "bank", "100.00")));
     assert_eq!((count(&replies, 201), count(&replies, 402)), (5, 3));
-    api.pay("l:3", &limit("l:dana", "100.00")).is(201);
+    api.pay("l:3", &limit("l:dana", "100.00")).assert_status(201);
     get(api, "l:dana").has(json!({"available": "-500.00", "overdraft_limit": "100.00", "spendable": "-400.00"}));
-    api.pay("l:4", &one("bank", "l:dana", "450.00")).is(201);
-    api.pay("l:5", &one("l:dana", "bank", "50.01")).fails(402, "exceeds_credits");
-    api.pay("l:6", &one("l:dana", "bank", "50.00")).is(201);
+    api.pay("l:4", &one("bank", "l:dana", "450.00")).assert_status(201);
+    api.pay("l:5", &one("l:dana", "bank", "50.01")).assert_problem(402, "exceeds_credits");
+    api.pay("l:6", &one("l:dana", "bank", "50.00")).assert_status(201);
 
     get(api, "bank").has(json!({"frozen": "no", "overdraft_limit": null, "spendable": null}));
     api.pay("l:7", &limit("bank", "1.00"))
-        .fails(402, "no_floor")
+        .assert_problem(402, "no_floor")
         .has(json!({"pointer": "#/update/0", "account": "bank"}));
     for amount in ["-1.00", "1", "1e3"] {
         let pointer = json!({"pointer": "#/update/0/overdraft_limit"});
-        api.pay("l:8", &limit("l:dana", amount)).fails(400, "invalid_amount").has(pointer);
+        api.pay("l:8", &limit("l:dana", amount)).assert_problem(400, "invalid_amount").has(pointer);
     }
 }
 
-fn sweeps_never_use_the_limit(_: &Rig, api: &Api) {
+fn sweeps_never_use_the_limit(_: &TestCluster, api: &Api) {
     api.open(&[("s:dana", "100.00")]);
-    api.pay("s:limit", &limit("s:dana", "5000.00")).is(201);
+    api.pay("s:limit", &limit("s:dana", "5000.00")).assert_status(201);
     for reply in api.race(8, |api, index| api.pay(&format!("s:{index}"), &one("s:dana", "bank", "sweep"))) {
         if reply.status != 201 {
-            reply.fails(402, "exceeds_credits").has(json!({"account": "s:dana", "pointer": "#/transfers/0"}));
+            reply.assert_problem(402, "exceeds_credits").has(json!({"account": "s:dana", "pointer": "#/transfers/0"}));
         }
     }
     assert_eq!(api.balance("s:dana"), "0.00");
 }
 
-fn a_late_copy_does_not_undo_the_next_freeze(_: &Rig, api: &Api) {
+fn a_late_copy_does_not_undo_the_next_freeze(_: &TestCluster, api: &Api) {
     api.open(&[("c:dana", "1.00")]);
     let thaw = frozen("c:dana", "no");
-    api.post("/v1/transactions", thaw.clone()).fails(400, "idempotency_key_required");
-    let first = api.pay("c:thaw", &thaw).is(201);
-    api.pay("c:freeze", &frozen("c:dana", "all")).is(201);
-    api.pay("c:thaw", &thaw).replays(&first);
-    api.pay("c:freeze", &thaw).fails(422, "idempotency_conflict");
+    api.post("/v1/transactions", thaw.clone()).assert_problem(400, "idempotency_key_required");
+    let first = api.pay("c:thaw", &thaw).assert_status(201);
+    api.pay("c:freeze", &frozen("c:dana", "all")).assert_status(201);
+    api.pay("c:thaw", &thaw).assert_replays(&first);
+    api.pay("c:freeze", &thaw).assert_problem(422, "idempotency_conflict");
     get(api, "c:dana").has(json!({"frozen": "all"}));
 }
 
-fn forcing_needs_its_own_role(cluster: &Rig, api: &Api) {
+fn forcing_needs_its_own_role(cluster: &TestCluster, api: &Api) {
     let [clearing, officer] =
         cluster.tokens(["clearing --role forcer", "officer --role manager"]).map(|token| api.as_user(&token));
     api.open(&[("x:dana", "10.00"), ("x:eve", "7.00")]);
-    clearing.pay("x:1", &frozen("x:dana", "all")).fails(403, "denied").says("manager");
-    officer.pay("x:1", &frozen("x:dana", "all")).is(201);
+    clearing.pay("x:1", &frozen("x:dana", "all")).assert_problem(403, "denied").assert_contains("manager");
+    officer.pay("x:1", &frozen("x:dana", "all")).assert_status(201);
     let late = json!({"transfers": [forced("x:dana", "bank", "87.50")]});
-    officer.pay("x:2", &late).fails(403, "denied").says("forcer");
+    officer.pay("x:2", &late).assert_problem(403, "denied").assert_contains("forcer");
     let dated = json!({"transfers": late["transfers"], "effective_at": "2020-10-30T00:00:00Z"});
-    clearing.pay("x:2", &dated).fails(403, "denied").says("importer");
+    clearing.pay("x:2", &dated).assert_problem(403, "denied").assert_contains("importer");
     let mixed = json!({"transfers": [forced("x:dana", "bank", "1.00"), leg("x:dana", "x:eve", "1.00")]});
-    clearing.pay("x:2", &mixed).fails(400, "invalid_request").has(json!({"pointer": "#/transfers/1/force"}));
-    let first = clearing.pay("x:2", &late).is(201).has(json!({"transfers": [{"forced": true}], "updated": null}));
-    clearing.pay("x:2", &late).replays(&first);
+    clearing.pay("x:2", &mixed).assert_problem(400, "invalid_request").has(json!({"pointer": "#/transfers/1/force"}));
+    let first =
+        clearing.pay("x:2", &late).assert_status(201).has(json!({"transfers": [{"forced": true}], "updated": null}));
+    clearing.pay("x:2", &late).assert_replays(&first);
     let entries = json!([{"forced": null}, {"forced": true, "balance": "-77.50"}]);
     get(api, "x:dana/entries").has(json!({"data": entries, "updates": [{"transaction": "x:1"}]}));
 
     // Only the payer is exempt.
-    clearing.pay("x:3", &json!({"transfers": [forced("x:eve", "x:dana", "1.00")]})).fails(402, "frozen");
-    officer.pay("x:4", &frozen("x:eve", "all")).is(201);
-    clearing.pay("x:5", &json!({"transfers": [forced("x:eve", "bank", "sweep")]})).is(201);
+    clearing.pay("x:3", &json!({"transfers": [forced("x:eve", "x:dana", "1.00")]})).assert_problem(402, "frozen");
+    officer.pay("x:4", &frozen("x:eve", "all")).assert_status(201);
+    clearing.pay("x:5", &json!({"transfers": [forced("x:eve", "bank", "sweep")]})).assert_status(201);
     assert_eq!(api.balance("x:eve"), "0.00");
 }
 
-fn metadata_belongs_to_its_ledger_and_is_in_no_record(cluster: &Rig, api: &Api) {
+fn metadata_belongs_to_its_ledger_and_is_in_no_record(cluster: &TestCluster, api: &Api) {
     let users = ["desk --role reader --ledgers 978 --names desk", "yen --role manager --ledgers 392 --names yen"];
     let [desk, yen] = cluster.tokens(users).map(|token| api.as_user(&token));
     let from = now(api);
     let set = |metadata: Value| update("m:dana", json!({"metadata": metadata}));
     api.open(&[("m:dana", "0.00")]);
-    let pairs = || get(&desk, "m:dana?include=metadata").is(200).json["metadata"].clone();
+    let pairs = || get(&desk, "m:dana?include=metadata").assert_status(200).json["metadata"].clone();
     assert_eq!(pairs(), json!({}));
-    api.pay("m:1", &set(json!({"tier": "gold", "home/street": "Erasable Way"}))).is(201);
+    api.pay("m:1", &set(json!({"tier": "gold", "home/street": "Erasable Way"}))).assert_status(201);
     assert_eq!(pairs(), json!({"tier": "gold", "home/street": "Erasable Way"}));
     get(api, "m:dana").has(json!({"metadata": null}));
-    api.pay("m:2", &set(json!({"tier": "lead", "home/street": ""}))).is(201);
+    api.pay("m:2", &set(json!({"tier": "lead", "home/street": ""}))).assert_status(201);
     assert_eq!(pairs(), json!({"tier": "lead"}));
-    get(&yen, "m:dana?include=metadata").is(403);
-    yen.pay("yen:1", &set(json!({"tier": "none"}))).is(403);
+    get(&yen, "m:dana?include=metadata").assert_status(403);
+    yen.pay("yen:1", &set(json!({"tier": "none"}))).assert_status(403);
 
     let streams = [format!("/v1/events?from={from}"), format!("/v1/changes?from={from}&keys=")];
     for path in streams.iter().map(String::as_str).chain(["/v1/transactions/m:1"]) {
-        let text = Reply::read(api.without("Prefer").send("GET", path, "")).is(200).text;
+        let text = Reply::read(api.without("Prefer").send("GET", path, "")).assert_status(200).text;
         assert!(text.contains("m:1") && !text.contains("Erasable") && !text.contains("key_set"), "{text}");
     }
 }
 
-fn every_update_shows_who_made_it(cluster: &Rig, api: &Api) {
+fn every_update_shows_who_made_it(cluster: &TestCluster, api: &Api) {
     let users =
         ["risk --role manager,forcer --ledgers 978 --names all", "viewer --role reader --ledgers 978 --names all"];
     let [risk, viewer] = cluster.tokens(users).map(|token| api.as_user(&token));
     api.open(&[("w:dana", "0.00")]);
     let from = now(api);
-    risk.pay("w:1", &update("w:dana", json!({"frozen": "debits", "overdraft_limit": "5.00"}))).is(201);
-    risk.pay("w:2", &json!({"transfers": [forced("w:dana", "bank", "9.00")]})).is(201);
-    api.pay("w:3", &update("w:dana", json!({"metadata": {"case": "311"}}))).is(201);
+    risk.pay("w:1", &update("w:dana", json!({"frozen": "debits", "overdraft_limit": "5.00"}))).assert_status(201);
+    risk.pay("w:2", &json!({"transfers": [forced("w:dana", "bank", "9.00")]})).assert_status(201);
+    api.pay("w:3", &update("w:dana", json!({"metadata": {"case": "311"}}))).assert_status(201);
 
     let before = json!({"frozen": "no", "overdraft_limit": "0.00"});
     let after = json!({"frozen": "debits", "overdraft_limit": "5.00"});
@@ -239,7 +240,7 @@ fn every_update_shows_who_made_it(cluster: &Rig, api: &Api) {
     let read = |path: &str, query: &str| {
         let reply = Reply::read(api.without("Prefer").send("GET", &format!("{path}?from={from}&{query}"), ""));
         assert_obeys(path, &reply);
-        reply.is(200)
+        reply.assert_status(200)
     };
     let events = read("/v1/events", "type=account.updated").has(json!({"data": [{"data": first}, {"data": second}]}));
     assert_has(&events.json["data"][0]["data"], &json!({"id": "w:1", "ledger": "EUR", "name": "w:dana"}));
@@ -251,7 +252,7 @@ fn every_update_shows_who_made_it(cluster: &Rig, api: &Api) {
         {"changes": [{"type": "account_updated"}]},
     ]}));
 
-    cluster.says(0, "ledger export controls --as jsonl");
+    cluster.run_cli(0, "ledger export controls --as jsonl");
     let exported = std::fs::read_to_string(cluster.scratch.0.join("controls/updates.jsonl")).unwrap();
     let rows = exported.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let expected = json!([
@@ -262,28 +263,35 @@ fn every_update_shows_who_made_it(cluster: &Rig, api: &Api) {
     assert_has(&rows.filter(|row| row["account_name"] == "w:dana").collect::<Value>(), &expected);
 }
 
-fn the_commands_do_the_same(cluster: &Rig, api: &Api) {
+fn the_commands_do_the_same(cluster: &TestCluster, api: &Api) {
     api.open(&[("k:dana", "0.00")]);
     let line = "account update k:dana --ledger EUR --frozen debits --overdraft-limit 5.00 --metadata tier=gold";
-    cluster.expect(2, line, "--name");
-    cluster.expect(2, "account update k:dana --ledger EUR --name k:1", "--frozen");
-    cluster.says(0, &format!("{line} --name k:1"));
-    cluster.expect(6, "account update k:dana --ledger EUR --frozen all --name k:1", "Before you try again");
+    cluster.assert_cli(2, line, "--name");
+    cluster.assert_cli(2, "account update k:dana --ledger EUR --name k:1", "--frozen");
+    cluster.run_cli(0, &format!("{line} --name k:1"));
+    cluster.assert_cli(6, "account update k:dana --ledger EUR --frozen all --name k:1", "Before you try again");
     let same = json!({"frozen": "debits", "overdraft_limit": "5.00", "metadata": {"tier": "gold"}});
-    assert_eq!(api.pay("k:1", &update("k:dana", same.clone())).is(201).header("idempotent-replayed"), "true");
-    let shown = cluster.says(0, "account show k:dana --ledger EUR --metadata --output json");
+    assert_eq!(
+        api.pay("k:1", &update("k:dana", same.clone())).assert_status(201).header("idempotent-replayed"),
+        "true"
+    );
+    let shown = cluster.run_cli(0, "account show k:dana --ledger EUR --metadata --output json");
     assert_has(&serde_json::from_str(shown.lines().next().unwrap()).unwrap(), &same);
-    cluster.expect(1, "pay k:dana bank 1.00 --ledger EUR --name k:5", "frozen");
-    cluster.expect(1, "pay k:dana bank 1.00 --ledger EUR --name k:3", "a manager ends it");
-    cluster.expect(1, "account update bank --ledger EUR --overdraft-limit 1.00 --name k:4", "the rule no_overdraft");
-    cluster.expect(2, "pay k:dana bank 1.00 --ledger EUR --force --hold forever", "--force");
+    cluster.assert_cli(1, "pay k:dana bank 1.00 --ledger EUR --name k:5", "frozen");
+    cluster.assert_cli(1, "pay k:dana bank 1.00 --ledger EUR --name k:3", "a manager ends it");
+    cluster.assert_cli(
+        1,
+        "account update bank --ledger EUR --overdraft-limit 1.00 --name k:4",
+        "the rule no_overdraft",
+    );
+    cluster.assert_cli(2, "pay k:dana bank 1.00 --ledger EUR --force --hold forever", "--force");
 
     let update = json!({"ledger": "EUR", "name": "k:dana", "frozen": "no", "metadata": {"tier": ""}});
     cluster.scratch.file("thaw.json", &json!({"id": "k:2", "update": [update]}).to_string());
-    cluster.says(0, "txn run thaw.json");
-    cluster.says(0, "pay k:dana bank 5.00 --ledger EUR --name k:6");
+    cluster.run_cli(0, "txn run thaw.json");
+    cluster.run_cli(0, "pay k:dana bank 5.00 --ledger EUR --name k:6");
     for command in ["updates", "statement"] {
-        cluster.expect(0, &format!("account {command} k:dana --ledger EUR"), "k:2");
+        cluster.assert_cli(0, &format!("account {command} k:dana --ledger EUR"), "k:2");
     }
 
     cluster.add_users(&["late --role forcer"]);

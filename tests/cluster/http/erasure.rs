@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::ledger::snapshot::file::{HEAD, HEADER};
+use drachma_protocol::ledger::snapshot::file::{CHUNK_HEAD_BYTES, HEADER_BYTES};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::stream::chain::{Envelope, Link};
+use drachma_protocol::stream::chain::{BackupLink, Envelope};
 use drachma_protocol::wire::codec::from_slice;
 use serde_json::json;
 
 use super::start_with;
-use crate::support::{Rig, text, until};
+use crate::support::{TestCluster, text, wait_until};
 
 const VALUE: &str = "12 Quince Lane, Wexford.";
 const NAME: &str = "dana.okafor-1984";
@@ -29,15 +29,15 @@ fn unpacked(path: &Path) -> Vec<u8> {
     let bytes = Bytes::from(fs::read(path).unwrap_or_default());
     let mut all = bytes.to_vec();
     if bytes.starts_with(b"DRACHSNP") {
-        let mut rest = bytes.get(HEADER as usize..).unwrap_or_default();
-        while let Some((head, after)) = rest.split_at_checked(HEAD) {
+        let mut rest = bytes.get(HEADER_BYTES as usize..).unwrap_or_default();
+        while let Some((head, after)) = rest.split_at_checked(CHUNK_HEAD_BYTES) {
             let [packed, plain] = [4, 8].map(|at| u32::from_be_bytes(head[at..at + 4].try_into().unwrap()) as usize);
             let Some((chunk, after)) = after.split_at_checked(packed).filter(|_| packed > 0) else { break };
             all.extend(lz4_flex::block::decompress(chunk, plain).unwrap());
             rest = after;
         }
     } else if bytes.starts_with(b"DRACHMAB") && !path.ends_with("founding") {
-        for part in from_slice::<Link>(&Envelope::open(&bytes).unwrap().content).unwrap().parts {
+        for part in from_slice::<BackupLink>(&Envelope::open(&bytes).unwrap().content).unwrap().parts {
             all.extend(lz4_flex::block::decompress_size_prepended(&part).unwrap());
         }
     }
@@ -58,7 +58,7 @@ fn has_all_markers(path: &Path) -> bool {
 }
 
 /// In microseconds since 1970.
-fn erased_before(cluster: &Rig, node: NodeId) -> u64 {
+fn erased_before(cluster: &TestCluster, node: NodeId) -> u64 {
     let OperatorAnswer::NodeStatus(status) = cluster.ask(node, 0, OperatorCall::NodeStatus(NoArguments {})) else {
         panic!("another answer");
     };
@@ -68,29 +68,29 @@ fn erased_before(cluster: &Rig, node: NodeId) -> u64 {
 #[test]
 fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
     let (mut cluster, api) = start_with("http-erasure", &[1, 2, 3], SETTINGS);
-    let data = cluster.cluster.data().to_owned();
+    let data = cluster.local.data().to_owned();
     let key = format!("customer/{NAME}");
     let directory = |node: NodeId| data.join(node.to_string());
     let metadata =
         |value: &str| json!({"update": [{"ledger": "EUR", "name": "bank", "metadata": {"document": value}}]});
-    api.pay("address:1", &json!({"writes": [{"key": key, "put": VALUE}]})).is(201);
+    api.pay("address:1", &json!({"writes": [{"key": key, "put": VALUE}]})).assert_status(201);
     assert!(api.stream("/v1/changes", "keys=").0.contains(&BASE64_STANDARD.encode(VALUE)));
     // Enough for a snapshot on every replica of the key's group.
     for round in 0..80 {
         api.pay(&format!("ballast:{round}"), &json!({"writes": [{"key": "customer/0", "put": "x".repeat(30_000)}]}))
-            .is(201);
+            .assert_status(201);
     }
-    api.pay("document:1", &metadata(METADATA)).is(201);
+    api.pay("document:1", &metadata(METADATA)).assert_status(201);
     for node in cluster.nodes() {
         let has_snapshot = || found(&directory(node).join("snapshots")).iter().any(|(marker, _)| *marker == VALUE);
-        until("the markers are in the files", || has_snapshot() && has_all_markers(&directory(node)));
+        wait_until("the markers are in the files", || has_snapshot() && has_all_markers(&directory(node)));
     }
-    cluster.says(0, "backup old");
+    cluster.run_cli(0, "backup old");
 
-    api.pay("address:2", &json!({"writes": [{"key": key, "delete": true}]})).is(201);
-    api.pay("document:2", &metadata("")).is(201);
+    api.pay("address:2", &json!({"writes": [{"key": key, "delete": true}]})).assert_status(201);
+    api.pay("document:2", &metadata("")).assert_status(201);
     let deleted = drachma_formats::date::now();
-    cluster.says(0, "backup early");
+    cluster.run_cli(0, "backup early");
     assert!(
         has_all_markers(&data) && has_all_markers(&cluster.scratch.0.join("early")),
         "deleting alone erases nothing"
@@ -107,22 +107,22 @@ fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
     // Nothing is sent from here on, so the idle groups must erase by themselves. What a node claims must be true at
     // once.
     for node in cluster.nodes() {
-        until("the node has erased", || erased_before(&cluster, node) > deleted + 2_000_000);
+        wait_until("the node has erased", || erased_before(&cluster, node) > deleted + 2_000_000);
         assert_eq!(found(&directory(node)), []);
     }
-    cluster.expect(0, "status", "are erased on all nodes.");
-    cluster.expect(0, "status --output json", r#""erased_before":"2"#);
-    assert!(api.get("/v1/cluster").is(200).json["nodes"][0]["erased_before"].is_string());
+    cluster.assert_cli(0, "status", "are erased on all nodes.");
+    cluster.assert_cli(0, "status --output json", r#""erased_before":"2"#);
+    assert!(api.get("/v1/cluster").assert_status(200).json["nodes"][0]["erased_before"].is_string());
 
-    api.stream("/v1/changes", "keys=").1.fails(410, "keys_trimmed");
+    api.stream("/v1/changes", "keys=").1.assert_problem(410, "keys_trimmed");
     for stream in ["changes", "events"] {
         let (page, last) = api.stream(&format!("/v1/{stream}"), "limit=1000");
-        last.is(200);
+        last.assert_status(200);
         let has = |marker: &str| page.contains(marker) || page.contains(&BASE64_STANDARD.encode(marker));
         assert!(page.contains("document:2") && !MARKERS.into_iter().any(has), "{page}");
     }
-    cluster.says(0, "backup new");
-    cluster.says(0, "backup verify new");
+    cluster.run_cli(0, "backup new");
+    cluster.run_cli(0, "backup verify new");
     assert_eq!([found(&data), found(&cluster.scratch.0.join("new"))], [[], []]);
     assert!(has_all_markers(&cluster.scratch.0.join("old")), "existing backups keep everything");
     // The request's digest stays, so a late retry writes nothing.
@@ -135,9 +135,9 @@ fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
             .contains("not erased in time: a removed replica is kept in aside/")
     };
     fs::create_dir_all(&aside).unwrap();
-    until("the stall is reported", is_stalled);
-    cluster.expect(0, "status", "are erased on all nodes except n1.");
-    cluster.expect(0, "status --output json", r#""erased_except":["n1"]"#);
+    wait_until("the stall is reported", is_stalled);
+    cluster.assert_cli(0, "status", "are erased on all nodes except n1.");
+    cluster.assert_cli(0, "status --output json", r#""erased_except":["n1"]"#);
     fs::remove_dir(&aside).unwrap();
-    until("the stall has ended", || !is_stalled());
+    wait_until("the stall has ended", || !is_stalled());
 }

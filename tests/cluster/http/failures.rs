@@ -5,44 +5,44 @@ use serde_json::json;
 
 use super::api::{Api, Reply, one};
 use super::start;
-use crate::support::{Rig, until};
+use crate::support::{TestCluster, wait_until};
 
 #[test]
 fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
     let (mut cluster, api) = start("http-failures", &[1, 2, 3]);
     api.open(&[("alice", "100.00")]);
     let [unused] = cluster.tokens(["watcher --role operator"]);
-    let first = api.pay("before", &one("alice", "bank", "1.00")).is(201);
+    let first = api.pay("before", &one("alice", "bank", "1.00")).assert_status(201);
     copies_of_a_running_request_wait(&mut cluster, &api);
-    let now = api.get("/v1/changes?from=now").is(200).json["cursor"].as_str().unwrap().to_owned();
+    let now = api.get("/v1/changes?from=now").assert_status(200).json["cursor"].as_str().unwrap().to_owned();
     let poll = api.send("GET", &format!("/v1/changes?from={now}"), "");
-    cluster.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
+    cluster.local.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
     a_node_that_is_cut_off_shows_nothing_as_current(&api, &now);
-    Reply::read(poll).fails(503, "unavailable");
+    Reply::read(poll).assert_problem(503, "unavailable");
     the_console_needs_no_quorum(&api.as_user(&unused));
     a_request_is_charged_for_what_it_will_read(&api);
     only_outcomes_are_stored_and_for_good(&mut cluster, &api, &first);
 }
 
-fn copies_of_a_running_request_wait(cluster: &mut Rig, api: &Api) {
+fn copies_of_a_running_request_wait(cluster: &mut TestCluster, api: &Api) {
     api.open(&[("bob", "0.00")]);
     let others = [NodeId(2), NodeId(3)];
     let body = one("bank", "bob", "1.00");
     for node in others.iter() {
-        cluster.cluster.pause(*node).unwrap();
+        cluster.local.pause(*node).unwrap();
     }
     let copies = [(); 3].map(|()| api.with("Idempotency-Key", "h1").send("POST", "/v1/transactions", body.to_string()));
     // The node has had the others for at least as long as this copy waits.
-    api.with("Prefer", "wait=1").pay("h1", &body).fails(503, "unavailable");
+    api.with("Prefer", "wait=1").pay("h1", &body).assert_problem(503, "unavailable");
     for copy in &copies {
         copy.set_nonblocking(true).unwrap();
         assert!(copy.peek(&mut [0]).is_err(), "a copy was answered before the outcome");
         copy.set_nonblocking(false).unwrap();
     }
     for node in others.iter() {
-        cluster.cluster.resume(*node).unwrap();
+        cluster.local.resume(*node).unwrap();
     }
-    let replies = copies.map(|copy| Reply::read(copy).is(201));
+    let replies = copies.map(|copy| Reply::read(copy).assert_status(201));
     assert!(replies.iter().all(|reply| reply.text == replies[0].text));
     assert_eq!(api.balance("bob"), "1.00");
 }
@@ -68,16 +68,16 @@ fn a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) {
     let mut sent: Vec<_> = paths.map(|path| hasty.send("GET", &format!("/v1/{path}"), "")).into_iter().collect();
     sent.push(hasty.send("POST", "/v1/reads", json!({"keys": [{"key": "k"}]}).to_string()));
     for stream in sent {
-        drop(Reply::read(stream).fails(503, "unavailable"));
+        drop(Reply::read(stream).assert_problem(503, "unavailable"));
     }
-    until("the check for load balancers fails", || Reply::read(api.send("GET", "/v1/health", "")).status == 503);
+    wait_until("the check for load balancers fails", || Reply::read(api.send("GET", "/v1/health", "")).status == 503);
 }
 
 fn the_console_needs_no_quorum(api: &Api) {
-    api.get("/v1/whoami").is(200).has(json!({"user": "watcher"}));
-    api.without("Authorization").get("/").is(200);
-    until("the report shows the outage", || {
-        let report = api.get("/v1/cluster").is(200).json;
+    api.get("/v1/whoami").assert_status(200).has(json!({"user": "watcher"}));
+    api.without("Authorization").get("/").assert_status(200);
+    wait_until("the report shows the outage", || {
+        let report = api.get("/v1/cluster").assert_status(200).json;
         let states: Vec<bool> = report["nodes"].as_array().unwrap().iter().map(|node| node["state"] == "up").collect();
         states == [true, false, false]
             && report["groups"].as_array().unwrap().iter().all(|group| group["outage"].is_string())
@@ -91,30 +91,33 @@ fn a_request_is_charged_for_what_it_will_read(api: &Api) {
         stream.set_nonblocking(true).unwrap();
     }
     let answered = || searches.iter().find(|stream| stream.peek(&mut [0]).is_ok());
-    until("a search is refused", || answered().is_some());
+    wait_until("a search is refused", || answered().is_some());
     let refused = answered().unwrap();
     refused.set_nonblocking(false).unwrap();
-    Reply::read(refused).fails(429, "overloaded");
+    Reply::read(refused).assert_problem(429, "overloaded");
 }
 
-fn only_outcomes_are_stored_and_for_good(cluster: &mut Rig, api: &Api, before: &Reply) {
+fn only_outcomes_are_stored_and_for_good(cluster: &mut TestCluster, api: &Api, before: &Reply) {
     let hasty = api.with("Prefer", "wait=1");
     let body = one("alice", "bank", "10.00");
-    hasty.pay("during", &body).fails(503, "unavailable").has(json!({"id": "during"}));
-    hasty.cancel("other").fails(503, "unavailable");
+    hasty.pay("during", &body).assert_problem(503, "unavailable").has(json!({"id": "during"}));
+    hasty.cancel("other").assert_problem(503, "unavailable");
     let october = json!({"before": "2020-11-01T00:00:00Z"});
-    hasty.post("/v1/ledgers/EUR/close-period", october).fails(503, "unavailable").says("may reject late transfers");
+    hasty
+        .post("/v1/ledgers/EUR/close-period", october)
+        .assert_problem(503, "unavailable")
+        .assert_contains("may reject late transfers");
     // Never a partial list, and never "not found".
-    hasty.get("/v1/ledgers/EUR/accounts").fails(503, "unavailable");
-    hasty.transaction("before").fails(503, "unavailable");
+    hasty.get("/v1/ledgers/EUR/accounts").assert_problem(503, "unavailable");
+    hasty.transaction("before").assert_problem(503, "unavailable");
     let batch = json!({"transactions": [{"id": "during", "transfers": body["transfers"]}]});
-    hasty.post("/v1/batch", batch).is(200).has(json!({"unknown": 1, "results": [{"status": 503}]}));
+    hasty.post("/v1/batch", batch).assert_status(200).has(json!({"unknown": 1, "results": [{"status": 503}]}));
 
-    cluster.cluster.kill(NodeId(1)).unwrap();
+    cluster.local.kill(NodeId(1)).unwrap();
     cluster.start_all();
-    until("the payment gets its outcome", || api.pay("during", &body).status != 503);
-    api.pay("during", &body).is(201);
-    api.pay("before", &one("alice", "bank", "1.00")).replays(before);
+    wait_until("the payment gets its outcome", || api.pay("during", &body).status != 503);
+    api.pay("during", &body).assert_status(201);
+    api.pay("before", &one("alice", "bank", "1.00")).assert_replays(before);
     assert_eq!(api.balance("alice"), "89.00");
-    api.get("/v1/health").is(200);
+    api.get("/v1/health").assert_status(200);
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::api::{Api, assert_has, leg, one};
-use crate::support::Rig;
+use crate::support::TestCluster;
 
 const PATH: &str = "/v1/transactions";
 
@@ -20,11 +20,11 @@ fn finds(api: &Api, query: &str, expected: &str) {
 
 /// Pays after a list has been read. That advances all groups to one cut, so the order does not depend on their clocks.
 fn pay(api: &Api, key: &str, body: Value, status: u16) -> Value {
-    api.get(&format!("{PATH}?limit=1")).is(200);
-    api.pay(key, &body).is(status).json
+    api.get(&format!("{PATH}?limit=1")).assert_status(200);
+    api.pay(key, &body).assert_status(status).json
 }
 
-pub(super) fn support_finds_a_payment_by_what_it_knows(_: &Rig, api: &Api) {
+pub(super) fn support_finds_a_payment_by_what_it_knows(_: &TestCluster, api: &Api) {
     api.open(&[("l:dana", "100.00"), ("l:hotel", "0.00")]);
     let stay = |amount: &str| {
         let transfers = [leg("l:dana", "l:hotel", amount)];
@@ -33,9 +33,9 @@ pub(super) fn support_finds_a_payment_by_what_it_knows(_: &Rig, api: &Api) {
     };
     let held = pay(api, "l:auth@978:l:dana", stay("87.50"), 201);
     pay(api, "l:declined", stay("50.00"), 402);
-    api.get(PATH).is(200);
+    api.get(PATH).assert_status(200);
     api.follow("l:capture", "l:auth@978:l:dana/capture", json!({"amounts": ["80.00"], "metadata": {"room": "7"}}))
-        .is(201);
+        .assert_status(201);
     let import = json!({"transfers": [leg("bank", "l:dana", "1.00")], "effective_at": "2019-03-01T00:00:00Z"});
     let last = pay(api, "l:import", import, 201);
 
@@ -80,21 +80,23 @@ pub(super) fn support_finds_a_payment_by_what_it_knows(_: &Rig, api: &Api) {
         format!("cursor={next}&reference=other").as_str(),
         format!("cursor={next}00").as_str(),
     ] {
-        api.get(&format!("{PATH}?{query}")).fails(400, "invalid_request");
+        api.get(&format!("{PATH}?{query}")).assert_problem(400, "invalid_request");
     }
-    api.get(&format!("{PATH}?account=l:dana")).fails(400, "invalid_request").has(json!({"parameter": "ledger"}));
-    api.get(&format!("{PATH}?ledger=978&amount=30")).fails(400, "invalid_amount");
-    api.get(&format!("{PATH}?ledger=XXX")).fails(404, "no_such_ledger");
+    api.get(&format!("{PATH}?account=l:dana"))
+        .assert_problem(400, "invalid_request")
+        .has(json!({"parameter": "ledger"}));
+    api.get(&format!("{PATH}?ledger=978&amount=30")).assert_problem(400, "invalid_amount");
+    api.get(&format!("{PATH}?ledger=XXX")).assert_problem(404, "no_such_ledger");
 }
 
-pub(super) fn a_reference_alone_only_finds_money(_: &Rig, api: &Api) {
+pub(super) fn a_reference_alone_only_finds_money(_: &TestCluster, api: &Api) {
     api.open(&[("r4:shop", "0.00")]);
     pay(api, "r4:zero", json!({"transfers": [leg("bank", "r4:shop", "0.00")], "reference": "r4"}), 201);
     finds(api, "reference=r4", "");
     finds(api, "reference=r4&outcome=committed", "r4:zero");
 }
 
-pub(super) fn a_tenant_lists_only_its_own(cluster: &Rig, api: &Api) {
+pub(super) fn a_tenant_lists_only_its_own(cluster: &TestCluster, api: &Api) {
     let users = ["yen --role reader --ledgers 392 --names all", "r29 --role reader --ledgers 978 --names r29"];
     let [yen, prefixed] = cluster.tokens(users).map(|token| api.as_user(&token));
     api.open(&[("r29:a", "0.00")]);
@@ -109,7 +111,7 @@ pub(super) fn a_tenant_lists_only_its_own(cluster: &Rig, api: &Api) {
     finds(api, "text=r29", "other:paid r29:paid r29:key");
     finds(&prefixed, "outcome=any", "r29:paid r29:key");
     finds(&yen, "text=r29", "");
-    yen.get(&format!("{PATH}?ledger=978")).fails(403, "denied");
+    yen.get(&format!("{PATH}?ledger=978")).assert_problem(403, "denied");
 }
 
 /// Checks that a list continues after a move as it would have before.

@@ -51,17 +51,17 @@ fn generated_keys_name_transactions() {
     let [holds, captures, refunds, unused] = std::array::from_fn(|_| generated_keys(&mut rng));
     let body = json!({"transfers": [leg("bank", "alice", "3.00")], "hold": {"seconds": 600}});
     for (((hold, capture), refund), unused) in holds.iter().zip(&captures).zip(&refunds).zip(&unused) {
-        let first = api.pay(hold, &body).is(201).has(json!({"id": hold}));
-        api.pay(&format!("\"{hold}\""), &body).replays(&first);
-        api.get(first.header("location")).is(200).has(json!({"id": hold}));
-        cluster.expect(0, &format!("pay bank alice 3.00 --ledger EUR --hold 600s --name {hold}"), "replayed");
+        let first = api.pay(hold, &body).assert_status(201).has(json!({"id": hold}));
+        api.pay(&format!("\"{hold}\""), &body).assert_replays(&first);
+        api.get(first.header("location")).assert_status(200).has(json!({"id": hold}));
+        cluster.assert_cli(0, &format!("pay bank alice 3.00 --ledger EUR --hold 600s --name {hold}"), "replayed");
 
         let captured = api.follow(capture, &format!("{}/capture", percent_encoded(hold)), json!({"full": true}));
-        captured.is(201).has(json!({"captures": hold}));
-        cluster.says(0, &format!("txn reverse {capture} 2.00 --name {refund}"));
-        cluster.expect(0, &format!("txn show {refund}"), capture);
-        cluster.says(0, &format!("txn cancel --name {unused}"));
-        api.pay(unused, &one("bank", "alice", "1.00")).fails(402, "cancelled");
+        captured.assert_status(201).has(json!({"captures": hold}));
+        cluster.run_cli(0, &format!("txn reverse {capture} 2.00 --name {refund}"));
+        cluster.assert_cli(0, &format!("txn show {refund}"), capture);
+        cluster.run_cli(0, &format!("txn cancel --name {unused}"));
+        api.pay(unused, &one("bank", "alice", "1.00")).assert_problem(402, "cancelled");
 
         // One row a page, so that the name passes through a cursor.
         let rows = api.list("/v1/transactions", &format!("text={}", percent_encoded(hold)), 1);
@@ -69,7 +69,7 @@ fn generated_keys_name_transactions() {
         assert_eq!(found, [capture, hold]);
     }
     assert_eq!(api.balance("alice"), format!("{}.00", holds.len()));
-    cluster.says(0, "cluster audit");
+    cluster.run_cli(0, "cluster audit");
 }
 
 #[test]
@@ -77,34 +77,34 @@ fn a_ledger_needs_no_number() {
     let (cluster, api) = start("http-ledger-numbers", &[1]);
     let define = |name: &str, scale: usize| api.put(&format!("/v1/ledgers/{name}"), json!({"scale": scale}));
 
-    define("EUR", 2).is(200).has(json!({"number": 978}));
-    define("EUR", 3).fails(409, "exists_different").says("scale 2");
-    define("WIDE", 39).is(400);
+    define("EUR", 2).assert_status(200).has(json!({"number": 978}));
+    define("EUR", 3).assert_problem(409, "exists_different").assert_contains("scale 2");
+    define("WIDE", 39).assert_status(400);
 
     let replies = api.race(8, |_, index| define("USD", index % 2));
-    let winner = api.get("/v1/ledgers/USD").is(200).json;
+    let winner = api.get("/v1/ledgers/USD").assert_status(200).json;
     assert_eq!(count(&replies, 409), 4, "{replies:?}");
     assert!(replies.iter().all(|reply| reply.status == 409 || reply.json == winner), "{replies:?}");
-    let replies = api.race(8, |_, index| define(&format!("L{index}"), 2).is(201));
+    let replies = api.race(8, |_, index| define(&format!("L{index}"), 2).assert_status(201));
     assert_eq!(replies.iter().map(|reply| reply.json["number"].as_u64()).collect::<BTreeSet<_>>().len(), 8);
 
     // CHF would get this number. Another ledger has it, and the next two have accounts.
     let preferred = 1_669_932_824;
-    api.put("/v1/ledgers/OTHER", json!({"number": preferred, "scale": 2})).is(201);
+    api.put("/v1/ledgers/OTHER", json!({"number": preferred, "scale": 2})).assert_status(201);
     let books = Books::new(cluster.client.clone());
     for (ledger, account) in [(preferred + 1, "~100001"), (preferred + 2, "stray")] {
         let create = Create::new(ledger.to_string().parse().unwrap(), account.parse().unwrap());
         cluster.block_on(books.create(&create, None)).unwrap();
     }
-    cluster.expect(0, "ledger define CHF --scale 2", "created");
-    cluster.expect(0, "ledger define CHF --scale 2", "exists");
-    define("CHF", 2).is(200).has(json!({"number": preferred + 3}));
+    cluster.assert_cli(0, "ledger define CHF --scale 2", "created");
+    cluster.assert_cli(0, "ledger define CHF --scale 2", "exists");
+    define("CHF", 2).assert_status(200).has(json!({"number": preferred + 3}));
 
     let [token] = cluster.tokens(["swiss --role manager --ledgers CHF --names swiss"]);
     let swiss = api.as_user(&token);
-    swiss.put("/v1/ledgers/CHF", json!({"scale": 2})).is(200);
-    swiss.put("/v1/ledgers/CHF/accounts/alice", json!({})).is(201);
+    swiss.put("/v1/ledgers/CHF", json!({"scale": 2})).assert_status(200);
+    swiss.put("/v1/ledgers/CHF/accounts/alice", json!({})).assert_status(201);
     for ledger in ["EUR", "USD", "NEW"] {
-        swiss.put(&format!("/v1/ledgers/{ledger}"), json!({"scale": 2})).fails(403, "denied");
+        swiss.put(&format!("/v1/ledgers/{ledger}"), json!({"scale": 2})).assert_problem(403, "denied");
     }
 }

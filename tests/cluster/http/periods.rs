@@ -22,12 +22,12 @@ fn before(day: &str) -> Value {
 #[test]
 fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
     let (cluster, api) = start("http-periods", &[1]);
-    api.put("/v1/ledgers/EUR/accounts/alice", json!({})).is(201);
-    api.pay("september", &booking("09-30", "100.00")).is(201);
-    let october = api.pay("october", &booking("10-31", "20.00")).is(201);
-    let report = |query: &str| api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}{query}")).is(200);
-    let statement = || api.get(&format!("/v1/ledgers/EUR/accounts/alice/entries?{OCTOBER}")).is(200);
-    assert_eq!(api.get(CLOSING).is(200).json, json!({}));
+    api.put("/v1/ledgers/EUR/accounts/alice", json!({})).assert_status(201);
+    api.pay("september", &booking("09-30", "100.00")).assert_status(201);
+    let october = api.pay("october", &booking("10-31", "20.00")).assert_status(201);
+    let report = |query: &str| api.get(&format!("/v1/ledgers/EUR/report?{OCTOBER}{query}")).assert_status(200);
+    let statement = || api.get(&format!("/v1/ledgers/EUR/accounts/alice/entries?{OCTOBER}")).assert_status(200);
+    assert_eq!(api.get(CLOSING).assert_status(200).json, json!({}));
 
     let [finance, till, tenant] = cluster
         .tokens([
@@ -37,30 +37,33 @@ fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
         ])
         .map(|token| api.as_user(&token));
     for stranger in [&till, &tenant] {
-        stranger.post(CLOSE, before("11-01")).fails(403, "denied");
+        stranger.post(CLOSE, before("11-01")).assert_problem(403, "denied");
     }
-    till.post(CLOSE, before("11-01")).says("needs the role manager");
+    till.post(CLOSE, before("11-01")).assert_contains("needs the role manager");
     api.post(CLOSE, json!({"before": "2999-01-01T00:00:00Z"}))
-        .fails(400, "invalid_request")
+        .assert_problem(400, "invalid_request")
         .has(json!({"pointer": "#/before"}));
-    api.post("/v1/ledgers/USD/close-period", before("11-01")).fails(404, "no_such_ledger");
-    api.pay("refusals-set-no-fence", &booking("09-01", "1.00")).is(201);
+    api.post("/v1/ledgers/USD/close-period", before("11-01")).assert_problem(404, "no_such_ledger");
+    api.pay("refusals-set-no-fence", &booking("09-01", "1.00")).assert_status(201);
 
-    finance.post(CLOSE, before("10-01")).is(200).has(json!({"totals_kept": false}));
+    finance.post(CLOSE, before("10-01")).assert_status(200).has(json!({"totals_kept": false}));
     let chart = json!({"lines": [{"label": "Cash", "type": "asset", "match": "bank"}]});
-    finance.put("/v1/ledgers/EUR/chart", chart).is(200);
-    finance.post(CLOSE, before("10-01")).is(200).has(json!({"totals_kept": true}));
+    finance.put("/v1/ledgers/EUR/chart", chart).assert_status(200);
+    finance.post(CLOSE, before("10-01")).assert_status(200).has(json!({"totals_kept": true}));
     report("").has(json!({"complete": false}));
     statement().has(json!({"complete": false}));
 
-    finance.post(CLOSE, before("11-01")).is(200).has(json!({"closed_before": CLOSED_BEFORE, "totals_kept": true}));
-    finance.post(CLOSE, before("10-01")).fails(409, "already_closed");
-    let closing = till.get(CLOSING).is(200).has(json!({"closed_before": CLOSED_BEFORE}));
+    finance
+        .post(CLOSE, before("11-01"))
+        .assert_status(200)
+        .has(json!({"closed_before": CLOSED_BEFORE, "totals_kept": true}));
+    finance.post(CLOSE, before("10-01")).assert_problem(409, "already_closed");
+    let closing = till.get(CLOSING).assert_status(200).has(json!({"closed_before": CLOSED_BEFORE}));
     assert_obeys(CLOSING, &closing);
 
-    api.pay("late", &booking("10-31", "5.00")).fails(402, "period_closed");
-    api.pay("october", &booking("10-31", "20.00")).replays(&october);
-    api.pay("november", &booking("11-01", "7.00")).is(201);
+    api.pay("late", &booking("10-31", "5.00")).assert_problem(402, "period_closed");
+    api.pay("october", &booking("10-31", "20.00")).assert_replays(&october);
+    api.pay("november", &booking("11-01", "7.00")).assert_status(201);
     let figures = json!({"opening": "101.00", "change": "20.00", "closing": "121.00"});
     let kept = report("").has(json!({"complete": true, "totals": {"asset": figures}}));
     assert_eq!(kept.json, report("&recompute=true").json);
@@ -73,9 +76,9 @@ fn a_closed_period_rejects_late_bookings_and_its_report_is_final() {
 fn announces_each_closing_once(api: &Api) {
     let target = "/v1/events?type=period.closed";
     let closed = |before| json!({"ledger": "EUR", "closed_before": before});
-    let events = api.get(target).is(200);
+    let events = api.get(target).assert_status(200);
     assert_obeys(target, &events);
     let data = ["2020-10-01T00:00:00.000000Z", CLOSED_BEFORE].map(|before| json!({"data": closed(before)}));
-    events.has(json!({"data": data})).says("finance");
+    events.has(json!({"data": data})).assert_contains("finance");
     assert_eq!(api.stream("/v1/changes", "limit=1000").0.matches("\"type\":\"period_closed\"").count(), 2);
 }

@@ -5,13 +5,13 @@ use std::borrow::Cow;
 use drachma_client::Status;
 use drachma_client::books::Date;
 use drachma_formats::date;
-use drachma_payments::{Answer, Ledger, Leg, Payer, Payment, Question};
+use drachma_payments::{DriverRequest, DriverResponse, Ledger, Leg, Payer, Payment};
 use serde_json::{Value, json};
 
 use super::api::{Api, Reply, assert_has, count, leg, one};
-use crate::support::Rig;
+use crate::support::TestCluster;
 
-pub(super) fn a_caller_writes_out_what_takes_everything(cluster: &Rig, api: &Api) {
+pub(super) fn a_caller_writes_out_what_takes_everything(cluster: &TestCluster, api: &Api) {
     // No preference brings the short forms back.
     let callers = [api.clone(), api.with("prefer", "handling=strict"), api.with("prefer", "handling=lenient")];
     api.open(&[("x:a", "9.00"), ("x:b", "0.00")]);
@@ -26,63 +26,63 @@ pub(super) fn a_caller_writes_out_what_takes_everything(cluster: &Rig, api: &Api
         ("x:refund", "/x:capture/reverse", json!({}), json!({"full": true, "amounts": []}), "#/amounts"),
     ] {
         for caller in &callers {
-            send(caller, key, action, &old).is(400).has(json!({"pointer": pointer}));
+            send(caller, key, action, &old).assert_status(400).has(json!({"pointer": pointer}));
         }
-        let first = send(api, key, action, &new).is(201);
+        let first = send(api, key, action, &new).assert_status(201);
         for caller in &callers {
-            send(caller, key, action, &new).replays(&first);
-            send(caller, key, action, &old).is(400).has(json!({"final": false}));
+            send(caller, key, action, &new).assert_replays(&first);
+            send(caller, key, action, &old).assert_status(400).has(json!({"final": false}));
         }
     }
     assert_eq!([api.balance("x:a"), api.balance("x:b")], ["0.00", "9.00"]);
 
     for body in [json!({"full": false}), json!({"amounts": []}), json!({"full": true, "amounts": ["1.00"]})] {
-        send(api, "x:more", "/x:sweep/reverse", &body).fails(400, "invalid_request");
+        send(api, "x:more", "/x:sweep/reverse", &body).assert_problem(400, "invalid_request");
     }
     let empty = |api: &Api| api.with("Idempotency-Key", "x:more").ask("POST", "/v1/transactions/x:sweep/reverse", "");
-    empty(api).fails(400, "invalid_request").says("full");
-    empty(&api.without("Content-Type")).fails(400, "invalid_request");
+    empty(api).assert_problem(400, "invalid_request").assert_contains("full");
+    empty(&api.without("Content-Type")).assert_problem(400, "invalid_request");
 
     let item = |id, from, to, amount| json!({"id": id, "transfers": [leg(from, to, amount)]});
     let items = [item("x:2", "x:b", "x:a", "1.00"), item("x:1", "x:b", "x:a", "all")];
-    let refusal = api.post("/v1/batch", json!({"transactions": items})).fails(400, "invalid_amount");
-    refusal.has(json!({"pointer": "#/transactions/1/transfers/0/amount"})).says("sweep");
-    api.transaction("x:2").is(404);
+    let refusal = api.post("/v1/batch", json!({"transactions": items})).assert_problem(400, "invalid_amount");
+    refusal.has(json!({"pointer": "#/transactions/1/transfers/0/amount"})).assert_contains("sweep");
+    api.transaction("x:2").assert_status(404);
 
-    cluster.says(2, "pay x:b x:a all --ledger EUR --name x:3");
-    cluster.says(2, "pay x:b x:a --ledger EUR --name x:3");
-    cluster.expect(0, "pay x:b x:a --sweep --ledger EUR --name x:3", "9.00");
-    cluster.says(2, "txn reverse x:3 --name x:4");
-    cluster.expect(0, "txn reverse x:3 --full --name x:4", "9.00");
-    cluster.says(2, "transfer 1 2 --sweep");
+    cluster.run_cli(2, "pay x:b x:a all --ledger EUR --name x:3");
+    cluster.run_cli(2, "pay x:b x:a --ledger EUR --name x:3");
+    cluster.assert_cli(0, "pay x:b x:a --sweep --ledger EUR --name x:3", "9.00");
+    cluster.run_cli(2, "txn reverse x:3 --name x:4");
+    cluster.assert_cli(0, "txn reverse x:3 --full --name x:4", "9.00");
+    cluster.run_cli(2, "transfer 1 2 --sweep");
 }
 
-pub(super) fn a_caller_cannot_misdate(cluster: &Rig, api: &Api) {
+pub(super) fn a_caller_cannot_misdate(cluster: &TestCluster, api: &Api) {
     api.open(&[("y:a", "0.00")]);
     let dated = |at| json!({"transfers": [leg("bank", "y:a", "5.00")], "effective_at": at});
     let refund = |at| json!({"amounts": ["1.00"], "effective_at": at});
-    let refused = |reply: Reply| reply.fails(400, "invalid_request").has(json!({"pointer": "#/effective_at"}));
+    let refused = |reply: Reply| reply.assert_problem(400, "invalid_request").has(json!({"pointer": "#/effective_at"}));
 
     let typo = dated("2925-03-01T00:00:00Z");
     refused(api.pay("y:typo", &typo));
     let command = "pay bank y:a 5.00 --ledger EUR --effective-at 2925-03-01 --name y:typo";
-    cluster.expect(2, command, "a year ahead");
+    cluster.assert_cli(2, command, "a year ahead");
 
     // A caller whose clock is wrong sends it all the same. Its retries must learn that it has paid.
     let date = Date(date::parse("2925-03-01").unwrap());
     let payment =
         Payment { effective_at: Some(date), ..Payment::of([Leg::parse("EUR", "bank", "y:a", "5.00").unwrap()]) };
     let mut payer = Payer::new(&"y:typo".parse().unwrap(), Cow::Owned(payment), date).unwrap();
-    payer.on_answer(Ok(Answer::Ledger(Ledger { name: "EUR".parse().ok(), number: 978, scale: 2 })));
-    let Question::Transact(transaction) = payer.question() else { panic!("a payment only needs its ledger") };
+    payer.on_answer(Ok(DriverResponse::Ledger(Ledger { name: "EUR".parse().ok(), number: 978, scale: 2 })));
+    let DriverRequest::Transact(transaction) = payer.question() else { panic!("a payment only needs its ledger") };
     assert_eq!(cluster.block_on(cluster.client.transact(transaction, None)).status, Status::Committed);
-    assert_eq!(api.pay("y:typo", &typo).is(201).header("idempotent-replayed"), "true");
-    cluster.expect(0, command, "replayed");
+    assert_eq!(api.pay("y:typo", &typo).assert_status(201).header("idempotent-replayed"), "true");
+    cluster.assert_cli(0, command, "replayed");
     assert_eq!(api.balance("y:a"), "5.00");
 
-    api.pay("y", &dated("2020-03-01T00:00:00Z")).is(201);
+    api.pay("y", &dated("2020-03-01T00:00:00Z")).assert_status(201);
     refused(api.follow("y:1", "y/reverse", refund("2020-02-29T00:00:00Z")));
-    api.follow("y:1", "y/reverse", refund("2020-03-01T00:00:00Z")).is(201);
+    api.follow("y:1", "y/reverse", refund("2020-03-01T00:00:00Z")).assert_status(201);
 }
 
 /// A hold of 7 from an account, on condition that it has no other.
@@ -94,7 +94,7 @@ fn only_hold(ledger: &str, from: &str) -> Value {
     })
 }
 
-pub(super) fn held_is_what_leaves_an_account_under_every_rule(cluster: &Rig, api: &Api) {
+pub(super) fn held_is_what_leaves_an_account_under_every_rule(cluster: &TestCluster, api: &Api) {
     for (name, rule, from, to) in [
         ("z:loan", "no_credit_balance", "z:loan", "bank"),
         ("z:wallet", "no_overdraft", "bank", "z:wallet"),
@@ -102,10 +102,10 @@ pub(super) fn held_is_what_leaves_an_account_under_every_rule(cluster: &Rig, api
     ] {
         let path = format!("/v1/ledgers/JPY/accounts/{name}");
         let yen = |from, to, amount| json!([{"ledger": "JPY", "from": from, "to": to, "amount": amount}]);
-        api.put(&path, json!({"rule": rule})).is(201);
-        api.pay(name, &json!({"transfers": yen(from, to, "100")})).is(201);
+        api.put(&path, json!({"rule": rule})).assert_status(201);
+        api.pay(name, &json!({"transfers": yen(from, to, "100")})).assert_status(201);
         api.pay(&format!("{name}:in"), &json!({"transfers": yen("bank", name, "3"), "hold": {"seconds": 3600}}))
-            .is(201);
+            .assert_status(201);
         let replies = api.race(4, |api, index| api.pay(&format!("{name}:{index}"), &only_hold("JPY", name)));
         assert_eq!((count(&replies, 201), count(&replies, 402)), (1, 3), "{rule}: {replies:?}");
 
@@ -113,13 +113,13 @@ pub(super) fn held_is_what_leaves_an_account_under_every_rule(cluster: &Rig, api
         api.get(&path).has(amounts.clone());
         let listed = api.list("/v1/ledgers/JPY/accounts", "", 100).into_iter().find(|account| account["name"] == name);
         assert_has(&listed.unwrap(), &amounts);
-        let shown = cluster.says(0, &format!("account show {name} --ledger JPY --output json"));
+        let shown = cluster.run_cli(0, &format!("account show {name} --ledger JPY --output json"));
         assert!(shown.contains(r#""held":"7","incoming":"3""#), "{shown}");
         for (status, most) in [(1, "6"), (0, "7")] {
             let condition = json!({"ledger": "JPY", "account": name, "at_most": most, "of": "held"});
             let body = json!({"conditions": [condition], "transfers": yen("bank", name, "0")});
             cluster.scratch.file("held.json", &body.to_string());
-            cluster.says(status, &format!("txn run held.json --run-id {name}:at-most-{most}"));
+            cluster.run_cli(status, &format!("txn run held.json --run-id {name}:at-most-{most}"));
         }
     }
 }

@@ -12,28 +12,29 @@ use serde_json::{Value, json};
 use super::{BACKUPS, Release, restore};
 use crate::http::api::Api;
 use crate::http::schema::{assert_obeys, is_date};
-use crate::support::{PATIENCE, Rig, configuration, content, text};
+use crate::support::{TIMEOUT, TestCluster, configuration, content, text};
 
 /// The turns of the client.
 const TURNS: usize = 60;
 
 /// Returns the names that have got outcomes. The ledger must let no excess in.
-fn play(cluster: &Rig, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
-    let mut requests = VecDeque::from([hostile.opening()]);
+fn play(cluster: &TestCluster, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
+    let mut requests = VecDeque::from([hostile.setup()]);
     let mut names = Vec::new();
     for _ in 0..TURNS {
         requests.extend(hostile.draw());
     }
     let client = &cluster.client;
-    let map = cluster.cluster.settings().shard_map();
-    let wait = Some(PATIENCE);
+    let map = cluster.local.settings().shard_map();
+    let wait = Some(TIMEOUT);
     while let Some(request) = requests.pop_front() {
         let (status, excess) = match &request {
             Request::Honest(transaction) | Request::Transaction(transaction) => {
                 let done = cluster.block_on(client.transact(transaction, wait));
                 names.extend(done.decision.and(transaction.name()).cloned());
                 if done.status == Status::Committed {
-                    let follow_ups = hostile.sequel(&transaction.operations, done.decision.map(|decision| decision.at));
+                    let follow_ups =
+                        hostile.follow_ups(&transaction.operations, done.decision.map(|decision| decision.at));
                     for follow_up in follow_ups.into_iter().rev() {
                         requests.push_front(follow_up);
                     }
@@ -59,7 +60,7 @@ fn play(cluster: &Rig, hostile: &mut Hostile<'_>) -> Vec<TxnName> {
 /// Reads all pages of every resource that shows rows. Changes of keys only exist from the cursor `restored` on.
 fn read_over_http(api: &Api, names: &[TxnName], restored: &str) {
     let get = |target: &str| {
-        let reply = api.get(target).is(200);
+        let reply = api.get(target).assert_status(200);
         assert_obeys(target, &reply);
         reply.json
     };
@@ -121,7 +122,7 @@ fn assert_documents(lines: &str) {
     }
 }
 
-fn read_with_commands(cluster: &Rig) {
+fn read_with_commands(cluster: &TestCluster) {
     let ledger = hostile::definition().name;
     let statements = hostile::accounts().map(|(_, name)| format!("account statement {name} --ledger {ledger}"));
     let holds = format!("account holds --ledger {ledger}");
@@ -155,22 +156,22 @@ fn every_reader_copes_with_what_a_hostile_client_has_committed() {
     let backups = Release::old_backup("misleading-rows").unpack(BACKUPS);
     let shape = configuration(1, &[&[1], &[1]]);
     let mut cluster = restore(&backups.path("backup"), &shape);
-    let map = cluster.cluster.settings().shard_map();
+    let map = cluster.local.settings().shard_map();
     let mut rng = cluster.rng.fork();
     let mut below = |bound| rng.below(bound);
     let mut hostile = Hostile::new(&map, 1 << 64, &mut below);
     let api = Api::new(&cluster);
     // The old rows are in ledger 1.
-    api.put("/v1/ledgers/old", json!({"number": 1, "scale": 0})).is(201);
-    let now = api.without("Prefer").get("/v1/changes?from=now").is(200).json;
+    api.put("/v1/ledgers/old", json!({"number": 1, "scale": 0})).assert_status(201);
+    let now = api.without("Prefer").get("/v1/changes?from=now").assert_status(200).json;
     let names = play(&cluster, &mut hostile);
     read_over_http(&api, &names, now["cursor"].as_str().unwrap());
     read_with_commands(&cluster);
 
     let restored = restore(&cluster.scratch.path("saved"), &shape);
-    restored.says(0, "cluster audit");
+    restored.run_cli(0, "cluster audit");
 
-    cluster.cluster.stop_all().unwrap();
-    cluster.expect(0, "backup recover --data data --into recovered --yes", "healthy");
-    cluster.says(0, "backup verify recovered/backup");
+    cluster.local.stop_all().unwrap();
+    cluster.assert_cli(0, "backup recover --data data --into recovered --yes", "healthy");
+    cluster.run_cli(0, "backup verify recovered/backup");
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use drachma_client::{Operation, Pend, Span, Status, Transaction, Transfer};
+use drachma_client::{Operation, PlaceHold, Span, Status, Transaction, Transfer};
 use drachma_formats::literals::read;
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{BACKUPS, Release, restore};
 use crate::http::api::Api;
 use crate::support::raw::capture;
-use crate::support::{PATIENCE, Rig, configuration, text, transfer};
+use crate::support::{TIMEOUT, TestCluster, configuration, text, transfer};
 
 const LAST_SECOND: &str = "9999-12-31T23:59:59.000000Z";
 
@@ -19,7 +19,7 @@ fn consume(api: &Api, cursor: &str) -> Vec<Value> {
     let mut cursor = cursor.to_owned();
     let mut changes = Vec::new();
     loop {
-        let page = api.get(&format!("/v1/changes?from={cursor}")).is(200).json;
+        let page = api.get(&format!("/v1/changes?from={cursor}")).assert_status(200).json;
         for transaction in page["transactions"].as_array().unwrap() {
             changes.extend(transaction["changes"].as_array().unwrap().iter().cloned());
         }
@@ -31,14 +31,14 @@ fn consume(api: &Api, cursor: &str) -> Vec<Value> {
 }
 
 /// The output of a command that prints JSON lines.
-fn lines(cluster: &Rig, line: &str) -> Vec<Value> {
+fn lines(cluster: &TestCluster, line: &str) -> Vec<Value> {
     let output = cluster.cli(&line.split(' ').chain(["--output", "json", "--timeout", "30s"]).collect::<Vec<_>>());
     assert!(output.status.success(), "{line}: {output:?}");
     text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// The transactions of a stream, without the cursors, which name their cluster.
-fn history(cluster: &Rig, options: &str) -> Vec<Value> {
+fn history(cluster: &TestCluster, options: &str) -> Vec<Value> {
     lines(cluster, &format!("changes{options}"))
         .iter()
         .map(|transaction| json!([transaction["id"], transaction["changes"]]))
@@ -46,18 +46,18 @@ fn history(cluster: &Rig, options: &str) -> Vec<Value> {
 }
 
 /// Sends the recorded requests again, and new ones of their kinds, within a group and across groups.
-fn only_stored_outcomes_remain(cluster: &Rig) {
+fn only_stored_outcomes_remain(cluster: &TestCluster) {
     const DAY: u64 = 24 * 60 * 60 * 1000;
     let word =
         |status| if let Status::Rejected(reason) = status { reason.to_string() } else { status.name().to_owned() };
     let take_derived_id = |id, credit| {
-        let derived = TxnId { id: TransferId(id), first: AccountId(1) }.posting(0);
+        let derived = TxnId { id: TransferId(id), first: AccountId(1) }.posting_id(0);
         let transfers = [transfer(0, 1, credit, 1), transfer(derived.0, 1, credit, 2)];
         let transaction = Transaction::new(TransferId(id), Vec::new(), transfers.map(Operation::Transfer).into());
-        cluster.block_on(cluster.client.transact(&transaction, Some(PATIENCE))).status
+        cluster.block_on(cluster.client.transact(&transaction, Some(TIMEOUT))).status
     };
     let endless_hold = |id, credit| {
-        Operation::Pend(Pend {
+        Operation::Hold(PlaceHold {
             transfer: transfer(id, 1, credit, 1),
             timeout: Some(Span::from_millis(3_000_000 * DAY)),
         })
@@ -90,25 +90,25 @@ fn misleading_rows_of_an_old_backup_stop_no_reader() {
     // The move leaves copies of the rows behind, and brings the sides of some together.
     for line in ["account move 11 g1", "cluster audit", "backup backup", "backup verify backup", "ledger export books"]
     {
-        cluster.says(0, line);
+        cluster.run_cli(0, line);
     }
     let exported = |file: &str| fs::read_to_string(cluster.scratch.path(&format!("books/{file}.csv"))).unwrap();
     assert_eq!(exported("holds").matches(LAST_SECOND).count(), 2);
     assert_eq!(exported("transfers").matches("0583559c0bf62fa2e0ff53e23e84b292").count(), 2);
 
     let all = history(&cluster, "");
-    cluster.cluster.stop_all().unwrap();
+    cluster.local.stop_all().unwrap();
     for line in ["backup recover collect --data data/n1 recovered --yes", "backup recover merge recovered --yes"] {
-        cluster.says(0, line);
+        cluster.run_cli(0, line);
     }
     assert_eq!(history(&cluster, " --backup recovered/backup"), all);
 
     let restored = restore(&cluster.scratch.path("backup"), &configuration(1, &[&[1]]).replace("g2", "g1"));
-    restored.says(0, "cluster audit");
+    restored.run_cli(0, "cluster audit");
     restored.must_commit(capture(0x300, transfer(0xb2, 1, 2, 1), None));
     for line in ["backup again", "backup verify again"] {
-        restored.says(0, line);
+        restored.run_cli(0, line);
     }
     assert_eq!(history(&restored, "")[..all.len()], all);
-    assert_eq!(restored.says(0, "balance 1"), "86\n");
+    assert_eq!(restored.run_cli(0, "balance 1"), "86\n");
 }

@@ -26,8 +26,8 @@ use drachma_protocol::message::operator::{MovePhase, NoArguments, OperatorAnswer
 use serde_json::Value;
 
 use crate::http::api::Api;
-use crate::support::{Rig, Scratch, configuration, until};
-use step::Step;
+use crate::support::{ScratchDir, TestCluster, configuration, wait_until};
+use step::RecordedStep;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -42,7 +42,7 @@ const BACKUPS: &str = "backups.tar.gz";
 /// Retries, conflicts and reads, with the release's answers. None changes the books.
 const ANSWERS: &str = "answers.jsonl";
 /// Requests that continue what the release has begun, such as the capture of its holds.
-const SEQUEL: &str = "sequel.jsonl";
+const FOLLOW_UPS: &str = "sequel.jsonl";
 /// Requests about what no backup has: transactions in doubt, the access list, stored replies and recent changes of
 /// keys.
 const DATA_ONLY: &str = "data-only.jsonl";
@@ -109,8 +109,8 @@ impl Release {
         [read_json(&self.copy_of(file)), today(file)]
     }
 
-    fn unpack(&self, archive: &str) -> Scratch {
-        let scratch = Scratch::new("release");
+    fn unpack(&self, archive: &str) -> ScratchDir {
+        let scratch = ScratchDir::new("release");
         tar(&scratch, "-xzf", &self.0.join(archive), &["--no-same-owner"]);
         scratch
     }
@@ -121,50 +121,50 @@ impl Release {
         Release::each(|release| check(if release.0.ends_with("0.3.0") { &development } else { release }));
     }
 
-    fn replay(&self, file: &str, cluster: &Rig, api: &Api) {
+    fn replay(&self, file: &str, cluster: &TestCluster, api: &Api) {
         for line in fs::read_to_string(self.0.join(file)).unwrap().lines() {
-            serde_json::from_str::<Step>(line).unwrap().run(cluster, api);
+            serde_json::from_str::<RecordedStep>(line).unwrap().run(cluster, api);
         }
     }
 
     /// The move continues, the transactions in doubt are decided, and the access list is in force.
-    fn finish_its_work(&self, cluster: &mut Rig, api: &Api) {
+    fn finish_its_work(&self, cluster: &mut TestCluster, api: &Api) {
         // The command below would also succeed if the move were forgotten.
-        until("the move continues", || copied_bytes(cluster).is_some());
+        wait_until("the move continues", || copied_bytes(cluster).is_some());
         // It sets the default rate.
-        cluster.expect(0, MOVE, "moved");
-        cluster.settled();
+        cluster.assert_cli(0, MOVE, "moved");
+        cluster.quiescent_state();
         self.replay(DATA_ONLY, cluster, api);
         // Unlike the nodes' copies, this needs the list of the placement group.
-        cluster.expect(0, "access token create newcomer --role reader", "access list");
+        cluster.assert_cli(0, "access token create newcomer --role reader", "access list");
     }
 
     /// The nodes get new ports and new certificates; everything else is as the release left it.
     fn check_data(&self) {
-        let mut cluster = Rig::resume("release", self.unpack(DATA));
+        let mut cluster = TestCluster::resume("release", self.unpack(DATA));
         let api = Api::new(&cluster).as_user(&fs::read_to_string(cluster.scratch.path(TOKEN)).unwrap());
         for node in cluster.nodes() {
             // A node that cannot read a snapshot would get the state from the others.
             let log = cluster.log(node);
-            let data_groups = cluster.cluster.settings().groups_of(node).len();
+            let data_groups = cluster.local.settings().groups_of(node).len();
             assert!(log.matches("snapshot loaded").count() > data_groups, "{node}: {log}");
         }
-        vectors::a_client_connects(self, cluster.line(NodeId(1)));
+        vectors::a_client_connects(self, cluster.raw_connection(NodeId(1)));
         self.finish_its_work(&mut cluster, &api);
         await_expiry(&api, OVERDUE);
-        cluster.says(0, "cluster audit");
+        cluster.run_cli(0, "cluster audit");
         self.replay(ANSWERS, &cluster, &api);
         // Old rows must also survive the newest format version, and a move.
         for line in ["cluster upgrade finish", "shard move all g2"] {
-            cluster.says(0, line);
+            cluster.run_cli(0, line);
         }
         self.replay(ANSWERS, &cluster, &api);
-        self.replay(SEQUEL, &cluster, &api);
-        cluster.says(0, "cluster audit");
+        self.replay(FOLLOW_UPS, &cluster, &api);
+        cluster.run_cli(0, "cluster audit");
         // This compares all rows, old and new, with the live state.
         let backups = self.unpack(BACKUPS);
         for command in ["backup", "backup verify"] {
-            cluster.says(0, &format!("{command} {}", backups.path("plain")));
+            cluster.run_cli(0, &format!("{command} {}", backups.path("plain")));
         }
     }
 
@@ -182,8 +182,8 @@ impl Release {
         let api = Api::new(&cluster);
         await_expiry(&api, OVERDUE);
         self.replay(ANSWERS, &cluster, &api);
-        self.replay(SEQUEL, &cluster, &api);
-        cluster.says(0, "cluster audit");
+        self.replay(FOLLOW_UPS, &cluster, &api);
+        cluster.run_cli(0, "cluster audit");
     }
 }
 
@@ -196,15 +196,15 @@ keys = "all"
 "#;
 
 /// Restores a backup into a new cluster of this shape, with HTTP. `backup` is its path, and any options for it.
-fn restore(backup: &str, shape: &str) -> Rig {
-    let scratch = Scratch::new("shape");
+fn restore(backup: &str, shape: &str) -> TestCluster {
+    let scratch = ScratchDir::new("shape");
     scratch.file("shape.toml", shape);
     scratch.file("users.toml", USERS);
     let line = format!("--config shape.toml backup restore {backup} --access users.toml --prepare new.toml");
     let prepared = scratch.run(&line.split(' ').collect::<Vec<_>>());
     assert!(prepared.status.success(), "{prepared:?}");
-    let cluster = Rig::with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap());
-    cluster.says(0, &format!("backup restore {backup}"));
+    let cluster = TestCluster::with_http("restored", &fs::read_to_string(scratch.path("new.toml")).unwrap());
+    cluster.run_cli(0, &format!("backup restore {backup}"));
     cluster
 }
 
@@ -217,7 +217,7 @@ fn today(file: &str) -> Value {
 }
 
 /// Archives keep hard links, empty folders and permissions, and shrink the log's preallocated segments.
-fn tar(directory: &Scratch, mode: &str, archive: &Path, more: &[&str]) {
+fn tar(directory: &ScratchDir, mode: &str, archive: &Path, more: &[&str]) {
     let output = Command::new("tar").arg(mode).arg(archive).args(more).current_dir(&directory.0).output();
     assert!(
         output.as_ref().is_ok_and(|output| output.status.success()),
@@ -227,11 +227,11 @@ fn tar(directory: &Scratch, mode: &str, archive: &Path, more: &[&str]) {
 }
 
 fn await_expiry(api: &Api, hold: &str) {
-    until("the hold expires", || api.transaction(hold).is(200).json["hold"]["state"] == "expired");
+    wait_until("the hold expires", || api.transaction(hold).assert_status(200).json["hold"]["state"] == "expired");
 }
 
 /// The bytes that the target of [`MOVE`] has acknowledged; `None` unless it is being copied.
-fn copied_bytes(cluster: &mut Rig) -> Option<u64> {
+fn copied_bytes(cluster: &mut TestCluster) -> Option<u64> {
     let leader = cluster.leader(2);
     let OperatorAnswer::Moves(page) = cluster.try_ask(leader, GroupId(2), OperatorCall::Moves(NoArguments {}))? else {
         return None;
@@ -273,25 +273,25 @@ fn a_run_of_a_version_without_manifests_is_not_paid_again_in_another_form() {
     let backups = Release::of("0.3.0").unpack(BACKUPS);
     let cluster = restore(&backups.path("plain"), &configuration(1, &[&[1], &[1]]));
     cluster.scratch.file("raw.csv", "1,21,5\n1,21,5\n");
-    cluster.expect(2, "run raw.csv --deadline 60s --run-id raw-1 --code 2", "without a manifest");
+    cluster.assert_cli(2, "run raw.csv --deadline 60s --run-id raw-1 --code 2", "without a manifest");
     cluster.scratch.file("named.csv", "id,from,to,amount\nx,alice-1,bob-1,0.25\n");
     let line = |options: &str| format!("txn run named.csv --ledger EUR --run-id {options}");
     // A run whose rows all had ids has left no trace of its own id.
     for options in ["named-1", "named-1 --column ignore=id --code 2", "traceless --column ignore=id"] {
-        cluster.expect(2, &line(options), "without a manifest");
+        cluster.assert_cli(2, &line(options), "without a manifest");
     }
-    cluster.expect(0, &line("named-1 --column ignore=id --adopt"), "1 of them replayed");
-    cluster.expect(2, &line("named-1"), "changed or went missing");
+    cluster.assert_cli(0, &line("named-1 --column ignore=id --adopt"), "1 of them replayed");
+    cluster.assert_cli(2, &line("named-1"), "changed or went missing");
     cluster.scratch.file("new.json", r#"{"writes": [{"key": "new", "add": 1}]}"#);
-    cluster.expect(0, "txn run new.json --run-id new/1", "1 committed");
+    cluster.assert_cli(0, "txn run new.json --run-id new/1", "1 committed");
 }
 
 #[test]
 fn a_restore_leaves_out_a_planted_chart() {
     let backups = Release::old_backup("reserved-key").unpack(BACKUPS);
     let cluster = restore(&backups.path("backup"), &configuration(1, &[&[1], &[1]]));
-    Api::new(&cluster).get("/v1/ledgers/EUR/chart").fails(404, "no_such_chart");
+    Api::new(&cluster).get("/v1/ledgers/EUR/chart").assert_problem(404, "no_such_chart");
     cluster.scratch.file("users.toml", USERS);
     let prepare = format!("backup restore {} --access users.toml --prepare again.toml", backups.path("backup"));
-    cluster.expect(0, &prepare, "1 of the reserved keys");
+    cluster.assert_cli(0, &prepare, "1 of the reserved keys");
 }

@@ -4,14 +4,14 @@
 //! sends the same request, and the result gets the stored form.
 
 use drachma_client::{
-    AccountId, Add, Balance, BalanceIs, Condition, CreateResult, Flags, Key, ListOf, ListedRows, NewAccount, Operation,
-    Status, Transaction, Transfer, TransferId,
+    AccountId, Add, Balance, BalanceCondition, Condition, CreateResult, Flags, Key, ListOf, ListedRows, NewAccount,
+    Operation, Status, Transaction, Transfer, TransferId,
 };
 use drachma_formats::date;
 use serde_json::{Value, json};
 
-use crate::support::raw::{alone, capture, hold, release};
-use crate::support::{PATIENCE, Rig, transfer};
+use crate::support::raw::{capture, hold, release, single_transaction};
+use crate::support::{TIMEOUT, TestCluster, transfer};
 
 /// Today's command for a stored one, with the content of its file.
 pub(super) fn renamed(line: &str, file: Option<&str>) -> (String, Option<String>) {
@@ -46,7 +46,7 @@ pub(super) fn with_new_members(mut rows: Value) -> Value {
 }
 
 /// Sends a request that no command makes in that way any more, and returns its former exit status and rows.
-pub(super) fn send(cluster: &Rig, line: &str, file: Option<&str>) -> Option<(i32, Value)> {
+pub(super) fn send(cluster: &TestCluster, line: &str, file: Option<&str>) -> Option<(i32, Value)> {
     let words: Vec<&str> = line.split(' ').collect();
     let option = |name: &str| words.windows(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
     let id = option("--id").map_or(0, hex);
@@ -61,7 +61,7 @@ pub(super) fn send(cluster: &Rig, line: &str, file: Option<&str>) -> Option<(i32
             let id = AccountId(number(account));
             let new =
                 NewAccount { id, ledger: 1, code, flags, user_data_64: user_data(64) as u64, ..Default::default() };
-            let result = match cluster.block_on(cluster.client.create_accounts(&[new], Some(PATIENCE)))[0] {
+            let result = match cluster.block_on(cluster.client.create_accounts(&[new], Some(TIMEOUT)))[0] {
                 Ok(CreateResult::Created) => "created",
                 Ok(CreateResult::Exists) => "exists",
                 other => panic!("{line}: {other:?}"),
@@ -70,21 +70,25 @@ pub(super) fn send(cluster: &Rig, line: &str, file: Option<&str>) -> Option<(i32
         }
         // Its exit status was that of the outcome.
         ["lookup", id, "--at", account, "--cancel"] => {
-            let output = cluster.says(0, &format!("txn cancel --id {id} --account {account} --output json"));
+            let output = cluster.run_cli(0, &format!("txn cancel --id {id} --account {account} --output json"));
             return Some((1, json!([serde_json::from_str::<Value>(output.lines().next().unwrap()).unwrap()])));
         }
         ["transfer", debit, credit, amount, ..] if line.contains("--user-data") => {
             let plain = transfer(id, number(debit), number(credit), number(amount));
             let marked = Transfer { code, user_data_128: user_data(128), user_data_32: user_data(32) as u32, ..plain };
-            let answer = cluster.block_on(cluster.client.transfer(marked, Some(PATIENCE)));
+            let answer = cluster.block_on(cluster.client.transfer(marked, Some(TIMEOUT)));
             return Some(outcome(id, answer.status, answer.replayed));
         }
         ["transfer", debit, credit, amount, .., "--pending"] => {
-            alone(hold(transfer(id, number(debit), number(credit), number(amount))))
+            single_transaction(hold(transfer(id, number(debit), number(credit), number(amount))))
         }
         ["transfer", end @ ("post" | "void"), held, debit, credit, ..] => {
             let held = transfer(hex(held), number(debit), number(credit), 0);
-            alone(if end == "post" { capture(id, held, option("--amount").map(number)) } else { release(id, held) })
+            single_transaction(if end == "post" {
+                capture(id, held, option("--amount").map(number))
+            } else {
+                release(id, held)
+            })
         }
         ["account", "close", account, "--id", _] => {
             Transaction::new(TransferId(id), Vec::new(), vec![Operation::Close(AccountId(number(account)))])
@@ -92,7 +96,7 @@ pub(super) fn send(cluster: &Rig, line: &str, file: Option<&str>) -> Option<(i32
         ["txn", _, "--id", _] => raw_transaction(id, file.unwrap()),
         _ => return None,
     };
-    let answer = cluster.block_on(cluster.client.transact(&transaction, Some(PATIENCE)));
+    let answer = cluster.block_on(cluster.client.transact(&transaction, Some(TIMEOUT)));
     Some(outcome(id, answer.status, answer.replayed))
 }
 
@@ -139,7 +143,7 @@ pub(super) fn raw_transaction(id: u128, text: &str) -> Transaction {
         match kind {
             "at_least" => {
                 let balance = Balance { negative: false, magnitude: field("balance") };
-                conditions.push(Condition::AtLeast(BalanceIs { account: AccountId(field("account")), balance }));
+                conditions.push(Condition::AtLeast(BalanceCondition { account: AccountId(field("account")), balance }));
             }
             "transfer" => operations.push(Operation::Transfer(written())),
             "pend" => operations.push(hold(written())),
@@ -170,8 +174,8 @@ fn named_transaction(text: &str) -> String {
     body.to_string()
 }
 
-fn account_row(cluster: &Rig, id: u128) -> Value {
-    let account = cluster.block_on(cluster.client.read(AccountId(id), Some(PATIENCE))).account.unwrap().unwrap();
+fn account_row(cluster: &TestCluster, id: u128) -> Value {
+    let account = cluster.block_on(cluster.client.read(AccountId(id), Some(TIMEOUT))).account.unwrap().unwrap();
     let words = [
         (Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, "debits_must_not_exceed_credits"),
         (Flags::CREDITS_MUST_NOT_EXCEED_DEBITS, "credits_must_not_exceed_debits"),
@@ -196,7 +200,7 @@ fn account_row(cluster: &Rig, id: u128) -> Value {
     })
 }
 
-fn transfer_rows(cluster: &Rig, account: u128) -> Value {
+fn transfer_rows(cluster: &TestCluster, account: u128) -> Value {
     let mut rows = Vec::new();
     for (posted, by) in cluster.posted_at(account) {
         let transfer = posted.transfer;
@@ -220,7 +224,7 @@ fn transfer_rows(cluster: &Rig, account: u128) -> Value {
 }
 
 /// The stored balances of an account that has only received transfers.
-fn balance_rows(cluster: &Rig, account: u128) -> Value {
+fn balance_rows(cluster: &TestCluster, account: u128) -> Value {
     let transfers = cluster.posted_at(account);
     let mut rows = Vec::new();
     for page in cluster.pages_of(ListOf::Balances(AccountId(account))) {

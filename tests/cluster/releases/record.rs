@@ -17,13 +17,13 @@ use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::model::Key;
 use serde_json::{Value, json};
 
-use super::step::{Step, command};
-use super::{ANSWERS, BACKUPS, DATA, NAMED_VECTORS, OPENAPI, OVERDUE, ROOT, Release, SEQUEL, VECTORS, VERSION};
+use super::step::{RecordedStep, command};
+use super::{ANSWERS, BACKUPS, DATA, FOLLOW_UPS, NAMED_VECTORS, OPENAPI, OVERDUE, ROOT, Release, VECTORS, VERSION};
 use super::{DATA_ONLY, PEER_VECTORS, SETTINGS, STATES, await_expiry, states, tar};
 use crate::http::api::Api;
-use crate::support::{Rig, Scratch, content, until};
+use crate::support::{ScratchDir, TestCluster, content, wait_until};
 use books::Book;
-use payments::{named_writes, raw_writes, reads, sequel, totals};
+use payments::{follow_ups, named_writes, raw_writes, reads, totals};
 
 const CLUSTER: &str = r#"[cluster]
 name = "release"
@@ -81,7 +81,7 @@ const LAST_HOLD: Duration = Duration::from_secs(40);
 const MOST_BYTES: usize = 2_000_000;
 
 /// Runs the writes of a round, and returns them.
-fn round(cluster: &Rig, api: &Api, n: u32) -> Vec<Step> {
+fn round(cluster: &TestCluster, api: &Api, n: u32) -> Vec<RecordedStep> {
     let steps = [raw_writes(n), Book(n).writes(), named_writes(n)].concat();
     for step in Book(n).opening().iter().chain(&steps) {
         step.run(cluster, api);
@@ -105,12 +105,14 @@ fn pay_customers(api: &Api) {
         item
     };
     let batch = json!({"transactions": (0..CUSTOMERS).map(item).collect::<Vec<_>>()});
-    until("all customers are paid", || api.post("/v1/batch", batch.clone()).is(200).json["committed"] == CUSTOMERS);
+    wait_until("all customers are paid", || {
+        api.post("/v1/batch", batch.clone()).assert_status(200).json["committed"] == CUSTOMERS
+    });
 }
 
 /// The slots of a group's files or folders with this extension among a node's snapshots.
-fn slots(cluster: &Rig, node: NodeId, group: GroupId, extension: &str) -> Vec<u64> {
-    let entries = fs::read_dir(cluster.cluster.data().join(format!("{node}/snapshots"))).unwrap();
+fn slots(cluster: &TestCluster, node: NodeId, group: GroupId, extension: &str) -> Vec<u64> {
+    let entries = fs::read_dir(cluster.local.data().join(format!("{node}/snapshots"))).unwrap();
     let start = format!("{group}-");
     let end = format!(".{extension}");
     let slot = |name: String| name.strip_prefix(&start)?.strip_suffix(&end)?.parse::<u64>().ok();
@@ -118,22 +120,22 @@ fn slots(cluster: &Rig, node: NodeId, group: GroupId, extension: &str) -> Vec<u6
 }
 
 /// A key of a shard, which begins with `stem`.
-fn key_in(cluster: &Rig, shard: ShardId, stem: &str) -> String {
-    let map = cluster.cluster.settings().shard_map();
+fn key_in(cluster: &TestCluster, shard: ShardId, stem: &str) -> String {
+    let map = cluster.local.settings().shard_map();
     let is_there = |key: &String| map.shard_of_key(&Key::new(key.clone()).unwrap()) == shard;
     (0..1000).map(|number| format!("{stem}-{number}")).find(is_there).unwrap()
 }
 
 /// Adds a long condition that fails to the log of a shard's group. It is in no row, and takes no space in an archive.
-fn fill_log(cluster: &Rig, shard: ShardId) {
-    cluster.says(1, &format!("kv cas {} {} never", key_in(cluster, shard, "filler"), "x".repeat(100_000)));
+fn fill_log(cluster: &TestCluster, shard: ShardId) {
+    cluster.run_cli(1, &format!("kv cas {} {} never", key_in(cluster, shard, "filler"), "x".repeat(100_000)));
 }
 
 /// Fills the logs until g0, g1 and g2 have snapshots, the data groups with history files.
-fn force_snapshots(cluster: &Rig) {
+fn force_snapshots(cluster: &TestCluster) {
     let needed = [(0, "snapshot"), (1, "snapshot"), (1, "history"), (2, "snapshot"), (2, "history")];
     let has_all = |node| needed.iter().all(|(group, kind)| !slots(cluster, node, GroupId(*group), kind).is_empty());
-    until("every replica has a snapshot", || {
+    wait_until("every replica has a snapshot", || {
         // These two shards are still in g1 and g2.
         fill_log(cluster, ShardId(1));
         fill_log(cluster, ShardId(2));
@@ -143,73 +145,73 @@ fn force_snapshots(cluster: &Rig) {
 
 /// Makes the shard of the last move large. That exceeds `key_change_bytes`, so the owner's changes of keys get a gap,
 /// but the shop's do not. Returns the reads that show both.
-fn add_ballast(cluster: &Rig) -> Vec<Step> {
+fn add_ballast(cluster: &TestCluster) -> Vec<RecordedStep> {
     let part = key_in(cluster, ShardId(2), "ballast");
     for number in 0..8 {
-        cluster.says(0, &format!("kv put {part}/{number} {}", "x".repeat(60_000)));
+        cluster.run_cli(0, &format!("kv put {part}/{number} {}", "x".repeat(60_000)));
     }
     // No account has this ledger, which leaves only the keys.
     vec![command(1, format!("changes --ledger 4040 --keys {part}")), command(0, "changes --ledger 4040 --keys orders")]
 }
 
 /// Returns a retry whose stored reply differs from the present value.
-fn store_a_reply(cluster: &Rig) -> Step {
+fn store_a_reply(cluster: &TestCluster) -> RecordedStep {
     let key = key_in(cluster, ShardId(1), "tally");
     let first = format!("kv add {key} 5 --id 301");
-    cluster.says(0, &first);
-    cluster.says(0, &format!("kv add {key} 1"));
+    cluster.run_cli(0, &first);
+    cluster.run_cli(0, &format!("kv add {key} 1"));
     command(0, first).gives(json!([{"number": "5"}]))
 }
 
-fn applied(cluster: &Rig, group: GroupId) -> u64 {
+fn applied(cluster: &TestCluster, group: GroupId) -> u64 {
     cluster.members(group).into_iter().map(|node| cluster.totals(node, group).applied.0).max().unwrap()
 }
 
-fn write(release: &Release, file: &str, steps: impl Iterator<Item = Step>) {
+fn write(release: &Release, file: &str, steps: impl Iterator<Item = RecordedStep>) {
     let lines: Vec<String> = steps.map(|step| serde_json::to_string(&step).unwrap()).collect();
     fs::write(release.0.join(file), lines.join("\n") + "\n").unwrap();
 }
 
 /// Writes the requests and the two archives.
 fn record_cluster(release: &Release) {
-    let mut cluster = Rig::with_http("record", CLUSTER);
+    let mut cluster = TestCluster::with_http("record", CLUSTER);
     let api = Api::new(&cluster).as_user(&access::add_users(&cluster));
     for (ledger, number, scale) in [("EUR", 978, 2), ("PTS", 2, 0), ("JPY", YEN, 0)] {
-        api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);
-        api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).is(201);
+        api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).assert_status(201);
+        api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).assert_status(201);
     }
 
     let first = round(&cluster, &api, 1);
-    let cursor = api.get("/v1/changes?from=now").is(200).json["cursor"].as_str().unwrap().to_owned();
+    let cursor = api.get("/v1/changes?from=now").assert_status(200).json["cursor"].as_str().unwrap().to_owned();
     pay_customers(&api);
-    cluster.says(0, "account move 11 g2");
-    cluster.says(0, "shard move s0 g2");
+    cluster.run_cli(0, "account move 11 g2");
+    cluster.run_cli(0, "shard move s0 g2");
     let key_changes = add_ballast(&cluster);
     let reply = store_a_reply(&cluster);
     force_snapshots(&cluster);
     let ends = [GroupId(1), GroupId(2)].map(|group| (group, applied(&cluster, group)));
     let rights = access::change(&cluster);
     let second = round(&cluster, &api, 2);
-    cluster.says(0, "account move 12 g2");
-    cluster.says(0, "shard move s3 g1");
+    cluster.run_cli(0, "account move 12 g2");
+    cluster.run_cli(0, "shard move s3 g1");
 
     // The reads come last, so they show a retry that pays again.
     let steps = [first, second, reads(1), reads(2), Book(1).reads(), Book(2).reads(), totals(&cursor)].concat();
     write(release, ANSWERS, steps.into_iter().map(|step| step.recorded(&cluster, &api)));
-    write(release, SEQUEL, [1, 2].into_iter().flat_map(|n| [sequel(n), Book(n).sequel()].concat()));
+    write(release, FOLLOW_UPS, [1, 2].into_iter().flat_map(|n| [follow_ups(n), Book(n).follow_ups()].concat()));
     let unsaved = [rights, key_changes, vec![reply]].concat();
     let unsaved: Vec<_> = unsaved.into_iter().map(|step| step.recorded(&cluster, &api)).collect();
 
     let mut hold = first_payment("JPY", "shop");
     let begun = Instant::now();
     hold["hold"] = json!({"seconds": LAST_HOLD.as_secs()});
-    api.pay(OVERDUE, &hold).is(201);
-    let backups = Scratch::new("backups");
+    api.pay(OVERDUE, &hold).assert_status(201);
+    let backups = ScratchDir::new("backups");
     let key = backups.file("key", &"0f".repeat(32));
-    cluster.says(0, &format!("backup {}", backups.path("plain")));
-    cluster.says(0, &format!("backup {} --key {key}", backups.path("encrypted")));
+    cluster.run_cli(0, &format!("backup {}", backups.path("plain")));
+    cluster.run_cli(0, &format!("backup {} --key {key}", backups.path("encrypted")));
     write(release, DATA_ONLY, unfinished::stop_halfway(&mut cluster, &api).into_iter().chain(unsaved));
-    cluster.cluster.stop_all().unwrap();
+    cluster.local.stop_all().unwrap();
     assert!(begun.elapsed() < LAST_HOLD, "the last hold has expired too early; try again on an idle machine");
     for (group, end) in ends {
         let has_log = |node| slots(&cluster, node, group, "snapshot").iter().all(|slot| *slot <= end);
@@ -238,7 +240,7 @@ fn record() {
     );
 
     // The folder appears only if it passes the tests.
-    let scratch = Scratch::new("draft");
+    let scratch = ScratchDir::new("draft");
     let draft = Release(scratch.0.clone());
     for file in [OPENAPI, VECTORS, NAMED_VECTORS, PEER_VECTORS] {
         fs::copy(Path::new(ROOT).join(file), draft.copy_of(file)).unwrap();

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use drachma_actors::storage::{LogReader, Survivor};
+use drachma_actors::storage::{LogReader, SurvivingDirectory};
 use drachma_config::Settings;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::NodeId;
@@ -20,7 +20,7 @@ pub(super) fn replayed(release: &Release) -> String {
     let mut lines = Vec::new();
     for entry in fs::read_dir(scratch.0.join("data")).unwrap().map(Result::unwrap) {
         let Ok(node) = entry.file_name().to_string_lossy().parse::<NodeId>() else { continue };
-        let mut survivor = Survivor::open(&entry.path(), FORMAT).unwrap();
+        let mut survivor = SurvivingDirectory::open(&entry.path(), FORMAT).unwrap();
         // The survivor's own list lacks the placement group.
         let logs = LogReader::open(&entry.path(), FORMAT).unwrap();
         for (group, log) in logs.groups() {

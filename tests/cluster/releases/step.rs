@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::old_commands;
 use crate::http::api::{Api, assert_has};
-use crate::support::{Rig, Running, text};
+use crate::support::{KillOnDrop, TestCluster, text};
 
 /// Members that say nothing about the books: texts for people, and where and how the cluster found the answer. Cursors
 /// name their cluster, so they differ after a restore; that old ones stay valid is a step of its own.
@@ -18,7 +18,7 @@ const INCIDENTAL: [&str; 10] =
 /// One line of a release's files. Those are never rewritten, so a new field must be optional.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Step {
+pub(super) struct RecordedStep {
     /// `drachma` and its arguments, or a method and a path.
     request: String,
     /// The `Idempotency-Key`.
@@ -38,34 +38,37 @@ pub(super) struct Step {
 }
 
 /// A command line, without `drachma`.
-pub(super) fn command(status: i32, line: impl AsRef<str>) -> Step {
-    Step::new(status, format!("drachma {}", line.as_ref()))
+pub(super) fn command(status: i32, line: impl AsRef<str>) -> RecordedStep {
+    RecordedStep::new(status, format!("drachma {}", line.as_ref()))
 }
 
-impl Step {
-    pub(super) fn new(status: i32, request: impl Into<String>) -> Step {
-        Step { request: request.into(), key: None, token: None, body: None, status, answer: None }
+impl RecordedStep {
+    pub(super) fn new(status: i32, request: impl Into<String>) -> RecordedStep {
+        RecordedStep { request: request.into(), key: None, token: None, body: None, status, answer: None }
     }
 
-    pub(super) fn with(self, body: impl Into<Value>) -> Step {
-        Step { body: Some(body.into()), ..self }
+    pub(super) fn with(self, body: impl Into<Value>) -> RecordedStep {
+        RecordedStep { body: Some(body.into()), ..self }
     }
 
-    pub(super) fn by(self, token_file: &str) -> Step {
-        Step { token: Some(token_file.to_owned()), ..self }
+    pub(super) fn by(self, token_file: &str) -> RecordedStep {
+        RecordedStep { token: Some(token_file.to_owned()), ..self }
     }
 
-    pub(super) fn gives(self, answer: Value) -> Step {
-        Step { answer: Some(answer), ..self }
+    pub(super) fn gives(self, answer: Value) -> RecordedStep {
+        RecordedStep { answer: Some(answer), ..self }
     }
 
     /// A transaction under a name. `action` is empty, or such as `/auth-9/capture`.
-    pub(super) fn named(status: i32, name: &str, action: &str, body: Value) -> Step {
-        Step { key: Some(name.to_owned()), ..Step::new(status, format!("POST /v1/transactions{action}")).with(body) }
+    pub(super) fn named(status: i32, name: &str, action: &str, body: Value) -> RecordedStep {
+        RecordedStep {
+            key: Some(name.to_owned()),
+            ..RecordedStep::new(status, format!("POST /v1/transactions{action}")).with(body)
+        }
     }
 
     /// Sends the request, checks the status and the expected answer, and returns the whole answer.
-    pub(super) fn run(&self, cluster: &Rig, api: &Api) -> Value {
+    pub(super) fn run(&self, cluster: &TestCluster, api: &Api) -> Value {
         println!("{} {}", self.request, self.key.as_deref().unwrap_or_default());
         let answer = match self.request.split_once(' ').unwrap() {
             ("drachma", line) => self.command(cluster, line),
@@ -88,17 +91,17 @@ impl Step {
 
     /// Runs it, and expects this answer from now on. Commands that read a file also print timings and the replies of
     /// transactions, which expire; so only their status counts.
-    pub(super) fn recorded(self, cluster: &Rig, api: &Api) -> Step {
+    pub(super) fn recorded(self, cluster: &TestCluster, api: &Api) -> RecordedStep {
         let mut answer = self.run(cluster, api);
         strip(&mut answer);
         let reads_file = self.body.as_ref().is_some_and(Value::is_string);
-        Step { answer: (!reads_file).then_some(answer), ..self }
+        RecordedStep { answer: (!reads_file).then_some(answer), ..self }
     }
 
     /// Starts a command, and does not wait for its answer.
-    pub(super) fn begin(&self, cluster: &Rig) -> Running {
+    pub(super) fn begin(&self, cluster: &TestCluster) -> KillOnDrop {
         let mut process = self.process(cluster, self.request.strip_prefix("drachma ").unwrap());
-        Running(process.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+        KillOnDrop(process.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
     }
 
     /// The content of the file that a command reads.
@@ -106,7 +109,7 @@ impl Step {
         self.body.as_ref().and_then(Value::as_str)
     }
 
-    fn process(&self, cluster: &Rig, line: &str) -> Command {
+    fn process(&self, cluster: &TestCluster, line: &str) -> Command {
         let (line, file) = old_commands::renamed(line, self.file());
         let words: Vec<&str> = line.split(' ').chain(["--output", "json", "--timeout", "30s"]).collect();
         if let Some(content) = file {
@@ -115,7 +118,7 @@ impl Step {
         cluster.command(&words)
     }
 
-    fn command(&self, cluster: &Rig, line: &str) -> Value {
+    fn command(&self, cluster: &TestCluster, line: &str) -> Value {
         if let Some((status, rows)) = old_commands::send(cluster, line, self.file()) {
             assert_eq!(status, self.status, "{line}: {rows}");
             return rows;
@@ -131,7 +134,7 @@ impl Step {
             Some(body) => api.ask(method, path, written_out(path, body.clone()).to_string()),
             None => api.without("Content-Type").ask(method, path, ""),
         };
-        let mut answer = reply.is(u16::try_from(self.status).unwrap()).json;
+        let mut answer = reply.assert_status(u16::try_from(self.status).unwrap()).json;
         // Another version may end its pages elsewhere.
         if let Some(next) = answer["next"].as_str().map(str::to_owned) {
             let rest = api.list(path.split('?').next().unwrap(), &format!("cursor={next}"), 100);

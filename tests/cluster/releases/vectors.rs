@@ -5,13 +5,13 @@
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::hello::{Goodbye, Hello, Refusal, Welcome};
+use drachma_protocol::message::hello::{ConnectionRefusal, Goodbye, Hello, Welcome};
 use drachma_protocol::wire::codec::from_slice;
-use drachma_protocol::wire::frame::{self, Kind};
+use drachma_protocol::wire::frame::{self, FrameKind};
 use serde_json::{Value, json};
 
 use super::{NAMED_VECTORS, Release, VECTORS, today};
-use crate::support::{Heard, Line};
+use crate::support::{RawConnection, Received};
 
 fn bytes(vector: &Value) -> Vec<u8> {
     let hex = vector["hex"].as_str().unwrap();
@@ -24,14 +24,14 @@ fn may_grow(vector: &Value) -> Option<bool> {
     let frame = frame::decode(&bytes).ok().filter(|frame| vector["kind"] == format!("{:?}", frame.kind))?;
     let body = frame.body;
     let decoded = match frame.kind {
-        Kind::Hello => from_slice::<Hello>(body).map(|_| true),
-        Kind::Welcome => from_slice::<Welcome>(body).map(|_| true),
-        Kind::Goodbye => from_slice::<Goodbye>(body).map(|_| true),
-        Kind::Tunnel => from_slice::<NodeId>(body).map(|_| false),
-        Kind::Request => {
+        FrameKind::Hello => from_slice::<Hello>(body).map(|_| true),
+        FrameKind::Welcome => from_slice::<Welcome>(body).map(|_| true),
+        FrameKind::Goodbye => from_slice::<Goodbye>(body).map(|_| true),
+        FrameKind::Tunnel => from_slice::<NodeId>(body).map(|_| false),
+        FrameKind::Request => {
             from_slice::<Request>(body).map(|request| matches!(request.call, Call::Map(_) | Call::Operator(_)))
         }
-        Kind::Response => {
+        FrameKind::Response => {
             from_slice::<Response>(body).map(|response| matches!(response, Response::Map(_) | Response::Operator(_)))
         }
         _ => return None,
@@ -68,20 +68,23 @@ fn lost(old: &Value, new: &Value) -> Vec<String> {
 }
 
 /// A node accepts the release's handshake, and answers its first request; or says that its protocol is too old.
-pub(super) fn a_client_connects(release: &Release, mut line: Line) {
+pub(super) fn a_client_connects(release: &Release, mut line: RawConnection) {
     let [old, _] = release.then_and_now(VECTORS);
     let mut send = |name: &str| {
-        line.say(&bytes(old["frames"].as_array().unwrap().iter().find(|frame| frame["name"] == name).unwrap()));
-        line.hear()
+        line.send_bytes(&bytes(old["frames"].as_array().unwrap().iter().find(|frame| frame["name"] == name).unwrap()));
+        line.receive()
     };
     let received = send("a client that does not know the cluster");
     if old["version"].as_u64().unwrap() < u64::from(*frame::VERSIONS.start()) {
-        assert!(matches!(&received, Heard::Goodbye(goodbye) if goodbye.refusal == Refusal::Version), "{received:?}");
+        assert!(
+            matches!(&received, Received::Goodbye(goodbye) if goodbye.refusal == ConnectionRefusal::Version),
+            "{received:?}"
+        );
         return;
     }
-    assert!(matches!(received, Heard::Welcome), "{received:?}");
+    assert!(matches!(received, Received::Welcome), "{received:?}");
     let received = send("ask for the map");
-    assert!(matches!(received, Heard::Answer(_, Response::Map(_))), "{received:?}");
+    assert!(matches!(received, Received::Answer(_, Response::Map(_))), "{received:?}");
 }
 
 #[test]

@@ -6,23 +6,23 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use drachma_actors::waiting::call_all;
-use drachma_protocol::bootstrap::{Answer, Init, Order, Step};
+use drachma_protocol::bootstrap::{FounderState, Init, InitOrder, InitStep};
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::hello::{Caller, Hello, Refusal};
-use drachma_protocol::wire::frame::Kind;
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Hello};
+use drachma_protocol::wire::frame::FrameKind;
 
-use super::Site;
+use super::Deployment;
 use crate::support::tls::TLS;
-use crate::support::{Detached, Line, Running, client_hello, hello_frame, raw_frame, until};
+use crate::support::{Detached, KillOnDrop, RawConnection, client_hello, hello_frame, raw_frame, wait_until};
 
 const ALL: [u16; 3] = [1, 2, 3];
 const WAITS: &str = "has no data, and waits for its cluster";
 
-impl Site {
+impl Deployment {
     /// Starts a node with the directory `volumes`, and waits until it listens.
-    fn boot(&self, node: u16, volumes: &str) -> Running {
+    fn boot(&self, node: u16, volumes: &str) -> KillOnDrop {
         let running = self.spawn(&format!("exec drachma node --id n{node} --data {volumes}"));
-        until("it listens", || TcpStream::connect(self.fill(&format!("@{node}"))).is_ok());
+        wait_until("it listens", || TcpStream::connect(self.fill(&format!("@{node}"))).is_ok());
         running
     }
 
@@ -35,19 +35,19 @@ impl Site {
         self.scratch.refused(&self.fill(line).split(' ').collect::<Vec<_>>(), status, &[part]);
     }
 
-    fn send(&self, orders: &[Order]) -> BTreeMap<NodeId, Answer> {
+    fn send(&self, orders: &[InitOrder]) -> BTreeMap<NodeId, FounderState> {
         let addresses = ALL.map(|node| self.fill(&format!("@{node}")));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(call_all(&addresses, None, orders)).into_iter().flatten().collect()
     }
 
     /// Plays an `init` that is killed once it has recorded the id. Returns the orders that it has not sent.
-    fn bind_and_record(&self) -> Vec<Order> {
+    fn bind_and_record(&self) -> Vec<InitOrder> {
         let mut init = Init::new(ALL.map(NodeId).into(), self.scratch.settings().shape(), None);
         loop {
             match init.step(self.send(&[])) {
-                Step::Send(orders) => drop(self.send(&orders)),
-                Step::Create(charter, orders) => {
+                InitStep::Send(orders) => drop(self.send(&orders)),
+                InitStep::Create(charter, orders) => {
                     self.scratch.file("cluster.id", &charter.cluster.to_string());
                     return orders;
                 }
@@ -59,7 +59,7 @@ impl Site {
 
 #[test]
 fn the_commands_of_the_first_day_create_no_second_ledger_when_no_volume_is_mounted() {
-    let site = Site::empty("unmounted", &ALL, &format!("{TLS}dir = \"tls\"\n"));
+    let site = Deployment::empty("unmounted", &ALL, &format!("{TLS}dir = \"tls\"\n"));
     let nodes = ALL.map(|node| site.boot(node, "volumes"));
     assert!(site.run("cluster init").contains("created"));
     site.pay(1, "");
@@ -93,7 +93,7 @@ fn the_commands_of_the_first_day_create_no_second_ledger_when_no_volume_is_mount
 
 #[test]
 fn a_waiting_node_is_reported_although_another_is_down() {
-    let site = Site::empty("waiting-and-down", &ALL, "");
+    let site = Deployment::empty("waiting-and-down", &ALL, "");
     let _nodes = [1, 2].map(|node| site.boot(node, "volumes"));
     let output = site.scratch.run(&["status", "--timeout", "3s"]);
     let printed = String::from_utf8_lossy(&output.stderr);
@@ -106,7 +106,7 @@ fn a_waiting_node_is_reported_although_another_is_down() {
 
 #[test]
 fn a_majority_without_its_volumes_has_no_vote_even_if_the_record_is_lost() {
-    let site = Site::empty("majority", &ALL, "");
+    let site = Deployment::empty("majority", &ALL, "");
     let nodes = ALL.map(|node| site.boot(node, "volumes"));
     site.run("cluster init");
     site.pay(1, "");
@@ -116,7 +116,7 @@ fn a_majority_without_its_volumes_has_no_vote_even_if_the_record_is_lost() {
     let mut emptied = [2, 3].map(|node| site.boot(node, "mount-points"));
     site.refuses("cluster init --timeout 1s", 3, "no response from n1");
     let _n1 = site.boot(1, "volumes");
-    assert!(emptied.iter_mut().all(Running::is_ready), "{}", site.log());
+    assert!(emptied.iter_mut().all(KillOnDrop::is_ready), "{}", site.log());
     assert!(site.run("cluster init").contains("exists") && site.recorded() == id);
     site.refuses("transfer 1 2 1 --id 2 --timeout 3s", 3, "");
     assert!(site.log().contains("no vote until `drachma group member replace-disk n2`"));
@@ -124,7 +124,7 @@ fn a_majority_without_its_volumes_has_no_vote_even_if_the_record_is_lost() {
 
 #[test]
 fn a_configured_id_rules_out_a_new_cluster_from_any_machine() {
-    let site = Site::empty("configured", &[1], "");
+    let site = Deployment::empty("configured", &[1], "");
     site.shell("cp cluster.toml old.toml; sed -i '/^name = /a id = \"7\"' cluster.toml");
     site.refuses("up --detach", 2, "cluster.toml records cluster");
     let _node = site.boot(1, "data");
@@ -134,7 +134,7 @@ fn a_configured_id_rules_out_a_new_cluster_from_any_machine() {
 
 #[test]
 fn up_finishes_an_interrupted_creation_and_creates_nothing_when_the_directories_are_gone() {
-    let site = Site::empty("up", &ALL, "");
+    let site = Deployment::empty("up", &ALL, "");
     let _detached = Detached(site.scratch.0.clone());
     let nodes = ALL.map(|node| site.boot(node, "data"));
     site.bind_and_record();
@@ -147,7 +147,7 @@ fn up_finishes_an_interrupted_creation_and_creates_nothing_when_the_directories_
 
 #[test]
 fn a_node_that_has_joined_later_rules_out_a_second_cluster() {
-    let site = Site::new("grown", &[1], "");
+    let site = Deployment::new("grown", &[1], "");
     let n1 = site.node("n1");
     let _n2 = site.node("n2 --address @2");
     drop(n1);
@@ -157,18 +157,18 @@ fn a_node_that_has_joined_later_rules_out_a_second_cluster() {
 
 #[test]
 fn racing_runs_create_one_cluster() {
-    let site = Site::empty("race", &ALL, TLS);
+    let site = Deployment::empty("race", &ALL, TLS);
     site.shell("mkdir a b");
     let mut runs = ["a", "b", "b"].map(|place| site.spawn(&format!("exec drachma cluster init --record {place}/id")));
     let _nodes = ALL.map(|node| site.boot(node, "data"));
-    assert_eq!(runs.each_mut().map(Running::status), [Some(0); 3], "{}", site.log());
+    assert_eq!(runs.each_mut().map(KillOnDrop::status), [Some(0); 3], "{}", site.log());
     site.shell("cmp a/id b/id");
     site.pay(1, "");
 }
 
 #[test]
 fn a_majority_of_bound_founders_finishes_a_killed_run_but_an_emptied_one_gets_no_vote() {
-    let site = Site::empty("killed", &ALL, "");
+    let site = Deployment::empty("killed", &ALL, "");
     let [mut n1, n2, n3] = ALL.map(|node| site.boot(node, "data"));
     let orders = site.bind_and_record();
     drop((n2, n3));
@@ -185,7 +185,7 @@ fn a_majority_of_bound_founders_finishes_a_killed_run_but_an_emptied_one_gets_no
 
 #[test]
 fn only_an_administrator_with_the_same_configuration_and_a_record_creates_a_cluster() {
-    let site = Site::empty("rights", &[1], &TLS.replace("required", "both"));
+    let site = Deployment::empty("rights", &[1], &TLS.replace("required", "both"));
     site.run("access cert user ops --role operator");
     site.shell("sed 's/initial_balance = 10/initial_balance = 11/' cluster.toml > other.toml");
     site.shell("sed '/^.tls/,$d' cluster.toml > plain.toml; drachma access cert create --data foreign");
@@ -203,9 +203,9 @@ fn only_an_administrator_with_the_same_configuration_and_a_record_creates_a_clus
 
 #[test]
 fn a_waiting_node_answers_probes_and_survives_hostile_callers() {
-    let site = Site::empty("hostile", &[1], "[metrics]\naddress = \"@7\"\n");
+    let site = Deployment::empty("hostile", &[1], "[metrics]\naddress = \"@7\"\n");
     let _node = site.boot(1, "data");
-    until("it says what it waits for", || site.log().contains(WAITS));
+    wait_until("it says what it waits for", || site.log().contains(WAITS));
     for (path, status, part) in [("health", 200, "waiting"), ("ready", 503, WAITS)] {
         let mut socket = TcpStream::connect(site.fill("@7")).unwrap();
         socket.write_all(format!("GET /{path} HTTP/1.1\r\n\r\n").as_bytes()).unwrap();
@@ -213,16 +213,16 @@ fn a_waiting_node_answers_probes_and_survives_hostile_callers() {
         assert!(page.starts_with(&format!("HTTP/1.1 {status}")) && page.contains(part), "{page}");
     }
     let address = site.fill("@1");
-    let _silent: Vec<Line> = (0..300).map(|_| Line::open(&address)).collect();
+    let _silent: Vec<RawConnection> = (0..300).map(|_| RawConnection::open(&address)).collect();
     let init = Hello { caller: Caller::Init, ..client_hello() };
     for (bytes, refusal) in [
-        (vec![0xff; 64], Refusal::Malformed),
-        (raw_frame(Kind::Bootstrap as u16, 0, &[0xdd, 0xff, 0xff, 0xff, 0xff]), Refusal::Malformed),
-        (hello_frame(&client_hello()), Refusal::Waiting),
-        (hello_frame(&Hello { lowest: 99, highest: 99, ..init.clone() }), Refusal::Version),
+        (vec![0xff; 64], ConnectionRefusal::Malformed),
+        (raw_frame(FrameKind::Bootstrap as u16, 0, &[0xdd, 0xff, 0xff, 0xff, 0xff]), ConnectionRefusal::Malformed),
+        (hello_frame(&client_hello()), ConnectionRefusal::Waiting),
+        (hello_frame(&Hello { lowest: 99, highest: 99, ..init.clone() }), ConnectionRefusal::Version),
     ] {
-        let mut line = Line::open(&address);
-        line.say(&bytes);
+        let mut line = RawConnection::open(&address);
+        line.send_bytes(&bytes);
         assert_eq!(line.refusal(), refusal);
         let mut socket = TcpStream::connect(&address).unwrap();
         socket.write_all(&[hello_frame(&init), bytes].concat()).unwrap();

@@ -8,16 +8,16 @@ use drachma::local::data;
 use drachma_client::Status;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::access::{DenyCall, SetAccessCall};
-use drachma_protocol::message::client::{Call, Why};
+use drachma_protocol::message::client::{Call, RefusalReason};
 use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
-use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::hello::ConnectionRefusal;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_tls::files;
 
-use super::commands::Home;
+use super::commands::UserDirectory;
 use super::tokens::{bearer, get};
 use super::{N1, assert_refused, one_node};
-use crate::support::{PATIENCE, Rig, client_hello, configuration, hello_frame, text, transfer, until};
+use crate::support::{TIMEOUT, TestCluster, client_hello, configuration, hello_frame, text, transfer, wait_until};
 
 const N2: NodeId = NodeId(2);
 /// The voters of g0. n1 has g1, and n2 has g2.
@@ -25,40 +25,40 @@ const VOTERS: [NodeId; 3] = [NodeId(3), NodeId(4), NodeId(5)];
 const EVERYWHERE: &str = "in force on 5 of 5 nodes";
 
 /// The status with which a node's HTTP API responds to a token.
-pub(super) fn status(cluster: &Rig, node: NodeId, token: &str) -> u16 {
+pub(super) fn status(cluster: &TestCluster, node: NodeId, token: &str) -> u16 {
     let stream = TcpStream::connect(cluster.http(node).trim_start_matches("http://")).unwrap();
     get(stream, "/v1/whoami", &bearer(token))["HTTP/1.1 ".len()..][..3].parse().unwrap()
 }
 
-fn statuses(cluster: &Rig, token: &str) -> Vec<u16> {
+fn statuses(cluster: &TestCluster, token: &str) -> Vec<u16> {
     cluster.nodes().into_iter().map(|node| status(cluster, node, token)).collect()
 }
 
-fn new_token(cluster: &Rig, arguments: &str) -> String {
-    let output = cluster.says(0, &format!("access token create {arguments}"));
+fn new_token(cluster: &TestCluster, arguments: &str) -> String {
+    let output = cluster.run_cli(0, &format!("access token create {arguments}"));
     assert!(output.contains(EVERYWHERE), "{output}");
     output.lines().next().unwrap().to_owned()
 }
 
 /// Runs a change that some nodes miss. It waits for them as long as its timeout.
 #[track_caller]
-fn partly(cluster: &Rig, line: &str, parts: &[&str]) {
+fn partly(cluster: &TestCluster, line: &str, parts: &[&str]) {
     let output = cluster.cli(&line.split(' ').chain(["--timeout", "4s"]).collect::<Vec<_>>());
     let printed = text(&output.stderr);
     assert!(output.status.code() == Some(3) && parts.iter().all(|part| printed.contains(part)), "{line}: {output:?}");
 }
 
 /// Does not wait for the node to catch up, which needs a leader.
-fn start(cluster: &mut Rig, node: NodeId) {
-    cluster.cluster.start(node).unwrap();
-    cluster.runtime.block_on(cluster.cluster.wait_ready(node, PATIENCE)).unwrap();
+fn start(cluster: &mut TestCluster, node: NodeId) {
+    cluster.local.start(node).unwrap();
+    cluster.runtime.block_on(cluster.local.wait_ready(node, TIMEOUT)).unwrap();
 }
 
 #[test]
 fn one_command_changes_the_users_of_all_nodes() {
     let text = configuration(5, &[&[1], &[2]]).replace("[placement]\n", "[placement]\nnodes = ['n3', 'n4', 'n5']\n");
-    let mut cluster = Rig::with_http("access-list", &(text + "[chaos]\nallowed = true\n"));
-    cluster.expect(0, "access export", "# Access list g0/1");
+    let mut cluster = TestCluster::with_http("access-list", &(text + "[chaos]\nallowed = true\n"));
+    cluster.assert_cli(0, "access export", "# Access list g0/1");
     let in_file = cluster.owner_token();
     assert_eq!(statuses(&cluster, &in_file), [200; 5]);
     new_token(&cluster, "shop --role poster");
@@ -85,7 +85,7 @@ fn one_command_changes_the_users_of_all_nodes() {
 
 #[test]
 fn a_new_cluster_with_the_same_certificates_keeps_their_revocations() {
-    let home = Home::new("earlier-list", &one_node());
+    let home = UserDirectory::new("earlier-list", &one_node());
     for line in ["access cert create", "access cert user till --role poster", "up --detach"] {
         home.run(line);
     }
@@ -98,66 +98,69 @@ fn a_new_cluster_with_the_same_certificates_keeps_their_revocations() {
 
 #[test]
 fn a_rescuer_replaces_a_first_list_that_all_nodes_have_lost() {
-    let mut cluster = Rig::with_http("lost-first-list", &configuration(1, &[&[1], &[1]]));
-    cluster.cluster.kill(N1).unwrap();
+    let mut cluster = TestCluster::with_http("lost-first-list", &configuration(1, &[&[1], &[1]]));
+    cluster.local.kill(N1).unwrap();
     for name in ["access", "twins/access"] {
-        fs::remove_file(data::directory(cluster.cluster.data(), N1).join(name)).unwrap();
+        fs::remove_file(data::directory(cluster.local.data(), N1).join(name)).unwrap();
     }
-    let tls = cluster.cluster.tls();
+    let tls = cluster.local.tls();
     files::write(&tls.access(), &(fs::read_to_string(tls.access()).unwrap() + "rescue = true\n")).unwrap();
     start(&mut cluster, N1);
     assert_eq!(status(&cluster, N1, &cluster.owner_token()), 503, "although the node's file has the token");
-    cluster.expect(0, &format!("access apply {}", tls.last_list().display()), "access list g0/2");
+    cluster.assert_cli(0, &format!("access apply {}", tls.last_list().display()), "access list g0/2");
     assert_eq!(status(&cluster, N1, &cluster.owner_token()), 200);
 }
 
-fn changes_are_in_force_when_the_command_ends(cluster: &Rig, in_file: &str) {
-    let file = fs::read_to_string(cluster.cluster.tls().access()).unwrap();
+fn changes_are_in_force_when_the_command_ends(cluster: &TestCluster, in_file: &str) {
+    let file = fs::read_to_string(cluster.local.tls().access()).unwrap();
     assert_eq!([in_file, &new_token(cluster, "shop")].map(|token| statuses(cluster, token)), [[200; 5]; 2]);
     let begun = Instant::now();
-    cluster.expect(0, &format!("access token revoke {in_file}"), EVERYWHERE);
+    cluster.assert_cli(0, &format!("access token revoke {in_file}"), EVERYWHERE);
     println!("the revocation took {:?}", begun.elapsed());
     assert_eq!(statuses(cluster, in_file), [401; 5]);
 
-    cluster.expect(0, "access cert user till --role poster", EVERYWHERE);
+    cluster.assert_cli(0, "access cert user till --role poster", EVERYWHERE);
     let till = cluster.client_as("till");
     let pay = |id| cluster.block_on(till.transfer(transfer(id, 2, 1002, 1), None)).status;
     assert_eq!(pay(2), Status::Committed);
     let demote =
         cluster.edited_access(|list| list.replace("\"till\"\nroles = [\"poster\"]", "\"till\"\nroles = [\"reader\"]"));
-    cluster.expect(0, &demote, EVERYWHERE);
+    cluster.assert_cli(0, &demote, EVERYWHERE);
     assert_eq!(pay(3), Status::Denied, "on its open connection");
-    cluster.expect(0, "access cert revoke till", EVERYWHERE);
+    cluster.assert_cli(0, "access cert revoke till", EVERYWHERE);
     assert_eq!(pay(4), Status::Unavailable);
     assert_refused(cluster.connect_with(&cluster.identity("till")), "is revoked in the access list");
-    cluster.expect(2, &demote, "no export of the present list");
-    cluster.says(0, "access cert renew till");
+    cluster.assert_cli(2, &demote, "no export of the present list");
+    cluster.run_cli(0, "access cert renew till");
     cluster.client_as("till");
-    assert_eq!(fs::read_to_string(cluster.cluster.tls().access()).unwrap(), file);
+    assert_eq!(fs::read_to_string(cluster.local.tls().access()).unwrap(), file);
 }
 
-fn only_an_admin_changes_the_list_and_stays_one(cluster: &Rig) {
-    cluster.expect(0, "access cert user ops --role operator", EVERYWHERE);
-    cluster.expect(0, "access cert user keys --role admin", EVERYWHERE);
+fn only_an_admin_changes_the_list_and_stays_one(cluster: &TestCluster) {
+    cluster.assert_cli(0, "access cert user ops --role operator", EVERYWHERE);
+    cluster.assert_cli(0, "access cert user keys --role admin", EVERYWHERE);
     let by = |user: &str, line: &str| format!("{line} --identity {}", cluster.identity(user).display());
-    cluster.expect(1, &by("ops", "access token create thief --role manager"), "needs the role admin");
-    cluster.expect(1, &by("till", "access export"), "needs the role admin");
+    cluster.assert_cli(1, &by("ops", "access token create thief --role manager"), "needs the role admin");
+    cluster.assert_cli(1, &by("till", "access export"), "needs the role admin");
     let set = OperatorCall::SetAccess(SetAccessCall { after: 0, text: String::new() });
     let deny = OperatorCall::Deny(DenyCall { denial: "certificate 1".to_owned() });
     for (user, call) in [("ops", &set), ("ops", &deny), ("n1", &set), ("n1", &deny)] {
-        assert_eq!(cluster.caller_as(user, VOTERS[0]).refused(0, Call::Operator(call.clone())), Why::Denied);
+        assert_eq!(
+            cluster.raw_client_as(user, VOTERS[0]).refused(0, Call::Operator(call.clone())),
+            RefusalReason::Denied
+        );
     }
-    cluster.expect(0, &by("keys", "access token create reports --role reader"), EVERYWHERE);
+    cluster.assert_cli(0, &by("keys", "access token create reports --role reader"), EVERYWHERE);
 
     let demote = cluster.edited_access(|list| list.replace(", \"admin\"", ""));
     for line in ["access cert revoke owner", &demote] {
-        cluster.expect(1, line, "your own certificate");
+        cluster.assert_cli(1, line, "your own certificate");
     }
-    cluster.says(0, "access status");
+    cluster.run_cli(0, "access status");
 }
 
 /// Returns a token that is only revoked directly.
-fn a_node_that_is_cut_off_says_so_and_is_reached_directly(cluster: &Rig) -> String {
+fn a_node_that_is_cut_off_says_so_and_is_reached_directly(cluster: &TestCluster) -> String {
     let [stolen, denied] = [(); 2].map(|()| new_token(cluster, "shop"));
     let cut = |is_cut| {
         let links = vec![LinkFaults { to: N1, cut: is_cut, ..LinkFaults::default() }];
@@ -170,46 +173,46 @@ fn a_node_that_is_cut_off_says_so_and_is_reached_directly(cluster: &Rig) -> Stri
     let revoked = cluster.cli(&["access", "token", "revoke", &stolen, "--timeout", "4s"]);
     assert!(revoked.status.success() && text(&revoked.stderr).contains("n1 lacks the new list"), "{revoked:?}");
     assert_eq!(statuses(cluster, &stolen), [401; 5]);
-    until("n1 has heard of the list from n2", || {
+    wait_until("n1 has heard of the list from n2", || {
         text(&cluster.cli(&["cluster", "health"]).stdout).contains("serves no users")
     });
-    cluster.says(3, "transfer 1 2 1 --id 77");
+    cluster.run_cli(3, "transfer 1 2 1 --id 77");
     cluster.revoke_directly(&denied);
     cut(false);
-    until("n1 has the list", || cluster.cli(&["access", "status"]).status.success());
-    assert!(!cluster.says(0, "transfer 1 2 1 --id 77 --output json").contains("\"replayed\":true"));
+    wait_until("n1 has the list", || cluster.cli(&["access", "status"]).status.success());
+    assert!(!cluster.run_cli(0, "transfer 1 2 1 --id 77 --output json").contains("\"replayed\":true"));
     denied
 }
 
-fn a_start_waits_for_the_newest_list(cluster: &mut Rig) {
+fn a_start_waits_for_the_newest_list(cluster: &mut TestCluster) {
     let token = new_token(cluster, "shop");
-    cluster.cluster.kill(N2).unwrap();
+    cluster.local.kill(N2).unwrap();
     partly(cluster, &format!("access token revoke {token}"), &["n2: no response"]);
     start(cluster, N2);
     assert_eq!(status(cluster, N2, &token), 401);
 }
 
 /// Leaves n4 and n5 down.
-fn a_node_without_its_list_admits_only_a_rescuer(cluster: &mut Rig, [in_file, denied, kept]: [&String; 3]) {
-    cluster.cluster.kill_all(&[&VOTERS[..], &[N1, N2]].concat()).unwrap();
-    let copies = |node| ["access", "twins/access"].map(|name| data::directory(cluster.cluster.data(), node).join(name));
+fn a_node_without_its_list_admits_only_a_rescuer(cluster: &mut TestCluster, [in_file, denied, kept]: [&String; 3]) {
+    cluster.local.kill_all(&[&VOTERS[..], &[N1, N2]].concat()).unwrap();
+    let copies = |node| ["access", "twins/access"].map(|name| data::directory(cluster.local.data(), node).join(name));
     for path in copies(N1).iter() {
         fs::remove_file(path).unwrap();
     }
     let [damaged, twin] = copies(N2);
     fs::write(&damaged, "garbage").unwrap();
-    let file = cluster.cluster.tls().access();
+    let file = cluster.local.tls().access();
     let users = fs::read_to_string(&file).unwrap();
     files::write(&file, &format!("{users}[[user]]\nname = 'rescue'\nroles = ['admin']\nrescue = true\n")).unwrap();
-    cluster.says(0, "access cert renew rescue");
-    let offline = format!("access export --offline {}", data::directory(cluster.cluster.data(), N2).display());
-    let exported = cluster.says(0, &offline);
+    cluster.run_cli(0, "access cert renew rescue");
+    let offline = format!("access export --offline {}", data::directory(cluster.local.data(), N2).display());
+    let exported = cluster.run_cli(0, &offline);
     assert!(exported.contains("\"till\"") && exported.matches("is only revoked directly").count() == 1, "{exported}");
     // An edit of the file would seem to work.
-    cluster.expect(3, &format!("access token revoke {in_file}"), "cannot reach the cluster's access list");
+    cluster.assert_cli(3, &format!("access token revoke {in_file}"), "cannot reach the cluster's access list");
 
     for node in [N1, N2] {
-        cluster.cluster.start(node).unwrap();
+        cluster.local.start(node).unwrap();
     }
     for node in [N1, N2] {
         start(cluster, node);
@@ -217,13 +220,13 @@ fn a_node_without_its_list_admits_only_a_rescuer(cluster: &mut Rig, [in_file, de
     assert_eq!([in_file, kept].map(|token| status(cluster, N1, token)), [503; 2]);
     assert_eq!([in_file, denied, kept].map(|token| status(cluster, N2, token)), [401, 401, 200]);
     assert_eq!(fs::read(damaged).unwrap(), fs::read(twin).unwrap());
-    let mut line = cluster.line_as("owner", N1);
-    line.say(&hello_frame(&client_hello()));
-    assert_eq!(line.refusal(), Refusal::Overloaded, "so that its client tries another node");
-    cluster.caller_as("rescue", N1);
+    let mut line = cluster.raw_connection_as("owner", N1);
+    line.send_bytes(&hello_frame(&client_hello()));
+    assert_eq!(line.refusal(), ConnectionRefusal::Overloaded, "so that its client tries another node");
+    cluster.raw_client_as("rescue", N1);
 
     start(cluster, VOTERS[0]);
-    until("n1 has the list again", || status(cluster, N1, kept) == 200);
+    wait_until("n1 has the list again", || status(cluster, N1, kept) == 200);
     assert_eq!(status(cluster, N1, in_file), 401);
     assert!(
         text(&cluster.cli(&["cluster", "health", "--timeout", "2s"]).stdout)

@@ -8,11 +8,11 @@ use drachma_tls::files;
 
 use super::access::status;
 use super::{N1, one_node};
-use crate::support::{Rig, configuration, content, text, transfer, until};
+use crate::support::{TestCluster, configuration, content, text, transfer, wait_until};
 
 /// A cluster that has made a payment, and three tokens of one user.
-fn start_cluster(name: &str) -> (Rig, [String; 3]) {
-    let cluster = Rig::with_http(name, &configuration(1, &[&[1], &[1]]));
+fn start_cluster(name: &str) -> (TestCluster, [String; 3]) {
+    let cluster = TestCluster::with_http(name, &configuration(1, &[&[1], &[1]]));
     let tokens = cluster.tokens(["shop --role poster", "shop", "shop"]);
     let paid = cluster.block_on(cluster.client_as("owner").transfer(transfer(7, 1, 1001, 1), None));
     assert_eq!(paid.status, Status::Committed);
@@ -20,13 +20,13 @@ fn start_cluster(name: &str) -> (Rig, [String; 3]) {
 }
 
 /// Revokes the second token in the list, and the third directly.
-fn revoke(cluster: &Rig, [_, listed, direct]: &[String; 3]) {
+fn revoke(cluster: &TestCluster, [_, listed, direct]: &[String; 3]) {
     cluster.revoke_directly(direct);
-    cluster.says(0, &format!("access token revoke {listed}"));
+    cluster.run_cli(0, &format!("access token revoke {listed}"));
 }
 
 /// Prepares a cluster with TLS. Returns the command's remarks, and the new configuration if there is one.
-fn prepare(cluster: &Rig, options: &str) -> (String, Option<String>) {
+fn prepare(cluster: &TestCluster, options: &str) -> (String, Option<String>) {
     cluster.scratch.file("shape.toml", &one_node());
     let line = format!("--config shape.toml backup restore {options} --prepare new.toml");
     let output = cluster.scratch.run(&line.split(' ').collect::<Vec<_>>());
@@ -38,7 +38,7 @@ fn prepare(cluster: &Rig, options: &str) -> (String, Option<String>) {
     (text(&output.stderr), written)
 }
 
-fn statuses(cluster: &Rig, tokens: &[String; 3]) -> [u16; 3] {
+fn statuses(cluster: &TestCluster, tokens: &[String; 3]) -> [u16; 3] {
     tokens.each_ref().map(|token| status(cluster, N1, token))
 }
 
@@ -48,30 +48,30 @@ fn a_restore_to_an_earlier_moment_has_the_newest_users_of_a_continuous_backup() 
     old.add_users(&["copier --role backup", "viewer --role reader --keys all"]);
     let backup = format!("{} --key {}", old.scratch.path("saved"), old.scratch.file("key", &"7".repeat(64)));
     let as_user = |user| format!("backup {backup} --identity {}", old.identity(user).display());
-    old.expect(1, &as_user("viewer"), "needs the role backup");
-    old.says(0, &as_user("copier"));
+    old.assert_cli(1, &as_user("viewer"), "needs the role backup");
+    old.run_cli(0, &as_user("copier"));
     let outdated = prepare(&old, &backup).1.unwrap();
 
     let objects = || content(&old.scratch.0.join("saved"));
-    let verified = || old.says(0, &format!("backup verify {backup}"));
+    let verified = || old.run_cli(0, &format!("backup verify {backup}"));
     let before = verified().lines().last().unwrap().to_owned();
     let mut follower = old.spawn(&format!("{} --follow --timeout 30s", as_user("copier")));
-    until("the backup is running", || !verified().contains(&before));
+    wait_until("the backup is running", || !verified().contains(&before));
     revoke(&old, &tokens);
-    until("it has the new list, although no payment followed", || verified().contains("access list g0/7"));
+    wait_until("it has the new list, although no payment followed", || verified().contains("access list g0/7"));
     follower.kill().and_then(|()| follower.wait()).unwrap();
     assert!(objects().keys().all(|file| !String::from_utf8_lossy(&fs::read(file).unwrap()).contains("copier")));
 
-    old.expect(0, &format!("access export --backup {backup}"), "is only revoked directly");
+    old.assert_cli(0, &format!("access export --backup {backup}"), "is only revoked directly");
     assert!(prepare(&old, &format!("{backup} --access data/tls/access.last")).0.contains("is only revoked directly"));
     let (output, prepared) = prepare(&old, &format!("{backup} --before 7"));
     assert!(["g0/7, as of 20", " ago)", "1 direct revocation"].iter().all(|part| output.contains(part)), "{output}");
-    let new = Rig::with_http("users-restored", &prepared.unwrap());
+    let new = TestCluster::with_http("users-restored", &prepared.unwrap());
     assert_eq!(statuses(&new, &tokens), [200, 401, 401], "from its first start");
-    new.says(0, &format!("backup restore {backup}"));
+    new.run_cli(0, &format!("backup restore {backup}"));
     assert_eq!(statuses(&new, &tokens), [200, 401, 401]);
 
-    let early = Rig::with_http("users-outdated", &outdated);
+    let early = TestCluster::with_http("users-outdated", &outdated);
     early.scratch.file("prepared.toml", &outdated);
     let line =
         format!("--config prepared.toml --endpoints {} backup restore {backup} --timeout 30s", early.address(N1));
@@ -80,18 +80,18 @@ fn a_restore_to_an_earlier_moment_has_the_newest_users_of_a_continuous_backup() 
 
 #[test]
 fn a_file_overrides_the_list_and_is_required_for_a_backup_without_one() {
-    let plain = Rig::start("users-none", &configuration(1, &[&[1], &[1]]));
-    plain.expect(2, "backup list", "./list");
-    plain.says(0, "backup ./list");
-    plain.says(0, "backup list");
-    plain.says(0, "backup saved");
-    plain.expect(0, "backup verify saved", "20000");
-    plain.expect(0, "backup verify saved", "no access list");
+    let plain = TestCluster::start("users-none", &configuration(1, &[&[1], &[1]]));
+    plain.assert_cli(2, "backup list", "./list");
+    plain.run_cli(0, "backup ./list");
+    plain.run_cli(0, "backup list");
+    plain.run_cli(0, "backup saved");
+    plain.assert_cli(0, "backup verify saved", "20000");
+    plain.assert_cli(0, "backup verify saved", "no access list");
     let (output, prepared) = prepare(&plain, "saved");
     assert!(prepared.is_none() && output.contains("--access FILE"), "{output}");
 
     let (secure, _) = start_cluster("users-overridden");
-    secure.says(0, "backup saved");
+    secure.run_cli(0, "backup saved");
     for cluster in [plain, secure] {
         let with_role = |role: &str| {
             let users = format!("[[user]]\nname = 'chosen'\nroles = ['{role}']\n");
@@ -107,7 +107,7 @@ fn a_file_overrides_the_list_and_is_required_for_a_backup_without_one() {
 #[test]
 fn a_recovery_takes_the_newest_users_that_survive_and_never_an_outdated_list() {
     let (mut cluster, tokens) = start_cluster("users-recovered");
-    cluster.says(0, "backup earlier");
+    cluster.run_cli(0, "backup earlier");
     assert!(!prepare(&cluster, "earlier").0.contains("will admit these"));
     revoke(&cluster, &tokens);
     let output = prepare(&cluster, "earlier").0;
@@ -117,9 +117,13 @@ fn a_recovery_takes_the_newest_users_that_survive_and_never_an_outdated_list() {
     }
     // The recovery must not depend on the rights of any listed user.
     cluster.edit_access(|list| list.replace("\"manager\", ", ""));
-    cluster.cluster.stop_all().unwrap();
-    cluster.expect(0, "backup recover --data data/n1 --backup earlier --into new --yes", "access list g0/6, as of 20");
-    let exported = cluster.says(0, "access export --offline new/data/n1");
+    cluster.local.stop_all().unwrap();
+    cluster.assert_cli(
+        0,
+        "backup recover --data data/n1 --backup earlier --into new --yes",
+        "access list g0/6, as of 20",
+    );
+    let exported = cluster.run_cli(0, "access export --offline new/data/n1");
     let is_listed = |token: String| exported.contains(&token.parse::<drachma_tls::Token>().unwrap().digest().id());
     assert_eq!(tokens.map(is_listed), [true, false, false]);
     assert!(!exported.contains("rescue") && !exported.contains("manager"), "{exported}");
@@ -128,6 +132,6 @@ fn a_recovery_takes_the_newest_users_that_survive_and_never_an_outdated_list() {
         fs::remove_file(cluster.scratch.0.join("data/n1").join(name)).unwrap();
     }
     let again = "backup recover --data data/n1 --backup earlier --into again --yes";
-    cluster.expect(2, again, "access list g0/6 is lost");
-    cluster.expect(0, &format!("{again} --access data/tls/access.last"), "gets the users of");
+    cluster.assert_cli(2, again, "access list g0/6 is lost");
+    cluster.assert_cli(0, &format!("{again} --access data/tls/access.last"), "gets the users of");
 }

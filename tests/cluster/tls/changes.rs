@@ -7,52 +7,52 @@ use std::time::Instant;
 use drachma_client::{Client, Status};
 use drachma_config::TlsMode;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::hello::ConnectionRefusal;
 use drachma_tls::{Authority, Credentials, Domain, files};
 
 use super::{N1, Payer, assert_refused};
-use crate::support::company::{Company, unchecked};
+use crate::support::company_ca::{CompanyCa, unchecked};
 use crate::support::tls::TLS;
-use crate::support::{Heard, Line, PATIENCE, Rig, configuration, hello_frame, transfer, until};
+use crate::support::{RawConnection, Received, TIMEOUT, TestCluster, configuration, hello_frame, transfer, wait_until};
 
-fn serial(cluster: &Rig, name: &str) -> String {
+fn serial(cluster: &TestCluster, name: &str) -> String {
     Credentials::load(&cluster.identity(name)).unwrap().certificate().serial.clone()
 }
 
 #[test]
 fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() {
-    let mut cluster = Rig::secure("revoked", &["gone --role reader", "stolen --role poster"]);
-    let payer = Payer::start(cluster.cluster.client_options(Some(PATIENCE)));
+    let mut cluster = TestCluster::secure("revoked", &["gone --role reader", "stolen --role poster"]);
+    let payer = Payer::start(cluster.local.client_options(Some(TIMEOUT)));
     let client = cluster.client_as("stolen");
-    let lines = ["gone", "stolen"].map(|user| cluster.caller_as(user, N1));
+    let lines = ["gone", "stolen"].map(|user| cluster.raw_client_as(user, N1));
     let pay = |id| cluster.block_on(client.transfer(transfer(id, 1, 2, 1), None)).status;
 
-    let access = cluster.cluster.tls().access();
+    let access = cluster.local.tls().access();
     let own = cluster.identity("n1");
     files::write(&access, "[[user]]\nnmae = 1\n").unwrap();
     files::write(&own, &read_to_string(cluster.identity("n2")).unwrap()).unwrap();
-    until("both files are refused", || cluster.count(N1, "tls_reloads_failed") == 2);
+    wait_until("both files are refused", || cluster.counter(N1, "tls_reloads_failed") == 2);
     assert!(
         cluster.log(N1).contains("access.toml:2: unknown field") && cluster.log(N1).contains("needs the DNS names n1.")
     );
-    until("`status` says so", || {
+    wait_until("`status` says so", || {
         String::from_utf8_lossy(&cluster.cli_as("owner", &["status"]).stdout).contains("cannot reload")
     });
-    cluster.caller_as("gone", N1);
+    cluster.raw_client_as("gone", N1);
     assert_eq!(pay(1), Status::Committed);
 
     cluster.edit_access(|list| {
         format!("{}revoked = [\"{}\"]\n", list.replace("gone", "other"), serial(&cluster, "stolen"))
     });
-    assert_eq!(lines.map(|mut line| line.refusal()), [Refusal::Stranger; 2]);
+    assert_eq!(lines.map(|mut line| line.refusal()), [ConnectionRefusal::Stranger; 2]);
     assert_refused(cluster.connect_with(&cluster.identity("stolen")), "is revoked");
     assert_eq!(cluster.cli_as("gone", &["balance", "1"]).status.code(), Some(2));
     let begun = Instant::now();
     assert_eq!(pay(2), Status::Unavailable);
-    assert!(begun.elapsed() < PATIENCE && client.refusal().unwrap().contains("is revoked"));
+    assert!(begun.elapsed() < TIMEOUT && client.refusal().unwrap().contains("is revoked"));
 
     cluster.add_users(&["stolen"]);
-    until("the same client uses its renewed file", || pay(2) == Status::Committed);
+    wait_until("the same client uses its renewed file", || pay(2) == Status::Committed);
     payer.stop();
     cluster.assert_unharmed();
 }
@@ -61,29 +61,29 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
 fn a_revoked_node_neither_sends_nor_receives() {
     // Each thread has its own links, and all of them must close.
     let text = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "[limits]\nthread_per_group = true\n";
-    let cluster = Rig::start("revoked-node", &text);
-    let mut line = cluster.line_as("n3", N1);
-    line.say(&hello_frame(&cluster.hello_of(NodeId(3))));
-    assert!(matches!(line.hear(), Heard::Welcome));
-    until("n1 has all its links", || cluster.count(N1, "links_made") >= 4);
+    let cluster = TestCluster::start("revoked-node", &text);
+    let mut line = cluster.raw_connection_as("n3", N1);
+    line.send_bytes(&hello_frame(&cluster.hello_of(NodeId(3))));
+    assert!(matches!(line.receive(), Received::Welcome));
+    wait_until("n1 has all its links", || cluster.counter(N1, "links_made") >= 4);
     // n3 may be cut off before it gets that list, so the exit status can be 3.
     let revoked = cluster.cli(&["access", "cert", "revoke", "n3", "--timeout", "10s"]);
     assert!(matches!(revoked.status.code(), Some(0 | 3)), "{revoked:?}");
-    assert_eq!(line.refusal(), Refusal::Stranger);
-    until("n1 closes its links to n3", || cluster.count(N1, "links_lost") >= 2);
+    assert_eq!(line.refusal(), ConnectionRefusal::Stranger);
+    wait_until("n1 closes its links to n3", || cluster.counter(N1, "links_lost") >= 2);
     cluster.assert_serves(1);
 }
 
 #[test]
 fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
-    let mut cluster = Rig::secure("rotation", &[]);
-    let payer = Payer::start(cluster.cluster.client_options(Some(PATIENCE)));
+    let mut cluster = TestCluster::secure("rotation", &[]);
+    let payer = Payer::start(cluster.local.client_options(Some(TIMEOUT)));
     let old = read_to_string(cluster.identity("ca")).unwrap();
     let new = Authority::generate().unwrap();
     // This client would resume a TLS session if it could.
     let left_behind = unchecked(&old, Some(&read_to_string(cluster.identity("owner")).unwrap()));
     let [_, mut line] = [(); 2].map(|()| {
-        let mut line = Line::open(&cluster.address(N1)).with_tls(left_behind.clone());
+        let mut line = RawConnection::open(&cluster.address(N1)).with_tls(left_behind.clone());
         line.hello();
         line
     });
@@ -94,9 +94,9 @@ fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
         Ok(node) => new.node(&Domain::default(), node, 30).unwrap() + &old,
         Err(_) => new.user(&Domain::default(), "owner.user.drachma", 30).unwrap() + &old,
     });
-    assert_eq!(cluster.count(N1, "connections_revoked"), 0);
+    assert_eq!(cluster.counter(N1, "connections_revoked"), 0);
     cluster.edit_identities(|_, text| text.replace(&old, ""));
-    assert_eq!(line.refusal(), Refusal::Stranger);
+    assert_eq!(line.refusal(), ConnectionRefusal::Stranger);
     payer.stop();
     cluster.assert_unharmed();
 
@@ -105,8 +105,8 @@ fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
 
 #[test]
 fn a_certificate_that_is_due_is_reported_by_its_node_and_by_status() {
-    let cluster = Rig::start("due", &super::one_node());
-    let company = Company::new();
+    let cluster = TestCluster::start("due", &super::one_node());
+    let company = CompanyCa::new();
     let in_days = |days: i64| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((drachma_tls::now() + days * drachma_tls::DAY) as u64)
     };
@@ -119,7 +119,7 @@ fn a_certificate_that_is_due_is_reported_by_its_node_and_by_status() {
             params.not_after = in_days(30);
         }) + &old
     });
-    until("the node warns", || cluster.log(N1).contains("certificate_due"));
+    wait_until("the node warns", || cluster.log(N1).contains("certificate_due"));
     let status = cluster.cli(&["status", "--timeout", "30s"]);
     let output = format!("{status:?}");
     assert!(output.contains("owner.pem: a certificate expires in 30"), "{output}");
@@ -128,21 +128,21 @@ fn a_certificate_that_is_due_is_reported_by_its_node_and_by_status() {
 
 #[test]
 fn a_running_cluster_changes_over_to_tls_without_a_failed_request() {
-    let mut cluster = Rig::small("change-over");
-    let restart_all = |cluster: &mut Rig, mode, payer: &Payer| {
-        cluster.cluster.set_tls(mode);
+    let mut cluster = TestCluster::small("change-over");
+    let restart_all = |cluster: &mut TestCluster, mode, payer: &Payer| {
+        cluster.local.set_tls(mode);
         for node in cluster.nodes() {
             cluster.restart(node);
             payer.wait_for_more();
         }
     };
-    let plain = cluster.cluster.client_options(Some(PATIENCE));
+    let plain = cluster.local.client_options(Some(TIMEOUT));
     let old = Payer::start(plain.clone());
-    cluster.expect(1, "access export", "has no access list");
-    cluster.cluster.tls().complete(&cluster.nodes(), None).unwrap();
-    cluster.expect(0, &format!("access apply {}", cluster.cluster.tls().access().display()), "access list g0/1");
+    cluster.assert_cli(1, "access export", "has no access list");
+    cluster.local.tls().create_missing(&cluster.nodes(), None).unwrap();
+    cluster.assert_cli(0, &format!("access apply {}", cluster.local.tls().access().display()), "access list g0/1");
     restart_all(&mut cluster, TlsMode::Both, &old);
-    let new = Payer::start(cluster.cluster.client_options(Some(PATIENCE)));
+    let new = Payer::start(cluster.local.client_options(Some(TIMEOUT)));
     old.stop();
     assert!(cluster.log(N1).contains("accepted a connection without TLS"));
     restart_all(&mut cluster, TlsMode::Required, &new);

@@ -9,21 +9,21 @@ use drachma::local::ports::{self, Ports};
 use drachma_tls::{Credentials, files};
 
 use super::one_node;
-use crate::support::company::Company;
+use crate::support::company_ca::CompanyCa;
 use crate::support::tls::{TLS, client_side};
-use crate::support::{Scratch, command, configuration, content, until};
+use crate::support::{ScratchDir, command, configuration, content, wait_until};
 
 /// A user's directory with a `cluster.toml` on free ports. Dropping it stops the cluster.
-pub(super) struct Home {
-    pub(super) scratch: Scratch,
+pub(super) struct UserDirectory {
+    pub(super) scratch: ScratchDir,
     pub(super) ports: Ports,
 }
 
-impl Home {
+impl UserDirectory {
     /// `PORT` in the configuration is one more free port.
-    pub(super) fn new(name: &str, text: &str) -> Home {
-        let scratch = Scratch::new(name);
-        let ports = ports::take(4, drachma::id::random().unwrap() as u64).unwrap();
+    pub(super) fn new(name: &str, text: &str) -> UserDirectory {
+        let scratch = ScratchDir::new(name);
+        let ports = ports::reserve(4, drachma::id::random().unwrap() as u64).unwrap();
         let mut text =
             text.replace("PORT", &ports.ports[0].to_string()).replace("[timers]", "[timers]\ndeadline = '20s'");
         for node in 1..=3 {
@@ -31,7 +31,7 @@ impl Home {
             text = text.replace(&id, &format!("{id}address = \"127.0.0.1:{}\"\n", ports.ports[node]));
         }
         scratch.file("cluster.toml", &text);
-        Home { scratch, ports }
+        UserDirectory { scratch, ports }
     }
 
     #[track_caller]
@@ -51,7 +51,7 @@ impl Home {
     }
 }
 
-impl Drop for Home {
+impl Drop for UserDirectory {
     fn drop(&mut self) {
         self.scratch.run(&["down"]);
     }
@@ -59,13 +59,13 @@ impl Drop for Home {
 
 #[test]
 fn up_creates_private_files_that_commands_find_and_fresh_keeps() {
-    let home = Home::new("tls-up", &one_node());
+    let home = UserDirectory::new("tls-up", &one_node());
     home.run("up --detach");
     let created = content(&home.tls(""));
     assert_eq!(created.len(), 7);
     assert!(created.keys().all(|file| file.metadata().unwrap().permissions().mode() & 0o777 == 0o600));
     assert_eq!(home.run("balance 1"), "10\n");
-    let elsewhere = Scratch::new("tls-elsewhere");
+    let elsewhere = ScratchDir::new("tls-elsewhere");
     let endpoint = format!("127.0.0.1:{}", home.ports.ports[1]);
     let ping = ["node", "ping", "--endpoints", &endpoint, "--timeout", "20s"];
     elsewhere.refused(&ping, 2, &["requires TLS", "--identity"]);
@@ -84,7 +84,7 @@ fn up_creates_private_files_that_commands_find_and_fresh_keeps() {
 
 #[test]
 fn cert_creates_users_and_join_files_only_where_the_key_is() {
-    let home = Home::new("tls-cert", &one_node());
+    let home = UserDirectory::new("tls-cert", &one_node());
     home.refused("access cert user a --role reader", "drachma access cert create");
     home.run("access cert create");
     home.run("access cert user payments --role poster --ledgers 1,2 --names all --keys orders");
@@ -116,8 +116,8 @@ fn cert_creates_users_and_join_files_only_where_the_key_is() {
 #[test]
 fn a_companys_certificates_work_behind_links_and_without_its_key() {
     let text = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "domain = \"ledger.example.com\"\n";
-    let home = Home::new("tls-company", &text);
-    let company = Company::new();
+    let home = UserDirectory::new("tls-company", &text);
+    let company = CompanyCa::new();
     fs::create_dir_all(home.tls("..1")).unwrap();
     symlink("..1", home.tls("..data")).unwrap();
     let mount = |file: &str, text: &str| {
@@ -153,7 +153,7 @@ fn get(mut stream: impl Read + Write, path: &str) -> String {
 
 #[test]
 fn metrics_beyond_loopback_need_a_user_whom_silent_callers_do_not_displace() {
-    let home = Home::new("tls-metrics", &(one_node() + "[metrics]\naddress = \"0.0.0.0:PORT\"\n"));
+    let home = UserDirectory::new("tls-metrics", &(one_node() + "[metrics]\naddress = \"0.0.0.0:PORT\"\n"));
     home.run("up --detach");
     let plain = || TcpStream::connect(("127.0.0.1", home.ports.ports[0])).unwrap();
     let owner = Credentials::load(&home.tls("owner.pem")).unwrap();
@@ -166,5 +166,5 @@ fn metrics_beyond_loopback_need_a_user_whom_silent_callers_do_not_displace() {
     assert!(get(scraper, "/metrics").contains("\ndrachma_certificate_expires_seconds 315"));
     home.run("access cert user keys --role admin");
     home.run("access cert revoke owner --identity data/tls/keys.pem");
-    until("the revoked user is refused", || get(secure(), "/metrics").starts_with("HTTP/1.1 403"));
+    wait_until("the revoked user is refused", || get(secure(), "/metrics").starts_with("HTTP/1.1 403"));
 }

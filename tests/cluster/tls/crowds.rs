@@ -6,9 +6,9 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::hello::ConnectionRefusal;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::wire::frame::{Kind, LIMIT_HELLO};
+use drachma_protocol::wire::frame::{FrameKind, LIMIT_HELLO};
 use drachma_tls::{Credentials, Purpose};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::Mutex;
@@ -18,7 +18,10 @@ use tokio::time::{sleep, timeout};
 use super::{N1, Payer, one_node};
 use crate::flood::{PER_TLS_CONNECTION, full, raise_file_limit, resident, with_few_files};
 use crate::support::tls::TLS;
-use crate::support::{Heard, Line, PATIENCE, Rig, Scratch, client_hello, configuration, hello_frame, raw_frame, until};
+use crate::support::{
+    RawConnection, Received, ScratchDir, TIMEOUT, TestCluster, client_hello, configuration, hello_frame, raw_frame,
+    wait_until,
+};
 
 const MIB: usize = 1 << 20;
 
@@ -60,8 +63,8 @@ fn connect_as_node(address: &str, identity: &Path, runs: &mpsc::Receiver<()>) ->
         let begun = Instant::now();
         // Until its first message arrives, a node looks like the clients of its address, and may be displaced.
         assert!((0..3).any(|_| {
-            let mut line = Line::open(address).with_tls(config.clone());
-            line.say(&hello_frame(&client_hello())) && matches!(line.hear(), Heard::Welcome)
+            let mut line = RawConnection::open(address).with_tls(config.clone());
+            line.send_bytes(&hello_frame(&client_hello())) && matches!(line.receive(), Received::Welcome)
         }));
         slowest = slowest.max(begun.elapsed());
     }
@@ -73,8 +76,8 @@ fn clients_that_reconnect_at_once_cause_no_election() {
     raise_file_limit();
     // The full test runs alone, so it can have the default timeout.
     let (count, leader_timeout) = if full() { (10_000, "\"250ms\"") } else { (600, "\"1s\"") };
-    let mut cluster = Rig::start("reconnect", &one_group().replace("\"1s\"", leader_timeout));
-    let payer = Payer::start(cluster.cluster.client_options(Some(PATIENCE)));
+    let mut cluster = TestCluster::start("reconnect", &one_group().replace("\"1s\"", leader_timeout));
+    let payer = Payer::start(cluster.local.client_options(Some(TIMEOUT)));
     let leader = cluster.leader(1);
     let elections = |node| match cluster.ask(node, 1, OperatorCall::LeaderStatus(NoArguments {})) {
         OperatorAnswer::LeaderStatus(status) => status.elections + status.pre_votes,
@@ -94,7 +97,7 @@ fn clients_that_reconnect_at_once_cause_no_election() {
         let clients: JoinSet<_> = (0..count)
             .map(|n| reconnect(1 + (n % 100) as u8, cluster.address(leader), credentials.clone(), turn.clone()))
             .collect();
-        timeout(4 * PATIENCE, clients.join_all()).await.expect("all clients get in")
+        timeout(4 * TIMEOUT, clients.join_all()).await.expect("all clients get in")
     });
     let grown = resident(cluster.pid(leader)).saturating_sub(memory);
     println!("{count} clients in {:?}; the leader has grown by {} bytes for each", begun.elapsed(), grown / count);
@@ -102,53 +105,53 @@ fn clients_that_reconnect_at_once_cause_no_election() {
     println!("the slowest handshake of a node took {:?}", node.join().expect("a node always gets in"));
     payer.stop();
     assert_eq!(elections(), before);
-    assert!(cluster.count(leader, "clients_open") >= count);
+    assert!(cluster.counter(leader, "clients_open") >= count);
     assert!(grown < 48 * MIB as u64 + count * PER_TLS_CONNECTION);
 }
 
 #[test]
 fn strangers_and_a_crowd_of_one_user_keep_out_neither_nodes_nor_other_users() {
     raise_file_limit();
-    let scratch = Scratch::new("tls-few-files");
-    let mut cluster = Rig::start_as(&with_few_files(&scratch, 400), "tls-places", &one_group());
+    let scratch = ScratchDir::new("tls-few-files");
+    let mut cluster = TestCluster::start_as(&with_few_files(&scratch, 400), "tls-places", &one_group());
     cluster.add_users(&["greedy --role reader"]);
     let leader = cluster.leader(1);
     let mut crowd = Vec::new();
-    until("one user has taken all places", || {
-        crowd.extend((0..30).map(|_| cluster.line_as("greedy", leader)).filter_map(|mut line| {
-            line.say(&hello_frame(&client_hello()));
-            matches!(line.hear(), Heard::Welcome).then_some(line)
+    wait_until("one user has taken all places", || {
+        crowd.extend((0..30).map(|_| cluster.raw_connection_as("greedy", leader)).filter_map(|mut line| {
+            line.send_bytes(&hello_frame(&client_hello()));
+            matches!(line.receive(), Received::Welcome).then_some(line)
         }));
-        cluster.count(leader, "connections_refused") + cluster.count(leader, "clients_gave_way") > 0
+        cluster.counter(leader, "connections_refused") + cluster.counter(leader, "clients_gave_way") > 0
     });
-    cluster.caller_as("owner", leader);
+    cluster.raw_client_as("owner", leader);
 
     // Strangers that say nothing, half of their first message, or all of it.
-    let first = cluster.line(leader).sealed(&[]);
+    let first = cluster.raw_connection(leader).sealed(&[]);
     for length in [0, 100, first.len()].repeat(100) {
-        let line = Line::open(&cluster.address(leader));
+        let line = RawConnection::open(&cluster.address(leader));
         let _ = line.stream().write(&first[..length]);
         crowd.push(line);
     }
     let followers: Vec<NodeId> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
-    cluster.cluster.kill_all(&followers).unwrap();
-    cluster.cluster.start(followers[0]).unwrap();
-    Payer::start(cluster.cluster.client_options(Some(PATIENCE))).stop();
-    assert!(cluster.count(leader, "others_gave_way") > 200);
+    cluster.local.kill_all(&followers).unwrap();
+    cluster.local.start(followers[0]).unwrap();
+    Payer::start(cluster.local.client_options(Some(TIMEOUT))).stop();
+    assert!(cluster.counter(leader, "others_gave_way") > 200);
 }
 
 #[test]
 fn unfinished_frames_of_one_user_leave_room_for_those_of_others() {
-    let cluster = Rig::start("tls-partial", &one_node());
+    let cluster = TestCluster::start("tls-partial", &one_node());
     cluster.add_users(&["greedy --role reader"]);
-    let frame = raw_frame(Kind::Request as u16, 1, &vec![0; 4 * MIB - 100]);
-    let before = cluster.count(N1, "clients_open");
-    let mut crowd: Vec<Line> = (0..40).map(|_| cluster.caller_as("greedy", N1)).collect();
+    let frame = raw_frame(FrameKind::Request as u16, 1, &vec![0; 4 * MIB - 100]);
+    let before = cluster.counter(N1, "clients_open");
+    let mut crowd: Vec<RawConnection> = (0..40).map(|_| cluster.raw_client_as("greedy", N1)).collect();
     for line in &mut crowd {
-        line.say(&frame[..3 * MIB]);
+        line.send_bytes(&frame[..3 * MIB]);
     }
-    until("the user has at most half of 128 MiB", || cluster.count(N1, "clients_open") <= before + 64 / 3);
-    let mut other = cluster.caller_as("owner", N1);
-    other.say(&frame);
-    assert_eq!(other.refusal(), Refusal::Malformed, "the whole frame was read; only its body is wrong");
+    wait_until("the user has at most half of 128 MiB", || cluster.counter(N1, "clients_open") <= before + 64 / 3);
+    let mut other = cluster.raw_client_as("owner", N1);
+    other.send_bytes(&frame);
+    assert_eq!(other.refusal(), ConnectionRefusal::Malformed, "the whole frame was read; only its body is wrong");
 }

@@ -6,23 +6,26 @@ use std::time::Duration;
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::client::{Call, PingCall, Request};
-use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::hello::ConnectionRefusal;
 use drachma_protocol::wire::codec::to_vec;
-use drachma_protocol::wire::frame::Kind;
+use drachma_protocol::wire::frame::FrameKind;
 use drachma_tls::files;
 use rcgen::{CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, date_time_ymd};
 
 use super::{N1, assert_refused, one_node};
-use crate::support::company::{Company, unchecked};
-use crate::support::{Heard, Line, Rig, Scratch, client_hello, configuration, hello_frame, raw_frame, transfer, until};
+use crate::support::company_ca::{CompanyCa, unchecked};
+use crate::support::{
+    RawConnection, Received, ScratchDir, TestCluster, client_hello, configuration, hello_frame, raw_frame, transfer,
+    wait_until,
+};
 
 fn ping(correlation: u64) -> Vec<u8> {
     let request = Request { group: GroupId::NONE, call: Call::Ping(PingCall { request: 0 }) };
-    raw_frame(Kind::Request as u16, correlation, &to_vec(&request))
+    raw_frame(FrameKind::Request as u16, correlation, &to_vec(&request))
 }
 
 /// Sends bytes without encrypting them, ends the connection, and returns the node's response.
-fn send_last(line: &Line, bytes: &[u8]) -> Vec<u8> {
+fn send_last(line: &RawConnection, bytes: &[u8]) -> Vec<u8> {
     line.stream().write_all(bytes).unwrap();
     // The node may have reset the connection.
     let _ = line.stream().shutdown(Shutdown::Write);
@@ -33,17 +36,17 @@ fn send_last(line: &Line, bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
-    let mut cluster = Rig::start("certificates", &one_node());
-    let company = Company::new();
+    let mut cluster = TestCluster::start("certificates", &one_node());
+    let company = CompanyCa::new();
     cluster.edit_identities(|_, text| text + company.root());
     let authority = std::fs::read_to_string(cluster.identity("ca")).unwrap();
     let greet = |identity: &str| {
-        let mut line = Line::open(&cluster.address(N1)).with_tls(unchecked(&authority, Some(identity)));
-        line.say(&hello_frame(&client_hello()));
-        line.hear()
+        let mut line = RawConnection::open(&cluster.address(N1)).with_tls(unchecked(&authority, Some(identity)));
+        line.send_bytes(&hello_frame(&client_hello()));
+        line.receive()
     };
     let owner = |change: fn(&mut CertificateParams)| company.issue_with(&["owner.user.drachma"], change);
-    assert!(matches!(greet(&owner(|_| {})), Heard::Welcome));
+    assert!(matches!(greet(&owner(|_| {})), Received::Welcome));
     let expired = owner(|params| params.not_after = date_time_ymd(2001, 1, 1));
     for (what, identity) in [
         ("expired", expired.clone()),
@@ -57,9 +60,9 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
         ),
         ("a chain of 20", owner(|_| {}) + &company.root().repeat(17)),
         ("another key", rcgen::KeyPair::generate().unwrap().serialize_pem() + &owner(|_| {})),
-        ("another CA of the same name", Company::new().issue(&["owner.user.drachma"])),
+        ("another CA of the same name", CompanyCa::new().issue(&["owner.user.drachma"])),
     ] {
-        assert!(matches!(greet(&identity), Heard::Closed), "{what}");
+        assert!(matches!(greet(&identity), Received::Closed), "{what}");
     }
     for identity in [
         company.issue(&["*.user.drachma"]),
@@ -67,15 +70,15 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
         company.issue(&["owner.user.drachma", "n1.node.drachma"]),
         company.issue_with(&[], |params| params.distinguished_name.push(DnType::CommonName, "owner.user.drachma")),
     ] {
-        assert!(matches!(greet(&identity), Heard::Goodbye(word) if word.refusal == Refusal::Stranger));
+        assert!(matches!(greet(&identity), Received::Goodbye(word) if word.refusal == ConnectionRefusal::Stranger));
     }
     let of_node = |name, days: i64| {
         let since = Duration::from_secs((drachma_tls::now() - days * drachma_tls::DAY).cast_unsigned());
         greet(&company.issue_with(&[name], |params| params.not_before = date_time_ymd(1970, 1, 1) + since))
     };
-    assert!(matches!(of_node("n7.node.drachma", 3), Heard::Welcome), "a new node may ask to join");
-    assert!(matches!(of_node("n7.node.drachma", 5), Heard::Goodbye(word) if word.text.contains("n7 has expired")));
-    assert!(matches!(of_node("n1.node.drachma", 5), Heard::Welcome), "it has joined");
+    assert!(matches!(of_node("n7.node.drachma", 3), Received::Welcome), "a new node may ask to join");
+    assert!(matches!(of_node("n7.node.drachma", 5), Received::Goodbye(word) if word.text.contains("n7 has expired")));
+    assert!(matches!(of_node("n1.node.drachma", 5), Received::Welcome), "it has joined");
     let unknown = drachma_tls::Authority::generate().unwrap().user(&Default::default(), "owner.user.drachma", 1);
     for (identity, why) in [
         (expired, "has expired"),
@@ -90,8 +93,8 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
 
 #[test]
 fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
-    let mut cluster = Rig::start("handshakes", &one_node());
-    let mut slow = cluster.line(N1);
+    let mut cluster = TestCluster::start("handshakes", &one_node());
+    let mut slow = cluster.raw_connection(N1);
     let first = slow.sealed(&[]);
     slow.stream().set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     std::thread::scope(|scope| {
@@ -102,15 +105,15 @@ fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
             move || first.iter().take(30).take_while(is_open).count()
         });
         for length in 0..=first.len() {
-            send_last(&Line::open(&cluster.address(N1)), &first[..length]);
+            send_last(&RawConnection::open(&cluster.address(N1)), &first[..length]);
         }
         assert!(sent.join().unwrap() < 30);
     });
     // The completed ones are not counted here, because the test's own clients connect to refresh their maps.
-    let failed = cluster.count(N1, "handshakes_failed");
+    let failed = cluster.counter(N1, "handshakes_failed");
     let cuts = (1..500).step_by(23);
     for missing in cuts.clone() {
-        let mut line = cluster.line(N1);
+        let mut line = cluster.raw_connection(N1);
         let mut socket = line.stream().try_clone().unwrap();
         socket.write_all(&line.sealed(&[])).unwrap();
         while line.tls().is_handshaking() {
@@ -124,23 +127,23 @@ fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
     let mut old = first.clone();
     old[first.windows(7).position(|bytes| bytes == [0, 43, 0, 3, 2, 3, 4]).unwrap() + 6] = 3;
     assert_eq!(
-        send_last(&Line::open(&cluster.address(N1)), &old),
+        send_last(&RawConnection::open(&cluster.address(N1)), &old),
         [21, 3, 3, 0, 2, 2, 70],
         "the alert protocol_version"
     );
-    assert_eq!(cluster.count(N1, "handshakes_failed"), failed + cuts.len() as u64 + 1);
+    assert_eq!(cluster.counter(N1, "handshakes_failed"), failed + cuts.len() as u64 + 1);
     assert!(cluster.log(N1).matches("refused a connection").count() < first.len() / 2, "the log is rate-limited");
     cluster.assert_unharmed();
 }
 
 #[test]
 fn damaged_records_end_the_connection_and_are_never_executed() {
-    let mut cluster = Rig::start("records", &one_node());
-    // Not `Rig::count`, during which the test cluster's clients run, and may ask for the map.
-    let mut observer = cluster.caller(N1);
-    for at in 0..cluster.caller(N1).sealed(&ping(1)).len() {
+    let mut cluster = TestCluster::start("records", &one_node());
+    // Not `TestCluster::counter`, during which the test cluster's clients run, and may ask for the map.
+    let mut observer = cluster.raw_client(N1);
+    for at in 0..cluster.raw_client(N1).sealed(&ping(1)).len() {
         for is_cut in [false, true] {
-            let mut line = cluster.caller(N1);
+            let mut line = cluster.raw_client(N1);
             let mut record = line.sealed(&ping(1));
             match at {
                 _ if is_cut => record.truncate(at),
@@ -148,43 +151,43 @@ fn damaged_records_end_the_connection_and_are_never_executed() {
                 0..3 => continue,
                 _ => record[at] ^= 1 << (at % 8),
             }
-            let before = observer.count("requests");
+            let before = observer.counter("requests");
             send_last(&line, &record);
-            assert_eq!(observer.count("requests"), before + 1, "byte {at}: only the request for this counter");
+            assert_eq!(observer.counter("requests"), before + 1, "byte {at}: only the request for this counter");
         }
     }
-    let mut line = cluster.caller(N1);
+    let mut line = cluster.raw_client(N1);
     let record = line.sealed(&ping(1));
     line.stream().write_all(&record).unwrap();
-    assert!(matches!(line.hear(), Heard::Answer(1, _)));
+    assert!(matches!(line.receive(), Received::Answer(1, _)));
     line.stream().write_all(&record).unwrap();
-    assert!(matches!(line.hear(), Heard::Closed), "a replay");
+    assert!(matches!(line.receive(), Received::Closed), "a replay");
 
-    let mut line = cluster.caller(N1);
+    let mut line = cluster.raw_client(N1);
     line.tls().refresh_traffic_keys().unwrap();
-    line.say(&ping(1));
-    assert!(matches!(line.hear(), Heard::Answer(1, _)), "one key update is normal");
+    line.send_bytes(&ping(1));
+    assert!(matches!(line.receive(), Received::Answer(1, _)), "one key update is normal");
     for _ in 0..1_000 {
         line.tls().refresh_traffic_keys().unwrap();
     }
-    line.say(&ping(2));
-    assert!(matches!(line.hear(), Heard::Closed), "a flood of key updates");
+    line.send_bytes(&ping(2));
+    assert!(matches!(line.receive(), Received::Closed), "a flood of key updates");
     cluster.assert_unharmed();
 }
 
 #[test]
 fn frames_are_independent_of_records() {
-    let mut cluster = Rig::secure("frames-in-records", &[]);
-    let mut line = cluster.caller(N1);
+    let mut cluster = TestCluster::secure("frames-in-records", &[]);
+    let mut line = cluster.raw_client(N1);
     for byte in ping(7).iter() {
-        assert!(line.say(&[*byte]));
+        assert!(line.send_bytes(&[*byte]));
     }
-    assert!(matches!(line.hear(), Heard::Answer(7, _)));
+    assert!(matches!(line.receive(), Received::Answer(7, _)));
     // Enough to fill the socket before the responses are read.
     const PINGS: u64 = 200_000;
-    line.say(&(0..PINGS).flat_map(ping).collect::<Vec<u8>>());
-    until("all are answered", || cluster.count(N1, "responses") > PINGS);
-    assert!((0..PINGS).all(|sent| matches!(line.hear(), Heard::Answer(answered, _) if answered == sent)));
+    line.send_bytes(&(0..PINGS).flat_map(ping).collect::<Vec<u8>>());
+    wait_until("all are answered", || cluster.counter(N1, "responses") > PINGS);
+    assert!((0..PINGS).all(|sent| matches!(line.receive(), Received::Answer(answered, _) if answered == sent)));
     let batch: Vec<_> = (1..=8_000).map(|n| transfer(n, 20 + n % 2, 21 - n % 2, 1)).collect();
     assert!(cluster.block_on(cluster.client.transfers(&batch, None)).iter().all(|answer| answer.status.is_final()));
     cluster.assert_unharmed();
@@ -192,9 +195,9 @@ fn frames_are_independent_of_records() {
 
 #[test]
 fn a_client_with_an_identity_never_falls_back_to_plain() {
-    let cluster = Rig::start("plain", &configuration(1, &[&[1], &[1]]));
-    let scratch = Scratch::new("plain-identity");
-    files::write(&scratch.0.join("a.pem"), &Company::new().issue(&["a.user.drachma"])).unwrap();
+    let cluster = TestCluster::start("plain", &configuration(1, &[&[1], &[1]]));
+    let scratch = ScratchDir::new("plain-identity");
+    files::write(&scratch.0.join("a.pem"), &CompanyCa::new().issue(&["a.user.drachma"])).unwrap();
     assert_refused(cluster.connect_with(&scratch.0.join("a.pem")), "the node does not use TLS");
     assert_refused(cluster.connect_with(&scratch.0.join("b.pem")), "b.pem: cannot read it");
     scratch.file("secure.toml", &one_node());

@@ -5,8 +5,8 @@ mod backups;
 mod changes;
 mod commands;
 mod crowds;
+mod forged_maps;
 mod handshakes;
-mod hearsay;
 mod rights;
 mod tokens;
 mod traps;
@@ -19,7 +19,7 @@ use drachma_client::{Client, ClientError, Options, Status};
 use drachma_protocol::ids::NodeId;
 
 use crate::support::tls::TLS;
-use crate::support::{configuration, transfer, until};
+use crate::support::{configuration, transfer, wait_until};
 
 const N1: NodeId = NodeId(1);
 
@@ -64,7 +64,9 @@ impl Payer {
 
     fn wait_for_more(&self) {
         let wanted = self.paid.load(Ordering::Relaxed) + 6;
-        until("more transfers commit", || self.paid.load(Ordering::Relaxed) >= wanted || self.thread.is_finished());
+        wait_until("more transfers commit", || {
+            self.paid.load(Ordering::Relaxed) >= wanted || self.thread.is_finished()
+        });
     }
 
     fn stop(self) {

@@ -8,26 +8,26 @@ use drachma_protocol::ledger::Restore;
 use drachma_protocol::message::changes::ChangesCall;
 use drachma_protocol::message::client::{Call, CancelCall, LeaderCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::CommandKind;
-use drachma_protocol::message::cut::{CutCall, CutQuestion};
+use drachma_protocol::message::cut::{CutCall, CutRequest};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
-use drachma_protocol::message::moves::{MoveMessage, Piece};
+use drachma_protocol::message::moves::{MoveMessage, MovePiece};
 use drachma_protocol::message::operator::{
     LeaderTransferCall, NoArguments, OperatorCall, PageCall, ReplaceDiskCall, RestoreCall,
 };
 use drachma_protocol::message::report::ReportCall;
-use drachma_protocol::model::{NewAccount, Operation, Pend, Transaction, Transfer, UserRole};
+use drachma_protocol::model::{NewAccount, Operation, PlaceHold, Transaction, Transfer, UserRole};
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 
 use super::N1;
-use crate::support::{Rig, raw_command, transfer};
+use crate::support::{TestCluster, raw_command, transfer};
 
 /// Accounts of ledger 2 in the first and in the second group. Those from the beginning are of ledger 1.
 const SECOND_LEDGER: [u128; 2] = [100_001, 200_001];
 
 /// One node with two groups, accounts in two ledgers, and these users.
-fn start_cluster(name: &str, users: &[&str]) -> Rig {
-    let cluster = Rig::start(name, &super::one_node());
+fn start_cluster(name: &str, users: &[&str]) -> TestCluster {
+    let cluster = TestCluster::start(name, &super::one_node());
     cluster.add_users(users);
     let accounts =
         SECOND_LEDGER.map(|id| NewAccount { id: AccountId(id), ledger: 2, code: 1, ..NewAccount::default() });
@@ -58,8 +58,8 @@ fn calls() -> Vec<(&'static str, Call)> {
         ("rpmo", Call::Read(ReadCall { account, deadline, epoch })),
         ("rpmo", Call::Lookup(id.clone())),
         ("rpmo", Call::Query(QueryCall { operations: reads(), confirmed: true, deadline, epoch })),
-        ("rpmo", Call::Cut(CutCall { question: CutQuestion::Now(Nothing {}), deadline })),
-        ("rpmo", Call::Changes(ChangesCall::Mark(Nothing {}))),
+        ("rpmo", Call::Cut(CutCall { question: CutRequest::Now(Nothing {}), deadline })),
+        ("rpmo", Call::Changes(ChangesCall::Watermark(Nothing {}))),
         ("rpmo", Call::Report(ReportCall::Names(1))),
         ("rpmo", Call::Leader(LeaderCall { silent: NodeId(9) })),
         ("rpmo", Call::Position(PositionCall { everywhere: false, deadline, epoch })),
@@ -100,18 +100,18 @@ fn calls() -> Vec<(&'static str, Call)> {
 
 #[test]
 fn every_call_by_every_role() {
-    let users = UserRole::OF_DATA.map(|role| format!("{role} --role {role}"));
+    let users = UserRole::DATA_ROLES.map(|role| format!("{role} --role {role}"));
     let cluster = start_cluster("roles", &users.each_ref().map(String::as_str));
     let mut denied = 0;
     for role in ["reader", "operator", "poster", "manager"] {
-        let mut line = cluster.caller_as(role, N1);
+        let mut line = cluster.raw_client_as(role, N1);
         for (allowed, call) in calls() {
-            let response = line.answer(1, call.clone());
+            let response = line.call(1, call.clone());
             assert_eq!(response.has_denial(), !allowed.contains(&role[..1]), "{role}: {call:?}: {response:?}");
             denied += u64::from(response.has_denial());
         }
     }
-    assert_eq!(cluster.count(N1, "requests_denied"), denied);
+    assert_eq!(cluster.counter(N1, "requests_denied"), denied);
     let log = cluster.log(N1);
     assert!(log.lines().any(|line| line.contains("denied a request") && line.contains("reader")), "{log}");
     let changes = log.lines().filter(|line| line.contains("changes the cluster"));
@@ -120,7 +120,7 @@ fn every_call_by_every_role() {
     a_restore_needs_an_operator_who_manages_everything(&cluster);
 }
 
-fn a_restore_needs_an_operator_who_manages_everything(cluster: &Rig) {
+fn a_restore_needs_an_operator_who_manages_everything(cluster: &TestCluster) {
     cluster.add_users(&["both --keys all --role operator,manager"]);
     // The list refuses operators with bounds, but a node's own file can still have them.
     let mut file = String::new();
@@ -129,23 +129,28 @@ fn a_restore_needs_an_operator_who_manages_everything(cluster: &Rig) {
     {
         file += &format!("[[user]]\nname = '{user}'\nroles = ['operator', 'manager']\nrescue = true\n{bounds}\n");
     }
-    drachma_tls::files::write(&cluster.cluster.tls().access(), &file).unwrap();
-    cluster.says(0, "access cert renew ledgers keys names");
-    crate::support::until("the node has read its file", || cluster.count(N1, "tls_reloads") > 0);
+    drachma_tls::files::write(&cluster.local.tls().access(), &file).unwrap();
+    cluster.run_cli(0, "access cert renew ledgers keys names");
+    crate::support::wait_until("the node has read its file", || cluster.counter(N1, "tls_reloads") > 0);
     let offer = Restore::offer(ShardId(0));
-    let piece =
-        Piece { stream: offer.stream, number: 0, rows: Default::default(), history: Default::default(), seal: None };
+    let piece = MovePiece {
+        stream: offer.stream,
+        number: 0,
+        rows: Default::default(),
+        history: Default::default(),
+        seal: None,
+    };
     let [offer, piece] = [MoveMessage::Offer(offer), MoveMessage::Piece(piece)]
         .map(|message| Call::Operator(OperatorCall::Restore(RestoreCall::new(&message))));
     for user in ["operator", "manager", "ledgers", "keys", "names", "both"] {
-        let mut line = cluster.caller_as(user, N1);
+        let mut line = cluster.raw_client_as(user, N1);
         for call in [&piece, &offer] {
-            assert_eq!(line.answer(1, call.clone()).has_denial(), user != "both", "{user}");
+            assert_eq!(line.call(1, call.clone()).has_denial(), user != "both", "{user}");
         }
     }
     let logged =
         || cluster.log(N1).lines().filter(|line| line.contains("RestoreCall") && line.contains("both")).count();
-    cluster.until("the offer is logged", || logged() > 0);
+    cluster.wait_until("the offer is logged", || logged() > 0);
     assert_eq!(logged(), 1, "pieces are not logged");
 }
 
@@ -170,7 +175,10 @@ fn a_user_of_another_ledger_and_a_reader_can_neither_move_money_nor_use_up_ids()
         {
             for client in [&mallory, &reader] {
                 assert_eq!(client.transfer(stolen, None).await.status, Status::Denied, "{stolen:?}");
-                assert_eq!(client.pend(Pend { transfer: stolen, timeout: None }, None).await.status, Status::Denied);
+                assert_eq!(
+                    client.hold(PlaceHold { transfer: stolen, timeout: None }, None).await.status,
+                    Status::Denied
+                );
             }
         }
         for operations in [vec![read(here), read(1001)], vec![read(here), Operation::Close(AccountId(1001))]] {
@@ -195,7 +203,7 @@ fn a_user_of_another_ledger_and_a_reader_can_neither_move_money_nor_use_up_ids()
         assert_eq!(cluster.client.transact(&peeking, None).await.status, Status::Committed);
         assert_eq!(mallory.transact(&peeking, None).await.status, Status::Denied);
         let call = OperatorCall::Totals(NoArguments {});
-        assert!(mallory.operator(N1, GroupId(1), call, crate::support::PATIENCE).await.is_err());
+        assert!(mallory.operator(N1, GroupId(1), call, crate::support::TIMEOUT).await.is_err());
     });
     cluster.edit_access(|text| text.replace("[1]", "[3]"));
     assert_eq!(
@@ -220,7 +228,7 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts(
     cluster.scratch.file("pay.csv", "from,to,amount\n3,1003,1\n");
     cluster.scratch.file("price.json", r#"{"id": "p", "writes": [{"key": "prices/1", "delete": true}]}"#);
     for line in ["ledger define one --number 1 --scale 0", "ledger define two --number 2 --scale 0"] {
-        cluster.says(0, line);
+        cluster.run_cli(0, line);
     }
     let of_payments = [
         ("access whoami --output json", 0, r#"{"user":"payments","roles":["poster"],"ledgers":[1],"keys":["orders"]"#),

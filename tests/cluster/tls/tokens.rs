@@ -9,10 +9,12 @@ use drachma_client::{Client, Options, Status};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::files;
 
-use super::commands::Home;
+use super::commands::UserDirectory;
 use super::{N1, assert_refused, one_node};
-use crate::support::company::{Company, unchecked};
-use crate::support::{Detached, PATIENCE, Rig, Scratch, command, configuration, skip, text, transfer, until};
+use crate::support::company_ca::{CompanyCa, unchecked};
+use crate::support::{
+    Detached, ScratchDir, TIMEOUT, TestCluster, command, configuration, skip, text, transfer, wait_until,
+};
 
 /// The response to a request with these headers.
 pub(super) fn get(mut stream: impl Read + Write, path: &str, headers: &str) -> String {
@@ -39,10 +41,10 @@ pub(super) fn bearer(token: &str) -> String {
 #[test]
 fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
     // The HTTP API must not act with the rights of its node's certificate.
-    let cluster = Rig::with_http("tokens", &configuration(1, &[&[1], &[1]]));
+    let cluster = TestCluster::with_http("tokens", &configuration(1, &[&[1], &[1]]));
     let [shop, reports] = cluster.tokens(["shop --role poster --ledgers 1 --names all", "reports --role reader"]);
     let connect = |identity: &str, token: &str| {
-        let options = cluster.cluster.client_options(Some(PATIENCE)).with_identity(cluster.identity(identity));
+        let options = cluster.local.client_options(Some(TIMEOUT)).with_identity(cluster.identity(identity));
         cluster.block_on(Client::connect(Options { token: Some(token.parse().unwrap()), ..options }))
     };
     let pay = |client: &Client, id| cluster.block_on(client.transfer(transfer(id, 1, 1001, 1), None)).status;
@@ -51,26 +53,26 @@ fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
     let as_shop = connect("n1", &shop).unwrap();
     assert_eq!(pay(&as_shop, 1), Status::Committed);
     assert_eq!(
-        cluster.block_on(as_shop.grant(PATIENCE)).unwrap().roles().len(),
+        cluster.block_on(as_shop.grant(TIMEOUT)).unwrap().roles().len(),
         1,
         "not the node's role as an operator"
     );
-    cluster.expect(0, "log committed g1", "shop");
+    cluster.assert_cli(0, "log committed g1", "shop");
     assert_refused(connect("owner", &shop), "only a node");
     assert_refused(connect("n1", &format!("drm_{:064}", 7)), "is not in the access list of n1");
 
-    let listed = cluster.says(0, "access token list");
+    let listed = cluster.run_cli(0, "access token list");
     let id = listed.lines().find_map(|line| line.strip_prefix("shop")).unwrap().trim();
-    cluster.expect(0, &format!("access token revoke {id}"), "shop");
+    cluster.assert_cli(0, &format!("access token revoke {id}"), "shop");
     assert_eq!(pay(&as_shop, 2), Status::Unavailable);
-    cluster.expect(2, &format!("access token revoke {shop}"), "no such token");
-    cluster.expect(2, "access token create nobody", "there is no user nobody");
+    cluster.assert_cli(2, &format!("access token revoke {shop}"), "no such token");
+    cluster.assert_cli(2, "access token create nobody", "there is no user nobody");
     let log = cluster.log(N1);
     assert!(log.contains(&format!("token {id}")) && log.contains("name=\"reports\"") && !log.contains("drm_"), "{log}");
 
     // With this as its certificate, the command cannot reach the list, and must not edit a file instead.
-    let unusable = cluster.cluster.tls().access();
-    cluster.expect(
+    let unusable = cluster.local.tls().access();
+    cluster.assert_cli(
         2,
         &format!("access token revoke {reports} --identity {}", unusable.display()),
         "cannot reach the cluster's access list",
@@ -80,7 +82,7 @@ fn a_token_gives_a_node_its_users_rights_and_no_others_until_it_is_revoked() {
 #[test]
 fn slow_headers_lose_their_connection_and_delay_no_other_request() {
     // Slow headers must not hold all connections.
-    let cluster = Rig::with_http("slow-headers", &(configuration(1, &[&[1], &[1]]) + "[http]\nthreads = 3\n"));
+    let cluster = TestCluster::with_http("slow-headers", &(configuration(1, &[&[1], &[1]]) + "[http]\nthreads = 3\n"));
     let connect = || TcpStream::connect(cluster.http(NodeId(1)).trim_start_matches("http://")).unwrap();
     let mut slow: Vec<TcpStream> = (0..100).map(|_| connect()).collect();
     for connection in slow.iter_mut().skip(1) {
@@ -89,10 +91,10 @@ fn slow_headers_lose_their_connection_and_delay_no_other_request() {
     assert!(get(connect(), "/v1/whoami", &bearer(&cluster.owner_token())).contains(r#""user":"owner""#));
     assert!(get(connect(), "/v1/health", &format!("X: {}\r\n", "a".repeat(300_000))).starts_with("HTTP/1.1 431"));
     for stream in &mut slow {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         assert_eq!(stream.read(&mut [0; 16]).unwrap(), 0);
     }
-    assert_eq!(cluster.count(N1, "http_connections_closed"), 100);
+    assert_eq!(cluster.counter(N1, "http_connections_closed"), 100);
     let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.pid(N1))).unwrap();
     let names = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
     assert_eq!(names.filter(|name| name == "http\n").count(), 3);
@@ -100,15 +102,16 @@ fn slow_headers_lose_their_connection_and_delay_no_other_request() {
 
 #[test]
 fn beyond_loopback_a_node_serves_https_with_a_certificate_that_can_be_replaced() {
-    let home = Home::new("https", &(one_node() + "[http]\naddress = \"0.0.0.0:PORT\"\ncertificate = \"web.pem\"\n"));
+    let home =
+        UserDirectory::new("https", &(one_node() + "[http]\naddress = \"0.0.0.0:PORT\"\ncertificate = \"web.pem\"\n"));
     let file = home.scratch.0.join("web.pem");
-    let [old, new] = [(); 2].map(|()| Company::new());
+    let [old, new] = [(); 2].map(|()| CompanyCa::new());
     files::write(&file, "").unwrap();
     home.refused("up --detach", "web.pem");
     files::write(&file, &old.issue(&["localhost"])).unwrap();
     assert!(home.run("up --detach").contains("curl https://127.0.0.1:"));
     let plain = || TcpStream::connect(("127.0.0.1", home.ports.ports[0])).unwrap();
-    let secure = |company: &Company| {
+    let secure = |company: &CompanyCa| {
         let connection =
             rustls::ClientConnection::new(unchecked(company.root(), None), "localhost".try_into().unwrap());
         let mut stream = rustls::StreamOwned::new(connection.unwrap(), plain());
@@ -119,13 +122,13 @@ fn beyond_loopback_a_node_serves_https_with_a_certificate_that_can_be_replaced()
     assert!(get(plain(), "/v1/whoami", &token).ends_with("use https://\n"));
     assert!(secure(&new).is_err());
     files::write(&file, &new.issue(&["localhost"])).unwrap();
-    until("the certificate is reloaded", || secure(&new).is_ok());
+    wait_until("the certificate is reloaded", || secure(&new).is_ok());
 }
 
 #[test]
 fn up_prints_a_payment_that_works_and_console_needs_no_http_port() {
-    let scratch = Scratch::new("up http");
-    let taken = ports::take(15, drachma::id::random().unwrap() as u64).unwrap();
+    let scratch = ScratchDir::new("up http");
+    let taken = ports::reserve(15, drachma::id::random().unwrap() as u64).unwrap();
     let Some(port) = taken.ports.windows(4).find(|four| four[3] == four[0] + 3).map(|four| four[2]) else {
         panic!("no four ports in a row")
     };

@@ -7,41 +7,41 @@ use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_tls::{Authority, Domain, files};
 
-use super::commands::Home;
+use super::commands::UserDirectory;
 use super::{N1, assert_refused, one_node};
 use crate::support::tls::TLS;
-use crate::support::{Rig, configuration, text, until};
+use crate::support::{TestCluster, configuration, text, wait_until};
 
 #[test]
 fn no_change_of_certificates_costs_a_majority() {
     const REFUSAL: &str = "g1 would have no majority";
-    let mut cluster = Rig::secure("needed-certificates", &[]);
-    let [first, second] = ["n1", "n2"].map(|node| cluster.cluster.tls().serial(node).unwrap());
+    let mut cluster = TestCluster::secure("needed-certificates", &[]);
+    let [first, second] = ["n1", "n2"].map(|node| cluster.local.tls().serial(node).unwrap());
     let both = cluster.edited_access(|list| format!("{list}[[node]]\nid = 'n1'\nrevoked = ['{first}', '{second}']\n"));
-    cluster.expect(1, &both, REFUSAL);
+    cluster.assert_cli(1, &both, REFUSAL);
 
     let old_file = fs::read_to_string(cluster.identity("n1")).unwrap();
-    cluster.says(0, "access cert renew n1");
-    until("n1 uses its new file", || cluster.count(N1, "tls_reloads") == 1);
-    cluster.says(0, &format!("access cert revoke n1 --serial {first}"));
+    cluster.run_cli(0, "access cert renew n1");
+    wait_until("n1 uses its new file", || cluster.counter(N1, "tls_reloads") == 1);
+    cluster.run_cli(0, &format!("access cert revoke n1 --serial {first}"));
     let foreign = Authority::generate().unwrap().node(&Domain::default(), N1, 1).unwrap();
     for (file, why) in [(old_file, "is revoked: get a new one"), (foreign, "changes the CA in one step")] {
         files::write(&cluster.identity("n1"), &file).unwrap();
-        until("n1 refuses the file", || cluster.log(N1).contains(why));
+        wait_until("n1 refuses the file", || cluster.log(N1).contains(why));
     }
-    cluster.expect(1, "cluster rolling-restart n1 --command false --wait 1ms", "would not come back");
+    cluster.assert_cli(1, "cluster rolling-restart n1 --command false --wait 1ms", "would not come back");
 
-    cluster.cluster.kill(NodeId(3)).unwrap();
-    cluster.expect(1, &format!("access cert revoke n1 --serial {second}"), REFUSAL);
+    cluster.local.kill(NodeId(3)).unwrap();
+    cluster.assert_cli(1, &format!("access cert revoke n1 --serial {second}"), REFUSAL);
     cluster.assert_serves(1);
     // Without the placement group it would be revoked directly, and n2 could not return.
-    cluster.cluster.kill(NodeId(2)).unwrap();
-    cluster.expect(1, "access cert revoke n2", REFUSAL);
+    cluster.local.kill(NodeId(2)).unwrap();
+    cluster.assert_cli(1, "access cert revoke n2", REFUSAL);
 }
 
 #[test]
 fn a_majority_is_only_stopped_on_purpose_and_a_revocation_without_it_outlasts_the_cluster() {
-    let home = Home::new("needed-nodes", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
+    let home = UserDirectory::new("needed-nodes", &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
     let refused = |line: &str, status, why| home.scratch.refused(&line.split(' ').collect::<Vec<_>>(), status, &[why]);
     home.run("up --detach");
     home.run("access cert user till --role poster");
@@ -65,36 +65,36 @@ fn a_majority_is_only_stopped_on_purpose_and_a_revocation_without_it_outlasts_th
 #[test]
 fn a_leader_that_cannot_get_the_list_hands_over_to_a_voter_that_has_it() {
     let nodes = configuration(4, &[&[1, 2, 3], &[4]]).replace("[placement]\n", "[placement]\nnodes = ['n4']\n");
-    let cluster = Rig::start("outdated-leader", &(nodes + TLS + "[chaos]\nallowed = true\n"));
-    cluster.says(0, "leader move g1 n1");
+    let cluster = TestCluster::start("outdated-leader", &(nodes + TLS + "[chaos]\nallowed = true\n"));
+    cluster.run_cli(0, "leader move g1 n1");
     let links = vec![LinkFaults { to: N1, cut: true, ..LinkFaults::default() }];
     cluster.ask(NodeId(4), GroupId::NONE.0, OperatorCall::Faults(FaultsCall { links, ..FaultsCall::default() }));
     cluster.cli(&["access", "cert", "user", "till", "--role", "poster", "--timeout", "3s"]);
     // n1 does not know this user.
-    cluster.says(0, &format!("transfer 1 2 1 --identity {}", cluster.identity("till").display()));
+    cluster.run_cli(0, &format!("transfer 1 2 1 --identity {}", cluster.identity("till").display()));
 }
 
 #[test]
 fn a_removed_user_is_told_so_and_does_not_bring_revoked_certificates_back() {
-    let cluster = Rig::start("removed-user", &one_node());
-    cluster.expect(
+    let cluster = TestCluster::start("removed-user", &one_node());
+    cluster.assert_cli(
         2,
         "access cert user tenant --role admin,manager --ledgers 1 --names tenant",
         "cannot restrict tenant",
     );
-    cluster.expect(2, "access token create tenant --role operator,poster --keys shop", "cannot restrict tenant");
+    cluster.assert_cli(2, "access token create tenant --role operator,poster --keys shop", "cannot restrict tenant");
     assert!(!cluster.identity("tenant").exists());
 
     cluster.add_users(&["copier --role backup"]);
     fs::copy(cluster.identity("copier"), cluster.identity("stolen")).unwrap();
-    cluster.says(0, "access cert revoke copier");
-    cluster.says(0, "access cert renew copier");
-    cluster.says(0, "transfer 1 2 1");
+    cluster.run_cli(0, "access cert revoke copier");
+    cluster.run_cli(0, "access cert renew copier");
+    cluster.run_cli(0, "transfer 1 2 1");
     let spawn =
         |line: &str| cluster.spawn(&format!("{line} --timeout 5s --identity {}", cluster.identity("copier").display()));
     let mut followers = [spawn("changes --follow --output json"), spawn("backup saved --follow")];
     std::io::Read::read_exact(followers[0].stdout.as_mut().unwrap(), &mut [0]).unwrap();
-    until("the backup runs", || cluster.scratch.0.join("saved").exists());
+    wait_until("the backup runs", || cluster.scratch.0.join("saved").exists());
 
     cluster.edit_access(|list| list.rsplit_once("[[user]]").unwrap().0.to_owned());
     for follower in followers {
@@ -110,7 +110,7 @@ fn a_removed_user_is_told_so_and_does_not_bring_revoked_certificates_back() {
 
 #[test]
 fn the_configuration_of_another_cluster_does_not_lead_to_the_one_in_the_data_directory() {
-    let home = Home::new("namesake", &one_node());
+    let home = UserDirectory::new("namesake", &one_node());
     home.run("up --detach --port 0");
     home.run("balance 1 --config cluster.toml");
     let own = fs::read_to_string(home.scratch.path("cluster.toml")).unwrap();

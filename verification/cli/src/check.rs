@@ -5,7 +5,9 @@ use std::net::TcpListener;
 use std::num::NonZeroUsize;
 
 use clap::Args;
-use drachma_sim::model::{self, Claim, Conclusion, Line, Name, Options, Progress, Report, Search, Verdict};
+use drachma_sim::model::{
+    self, Conclusion, ModelName, Options, PathStep, PropertyKind, PropertyResult, Search, SearchProgress, SearchReport,
+};
 
 use drachma::cli::exit::{Exit, Failure, Outcome};
 use drachma::cli::output;
@@ -116,11 +118,11 @@ const SIMULATED_STATES: usize = 1_000_000;
 /// # Errors
 /// If the model, invariant or bug does not exist, the address is in use, or standard output fails.
 pub(crate) fn check(args: &CheckArgs) -> Outcome {
-    let name = Name::from_name(&args.model).ok_or_else(|| {
+    let name = ModelName::from_name(&args.model).ok_or_else(|| {
         Failure::usage(format!(
             "unknown model `{}`; expected one of {}",
             args.model,
-            Name::ALL.map(Name::as_str).join(", ")
+            ModelName::ALL.map(ModelName::as_str).join(", ")
         ))
     })?;
     let options = options(name, args)?;
@@ -152,7 +154,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
     })
 }
 
-fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
+fn options(name: ModelName, args: &CheckArgs) -> Result<Options, Failure> {
     let defaults = Options::of(name);
     if let Some(unknown) = args.invariant.iter().find(|wanted| !name.invariants().contains(&wanted.as_str())) {
         let known = if name.invariants().is_empty() { "none".to_owned() } else { name.invariants().join(", ") };
@@ -161,34 +163,34 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     if !args.bundles && args.invariant.iter().any(|wanted| wanted == "ends-are-known") {
         return Err(Failure::usage("the invariant `ends-are-known` checks only bundles; add `--bundles`".to_owned()));
     }
-    if name != Name::Paxos && args.doubt.is_some() {
+    if name != ModelName::Paxos && args.doubt.is_some() {
         return Err(Failure::usage("`--doubt` works only with the model `paxos`".to_owned()));
     }
-    if name != Name::Paxos && args.moves.is_some() {
+    if name != ModelName::Paxos && args.moves.is_some() {
         return Err(Failure::usage("`--moves` works only with the model `paxos`".to_owned()));
     }
-    if !matches!(name, Name::Commit | Name::Move) && args.bundles {
+    if !matches!(name, ModelName::Commit | ModelName::Move) && args.bundles {
         return Err(Failure::usage("`--bundles` works only with the models `commit` and `move`".to_owned()));
     }
-    if name != Name::Move && (args.orders.is_some() || args.across) {
+    if name != ModelName::Move && (args.orders.is_some() || args.across) {
         return Err(Failure::usage("`--orders` and `--across` work only with the model `move`".to_owned()));
     }
-    if matches!(name, Name::Paxos | Name::Members) && args.cancels.is_some() {
+    if matches!(name, ModelName::Paxos | ModelName::Members) && args.cancels.is_some() {
         return Err(Failure::usage("`--cancels` works only with the models `commit`, `bundles` and `move`".to_owned()));
     }
-    if !matches!(name, Name::Commit | Name::Bundles) && args.retries.is_some() {
+    if !matches!(name, ModelName::Commit | ModelName::Bundles) && args.retries.is_some() {
         return Err(Failure::usage("`--retries` works only with the models `commit` and `bundles`".to_owned()));
     }
-    if name != Name::Commit && args.late_account {
+    if name != ModelName::Commit && args.late_account {
         return Err(Failure::usage("`--late-account` works only with the model `commit`".to_owned()));
     }
-    if !matches!(name, Name::Commit | Name::Bundles) && args.locked_account {
+    if !matches!(name, ModelName::Commit | ModelName::Bundles) && args.locked_account {
         return Err(Failure::usage("`--locked-account` works only with the models `commit` and `bundles`".to_owned()));
     }
-    if name != Name::Bundles && args.lost.is_some() {
+    if name != ModelName::Bundles && args.lost.is_some() {
         return Err(Failure::usage("`--lost` works only with the model `bundles`".to_owned()));
     }
-    if name != Name::Members && args.exchanged.is_some() {
+    if name != ModelName::Members && args.exchanged.is_some() {
         return Err(Failure::usage("`--exchanged` works only with the model `members`".to_owned()));
     }
 
@@ -226,20 +228,20 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     })
 }
 
-fn bounds(name: Name, options: &Options) -> String {
+fn bounds(name: ModelName, options: &Options) -> String {
     let Options { elections, moves, crashes, doubts, timers, drops, duplicates, commands, retries, .. } = options;
     // Only faults that can happen are listed. With several groups, a crash is one way in which a leader fails.
-    let crashes = if matches!(name, Name::Paxos | Name::Members) { crashes } else { crashes.min(elections) };
+    let crashes = if matches!(name, ModelName::Paxos | ModelName::Members) { crashes } else { crashes.min(elections) };
     let doubts = doubts.min(crashes);
     let depth = options.depth.map_or("any depth".to_owned(), |depth| format!("at most {depth} steps"));
     let orders = match name {
-        Name::Move => format!("{} orders", options.orders),
-        Name::Bundles => {
+        ModelName::Move => format!("{} orders", options.orders),
+        ModelName::Bundles => {
             format!("{retries} retries, {} cancels, {} lost groups", options.cancels, u8::from(options.lost))
         }
-        Name::Members => format!("{} voters exchanged", options.exchanged),
-        Name::Commit => format!("{retries} retries"),
-        Name::Paxos => format!("{moves} leader transfers"),
+        ModelName::Members => format!("{} voters exchanged", options.exchanged),
+        ModelName::Commit => format!("{retries} retries"),
+        ModelName::Paxos => format!("{moves} leader transfers"),
     };
     format!(
         "{}: {commands} commands, {elections} elections, {orders}, {crashes} crashes, {doubts} of them \
@@ -249,12 +251,12 @@ fn bounds(name: Name, options: &Options) -> String {
     )
 }
 
-fn describe(progress: Progress) -> String {
-    let Progress { generated, unique, depth, elapsed } = progress;
+fn describe(progress: SearchProgress) -> String {
+    let SearchProgress { generated, unique, depth, elapsed } = progress;
     format!("{generated} states, {unique} unique, {depth} steps deep, {:.1} s", elapsed.as_secs_f64())
 }
 
-fn show(report: &Report, options: &Options, verbose: bool) -> Result<(), Failure> {
+fn show(report: &SearchReport, options: &Options, verbose: bool) -> Result<(), Failure> {
     output::line(describe(report.progress))?;
     output::line(match (report.is_broken(), report.exhausted) {
         (true, _) => "a property is violated: the search ended there".to_owned(),
@@ -262,7 +264,7 @@ fn show(report: &Report, options: &Options, verbose: bool) -> Result<(), Failure
         (false, false) => format!("more states exist within these bounds: {}", limit(options)),
     })?;
     for verdict in &report.verdicts {
-        output::line(format!("  {}", judge(verdict, report.exhausted, verbose)))?;
+        output::line(format!("  {}", describe_verdict(verdict, report.exhausted, verbose)))?;
         if let Some(path) = verdict.path.as_ref().filter(|_| verdict.is_broken() || verbose) {
             show_path(path)?;
         }
@@ -271,7 +273,7 @@ fn show(report: &Report, options: &Options, verbose: bool) -> Result<(), Failure
     Ok(())
 }
 
-fn conclusion(report: &Report) -> String {
+fn conclusion(report: &SearchReport) -> String {
     let (reached, possible) = report.reached();
     let share = format!("{reached} of {possible} `sometimes` properties");
     match report.conclusion() {
@@ -300,20 +302,24 @@ fn limit(options: &Options) -> String {
     }
 }
 
-fn judge(verdict: &Verdict, exhausted: bool, verbose: bool) -> String {
+fn describe_verdict(verdict: &PropertyResult, exhausted: bool, verbose: bool) -> String {
     let name = verdict.name;
     match (verdict.claim, &verdict.path, verdict.needs) {
-        (Claim::Always, None, _) if exhausted => format!("always     {name}: holds"),
-        (Claim::Always, None, _) => format!("always     {name}: holds in the visited states"),
-        (Claim::Always, Some(path), _) => format!("always     {name}: VIOLATED in {} steps", path.len()),
-        (Claim::Sometimes, None, Some(needs)) => format!("sometimes  {name}: ruled out by the bounds, needs {needs}"),
-        (Claim::Sometimes, None, None) => format!("sometimes  {name}: NOT SEEN"),
-        (Claim::Sometimes, Some(path), _) if verbose => format!("sometimes  {name}: seen in {} steps", path.len()),
-        (Claim::Sometimes, Some(_), _) => format!("sometimes  {name}: seen"),
+        (PropertyKind::Always, None, _) if exhausted => format!("always     {name}: holds"),
+        (PropertyKind::Always, None, _) => format!("always     {name}: holds in the visited states"),
+        (PropertyKind::Always, Some(path), _) => format!("always     {name}: VIOLATED in {} steps", path.len()),
+        (PropertyKind::Sometimes, None, Some(needs)) => {
+            format!("sometimes  {name}: ruled out by the bounds, needs {needs}")
+        }
+        (PropertyKind::Sometimes, None, None) => format!("sometimes  {name}: NOT SEEN"),
+        (PropertyKind::Sometimes, Some(path), _) if verbose => {
+            format!("sometimes  {name}: seen in {} steps", path.len())
+        }
+        (PropertyKind::Sometimes, Some(_), _) => format!("sometimes  {name}: seen"),
     }
 }
 
-fn show_path(path: &[Line]) -> Result<(), Failure> {
+fn show_path(path: &[PathStep]) -> Result<(), Failure> {
     for (number, line) in path.iter().enumerate() {
         output::line(format!("    {:>3}. {}", number + 1, line.action))?;
         for change in &line.changes {

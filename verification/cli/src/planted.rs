@@ -2,7 +2,7 @@
 
 use drachma_protocol::planted::{self, Bug};
 use drachma_sim::plan::Overrides;
-use drachma_sim::planted::{HEAD, Seeds, hunt, overrides};
+use drachma_sim::planted::{Seeds, TABLE_HEADER, hunt, overrides};
 use drachma_sim::roles::REAL;
 
 use super::sim::{SimArgs, threads};
@@ -27,7 +27,7 @@ pub(crate) fn planted(names: &[String], args: &SimArgs) -> Outcome {
         bugs = Bug::ALL.to_vec();
     }
     let seeds = Seeds { from: args.from, count: args.seeds.unwrap_or(SEEDS), threads: threads(args) };
-    drachma::cli::output::line(HEAD)?;
+    drachma::cli::output::line(TABLE_HEADER)?;
     let mut missed = 0;
     for bug in &bugs {
         let finding = hunt(&REAL, *bug, seeds);

@@ -7,9 +7,9 @@ use clap::Args;
 use drachma_admin::count;
 use drachma_formats::text_file;
 use drachma_formats::units;
-use drachma_sim::verify::clients::{self, Recorded};
+use drachma_sim::verify::clients::{self, ClientHistory};
 use drachma_sim::verify::jepsen::{self, Registers, SourceOperation};
-use drachma_sim::verify::{IsOver, Verdict, judge};
+use drachma_sim::verify::{ShouldStop, Verdict, check};
 use serde_json::json;
 
 use drachma::cli::exit::{Exit, Failure, Outcome};
@@ -17,7 +17,7 @@ use drachma::cli::globals::Globals;
 use drachma::cli::output::{self, Format};
 
 /// The default timeout of a check.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Explains [`Verdict::NothingRead`].
 pub(crate) const NOTHING_READ: &str = "no read has returned a value, so any order explains the history";
@@ -42,7 +42,7 @@ pub(crate) struct VerifyArgs {
 /// A history in one of its formats.
 enum History {
     Jepsen(Registers),
-    Clients(Recorded),
+    Clients(ClientHistory),
 }
 
 impl History {
@@ -52,7 +52,7 @@ impl History {
     /// The number of the first invalid line, and the problem.
     fn read(text: &str, initial: Option<&str>) -> Result<History, (usize, String)> {
         if !clients::is_recorded(text) {
-            return jepsen::read(text, initial).map(History::Jepsen).map_err(|error| (error.line, error.what));
+            return jepsen::read(text, initial).map(History::Jepsen).map_err(|error| (error.line, error.message));
         }
         if initial.is_some() {
             return Err((
@@ -60,7 +60,7 @@ impl History {
                 "--initial works only for histories of other tools: this one can start with any values".to_owned(),
             ));
         }
-        clients::read(text).map(History::Clients).map_err(|error| (error.line, error.what))
+        clients::read(text).map(History::Clients).map_err(|error| (error.line, error.message))
     }
 
     /// The number of operations, of keys, and of accounts.
@@ -71,10 +71,10 @@ impl History {
         }
     }
 
-    fn judge(&self, is_over: IsOver<'_>) -> Verdict {
+    fn check(&self, is_over: ShouldStop<'_>) -> Verdict {
         match self {
-            History::Jepsen(registers) => judge(registers, is_over),
-            History::Clients(recorded) => recorded.judge(is_over),
+            History::Jepsen(registers) => check(registers, is_over),
+            History::Clients(recorded) => recorded.check(is_over),
         }
     }
 
@@ -97,9 +97,9 @@ pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
     let text = text_file::read_large(&args.file).map_err(Failure::usage)?;
     let history = History::read(&text, args.initial.as_deref())
         .map_err(|(line, what)| Failure::usage(format!("{path}:{line}: {what}")))?;
-    let timeout = globals.timeout.unwrap_or(PATIENCE);
+    let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let begun = Instant::now();
-    let verdict = history.judge(&|| begun.elapsed() > timeout);
+    let verdict = history.check(&|| begun.elapsed() > timeout);
     if let Verdict::Unclear(what) = &verdict {
         return Err(Failure::usage(format!("{path}: {what}")));
     }

@@ -7,7 +7,7 @@ use drachma_formats::text_file;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::ledger::Ledger;
 
-use crate::{Checked, measured};
+use crate::{Checked, with_peak_memory};
 
 /// Maximum number of initial accounts here: enough to check that a ledger can be created.
 const FEW_ACCOUNTS: u64 = 1000;
@@ -20,7 +20,7 @@ pub fn cluster_toml(data: &[u8]) -> Checked {
         Err(error) => {
             // A missing value has no position.
             if let Some((line, column)) = error.at {
-                check_place(&text, line, column);
+                check_position(&text, line, column);
             }
             assert!(!error.message.is_empty(), "an error has a text");
             Checked::Partly
@@ -50,11 +50,11 @@ pub fn run_file(data: &[u8]) -> Checked {
     let Ok(text) = text_file::decode("fuzz.csv", data.to_vec()) else { return Checked::Partly };
     check_payment_file(&text);
     let copy = text.clone();
-    let (result, memory) = measured(|| scenario.add("fuzz.csv", copy));
+    let (result, memory) = with_peak_memory(|| scenario.add("fuzz.csv", copy));
     assert!(memory <= 64 * data.len() + 64 * 1024, "{memory} bytes of memory for a file of {}", data.len());
     if let Err(error) = result {
         assert!(!error.expected.is_empty() && !error.found.is_empty(), "an error has a text");
-        check_place(&text, error.line, error.column);
+        check_position(&text, error.line, error.column);
         return Checked::Partly;
     }
     for index in 0..scenario.len() {
@@ -65,7 +65,7 @@ pub fn run_file(data: &[u8]) -> Checked {
     let rows: usize = scenario.sets().iter().map(|set| set.rows.len()).sum();
     assert_eq!(rows, scenario.len(), "every row belongs to one set");
     if let Err(error) = scenario.check_nodes(&[NodeId(1), NodeId(2), NodeId(3)]) {
-        check_place(&text, error.line, error.column);
+        check_position(&text, error.line, error.column);
     }
     Checked::fully_if(rows > 0)
 }
@@ -73,7 +73,7 @@ pub fn run_file(data: &[u8]) -> Checked {
 /// The same text as a file of payments, whose rows must also be on increasing lines.
 fn check_payment_file(text: &str) {
     let options = PaymentOptions { ledger: "EUR".parse().ok(), ..PaymentOptions::default() };
-    let (result, memory) = measured(|| {
+    let (result, memory) = with_peak_memory(|| {
         let file = PaymentFile::new("fuzz.csv", text.to_owned(), &options)?;
         file.rows().try_fold(0, |previous, row| {
             row.map(|row| row.line).inspect(|line| assert!(*line > previous, "each row begins on its own line"))
@@ -81,8 +81,8 @@ fn check_payment_file(text: &str) {
     });
     assert!(memory <= 64 * text.len() + 64 * 1024, "{memory} bytes of memory for a file of {}", text.len());
     match result {
-        Ok(last_line) => check_place(text, last_line.max(1), 1),
-        Err(error) => check_place(text, error.line, error.column),
+        Ok(last_line) => check_position(text, last_line.max(1), 1),
+        Err(error) => check_position(text, error.line, error.column),
     }
 }
 
@@ -91,7 +91,7 @@ fn check_payment_file(text: &str) {
 pub fn plan_file(data: &[u8]) -> Checked {
     let Ok(text) = text_file::decode("plan.txt", data.to_vec()) else { return Checked::Partly };
     let copy = text.clone();
-    let (result, memory) = measured(|| PlanFile::parse("plan.txt", copy));
+    let (result, memory) = with_peak_memory(|| PlanFile::parse("plan.txt", copy));
     assert!(memory <= 64 * data.len() + 64 * 1024, "{memory} bytes of memory for a file of {}", data.len());
     let checked = Checked::fully_if(result.is_ok());
     let error = match result {
@@ -105,13 +105,13 @@ pub fn plan_file(data: &[u8]) -> Checked {
     };
     if let Some(error) = error {
         let (line, column) = error.at.expect("an error has a position");
-        check_place(&text, line, column);
+        check_position(&text, line, column);
     }
     checked
 }
 
 /// Checks that a position is in the text, or immediately after one of its lines.
-fn check_place(text: &str, line: usize, column: usize) {
+fn check_position(text: &str, line: usize, column: usize) {
     assert!(line >= 1 && column >= 1, "lines and columns count from 1");
     let found = text.split('\n').nth(line - 1);
     let length = found.expect("the line exists").chars().count();

@@ -2,14 +2,14 @@
 
 use drachma_protocol::ids::{Ballot, ReplicaId, Slot};
 use drachma_protocol::ledger::Ledger;
-use drachma_protocol::message::command::{Content, Entry, FORMAT, LeaderStart};
-use drachma_protocol::message::output::Output;
+use drachma_protocol::message::command::{Entry, EntryContent, FORMAT, LeaderStart};
+use drachma_protocol::message::output::ApplyOutput;
 use drachma_protocol::model::Grant;
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
 
 use crate::Checked;
-use crate::draw::Draw;
+use crate::input::FuzzInput;
 use crate::values::genesis;
 
 /// Maximum number of entries per input, so that a run takes milliseconds.
@@ -23,11 +23,11 @@ const READS: usize = 16;
 /// Only what a leader itself guarantees is always valid: the ballots of first entries increase, and a `Begin` names its
 /// own group first.
 pub fn ledger_entry(data: &[u8]) -> Checked {
-    let mut draw = Draw::new(data);
+    let mut draw = FuzzInput::new(data);
     let mut one = Ledger::new(1, &genesis());
     let mut two = Ledger::new(0x9e37_79b9, &genesis());
     let mut leader = Ballot { round: 1, replica: ReplicaId(1) };
-    let first = Content::LeaderStart(LeaderStart {
+    let first = EntryContent::LeaderStart(LeaderStart {
         ballot: leader,
         members: Some(Vec::new()),
         capacity: drachma_protocol::message::command::Capacity::default(),
@@ -38,14 +38,14 @@ pub fn ledger_entry(data: &[u8]) -> Checked {
             break;
         }
         let mut entry = draw.entry(leader);
-        if let Content::LeaderStart(start) = &mut entry.content {
+        if let EntryContent::LeaderStart(start) = &mut entry.content {
             leader.round += 1;
             start.ballot = leader;
         }
         let slice = usize::from(draw.below(40)) + 1;
         apply_both(&mut one, &mut two, &entry, slice);
     }
-    let mut draw = Draw::new(data);
+    let mut draw = FuzzInput::new(data);
     for _ in 0..READS {
         let read = [draw.history_read()];
         let [mine, other] = [&one, &two].map(|ledger| ledger.peek(&read, &Grant::UNRESTRICTED));
@@ -60,10 +60,10 @@ fn apply_both(one: &mut Ledger, two: &mut Ledger, entry: &Entry, slice: usize) {
     let other = apply(two, &bytes, slice);
     assert_eq!(mine, other, "replicas have equal outputs");
     assert_eq!(one.view().totals(), two.view().totals(), "replicas have equal states");
-    assert_eq!(one.view().pending_page(), two.view().pending_page(), "replicas have equal states");
+    assert_eq!(one.view().in_doubt_page(), two.view().in_doubt_page(), "replicas have equal states");
 }
 
-pub(crate) fn apply(ledger: &mut Ledger, entry: &[u8], slice: usize) -> Vec<Output> {
+pub(crate) fn apply(ledger: &mut Ledger, entry: &[u8], slice: usize) -> Vec<ApplyOutput> {
     let mut outputs = Vec::new();
     let slot = ledger.applied();
     ledger.begin(slot, entry.to_vec());

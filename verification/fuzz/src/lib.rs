@@ -7,9 +7,9 @@
 
 #![forbid(unsafe_code)]
 
-mod draw;
 mod files;
 mod history;
+mod input;
 mod ledger;
 mod log;
 mod moves;
@@ -51,7 +51,7 @@ impl Checked {
 static MEMORY: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
 
 /// Runs `work` and returns its result, with its peak memory use in bytes.
-fn measured<T>(work: impl FnOnce() -> T) -> (T, usize) {
+fn with_peak_memory<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = MEMORY.current_usage();
     MEMORY.reset_peak_usage();
     let result = work();

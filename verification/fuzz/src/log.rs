@@ -4,28 +4,30 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{Ballot, ClusterId, DirectoryId, GroupId, Incarnation, NodeId, ReplicaId};
-use drachma_protocol::wal::index::Position;
-use drachma_protocol::wal::promise::{FILE, PromiseSlots, SECOND, SLOT};
-use drachma_protocol::wal::record::{AcceptRecord, DoubtRecord, LearnRecord, Record, Recovered, SynchroniseRecord};
-use drachma_protocol::wal::recover::{Damage, Recoverer, Recovery};
-use drachma_protocol::wal::segment::{self, HEADER, Owner};
+use drachma_protocol::wal::index::RecordPosition;
+use drachma_protocol::wal::promise::{FILE_BYTES, PromiseSlots, SECOND_SLOT_OFFSET, SLOT_BYTES};
+use drachma_protocol::wal::record::{
+    AcceptRecord, LearnRecord, RecoveredLog, SynchroniseRecord, TruncationRecord, WalRecord,
+};
+use drachma_protocol::wal::recover::{Recoverer, Recovery, WalDamage};
+use drachma_protocol::wal::segment::{self, LogOwner, SEGMENT_HEADER_BYTES};
 use drachma_protocol::wal::state::GroupLog;
-use drachma_protocol::wal::writer::{Appender, NoRoom};
+use drachma_protocol::wal::writer::{Appender, SegmentFull};
 
 use crate::Checked;
-use crate::draw::Draw;
+use crate::input::FuzzInput;
 
-const OWNER: Owner = Owner { cluster: ClusterId(11), node: NodeId(2), directory: DirectoryId(33) };
+const OWNER: LogOwner = LogOwner { cluster: ClusterId(11), node: NodeId(2), directory: DirectoryId(33) };
 const REPLICA: Incarnation = Incarnation(5);
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 /// Small, so that logs have several segments.
-const SEGMENT: u32 = HEADER + 700;
+const SEGMENT: u32 = SEGMENT_HEADER_BYTES + 700;
 
 /// Recovery from arbitrary bytes, from a good log that was damaged, and from the promises' file. It never panics, and
 /// every accepted state is one that the log has been in. If synced records are missing, either it reports a possibly
 /// truncated tail, or nothing in the rest of the log shows that they existed.
 pub fn log_recovery(data: &[u8]) -> Checked {
-    let mut draw = Draw::new(data);
+    let mut draw = FuzzInput::new(data);
     match draw.below(4) {
         0 => arbitrary_segments(draw),
         1 => promises(draw),
@@ -33,7 +35,7 @@ pub fn log_recovery(data: &[u8]) -> Checked {
     }
 }
 
-fn recover(disk: &[Vec<u8>]) -> Result<Recovery, Damage> {
+fn recover(disk: &[Vec<u8>]) -> Result<Recovery, WalDamage> {
     let mut recoverer = Recoverer::new(OWNER);
     for (index, segment) in disk.iter().enumerate() {
         recoverer.segment(index as u32 + 1, segment)?;
@@ -42,12 +44,12 @@ fn recover(disk: &[Vec<u8>]) -> Result<Recovery, Damage> {
 }
 
 /// Segments with a header that may be valid, and arbitrary bytes instead of records.
-fn arbitrary_segments(mut draw: Draw<'_>) -> Checked {
+fn arbitrary_segments(mut draw: FuzzInput<'_>) -> Checked {
     let header = draw.below(4);
     let size = usize::from(draw.byte()) * 8;
     let rest = draw.rest();
     let segment = |(index, bytes): (usize, &[u8])| {
-        let size = HEADER + bytes.len() as u32;
+        let size = SEGMENT_HEADER_BYTES + bytes.len() as u32;
         let mut all = Appender::new(OWNER, size).1.encode();
         if header == 0 || (header == 1 && index > 0) {
             all.truncate(usize::from(header));
@@ -57,12 +59,12 @@ fn arbitrary_segments(mut draw: Draw<'_>) -> Checked {
     };
     let disk: Vec<Vec<u8>> = rest.chunks(size.max(1)).take(8).enumerate().map(segment).collect();
     let Ok(recovery) = recover(&disk) else { return Checked::Partly };
-    go_on(recovery, disk);
+    continue_writing(recovery, disk);
     Checked::Fully
 }
 
 /// Checks that the recovered log can be continued, and is recovered again afterwards.
-fn go_on(recovery: Recovery, mut disk: Vec<Vec<u8>>) {
+fn continue_writing(recovery: Recovery, mut disk: Vec<Vec<u8>>) {
     let before = states(&recovery.appender);
     let mut log =
         Log { appender: recovery.appender, written: Vec::new(), states: Vec::new(), synced: 0, disk: Vec::new() };
@@ -72,7 +74,7 @@ fn go_on(recovery: Recovery, mut disk: Vec<Vec<u8>>) {
         log.enter(GROUPS[0]);
         GROUPS[0]
     });
-    log.push(group, &Record::Promise(Ballot { round: u64::MAX, replica: ReplicaId(9) }));
+    log.push(group, &WalRecord::Promise(Ballot { round: u64::MAX, replica: ReplicaId(9) }));
     log.sync();
     let again = states(&recover(&log.disk).expect("a continued log is intact").appender);
     let mut others = before.iter().filter(|(other, _)| **other != group);
@@ -81,7 +83,7 @@ fn go_on(recovery: Recovery, mut disk: Vec<Vec<u8>>) {
 }
 
 /// Every group's state.
-type States = BTreeMap<GroupId, Recovered>;
+type States = BTreeMap<GroupId, RecoveredLog>;
 
 fn states(appender: &Appender) -> States {
     appender.groups().iter().map(|(group, state)| (*group, state.recovered())).collect()
@@ -89,8 +91,8 @@ fn states(appender: &Appender) -> States {
 
 /// The position of a record, and the number of records synced when it was written.
 #[derive(Clone, Copy)]
-struct Written {
-    from: Position,
+struct WrittenRecord {
+    from: RecordPosition,
     end: u32,
     synced: u64,
 }
@@ -99,7 +101,7 @@ struct Written {
 struct Log {
     disk: Vec<Vec<u8>>,
     appender: Appender,
-    written: Vec<Written>,
+    written: Vec<WrittenRecord>,
     /// The state after 0, 1, 2, ... records.
     states: Vec<States>,
     synced: u64,
@@ -109,7 +111,7 @@ impl Log {
     fn new() -> Log {
         let mut disk = vec![vec![0; SEGMENT as usize]];
         let (appender, header) = Appender::new(OWNER, SEGMENT);
-        disk[0][..HEADER as usize].copy_from_slice(&header.encode());
+        disk[0][..SEGMENT_HEADER_BYTES as usize].copy_from_slice(&header.encode());
         let mut log = Log { disk, appender, written: Vec::new(), states: vec![States::new()], synced: 0 };
         for group in GROUPS {
             log.enter(group);
@@ -118,12 +120,12 @@ impl Log {
         log
     }
 
-    fn note(&mut self, from: Position) {
-        self.written.push(Written { from, end: self.appender.position().offset, synced: self.synced });
+    fn note(&mut self, from: RecordPosition) {
+        self.written.push(WrittenRecord { from, end: self.appender.position().offset, synced: self.synced });
         self.states.push(states(&self.appender));
     }
 
-    fn push(&mut self, group: GroupId, record: &Record) {
+    fn push(&mut self, group: GroupId, record: &WalRecord) {
         self.append(|log| log.push(group, record));
     }
 
@@ -131,7 +133,7 @@ impl Log {
         self.append(|log| log.push_enter(group, REPLICA));
     }
 
-    fn append(&mut self, push: impl Fn(&mut Appender) -> Result<(), NoRoom>) {
+    fn append(&mut self, push: impl Fn(&mut Appender) -> Result<(), SegmentFull>) {
         let mut from = self.appender.position();
         while let Err(full) = push(&mut self.appender) {
             self.roll(full.size);
@@ -151,13 +153,13 @@ impl Log {
         let mut segment = header.encode();
         segment.resize(header.size as usize, 0);
         self.disk.push(segment);
-        let mut from = Position { segment: header.segment, offset: HEADER };
+        let mut from = RecordPosition { segment: header.segment, offset: SEGMENT_HEADER_BYTES };
         for _ in 0..header.bases {
             let pending = self.appender.pending();
-            let bytes = &pending.bytes[(from.offset - HEADER) as usize..];
+            let bytes = &pending.bytes[(from.offset - SEGMENT_HEADER_BYTES) as usize..];
             let length = segment::claimed_length(bytes).expect("a base of each group is pending");
             let end = from.offset + length;
-            self.written.push(Written { from, end, synced: self.synced });
+            self.written.push(WrittenRecord { from, end, synced: self.synced });
             self.states.push(states(&self.appender));
             from.offset = end;
         }
@@ -179,18 +181,18 @@ impl Log {
 }
 
 /// A record that can follow the state of the group.
-fn record(draw: &mut Draw<'_>, log: &GroupLog) -> Record {
+fn record(draw: &mut FuzzInput<'_>, log: &GroupLog) -> WalRecord {
     let state = log.recovered();
     let tail = state.tail.len() as u8;
     let ballot = Ballot { round: u64::from(draw.below(9)), replica: ReplicaId(u32::from(draw.below(3))) };
     match draw.below(9) {
-        8 => Record::Snapshot(state.start.max(state.chosen).plus(usize::from(draw.below(tail.saturating_add(3))))),
-        0 => Record::Promise(ballot),
+        8 => WalRecord::Snapshot(state.start.max(state.chosen).plus(usize::from(draw.below(tail.saturating_add(3))))),
+        0 => WalRecord::Promise(ballot),
         1 | 2 => {
             let from = state.chosen.plus(usize::from(draw.below(tail.saturating_add(1))));
             let entries: Vec<Bytes> = (0..draw.below(4)).map(|_| draw.bytes()).collect();
             let chosen = from.plus(usize::from(draw.below(entries.len() as u8 + 1)));
-            Record::Synchronise(SynchroniseRecord { ballot, from, entries, chosen })
+            WalRecord::Synchronise(SynchroniseRecord { ballot, from, entries, chosen })
         }
         3 => {
             let mut entries: Vec<Bytes> = (0..draw.below(4)).map(|_| draw.bytes()).collect();
@@ -199,18 +201,18 @@ fn record(draw: &mut Draw<'_>, log: &GroupLog) -> Record {
             for (entry, own) in entries.iter_mut().zip(&state.tail).take(own) {
                 *entry = own.clone();
             }
-            Record::Learn(LearnRecord { start: state.chosen, entries })
+            WalRecord::Learn(LearnRecord { start: state.chosen, entries })
         }
-        4 => Record::Chosen(state.chosen.plus(usize::from(draw.below(tail.saturating_add(1))))),
-        5 => Record::Doubt(DoubtRecord::default()),
+        4 => WalRecord::Chosen(state.chosen.plus(usize::from(draw.below(tail.saturating_add(1))))),
+        5 => WalRecord::Doubt(TruncationRecord::default()),
         _ => {
             let chosen = state.chosen.plus(usize::from(draw.below(tail.saturating_add(1))));
-            Record::Accept(AcceptRecord { slot: log.len(), chosen, entry: draw.bytes() })
+            WalRecord::Accept(AcceptRecord { slot: log.len(), chosen, entry: draw.bytes() })
         }
     }
 }
 
-fn damaged_log(mut draw: Draw<'_>) -> Checked {
+fn damaged_log(mut draw: FuzzInput<'_>) -> Checked {
     let mut log = Log::new();
     for _ in 0..draw.below(40) {
         let group = draw.pick(&GROUPS);
@@ -221,8 +223,8 @@ fn damaged_log(mut draw: Draw<'_>) -> Checked {
         }
     }
     if draw.once_in(4) && log.appender.push_closed().is_ok() {
-        let Position { segment, offset } = log.appender.position();
-        log.note(Position { segment, offset: offset - segment::HEAD });
+        let RecordPosition { segment, offset } = log.appender.position();
+        log.note(RecordPosition { segment, offset: offset - segment::RECORD_HEAD_BYTES });
     }
     log.write();
     let good = log.disk.clone();
@@ -233,14 +235,14 @@ fn damaged_log(mut draw: Draw<'_>) -> Checked {
         assert_ne!(good, log.disk, "an undamaged log is accepted");
         return Checked::Partly;
     };
-    judge(&log, &good, &recovery);
+    check_recovery(&log, &good, &recovery);
     let disk = std::mem::take(&mut log.disk);
-    go_on(recovery, disk);
+    continue_writing(recovery, disk);
     Checked::Fully
 }
 
 /// Damages a disk.
-fn damage(draw: &mut Draw<'_>, disk: &mut Vec<Vec<u8>>) {
+fn damage(draw: &mut FuzzInput<'_>, disk: &mut Vec<Vec<u8>>) {
     let kind = draw.below(6);
     let index = usize::from(draw.byte()) % disk.len().max(1);
     let number = usize::from(draw.byte()) * 256 + usize::from(draw.byte());
@@ -248,7 +250,7 @@ fn damage(draw: &mut Draw<'_>, disk: &mut Vec<Vec<u8>>) {
     let xor = draw.byte().max(1);
     let Some(segment) = disk.get_mut(index).filter(|segment| !segment.is_empty()) else { return };
     // Mostly in the records, since the header is mostly zeros.
-    let at = if number % 8 == 0 { number / 8 } else { HEADER as usize + number / 8 };
+    let at = if number % 8 == 0 { number / 8 } else { SEGMENT_HEADER_BYTES as usize + number / 8 };
     let at = at % segment.len();
     let until = (at + length).min(segment.len());
     match kind {
@@ -262,21 +264,22 @@ fn damage(draw: &mut Draw<'_>, disk: &mut Vec<Vec<u8>>) {
 }
 
 /// Checks an accepted log.
-fn judge(log: &Log, good: &[Vec<u8>], recovery: &Recovery) {
+fn check_recovery(log: &Log, good: &[Vec<u8>], recovery: &Recovery) {
     let kept = recovery.appender.sequence();
     let strip = |states: &States| -> States {
-        states.iter().map(|(group, state)| (*group, Recovered { maybe_truncated: false, ..state.clone() })).collect()
+        states.iter().map(|(group, state)| (*group, RecoveredLog { maybe_truncated: false, ..state.clone() })).collect()
     };
     let found = states(&recovery.appender);
     let expected = &log.states[kept as usize];
     assert_eq!(strip(&found), strip(expected), "the recovered state is the written one");
-    let keeps_doubt = |(found, expected): (&Recovered, &Recovered)| found.maybe_truncated || !expected.maybe_truncated;
+    let keeps_doubt =
+        |(found, expected): (&RecoveredLog, &RecoveredLog)| found.maybe_truncated || !expected.maybe_truncated;
     assert!(found.values().zip(expected.values()).all(keeps_doubt), "doubt does not end by itself");
     if recovery.maybe_truncated.is_some() {
         assert!(found.values().all(|state| state.maybe_truncated), "every group has the doubt");
     }
     // An undamaged record in a segment with its number, which says that more records had been synced.
-    let intact = |record: &&Written| {
+    let intact = |record: &&WrittenRecord| {
         let bytes = |disk: &[Vec<u8>]| {
             let segment = disk.get(record.from.segment as usize - 1)?;
             segment.get(record.from.offset as usize..record.end as usize).map(<[u8]>::to_vec)
@@ -289,7 +292,7 @@ fn judge(log: &Log, good: &[Vec<u8>], recovery: &Recovery) {
 
 /// The file of the promises. After damage to one write, at least the previous promise is found, and never a higher one
 /// than was made.
-fn promises(mut draw: Draw<'_>) -> Checked {
+fn promises(mut draw: FuzzInput<'_>) -> Checked {
     let ballot = |round: u8| Ballot { round: u64::from(round), replica: ReplicaId(u32::from(round.min(1))) };
     let (mut slots, mut file) = PromiseSlots::new(REPLICA, GROUPS[0]);
     let last = draw.below(5);
@@ -297,8 +300,8 @@ fn promises(mut draw: Draw<'_>) -> Checked {
         let (at, bytes) = slots.write(ballot(round));
         file[at..at + bytes.len()].copy_from_slice(&bytes);
     }
-    let slot = draw.pick(&[0, SECOND]);
-    for byte in &mut file[slot..slot + SLOT] {
+    let slot = draw.pick(&[0, SECOND_SLOT_OFFSET]);
+    for byte in &mut file[slot..slot + SLOT_BYTES] {
         if draw.is_empty() {
             break;
         }
@@ -307,10 +310,10 @@ fn promises(mut draw: Draw<'_>) -> Checked {
     let mut read = PromiseSlots::decode(REPLICA, GROUPS[0], &file);
     let found = read.promise().expect("the other slot is whole");
     assert!(found <= ballot(last) && found >= ballot(last.saturating_sub(1)), "{found} after {last} promises");
-    assert_eq!(read.is_whole(), read == slots, "damage to a slot is detected");
+    assert_eq!(read.is_intact(), read == slots, "damage to a slot is detected");
     let (at, bytes) = read.write(ballot(last + 1));
     file[at..at + bytes.len()].copy_from_slice(&bytes);
-    assert_eq!(file.len(), FILE, "a slot is written at its position");
+    assert_eq!(file.len(), FILE_BYTES, "a slot is written at its position");
     let read = PromiseSlots::decode(REPLICA, GROUPS[0], &file);
     assert_eq!(read.promise(), Some(ballot(last + 1)), "the next promise is kept");
     PromiseSlots::decode(REPLICA, GROUPS[0], draw.rest());

@@ -4,41 +4,41 @@ use std::collections::BTreeSet;
 
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::message::moves::{
-    AccountMove, AccountOrder, CancelReason, CopyProgress, CopyState, Destination, Handover, HistoryCursor,
-    HostRefusal, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOrder, Offer, Piece, Seal, ShardSummary, Skip,
-    StreamId,
+    AccountMove, AccountOrder, AccountSkipReason, CancelReason, CopyProgress, CopyState, Destination, Handover,
+    HistoryCursor, HostRefusal, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOffer, MoveOrder, MovePiece,
+    MoveSeal, ShardSummary, StreamId,
 };
 use drachma_protocol::message::operator::{
-    AccountOrderCall, GuestsCall, MoveAccountsCall, MoveCall, OperatorCall, WhereaboutsCall,
+    AccountOrderCall, LocateAccountsCall, MoveAccountsCall, MoveCall, MovedAccountsCall, OperatorCall,
 };
-use drachma_protocol::message::txn::{AskGuests, TxnMessage};
-use drachma_protocol::placement::guests::GuestList;
+use drachma_protocol::message::txn::{MovedAccountsRequest, TxnMessage};
+use drachma_protocol::placement::account_locations::MovedAccountList;
 
-use drachma_protocol::ids::{AccountId, Ballot, MoveId, ShardId, Slot, Term};
+use drachma_protocol::ids::{AccountId, Ballot, MoveId, ShardGeneration, ShardId, Slot};
 use drachma_protocol::message::command::Capacity;
-use drachma_protocol::model::{Account, Posted, Sides};
-use drachma_protocol::placement::map::{GuestTally, Ownership};
+use drachma_protocol::model::{Account, PostedTransfer, Sides};
+use drachma_protocol::placement::map::{MovedAccountTally, Ownership};
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{Encode, Nothing};
 
-use crate::draw::Draw;
+use crate::input::FuzzInput;
 
-impl Draw<'_> {
+impl FuzzInput<'_> {
     fn shard(&mut self) -> ShardId {
         ShardId(self.pick(&[0, 0, 1, 1, 2, 4096]))
     }
 
-    fn term(&mut self) -> Term {
-        Term(if self.once_in(8) { self.number() } else { 1 })
+    fn generation(&mut self) -> ShardGeneration {
+        ShardGeneration(if self.once_in(8) { self.number() } else { 1 })
     }
 
     fn move_id(&mut self) -> MoveId {
         let (shard, generation, order) = if self.once_in(2) {
-            (ShardId::NONE, Term(0), self.below(2).into())
+            (ShardId::NONE, ShardGeneration(0), self.below(2).into())
         } else {
-            (self.shard(), self.term(), 0)
+            (self.shard(), self.generation(), 0)
         };
-        MoveId { shard, term: generation, source: self.group(), slot: Slot(self.below(4).into()), order }
+        MoveId { shard, generation, source: self.group(), slot: Slot(self.below(4).into()), order }
     }
 
     /// Up to three accounts, sorted.
@@ -48,12 +48,12 @@ impl Draw<'_> {
     }
 
     fn refusal(&mut self) -> HostRefusal {
-        HostRefusal { host: self.shard(), why: self.pick(Skip::ALL).0, room: self.below(3).into() }
+        HostRefusal { host: self.shard(), reason: self.pick(AccountSkipReason::ALL).0, capacity: self.below(3).into() }
     }
 
     fn stream(&mut self) -> StreamId {
         let ballot = if self.once_in(4) { self.ballot() } else { Ballot::default() };
-        StreamId { id: self.move_id(), ballot, number: self.below(3).into(), level: FORMAT }
+        StreamId { id: self.move_id(), ballot, number: self.below(3).into(), format_version: FORMAT }
     }
 
     pub(crate) fn history(&mut self) -> HistoryCursor {
@@ -65,8 +65,8 @@ impl Draw<'_> {
         }
     }
 
-    fn offer(&mut self) -> Offer {
-        Offer {
+    fn offer(&mut self) -> MoveOffer {
+        MoveOffer {
             stream: self.stream(),
             size: Capacity {
                 accounts: self.number(),
@@ -78,7 +78,7 @@ impl Draw<'_> {
     }
 
     /// A piece with manifests, accounts, posted transfers and any bytes; perhaps with the seal of an empty shard.
-    fn piece(&mut self) -> Piece {
+    fn piece(&mut self) -> MovePiece {
         let mut rows = Vec::new();
         for _ in 0..self.below(4) {
             match self.below(6) {
@@ -104,8 +104,12 @@ impl Draw<'_> {
                 2 | 3 => {
                     let sides = self.pick(Sides::ALL).0;
                     let transaction = self.once_in(4).then(|| self.txn());
-                    let posted =
-                        Posted { transfer: self.transfer(), sides, posted_at: Date(self.number()), transaction };
+                    let posted = PostedTransfer {
+                        transfer: self.transfer(),
+                        sides,
+                        posted_at: Date(self.number()),
+                        transaction,
+                    };
                     rows.extend([0x92, 2, 0x95]); // The tag of the row, and the head of its five fields.
                     posted.encode(&mut rows);
                     self.once_in(2).encode(&mut rows);
@@ -118,8 +122,8 @@ impl Draw<'_> {
         }
         let fences: Vec<_> = self.once_in(4).then(|| self.fence()).into_iter().collect();
         let seal =
-            self.once_in(2).then(|| Seal { attempt: 1, date: Date(0), summary: ShardSummary::default(), fences });
-        Piece {
+            self.once_in(2).then(|| MoveSeal { attempt: 1, date: Date(0), summary: ShardSummary::default(), fences });
+        MovePiece {
             stream: self.stream(),
             number: self.below(3).into(),
             rows: rows.into(),
@@ -129,7 +133,7 @@ impl Draw<'_> {
     }
 
     fn move_end(&mut self) -> MoveEnd {
-        MoveEnd { id: self.move_id(), committed: self.once_in(2).then(|| self.moment()), term: self.term() }
+        MoveEnd { id: self.move_id(), committed: self.once_in(2).then(|| self.moment()), generation: self.generation() }
     }
 
     fn move_action(&mut self) -> MoveAction {
@@ -139,7 +143,7 @@ impl Draw<'_> {
     }
 
     fn order(&mut self) -> MoveOrder {
-        MoveOrder { action: self.move_action(), shard: self.shard(), term: self.term() }
+        MoveOrder { action: self.move_action(), shard: self.shard(), generation: self.generation() }
     }
 
     fn account_order(&mut self) -> AccountOrder {
@@ -157,8 +161,8 @@ impl Draw<'_> {
             0 | 1 => OperatorCall::Move(MoveCall { order: self.order() }),
             2 | 3 => OperatorCall::MoveAccounts(MoveAccountsCall { order: self.account_order() }),
             4 => OperatorCall::AccountOrder(AccountOrderCall { number: self.below(2).into() }),
-            5 => OperatorCall::Guests(GuestsCall { from: self.shard() }),
-            _ => OperatorCall::Whereabouts(WhereaboutsCall { accounts: self.few_accounts() }),
+            5 => OperatorCall::MovedAccounts(MovedAccountsCall { from: self.shard() }),
+            _ => OperatorCall::LocateAccounts(LocateAccountsCall { accounts: self.few_accounts() }),
         }
     }
 
@@ -181,8 +185,13 @@ impl Draw<'_> {
 
     /// The owner of a shard in a node's map.
     pub(crate) fn ownership(&mut self) -> Ownership {
-        let guests = GuestTally { count: self.below(3).into(), crossings: self.number() };
-        Ownership { shard: self.shard(), term: Term(self.number()), owner: self.group(), guests }
+        let guests = MovedAccountTally { count: self.below(3).into(), crossings: self.number() };
+        Ownership {
+            shard: self.shard(),
+            generation: ShardGeneration(self.number()),
+            owner: self.group(),
+            moved_accounts: guests,
+        }
     }
 
     /// A message of another group's mover.
@@ -193,12 +202,17 @@ impl Draw<'_> {
             2 => MoveMessage::End(self.move_end()),
             3 => MoveMessage::Ended((self.move_id(), self.group())),
             4 => {
-                return TxnMessage::AskGuests(AskGuests {
+                return TxnMessage::AskGuests(MovedAccountsRequest {
                     group: self.group(),
-                    shards: vec![(self.shard(), self.term())],
+                    shards: vec![(self.shard(), self.generation())],
                 });
             }
-            5 => return TxnMessage::Guests(GuestList { of: self.ownership(), accounts: self.few_accounts().into() }),
+            5 => {
+                return TxnMessage::Guests(MovedAccountList {
+                    of: self.ownership(),
+                    accounts: self.few_accounts().into(),
+                });
+            }
             _ => MoveMessage::Progress(CopyProgress {
                 stream: self.stream(),
                 target: self.group(),

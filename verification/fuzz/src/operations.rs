@@ -2,14 +2,15 @@
 
 use drachma_protocol::ids::{AccountId, ShardId, TransferId, TxnId};
 use drachma_protocol::model::{
-    AccountName, Action, Add, Balance, BalanceIs, Blame, Condition, Cursor, Filter, Freeze, HeldIs, Key, KeyIs, Label,
-    LedgerDefinition, List, ListOf, NewAccount, Operation, OperationReply, Pend, PostPending, Put, Rejection, Reply,
-    Rows, Scan, Swap, Swapped, Transaction, TxnName, Update, Value, VoidPending,
+    AccountName, Action, Add, Balance, BalanceCondition, CaptureHold, Condition, Freeze, HeldCondition, Key,
+    KeyCondition, Label, LedgerDefinition, List, ListCursor, ListFilter, ListOf, NewAccount, Operation, OperationReply,
+    PlaceHold, Put, Rejection, RejectionCause, ReleaseHold, Reply, Scan, ScanRows, Swap, SwappedValues, Transaction,
+    TxnName, Update, Value,
 };
-use drachma_protocol::time::{Date, Dated};
+use drachma_protocol::time::{Date, DateBasis};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 
-use crate::draw::Draw;
+use crate::input::FuzzInput;
 use crate::values::shard_map;
 
 /// One of a few names. Some say their home: an account that exists, one that may be created, and one outside all
@@ -19,7 +20,7 @@ fn name(number: u128) -> TxnName {
     names[number as usize % names.len()].parse().expect("a name")
 }
 
-impl Draw<'_> {
+impl FuzzInput<'_> {
     pub(crate) fn key(&mut self) -> Key {
         let names = ["a", "b", "c", "d", "p/1", "p/2", "p/3", "p"];
         Key::new(self.pick(&names)).expect("none is empty or long")
@@ -45,20 +46,20 @@ impl Draw<'_> {
         let account = AccountId(u128::from(self.below(14)));
         let balance = Balance { negative: self.once_in(4), magnitude: u128::from(self.below(30)) };
         match self.below(12) {
-            4 => Condition::AvailableAtLeast(BalanceIs { account, balance }),
-            5 => Condition::HeldAtMost(HeldIs { account, amount: balance.magnitude }),
+            4 => Condition::AvailableAtLeast(BalanceCondition { account, balance }),
+            5 => Condition::HeldAtMost(HeldCondition { account, amount: balance.magnitude }),
             6 => Condition::NoHolds(account),
             7 => Condition::Committed(name(account.0)),
             8 => Condition::Never(self.reason()),
-            0 => Condition::Is(KeyIs { key: self.key(), value: self.some_value() }),
-            1 => Condition::IsNot(KeyIs { key: self.key(), value: self.some_value() }),
-            2 => Condition::AtLeast(BalanceIs { account, balance }),
-            _ => Condition::AtMost(BalanceIs { account, balance }),
+            0 => Condition::Is(KeyCondition { key: self.key(), value: self.some_value() }),
+            1 => Condition::IsNot(KeyCondition { key: self.key(), value: self.some_value() }),
+            2 => Condition::AtLeast(BalanceCondition { account, balance }),
+            _ => Condition::AtMost(BalanceCondition { account, balance }),
         }
     }
 
     /// A cursor with the form of one of the lists, and any numbers.
-    fn cursor(&mut self) -> Option<Cursor> {
+    fn cursor(&mut self) -> Option<ListCursor> {
         let position = [self.number(), self.number()];
         let position =
             [&[0x94][..], &to_vec(&position[0]), &to_vec(&position[1]), &to_vec(&self.once_in(2)), &[self.below(2)]]
@@ -67,7 +68,7 @@ impl Draw<'_> {
             [&[0x94, 1 + self.below(5)][..], &position, &to_vec(&vec![self.number(); 4]), &to_vec(&self.number())];
         let forms =
             [position.clone(), statement.concat(), to_vec(&(1 + self.below(2), self.number())), to_vec(&self.number())];
-        Cursor::new(&forms[usize::from(self.below(4))]).filter(|_| self.once_in(2))
+        ListCursor::new(&forms[usize::from(self.below(4))]).filter(|_| self.once_in(2))
     }
 
     /// A list, or a read of a single row.
@@ -75,9 +76,9 @@ impl Draw<'_> {
         let account = AccountId(u128::from(self.below(14)));
         let id = TransferId(u128::from(self.below(14)));
         let txn = TxnId { id, first: account };
-        let dated = self.pick(&[Dated::Posted, Dated::Effective]);
+        let dated = self.pick(&[DateBasis::Posted, DateBasis::Effective]);
         let of = match self.below(15) {
-            0 => return Operation::Hold(txn),
+            0 => return Operation::ReadHold(txn),
             1 => return Operation::Outcome(txn),
             2 => return Operation::Label(account),
             3 if id.0 < 7 => return Operation::Record(name(id.0).txn(&shard_map())),
@@ -92,7 +93,7 @@ impl Draw<'_> {
             11 => ListOf::Balances(account),
             12 => ListOf::Id(id),
             13 => ListOf::Updates(account),
-            _ => ListOf::Effective(Filter { code: Some(1), ..Filter::default() }),
+            _ => ListOf::Effective(ListFilter { code: Some(1), ..ListFilter::default() }),
         };
         let [since, until] = [(); 2].map(|()| self.once_in(2).then(|| Date(self.number())));
         Operation::List(List {
@@ -126,14 +127,16 @@ impl Draw<'_> {
                 Operation::Scan(Scan { from, to, limit: u32::from(self.below(4)) })
             }
             9 => Operation::Read(AccountId(u128::from(self.below(14)))),
-            10 => Operation::Pend(Pend { transfer: self.transfer(), timeout: self.once_in(2).then(|| self.span()) }),
+            10 => {
+                Operation::Hold(PlaceHold { transfer: self.transfer(), timeout: self.once_in(2).then(|| self.span()) })
+            }
             11 => {
                 let id = self.own_id();
-                let VoidPending { pending, debit, credit, .. } = self.ending();
+                let ReleaseHold { pending, debit, credit, .. } = self.release();
                 let amount = self.once_in(2).then(|| u128::from(self.below(9)));
                 let code = self.once_in(4).then_some(7);
                 let user_data_64 = self.once_in(4).then_some(1);
-                Operation::Post(PostPending {
+                Operation::Capture(CaptureHold {
                     id,
                     pending,
                     debit,
@@ -141,10 +144,10 @@ impl Draw<'_> {
                     amount,
                     code,
                     user_data_64,
-                    ..PostPending::default()
+                    ..CaptureHold::default()
                 })
             }
-            12 => Operation::Void(self.ending()),
+            12 => Operation::Release(self.release()),
             13 => {
                 let id = AccountId(u128::from(self.below(30)));
                 Operation::Create(NewAccount { id, ..self.new_account() })
@@ -165,10 +168,10 @@ impl Draw<'_> {
     }
 
     /// The release operation for a transfer drawn by [`Self::transfer`].
-    fn ending(&mut self) -> VoidPending {
+    fn release(&mut self) -> ReleaseHold {
         let id = self.own_id();
         let transfer = self.transfer();
-        VoidPending { id, pending: transfer.id, debit: transfer.debit, credit: transfer.credit }
+        ReleaseHold { id, pending: transfer.id, debit: transfer.debit, credit: transfer.credit }
     }
 
     /// A transaction that may be invalid.
@@ -210,14 +213,14 @@ impl Draw<'_> {
 
     pub(crate) fn rejection(&mut self) -> Rejection {
         let reason = self.reason();
-        let blames = [None, Some(Blame::Account(AccountId(1))), Some(Blame::Condition(u32::MAX))];
+        let blames = [None, Some(RejectionCause::Account(AccountId(1))), Some(RejectionCause::Condition(u32::MAX))];
         Rejection { reason, blame: blames[reason as usize % blames.len()] }
     }
 
     /// A transfer, or a transaction as received from the network, with its id.
     pub(crate) fn action(&mut self) -> (TxnId, Action) {
         let transaction = if self.once_in(2) { Some(self.raw_transaction()) } else { None };
-        let action = match transaction.filter(|transaction| transaction.fault().is_none()) {
+        let action = match transaction.filter(|transaction| transaction.validation_error().is_none()) {
             Some(transaction) => Action::from(transaction),
             None => Action::from(self.transfer()),
         };
@@ -229,10 +232,10 @@ impl Draw<'_> {
         match self.below(6) {
             0 => Reply::Done(Nothing {}),
             1 => Reply::Value(self.some_value()),
-            2 => Reply::Rows(Rows { rows: vec![(self.key(), self.value())], next: None }),
+            2 => Reply::Rows(ScanRows { rows: vec![(self.key(), self.value())], next: None }),
             3 => Reply::Number(i64::from(self.byte())),
             4 => Reply::Length(self.number()),
-            _ => Reply::Swapped(Swapped { left: self.some_value(), right: self.some_value() }),
+            _ => Reply::Swapped(SwappedValues { left: self.some_value(), right: self.some_value() }),
         }
     }
 

@@ -13,18 +13,19 @@ use drachma_protocol::message::moves::OrderResult;
 use drachma_protocol::message::operator::{MoveDone, MovesPage, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::PlacerAnswer;
 use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
-use drachma_protocol::placement::catalog::{Advance, Catalog, CatalogCommand, CatalogOrder};
+use drachma_protocol::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, EventAdvance};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::configuration::Configuration;
 use drachma_protocol::placement::event::{
-    Author, EventKind, EventRequest, Figures, Goal, MoveGoal, Order, Skip, SkipCause, Stage, Verb,
+    ClusterEventKind, EventAuthor, EventRequest, Goal, MoveGoal, MoveStats, OrderKind, SkipCause, StepOrder, StepSkip,
+    StepStage,
 };
 use drachma_protocol::placement::policy::Setting;
 use drachma_protocol::placer::Placer;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Date, LogTime, Time};
 
-use crate::draw::Draw;
+use crate::input::FuzzInput;
 use crate::values::shard_map;
 
 const ME: Address = Address { node: NodeId(1), group: GroupId(0), role: RoleKind::Placer };
@@ -33,14 +34,14 @@ const TURNS: usize = 200;
 
 /// A placer whose log applies its commands and drawn ones, and whose calls get drawn answers. Each group has one node.
 pub(crate) fn placer(data: &[u8]) {
-    let group = |id: u16| GroupFact::founding(GroupId(id), vec![NodeId(id)], Vec::new());
-    let map = ClusterMap::founding((1..=3).map(|id| (NodeId(id), format!("host:{id}"))), (1..=3).map(group));
+    let group = |id: u16| GroupFact::bootstrap(GroupId(id), vec![NodeId(id)], Vec::new());
+    let map = ClusterMap::bootstrap((1..=3).map(|id| (NodeId(id), format!("host:{id}"))), (1..=3).map(group));
     let mut role = Placer::new(ME, Arc::new(map.with_placement_group()), shard_map(), 0);
-    let mut draw = Draw::new(data);
+    let mut draw = FuzzInput::new(data);
     let mut catalog = Catalog::default();
     let mut now = Time(0);
     let settings = vec![(Setting::Balance, 2), (Setting::SkewFor, 100_000), (Setting::UpFor, 0)];
-    catalog.apply(CatalogCommand::Order((CatalogOrder::Set(settings), Author::User(None))), Date(0));
+    catalog.apply(CatalogCommand::Order((CatalogOrder::Set(settings), EventAuthor::User(None))), Date(0));
     let local = |message| Input::Message { from: ME, message: Message::Local(message) };
     let mut inputs = vec![local(LocalMessage::Serve(serve()))];
     for _ in 0..TURNS {
@@ -89,11 +90,11 @@ fn serve() -> Serve {
         bundles: Vec::new(),
         bundle_ends: Vec::new(),
         departures: Vec::new(),
-        level: FORMAT,
+        format_version: FORMAT,
     }
 }
 
-fn answer(draw: &mut Draw<'_>, node: NodeId, call: &OperatorCall) -> OperatorAnswer {
+fn answer(draw: &mut FuzzInput<'_>, node: NodeId, call: &OperatorCall) -> OperatorAnswer {
     match call {
         OperatorCall::Load(_) => {
             let size = draw.ownership();
@@ -102,7 +103,7 @@ fn answer(draw: &mut Draw<'_>, node: NodeId, call: &OperatorCall) -> OperatorAns
                 operations: draw.number(),
                 pairs: (0..draw.below(4)).map(|_| (draw.ownership().shard, draw.ownership().shard)).collect(),
                 hottest: None,
-                shards: vec![ShardSize { shard: size.shard, term: size.term, bytes: draw.number() }],
+                shards: vec![ShardSize { shard: size.shard, generation: size.generation, bytes: draw.number() }],
             };
             let report = GroupReport { group: GroupId(node.0), busy: draw.byte(), load, ..GroupReport::default() };
             let disk = Some(DiskUse { free: draw.number(), total: draw.number() });
@@ -110,7 +111,7 @@ fn answer(draw: &mut Draw<'_>, node: NodeId, call: &OperatorCall) -> OperatorAns
                 uptime: draw.span(),
                 disk,
                 groups: vec![report],
-                known_level: u8::MAX,
+                supported_format: u8::MAX,
                 is_disk_failing: false,
             })
         }
@@ -123,12 +124,12 @@ fn answer(draw: &mut Draw<'_>, node: NodeId, call: &OperatorCall) -> OperatorAns
 }
 
 /// A command whose numbers are small enough to hit earlier events.
-pub(crate) fn command(draw: &mut Draw<'_>) -> CatalogCommand {
+pub(crate) fn command(draw: &mut FuzzInput<'_>) -> CatalogCommand {
     let number = u64::from(draw.below(4));
     let order = match draw.below(10) {
         0..=2 => {
             let goals = (0..draw.below(4)).map(|_| goal(draw)).collect();
-            let kind = draw.pick(EventKind::ALL).0;
+            let kind = draw.pick(ClusterEventKind::ALL).0;
             CatalogOrder::Submit(Box::new(EventRequest::new(number.into(), kind, String::new(), goals)))
         }
         3 => draw.pick(&[CatalogOrder::Pause as fn(_) -> _, CatalogOrder::Resume, CatalogOrder::Cancel])(number),
@@ -139,13 +140,13 @@ pub(crate) fn command(draw: &mut Draw<'_>) -> CatalogCommand {
         }
         _ => {
             let stages = (0..draw.below(3)).map(|_| (draw.below(4).into(), stage(draw))).collect();
-            return CatalogCommand::Advance(Advance { event: number, version: draw.below(3).into(), stages });
+            return CatalogCommand::Advance(EventAdvance { event: number, version: draw.below(3).into(), stages });
         }
     };
-    CatalogCommand::Order((order, Author::User(None)))
+    CatalogCommand::Order((order, EventAuthor::User(None)))
 }
 
-fn goal(draw: &mut Draw<'_>) -> Goal {
+fn goal(draw: &mut FuzzInput<'_>) -> Goal {
     if draw.once_in(4) {
         Goal::Close(draw.group())
     } else {
@@ -153,13 +154,13 @@ fn goal(draw: &mut Draw<'_>) -> Goal {
     }
 }
 
-fn stage(draw: &mut Draw<'_>) -> Stage {
-    let order = Order { verb: Verb::Start, group: draw.group(), version: draw.number() };
+fn stage(draw: &mut FuzzInput<'_>) -> StepStage {
+    let order = StepOrder { verb: OrderKind::Start, group: draw.group(), version: draw.number() };
     match draw.below(5) {
-        0 => Stage::PLANNED,
-        1 => Stage::Sending(order),
-        2 => Stage::Running(order),
-        3 => Stage::Done(Figures::default()),
-        _ => Stage::Skipped(Skip::new(draw.pick(SkipCause::ALL).0, "")),
+        0 => StepStage::PLANNED,
+        1 => StepStage::Sending(order),
+        2 => StepStage::Running(order),
+        3 => StepStage::Done(MoveStats::default()),
+        _ => StepStage::Skipped(StepSkip::new(draw.pick(SkipCause::ALL).0, "")),
     }
 }

@@ -21,8 +21,8 @@ use drachma_protocol::time::{Date, Time};
 use drachma_protocol::wire::codec::{Encode, encode_array_len, from_slice};
 
 use crate::Checked;
-use crate::draw::Draw;
-use crate::values::{OWN, incarnation};
+use crate::input::FuzzInput;
+use crate::values::{OWN_GROUP, incarnation};
 use crate::world::World;
 
 /// Maximum number of steps per input, so that a run takes milliseconds.
@@ -51,11 +51,11 @@ pub fn participant(data: &[u8]) -> Checked {
 }
 
 fn drive(data: &[u8], target: RoleKind, count: u16) -> Checked {
-    let mut draw = Draw::new(data);
+    let mut draw = FuzzInput::new(data);
     let mut world = World::new(count);
     // Most of the interesting states need a leader that serves.
     if draw.below(4) < 3 {
-        world.settle();
+        world.elect_leader();
     }
     for _ in 0..STEPS {
         if draw.is_empty() {
@@ -64,11 +64,11 @@ fn drive(data: &[u8], target: RoleKind, count: u16) -> Checked {
         act(&mut world, &mut draw, target);
     }
     // Inputs that are still queued must not make a role panic either.
-    world.smooth(8);
+    world.run_without_faults(8);
     world.finish()
 }
 
-fn act(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
+fn act(world: &mut World, draw: &mut FuzzInput<'_>, target: RoleKind) {
     let node = usize::from(draw.below(3)) % world.nodes.len();
     match draw.below(20) {
         0..=5 => inject(world, draw, target),
@@ -76,7 +76,7 @@ fn act(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
         9 => world.run(node),
         10 => {
             let span = draw.span();
-            world.pass(span);
+            world.advance_time(span);
         }
         11 => world.deliver(usize::from(draw.byte()), false),
         12 => world.deliver(usize::from(draw.byte()), true),
@@ -100,12 +100,12 @@ fn act(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
         }
         18 => world.restart(node),
         _ if draw.once_in(16) => world.step(node, RoleKind::Coordinator, Input::Owners(vec![draw.ownership()])),
-        _ => world.smooth(usize::from(draw.below(8)) + 1),
+        _ => world.run_without_faults(usize::from(draw.below(8)) + 1),
     }
 }
 
 /// A client's request. The gateway sends each call to the responsible role; this sometimes uses another one.
-fn request(world: &mut World, draw: &mut Draw<'_>) {
+fn request(world: &mut World, draw: &mut FuzzInput<'_>) {
     let call = draw.call();
     let kind = match &call {
         _ if draw.once_in(16) => draw.pick(&RoleKind::ALL),
@@ -119,28 +119,28 @@ fn request(world: &mut World, draw: &mut Draw<'_>) {
         _ => RoleKind::Leader,
     };
     let origin = Origin { connection: u64::from(draw.below(3)), correlation: draw.number() };
-    let group = if draw.once_in(16) { draw.group() } else { OWN };
+    let group = if draw.once_in(16) { draw.group() } else { OWN_GROUP };
     world.step(0, kind, Input::Request { origin, request: Request { group, call }, by: draw.grant() });
 }
 
 /// A peer sends a message to the first node.
-fn inject(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
+fn inject(world: &mut World, draw: &mut FuzzInput<'_>, target: RoleKind) {
     let kind = if draw.once_in(8) { draw.pick(&RoleKind::ALL) } else { target };
     let (from, message) = match kind {
         RoleKind::Replica | RoleKind::Leader => {
             let node = NodeId(draw.pick(&[2, 3, 2, 3, 2, 9]));
-            let group = if draw.once_in(16) { draw.group() } else { OWN };
+            let group = if draw.once_in(16) { draw.group() } else { OWN_GROUP };
             let role = if kind == RoleKind::Leader { RoleKind::Replica } else { RoleKind::Leader };
             let message = paxos_message(world, draw, node, kind);
             // Paxos cannot tolerate lies about promises, accepted entries or leaders. Any node may be a member that
             // this one has not heard of.
-            world.honest &= group != OWN;
+            world.honest &= group != OWN_GROUP;
             (Address { node, group, role }, Message::Paxos(message))
         }
         RoleKind::Coordinator | RoleKind::Participant | RoleKind::Mover | RoleKind::Placer => {
             let message = draw.txn_message(&world.known);
             world.learn(&message);
-            let group = if draw.once_in(8) { GroupId(draw.pick(&[2, 2, 3, 3, 1, 9])) } else { message.speaks_for() };
+            let group = if draw.once_in(8) { GroupId(draw.pick(&[2, 2, 3, 3, 1, 9])) } else { message.sender_group() };
             let node = NodeId(group.0 * 10 + u16::from(draw.below(4)));
             if matches!(message, TxnMessage::Move(_)) {
                 let from = Address { node, group, role: RoleKind::Mover };
@@ -155,7 +155,7 @@ fn inject(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
 }
 
 /// A ballot close to the promise of the first node.
-fn ballot_near(world: &World, draw: &mut Draw<'_>, node: NodeId) -> Ballot {
+fn ballot_near(world: &World, draw: &mut FuzzInput<'_>, node: NodeId) -> Ballot {
     let (promise, ..) = world.state(0);
     match draw.below(8) {
         0..=3 => promise,
@@ -166,7 +166,7 @@ fn ballot_near(world: &World, draw: &mut Draw<'_>, node: NodeId) -> Ballot {
 }
 
 /// A slot close to the chosen length or the end of the first node's log.
-fn slot_near(world: &World, draw: &mut Draw<'_>) -> Slot {
+fn slot_near(world: &World, draw: &mut FuzzInput<'_>) -> Slot {
     let (_, chosen, length) = world.state(0);
     match draw.below(8) {
         0..=2 => chosen,
@@ -177,7 +177,7 @@ fn slot_near(world: &World, draw: &mut Draw<'_>) -> Slot {
     }
 }
 
-fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind) -> PaxosMessage {
+fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: RoleKind) -> PaxosMessage {
     let ballot = ballot_near(world, draw, node);
     let accepted = ballot_near(world, draw, node);
     let slot = slot_near(world, draw);
@@ -205,13 +205,13 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 incarnation,
                 clock: Date(draw.number()),
                 reached: slot_near(world, draw),
-                question: u64::from(draw.below(4)),
-                life: draw.below(3).into(),
+                request_number: u64::from(draw.below(4)),
+                process_nonce: draw.below(3).into(),
                 recovered: ballot_near(world, draw, node),
                 evidence: Box::default(),
             },
         ),
-        (true, 3) => durable(7, &Accepted { ballot, length: slot, life: draw.below(3).into() }),
+        (true, 3) => durable(7, &Accepted { ballot, length: slot, process_nonce: draw.below(3).into() }),
         (true, 4) => {
             let digest = draw.once_in(2).then(|| StateDigest { slot: start, digest: draw.below(3).into() });
             let round = draw.number();
@@ -221,13 +221,13 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 ballot,
                 round,
                 chosen,
-                life,
+                process_nonce: life,
                 clock,
                 digest,
                 members: accepted.replica,
-                room: u64::MAX,
-                known_level: FORMAT,
-                stored_level: FORMAT,
+                free_space: u64::MAX,
+                supported_format: FORMAT,
+                snapshot_format: FORMAT,
                 is_memory_full: round % 4 == 3,
                 has_hole: round % 5 == 4,
                 disk: [Pressure::None, Pressure::Full, Pressure::Exhausted][(round % 7).saturating_sub(4) as usize],
@@ -235,7 +235,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
         }
         (true, 5) => PaxosMessage::StartElection(StartElection { ballot }),
         (true, 6) if draw.once_in(2) => {
-            PaxosMessage::ReadIndex(ReadIndex { nonce: draw.number(), asked: Time(draw.number()) })
+            PaxosMessage::ReadIndex(ReadIndex { nonce: draw.number(), sent_at: Time(draw.number()) })
         }
         (true, 6) => {
             let promised = ballot_near(world, draw, node);
@@ -244,16 +244,24 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
         }
         (true, _) => {
             let synchronised = draw.once_in(2);
-            PaxosMessage::Missing(Missing { ballot, synchronised, from: slot, life: draw.below(3).into() })
+            PaxosMessage::Missing(Missing { ballot, synchronised, from: slot, process_nonce: draw.below(3).into() })
         }
         (false, 0) if draw.once_in(4) => {
-            let question = ReadIndex { nonce: draw.number(), asked: Time(draw.number()) };
-            PaxosMessage::ReadIndexReply(ReadIndexReply { question, chosen })
+            let question = ReadIndex { nonce: draw.number(), sent_at: Time(draw.number()) };
+            PaxosMessage::ReadIndexReply(ReadIndexReply { request: question, chosen })
         }
         (false, 0) => {
             let reached = draw.once_in(2).then_some(start);
             let question = u64::from(draw.below(4));
-            PaxosMessage::Prepare(Prepare { ballot, accepted, length: slot, chosen, incarnation, reached, question })
+            PaxosMessage::Prepare(Prepare {
+                ballot,
+                accepted,
+                length: slot,
+                chosen,
+                incarnation,
+                reached,
+                request_number: question,
+            })
         }
         (false, 1) => {
             let from = if draw.once_in(4) { slot } else { start };
@@ -264,7 +272,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 entries,
                 last,
                 chosen,
-                life: draw.below(3).into(),
+                process_nonce: draw.below(3).into(),
             })
         }
         (false, 2) => {
@@ -285,7 +293,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 chosen,
                 succession,
                 acknowledged,
-                kept: start,
+                chosen_on_all_disks: start,
                 excuses_exhausted: round % 2 == 1,
             })
         }

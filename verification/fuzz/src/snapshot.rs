@@ -3,15 +3,15 @@
 use drachma_protocol::ids::{Ballot, ReplicaId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::ledger::snapshot::{SnapshotDecodeError, SnapshotDecoder};
-use drachma_protocol::message::command::{Content, Entry, FORMAT, LeaderStart};
+use drachma_protocol::message::command::{Entry, EntryContent, FORMAT, LeaderStart};
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::{Decode, Encode, Reader, encode_array_len, encode_bin, to_vec};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::draw::Draw;
+use crate::input::FuzzInput;
 use crate::ledger::apply;
 use crate::values::genesis;
-use crate::{Checked, measured};
+use crate::{Checked, with_peak_memory};
 
 /// Maximum number of entries before the snapshot, so that a run takes milliseconds.
 const ENTRIES: u8 = 40;
@@ -20,18 +20,18 @@ const ENTRIES: u8 = 40;
 /// their old checksums or new ones: that causes neither a panic nor disproportionate memory use, and every loaded state
 /// has the expected digest.
 pub fn ledger_snapshot(data: &[u8]) -> Checked {
-    let mut draw = Draw::new(data);
+    let mut draw = FuzzInput::new(data);
     let mut ledger = Ledger::with_parts(1, &genesis(), 1);
     let mut leader = Ballot { round: 1, replica: ReplicaId(1) };
-    let first = Content::LeaderStart(LeaderStart {
+    let first = EntryContent::LeaderStart(LeaderStart {
         ballot: leader,
         members: Some(Vec::new()),
         capacity: drachma_protocol::message::command::Capacity::default(),
     });
     apply(&mut ledger, &to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: first }), usize::MAX);
-    let mut step = |draw: &mut Draw<'_>| {
+    let mut step = |draw: &mut FuzzInput<'_>| {
         let mut entry = draw.entry(leader);
-        if let Content::LeaderStart(start) = &mut entry.content {
+        if let EntryContent::LeaderStart(start) = &mut entry.content {
             leader.round += 1;
             start.ballot = leader;
         }
@@ -60,8 +60,8 @@ pub fn ledger_snapshot(data: &[u8]) -> Checked {
     }
 
     // A damaged snapshot is either refused or loads the original state.
-    let (changed, size) = change(&mut draw, chunks);
-    let (result, memory) = measured(|| load(&changed));
+    let (changed, size) = corrupt(&mut draw, chunks);
+    let (result, memory) = with_peak_memory(|| load(&changed));
     // The first row of a table allocates memory for thousands; a row also has index entries.
     assert!(memory < (4 << 20) + 400 * size, "{memory} bytes of memory for {size} bytes");
     if let Ok(other) = result {
@@ -77,7 +77,7 @@ fn load(chunks: &[Vec<u8>]) -> Result<Ledger, SnapshotDecodeError> {
 }
 
 /// Changes the rows of some chunks, or the order of the chunks, with or without new checksums.
-fn change(draw: &mut Draw<'_>, mut chunks: Vec<Vec<u8>>) -> (Vec<Vec<u8>>, usize) {
+fn corrupt(draw: &mut FuzzInput<'_>, mut chunks: Vec<Vec<u8>>) -> (Vec<Vec<u8>>, usize) {
     for _ in 0..draw.below(4) {
         let index = usize::from(draw.byte()) % chunks.len();
         let other = usize::from(draw.byte()) % chunks.len();

@@ -10,15 +10,15 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
 
 use drachma_protocol::ids::NodeId;
-use drachma_tls::{Access, Authority, Credentials, Domain, Incoming, Principal, Proof, Records};
+use drachma_tls::{Access, Authority, Credentials, Domain, Incoming, Principal, RecordLayer, VerifiedIdentity};
 use rustls::ClientConnection;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::draw::Draw;
-use crate::{Checked, measured};
+use crate::input::FuzzInput;
+use crate::{Checked, with_peak_memory};
 
 /// Maximum memory of both sides of a handshake.
 const MEMORY: usize = 1024 * 1024;
@@ -32,7 +32,7 @@ static FILE: LazyLock<String> = LazyLock::new(|| {
 static NODE: LazyLock<Credentials> = LazyLock::new(|| Credentials::parse(&FILE).expect("a valid file"));
 
 /// Makes up to three changes.
-fn damage(bytes: &mut Vec<u8>, draw: &mut Draw<'_>) {
+fn damage(bytes: &mut Vec<u8>, draw: &mut FuzzInput<'_>) {
     for _ in 0..draw.byte() % 4 {
         let at = usize::from(u16::from_le_bytes([draw.byte(), draw.byte()])) % (bytes.len() + 1);
         let kind = draw.byte();
@@ -77,7 +77,10 @@ fn certificate() -> Vec<u8> {
 }
 
 /// Runs the node's side of a handshake. Everything that the client sends passes `tamper`.
-fn accept(client: &mut ClientConnection, mut tamper: impl FnMut(&mut Vec<u8>)) -> Option<(Records, Proof)> {
+fn accept(
+    client: &mut ClientConnection,
+    mut tamper: impl FnMut(&mut Vec<u8>),
+) -> Option<(RecordLayer, VerifiedIdentity)> {
     let (mut near, far) = tokio::io::duplex(MEMORY);
     let mut accepting = pin!(async {
         let incoming = Incoming::read(far).await?;
@@ -91,7 +94,7 @@ fn accept(client: &mut ClientConnection, mut tamper: impl FnMut(&mut Vec<u8>)) -
         let _ = poll_once(near.write_all(&sent));
         if let Poll::Ready(accepted) = poll_once(&mut accepting) {
             let (stream, proof) = accepted.inspect_err(|error| drop(drachma_tls::explain(error))).ok()?;
-            return Some((Records::new(stream.into_inner().1), proof));
+            return Some((RecordLayer::new(stream.into_inner().1), proof));
         }
         let _ = poll_once(near.read_to_end(&mut received));
         let mut rest = &received[..];
@@ -103,7 +106,7 @@ fn accept(client: &mut ClientConnection, mut tamper: impl FnMut(&mut Vec<u8>)) -
 /// A handshake with a damaged certificate or damaged messages. Only the genuine certificate is accepted, and it always
 /// is if nothing was damaged.
 pub fn handshake(data: &[u8]) -> Checked {
-    let mut draw = Draw::new(data);
+    let mut draw = FuzzInput::new(data);
     let mut presented = certificate();
     damage(&mut presented, &mut draw);
     let is_genuine = presented == certificate();
@@ -114,7 +117,7 @@ pub fn handshake(data: &[u8]) -> Checked {
         damage(sent, &mut draw);
         is_intact &= *sent == before;
     };
-    let (accepted, memory) = measured(|| accept(&mut client, tamper));
+    let (accepted, memory) = with_peak_memory(|| accept(&mut client, tamper));
     assert!(memory < MEMORY, "{memory} bytes for a handshake");
     let Some((_, proof)) = accepted else {
         assert!(!is_intact, "a genuine caller is refused");
@@ -128,7 +131,7 @@ pub fn handshake(data: &[u8]) -> Checked {
 /// Records and key updates, damaged and split anywhere. The result is a prefix of what was sent, and all of it if
 /// nothing was damaged.
 pub fn records(data: &[u8]) -> Checked {
-    let mut draw = Draw::new(data);
+    let mut draw = FuzzInput::new(data);
     let mut client = client(certificate());
     let (mut records, _) = accept(&mut client, |_| {}).expect("a genuine caller");
     let mut sent = Vec::new();
@@ -165,7 +168,7 @@ pub fn tls_files(data: &[u8]) -> Checked {
         assert!(error.place.starts_with("access.toml:"), "an error has its line");
     }
     let mut file = FILE.clone().into_bytes();
-    damage(&mut file, &mut Draw::new(data));
+    damage(&mut file, &mut FuzzInput::new(data));
     let parsed = Credentials::parse(&String::from_utf8_lossy(&file));
     let Ok(credentials) = parsed.and_then(|parsed| parsed.of_node(NodeId(1), NODE.domain())) else {
         return Checked::Partly;

@@ -5,39 +5,41 @@ use OperatorCall::{InDoubt, Moves, Shards, Totals};
 use bytes::Bytes;
 use drachma_protocol::ids::{
     AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Session, SessionId,
-    ShardId, Slot, Term, TransferId, TxnId,
+    ShardGeneration, ShardId, Slot, TransferId, TxnId,
 };
-use drachma_protocol::ledger::{Genesis, Limits};
-use drachma_protocol::message::bundle::{TxnBundle, TxnBundleReply, bundled};
-use drachma_protocol::message::changes::{ChangesCall, KeysQuestion, RecordsQuestion, RowsQuestion};
+use drachma_protocol::ledger::{Genesis, LedgerLimits};
+use drachma_protocol::message::bundle::{TxnBundle, TxnBundleReply, bundle_commands};
+use drachma_protocol::message::changes::{ChangesCall, KeysRequest, RecordsRequest, RowsRequest};
 use drachma_protocol::message::client::{Call, CancelCall, LeaderCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::{
-    Begin, Bundle, BundleEnd, BundleGrants, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Entry,
+    Begin, Bundle, BundleEnd, BundleGrants, Cancel, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent,
     FORMAT, Forget, LeaderStart, Prepare, ReadCommand, Resolve, Verdict,
 };
-use drachma_protocol::message::cut::{CheckQuestion, CompleteQuestion, CutCall, CutQuestion, SumsQuestion};
+use drachma_protocol::message::cut::{CheckRequest, CompletenessRequest, CutCall, CutRequest, TrialBalanceRequest};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{
     AccountsCall, LeaderTransferCall, NoArguments, OperatorCall, OutcomesCall, PageCall, ReplaceDiskCall,
 };
-use drachma_protocol::message::report::{BeyondPass, PostingsPass, ReportCall, ReportPass, ReportQuestion, SortedPass};
+use drachma_protocol::message::report::{
+    BeyondPass, PostingsPass, ReportCall, ReportPageRequest, ReportPass, SortedPass,
+};
 use drachma_protocol::message::txn::{
-    BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
+    BundleEnded, BundleRefusal, BundleVote, Inquire, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind,
 };
 use drachma_protocol::model::{
-    Action, By, ChangeFilter, Cursor, Fence, Flags, Grant, Grouping, NewAccount, Reason, RecordFilter, Selector, Tag,
-    Transfer, UserRole,
+    AccountSelector, Action, ChangeFilter, Flags, Grant, GroupBy, Grouping, ListCursor, NewAccount, PeriodFence,
+    Reason, RecordFilter, Tag, Transfer, UserRole,
 };
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::{Participant, Participants};
-use drachma_protocol::time::{Date, Dated, LogTime, Moment, Span};
+use drachma_protocol::time::{Date, DateBasis, LogTime, Moment, Span};
 use drachma_protocol::wire::codec::{Encode, Nothing, encode_array_len, from_slice, to_vec};
 
-use crate::draw::Draw;
+use crate::input::FuzzInput;
 
 /// The group whose roles are tested.
-pub(crate) const OWN: GroupId = GroupId(1);
+pub(crate) const OWN_GROUP: GroupId = GroupId(1);
 /// Initial accounts per group; there are three groups.
 const ACCOUNTS: u64 = 4;
 
@@ -47,16 +49,17 @@ pub(crate) fn shard_map() -> ShardMap {
         first: AccountId(u128::from(n * ACCOUNTS + 1)),
         last: AccountId(u128::from((n + 1) * ACCOUNTS)),
     };
-    let owners = vec![OWN, GroupId(2), GroupId(3)];
+    let owners = vec![OWN_GROUP, GroupId(2), GroupId(3)];
     ShardMap::new(Layout::Range((0..3).map(range).collect()), owners)
 }
 
 /// The initial state of the group, with limits so low that they are reached.
 pub(crate) fn genesis() -> Genesis {
-    let limits = Limits { waiting: 6, sessions: 3, session_lifetime: Span::from_millis(500), in_doubt_per_group: 4 };
+    let limits =
+        LedgerLimits { waiting: 6, sessions: 3, session_lifetime: Span::from_millis(500), in_doubt_per_group: 4 };
     // One id of each range remains to be created.
     Genesis {
-        group: OWN,
+        group: OWN_GROUP,
         map: shard_map(),
         accounts: 3 * ACCOUNTS - 1,
         initial_balance: 20,
@@ -70,7 +73,7 @@ pub(crate) fn incarnation(node: NodeId) -> Incarnation {
     Incarnation(0xd0 + u128::from(node.0))
 }
 
-impl Draw<'_> {
+impl FuzzInput<'_> {
     pub(crate) fn span(&mut self) -> Span {
         match self.byte() {
             0 => Span(0),
@@ -100,7 +103,7 @@ impl Draw<'_> {
     }
 
     pub(crate) fn attempt(&mut self) -> Attempt {
-        Attempt { term: Term(1), home: self.group(), ballot: self.ballot(), number: self.number() }
+        Attempt { generation: ShardGeneration(1), home: self.group(), ballot: self.ballot(), number: self.number() }
     }
 
     /// One of few transfers: the same id usually has the same content.
@@ -187,10 +190,10 @@ impl Draw<'_> {
             CommandKind::Transfers
             | CommandKind::TransfersAtOnce
             | CommandKind::TransfersAcross
-            | CommandKind::TransfersAcrossAtOnce => self.array(Draw::transfer),
-            CommandKind::CreateAccounts => self.array(Draw::new_account),
+            | CommandKind::TransfersAcrossAtOnce => self.array(FuzzInput::transfer),
+            CommandKind::CreateAccounts => self.array(FuzzInput::new_account),
             CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => {
-                self.array(Draw::raw_transaction)
+                self.array(FuzzInput::raw_transaction)
             }
             CommandKind::Transaction | CommandKind::TransactionAcross => (1, to_vec(&self.raw_transaction()).into()),
             CommandKind::Register => (0, to_vec(&SessionId(u128::from(self.below(6)))).into()),
@@ -223,27 +226,27 @@ impl Draw<'_> {
         }
     }
 
-    fn bookmark(&mut self) -> Cursor {
-        Cursor::new(&to_vec(&(Epoch(self.below(3).into()), self.history()))).expect("it is short")
+    fn bookmark(&mut self) -> ListCursor {
+        ListCursor::new(&to_vec(&(Epoch(self.below(3).into()), self.history()))).expect("it is short")
     }
 
-    pub(crate) fn fence(&mut self) -> Fence {
-        Fence { ledger: self.below(3).into(), before: self.moment().date }
+    pub(crate) fn fence(&mut self) -> PeriodFence {
+        PeriodFence { ledger: self.below(3).into(), before: self.moment().date }
     }
 
-    fn cut_question(&mut self) -> CutQuestion {
+    fn cut_question(&mut self) -> CutRequest {
         let at = self.moment();
         match self.below(6) {
-            0 => CutQuestion::Now(Nothing {}),
-            1 => CutQuestion::Sums(SumsQuestion {
+            0 => CutRequest::Now(Nothing {}),
+            1 => CutRequest::Sums(TrialBalanceRequest {
                 ledger: self.below(3).into(),
                 cut: at.timestamp,
                 bookmark: self.bookmark(),
             }),
-            2 => CutQuestion::Complete(CompleteQuestion { account: self.txn().first, until: at.date }),
-            3 => CutQuestion::Reach(at),
-            5 => CutQuestion::Fence(self.fence()),
-            _ => CutQuestion::Check(CheckQuestion { cut: at.timestamp, bookmark: self.bookmark() }),
+            2 => CutRequest::Complete(CompletenessRequest { account: self.txn().first, until: at.date }),
+            3 => CutRequest::Reach(at),
+            5 => CutRequest::Fence(self.fence()),
+            _ => CutRequest::Check(CheckRequest { cut: at.timestamp, bookmark: self.bookmark() }),
         }
     }
 
@@ -252,16 +255,16 @@ impl Draw<'_> {
         let until = self.moment().timestamp;
         match self.below(7) {
             0 => ChangesCall::Origin(Nothing {}),
-            1 => ChangesCall::Mark(Nothing {}),
-            2 => ChangesCall::Keys(KeysQuestion { shard: ShardId(self.below(9).into()), from: None, mark: since }),
+            1 => ChangesCall::Watermark(Nothing {}),
+            2 => ChangesCall::Keys(KeysRequest { shard: ShardId(self.below(9).into()), from: None, watermark: since }),
             6 => {
                 let tags = (0..self.below(3)).map(|_| Tag::of_account(self.txn().first)).collect();
                 let ledger = self.once_in(3).then(|| self.below(3).into());
                 let filter = RecordFilter { ledger, tags, ..RecordFilter::default() };
-                let position = if self.once_in(2) { None } else { Cursor::new(&self.bytes()) };
+                let position = if self.once_in(2) { None } else { ListCursor::new(&self.bytes()) };
                 let epoch = Epoch(self.below(3).into());
                 let limit = self.below(3).into();
-                ChangesCall::Records(RecordsQuestion { epoch, since, until, filter, limit, position })
+                ChangesCall::Records(RecordsRequest { epoch, since, until, filter, limit, position })
             }
             _ => {
                 let account = self.once_in(3).then(|| self.txn().first);
@@ -270,11 +273,11 @@ impl Draw<'_> {
                 let position = match self.below(3) {
                     0 => None,
                     1 => Some(self.bookmark()),
-                    _ => Cursor::new(&self.bytes()),
+                    _ => ListCursor::new(&self.bytes()),
                 };
                 let epoch = Epoch(self.below(3).into());
                 let needs_all_rights = self.once_in(3);
-                ChangesCall::Rows(RowsQuestion { epoch, since, until, filter, position, needs_all_rights })
+                ChangesCall::Rows(RowsRequest { epoch, since, until, filter, position, needs_all_rights })
             }
         }
     }
@@ -282,7 +285,7 @@ impl Draw<'_> {
     fn report_call(&mut self) -> ReportCall {
         let ledger = self.below(3).into();
         let at = self.moment();
-        let by = self.pick(&[By::Chart, By::Code, By::Name(1)]);
+        let by = self.pick(&[GroupBy::Chart, GroupBy::Code, GroupBy::Name(1)]);
         let grouping = Grouping { by, pattern: None, chart: Vec::new(), only: self.once_in(3).then_some(1) };
         let pass = match self.below(5) {
             0 => return ReportCall::Names(ledger),
@@ -292,7 +295,7 @@ impl Draw<'_> {
                 ReportPass::Beyond(BeyondPass { grouping, readings })
             }
             3 => {
-                let dated = self.pick(&[Dated::Posted, Dated::Effective]);
+                let dated = self.pick(&[DateBasis::Posted, DateBasis::Effective]);
                 let until = self.once_in(2).then(|| Date(self.number()));
                 ReportPass::Postings(PostingsPass {
                     grouping,
@@ -303,7 +306,7 @@ impl Draw<'_> {
                 })
             }
             _ => {
-                let selector = Selector::default();
+                let selector = AccountSelector::default();
                 let limit = self.number() as u32;
                 ReportPass::Sorted(SortedPass { selector, after: None, before: None, limit })
             }
@@ -311,7 +314,7 @@ impl Draw<'_> {
         let cut = at.timestamp;
         let bookmark = self.bookmark();
         let from = self.number();
-        ReportCall::Page(Box::new(ReportQuestion { ledger, cut, bookmark, pass, from }))
+        ReportCall::Page(Box::new(ReportPageRequest { ledger, cut, bookmark, pass, from }))
     }
 
     /// Any request of a client.
@@ -468,7 +471,7 @@ impl Draw<'_> {
             }
             9 => TxnMessage::Bundle(self.bundle()),
             10 => {
-                let refused = if self.once_in(2) { vec![(0, Refusal::Later)] } else { Vec::new() };
+                let refused = if self.once_in(2) { vec![(0, BundleRefusal::Later)] } else { Vec::new() };
                 TxnMessage::BundleVote(BundleVote { id: self.bundle_id(), at: self.moment(), refused })
             }
             11 => TxnMessage::BundleEnd(self.bundle_end()),
@@ -487,7 +490,7 @@ impl Draw<'_> {
             return Grant::UNRESTRICTED;
         }
         let user = self.pick(&["a", "b"]).parse().expect("a name");
-        let role = self.pick(&UserRole::OF_DATA);
+        let role = self.pick(&UserRole::DATA_ROLES);
         let ledgers = self.pick(&[None, Some(1), Some(2)]);
         let keys = self.pick(&[None, Some("a"), Some("")]);
         Grant::new(user, &[role], ledgers.map(|one| vec![one]), keys.map(|one| vec![one.to_owned()]))
@@ -509,7 +512,7 @@ impl Draw<'_> {
     fn bundle_id(&mut self) -> BundleId {
         let one = self.group();
         let other = self.group();
-        let (home, target) = if self.once_in(2) { (OWN, other) } else { (one, OWN) };
+        let (home, target) = if self.once_in(2) { (OWN_GROUP, other) } else { (one, OWN_GROUP) };
         BundleId { home, target, ballot: self.ballot(), number: u64::from(self.below(4)) }
     }
 
@@ -545,11 +548,11 @@ impl Draw<'_> {
             }
         }
         // The steps at the home are encoded in the same way.
-        let mut bundle = match bundled(steps, GroupId::NONE).pop() {
+        let mut bundle = match bundle_commands(steps, GroupId::NONE).pop() {
             Some(Command::TxnBundle(bundle)) => bundle,
             _ => TxnBundle { home: attempt.home, body: self.bytes(), by: self.bundle_grants(), ..TxnBundle::default() },
         };
-        bundle.target = if self.once_in(8) { self.group() } else { OWN };
+        bundle.target = if self.once_in(8) { self.group() } else { OWN_GROUP };
         if self.once_in(8) {
             bundle.body.truncate(self.byte().into());
         }
@@ -624,7 +627,12 @@ impl Draw<'_> {
 
     /// An attempt that a leader of this group may have begun.
     fn own_attempt(&mut self, leader: Ballot) -> Attempt {
-        Attempt { term: Term(1), home: OWN, ballot: self.near(leader), number: u64::from(self.below(4)) }
+        Attempt {
+            generation: ShardGeneration(1),
+            home: OWN_GROUP,
+            ballot: self.near(leader),
+            number: u64::from(self.below(4)),
+        }
     }
 
     fn near(&mut self, ballot: Ballot) -> Ballot {
@@ -634,13 +642,13 @@ impl Draw<'_> {
     /// A complete entry with any log time and wall clock.
     pub(crate) fn entry(&mut self, leader: Ballot) -> Entry {
         let content = if self.once_in(6) {
-            Content::LeaderStart(LeaderStart {
+            EntryContent::LeaderStart(LeaderStart {
                 ballot: leader,
                 members: None,
                 capacity: drachma_protocol::message::command::Capacity::default(),
             })
         } else {
-            Content::Commands((0..self.below(5)).map(|_| self.command(leader)).collect())
+            EntryContent::Commands((0..self.below(5)).map(|_| self.command(leader)).collect())
         };
         let time = LogTime(if self.once_in(16) { self.number() } else { u64::from(self.byte()) * 2000 });
         Entry { format: FORMAT, time, date: Date(self.number()), content }
@@ -655,7 +663,7 @@ impl Draw<'_> {
         let commands = (0..self.below(5)).map(|_| self.command(leader)).collect();
         let time = LogTime(u64::from(self.byte()) * 2000);
         let date = Date(u64::from(self.byte()) * 2000);
-        to_vec(&Entry { format: FORMAT, time, date, content: Content::Commands(commands) }).into()
+        to_vec(&Entry { format: FORMAT, time, date, content: EntryContent::Commands(commands) }).into()
     }
 }
 

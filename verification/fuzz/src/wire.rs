@@ -6,20 +6,20 @@ use drachma_protocol::message::command::{Entry, Prepare};
 use drachma_protocol::message::hello::{Goodbye, Hello, Welcome};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::{NewAccount, Transfer};
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
-use drachma_protocol::wire::frame::{Frame, FrameError, GUARDED, HEADER, Kind, LIMIT_HELLO};
+use drachma_protocol::wire::frame::{Frame, FrameError, FrameKind, GUARDED, HEADER, LIMIT_HELLO};
 
-use crate::draw::Draw;
-use crate::{Checked, measured};
+use crate::input::FuzzInput;
+use crate::{Checked, with_peak_memory};
 
 /// Maximum memory per input byte while decoding: an empty byte string takes two bytes on the wire and four words in
 /// memory, and a growing array is copied once more.
-const PER_BYTE: usize = 128;
+const MEMORY_PER_BYTE: usize = 128;
 /// Memory that a decoder may allocate before reading anything: enough for a few hundred elements.
-const AHEAD: usize = 128 * 1024;
+const PREALLOCATED_MEMORY: usize = 128 * 1024;
 
-fn is_a<T: Decode>(body: &[u8]) -> Result<(), FrameError> {
+fn decode_as<T: Decode>(body: &[u8]) -> Result<(), FrameError> {
     from_slice::<T>(body)?;
     Ok(())
 }
@@ -27,7 +27,7 @@ fn is_a<T: Decode>(body: &[u8]) -> Result<(), FrameError> {
 /// Handles frames like a connection: keeps them and decodes their bodies.
 #[derive(Default)]
 struct Sink {
-    frames: Vec<(Kind, u8, u64, Vec<u8>)>,
+    frames: Vec<(FrameKind, u8, u64, Vec<u8>)>,
 }
 
 impl FrameSink for Sink {
@@ -39,23 +39,23 @@ impl FrameSink for Sink {
 
     fn on_frame(&mut self, frame: Frame<'_>) -> Result<(), FrameError> {
         match frame.kind {
-            Kind::Hello => is_a::<Hello>(frame.body)?,
-            Kind::Welcome => is_a::<Welcome>(frame.body)?,
-            Kind::Goodbye => is_a::<Goodbye>(frame.body)?,
-            Kind::Bootstrap => is_a::<drachma_protocol::bootstrap::Order>(frame.body)?,
-            Kind::Request => is_a::<Request>(frame.body)?,
-            Kind::Response => is_a::<Response>(frame.body)?,
-            Kind::Tunnel => is_a::<drachma_protocol::ids::NodeId>(frame.body)?,
-            Kind::Paxos => is_a::<PaxosMessage>(frame.body)?,
-            Kind::Txn => is_a::<TxnMessage>(frame.body)?,
-            Kind::Cluster
-            | Kind::Digest
-            | Kind::Report
-            | Kind::Announcement
-            | Kind::News
-            | Kind::AccessWanted
-            | Kind::AccessList => {
-                drachma_protocol::placement::keeper::MapMessage::decode(frame.kind, frame.body)?;
+            FrameKind::Hello => decode_as::<Hello>(frame.body)?,
+            FrameKind::Welcome => decode_as::<Welcome>(frame.body)?,
+            FrameKind::Goodbye => decode_as::<Goodbye>(frame.body)?,
+            FrameKind::Bootstrap => decode_as::<drachma_protocol::bootstrap::InitOrder>(frame.body)?,
+            FrameKind::Request => decode_as::<Request>(frame.body)?,
+            FrameKind::Response => decode_as::<Response>(frame.body)?,
+            FrameKind::Tunnel => decode_as::<drachma_protocol::ids::NodeId>(frame.body)?,
+            FrameKind::Paxos => decode_as::<PaxosMessage>(frame.body)?,
+            FrameKind::Txn => decode_as::<TxnMessage>(frame.body)?,
+            FrameKind::Cluster
+            | FrameKind::Digest
+            | FrameKind::Report
+            | FrameKind::Announcement
+            | FrameKind::News
+            | FrameKind::AccessWanted
+            | FrameKind::AccessList => {
+                drachma_protocol::placement::map_sync::MapMessage::decode(frame.kind, frame.body)?;
             }
         }
         self.frames.push((frame.kind, frame.version, frame.correlation, frame.body.to_vec()));
@@ -67,7 +67,7 @@ impl FrameSink for Sink {
 /// positions, and an incomplete frame has no more bytes than have arrived. The first byte decides whether checksums are
 /// corrected, so that the code behind them is reached.
 pub fn frame(data: &[u8]) -> Checked {
-    let mut draw = Draw::new(data);
+    let mut draw = FuzzInput::new(data);
     let fix_checksums = draw.byte() & 1 == 1;
     let cuts: Vec<usize> = (0..draw.below(16)).map(|_| usize::from(draw.byte())).collect();
     let mut stream = draw.rest().to_vec();
@@ -89,7 +89,7 @@ pub fn frame(data: &[u8]) -> Checked {
         result = assembler.feed(piece, &mut sink);
         rest = after;
         arrived += size;
-        assert!(assembler.held() <= 2 * arrived + 8, "an unfinished frame holds what has arrived");
+        assert!(assembler.buffered_bytes() <= 2 * arrived + 8, "an unfinished frame holds what has arrived");
     }
     assert_eq!(whole.frames, sink.frames, "frames do not depend on how the stream is cut");
     assert_eq!(end, result, "nor does the error");
@@ -115,30 +115,40 @@ fn set_checksums(stream: &mut [u8]) {
 /// proportion to the bytes.
 pub fn message(data: &[u8]) -> Checked {
     const TYPES: [fn(&[u8]) -> Checked; 12] = [
-        |bytes| reads::<Request>(bytes, |request| matches!(request.call, Call::Map(_) | Call::Operator(_))),
-        |bytes| reads::<Response>(bytes, |response| matches!(response, Response::Map(_) | Response::Operator(_))),
-        one_form::<PaxosMessage>,
-        |bytes| reads::<TxnMessage>(bytes, |message| matches!(message, TxnMessage::Call(_) | TxnMessage::Answer(_))),
-        one_form::<Entry>,
-        one_form::<Record>,
-        |bytes| reads::<Hello>(bytes, |_| true),
-        |bytes| reads::<Welcome>(bytes, |_| true),
-        |bytes| reads::<Goodbye>(bytes, |_| true),
-        one_form::<Vec<Transfer>>,
-        one_form::<Vec<NewAccount>>,
-        one_form::<Prepare>,
+        |bytes| check_round_trip::<Request>(bytes, |request| matches!(request.call, Call::Map(_) | Call::Operator(_))),
+        |bytes| {
+            check_round_trip::<Response>(bytes, |response| matches!(response, Response::Map(_) | Response::Operator(_)))
+        },
+        check_canonical::<PaxosMessage>,
+        |bytes| {
+            check_round_trip::<TxnMessage>(bytes, |message| {
+                matches!(message, TxnMessage::Call(_) | TxnMessage::Answer(_))
+            })
+        },
+        check_canonical::<Entry>,
+        check_canonical::<WalRecord>,
+        |bytes| check_round_trip::<Hello>(bytes, |_| true),
+        |bytes| check_round_trip::<Welcome>(bytes, |_| true),
+        |bytes| check_round_trip::<Goodbye>(bytes, |_| true),
+        check_canonical::<Vec<Transfer>>,
+        check_canonical::<Vec<NewAccount>>,
+        check_canonical::<Prepare>,
     ];
     let Some((kind, bytes)) = data.split_first() else { return Checked::Partly };
     TYPES[usize::from(*kind) % TYPES.len()](bytes)
 }
 
-fn one_form<T: Decode + Encode>(bytes: &[u8]) -> Checked {
-    reads::<T>(bytes, |_| false)
+fn check_canonical<T: Decode + Encode>(bytes: &[u8]) -> Checked {
+    check_round_trip::<T>(bytes, |_| false)
 }
 
-fn reads<T: Decode + Encode>(bytes: &[u8], is_tolerant: fn(&T) -> bool) -> Checked {
-    let (value, memory) = measured(|| from_slice::<T>(bytes));
-    assert!(memory <= PER_BYTE * bytes.len() + AHEAD, "{memory} bytes of memory for {} of input", bytes.len());
+fn check_round_trip<T: Decode + Encode>(bytes: &[u8], is_tolerant: fn(&T) -> bool) -> Checked {
+    let (value, memory) = with_peak_memory(|| from_slice::<T>(bytes));
+    assert!(
+        memory <= MEMORY_PER_BYTE * bytes.len() + PREALLOCATED_MEMORY,
+        "{memory} bytes of memory for {} of input",
+        bytes.len()
+    );
     let Ok(value) = value else { return Checked::Partly };
     let form = to_vec(&value);
     if is_tolerant(&value) {

@@ -13,37 +13,37 @@ use drachma_protocol::ledger::snapshot::{Snapshot, file};
 use drachma_protocol::lsm::{MemoryDevice, RowFile};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::Command;
-use drachma_protocol::message::command::{Content, Entry};
+use drachma_protocol::message::command::{Entry, EntryContent};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
-use drachma_protocol::wal::index::Position;
-use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::index::RecordPosition;
+use drachma_protocol::wal::record::{RecoveredLog, WalRecord};
 use drachma_protocol::wal::state::GroupLog;
 use drachma_protocol::wire::codec::from_slice;
 
 use crate::Checked;
-use crate::values::{OWN, genesis, incarnation, over_the_wire, shard_map};
+use crate::values::{OWN_GROUP, genesis, incarnation, over_the_wire, shard_map};
 
 /// Maximum number of messages in flight; others are lost, as in any network.
-const NETWORK: usize = 256;
+const MAX_IN_FLIGHT: usize = 256;
 /// Maximum number of rounds per `run`, to stop roles that keep each other busy.
-const RUN: usize = 400;
+const MAX_ROUNDS: usize = 400;
 /// The parts of a ledger's tables.
 const PARTS: usize = 16;
 
 /// A node's log: the written records, and how many of them are on disk.
 #[derive(Default)]
 struct Disk {
-    records: Vec<Record>,
+    records: Vec<WalRecord>,
     /// Unconfirmed tokens, each with the number of records up to it.
-    open: VecDeque<(PersistToken, usize)>,
+    unconfirmed: VecDeque<(PersistToken, usize)>,
     durable: usize,
     /// The state after the durable records.
-    safe: GroupLog,
+    durable_log: GroupLog,
     /// The greatest durable length of the log under its ballot. Entries chosen under a higher ballot may have truncated
     /// the log since; a later acknowledgement of the old entries does no harm.
     reached: (Ballot, Slot),
@@ -59,12 +59,12 @@ struct Disk {
 
 impl Disk {
     /// The state that a node recovers after losing everything not on disk.
-    fn restart(&mut self) -> Recovered {
+    fn restart(&mut self) -> RecoveredLog {
         self.records.truncate(self.durable);
-        self.open.clear();
+        self.unconfirmed.clear();
         self.log = GroupLog::default();
         self.entries.clear();
-        self.safe = GroupLog::default();
+        self.durable_log = GroupLog::default();
         self.durable = 0;
         let records = std::mem::take(&mut self.records);
         let count = records.len();
@@ -77,27 +77,27 @@ impl Disk {
 
     fn confirm(&mut self, until: usize) {
         for record in &self.records[self.durable..until] {
-            let fits = self.safe.apply(record, Position { segment: 1, offset: 0 });
+            let fits = self.durable_log.apply(record, RecordPosition { segment: 1, offset: 0 });
             assert!(fits.is_ok(), "what was written fits");
-            let accepted = self.safe.recovered().accepted;
+            let accepted = self.durable_log.recovered().accepted;
             let before = if self.reached.0 == accepted { self.reached.1 } else { Slot(0) };
-            self.reached = (accepted, self.safe.len().max(before));
+            self.reached = (accepted, self.durable_log.len().max(before));
         }
         self.durable = until;
     }
 
-    fn append(&mut self, record: Record) {
-        let position = Position { segment: 1, offset: self.records.len() as u32 };
+    fn append(&mut self, record: WalRecord) {
+        let position = RecordPosition { segment: 1, offset: self.records.len() as u32 };
         let old = self.entries.len();
         let fits = self.log.apply(&record, position);
         assert!(fits.is_ok(), "a replica writes what can follow: {fits:?}");
         match &record {
-            Record::Accept(accept) => self.entries.push(accept.entry.clone()),
-            Record::Synchronise(sync) => {
+            WalRecord::Accept(accept) => self.entries.push(accept.entry.clone()),
+            WalRecord::Synchronise(sync) => {
                 self.entries.truncate(sync.from.0 as usize);
                 self.entries.extend(sync.entries.iter().cloned());
             }
-            Record::Learn(learn) => {
+            WalRecord::Learn(learn) => {
                 let start = learn.start.0 as usize;
                 let shared = old.min(start + learn.entries.len());
                 if self.entries[start..shared] != learn.entries[..shared - start] {
@@ -106,18 +106,18 @@ impl Disk {
                 let skip = self.entries.len() - start;
                 self.entries.extend(learn.entries.iter().skip(skip).cloned());
             }
-            Record::Snapshot(slot) => {
+            WalRecord::Snapshot(slot) => {
                 // Entries that were never here.
                 self.entries.resize(old.max(slot.0 as usize), Bytes::new());
             }
-            Record::Promise(_)
-            | Record::Chosen(_)
-            | Record::Doubt(_)
-            | Record::Remember(_)
-            | Record::Neighbours(_)
-            | Record::Claims(_)
-            | Record::Skip(_) => {}
-            Record::Base(_) => unreachable!("only the log itself writes bases"),
+            WalRecord::Promise(_)
+            | WalRecord::Chosen(_)
+            | WalRecord::Doubt(_)
+            | WalRecord::Remember(_)
+            | WalRecord::Neighbours(_)
+            | WalRecord::Claims(_)
+            | WalRecord::Skip(_) => {}
+            WalRecord::Base(_) => unreachable!("only the log itself writes bases"),
         }
         assert_eq!(self.entries.len() as u64, self.log.len().0, "the entries are those of the log");
         self.records.push(record);
@@ -126,7 +126,7 @@ impl Disk {
     fn write_snapshot(&mut self, snapshot: Snapshot) -> (Slot, u64) {
         let slot = snapshot.slot();
         let mut offset = 0;
-        let mut writer = file::SnapshotWriter::new(ClusterId(1), OWN, snapshot);
+        let mut writer = file::SnapshotWriter::new(ClusterId(1), OWN_GROUP, snapshot);
         let mut pieces = BTreeMap::new();
         while let Some(file) = writer.next_file() {
             self.linked.insert(file.number(), file);
@@ -170,7 +170,7 @@ pub(crate) struct Node {
     id: NodeId,
     replica: Replica,
     others: BTreeMap<RoleKind, Box<dyn Role>>,
-    mail: BTreeMap<RoleKind, VecDeque<Input>>,
+    mailboxes: BTreeMap<RoleKind, VecDeque<Input>>,
     disk: Disk,
     boots: u64,
     booted: Time,
@@ -195,25 +195,25 @@ pub(crate) struct World {
     /// No peer has lied about the group's log.
     pub(crate) honest: bool,
     /// Lies have led to two different histories. Replicas are right to stop then, and the run ends.
-    torn: bool,
+    has_diverged: bool,
     chosen: Vec<Bytes>,
 }
 
 /// The other groups, whose messages are all invented by the fuzzer.
 fn routes(members: &[NodeId]) -> Routes {
     let strangers = |group: u16| (GroupId(group), (1..=3).map(|n| NodeId(group * 10 + n)).collect());
-    Routes::new([(OWN, members.to_vec()), strangers(2), strangers(3)])
+    Routes::new([(OWN_GROUP, members.to_vec()), strangers(2), strangers(3)])
 }
 
 fn roles(
     id: NodeId,
     members: &[NodeId],
-    (recovered, ledger): (Recovered, Ledger),
+    (recovered, ledger): (RecoveredLog, Ledger),
     seed: u64,
 ) -> (Replica, BTreeMap<RoleKind, Box<dyn Role>>) {
     let leader = Leader::new(LeaderConfig {
         node: id,
-        group: OWN,
+        group: OWN_GROUP,
         founders: members.to_vec(),
         incarnation: incarnation(id),
         heartbeat: Span::from_millis(20),
@@ -222,13 +222,13 @@ fn roles(
         promise: recovered.promise,
         capacity: drachma_protocol::message::command::Capacity::default(),
         seed,
-        known_level: FORMAT,
-        first_level: FORMAT,
+        supported_format: FORMAT,
+        initial_format: FORMAT,
         first_members: None,
     });
     let config = ReplicaConfig {
         node: id,
-        group: OWN,
+        group: OWN_GROUP,
         founders: members.to_vec(),
         has_fixed_founders: false,
         incarnation: incarnation(id),
@@ -236,10 +236,10 @@ fn roles(
         snapshot_every: 500,
         parts: PARTS,
         seed,
-        known_level: FORMAT,
+        supported_format: FORMAT,
     };
     let txn = |role| {
-        let config = TxnConfig::new(Address { node: id, group: OWN, role }, routes(members), shard_map(), seed);
+        let config = TxnConfig::new(Address { node: id, group: OWN_GROUP, role }, routes(members), shard_map(), seed);
         TxnConfig { limit: 12, peer_limit: 6, ..config }
     };
     let others: [(RoleKind, Box<dyn Role>); 4] = [
@@ -257,10 +257,10 @@ impl World {
         let members: Vec<NodeId> = (1..=count).map(NodeId).collect();
         let node = |id: &NodeId| {
             let ledger = Ledger::with_parts(u64::from(id.0), &genesis(), PARTS);
-            let (replica, others) = roles(*id, &members, (Recovered::default(), ledger), u64::from(id.0));
+            let (replica, others) = roles(*id, &members, (RecoveredLog::default(), ledger), u64::from(id.0));
             let mail = BTreeMap::new();
             let disk = Disk::default();
-            Node { id: *id, replica, others, mail, disk, boots: 1, booted: Time(0) }
+            Node { id: *id, replica, others, mailboxes: mail, disk, boots: 1, booted: Time(0) }
         };
         World {
             nodes: members.iter().map(node).collect(),
@@ -268,7 +268,7 @@ impl World {
             network: VecDeque::new(),
             known: Vec::new(),
             honest: true,
-            torn: false,
+            has_diverged: false,
             chosen: Vec::new(),
         }
     }
@@ -286,10 +286,10 @@ impl World {
     /// Passes one input to a role and carries out its effects.
     pub(crate) fn step(&mut self, node: usize, kind: RoleKind, input: Input) {
         // A data group has no placer, and its node drops what is sent to one.
-        if self.torn || kind == RoleKind::Placer {
+        if self.has_diverged || kind == RoleKind::Placer {
             return;
         }
-        let me = Address { node: self.nodes[node].id, group: OWN, role: kind };
+        let me = Address { node: self.nodes[node].id, group: OWN_GROUP, role: kind };
         let now = Time(self.now.0 - self.nodes[node].booted.0);
         let mut effects = Effects::new(me);
         let role = self.nodes[node].role(kind);
@@ -305,10 +305,10 @@ impl World {
         match effect {
             Effect::Group(_) => {}
             Effect::Send { to, message } if to.node == me.node => {
-                assert_eq!(to.group, OWN, "a node has replicas of one group here");
+                assert_eq!(to.group, OWN_GROUP, "a node has replicas of one group here");
                 self.check_promise(node, &message);
                 let input = Input::Message { from: me, message };
-                self.nodes[node].mail.entry(to.role).or_default().push_back(input);
+                self.nodes[node].mailboxes.entry(to.role).or_default().push_back(input);
             }
             Effect::Send { to, message } => {
                 self.check_promise(node, &message);
@@ -319,33 +319,37 @@ impl World {
                 for record in records {
                     disk.append(record);
                 }
-                disk.open.push_back((token, disk.records.len()));
+                disk.unconfirmed.push_back((token, disk.records.len()));
             }
             Effect::Fetch { from, until, bytes } => {
                 let entries = self.nodes[node].disk.read(from, until, bytes);
                 let input = Input::Fetched { start: from, entries };
-                self.nodes[node].mail.entry(me.role).or_default().push_back(input);
+                self.nodes[node].mailboxes.entry(me.role).or_default().push_back(input);
             }
             Effect::Snapshot(snapshot) => {
                 let (slot, bytes) = self.nodes[node].disk.write_snapshot(snapshot);
                 let input = Input::Snapshotted { slot, bytes };
-                self.nodes[node].mail.entry(me.role).or_default().push_back(input);
+                self.nodes[node].mailboxes.entry(me.role).or_default().push_back(input);
             }
             Effect::ReadSnapshot { slot, offset } => {
                 let pieces = self.nodes[node].disk.snapshots.get(&slot);
                 let piece = pieces.and_then(|pieces| pieces.get(&offset)).filter(|_| offset > 0).cloned();
                 let input = Input::SnapshotRead { slot, offset, piece };
-                self.nodes[node].mail.entry(me.role).or_default().push_back(input);
+                self.nodes[node].mailboxes.entry(me.role).or_default().push_back(input);
             }
             Effect::RunTask(task) => {
-                let Ok(()) = task.carry_out(&mut self.nodes[node].disk.history);
-                self.nodes[node].mail.entry(me.role).or_default().push_back(Input::TaskDone);
+                let Ok(()) = task.execute(&mut self.nodes[node].disk.history);
+                self.nodes[node].mailboxes.entry(me.role).or_default().push_back(Input::TaskDone);
             }
             Effect::Reply { response, .. } => {
                 over_the_wire::<drachma_protocol::message::client::Response>(&response);
             }
             // Every run ends with a turn.
-            Effect::Continue | Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) | Effect::Access(_) => {}
+            Effect::Continue
+            | Effect::Trace(_)
+            | Effect::Owners(_)
+            | Effect::AccountLocations(_)
+            | Effect::Access(_) => {}
         }
     }
 
@@ -358,7 +362,7 @@ impl World {
             }
             Message::Local(message) => panic!("{from:?} sends {message:?} to another node"),
         };
-        if self.network.len() < NETWORK {
+        if self.network.len() < MAX_IN_FLIGHT {
             self.network.push_back((from, to, message));
         }
     }
@@ -407,7 +411,7 @@ impl World {
 
     /// Checks that a message which promises durability is only sent after the write is on disk.
     fn check_promise(&self, node: usize, message: &Message) {
-        let safe = &self.nodes[node].disk.safe;
+        let safe = &self.nodes[node].disk.durable_log;
         match message {
             Message::Paxos(PaxosMessage::Promise(promise)) => {
                 assert!(safe.promise() >= promise.get().ballot, "a promise is on disk before it is sent");
@@ -429,15 +433,15 @@ impl World {
     pub(crate) fn persist(&mut self, node: usize, tokens: usize) {
         for _ in 0..tokens {
             let disk = &mut self.nodes[node].disk;
-            let Some((token, durable)) = disk.open.pop_front() else { return };
+            let Some((token, durable)) = disk.unconfirmed.pop_front() else { return };
             disk.confirm(durable);
-            self.nodes[node].mail.entry(RoleKind::Replica).or_default().push_back(Input::Persisted(token));
+            self.nodes[node].mailboxes.entry(RoleKind::Replica).or_default().push_back(Input::Persisted(token));
         }
     }
 
     /// Passes the next input to a role; false if there is none.
     pub(crate) fn next(&mut self, node: usize, kind: RoleKind) -> bool {
-        let input = self.nodes[node].mail.get_mut(&kind).and_then(VecDeque::pop_front);
+        let input = self.nodes[node].mailboxes.get_mut(&kind).and_then(VecDeque::pop_front);
         let some = input.is_some();
         if let Some(input) = input {
             self.step(node, kind, input);
@@ -447,7 +451,7 @@ impl World {
 
     /// Runs a node until nothing is left: its inputs, its turns, its disk.
     pub(crate) fn run(&mut self, node: usize) {
-        for _ in 0..RUN {
+        for _ in 0..MAX_ROUNDS {
             let mut busy = false;
             for kind in RoleKind::ALL {
                 while self.next(node, kind) {
@@ -455,8 +459,8 @@ impl World {
                 }
                 self.step(node, kind, Input::Turn);
             }
-            busy |= self.nodes[node].mail.values().any(|mail| !mail.is_empty());
-            busy |= !self.nodes[node].disk.open.is_empty();
+            busy |= self.nodes[node].mailboxes.values().any(|mail| !mail.is_empty());
+            busy |= !self.nodes[node].disk.unconfirmed.is_empty();
             self.persist(node, usize::MAX);
             if !busy {
                 return;
@@ -465,7 +469,7 @@ impl World {
     }
 
     /// Advances the time, and fires the timers that are due.
-    pub(crate) fn pass(&mut self, span: Span) {
+    pub(crate) fn advance_time(&mut self, span: Span) {
         self.now = Time(self.now.0.saturating_add(span.0).min(u64::MAX / 4));
         for node in 0..self.nodes.len() {
             let own = Time(self.now.0 - self.nodes[node].booted.0);
@@ -485,10 +489,10 @@ impl World {
         let index = index % self.network.len();
         let (from, to, message) =
             if keep { self.network[index].clone() } else { self.network.remove(index).expect("it was just counted") };
-        let target = self.nodes.iter().position(|node| node.id == to.node && to.group == OWN);
+        let target = self.nodes.iter().position(|node| node.id == to.node && to.group == OWN_GROUP);
         if let Some(node) = target {
             let input = Input::Message { from, message };
-            self.nodes[node].mail.entry(to.role).or_default().push_back(input);
+            self.nodes[node].mailboxes.entry(to.role).or_default().push_back(input);
         }
     }
 
@@ -499,7 +503,7 @@ impl World {
         let node = &mut self.nodes[node];
         node.boots += 1;
         node.booted = now;
-        node.mail.clear();
+        node.mailboxes.clear();
         let recovered = node.disk.restart();
         let seed = u64::from(node.id.0) + node.boots * 1000;
         let ledger = match recovered.start {
@@ -510,7 +514,7 @@ impl World {
     }
 
     /// A period without faults: messages arrive, disks confirm, time passes.
-    pub(crate) fn smooth(&mut self, rounds: usize) {
+    pub(crate) fn run_without_faults(&mut self, rounds: usize) {
         for _ in 0..rounds {
             for node in 0..self.nodes.len() {
                 self.run(node);
@@ -518,17 +522,17 @@ impl World {
             for _ in 0..self.network.len() {
                 self.deliver(0, false);
             }
-            self.pass(Span::from_millis(5));
+            self.advance_time(Span::from_millis(5));
         }
     }
 
     /// No faults until the group has a leader whose first entry is applied.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn elect_leader(&mut self) {
         for _ in 0..60 {
             if self.nodes.iter().all(|node| node.replica.ledger().view().members().is_some()) {
                 return;
             }
-            self.smooth(1);
+            self.run_without_faults(1);
         }
         panic!("a new group without faults has elected no leader");
     }
@@ -557,7 +561,7 @@ impl World {
             }
         }
         if !self.honest {
-            self.torn |= !are_leaders_in_order(&node.disk.entries[..chosen]);
+            self.has_diverged |= !are_leaders_in_order(&node.disk.entries[..chosen]);
             return;
         }
         let shared = chosen.min(self.chosen.len());
@@ -571,7 +575,7 @@ impl World {
 /// Whether each leader's first entry follows those of lower ballots.
 fn are_leaders_in_order(entries: &[Bytes]) -> bool {
     let first = |entry: &Bytes| match from_slice::<Entry>(entry).ok()?.content {
-        Content::LeaderStart(start) => Some(start.ballot),
+        EntryContent::LeaderStart(start) => Some(start.ballot),
         _ => None,
     };
     entries.iter().filter_map(first).is_sorted()

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 
 use drachma_fuzz::Checked;
 use drachma_protocol::planted::{AVAILABLE, Bug, plant};
-use drachma_protocol::rng::{Rng, rounds};
+use drachma_protocol::rng::{Rng, test_rounds};
 
 /// A fuzz target with the name of its corpus.
 type Target = (&'static str, fn(&[u8]) -> Checked);
@@ -81,7 +81,7 @@ fn random_history(seed: u64) -> Vec<u8> {
 #[test]
 fn random_histories_pass_and_planted_bugs_do_not() {
     let _alone = ALONE.lock();
-    let count = std::env::var("DRACHMA_HISTORIES").map_or(rounds(400), |text| text.parse().expect("a number"));
+    let count = std::env::var("DRACHMA_HISTORIES").map_or(test_rounds(400), |text| text.parse().expect("a number"));
     for seed in 0..count {
         println!("history {seed}");
         drachma_fuzz::history(&random_history(seed));

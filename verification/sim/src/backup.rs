@@ -6,7 +6,8 @@ use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::model::Change;
 use drachma_protocol::stream::Replay;
 use drachma_protocol::stream::chain::{
-    BackupFounding, Envelope, Flaw, Link, PART_LIMIT, Packed, Part, Tip, hash_of, unpack,
+    BackupCorruption, BackupHeader, BackupLink, BackupPart, BackupTip, Envelope, PART_LIMIT, PackedParts, hash_of,
+    unpack,
 };
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
@@ -20,10 +21,10 @@ pub struct Backup {
 }
 
 fn seal(content: &impl Encode) -> Bytes {
-    Envelope { level: STREAM, is_encrypted: false, content: to_vec(content).into() }.seal()
+    Envelope { format_version: STREAM, is_encrypted: false, content: to_vec(content).into() }.seal()
 }
 
-fn unseal<T: Decode>(object: &Bytes) -> Result<T, Flaw> {
+fn unseal<T: Decode>(object: &Bytes) -> Result<T, BackupCorruption> {
     Ok(from_slice(&Envelope::open(object)?.content)?)
 }
 
@@ -34,19 +35,19 @@ impl Backup {
     }
 
     /// Where a writer continues. Writes the header if the backup is empty.
-    pub(crate) fn resume(&mut self, header: &BackupFounding) -> Result<Tip, Flaw> {
+    pub(crate) fn resume(&mut self, header: &BackupHeader) -> Result<BackupTip, BackupCorruption> {
         if self.is_empty() {
             self.objects.push(seal(header));
         }
-        self.objects[1..].last().map_or(Ok(Tip::EMPTY), |object| Ok(unseal::<Link>(object)?.tip))
+        self.objects[1..].last().map_or(Ok(BackupTip::EMPTY), |object| Ok(unseal::<BackupLink>(object)?.tip))
     }
 
     /// Stores the next object of a backup that has its header.
-    pub(crate) fn append(&mut self, backup: u128, parts: Packed, tip: &Tip) -> Result<(), Flaw> {
+    pub(crate) fn append(&mut self, backup: u128, parts: PackedParts, tip: &BackupTip) -> Result<(), BackupCorruption> {
         let number = self.objects.len() as u64;
         let previous = self.objects.last().map(|object| hash_of(object));
-        let previous = previous.ok_or(Flaw::Unlinked)?;
-        self.objects.push(seal(&Link {
+        let previous = previous.ok_or(BackupCorruption::Unlinked)?;
+        self.objects.push(seal(&BackupLink {
             backup,
             number,
             previous,
@@ -63,19 +64,19 @@ impl Backup {
     ///
     /// # Errors
     /// If the chain is broken.
-    pub fn read(&self) -> Result<(BackupFounding, Vec<Part>), Flaw> {
-        let header: BackupFounding = unseal(self.objects.first().ok_or(Flaw::Unlinked)?)?;
-        let mut tip = Tip::EMPTY;
+    pub fn read(&self) -> Result<(BackupHeader, Vec<BackupPart>), BackupCorruption> {
+        let header: BackupHeader = unseal(self.objects.first().ok_or(BackupCorruption::Unlinked)?)?;
+        let mut tip = BackupTip::EMPTY;
         let mut parts = Vec::new();
         for (previous, object) in self.objects.iter().zip(&self.objects[1..]) {
-            let link: Link = unseal(object)?;
+            let link: BackupLink = unseal(object)?;
             for packed in &link.parts {
                 let part = unpack(packed, PART_LIMIT)?;
-                tip.pass(&part, header.origin.layout.shards())?;
+                tip.advance(&part, header.origin.layout.shards())?;
                 parts.push(part);
             }
             if link.previous != hash_of(previous) || link.tip != tip {
-                return Err(Flaw::Unlinked);
+                return Err(BackupCorruption::Unlinked);
             }
         }
         Ok((header, parts))
@@ -83,18 +84,18 @@ impl Backup {
 }
 
 /// The rows of all parts.
-pub fn rows(parts: &[Part]) -> impl Iterator<Item = &Change> {
-    parts.iter().flat_map(|part| if let Part::Changes(batch) = part { batch.rows.as_slice() } else { &[] })
+pub fn rows(parts: &[BackupPart]) -> impl Iterator<Item = &Change> {
+    parts.iter().flat_map(|part| if let BackupPart::Changes(batch) = part { batch.rows.as_slice() } else { &[] })
 }
 
 /// The state after each part.
 ///
 /// # Errors
 /// If the parts are out of order.
-pub fn tips(origin: &StreamOrigin, parts: &[Part]) -> Result<Vec<Tip>, String> {
-    let mut tip = Tip::EMPTY;
+pub fn tips(origin: &StreamOrigin, parts: &[BackupPart]) -> Result<Vec<BackupTip>, String> {
+    let mut tip = BackupTip::EMPTY;
     let after = |part| {
-        tip.pass(part, origin.layout.shards())
+        tip.advance(part, origin.layout.shards())
             .map(|()| tip.clone())
             .map_err(|corruption| format!("a part {corruption}"))
     };
@@ -108,20 +109,20 @@ pub fn tips(origin: &StreamOrigin, parts: &[Part]) -> Result<Vec<Tip>, String> {
 /// If the backup breaks a rule.
 pub fn replay(
     origin: &StreamOrigin,
-    parts: &[Part],
+    parts: &[BackupPart],
     cut: Timestamp,
     mut each: impl FnMut(&[Change], &Replay),
 ) -> Result<(Replay, bool), String> {
     let mut books = Replay::new(origin);
-    let mut since = Tip::EMPTY.end;
+    let mut since = BackupTip::EMPTY.end;
     let mut has_keys = true;
     for (part, tip) in parts.iter().zip(tips(origin, parts)?) {
-        let Some(transactions) = part.below(since, cut) else { break };
+        let Some(transactions) = part.transactions_below(since, cut) else { break };
         for rows in transactions {
             books.apply(rows).map_err(|error| error.to_string())?;
             each(rows, &books);
         }
-        part.settle(&tip, &mut books).map_err(|error| error.to_string())?;
+        part.apply_keys_and_checks(&tip, &mut books).map_err(|error| error.to_string())?;
         since = tip.end;
         has_keys = tip.has_keys_at(cut);
     }

@@ -11,12 +11,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::bootstrap::{Action, Admission, Answer, Binding, Charter, EmptyNode, Init, Order, Step};
+use drachma_protocol::bootstrap::{
+    ClusterSpec, DiskBinding, EmptyNode, FounderAction, FounderState, Init, InitOrder, InitStep, JoinMode,
+};
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
 
-use crate::checkers::{Class, Violation};
+use crate::checkers::{Violation, ViolationClass};
 use crate::draw::pick;
 
 /// The number of machines from which `init` runs, each with its own record and users.
@@ -24,11 +26,11 @@ const OPERATORS: usize = 3;
 /// More rounds than an undisturbed `init` needs.
 const ROUNDS: usize = 10;
 
-type Checked = Result<(), Violation>;
+type CheckResult = Result<(), Violation>;
 
 /// What a founder formats its disk with.
-pub(crate) struct Formatting {
-    pub(crate) binding: Binding,
+pub(crate) struct PendingFormat {
+    pub(crate) binding: DiskBinding,
     pub(crate) map: ClusterMap,
 }
 
@@ -36,47 +38,47 @@ struct Founder {
     state: EmptyNode,
     cluster: Option<ClusterId>,
     /// The charter under which it may begin its groups.
-    vote: Option<Charter>,
+    vote: Option<ClusterSpec>,
 }
 
 impl Founder {
-    fn answer(&self) -> Answer {
-        self.cluster.map_or_else(|| Answer::Empty(self.state.clone()), Answer::Member)
+    fn answer(&self) -> FounderState {
+        self.cluster.map_or_else(|| FounderState::Empty(self.state.clone()), FounderState::Member)
     }
 }
 
-struct Run {
+struct InitRun {
     init: Init,
     replaces: Option<ClusterId>,
     unasked: Vec<NodeId>,
-    answers: BTreeMap<NodeId, Answer>,
+    answers: BTreeMap<NodeId, FounderState>,
 }
 
 /// The founders and the operators' machines.
-pub(crate) struct Site {
-    first: ClusterMap,
+pub(crate) struct BootstrapSimulation {
+    initial_map: ClusterMap,
     nodes: Vec<NodeId>,
     rng: Rng,
     /// The percentage of lost answers. Three times as many orders are lost, and as many are duplicated.
     loss: u64,
     founders: BTreeMap<NodeId, Founder>,
-    runs: [Option<Run>; OPERATORS],
+    runs: [Option<InitRun>; OPERATORS],
     records: [Option<ClusterId>; OPERATORS],
-    orders: Vec<Order>,
+    orders: Vec<InitOrder>,
     /// Copies of orders that arrive much later.
-    delayed: Vec<Order>,
+    delayed: Vec<InitOrder>,
     /// Each cluster that was ever recorded, and the disks that were bound to it then.
     clusters: BTreeMap<ClusterId, BTreeSet<u128>>,
     /// The founders that do not answer `init`.
     pub(crate) silent: BTreeSet<NodeId>,
     /// The disks that the world has yet to format.
-    pub(crate) formattings: BTreeMap<NodeId, Formatting>,
+    pub(crate) pending_formats: BTreeMap<NodeId, PendingFormat>,
 }
 
-impl Site {
+impl BootstrapSimulation {
     /// Empty founders of a cluster with the map `first`.
-    pub(crate) fn new(first: ClusterMap, mut rng: Rng) -> Site {
-        let mut site = Site {
+    pub(crate) fn new(first: ClusterMap, mut rng: Rng) -> BootstrapSimulation {
+        let mut site = BootstrapSimulation {
             nodes: first.nodes.iter().map(|fact| fact.node).collect(),
             loss: pick(&mut rng, &[0, 2, 10]),
             rng,
@@ -87,15 +89,15 @@ impl Site {
             delayed: Vec::new(),
             clusters: BTreeMap::new(),
             silent: BTreeSet::new(),
-            formattings: BTreeMap::new(),
-            first,
+            pending_formats: BTreeMap::new(),
+            initial_map: first,
         };
-        site.empty_all();
+        site.wipe_all();
         site
     }
 
     /// The charter of the cluster, once a founder has created it.
-    pub(crate) fn charter(&self) -> Option<&Charter> {
+    pub(crate) fn spec(&self) -> Option<&ClusterSpec> {
         self.founders.values().find_map(|founder| founder.vote.as_ref())
     }
 
@@ -110,34 +112,34 @@ impl Site {
     }
 
     /// Gives a founder an empty disk.
-    pub(crate) fn empty(&mut self, node: NodeId) {
-        self.formattings.remove(&node);
-        let state = EmptyNode { binding: Binding::unbound(node, self.rng.next_u128()), shape: String::new() };
+    pub(crate) fn wipe(&mut self, node: NodeId) {
+        self.pending_formats.remove(&node);
+        let state = EmptyNode { binding: DiskBinding::unbound(node, self.rng.next_u128()), shape: String::new() };
         self.founders.insert(node, Founder { state, cluster: None, vote: None });
     }
 
-    fn empty_all(&mut self) {
+    fn wipe_all(&mut self) {
         for node in self.nodes.clone() {
-            self.empty(node);
+            self.wipe(node);
         }
     }
 
     /// Runs until a founder has created a cluster whose bound disks all exist.
-    pub(crate) fn create(&mut self) -> Checked {
+    pub(crate) fn create(&mut self) -> CheckResult {
         let size = self.nodes.len().min(10) as u64;
         let steps_with_losses = if self.rng.chance(70) { self.rng.below(1500 * size) } else { 0 };
         for _ in 0..steps_with_losses {
             let node = pick(&mut self.rng, &self.nodes);
             let peer = pick(&mut self.rng, &self.nodes);
             match (self.rng.below(80 * size), self.founders[&peer].cluster) {
-                (0, _) => self.empty_all(),
-                (1 | 2, _) => self.empty(node),
-                (3..=22, Some(cluster)) => self.find(node, cluster, self.first.clone())?,
+                (0, _) => self.wipe_all(),
+                (1 | 2, _) => self.wipe(node),
+                (3..=22, Some(cluster)) => self.discover_cluster(node, cluster, self.initial_map.clone())?,
                 _ => self.step()?,
             }
         }
-        if !self.formattings.is_empty() {
-            self.empty_all();
+        if !self.pending_formats.is_empty() {
+            self.wipe_all();
         }
         for _ in 0..self.rng.below(200 * size) {
             self.step()?;
@@ -147,22 +149,22 @@ impl Site {
         }
         // An order that is still on its way may create a cluster that has lost a disk, which costs one attempt.
         self.orders.append(&mut self.delayed);
-        self.run_undisturbed(2, Site::keep_or_start_over)
+        self.run_undisturbed(2, BootstrapSimulation::keep_or_start_over)
     }
 
     /// Lets `init` reach every bound founder that has not created the cluster yet.
-    pub(crate) fn finish(&mut self) -> Checked {
+    pub(crate) fn finish(&mut self) -> CheckResult {
         self.silent.clear();
-        let is_done = |founder: &Founder| founder.cluster.is_some() || founder.state.binding.charter.is_none();
+        let is_done = |founder: &Founder| founder.cluster.is_some() || founder.state.binding.spec.is_none();
         self.run_undisturbed(1, |site| site.founders.values().all(is_done))
     }
 
     /// Whether a cluster exists with all of its disks. The operator gives up one that has already lost some.
     fn keep_or_start_over(&mut self) -> bool {
-        if self.charter().is_some_and(|charter| self.has_lost_disks(charter.cluster)) {
-            self.empty_all();
+        if self.spec().is_some_and(|charter| self.has_lost_disks(charter.cluster)) {
+            self.wipe_all();
         }
-        self.charter().is_some()
+        self.spec().is_some()
     }
 
     fn has_lost_disks(&self, cluster: ClusterId) -> bool {
@@ -170,13 +172,13 @@ impl Site {
     }
 
     /// Takes one random step of a run of `init`, of its orders, or of a fault.
-    pub(crate) fn step(&mut self) -> Checked {
+    pub(crate) fn step(&mut self) -> CheckResult {
         let node = pick(&mut self.rng, &self.nodes);
         let operator = self.rng.below(OPERATORS as u64) as usize;
         let founder = &self.founders[&node];
         match self.rng.below(60 * self.nodes.len().min(10) as u64) {
             // A crash loses only the number of a disk that is not bound yet.
-            0 | 1 if founder.state.binding.charter.is_none() && founder.cluster.is_none() => self.empty(node),
+            0 | 1 if founder.state.binding.spec.is_none() && founder.cluster.is_none() => self.wipe(node),
             2 | 3 => self.runs[operator] = None,
             4..=13 => self.orders.extend(take_any(&mut self.rng, &mut self.delayed)),
             _ if self.rng.chance(30) => self.deliver()?,
@@ -189,10 +191,10 @@ impl Site {
         Ok(())
     }
 
-    fn run_undisturbed(&mut self, attempts: usize, is_done: impl Fn(&mut Site) -> bool) -> Checked {
+    fn run_undisturbed(&mut self, attempts: usize, is_done: impl Fn(&mut BootstrapSimulation) -> bool) -> CheckResult {
         let loss = std::mem::take(&mut self.loss);
         for _ in 0..attempts {
-            let existing = self.charter().map(|charter| charter.cluster);
+            let existing = self.spec().map(|charter| charter.cluster);
             self.begin(0, self.records[0].filter(|old| Some(*old) != existing && self.has_lost_disks(*old)));
             for _ in 0..self.orders.len() + ROUNDS * (2 * self.nodes.len() + 1) {
                 if self.orders.is_empty() { self.advance(0) } else { self.deliver() }?;
@@ -202,17 +204,20 @@ impl Site {
                 }
             }
         }
-        Err(Violation { class: Class::Liveness, ..violation("`init` does not finish without faults".to_owned()) })
+        Err(Violation {
+            class: ViolationClass::Liveness,
+            ..violation("`init` does not finish without faults".to_owned())
+        })
     }
 
     fn begin(&mut self, operator: usize, replaces: Option<ClusterId>) {
         let init = Init::new(self.nodes.clone(), String::new(), Some(operator.to_string()));
         let init = init.with_record(self.records[operator], replaces);
-        self.runs[operator] = Some(Run { init, replaces, unasked: self.nodes.clone(), answers: BTreeMap::new() });
+        self.runs[operator] = Some(InitRun { init, replaces, unasked: self.nodes.clone(), answers: BTreeMap::new() });
     }
 
     /// Lets a run ask one founder, or decide once it has asked all.
-    fn advance(&mut self, operator: usize) -> Checked {
+    fn advance(&mut self, operator: usize) -> CheckResult {
         let Some(run) = &mut self.runs[operator] else { return Ok(()) };
         if let Some(node) = take_any(&mut self.rng, &mut run.unasked) {
             if !self.rng.chance(self.loss) && !self.silent.contains(&node) {
@@ -223,22 +228,22 @@ impl Site {
         run.unasked.clone_from(&self.nodes);
         let replaces = run.replaces;
         let cluster = match run.init.step(std::mem::take(&mut run.answers)) {
-            Step::Wait(_) => return Ok(()),
-            Step::Send(orders) => {
+            InitStep::Wait(_) => return Ok(()),
+            InitStep::Send(orders) => {
                 self.orders.extend(orders);
                 return Ok(());
             }
-            Step::Refuse(_) => {
+            InitStep::Refuse(_) => {
                 self.runs[operator] = None;
                 return Ok(());
             }
-            Step::Create(charter, orders) => {
+            InitStep::Create(charter, orders) => {
                 let disks = orders.iter().map(|order| order.seen.binding.disk).collect();
                 self.clusters.entry(charter.cluster).or_insert(disks);
                 self.orders.extend(orders);
                 charter.cluster
             }
-            Step::Done(cluster) => {
+            InitStep::Done(cluster) => {
                 self.runs[operator] = None;
                 cluster
             }
@@ -251,7 +256,7 @@ impl Site {
         }
     }
 
-    fn deliver(&mut self) -> Checked {
+    fn deliver(&mut self) -> CheckResult {
         let Some(order) = take_any(&mut self.rng, &mut self.orders) else { return Ok(()) };
         if self.rng.chance(3 * self.loss) {
             self.delayed.push(order.clone());
@@ -263,9 +268,9 @@ impl Site {
             return Ok(());
         }
         match founder.state.on_order(order) {
-            Some(Action::Store(binding)) => founder.state.binding = binding,
-            Some(Action::Create(charter)) => {
-                self.format(node, charter.cluster, self.first.clone());
+            Some(FounderAction::Store(binding)) => founder.state.binding = binding,
+            Some(FounderAction::Create(charter)) => {
+                self.format(node, charter.cluster, self.initial_map.clone());
                 self.give_vote(node, charter)?;
             }
             None => {}
@@ -274,16 +279,16 @@ impl Site {
     }
 
     /// Lets a founder that has no data find a member of `cluster` with this map.
-    pub(crate) fn find(&mut self, node: NodeId, cluster: ClusterId, map: ClusterMap) -> Checked {
+    pub(crate) fn discover_cluster(&mut self, node: NodeId, cluster: ClusterId, map: ClusterMap) -> CheckResult {
         let founder = &self.founders[&node];
         if founder.cluster.is_some() {
             return Ok(());
         }
         match founder.state.on_cluster(cluster, &map) {
-            Admission::Founder(charter) => self.give_vote(node, charter)?,
-            Admission::WithoutVote => {}
-            Admission::Removed => return Ok(()),
-            Admission::NewNode => return Err(violation(format!("the founder {node} is treated as a new node"))),
+            JoinMode::Founder(charter) => self.give_vote(node, charter)?,
+            JoinMode::WithoutVote => {}
+            JoinMode::Removed => return Ok(()),
+            JoinMode::NewNode => return Err(violation(format!("the founder {node} is treated as a new node"))),
         }
         self.format(node, cluster, map);
         Ok(())
@@ -292,12 +297,12 @@ impl Site {
     fn format(&mut self, node: NodeId, cluster: ClusterId, map: ClusterMap) {
         let founder = self.founders.get_mut(&node).expect("it is a founder");
         founder.cluster = Some(cluster);
-        self.formattings.insert(node, Formatting { binding: founder.state.binding.clone(), map });
+        self.pending_formats.insert(node, PendingFormat { binding: founder.state.binding.clone(), map });
     }
 
-    fn give_vote(&mut self, node: NodeId, charter: Charter) -> Checked {
+    fn give_vote(&mut self, node: NodeId, charter: ClusterSpec) -> CheckResult {
         let cluster = charter.cluster;
-        if let Some(other) = self.charter().filter(|other| **other != charter) {
+        if let Some(other) = self.spec().filter(|other| **other != charter) {
             return Err(violation(format!("two clusters: {node} creates {charter:?} beside {other:?}")));
         }
         let founder = self.founders.get_mut(&node).expect("it is a founder");
@@ -311,7 +316,7 @@ impl Site {
 
 /// A violation of the safety of a cluster's creation.
 pub(crate) fn violation(text: String) -> Violation {
-    Violation { checker: "bootstrap", class: Class::Safety, text }
+    Violation { checker: "bootstrap", class: ViolationClass::Safety, text }
 }
 
 fn take_any<T>(rng: &mut Rng, items: &mut Vec<T>) -> Option<T> {
@@ -321,15 +326,15 @@ fn take_any<T>(rng: &mut Rng, items: &mut Vec<T>) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shape::Shape;
+    use crate::shape::ClusterShape;
 
     #[test]
     fn every_seed_ends_with_one_cluster() {
         for seed in 0..100 {
-            let shape = Shape::draw(&mut Rng::new(seed), 1 + seed as u16 % 3);
-            let mut site = Site::new(shape.cluster(), Rng::new(seed));
+            let shape = ClusterShape::draw(&mut Rng::new(seed), 1 + seed as u16 % 3);
+            let mut site = BootstrapSimulation::new(shape.cluster(), Rng::new(seed));
             assert_eq!(site.create(), Ok(()), "seed {seed}");
-            assert_eq!(site.formattings.len(), 1, "the others are left to the world");
+            assert_eq!(site.pending_formats.len(), 1, "the others are left to the world");
             assert_eq!(site.finish(), Ok(()), "seed {seed}");
             assert!(site.founders.values().all(|founder| founder.vote.is_some()), "seed {seed}");
         }

@@ -16,7 +16,7 @@ pub const EPOCH: u64 = 1_800_000_000_000_000;
 
 /// How long a reading of a wall clock may count, in microseconds. A replica reads its clock every 100 ms, a response
 /// may take a second, and a leader keeps it for two; all by monotonic clocks that may run at half speed.
-const READING_COUNTS: u64 = 6_200_000;
+const READING_LIFETIME: u64 = 6_200_000;
 
 /// The clocks of a node. The monotonic clock starts at zero with each start of the process and never goes back.
 #[derive(Clone, Debug)]
@@ -24,17 +24,17 @@ pub struct Clock {
     // Simulated time of the last change of rate or jump.
     base: u64,
     // The monotonic clock at `base`. Since then it has advanced at `rate` millionths of the correct rate.
-    shown: u64,
+    reading: u64,
     rate: u64,
     // The error of the wall clock.
-    wall: Lie,
+    wall: WallClockError,
     // When the wall clock was last corrected, in simulated time.
     corrected: Option<u64>,
 }
 
 /// The error of a wall clock.
 #[derive(Clone, Copy, Debug)]
-enum Lie {
+enum WallClockError {
     /// Correct.
     None,
     /// Off by this many microseconds.
@@ -45,7 +45,7 @@ enum Lie {
     Drift(u64, u64),
 }
 
-/// Interval between the jumps of [`Lie::Strobe`], in microseconds.
+/// Interval between the jumps of [`WallClockError::Strobe`], in microseconds.
 const STROBE: u64 = 170_000;
 
 /// How much the monotonic clocks of a run drift.
@@ -73,37 +73,37 @@ impl Drift {
 impl Clock {
     /// A clock with this rate that has not been started.
     pub fn new(rate: u64) -> Clock {
-        Clock { base: 0, shown: 0, rate, wall: Lie::None, corrected: None }
+        Clock { base: 0, reading: 0, rate, wall: WallClockError::None, corrected: None }
     }
 
     /// The process starts, and its monotonic clock with it.
     pub fn start(&mut self, now: u64) {
         self.base = now;
-        self.shown = 0;
+        self.reading = 0;
     }
 
     /// The monotonic clock.
     pub fn now(&self, now: u64) -> Time {
-        Time(self.shown + (now - self.base) * self.rate / NOMINAL)
+        Time(self.reading + (now - self.base) * self.rate / NOMINAL)
     }
 
     /// The earliest simulated time at which the clock shows `time`, at its current rate.
-    pub fn moment(&self, time: Time) -> u64 {
-        let left = time.0.saturating_sub(self.shown);
+    pub fn when_reaches(&self, time: Time) -> u64 {
+        let left = time.0.saturating_sub(self.reading);
         let wait = (u128::from(left) * u128::from(NOMINAL)).div_ceil(u128::from(self.rate));
         self.base.saturating_add(u64::try_from(wait).unwrap_or(u64::MAX))
     }
 
     /// Changes the rate from now on.
     pub fn set_rate(&mut self, now: u64, rate: u64) {
-        self.shown = self.now(now).0;
+        self.reading = self.now(now).0;
         self.base = now;
         self.rate = rate;
     }
 
     /// The monotonic clock jumps forward.
     pub fn jump(&mut self, now: u64, by: u64) {
-        self.shown = self.now(now).0 + by;
+        self.reading = self.now(now).0 + by;
         self.base = now;
     }
 
@@ -111,33 +111,34 @@ impl Clock {
     pub fn set_wrong(&mut self, now: u64, rng: &mut Rng) {
         let off = rng.below(2 * HOUR) as i64 - HOUR as i64;
         self.wall = match rng.below(4) {
-            0 => Lie::Strobe(off),
-            1 => Lie::Drift(now, rng.below(5_000)),
-            _ => Lie::Off(off),
+            0 => WallClockError::Strobe(off),
+            1 => WallClockError::Drift(now, rng.below(5_000)),
+            _ => WallClockError::Off(off),
         };
     }
 
     /// Makes the wall clock correct from now on.
     pub fn set_right(&mut self, now: u64) {
-        if !matches!(std::mem::replace(&mut self.wall, Lie::None), Lie::None) {
+        if !matches!(std::mem::replace(&mut self.wall, WallClockError::None), WallClockError::None) {
             self.corrected = Some(now);
         }
     }
 
     /// Whether the wall clock is wrong, or was so recently that a leader may still count a wrong reading.
     pub fn was_wrong(&self, now: u64) -> bool {
-        !matches!(self.wall, Lie::None) || self.corrected.is_some_and(|corrected| now < corrected + READING_COUNTS)
+        !matches!(self.wall, WallClockError::None)
+            || self.corrected.is_some_and(|corrected| now < corrected + READING_LIFETIME)
     }
 
     /// The wall clock, in microseconds since 1970.
     pub fn wall(&self, now: u64) -> u64 {
         let right = EPOCH + now;
         match self.wall {
-            Lie::None => right,
-            Lie::Off(by) => right.saturating_add_signed(by),
-            Lie::Strobe(by) if (now / STROBE).is_multiple_of(2) => right.saturating_add_signed(by),
-            Lie::Strobe(_) => right,
-            Lie::Drift(since, rate) => EPOCH + since + now.saturating_sub(since) * rate / 1_000,
+            WallClockError::None => right,
+            WallClockError::Off(by) => right.saturating_add_signed(by),
+            WallClockError::Strobe(by) if (now / STROBE).is_multiple_of(2) => right.saturating_add_signed(by),
+            WallClockError::Strobe(_) => right,
+            WallClockError::Drift(since, rate) => EPOCH + since + now.saturating_sub(since) * rate / 1_000,
         }
     }
 }
@@ -153,7 +154,7 @@ mod tests {
         assert!(!clock.was_wrong(5));
         clock.set_wrong(10, &mut Rng::new(1));
         clock.set_right(20);
-        assert!(clock.was_wrong(20 + READING_COUNTS - 1) && !clock.was_wrong(20 + READING_COUNTS));
+        assert!(clock.was_wrong(20 + READING_LIFETIME - 1) && !clock.was_wrong(20 + READING_LIFETIME));
     }
 
     #[test]
@@ -176,7 +177,7 @@ mod tests {
             assert!(clock.now(now) >= last);
             last = clock.now(now);
             let wanted = Time(last.0 + 1 + rng.below(5000));
-            let moment = clock.moment(wanted);
+            let moment = clock.when_reaches(wanted);
             assert!(clock.now(moment) >= wanted && clock.now(moment - 1) < wanted);
             assert!(clock.wall(now).abs_diff(EPOCH + now) <= HOUR);
         }
@@ -187,6 +188,6 @@ mod tests {
         let mut clock = Clock::new(NOMINAL / 2);
         clock.start(1_000_000);
         assert_eq!(clock.now(3_000_000), Time(1_000_000));
-        assert_eq!(clock.moment(Time(1_000_000)), 3_000_000);
+        assert_eq!(clock.when_reaches(Time(1_000_000)), 3_000_000);
     }
 }

@@ -8,18 +8,18 @@
 use std::fmt;
 
 use drachma_protocol::ledger::commit::table::Row;
-use drachma_protocol::message::client::{Call, Response, Why};
+use drachma_protocol::message::client::{Call, RefusalReason, Response};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::members::{CloseResult, MembersResult};
 use drachma_protocol::message::moves::{CopyState, DeparturePhase, MoveCommand, OrderResult};
-use drachma_protocol::message::operator::{LeaderTransferEnd, ReplaceDiskEnd};
+use drachma_protocol::message::operator::{LeaderTransferResult, ReplaceDiskResult};
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::message::{LocalMessage, PaxosMessage, TxnMessage};
 use drachma_protocol::role::{Event, Timer};
 use drachma_protocol::txn::RECOVERY_ROWS;
 
-use crate::faults::{FaultKind, Manner, Place, Point};
-use crate::shop::{COMMITS, TURNS};
+use crate::faults::{DamageKind, DamageSite, FaultKind, TrapPoint};
+use crate::shop::{CALL_EVENTS, COMMITS};
 
 /// Defines a list of the names of an enum's variants and a function from variant to name. It is exhaustive because the
 /// match is.
@@ -34,13 +34,13 @@ macro_rules! names {
     )+};
 }
 names! {
-    WHYS, why of Why: {
+    WHYS, why of RefusalReason: {
         NotLeader, NoQuorum, Overloaded, Moved, UnknownSession, SessionWindow, Expired, Malformed, WrongNode,
         Lagging, Level, Denied, Deposed,
     }
     VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved, Denied }
-    LEADER_TRANSFERS, leader_transfer of LeaderTransferEnd: { Moved, Already, NotMember, Down, Lagging, NotTaken, Busy }
-    ADMISSIONS, admission of ReplaceDiskEnd: { Admitted, Already, NotMember, Down, NoQuorum, Busy }
+    LEADER_TRANSFERS, leader_transfer of LeaderTransferResult: { Moved, Already, NotMember, Down, Lagging, NotTaken, Busy }
+    ADMISSIONS, admission of ReplaceDiskResult: { Admitted, Already, NotMember, Down, NoQuorum, Busy }
     ORDERS, order of OrderResult: {
         Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving, Invalid, TargetDown, TooManyGuests,
     }
@@ -118,7 +118,7 @@ const DAMAGES: &[&str] = &[
 ];
 
 /// When bit rot strikes, and what follows. Each location and type of damage has a count, too.
-const DECAY: &[&str] = &[
+const BIT_ROT: &[&str] = &[
     "while it runs",
     "while it is stopped",
     "found by a scrubber",
@@ -223,7 +223,7 @@ const DISASTERS: &[&str] = &[
 
 /// A group of counts.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Kind {
+pub enum CoverageKind {
     /// Faults with a duration.
     Fault,
     /// Crashes at a chosen point.
@@ -233,7 +233,7 @@ pub enum Kind {
     /// Damage to disks, and the consequences.
     Damage,
     /// Damage that nodes must repair.
-    Decay,
+    BitRot,
     /// Transitions of two-phase commit at apply, on every replica.
     Row,
     /// Transitions of inquiries and takeovers.
@@ -292,80 +292,80 @@ pub enum Kind {
     Event,
 }
 
-impl Kind {
+impl CoverageKind {
     /// Every kind, in the order of the report.
-    pub const ALL: [Kind; 33] = [
-        Kind::Fault,
-        Kind::Point,
-        Kind::Wire,
-        Kind::Damage,
-        Kind::Decay,
-        Kind::Row,
-        Kind::Recovery,
-        Kind::Paxos,
-        Kind::Txn,
-        Kind::Local,
-        Kind::Vote,
-        Kind::Bundled,
-        Kind::Call,
-        Kind::Command,
-        Kind::Response,
-        Kind::Refusal,
-        Kind::LeaderTransfer,
-        Kind::Admission,
-        Kind::Order,
-        Kind::MoveCommand,
-        Kind::MovePhase,
-        Kind::Copy,
-        Kind::MemberOrder,
-        Kind::Close,
-        Kind::Growth,
-        Kind::Backup,
-        Kind::Disaster,
-        Kind::Payment,
-        Kind::PaymentSeeds,
-        Kind::Books,
-        Kind::BooksSeeds,
-        Kind::Timer,
-        Kind::Event,
+    pub const ALL: [CoverageKind; 33] = [
+        CoverageKind::Fault,
+        CoverageKind::Point,
+        CoverageKind::Wire,
+        CoverageKind::Damage,
+        CoverageKind::BitRot,
+        CoverageKind::Row,
+        CoverageKind::Recovery,
+        CoverageKind::Paxos,
+        CoverageKind::Txn,
+        CoverageKind::Local,
+        CoverageKind::Vote,
+        CoverageKind::Bundled,
+        CoverageKind::Call,
+        CoverageKind::Command,
+        CoverageKind::Response,
+        CoverageKind::Refusal,
+        CoverageKind::LeaderTransfer,
+        CoverageKind::Admission,
+        CoverageKind::Order,
+        CoverageKind::MoveCommand,
+        CoverageKind::MovePhase,
+        CoverageKind::Copy,
+        CoverageKind::MemberOrder,
+        CoverageKind::Close,
+        CoverageKind::Growth,
+        CoverageKind::Backup,
+        CoverageKind::Disaster,
+        CoverageKind::Payment,
+        CoverageKind::PaymentSeeds,
+        CoverageKind::Books,
+        CoverageKind::BooksSeeds,
+        CoverageKind::Timer,
+        CoverageKind::Event,
     ];
 
     /// Its title in the report.
     pub const fn title(self) -> &'static str {
         match self {
-            Kind::Fault => "faults",
-            Kind::Point => "crash and pause points",
-            Kind::Wire => "frames and connections",
-            Kind::Damage => "damage to disks",
-            Kind::Decay => "damage to be repaired",
-            Kind::Row => "rows at apply",
-            Kind::Recovery => "rows of recovery",
-            Kind::Paxos => "messages within a group",
-            Kind::Txn => "messages between groups",
-            Kind::Local => "messages on a node",
-            Kind::Vote => "votes",
-            Kind::Bundled => "in bundles of transactions",
-            Kind::Call => "requests",
-            Kind::Command => "commands of clients",
-            Kind::Response => "answers",
-            Kind::Refusal => "refusals",
-            Kind::LeaderTransfer => "ends of leader transfers",
-            Kind::Admission => "ends of admissions",
-            Kind::Order => "results of orders to move",
-            Kind::MoveCommand => "commands of moves",
-            Kind::MovePhase => "phases of moves",
-            Kind::Copy => "states of copies",
-            Kind::MemberOrder => "results of orders to change members",
-            Kind::Close => "results of orders to close",
-            Kind::Growth => "members and groups",
-            Kind::Backup => "backups and restores",
-            Kind::Disaster => "disasters and repairs",
-            Kind::Payment => "named payments",
-            Kind::PaymentSeeds => "seeds with a committed",
-            Kind::Books => "reports, lists and events",
-            Kind::BooksSeeds => "seeds that have read",
-            Kind::Timer => "timers",
-            Kind::Event => "events",
+            CoverageKind::Fault => "faults",
+            CoverageKind::Point => "crash and pause points",
+            CoverageKind::Wire => "frames and connections",
+            CoverageKind::Damage => "damage to disks",
+            CoverageKind::BitRot => "damage to be repaired",
+            CoverageKind::Row => "rows at apply",
+            CoverageKind::Recovery => "rows of recovery",
+            CoverageKind::Paxos => "messages within a group",
+            CoverageKind::Txn => "messages between groups",
+            CoverageKind::Local => "messages on a node",
+            CoverageKind::Vote => "votes",
+            CoverageKind::Bundled => "in bundles of transactions",
+            CoverageKind::Call => "requests",
+            CoverageKind::Command => "commands of clients",
+            CoverageKind::Response => "answers",
+            CoverageKind::Refusal => "refusals",
+            CoverageKind::LeaderTransfer => "ends of leader transfers",
+            CoverageKind::Admission => "ends of admissions",
+            CoverageKind::Order => "results of orders to move",
+            CoverageKind::MoveCommand => "commands of moves",
+            CoverageKind::MovePhase => "phases of moves",
+            CoverageKind::Copy => "states of copies",
+            CoverageKind::MemberOrder => "results of orders to change members",
+            CoverageKind::Close => "results of orders to close",
+            CoverageKind::Growth => "members and groups",
+            CoverageKind::Backup => "backups and restores",
+            CoverageKind::Disaster => "disasters and repairs",
+            CoverageKind::Payment => "named payments",
+            CoverageKind::PaymentSeeds => "seeds with a committed",
+            CoverageKind::Books => "reports, lists and events",
+            CoverageKind::BooksSeeds => "seeds that have read",
+            CoverageKind::Timer => "timers",
+            CoverageKind::Event => "events",
         }
     }
 
@@ -373,83 +373,105 @@ impl Kind {
     fn names(self) -> Vec<&'static str> {
         let first = |kinds: &'static [(&'static str, u64)]| kinds.iter().map(|(name, _)| *name).collect();
         match self {
-            Kind::Fault => FaultKind::ALL.iter().map(|kind| kind.name()).collect(),
-            Kind::Point => Point::all().into_iter().map(Point::name).collect(),
-            Kind::Wire => WIRES.to_vec(),
-            Kind::Damage => DAMAGES.to_vec(),
-            Kind::Decay => [&Place::ALL.map(|(_, name)| name)[..], &Manner::ALL.map(|(_, name)| name), DECAY].concat(),
-            Kind::Row => Row::ALL.iter().map(|row| row.name()).collect(),
-            Kind::Recovery => RECOVERY_ROWS.to_vec(),
-            Kind::Paxos => first(PaxosMessage::KINDS),
-            Kind::Txn => first(TxnMessage::KINDS),
-            Kind::Local => LocalMessage::KINDS.to_vec(),
-            Kind::Vote => VOTES.to_vec(),
-            Kind::Bundled => BUNDLED.to_vec(),
-            Kind::Call => first(Call::KINDS),
-            Kind::Command => COMMANDS.to_vec(),
-            Kind::Response => first(Response::KINDS),
-            Kind::Refusal => WHYS.to_vec(),
-            Kind::LeaderTransfer => LEADER_TRANSFERS.to_vec(),
-            Kind::Admission => ADMISSIONS.to_vec(),
-            Kind::Order => ORDERS.to_vec(),
-            Kind::MoveCommand => first(MoveCommand::KINDS),
-            Kind::MovePhase => first(DeparturePhase::KINDS),
-            Kind::Copy => COPIES.to_vec(),
-            Kind::MemberOrder => MEMBER_ORDERS.to_vec(),
-            Kind::Close => CLOSES.to_vec(),
-            Kind::Growth => GROWTH.to_vec(),
-            Kind::Backup => BACKUPS.to_vec(),
-            Kind::Disaster => DISASTERS.to_vec(),
-            Kind::Payment => [COMMITS, TURNS].concat(),
-            Kind::PaymentSeeds => COMMITS.to_vec(),
-            Kind::Books => [READINGS, BOOKS].concat(),
-            Kind::BooksSeeds => READINGS.to_vec(),
-            Kind::Timer => Timer::ALL.iter().map(|timer| timer.name()).collect(),
-            Kind::Event => Event::ALL.iter().map(|event| event.name()).collect(),
+            CoverageKind::Fault => FaultKind::ALL.iter().map(|kind| kind.name()).collect(),
+            CoverageKind::Point => TrapPoint::all().into_iter().map(TrapPoint::name).collect(),
+            CoverageKind::Wire => WIRES.to_vec(),
+            CoverageKind::Damage => DAMAGES.to_vec(),
+            CoverageKind::BitRot => {
+                [&DamageSite::ALL.map(|(_, name)| name)[..], &DamageKind::ALL.map(|(_, name)| name), BIT_ROT].concat()
+            }
+            CoverageKind::Row => Row::ALL.iter().map(|row| row.name()).collect(),
+            CoverageKind::Recovery => RECOVERY_ROWS.to_vec(),
+            CoverageKind::Paxos => first(PaxosMessage::KINDS),
+            CoverageKind::Txn => first(TxnMessage::KINDS),
+            CoverageKind::Local => LocalMessage::KINDS.to_vec(),
+            CoverageKind::Vote => VOTES.to_vec(),
+            CoverageKind::Bundled => BUNDLED.to_vec(),
+            CoverageKind::Call => first(Call::KINDS),
+            CoverageKind::Command => COMMANDS.to_vec(),
+            CoverageKind::Response => first(Response::KINDS),
+            CoverageKind::Refusal => WHYS.to_vec(),
+            CoverageKind::LeaderTransfer => LEADER_TRANSFERS.to_vec(),
+            CoverageKind::Admission => ADMISSIONS.to_vec(),
+            CoverageKind::Order => ORDERS.to_vec(),
+            CoverageKind::MoveCommand => first(MoveCommand::KINDS),
+            CoverageKind::MovePhase => first(DeparturePhase::KINDS),
+            CoverageKind::Copy => COPIES.to_vec(),
+            CoverageKind::MemberOrder => MEMBER_ORDERS.to_vec(),
+            CoverageKind::Close => CLOSES.to_vec(),
+            CoverageKind::Growth => GROWTH.to_vec(),
+            CoverageKind::Backup => BACKUPS.to_vec(),
+            CoverageKind::Disaster => DISASTERS.to_vec(),
+            CoverageKind::Payment => [COMMITS, CALL_EVENTS].concat(),
+            CoverageKind::PaymentSeeds => COMMITS.to_vec(),
+            CoverageKind::Books => [READINGS, BOOKS].concat(),
+            CoverageKind::BooksSeeds => READINGS.to_vec(),
+            CoverageKind::Timer => Timer::ALL.iter().map(|timer| timer.name()).collect(),
+            CoverageKind::Event => Event::ALL.iter().map(|event| event.name()).collect(),
         }
     }
 }
 
 /// What cannot occur, with the reason. If one of these counts is not 0, the reason is wrong.
-pub const EXCUSED: &[(Kind, &str, &str)] = &[
-    (Kind::Call, "Grant", "the gateway's, which is no role"),
-    (Kind::Response, "Grant", "the gateway's, which is no role"),
+pub const UNREACHABLE: &[(CoverageKind, &str, &str)] = &[
+    (CoverageKind::Call, "Grant", "the gateway's, which is no role"),
+    (CoverageKind::Response, "Grant", "the gateway's, which is no role"),
     (
-        Kind::Row,
+        CoverageKind::Row,
         "decide-4",
         "a coordinator proposes a commit on its own yes only, which nothing but a decision takes back",
     ),
-    (Kind::Row, "begin-3", "a coordinator proposes each attempt once, and its leader once; late ones come once, too"),
     (
-        Kind::Row,
+        CoverageKind::Row,
+        "begin-3",
+        "a coordinator proposes each attempt once, and its leader once; late ones come once, too",
+    ),
+    (
+        CoverageKind::Row,
         "begin-5",
         "each attempt is proposed once, and the next of its ballot after its end; of older ballots it is begin-1",
     ),
-    (Kind::Row, "resolve-4", "a commit needs this group's yes to that attempt, after which it does not wait"),
+    (CoverageKind::Row, "resolve-4", "a commit needs this group's yes to that attempt, after which it does not wait"),
     (
-        Kind::Row,
+        CoverageKind::Row,
         "resolve-11",
         "a commit needs this group's yes to that attempt, which no other attempt replaces (row prepare-10)",
     ),
     (
-        Kind::Row,
+        CoverageKind::Row,
         "bundle-1",
         "a bundle begins only with a group heard a moment ago; a leader elected anew has told its coordinator by then",
     ),
-    (Kind::Row, "bundle-4", "a coordinator proposes each bundle once, and its leader once"),
-    (Kind::Row, "bundle-end-2", "a coordinator proposes each end once, and a new one only what has not ended"),
-    (Kind::Row, "bundle-end-5", "an end follows from the votes of both groups, which never change"),
-    (Kind::Event, "committed_without_record", "a participant never takes effect before its coordinator has decided"),
-    (Kind::Event, "ignore_accepted", "a leader asks for a promise first, and nobody accepts more than it has sent"),
-    (Kind::Event, "ignore_non_member", "no role sends to another group's replicas, or in the name of another node"),
-    (Kind::Event, "ignore_short_sync", "every leader's log begins with what is chosen"),
-    (Kind::Copy, "Differs", "a copy equals its shard, which the checker `moves` demands"),
-    (Kind::Order, "TooManyGuests", "the gateway's, which is no role"),
-    (Kind::Event, "no_ballot_left", "rounds begin at 0, and each candidacy takes the next one: there are 2^64"),
-    (Kind::Event, "ignore_snapshot", "a piece is checked where it is read and on the wire, and a slot has one state"),
-    (Kind::Event, "claim_dismissed", "no claim is confirmed, which the checker `stops` demands"),
-    (Kind::Event, "fork", "an old copy is only put back if every other voter knows better"),
-    (Kind::Event, "no_route", "every group has nodes"),
+    (CoverageKind::Row, "bundle-4", "a coordinator proposes each bundle once, and its leader once"),
+    (CoverageKind::Row, "bundle-end-2", "a coordinator proposes each end once, and a new one only what has not ended"),
+    (CoverageKind::Row, "bundle-end-5", "an end follows from the votes of both groups, which never change"),
+    (
+        CoverageKind::Event,
+        "committed_without_record",
+        "a participant never takes effect before its coordinator has decided",
+    ),
+    (
+        CoverageKind::Event,
+        "ignore_accepted",
+        "a leader asks for a promise first, and nobody accepts more than it has sent",
+    ),
+    (
+        CoverageKind::Event,
+        "ignore_non_member",
+        "no role sends to another group's replicas, or in the name of another node",
+    ),
+    (CoverageKind::Event, "ignore_short_sync", "every leader's log begins with what is chosen"),
+    (CoverageKind::Copy, "Differs", "a copy equals its shard, which the checker `moves` demands"),
+    (CoverageKind::Order, "TooManyGuests", "the gateway's, which is no role"),
+    (CoverageKind::Event, "no_ballot_left", "rounds begin at 0, and each candidacy takes the next one: there are 2^64"),
+    (
+        CoverageKind::Event,
+        "ignore_snapshot",
+        "a piece is checked where it is read and on the wire, and a slot has one state",
+    ),
+    (CoverageKind::Event, "claim_dismissed", "no claim is confirmed, which the checker `stops` demands"),
+    (CoverageKind::Event, "fork", "an old copy is only put back if every other voter knows better"),
+    (CoverageKind::Event, "no_route", "every group has nodes"),
 ];
 
 /// The counts of a run, or of many.
@@ -460,8 +482,8 @@ pub struct Coverage {
 
 impl Default for Coverage {
     fn default() -> Coverage {
-        let zero = |kind: &Kind| kind.names().into_iter().map(|name| (name, 0)).collect();
-        Coverage { counts: Kind::ALL.iter().map(zero).collect() }
+        let zero = |kind: &CoverageKind| kind.names().into_iter().map(|name| (name, 0)).collect();
+        Coverage { counts: CoverageKind::ALL.iter().map(zero).collect() }
     }
 }
 
@@ -470,7 +492,7 @@ impl Coverage {
     ///
     /// # Errors
     /// If the name is unknown: the lists are incomplete.
-    pub fn add(&mut self, kind: Kind, name: &str) -> Result<(), String> {
+    pub fn add(&mut self, kind: CoverageKind, name: &str) -> Result<(), String> {
         self.add_many(kind, name, 1)
     }
 
@@ -478,7 +500,7 @@ impl Coverage {
     ///
     /// # Errors
     /// If the name is unknown: the lists are incomplete.
-    pub fn add_many(&mut self, kind: Kind, name: &str, times: u64) -> Result<(), String> {
+    pub fn add_many(&mut self, kind: CoverageKind, name: &str, times: u64) -> Result<(), String> {
         let found = self.counts[kind as usize].iter_mut().find(|(other, _)| *other == name);
         let (_, count) = found.ok_or_else(|| format!("`{name}` is not listed among the {}", kind.title()))?;
         *count += times;
@@ -495,19 +517,19 @@ impl Coverage {
     }
 
     /// The number of occurrences.
-    pub fn count(&self, kind: Kind, name: &str) -> u64 {
+    pub fn count(&self, kind: CoverageKind, name: &str) -> u64 {
         self.counts[kind as usize].iter().find(|(other, _)| *other == name).map_or(0, |(_, count)| *count)
     }
 
     /// All counts, in the order of the report.
-    pub fn iter(&self) -> impl Iterator<Item = (Kind, &'static str, u64)> {
-        let rows = Kind::ALL.iter().zip(&self.counts);
+    pub fn iter(&self) -> impl Iterator<Item = (CoverageKind, &'static str, u64)> {
+        let rows = CoverageKind::ALL.iter().zip(&self.counts);
         rows.flat_map(|(kind, names)| names.iter().map(|(name, count)| (*kind, *name, *count)))
     }
 
     /// What can occur but never has.
-    pub fn zeros(&self) -> Vec<(Kind, &'static str)> {
-        let excused = |kind, name| EXCUSED.iter().any(|(k, n, _)| (*k, *n) == (kind, name));
+    pub fn zeros(&self) -> Vec<(CoverageKind, &'static str)> {
+        let excused = |kind, name| UNREACHABLE.iter().any(|(k, n, _)| (*k, *n) == (kind, name));
         self.iter()
             .filter(|(kind, name, count)| *count == 0 && !excused(*kind, *name))
             .map(|(k, n, _)| (k, n))
@@ -517,10 +539,10 @@ impl Coverage {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for kind in Kind::ALL {
+        for kind in CoverageKind::ALL {
             writeln!(f, "{}", kind.title())?;
             for (name, count) in &self.counts[kind as usize] {
-                let excuse = EXCUSED.iter().find(|(k, n, _)| (*k, *n) == (kind, name)).map(|(.., why)| *why);
+                let excuse = UNREACHABLE.iter().find(|(k, n, _)| (*k, *n) == (kind, name)).map(|(.., why)| *why);
                 match excuse {
                     Some(why) if *count == 0 => writeln!(f, "{:>14}  {name}: {why}", "-")?,
                     _ => writeln!(f, "{count:>14}  {name}{}", if *count == 0 { "   <- never" } else { "" })?,
@@ -538,35 +560,35 @@ mod tests {
     #[test]
     fn what_is_added_is_counted_and_what_is_not_is_a_zero() {
         let mut coverage = Coverage::default();
-        coverage.add(Kind::Row, "prepare-1").unwrap();
+        coverage.add(CoverageKind::Row, "prepare-1").unwrap();
         let mut other = Coverage::default();
-        other.add_many(Kind::Row, "prepare-1", 2).unwrap();
+        other.add_many(CoverageKind::Row, "prepare-1", 2).unwrap();
         coverage.merge(&other);
-        assert_eq!(coverage.count(Kind::Row, "prepare-1"), 3);
-        assert!(!coverage.zeros().contains(&(Kind::Row, "prepare-1")));
-        assert!(coverage.zeros().contains(&(Kind::Row, "prepare-2")));
+        assert_eq!(coverage.count(CoverageKind::Row, "prepare-1"), 3);
+        assert!(!coverage.zeros().contains(&(CoverageKind::Row, "prepare-1")));
+        assert!(coverage.zeros().contains(&(CoverageKind::Row, "prepare-2")));
         let table = coverage.to_string();
         assert!(table.contains("             3  prepare-1\n") && table.contains("prepare-2   <- never"), "{table}");
     }
 
     #[test]
     fn a_name_that_is_not_listed_is_an_error() {
-        assert!(Coverage::default().add(Kind::Event, "no such event").is_err());
+        assert!(Coverage::default().add(CoverageKind::Event, "no such event").is_err());
     }
 
     #[test]
     fn no_list_has_a_name_twice_or_is_empty() {
-        for kind in Kind::ALL {
+        for kind in CoverageKind::ALL {
             let names: std::collections::BTreeSet<&str> = kind.names().into_iter().collect();
             assert_eq!(names.len(), kind.names().len(), "{kind:?}");
             assert!(!names.is_empty(), "{kind:?}");
-            assert_eq!(Kind::ALL[kind as usize], kind);
+            assert_eq!(CoverageKind::ALL[kind as usize], kind);
         }
     }
 
     #[test]
     fn what_is_excused_exists() {
-        for (kind, name, _) in EXCUSED {
+        for (kind, name, _) in UNREACHABLE {
             assert!(kind.names().contains(name), "{kind:?} {name}");
         }
     }

@@ -2,7 +2,7 @@
 
 use drachma_protocol::rng::Rng;
 
-pub(crate) use drachma_workload::draw::exponential;
+pub(crate) use drachma_workload::distributions::exponential;
 
 /// True in `permille` of 1,000 cases.
 pub(crate) fn permille(rng: &mut Rng, permille: u64) -> bool {

@@ -1,17 +1,17 @@
 //! How a simulated run ends: it passes, fails, or cannot be judged.
 //!
-//! Finding nothing is not enough to pass. [`Ending::Passed`] contains a [`FinalChecks`], which only
-//! [`Ending::judge`] can create, after every checker has accepted the final state of every group.
+//! Finding nothing is not enough to pass. [`RunVerdict::Passed`] contains a [`FinalChecks`], which only
+//! [`RunVerdict::from_final_checks`] can create, after every checker has accepted the final state of every group.
 
 use std::fmt;
 
 use drachma_protocol::ids::GroupId;
 
-use crate::checkers::{Checkers, End, Violation};
+use crate::checkers::{Checkers, FinalState, Violation};
 
 /// The verdict on a run.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Ending {
+pub enum RunVerdict {
     /// Every check has held, including the final ones.
     Passed(FinalChecks),
     /// This check was the first to fail.
@@ -37,44 +37,44 @@ pub enum NotJudged {
     Unfinished,
 }
 
-impl Ending {
+impl RunVerdict {
     /// Runs the final check of every checker.
-    pub(crate) fn judge(checkers: &mut Checkers, end: &End<'_>) -> Ending {
-        if let Err(violation) = checkers.ask(|checker| checker.at_end(end)) {
-            return Ending::Failed(violation);
+    pub(crate) fn from_final_checks(checkers: &mut Checkers, end: &FinalState<'_>) -> RunVerdict {
+        if let Err(violation) = checkers.check_each(|checker| checker.at_end(end)) {
+            return RunVerdict::Failed(violation);
         }
         // The checkers loop over the replicas, so they would accept a group without any.
         match end.facts.iter().find(|fact| !end.groups.contains_key(&fact.group)) {
-            Some(unseen) => Ending::NotJudged(NotJudged::NoReplica(unseen.group)),
-            None => Ending::Passed(FinalChecks(())),
+            Some(unseen) => RunVerdict::NotJudged(NotJudged::NoReplica(unseen.group)),
+            None => RunVerdict::Passed(FinalChecks(())),
         }
     }
 
     /// Whether every check has run and held.
     pub fn has_passed(&self) -> bool {
-        matches!(self, Ending::Passed(_))
+        matches!(self, RunVerdict::Passed(_))
     }
 
     /// Whether a check has failed. A run that was not judged has neither passed nor failed.
     pub fn has_failed(&self) -> bool {
-        matches!(self, Ending::Failed(_))
+        matches!(self, RunVerdict::Failed(_))
     }
 
     /// The check that has failed, if any.
     pub fn violation(&self) -> Option<&Violation> {
         match self {
-            Ending::Failed(violation) => Some(violation),
-            Ending::Passed(_) | Ending::NotJudged(_) => None,
+            RunVerdict::Failed(violation) => Some(violation),
+            RunVerdict::Passed(_) | RunVerdict::NotJudged(_) => None,
         }
     }
 }
 
-impl fmt::Display for Ending {
+impl fmt::Display for RunVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Ending::Passed(_) => f.write_str("passed, including the final checks"),
-            Ending::Failed(Violation { checker, class, text }) => write!(f, "{checker} ({class}): {text}"),
-            Ending::NotJudged(reason) => write!(f, "not judged, because {reason}"),
+            RunVerdict::Passed(_) => f.write_str("passed, including the final checks"),
+            RunVerdict::Failed(Violation { checker, class, text }) => write!(f, "{checker} ({class}): {text}"),
+            RunVerdict::NotJudged(reason) => write!(f, "not judged, because {reason}"),
         }
     }
 }

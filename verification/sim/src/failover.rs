@@ -2,8 +2,8 @@
 //! response to a client that something is committed.
 //!
 //! The cluster is one group of three replicas on a local network, with the default timers, under the load of a few
-//! clients. Each measurement is a run of its own. A client tries another node after [`PATIENCE`] without a response, so
-//! the result measures the group and not the clients' timeout.
+//! clients. Each measurement is a run of its own. A client tries another node after [`CLIENT_TIMEOUT`] without a
+//! response, so the result measures the group and not the clients' timeout.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,13 +16,13 @@ use drachma_protocol::time::Span;
 use crate::checkers::Checkers;
 use crate::faults::Swarm;
 use crate::run::Simulation;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 use crate::world::World;
 
-pub use crate::world::Loss;
+pub use crate::world::LeaderLoss;
 
 /// Time without a response after which a client tries another node, in microseconds.
-pub const PATIENCE: u64 = 10_000;
+pub const CLIENT_TIMEOUT: u64 = 10_000;
 
 /// Heartbeat interval and election timeout, as shipped.
 const TIMERS: (Span, Span) = (Span::from_millis(75), Span::from_millis(250));
@@ -48,13 +48,13 @@ pub fn measure(simulation: &Simulation<'_>, from: u64, count: u64, threads: usiz
             if number >= count {
                 return;
             }
-            let loss = if number % 2 == 0 { Loss::Noticed } else { Loss::Silent };
+            let loss = if number % 2 == 0 { LeaderLoss::Noticed } else { LeaderLoss::Silent };
             let length = measure_one(simulation, from.wrapping_add(number), loss);
             let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
             match (length, loss) {
                 (None, _) => found.unanswered += 1,
-                (Some(length), Loss::Noticed) => found.noticed.push(length),
-                (Some(length), Loss::Silent) => found.silent.push(length),
+                (Some(length), LeaderLoss::Noticed) => found.noticed.push(length),
+                (Some(length), LeaderLoss::Silent) => found.silent.push(length),
             }
         }
     };
@@ -70,7 +70,7 @@ pub fn measure(simulation: &Simulation<'_>, from: u64, count: u64, threads: usiz
 }
 
 /// The duration of one failover in microseconds, or nothing if no client had a response within a simulated minute.
-pub fn measure_one(simulation: &Simulation<'_>, seed: u64, loss: Loss) -> Option<u64> {
+pub fn measure_one(simulation: &Simulation<'_>, seed: u64, loss: LeaderLoss) -> Option<u64> {
     let mut rng = Rng::new(seed);
     let swarm = local_network(&mut rng);
     let assembly = (simulation.assembly)(&swarm);
@@ -82,10 +82,10 @@ pub fn measure_one(simulation: &Simulation<'_>, seed: u64, loss: Loss) -> Option
 fn local_network(rng: &mut Rng) -> Swarm {
     // The shape is drawn after the rest, as everywhere.
     let drawn = Swarm::draw(rng);
-    let mut shape = Shape::draw(rng, 1);
+    let mut shape = ClusterShape::draw(rng, 1);
     shape.restrict(1, 3);
     (shape.heartbeat, shape.leader_timeout) = TIMERS;
-    let mut swarm = drawn.calm(shape, 200);
+    let mut swarm = drawn.without_faults(shape, 200);
     let clients = &mut swarm.clients;
     clients.mean_pause = 5_000;
     clients.in_flight = 1;
@@ -95,7 +95,7 @@ fn local_network(rng: &mut Rng) -> Swarm {
     clients.across = 0;
     clients.largest_amount = 1;
     clients.largest_batch = 1;
-    clients.timeout = PATIENCE;
+    clients.timeout = CLIENT_TIMEOUT;
     clients.deadline = 2_000_000;
     swarm.client_count = 8;
     swarm.safety = 60_000_000;
@@ -125,7 +125,7 @@ impl fmt::Display for Failovers {
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::rng::rounds;
+    use drachma_protocol::rng::test_rounds;
 
     use super::*;
     use crate::roles::REAL;
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     #[ignore = "slow: ./check.sh slow-tests"]
     fn a_lost_leader_is_followed_and_a_broken_connection_tells_sooner() {
-        const COUNT: u64 = rounds(48);
+        const COUNT: u64 = test_rounds(48);
         let few = |threads| measure(&REAL, 7, COUNT, threads, &AtomicBool::new(false));
         let found = few(1);
         assert_eq!(

@@ -6,7 +6,8 @@ use drachma_protocol::ids::{Epoch, GroupId, TransferId};
 use drachma_protocol::message::client::{Call, QueryCall, Request};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
-    Add, Condition, KEY_LIMIT, Key, KeyIs, OPERATIONS_LIMIT, Operation, Put, Scan, Transaction, VALUE_LIMIT, Value,
+    Add, Condition, KEY_LIMIT, Key, KeyCondition, OPERATIONS_LIMIT, Operation, Put, Scan, Transaction, VALUE_LIMIT,
+    Value,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
@@ -25,7 +26,7 @@ const NEVER: Span = Span(u64::MAX);
 pub struct GreedyClient {
     rng: Rng,
     turns: u64,
-    asked: u64,
+    last_correlation: u64,
     /// Whether it has sent a frame of the maximum size, which it does once.
     has_filled: bool,
 }
@@ -59,7 +60,7 @@ fn command(kind: CommandKind, count: usize, body: &impl Encode) -> Call {
 impl GreedyClient {
     /// A client that has sent nothing yet.
     pub fn new(rng: Rng) -> GreedyClient {
-        GreedyClient { rng, turns: 0, asked: 0, has_filled: false }
+        GreedyClient { rng, turns: 0, last_correlation: 0, has_filled: false }
     }
 
     /// The time until its next turn, in microseconds; `None` after the last.
@@ -68,7 +69,7 @@ impl GreedyClient {
     }
 
     /// The group that has its first key, and the requests of a turn with their correlation ids.
-    pub fn ask(&mut self, map: &ShardMap) -> (GroupId, Vec<(u64, Request)>) {
+    pub fn next_requests(&mut self, map: &ShardMap) -> (GroupId, Vec<(u64, Request)>) {
         self.turns += 1;
         let group = map.owner_of_key(&key(0));
         let far = (1..100).find(|part| map.owner_of_key(&key(*part)) != group);
@@ -95,8 +96,8 @@ impl GreedyClient {
                 calls.push(Call::Query(QueryCall { operations, confirmed, deadline: NEVER, epoch: Epoch(1) }));
             }
         }
-        let first = self.asked + 1;
-        self.asked += calls.len() as u64;
+        let first = self.last_correlation + 1;
+        self.last_correlation += calls.len() as u64;
         (group, (first..).zip(calls.into_iter().map(|call| Request { group, call })).collect())
     }
 
@@ -111,7 +112,7 @@ impl GreedyClient {
 
     /// A transaction that fills a frame to its last byte. Its condition fails, so the state stays small.
     fn full_frame(&mut self, group: GroupId, kind: CommandKind, far: Operation) -> Call {
-        let conditions = vec![Condition::Is(KeyIs { key: key(0), value: Some(Value::from(0)) })];
+        let conditions = vec![Condition::Is(KeyCondition { key: key(0), value: Some(Value::from(0)) })];
         let operations = [vec![far], vec![Operation::Put(put(0, VALUE_LIMIT)); 15]].concat();
         let transaction = Transaction { conditions, ..self.transaction(operations) };
         let with = |bytes| {

@@ -7,14 +7,14 @@ use drachma_payments::{
     Cancellation, Details, Error, Event, Payment, Receipt, Report, ReportRequest, TransactionFilter,
 };
 use drachma_protocol::ids::{AccountId, GroupId, Session, TxnId};
-use drachma_protocol::message::client::{Response, TransactionDone, TransfersDone, Why};
-use drachma_protocol::message::cut::{Check, TrialBalance};
+use drachma_protocol::message::client::{RefusalReason, Response, TransactionDone, TransfersDone};
+use drachma_protocol::message::cut::{StateCheck, TrialBalance};
 use drachma_protocol::message::level::Level;
 use drachma_protocol::model::{
     Account, ChangeFilter, Chart, CreateResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer, TxnName,
 };
-use drachma_protocol::stream::Window;
-use drachma_protocol::stream::report::{Sorted, SortedRequest, Summed, SumsRequest};
+use drachma_protocol::stream::ChangeWindow;
+use drachma_protocol::stream::report::{ReportSums, SortedAccounts, SortedRequest, SumsRequest};
 use drachma_protocol::time::{Date, Timestamp};
 
 use crate::backup::Backup;
@@ -99,7 +99,7 @@ pub struct SessionRead {
 
 /// From some time on, a session must see a transfer of its own.
 #[derive(Clone, Copy, Debug)]
-pub struct SessionKnown {
+pub struct SessionWrite {
     /// The client, and its session.
     pub session: (u64, u64),
     /// Since when.
@@ -131,7 +131,7 @@ pub struct PageRecord {
     /// Its transfers.
     pub rows: Vec<TxnId>,
     /// The cursor of the next page.
-    pub next: Option<drachma_protocol::model::Cursor>,
+    pub next: Option<drachma_protocol::model::ListCursor>,
 }
 
 /// One command to create accounts, as its client saw it.
@@ -174,7 +174,7 @@ pub struct RivalRecord {
 /// An id that was used with several contents. If the first of them had its outcome before the others were sent, it is
 /// in [`History::transfers`], otherwise here.
 #[derive(Clone, Debug, Default)]
-pub struct ContestRecord {
+pub struct IdConflictRecord {
     /// The contents.
     pub rivals: Vec<RivalRecord>,
     /// Responses to cancels and lookups of the id.
@@ -281,9 +281,9 @@ pub struct QueryRecord {
 
 /// A request that is malformed or was sent to the wrong group.
 #[derive(Clone, Debug)]
-pub struct BadRecord {
+pub struct InvalidRequestRecord {
     /// What is wrong with it.
-    pub what: &'static str,
+    pub defect: &'static str,
     /// Its transfers, which are sent nowhere else.
     pub transfers: Vec<Transfer>,
     /// Its accounts, which are requested nowhere else.
@@ -309,11 +309,11 @@ pub struct WindowRecord {
     /// The filter of its reader.
     pub filter: ChangeFilter,
     /// What was delivered.
-    pub window: Window,
+    pub window: ChangeWindow,
 }
 
 /// A position in the change stream.
-pub type Place = (Timestamp, TxnId);
+pub type StreamPosition = (Timestamp, TxnId);
 
 /// A question about the books, with its answer.
 #[derive(Clone, Debug)]
@@ -323,16 +323,16 @@ pub struct BooksRecord {
     /// The rights of its user.
     pub rights: Rights,
     /// What was read.
-    pub reading: Reading,
+    pub reading: BooksRead,
 }
 
 /// The content of a [`BooksRecord`].
 #[derive(Clone, Debug)]
-pub enum Reading {
+pub enum BooksRead {
     /// A report.
-    Report(SumsRequest, Summed),
+    Report(SumsRequest, ReportSums),
     /// A page of accounts, in the order of their names.
-    Accounts(SortedRequest, Sorted),
+    Accounts(SortedRequest, SortedAccounts),
     /// The first pages of a list of transactions.
     Transactions {
         /// Its filter.
@@ -357,14 +357,14 @@ pub enum Reading {
     },
 }
 
-impl Reading {
+impl BooksRead {
     /// The cut, if it must have everything that was acknowledged.
     pub fn cut(&self) -> Option<Timestamp> {
         match self {
-            Reading::Report(_, Summed { cut, .. })
-            | Reading::Accounts(_, Sorted { cut, .. })
-            | Reading::Transactions { cut, .. } => Some(*cut),
-            Reading::Events(..) | Reading::Period { .. } => None,
+            BooksRead::Report(_, ReportSums { cut, .. })
+            | BooksRead::Accounts(_, SortedAccounts { cut, .. })
+            | BooksRead::Transactions { cut, .. } => Some(*cut),
+            BooksRead::Events(..) | BooksRead::Period { .. } => None,
         }
     }
 }
@@ -373,7 +373,7 @@ impl Reading {
 #[derive(Clone, Debug)]
 pub struct ListedPage {
     /// Its rows, without the definitions of their ledgers.
-    pub rows: Vec<(Place, Receipt)>,
+    pub rows: Vec<(StreamPosition, Receipt)>,
     /// The date after which everything was searched.
     pub searched_to: Option<Date>,
     /// Whether it had a cursor.
@@ -382,7 +382,7 @@ pub struct ListedPage {
 
 /// What a call of the [shop](crate::shop) asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Asked {
+pub enum ShopRequest {
     /// A payment, hold, capture, release or reversal.
     Pay(Box<Payment>),
     /// A final outcome for the name.
@@ -393,7 +393,7 @@ pub enum Asked {
 
 /// The result of such a call.
 #[derive(Clone, Debug)]
-pub enum Ended {
+pub enum ShopResult {
     /// The payment has committed.
     Paid(Box<Receipt>),
     /// The cancel has forced or found this.
@@ -404,15 +404,14 @@ pub enum Ended {
     Failed(Error),
 }
 
-impl Ended {
+impl ShopResult {
     /// The receipt of the name, whichever request it belongs to.
     pub fn receipt(&self) -> Option<&Receipt> {
         match self {
-            Ended::Paid(receipt) | Ended::Failed(Error::Rejected(receipt) | Error::Conflict(Some(receipt))) => {
-                Some(receipt)
-            }
-            Ended::Found(details) => Some(&details.receipt),
-            Ended::Settled(_) | Ended::Failed(_) => None,
+            ShopResult::Paid(receipt)
+            | ShopResult::Failed(Error::Rejected(receipt) | Error::Conflict(Some(receipt))) => Some(receipt),
+            ShopResult::Found(details) => Some(&details.receipt),
+            ShopResult::Settled(_) | ShopResult::Failed(_) => None,
         }
     }
 }
@@ -423,7 +422,7 @@ pub struct CallRecord {
     /// The name that it concerns.
     pub name: TxnName,
     /// What it asks for.
-    pub asked: Asked,
+    pub request: ShopRequest,
     /// When it began.
     pub invoked: u64,
     /// The accounts that it has read for a sweep.
@@ -435,7 +434,7 @@ pub struct CallRecord {
     /// Whether a forger has sent its note without its update.
     pub is_forged: bool,
     /// Its result, with the time.
-    pub ended: Option<(u64, Ended)>,
+    pub ended: Option<(u64, ShopResult)>,
 }
 
 /// An attempt to close a period of the shop's ledger.
@@ -482,7 +481,7 @@ pub struct History {
     /// In the order of their responses.
     pub session_reads: Vec<SessionRead>,
     /// In the order in which they became known.
-    pub session_known: Vec<SessionKnown>,
+    pub session_writes: Vec<SessionWrite>,
     /// In the order in which they ended.
     pub snapshots: Vec<SnapshotRecord>,
     /// In the order in which they were first sent.
@@ -496,23 +495,23 @@ pub struct History {
     /// What the bookkeeper has read, in the order in which it ended.
     pub books: Vec<BooksRecord>,
     /// The digests of the cluster that the auditor has got.
-    pub checks: Vec<Check>,
+    pub checks: Vec<StateCheck>,
     /// In the order of their delivery.
     pub windows: Vec<WindowRecord>,
     /// What the follower of the change stream has stored.
     pub backup: Backup,
     /// Ids used with several contents.
-    pub contests: BTreeMap<TxnId, ContestRecord>,
+    pub id_conflicts: BTreeMap<TxnId, IdConflictRecord>,
     /// Sessions that no group may know.
     pub lost_sessions: Vec<LostSession>,
     /// Requests that must never be executed.
-    pub bad: Vec<BadRecord>,
+    pub invalid_requests: Vec<InvalidRequestRecord>,
     /// Responses that do not match their requests.
-    pub surprises: Vec<String>,
+    pub mismatched_responses: Vec<String>,
     /// The number of refused requests, by reason.
-    pub refusals: BTreeMap<Why, u64>,
+    pub refusals: BTreeMap<RefusalReason, u64>,
     /// Requests (client, request) whose response gave the id its outcome without being marked as replayed.
-    pub firsts: BTreeMap<TxnId, BTreeSet<(u64, u64)>>,
+    pub first_responses: BTreeMap<TxnId, BTreeSet<(u64, u64)>>,
 }
 
 impl History {
@@ -532,20 +531,20 @@ impl History {
 
     /// Records, for each transfer that a response gives an outcome, whether the response claims to be the first (not a
     /// replay).
-    pub fn tell_transfers(&mut self, request: (u64, u64), transfers: &[Transfer], done: &TransfersDone) {
+    pub fn record_first_responses(&mut self, request: (u64, u64), transfers: &[Transfer], done: &TransfersDone) {
         for (index, transfer) in (0..).zip(transfers) {
             let listed = done.items.iter().find(|item| item.index == index);
             if listed.is_none_or(|item| item.result.is_outcome() && !item.replayed) {
-                self.firsts.entry(TxnId::from(transfer)).or_default().insert(request);
+                self.first_responses.entry(TxnId::from(transfer)).or_default().insert(request);
             }
         }
     }
 
     /// The same for a transaction, unless it only reads within one group: those are executed again for every request.
-    pub fn tell_transaction(&mut self, request: (u64, u64), txn: TxnId, done: &TransactionDone) {
+    pub fn record_first_response(&mut self, request: (u64, u64), txn: TxnId, done: &TransactionDone) {
         let is_recorded = self.transaction(txn).is_some_and(|record| record.is_recorded());
         if is_recorded && done.result.is_outcome() && !done.replayed {
-            self.firsts.entry(txn).or_default().insert(request);
+            self.first_responses.entry(txn).or_default().insert(request);
         }
     }
 
@@ -571,7 +570,7 @@ impl History {
     /// Records that a transaction is resent by the other route (with or without a coordinator), because a move has
     /// separated or joined its data. A read-only transaction has then been sent without a coordinator at least once,
     /// and such a request leaves no record.
-    pub fn send_otherwise(&mut self, txn: TxnId) {
+    pub fn reroute(&mut self, txn: TxnId) {
         if let Some(record) = self.transaction(txn) {
             record.coordinated = record.transaction.writes();
         }
@@ -603,7 +602,7 @@ impl History {
         let answer = TransactionAnswer { at, outcome, replayed: done.replayed, replies: done.replies.clone() };
         self.payments.entry(txn).or_insert_with(new).answers.push(answer);
         if !done.replayed {
-            self.firsts.entry(txn).or_default().insert(request);
+            self.first_responses.entry(txn).or_default().insert(request);
         }
     }
 
@@ -629,8 +628,8 @@ impl History {
     }
 
     /// A transfer is sent whose id is also used with other content.
-    pub fn contest(&mut self, now: u64, transfer: Transfer) {
-        let contest = self.contests.entry(TxnId::from(&transfer)).or_default();
+    pub fn invoke_rival(&mut self, now: u64, transfer: Transfer) {
+        let contest = self.id_conflicts.entry(TxnId::from(&transfer)).or_default();
         if contest.rivals.iter().all(|rival| rival.transfer != transfer) {
             contest.rivals.push(RivalRecord { transfer, invoked: now, answers: Vec::new() });
         }
@@ -642,23 +641,23 @@ impl History {
     }
 
     /// Whether exactly this content was sent by a client that meant it.
-    pub fn was_asked(&self, transfer: &Transfer) -> bool {
-        let contest = self.contests.get(&TxnId::from(transfer));
+    pub fn was_requested(&self, transfer: &Transfer) -> bool {
+        let contest = self.id_conflicts.get(&TxnId::from(transfer));
         self.is_sole(transfer)
             || contest.is_some_and(|contest| contest.rivals.iter().any(|rival| rival.transfer == *transfer))
     }
 
     /// Records a final response to one of several contents that share an id.
     pub fn answer_rival(&mut self, now: u64, transfer: &Transfer, outcome: Outcome) {
-        let Some(contest) = self.contests.get_mut(&TxnId::from(transfer)) else { return };
+        let Some(contest) = self.id_conflicts.get_mut(&TxnId::from(transfer)) else { return };
         if let Some(rival) = contest.rivals.iter_mut().find(|rival| rival.transfer == *transfer) {
             rival.answers.push((now, outcome));
         }
     }
 
     /// Records the outcome of a contested id learned by the id only.
-    pub fn settle_contest(&mut self, now: u64, txn: TxnId, outcome: Outcome) {
-        if let Some(contest) = self.contests.get_mut(&txn) {
+    pub fn settle_id_conflict(&mut self, now: u64, txn: TxnId, outcome: Outcome) {
+        if let Some(contest) = self.id_conflicts.get_mut(&txn) {
             contest.settled.push((now, outcome));
         }
     }

@@ -10,18 +10,18 @@ use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall};
 use drachma_protocol::rng::Rng;
 
 use crate::draw::{exponential, pick};
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// An operator who transfers leaderships at random.
 pub struct LeaderMover {
     rng: Rng,
-    asked: u64,
+    last_correlation: u64,
 }
 
 impl LeaderMover {
     /// An operator.
     pub fn new(rng: Rng) -> LeaderMover {
-        LeaderMover { rng, asked: 0 }
+        LeaderMover { rng, last_correlation: 0 }
     }
 
     /// How long until the next move, in microseconds.
@@ -30,8 +30,12 @@ impl LeaderMover {
     }
 
     /// The node to ask, the correlation id, and the request. Mostly the known leader is asked.
-    pub fn ask(&mut self, shape: &Shape, leaders: &BTreeMap<GroupId, NodeId>) -> (NodeId, u64, Request) {
-        self.asked += 1;
+    pub fn next_request(
+        &mut self,
+        shape: &ClusterShape,
+        leaders: &BTreeMap<GroupId, NodeId>,
+    ) -> (NodeId, u64, Request) {
+        self.last_correlation += 1;
         let (group, nodes) = &shape.groups[self.rng.below(shape.groups.len() as u64) as usize];
         let known = leaders.get(group).copied().filter(|_| self.rng.chance(90));
         let node = known.unwrap_or_else(|| pick(&mut self.rng, nodes));
@@ -41,6 +45,6 @@ impl LeaderMover {
             _ => Some(pick(&mut self.rng, nodes)),
         };
         let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target }));
-        (node, self.asked, Request { group: *group, call })
+        (node, self.last_correlation, Request { group: *group, call })
     }
 }

@@ -25,7 +25,7 @@
 //! | [`recorded`] | histories of real clients, read from a file |
 //! | `planted` | hunts for known bugs, in a build that has them |
 //! | [`coverage`] | counts of everything that can happen |
-//! | [`trace`], [`trace_event`], `rows` | a hash of every run; after a failure its events, as lines or for a trace viewer |
+//! | [`trace`], [`trace_event`], `trace_rows` | a hash of every run; after a failure its events, as lines or for a trace viewer |
 
 pub mod backup;
 mod bootstrap;
@@ -51,7 +51,6 @@ pub mod plan;
 pub mod planted;
 pub mod recorded;
 pub mod roles;
-mod rows;
 pub mod run;
 pub mod script;
 pub mod shape;
@@ -60,6 +59,7 @@ pub mod shop;
 pub mod shrink;
 pub mod trace;
 pub mod trace_event;
+mod trace_rows;
 pub mod users;
 pub mod verify;
 pub mod world;

@@ -15,7 +15,7 @@ use drachma_protocol::wire::codec::to_vec;
 
 use crate::draw::{exponential, pick};
 use crate::history::{CreationRecord, History};
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// The mean time between two requests, in microseconds.
 const MEAN_PAUSE: u64 = 200_000;
@@ -24,7 +24,7 @@ const MEAN_PAUSE: u64 = 200_000;
 pub struct MalformedClient {
     rng: Rng,
     session: Option<Session>,
-    asked: u64,
+    last_correlation: u64,
     // The accounts that its last request creates.
     accounts: Vec<NewAccount>,
 }
@@ -32,7 +32,7 @@ pub struct MalformedClient {
 impl MalformedClient {
     /// A client that sends malformed requests.
     pub fn new(rng: Rng) -> MalformedClient {
-        MalformedClient { rng, session: None, asked: 0, accounts: Vec::new() }
+        MalformedClient { rng, session: None, last_correlation: 0, accounts: Vec::new() }
     }
 
     /// The time until its next request, in microseconds.
@@ -41,8 +41,8 @@ impl MalformedClient {
     }
 
     /// The node to ask, the correlation id, and the request. The history gets its possible effects, without a response.
-    pub fn ask(&mut self, now: u64, shape: &Shape, history: &mut History) -> (NodeId, u64, Request) {
-        self.asked += 1;
+    pub fn next_request(&mut self, now: u64, shape: &ClusterShape, history: &mut History) -> (NodeId, u64, Request) {
+        self.last_correlation += 1;
         let (group, nodes) = &shape.groups[self.rng.below(shape.groups.len() as u64) as usize];
         let node = pick(&mut self.rng, nodes);
         let call = self.call(shape);
@@ -50,7 +50,7 @@ impl MalformedClient {
         if !accounts.is_empty() {
             history.creations.push(CreationRecord { group: *group, accounts, invoked: now, answers: Vec::new() });
         }
-        (node, self.asked, Request { group: *group, call })
+        (node, self.last_correlation, Request { group: *group, call })
     }
 
     /// It remembers only its session.
@@ -60,7 +60,7 @@ impl MalformedClient {
         }
     }
 
-    fn call(&mut self, shape: &Shape) -> Call {
+    fn call(&mut self, shape: &ClusterShape) -> Call {
         let account = AccountId(u128::from(self.rng.below(shape.accounts * 2)));
         let txn = TxnId { id: TransferId(self.rng.next_u128()), first: account };
         let deadline = Span(self.rng.below(100_000));
@@ -85,10 +85,10 @@ impl MalformedClient {
         }
     }
 
-    fn command(&mut self, shape: &Shape, kind: CommandKind, count: u32, body: Vec<u8>) -> Call {
+    fn command(&mut self, shape: &ClusterShape, kind: CommandKind, count: u32, body: Vec<u8>) -> Call {
         let unknown = Session { id: SessionId(1), registered: Slot(0) };
         let session = if self.rng.chance(80) { self.session } else { Some(unknown) };
-        let sequence = pick(&mut self.rng, &[1, self.asked, self.asked + 5_000]);
+        let sequence = pick(&mut self.rng, &[1, self.last_correlation, self.last_correlation + 5_000]);
         let deadline = Span(1_000_000);
         let session = session.filter(|_| kind != CommandKind::Register);
         Call::Command(ClientCommand {

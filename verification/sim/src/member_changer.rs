@@ -14,7 +14,7 @@ const UNKNOWN: NodeId = NodeId(999);
 
 /// What the operator sees of a group.
 #[derive(Clone, Copy, Debug)]
-pub struct View<'a> {
+pub struct MembersView<'a> {
     /// Its members.
     pub members: &'a Members,
     /// The nodes of its first members.
@@ -24,7 +24,7 @@ pub struct View<'a> {
     /// All nodes of the cluster.
     pub nodes: &'a [NodeId],
     /// The nodes that are down or damaged.
-    pub troubled: &'a [NodeId],
+    pub unhealthy: &'a [NodeId],
 }
 
 /// An operator who changes the members of groups at random.
@@ -40,10 +40,10 @@ impl MemberChanger {
     }
 
     /// The next order for a group, if any.
-    pub fn order(&mut self, view: &View<'_>) -> Option<MembersCall> {
+    pub fn order(&mut self, view: &MembersView<'_>) -> Option<MembersCall> {
         let members = view.members;
         let nothing = MembersCall { after: members.last, ..MembersCall::default() };
-        let is_stuck = members.change.joining().any(|node| view.troubled.contains(&node) || node == UNKNOWN);
+        let is_stuck = members.change.joining().any(|node| view.unhealthy.contains(&node) || node == UNKNOWN);
         if !members.change.is_empty() && self.rng.chance(if is_stuck { 60 } else { 30 }) {
             return Some(MembersCall { cancel: true, ..nothing });
         }
@@ -81,7 +81,7 @@ impl MemberChanger {
     }
 
     /// Removes and adds about this many voters.
-    fn exchange(&mut self, view: &View<'_>, remove: usize, add: usize) -> MembersCall {
+    fn exchange(&mut self, view: &MembersView<'_>, remove: usize, add: usize) -> MembersCall {
         let mut added = self.candidates(view);
         let lacking = add.saturating_sub(added.len());
         added.truncate(add);
@@ -89,7 +89,7 @@ impl MemberChanger {
         shuffle(&mut self.rng, &mut voters);
         match self.rng.below(3) {
             0 => voters.sort_by_key(|member| Some(member.node) != view.leader),
-            _ => voters.sort_by_key(|member| !view.troubled.contains(&member.node)),
+            _ => voters.sort_by_key(|member| !view.unhealthy.contains(&member.node)),
         }
         let staying = voters.split_off(remove.saturating_sub(lacking).min(voters.len()));
         let size = staying.len() + added.len();
@@ -107,7 +107,7 @@ impl MemberChanger {
     }
 
     /// The nodes that could become voters, mostly the healthy ones first.
-    fn candidates(&mut self, view: &View<'_>) -> Vec<NodeId> {
+    fn candidates(&mut self, view: &MembersView<'_>) -> Vec<NodeId> {
         let mut nodes = view.nodes.to_vec();
         nodes.retain(|node| view.members.voter(*node).is_none());
         shuffle(&mut self.rng, &mut nodes);
@@ -116,13 +116,13 @@ impl MemberChanger {
             nodes.sort_by_key(|node| !view.founders.contains(node));
         }
         if self.rng.chance(85) {
-            nodes.sort_by_key(|node| view.troubled.contains(node));
+            nodes.sort_by_key(|node| view.unhealthy.contains(node));
         }
         nodes
     }
 
     /// An order that must be refused, or can never be carried out.
-    fn mistake(&mut self, view: &View<'_>) -> MembersCall {
+    fn mistake(&mut self, view: &MembersView<'_>) -> MembersCall {
         let usual = self.exchange(view, 1, 1);
         let members = view.members;
         let voters: Vec<NodeId> = members.voters.iter().map(|member| member.node).collect();

@@ -49,7 +49,7 @@ pub struct NetworkOptions {
 
 impl NetworkOptions {
     /// A network that only delays messages.
-    pub fn calm(mean_delay: u64) -> NetworkOptions {
+    pub fn without_faults(mean_delay: u64) -> NetworkOptions {
         NetworkOptions {
             mean_delay,
             loss: 0,
@@ -68,7 +68,7 @@ impl NetworkOptions {
 
 /// Temporary faults of a link, on top of the permanent ones. Rates are per 1,000 frames.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Weather {
+pub struct LinkFaultRates {
     /// Lost frames.
     pub loss: u32,
     /// Frames that arrive twice.
@@ -81,17 +81,17 @@ pub struct Weather {
     pub delay: u64,
 }
 
-impl Weather {
+impl LinkFaultRates {
     /// The worst value of each fault.
-    pub fn worst(all: &[Weather]) -> Weather {
-        let worse = |a: Weather, b: &Weather| Weather {
+    pub fn worst(all: &[LinkFaultRates]) -> LinkFaultRates {
+        let worse = |a: LinkFaultRates, b: &LinkFaultRates| LinkFaultRates {
             loss: a.loss.max(b.loss),
             duplicate: a.duplicate.max(b.duplicate),
             corrupt: a.corrupt.max(b.corrupt),
             truncate: a.truncate.max(b.truncate),
             delay: a.delay.max(b.delay),
         };
-        all.iter().fold(Weather::default(), worse)
+        all.iter().fold(LinkFaultRates::default(), worse)
     }
 }
 
@@ -100,7 +100,7 @@ pub type Link = (Endpoint, Endpoint);
 
 /// Damage to a frame in flight.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Damage {
+pub enum FrameDamage {
     /// Nothing.
     None,
     /// Some of its bits are changed.
@@ -115,14 +115,14 @@ pub struct Arrival {
     /// Time in microseconds.
     pub at: u64,
     /// The connection that carries it; none for duplicates and stragglers.
-    pub life: Option<u32>,
+    pub connection: Option<u32>,
     /// Its damage.
-    pub damage: Damage,
+    pub damage: FrameDamage,
 }
 
 /// What happens to a message.
 #[derive(Debug, Default, Eq, PartialEq)]
-pub struct Fate {
+pub struct Delivery {
     /// Its arrival; none if it is lost.
     pub first: Option<Arrival>,
     /// When an undamaged duplicate arrives.
@@ -132,24 +132,24 @@ pub struct Fate {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct LinkState {
     // The number of partitions that cut the link.
     cuts: u32,
-    clogged: u64,
+    clogged_until: u64,
     // The last arrival, if order is preserved.
     last: u64,
     // The number of the current connection.
-    life: u32,
+    connection: u32,
     // No connection until this time.
-    broken: u64,
+    broken_until: u64,
     // If there are several, the worst value of each fault applies.
-    weather: Vec<Weather>,
-    stream: Stream,
+    faults: Vec<LinkFaultRates>,
+    stream: ReceiveBuffer,
 }
 
 /// Bytes received on one direction of a connection that do not form a complete frame yet.
 #[derive(Debug, Default)]
-pub struct Stream {
+pub struct ReceiveBuffer {
     /// The bytes.
     pub bytes: Vec<u8>,
     /// Some of them were changed in flight.
@@ -160,7 +160,7 @@ pub struct Stream {
 pub struct Network {
     options: NetworkOptions,
     rng: Rng,
-    links: BTreeMap<Link, State>,
+    links: BTreeMap<Link, LinkState>,
 }
 
 impl Network {
@@ -170,39 +170,39 @@ impl Network {
     }
 
     /// Decides what happens to a message sent now.
-    pub fn send(&mut self, now: u64, from: Endpoint, to: Endpoint) -> Fate {
+    pub fn send(&mut self, now: u64, from: Endpoint, to: Endpoint) -> Delivery {
         let Network { options, rng, links } = self;
         let state = links.entry((from, to)).or_default();
-        let Weather { loss, duplicate, corrupt, truncate, delay } = Weather::worst(&state.weather);
-        if state.cuts > 0 || now < state.broken || permille(rng, options.loss + u64::from(loss)) {
-            return Fate::default();
+        let LinkFaultRates { loss, duplicate, corrupt, truncate, delay } = LinkFaultRates::worst(&state.faults);
+        if state.cuts > 0 || now < state.broken_until || permille(rng, options.loss + u64::from(loss)) {
+            return Delivery::default();
         }
-        let alone = |at| Some(Arrival { at, life: None, damage: Damage::None });
+        let alone = |at| Some(Arrival { at, connection: None, damage: FrameDamage::None });
         let straggles = permille(rng, options.straggler);
         let first = if straggles {
             alone(now + between(rng, 1, options.straggler_delay.max(1)))
         } else {
             let mut at = now + 1 + exponential(rng, options.mean_delay + delay);
-            if at < state.clogged {
+            if at < state.clogged_until {
                 // A burst, in order or not.
-                at = state.clogged + if options.in_order { 0 } else { exponential(rng, options.mean_delay) };
+                at = state.clogged_until + if options.in_order { 0 } else { exponential(rng, options.mean_delay) };
             }
             if options.in_order && delay == 0 {
                 at = at.max(state.last);
                 state.last = at;
             }
             let damage = if per_100_000(rng, options.truncate + u64::from(truncate) * 100) {
-                Damage::Truncated
+                FrameDamage::Truncated
             } else if per_100_000(rng, options.corrupt + u64::from(corrupt) * 100) {
-                Damage::Corrupted
+                FrameDamage::Corrupted
             } else {
-                Damage::None
+                FrameDamage::None
             };
-            Some(Arrival { at, life: Some(state.life), damage })
+            Some(Arrival { at, connection: Some(state.connection), damage })
         };
         let second = permille(rng, options.duplicate + u64::from(duplicate))
             .then(|| now + exponential(rng, options.mean_delay * 20) + 1);
-        Fate { first, second: second.and_then(alone), straggles }
+        Delivery { first, second: second.and_then(alone), straggles }
     }
 
     /// Whether a copy of this frame is delivered to the wrong role.
@@ -216,12 +216,12 @@ impl Network {
     }
 
     /// The bytes that arrive of a frame with this damage.
-    pub fn damaged(&mut self, damage: Damage, frame: &[u8]) -> Vec<u8> {
+    pub fn damaged(&mut self, damage: FrameDamage, frame: &[u8]) -> Vec<u8> {
         let mut bytes = frame.to_vec();
         match damage {
-            Damage::None => {}
-            Damage::Truncated => bytes.truncate(self.rng.below(frame.len() as u64) as usize),
-            Damage::Corrupted => {
+            FrameDamage::None => {}
+            FrameDamage::Truncated => bytes.truncate(self.rng.below(frame.len() as u64) as usize),
+            FrameDamage::Corrupted => {
                 // A bit, a byte, or several of both, in the header as often as in the body. No change undoes another.
                 let mut places: BTreeSet<usize> = BTreeSet::new();
                 for _ in 0..=self.rng.below(4) {
@@ -244,14 +244,14 @@ impl Network {
     }
 
     /// Whether the connection that a frame was sent on still exists.
-    pub fn holds(&self, link: Link, connection: u32) -> bool {
-        self.links.get(&link).is_some_and(|state| state.life == connection)
+    pub fn is_connected(&self, link: Link, connection: u32) -> bool {
+        self.links.get(&link).is_some_and(|state| state.connection == connection)
     }
 
     /// The incomplete frame received on a link, and the number of its connection.
-    pub fn stream(&mut self, link: Link) -> (&mut Stream, u32) {
+    pub fn stream(&mut self, link: Link) -> (&mut ReceiveBuffer, u32) {
         let state = self.links.entry(link).or_default();
-        (&mut state.stream, state.life)
+        (&mut state.stream, state.connection)
     }
 
     /// Whether any receiver waits for the rest of a frame.
@@ -260,25 +260,25 @@ impl Network {
     }
 
     /// Breaks the connection in this direction: frames in flight are lost, and for a while nothing can be sent.
-    pub fn break_off(&mut self, now: u64, link: Link) {
+    pub fn disconnect(&mut self, now: u64, link: Link) {
         let until = now + 1 + exponential(&mut self.rng, self.options.reconnect);
         let state = self.links.entry(link).or_default();
-        state.life += 1;
-        state.broken = until;
-        state.stream = Stream::default();
-        self.links.entry((link.1, link.0)).or_default().broken = until;
+        state.connection += 1;
+        state.broken_until = until;
+        state.stream = ReceiveBuffer::default();
+        self.links.entry((link.1, link.0)).or_default().broken_until = until;
     }
 
     /// Drops the incomplete frames of an endpoint that went down.
     pub fn forget(&mut self, endpoint: Endpoint) {
         for (link, state) in &mut self.links {
             if link.0 == endpoint || link.1 == endpoint {
-                state.stream = Stream::default();
+                state.stream = ReceiveBuffer::default();
             }
         }
     }
 
-    /// Cuts links. Cuts are counted: each needs its own [`Network::mend`].
+    /// Cuts links. Cuts are counted: each needs its own [`Network::heal_cut`].
     pub fn cut(&mut self, links: &BTreeSet<Link>) {
         for link in links {
             self.links.entry(*link).or_default().cuts += 1;
@@ -286,7 +286,7 @@ impl Network {
     }
 
     /// Undoes one [`Network::cut`].
-    pub fn mend(&mut self, links: &BTreeSet<Link>) {
+    pub fn heal_cut(&mut self, links: &BTreeSet<Link>) {
         for link in links {
             if let Some(state) = self.links.get_mut(link) {
                 state.cuts = state.cuts.saturating_sub(1);
@@ -295,18 +295,18 @@ impl Network {
     }
 
     /// Adds temporary faults to these links.
-    pub fn add_weather(&mut self, links: &BTreeSet<Link>, faults: Weather) {
+    pub fn add_faults(&mut self, links: &BTreeSet<Link>, faults: LinkFaultRates) {
         for link in links {
-            self.links.entry(*link).or_default().weather.push(faults);
+            self.links.entry(*link).or_default().faults.push(faults);
         }
     }
 
-    /// Undoes one [`Network::add_weather`].
-    pub fn end_weather(&mut self, links: &BTreeSet<Link>, faults: Weather) {
+    /// Undoes one [`Network::add_faults`].
+    pub fn remove_faults(&mut self, links: &BTreeSet<Link>, faults: LinkFaultRates) {
         for link in links {
             let Some(state) = self.links.get_mut(link) else { continue };
-            if let Some(index) = state.weather.iter().position(|other| *other == faults) {
-                state.weather.remove(index);
+            if let Some(index) = state.faults.iter().position(|other| *other == faults) {
+                state.faults.remove(index);
             }
         }
     }
@@ -314,22 +314,22 @@ impl Network {
     /// Stalls a link until then; messages sent meanwhile arrive in a burst.
     pub fn clog(&mut self, link: Link, until: u64) {
         let state = self.links.entry(link).or_default();
-        state.clogged = state.clogged.max(until);
+        state.clogged_until = state.clogged_until.max(until);
     }
 
     /// Ends every fault, except for links that stay cut. Frames in flight stay so, except on stalled links, which
     /// reconnect.
     pub fn heal(&mut self, now: u64, cut: &BTreeSet<Link>) {
         for state in self.links.values_mut() {
-            if state.clogged > now {
-                state.life += 1;
+            if state.clogged_until > now {
+                state.connection += 1;
                 state.last = now;
-                state.stream = Stream::default();
+                state.stream = ReceiveBuffer::default();
             }
             state.cuts = 0;
-            state.clogged = 0;
-            state.broken = 0;
-            state.weather.clear();
+            state.clogged_until = 0;
+            state.broken_until = 0;
+            state.faults.clear();
         }
         self.options = NetworkOptions {
             loss: 0,
@@ -356,7 +356,7 @@ mod tests {
     }
 
     fn calm() -> NetworkOptions {
-        NetworkOptions::calm(1000)
+        NetworkOptions::without_faults(1000)
     }
 
     fn arrival(network: &mut Network, now: u64) -> Option<u64> {
@@ -366,7 +366,7 @@ mod tests {
     #[test]
     fn messages_are_lost_and_doubled_at_their_rates() {
         let mut network = network(NetworkOptions { loss: 100, duplicate: 200, ..calm() });
-        let fates: Vec<Fate> = (0..1000).map(|_| network.send(0, A, B)).collect();
+        let fates: Vec<Delivery> = (0..1000).map(|_| network.send(0, A, B)).collect();
         let lost = fates.iter().filter(|fate| fate.first.is_none()).count();
         let doubled = fates.iter().filter(|fate| fate.second.is_some()).count();
         assert!((50..150).contains(&lost), "{lost}");
@@ -379,10 +379,10 @@ mod tests {
         let links = BTreeSet::from([(A, B)]);
         network.cut(&links);
         network.cut(&links);
-        network.mend(&links);
-        assert_eq!(network.send(0, A, B), Fate::default());
+        network.heal_cut(&links);
+        assert_eq!(network.send(0, A, B), Delivery::default());
         assert!(network.send(0, B, A).first.is_some());
-        network.mend(&links);
+        network.heal_cut(&links);
         assert!(network.send(0, A, B).first.is_some());
     }
 
@@ -399,9 +399,9 @@ mod tests {
     fn healing_does_not_wait_for_what_is_clogged() {
         let mut network = network(calm());
         network.clog((A, B), 1_000_000);
-        let life = network.send(0, A, B).first.and_then(|arrival| arrival.life).unwrap();
+        let life = network.send(0, A, B).first.and_then(|arrival| arrival.connection).unwrap();
         network.heal(5, &BTreeSet::new());
-        assert!(!network.holds((A, B), life));
+        assert!(!network.is_connected((A, B), life));
         assert!(arrival(&mut network, 5).is_some_and(|at| at < 1_000_000));
     }
 
@@ -428,12 +428,12 @@ mod tests {
     #[test]
     fn a_connection_that_breaks_takes_with_it_what_is_under_way_in_its_direction() {
         let mut network = network(calm());
-        let life = |fate: Fate| fate.first.and_then(|arrival| arrival.life).unwrap();
+        let life = |fate: Delivery| fate.first.and_then(|arrival| arrival.connection).unwrap();
         let there = life(network.send(0, A, B));
         let back = life(network.send(0, B, A));
-        network.break_off(5, (A, B));
-        assert!(!network.holds((A, B), there) && network.holds((B, A), back));
-        assert_eq!(network.send(5, A, B), Fate::default(), "not connected yet");
+        network.disconnect(5, (A, B));
+        assert!(!network.is_connected((A, B), there) && network.is_connected((B, A), back));
+        assert_eq!(network.send(5, A, B), Delivery::default(), "not connected yet");
         assert!(network.send(1000, A, B).first.is_some());
     }
 
@@ -442,8 +442,8 @@ mod tests {
         let mut network = network(calm());
         let frame: Vec<u8> = (0..200).collect();
         for _ in 0..1000 {
-            assert_ne!(network.damaged(Damage::Corrupted, &frame), frame);
-            let part = network.damaged(Damage::Truncated, &frame);
+            assert_ne!(network.damaged(FrameDamage::Corrupted, &frame), frame);
+            let part = network.damaged(FrameDamage::Truncated, &frame);
             assert!(part.len() < frame.len() && frame.starts_with(&part));
         }
     }

@@ -14,21 +14,21 @@ use drachma_protocol::message::client::Request;
 use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::load::{DiskUse, Measurement};
 use drachma_protocol::message::operator::LeaderStatus;
-use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact};
-use drachma_protocol::placement::keeper::Keeper;
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, ReconcileAction};
 use drachma_protocol::placement::map::Ownership;
+use drachma_protocol::placement::map_sync::ClusterMapSync;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::role::{Effects, Input, Role, Summary};
+use drachma_protocol::role::{Effects, Input, Role, RoleSummary};
 use drachma_protocol::time::{Date, Time};
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wal::record::RecoveredLog;
 
 use crate::clock::{Clock, NOMINAL};
-use crate::disk::wounds::{Loss, Spot, Wound};
-use crate::disk::{Disk, Refusal, rows};
-use crate::shape::Shape;
+use crate::disk::faults::{DiskFault, FaultTarget, PossibleLoss};
+use crate::disk::{Disk, DiskError, rows};
+use crate::shape::ClusterShape;
 
 /// A role that the simulator runs.
-pub trait Hosted: Role {
+pub trait SimulatedRole: Role {
     /// The replicated state, if this role has it. For the checkers.
     fn ledger(&self) -> Option<&Ledger> {
         None
@@ -40,7 +40,7 @@ pub trait Hosted: Role {
     }
 
     /// The nodes whose states diverge, if this role leads a group and has noticed.
-    fn differ(&self) -> &[NodeId] {
+    fn diverged_nodes(&self) -> &[NodeId] {
         &[]
     }
 
@@ -60,7 +60,7 @@ pub trait Hosted: Role {
     }
 
     /// Corrupts the replicated state, if this role has it, as faulty memory does.
-    fn damage(&mut self) {}
+    fn corrupt_state(&mut self) {}
 
     /// The damage that it knows of, if this is a replica.
     fn holes(&self) -> DamageStatus {
@@ -68,8 +68,8 @@ pub trait Hosted: Role {
     }
 
     /// A summary of its state.
-    fn shown(&self) -> Summary {
-        Summary::new()
+    fn state_summary(&self) -> RoleSummary {
+        RoleSummary::new()
     }
 
     /// Whether this role's promises count towards a majority. Decides which nodes are healed at the end.
@@ -79,9 +79,9 @@ pub trait Hosted: Role {
 }
 
 /// Takes the place of a role whose replica was deleted, so that events for it have no effect.
-struct Ended;
+struct StoppedRole;
 
-impl Role for Ended {
+impl Role for StoppedRole {
     fn step(&mut self, _now: Time, _input: Input, _effects: &mut Effects) {}
 
     fn deadline(&self) -> Option<Time> {
@@ -89,7 +89,7 @@ impl Role for Ended {
     }
 }
 
-impl Hosted for Ended {}
+impl SimulatedRole for StoppedRole {}
 
 /// The initial data for the roles of a group on a node.
 #[derive(Clone, Debug)]
@@ -103,19 +103,19 @@ pub struct RoleInit {
     /// The node's cluster map.
     pub map: ClusterMap,
     /// What the node recovered of the group from its disk.
-    pub recovered: Recovered,
+    pub recovered: RecoveredLog,
     /// The state at which its log begins, if it begins with a snapshot.
     pub ledger: Option<Box<Ledger>>,
     /// The highest format version that the node knows.
-    pub known_level: u8,
+    pub supported_format: u8,
     /// A new seed for each start.
     pub seed: u64,
 }
 
 /// Creates the roles of a node. [`crate::roles`] creates the real ones; tests of the world have their own.
-pub trait Assembly {
+pub trait SimulatedRoleFactory {
     /// The roles of a group on a node that starts with this recovered state.
-    fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn Hosted>)>;
+    fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn SimulatedRole>)>;
 
     /// The initial state of a group, if it has ledgers.
     fn genesis(&self, group: GroupId) -> Option<Genesis>;
@@ -126,7 +126,7 @@ pub trait Assembly {
     }
 
     /// The role that processes a client's request.
-    fn takes(&self, request: &Request) -> RoleKind;
+    fn role_for(&self, request: &Request) -> RoleKind;
 }
 
 /// A role with its mailbox and the state that the simulator keeps for it.
@@ -134,13 +134,13 @@ pub struct RoleSlot {
     /// Its address.
     pub address: Address,
     /// The role.
-    pub role: Box<dyn Hosted>,
+    pub role: Box<dyn SimulatedRole>,
     /// Inputs not processed yet.
     pub mailbox: VecDeque<Input>,
     /// The effects of its last step. Empty between two steps; kept to reuse the memory.
     pub effects: Effects,
     /// It needs another step.
-    pub turn: bool,
+    pub needs_turn: bool,
     /// When it next gets readings of the node's wall clock, disk space and memory.
     pub clock_at: Time,
     /// When the simulator will check its deadline, in simulated time.
@@ -160,11 +160,11 @@ pub struct Node {
     /// The number of its starts. Events of an earlier one are ignored.
     pub boot: u32,
     /// The highest format version that its program knows. Changes only while it is down.
-    pub known_level: u8,
+    pub supported_format: u8,
     /// Its clocks.
     pub clocks: Clock,
     /// The latest time given to its roles, for which time must not go back.
-    pub told: Time,
+    pub last_step_time: Time,
     /// Duration of each of its steps in microseconds, usually 0.
     pub slow: u64,
     /// A step that takes time is in progress.
@@ -174,15 +174,15 @@ pub struct Node {
     /// Its process runs.
     up: bool,
     /// Its cluster map in memory. It acts only on the one on its disk.
-    pub keeper: Keeper,
+    pub map_sync: ClusterMapSync,
     /// The creation or deletion of a replica that the current sync completes.
-    pub duty: Option<Duty>,
+    pub reconciling: Option<ReconcileAction>,
     /// It is paused.
     pub paused: bool,
     /// Its data was damaged or wiped in this run, so chosen entries may be missing.
     pub damaged: bool,
     /// Its disk has wrong bytes that nothing may have detected yet.
-    pub rotten: bool,
+    pub has_latent_damage: bool,
     /// Disk faults may have destroyed records that it has acknowledged. Unlike a damaged node, it must notice, and
     /// needs no operator.
     pub is_at_risk: bool,
@@ -207,7 +207,7 @@ pub struct Node {
     /// The groups whose log was possibly truncated at some start from that old copy.
     pub outdated_in_doubt: Vec<GroupId>,
     /// Its disk is down to its reserve until the faults end, if the run has faults.
-    pub is_tight: bool,
+    pub is_low_on_space: bool,
     /// A sync is in progress.
     pub syncing: bool,
     /// What the current sync makes durable: role slot and token.
@@ -217,14 +217,14 @@ pub struct Node {
     /// The number of syncs started and completed since the process started.
     pub syncs: (u64, u64),
     /// Reads from the disk that roles have requested, each after this many completed syncs.
-    pub fetches: VecDeque<(u64, Wanted)>,
+    pub fetches: VecDeque<(u64, PendingFetch)>,
     /// Its own random stream.
     pub rng: Rng,
 }
 
 /// Entries that a role wants to read from the disk.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub struct PendingFetch {
     /// The role.
     pub role_slot: usize,
     /// The first slot.
@@ -237,23 +237,23 @@ pub struct Wanted {
 
 impl Node {
     /// A node with an empty disk, which gets its ids when the cluster is created.
-    pub fn new(id: NodeId, shape: &Shape, rng: Rng) -> Node {
+    pub fn new(id: NodeId, shape: &ClusterShape, rng: Rng) -> Node {
         let directory = DirectoryId(0);
         Node {
             id,
             boot: 0,
-            known_level: FORMAT,
+            supported_format: FORMAT,
             clocks: Clock::new(NOMINAL),
-            told: Time(0),
+            last_step_time: Time(0),
             slow: 0,
             busy: false,
             role_slots: Vec::new(),
             up: false,
-            keeper: Keeper::new(id, Arc::default(), 0),
-            duty: None,
+            map_sync: ClusterMapSync::new(id, Arc::default(), 0),
+            reconciling: None,
             paused: false,
             damaged: false,
-            rotten: false,
+            has_latent_damage: false,
             is_at_risk: false,
             lost: false,
             directory,
@@ -265,7 +265,7 @@ impl Node {
             copy: None,
             outdated: BTreeMap::new(),
             outdated_in_doubt: Vec::new(),
-            is_tight: rng.clone().fork().below(24) == 0,
+            is_low_on_space: rng.clone().fork().below(24) == 0,
             syncing: false,
             in_sync: Vec::new(),
             unsynced: Vec::new(),
@@ -286,7 +286,7 @@ impl Node {
     }
 
     /// Whether it may have lost promises or entries that it has acknowledged.
-    pub fn is_unsure(&self) -> bool {
+    pub fn may_have_lost_votes(&self) -> bool {
         self.damaged || self.is_at_risk
     }
 
@@ -314,20 +314,20 @@ impl Node {
     }
 
     /// The disk faults that have not been durably repaired.
-    pub fn wounds(&self) -> Vec<(Spot, Wound)> {
-        let mut wounds = self.disk.wounds();
+    pub fn disk_faults(&self) -> Vec<(FaultTarget, DiskFault)> {
+        let mut wounds = self.disk.faults();
         let mut used = None;
         let numbers =
             || self.disk.hosted().keys().flat_map(|group| self.history_files(*group).into_keys()).collect::<Vec<_>>();
         wounds.retain(|(spot, _)| match spot {
-            Spot::History(number) => used.get_or_insert_with(numbers).contains(number),
-            Spot::File(_) => true,
+            FaultTarget::History(number) => used.get_or_insert_with(numbers).contains(number),
+            FaultTarget::File(_) => true,
         });
         wounds
     }
 
     fn has_lost_state(&self, group: GroupId) -> bool {
-        self.wounds().iter().any(|(_, fault)| matches!(fault.loss, Loss::State(of, _) if of == group))
+        self.disk_faults().iter().any(|(_, fault)| matches!(fault.loss, PossibleLoss::State(of, _) if of == group))
     }
 
     /// Its own clock.
@@ -339,13 +339,17 @@ impl Node {
     ///
     /// # Errors
     /// If the data on the disk does not allow it to start.
-    pub fn start(&mut self, now: u64, assembly: &dyn Assembly) -> Result<Vec<(GroupId, Recovered)>, Refusal> {
+    pub fn start(
+        &mut self,
+        now: u64,
+        assembly: &dyn SimulatedRoleFactory,
+    ) -> Result<Vec<(GroupId, RecoveredLog)>, DiskError> {
         assert!(!self.is_up(), "the node is down");
-        let known_level = self.known_level;
-        self.disk.known_level = known_level;
-        let mut found: Vec<(GroupId, Recovered)> = self.disk.start()?.into_iter().collect();
-        let duties = self.duties();
-        found.retain(|(group, _)| !duties.contains(&Duty::Leave(*group)));
+        let known_level = self.supported_format;
+        self.disk.supported_format = known_level;
+        let mut found: Vec<(GroupId, RecoveredLog)> = self.disk.start()?.into_iter().collect();
+        let duties = self.reconcile_actions();
+        found.retain(|(group, _)| !duties.contains(&ReconcileAction::DeleteReplica(*group)));
         let mut inits = Vec::new();
         for (group, recovered) in found.clone() {
             let seed = self.rng.next_u64();
@@ -356,7 +360,7 @@ impl Node {
                 Some(Ok(ledger)) => Some(Box::new(ledger)),
                 None => None,
                 // The other nodes have what is lost here. But a disk that works correctly must never lose a snapshot.
-                Some(Err(Refusal::Unusable(_))) if self.damaged || self.has_lost_state(group) => None,
+                Some(Err(DiskError::Unusable(_))) if self.damaged || self.has_lost_state(group) => None,
                 Some(Err(refusal)) => return Err(refusal),
             };
             inits.push(RoleInit {
@@ -366,15 +370,15 @@ impl Node {
                 map: self.disk.map.clone(),
                 recovered,
                 ledger,
-                known_level,
+                supported_format: known_level,
                 seed,
             });
         }
         self.boot += 1;
         self.clocks.start(now);
         self.up = true;
-        self.told = Time(0);
-        self.keeper = Keeper::new(self.id, Arc::new(self.disk.map.clone()), self.rng.clone().next_u64());
+        self.last_step_time = Time(0);
+        self.map_sync = ClusterMapSync::new(self.id, Arc::new(self.disk.map.clone()), self.rng.clone().next_u64());
         for init in inits {
             self.add_roles(init, assembly);
         }
@@ -382,7 +386,7 @@ impl Node {
     }
 
     /// Passes the damage that its log has found to the replicas.
-    pub fn tell_log_damage(&mut self) {
+    pub fn report_log_damage(&mut self) {
         for (group, damage) in self.disk.take_damage() {
             if let Some(replica) = self.role_slot_of(Address { node: self.id, group, role: RoleKind::Replica }) {
                 self.role_slots[replica].mailbox.push_back(Input::LogDamaged(damage));
@@ -391,16 +395,25 @@ impl Node {
     }
 
     /// Starts the roles of a new replica.
-    pub fn start_group(&mut self, group: GroupId, recovered: Recovered, assembly: &dyn Assembly) {
+    pub fn start_group(&mut self, group: GroupId, recovered: RecoveredLog, assembly: &dyn SimulatedRoleFactory) {
         let map = self.disk.map.clone();
-        let known_level = self.known_level;
+        let known_level = self.supported_format;
         let seed = self.rng.next_u64();
         let cluster = self.disk.cluster();
-        let init = RoleInit { cluster, node: self.id, group, map, recovered, ledger: None, known_level, seed };
+        let init = RoleInit {
+            cluster,
+            node: self.id,
+            group,
+            map,
+            recovered,
+            ledger: None,
+            supported_format: known_level,
+            seed,
+        };
         self.add_roles(init, assembly);
     }
 
-    fn add_roles(&mut self, init: RoleInit, assembly: &dyn Assembly) {
+    fn add_roles(&mut self, init: RoleInit, assembly: &dyn SimulatedRoleFactory) {
         let group = init.group;
         let first = self.role_slots.len();
         let loaded = init.ledger.as_ref().map(|ledger| ledger.applied());
@@ -416,7 +429,7 @@ impl Node {
                     .into_iter()
                     .collect(),
                 effects: Effects::new(address),
-                turn: true,
+                needs_turn: true,
                 clock_at: Time(0),
                 armed: None,
                 fetched: 0,
@@ -424,29 +437,29 @@ impl Node {
                 posted: 0,
             });
         }
-        self.tell_groups(first);
+        self.notify_groups(first);
     }
 
     /// Gives the groups of its map to the roles that talk to other groups, from the role slot `first` on.
-    pub fn tell_groups(&mut self, first: usize) {
+    pub fn notify_groups(&mut self, first: usize) {
         let groups: &[GroupFact] = &self.disk.map.groups;
         for role_slot in &mut self.role_slots[first..] {
             if role_slot.address.role != RoleKind::Leader {
                 role_slot.mailbox.push_back(Input::Groups(groups.to_vec()));
             }
         }
-        self.tell_owners(first, &self.keeper.draft().owners.clone());
+        self.notify_owners(first, &self.map_sync.draft().owners.clone());
     }
 
     /// Gives the map on its disk to its placers.
-    pub fn tell_placers(&mut self) {
+    pub fn notify_placers(&mut self) {
         for role_slot in self.role_slots.iter_mut().filter(|role_slot| role_slot.address.role == RoleKind::Placer) {
             role_slot.mailbox.push_back(Input::Map(self.disk.map.clone().into()));
         }
     }
 
     /// Gives owners to its coordinators, from the role slot `first` on.
-    pub fn tell_owners(&mut self, first: usize, owners: &[Ownership]) {
+    pub fn notify_owners(&mut self, first: usize, owners: &[Ownership]) {
         for role_slot in self.role_slots[first..].iter_mut().filter(|_| !owners.is_empty()) {
             if role_slot.address.role == RoleKind::Coordinator {
                 role_slot.mailbox.push_back(Input::Owners(owners.to_vec()));
@@ -460,22 +473,24 @@ impl Node {
         unsynced.retain(|(role_slot, _)| role_slots[*role_slot].address.group != group);
         fetches.retain(|(_, wanted)| role_slots[wanted.role_slot].address.group != group);
         for role_slot in role_slots.iter_mut().filter(|role_slot| role_slot.address.group == group) {
-            role_slot.role = Box::new(Ended);
+            role_slot.role = Box::new(StoppedRole);
             role_slot.address.group = GroupId::NONE;
             role_slot.mailbox.clear();
         }
     }
 
     /// What it has to do so that its replicas match the map on its disk.
-    pub fn duties(&self) -> Vec<Duty> {
-        self.disk.map.duties(self.id, self.disk.hosted().iter().map(|(group, incarnation)| (*group, *incarnation)))
+    pub fn reconcile_actions(&self) -> Vec<ReconcileAction> {
+        self.disk
+            .map
+            .reconcile_actions(self.id, self.disk.hosted().iter().map(|(group, incarnation)| (*group, *incarnation)))
     }
 
     /// Stops the process; everything in memory is lost.
     pub fn stop(&mut self) {
         self.role_slots.clear();
         self.up = false;
-        self.duty = None;
+        self.reconciling = None;
         self.in_sync.clear();
         self.unsynced.clear();
         self.fetches.clear();
@@ -503,14 +518,14 @@ impl Node {
     pub fn receive(&mut self, address: Address, input: Input) {
         match &input {
             Input::Message { from, message: Message::Paxos(_) }
-                if !self.keeper.draft().is_member(address.group, from.node) => {}
+                if !self.map_sync.draft().is_member(address.group, from.node) => {}
             _ => drop(self.put(address, input)),
         }
     }
 
     /// Reorders the inputs from different senders. They have arrived on different sockets while the process was paused,
     /// and sockets are read in any order, often until they are empty.
-    pub fn mix(&mut self) {
+    pub fn shuffle_mailboxes(&mut self) {
         let Node { id, role_slots, rng, .. } = self;
         let whole = rng.chance(50);
         for role_slot in role_slots {
@@ -535,7 +550,7 @@ impl Node {
 
     /// Takes out all inputs from other nodes and clients, in the order in which they will be read. Each mailbox keeps
     /// its order; the next mailbox is drawn, either for one input or for all of its inputs.
-    pub fn unread(&mut self) -> Vec<(Address, Input)> {
+    pub fn take_unread(&mut self) -> Vec<(Address, Input)> {
         let Node { id, role_slots, rng, .. } = self;
         let mut taken: Vec<(Address, VecDeque<Input>)> = Vec::new();
         let mut left: usize = 0;
@@ -564,7 +579,7 @@ impl Node {
 
     /// A random role slot that has something to do.
     pub fn next_role_slot(&mut self) -> Option<usize> {
-        let busy = |role_slot: &&RoleSlot| role_slot.turn || !role_slot.mailbox.is_empty();
+        let busy = |role_slot: &&RoleSlot| role_slot.needs_turn || !role_slot.mailbox.is_empty();
         let count = self.role_slots.iter().filter(busy).count();
         if count == 0 {
             return None;

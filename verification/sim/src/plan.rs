@@ -11,7 +11,7 @@ use drachma_protocol::planted::{Bug, is_planted};
 use drachma_protocol::rng::Rng;
 
 use crate::draw::pick;
-use crate::faults::{DecayOptions, FaultKind, Manner, Place, Swarm};
+use crate::faults::{BitRotOptions, DamageKind, DamageSite, FaultKind, Swarm};
 
 /// Everything that determines a run.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -51,8 +51,8 @@ impl Plan {
         swarm.shape.lacks_memory =
             if swarm.kinds.is_empty() { 0 } else { pick(&mut side_rng, &[0, 0, 0, 0, 0, 0, 10, 30]) };
         let mut side_rng = Rng::new(self.seed ^ 0x0064_6563_6179);
-        swarm.decay = DecayOptions::draw(&mut side_rng);
-        swarm.decay.gap = swarm.decay.gap.filter(|_| !swarm.kinds.is_empty() || side_rng.chance(50));
+        swarm.bit_rot = BitRotOptions::draw(&mut side_rng);
+        swarm.bit_rot.gap = swarm.bit_rot.gap.filter(|_| !swarm.kinds.is_empty() || side_rng.chance(50));
         swarm.shape.parts = pick(&mut side_rng, &[1, 1, 1, 2, 4]);
         swarm.shape.erasure = pick(&mut Rng::new(self.seed ^ 0x0065_7261_7375_7265), &[0, 0, 0, 0, 0, 0, 1, 2]);
         let mut side_rng = Rng::new(self.seed ^ 0x696e_6974);
@@ -123,8 +123,8 @@ impl fmt::Display for Plan {
 /// A number of a run that can be set.
 struct Knob {
     name: &'static str,
-    least: u64,
-    most: u64,
+    min: u64,
+    max: u64,
     // The value of a run.
     get: fn(&Swarm) -> u64,
     set: fn(&mut Swarm, u64),
@@ -135,12 +135,12 @@ fn replicas(swarm: &Swarm) -> u64 {
 }
 
 const fn knob(name: &'static str, most: u64, get: fn(&Swarm) -> u64, set: fn(&mut Swarm, u64)) -> Knob {
-    Knob { name, least: 0, most, get, set }
+    Knob { name, min: 0, max: most, get, set }
 }
 
 impl Knob {
     const fn at_least(mut self, least: u64) -> Knob {
-        self.least = least;
+        self.min = least;
         self
     }
 }
@@ -160,16 +160,16 @@ const KNOBS: &[Knob] = &[
     knob("loss", 1000, |s| s.network.loss, |s, n| s.network.loss = n),
     knob("duplicate", 1000, |s| s.network.duplicate, |s, n| s.network.duplicate = n),
     knob("straggler", 1000, |s| s.network.straggler, |s, n| s.network.straggler = n),
-    knob("echoes", 1000, |s| s.echoes, |s, n| s.echoes = n),
+    knob("echoes", 1000, |s| s.duplicate_proposals, |s, n| s.duplicate_proposals = n),
     knob("slow", 1000, |s| s.disk.slow, |s, n| s.disk.slow = n),
     knob("torn", 1000, |s| s.disk.torn, |s, n| s.disk.torn = n),
-    knob("damage", 3_600_000_000, |s| s.decay.gap.unwrap_or(0), |s, n| s.decay.gap = (n > 0).then_some(n)),
-    knob("destroy", 1, |s| s.decay.destroys.into(), |s, n| s.decay.destroys = n > 0),
-    knob("last-copy", 1, |s| s.decay.leaves_last_copy.into(), |s, n| s.decay.leaves_last_copy = n > 0),
-    knob("scrub", 3_600_000_000, |s| s.decay.scrub_every, |s, n| s.decay.scrub_every = n).at_least(1),
+    knob("damage", 3_600_000_000, |s| s.bit_rot.gap.unwrap_or(0), |s, n| s.bit_rot.gap = (n > 0).then_some(n)),
+    knob("destroy", 1, |s| s.bit_rot.destroys.into(), |s, n| s.bit_rot.destroys = n > 0),
+    knob("last-copy", 1, |s| s.bit_rot.leaves_last_copy.into(), |s, n| s.bit_rot.leaves_last_copy = n > 0),
+    knob("scrub", 3_600_000_000, |s| s.bit_rot.scrub_every, |s, n| s.bit_rot.scrub_every = n).at_least(1),
     knob("pages", 64, |s| s.shape.parts as u64, |s, n| s.shape.parts = n.next_power_of_two() as usize).at_least(1),
     knob("broken-links", 3_600_000_000, |s| s.broken_links.unwrap_or(0), |s, n| s.broken_links = (n > 0).then_some(n)),
-    knob("moves", 3_600_000_000, |s| s.moves.unwrap_or(0), |s, n| s.moves = (n > 0).then_some(n)),
+    knob("moves", 3_600_000_000, |s| s.leader_transfers.unwrap_or(0), |s, n| s.leader_transfers = (n > 0).then_some(n)),
     knob("stream", 3_600_000_000, |s| s.stream.unwrap_or(0), |s, n| s.stream = (n > 0).then_some(n)),
     knob("restore", 1, |s| s.restores.into(), |s, n| s.restores = n > 0),
     knob("disasters", 1000, |s| s.disasters, |s, n| s.disasters = n),
@@ -231,8 +231,8 @@ pub struct Overrides {
     size: Option<Size>,
     numbers: BTreeMap<&'static str, u64>,
     kinds: Option<BTreeSet<FaultKind>>,
-    places: Option<BTreeSet<Place>>,
-    manners: Option<BTreeSet<Manner>>,
+    places: Option<BTreeSet<DamageSite>>,
+    manners: Option<BTreeSet<DamageKind>>,
     skip: BTreeSet<u64>,
     safety: Option<u64>,
     liveness: Option<u64>,
@@ -295,7 +295,7 @@ vary=N (other draws within the same run)";
     }
 
     /// The value of this number in a run; nothing if the name is unknown.
-    pub fn found(swarm: &Swarm, name: &str) -> Option<u64> {
+    pub fn value_in(swarm: &Swarm, name: &str) -> Option<u64> {
         KNOBS.iter().find(|knob| knob.name == name).map(|knob| (knob.get)(swarm))
     }
 
@@ -307,8 +307,8 @@ vary=N (other draws within the same run)";
         let Some(knob) = KNOBS.iter().find(|knob| knob.name == name) else {
             return Err(format!("there is no `{name}`; there are: {}", Overrides::HELP));
         };
-        if !(knob.least..=knob.most).contains(&value) {
-            return Err(format!("{name} is {value}, not from {} to {}", knob.least, knob.most));
+        if !(knob.min..=knob.max).contains(&value) {
+            return Err(format!("{name} is {value}, not from {} to {}", knob.min, knob.max));
         }
         self.numbers.insert(knob.name, value);
         Ok(self)
@@ -353,8 +353,8 @@ vary=N (other draws within the same run)";
         if let Some(kinds) = &self.kinds {
             swarm.withheld.kinds = FaultKind::ALL.into_iter().filter(|kind| !kinds.contains(kind)).collect();
         }
-        swarm.decay.places = self.places.clone().unwrap_or_else(|| swarm.decay.places.clone());
-        swarm.decay.manners = self.manners.clone().unwrap_or_else(|| swarm.decay.manners.clone());
+        swarm.bit_rot.sites = self.places.clone().unwrap_or_else(|| swarm.bit_rot.sites.clone());
+        swarm.bit_rot.kinds = self.manners.clone().unwrap_or_else(|| swarm.bit_rot.kinds.clone());
         swarm.withheld.numbers.extend(&self.skip);
         swarm.safety = self.safety.unwrap_or(swarm.safety);
         swarm.liveness = self.liveness.or(swarm.liveness);
@@ -415,11 +415,12 @@ impl FromStr for Overrides {
                 "size" => Overrides { size: Some(parse_name(value, "size", &Size::ALL)?), ..with },
                 "kinds" if value == "none" => with.only(BTreeSet::new()),
                 "kinds" => with.only(parse_list(value, "kind of fault", &FaultKind::ALL)?),
-                "damage-in" => {
-                    Overrides { places: Some(parse_list(value, "place", &Place::ALL.map(|(site, _)| site))?), ..with }
-                }
+                "damage-in" => Overrides {
+                    places: Some(parse_list(value, "place", &DamageSite::ALL.map(|(site, _)| site))?),
+                    ..with
+                },
                 "damage-by" => Overrides {
-                    manners: Some(parse_list(value, "manner", &Manner::ALL.map(|(kind, _)| kind))?),
+                    manners: Some(parse_list(value, "manner", &DamageKind::ALL.map(|(kind, _)| kind))?),
                     ..with
                 },
                 "skip" => value.split('+').try_fold(with, |with, one| Ok::<_, String>(with.without(number(one)?)))?,
@@ -513,10 +514,10 @@ mod tests {
     #[test]
     fn every_number_reaches_the_run() {
         for knob in KNOBS.iter().filter(|knob| knob.name != "vary") {
-            let value = knob.least.max(1);
+            let value = knob.min.max(1);
             let with = Overrides::default().set(knob.name, value).expect("it is allowed");
             let (swarm, _) = Plan { seed: 3, with }.draw();
-            assert_eq!(Overrides::found(&swarm, knob.name), Some(value), "{}", knob.name);
+            assert_eq!(Overrides::value_in(&swarm, knob.name), Some(value), "{}", knob.name);
         }
         let with: Overrides = "kinds=kill,skip=4,safety=2s".parse().expect("it is allowed");
         let (swarm, _) = Plan { seed: 3, with }.draw();

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use drachma_protocol::planted::{Bug, Harm, plant};
+use drachma_protocol::planted::{Bug, BugImpact, plant};
 
-use crate::checkers::{Class, Violation, plans};
+use crate::checkers::{Violation, ViolationClass, plans};
 use crate::disk::trials;
-use crate::model::{self, Name, Options};
+use crate::model::{self, ModelName, Options};
 use crate::plan::{Overrides, Plan};
 use crate::run::Simulation;
-use crate::trace::Keep;
+use crate::trace::TraceRetention;
 
 /// The seeds to try.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ pub struct Seeds {
 
 /// The result of the hunt for a bug.
 #[derive(Clone, Debug)]
-pub struct Finding {
+pub struct HuntResult {
     /// The bug.
     pub bug: Bug,
     /// The first seed that showed it, with the violation.
@@ -43,25 +43,25 @@ pub struct Finding {
 }
 
 /// Only one bug can be planted in a process at a time.
-static FIELD: Mutex<()> = Mutex::new(());
+static PLANTING_LOCK: Mutex<()> = Mutex::new(());
 
 /// While it exists, this bug and no other is planted, or none is, and no other thread of the process can plant one.
 /// Panics of roles are not printed: they are what the hunt looks for.
-pub struct Planting {
-    _field: MutexGuard<'static, ()>,
+pub struct PlantedBugGuard {
+    _lock: MutexGuard<'static, ()>,
 }
 
-impl Planting {
+impl PlantedBugGuard {
     /// Waits until no other thread has a bug planted.
-    pub fn new(bug: Option<Bug>) -> Planting {
-        let lock = FIELD.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn new(bug: Option<Bug>) -> PlantedBugGuard {
+        let lock = PLANTING_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         panic::set_hook(Box::new(|_| {}));
         plant(bug);
-        Planting { _field: lock }
+        PlantedBugGuard { _lock: lock }
     }
 }
 
-impl Drop for Planting {
+impl Drop for PlantedBugGuard {
     fn drop(&mut self) {
         plant(None);
         // Restores the default hook, unless this thread is itself unwinding.
@@ -73,27 +73,27 @@ impl Drop for Planting {
 
 /// Some bugs need steps in an order so rare that the simulator takes thousands of seeds. A model goes through all
 /// orders, so the one returned here looks for these, within these bounds.
-fn modelled(bug: Bug) -> Option<(Name, Options)> {
-    let usual = Options::of(Name::Commit);
+fn modelled(bug: Bug) -> Option<(ModelName, Options)> {
+    let usual = Options::of(ModelName::Commit);
     let bundles = Options { bundles: true, end_at_once: true, depth: Some(17), threads: 1, ..usual.clone() };
-    let members = Options::of(Name::Members);
+    let members = Options::of(ModelName::Members);
     Some(match bug {
-        Bug::DeposedPresumes => (Name::Commit, usual),
-        Bug::OutcomeLeavesHeld => (Name::Commit, bundles),
-        Bug::VotesForgotten => (Name::Commit, Options { late_account: true, timers: 0, ..bundles }),
-        Bug::VotedAfterEnd => (Name::Commit, Options { locked_account: true, crashes: 0, timers: 0, ..bundles }),
+        Bug::DeposedPresumes => (ModelName::Commit, usual),
+        Bug::OutcomeLeavesHeld => (ModelName::Commit, bundles),
+        Bug::VotesForgotten => (ModelName::Commit, Options { late_account: true, timers: 0, ..bundles }),
+        Bug::VotedAfterEnd => (ModelName::Commit, Options { locked_account: true, crashes: 0, timers: 0, ..bundles }),
         // It only matters if the home is faulty.
         Bug::UnknownBundleEnded => {
-            (Name::Commit, Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles })
+            (ModelName::Commit, Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles })
         }
-        Bug::BundleEndsTogether => (Name::Bundles, Options::of(Name::Bundles)),
+        Bug::BundleEndsTogether => (ModelName::Bundles, Options::of(ModelName::Bundles)),
         // These only matter if a node is lost for good in the midst of a change, and the end of a run heals all of its
         // voters.
-        Bug::NewMembersNotAsked | Bug::StrangersIgnored => (Name::Members, members),
-        Bug::AdmissionNotSought => (Name::Members, Options { exchanged: 2, ..members }),
+        Bug::NewMembersNotAsked | Bug::StrangersIgnored => (ModelName::Members, members),
+        Bug::AdmissionNotSought => (ModelName::Members, Options { exchanged: 2, ..members }),
         // The simulator's budget never lets a majority lose its tail.
         Bug::LostTailsElect => {
-            (Name::Members, Options { invariants: vec!["lost-tails".to_owned()], timers: 0, ..members })
+            (ModelName::Members, Options { invariants: vec!["lost-tails".to_owned()], timers: 0, ..members })
         }
         _ => return None,
     })
@@ -108,25 +108,25 @@ fn scripted(bug: Bug) -> Option<fn()> {
 /// Plants a bug and runs a trial, which passes without it.
 pub fn by_trial(bug: Bug, trial: fn()) -> Option<Violation> {
     let [with, without] = [Some(bug), None].map(|bug| {
-        let _planting = Planting::new(bug);
+        let _planting = PlantedBugGuard::new(bug);
         panic::catch_unwind(trial).err()
     });
     let text = with.filter(|_| without.is_none())?.downcast_ref::<String>().cloned().unwrap_or_default();
-    Some(Violation { checker: "trial", class: Class::Safety, text })
+    Some(Violation { checker: "trial", class: ViolationClass::Safety, text })
 }
 
 /// Plants a bug and looks for it. Seeds that do not pass without the bug are ignored. A bug that only a model or a
 /// trial finds has seed 0, after 0 seeds.
 #[expect(clippy::disallowed_methods, reason = "the duration of a hunt does not affect any run")]
-pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
+pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> HuntResult {
     let begun = Instant::now();
     if let Some((name, bounds)) = modelled(bug) {
         let found = by_model(bug, name, &bounds).map(|violation| (0, violation));
-        return Finding { bug, found, seeds: 0, time: begun.elapsed() };
+        return HuntResult { bug, found, seeds: 0, time: begun.elapsed() };
     }
     if let Some(trial) = scripted(bug) {
         let found = by_trial(bug, trial).map(|violation| (0, violation));
-        return Finding { bug, found, seeds: 0, time: begun.elapsed() };
+        return HuntResult { bug, found, seeds: 0, time: begun.elapsed() };
     }
     let end = seeds.from.saturating_add(seeds.count);
     let mut from = seeds.from;
@@ -135,44 +135,44 @@ pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
             break (from..end).find_map(|seed| Some((seed, by_plan(bug, seed)?)));
         }
         let left = Seeds { from, count: end - from, ..seeds };
-        let Some((seed, violation)) = look(simulation, bug, left) else { break None };
+        let Some((seed, violation)) = find_seed(simulation, bug, left) else { break None };
         if passes_without_bug(simulation, &Plan { seed, with: overrides(bug) }) {
             break Some((seed, violation));
         }
         from = seed + 1;
     };
     let tried = found.as_ref().map_or(seeds.count, |(seed, _)| seed - seeds.from + 1);
-    Finding { bug, found, seeds: tried, time: begun.elapsed() }
+    HuntResult { bug, found, seeds: tried, time: begun.elapsed() }
 }
 
 /// Plants a bug and looks for it, without checking that the seeds pass without it: for callers that know they do.
 /// Returns the first seed that shows the bug, with the violation.
-pub fn look(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Option<(u64, Violation)> {
-    let _planting = Planting::new(Some(bug));
-    first(simulation, &overrides(bug), seeds, |violation| shows(bug, violation))
+pub fn find_seed(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Option<(u64, Violation)> {
+    let _planting = PlantedBugGuard::new(Some(bug));
+    first_failing_seed(simulation, &overrides(bug), seeds, |violation| shows(bug, violation))
 }
 
 /// Plants a bug and looks for it in a model, which holds without it.
-fn by_model(bug: Bug, name: Name, bounds: &Options) -> Option<Violation> {
-    let _planting = Planting::new(Some(bug));
+fn by_model(bug: Bug, name: ModelName, bounds: &Options) -> Option<Violation> {
+    let _planting = PlantedBugGuard::new(Some(bug));
     let report = model::check(name, bounds, &|_| {});
-    let broken = report.verdicts.into_iter().find(model::Verdict::is_broken)?;
-    let class = if bug.harm() == Harm::Liveness { Class::Liveness } else { Class::Safety };
+    let broken = report.verdicts.into_iter().find(model::PropertyResult::is_broken)?;
+    let class = if bug.harm() == BugImpact::Liveness { ViolationClass::Liveness } else { ViolationClass::Safety };
     Some(Violation { checker: "model", class, text: broken.name.to_owned() })
 }
 
 /// Looks for a bug of the planner, with a seed that passes without it.
 fn by_plan(bug: Bug, seed: u64) -> Option<Violation> {
     let [with, without] = [Some(bug), None].map(|bug| {
-        let _planting = Planting::new(bug);
-        plans::broken_promise(seed)
+        let _planting = PlantedBugGuard::new(bug);
+        plans::find_overfitting(seed)
     });
     with.filter(|_| without.is_none())
 }
 
 fn passes_without_bug(simulation: &Simulation<'_>, plan: &Plan) -> bool {
-    let _planting = Planting::new(None);
-    simulation.run_plan(plan, Keep::NOTHING, u64::MAX).ending.has_passed()
+    let _planting = PlantedBugGuard::new(None);
+    simulation.run_plan(plan, TraceRetention::NOTHING, u64::MAX).ending.has_passed()
 }
 
 /// Only plain transfers and reads, and no operators.
@@ -196,7 +196,7 @@ pub fn overrides(bug: Bug) -> Overrides {
         }
     };
     // In a stuck cluster, the bookkeeper may circle for minutes before that counts as a failure.
-    let books = if bug.harm() == Harm::Liveness { "books=0" } else { "" };
+    let books = if bug.harm() == BugImpact::Liveness { "books=0" } else { "" };
     // These lists choose the length of a run, and reduce the cluster where the bug allows it.
     format!("size=large,{list},{books}").parse().expect("it is a valid list")
 }
@@ -384,11 +384,11 @@ fn options_for(bug: Bug) -> &'static str {
 /// Whether a violation has the class expected of this bug: a bug that only blocks requests must show as a liveness
 /// failure, and a bug that breaks safety as a safety failure, not as the standstill that may follow.
 fn shows(bug: Bug, violation: &Violation) -> bool {
-    (bug.harm() == Harm::Liveness) == (violation.class == Class::Liveness)
+    (bug.harm() == BugImpact::Liveness) == (violation.class == ViolationClass::Liveness)
 }
 
 /// The first seed with such a violation. Seeds are started in order, and every smaller one is run to its end.
-fn first(
+fn first_failing_seed(
     simulation: &Simulation<'_>,
     with: &Overrides,
     seeds: Seeds,
@@ -404,7 +404,7 @@ fn first(
             if seed >= end || lock().as_ref().is_some_and(|(found, _)| *found < seed) {
                 return;
             }
-            let outcome = simulation.run_plan(&Plan { seed, with: with.clone() }, Keep::lines(0), u64::MAX);
+            let outcome = simulation.run_plan(&Plan { seed, with: with.clone() }, TraceRetention::lines(0), u64::MAX);
             let Some(violation) = outcome.ending.violation().cloned().filter(&wanted) else { continue };
             let mut best = lock();
             if best.as_ref().is_none_or(|(found, _)| seed < *found) {
@@ -420,8 +420,8 @@ fn first(
     best.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A row of the table; [`HEAD`] is its header.
-impl fmt::Display for Finding {
+/// A row of the table; [`TABLE_HEADER`] is its header.
+impl fmt::Display for HuntResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.bug.name();
         let time = self.time.as_secs_f64();
@@ -440,8 +440,9 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The header of the table whose rows [`Finding`]s print.
-pub const HEAD: &str = "bug                         seeds         seed  checker        class     seconds  what it does";
+/// The header of the table whose rows [`HuntResult`]s print.
+pub const TABLE_HEADER: &str =
+    "bug                         seeds         seed  checker        class     seconds  what it does";
 
 #[cfg(test)]
 mod tests {

@@ -20,23 +20,23 @@ use crate::history::{History, QueryRecord, ReadRecord, TransactionAnswer};
 
 /// A line that is not part of a valid history.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct BadLine {
+pub struct InvalidLine {
     /// The line number, from 1.
     pub line: usize,
     /// The problem.
-    pub what: String,
+    pub message: String,
 }
 
-impl fmt::Display for BadLine {
+impl fmt::Display for InvalidLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}: {}", self.line, self.what)
+        write!(f, "line {}: {}", self.line, self.message)
     }
 }
 
-impl std::error::Error for BadLine {}
+impl std::error::Error for InvalidLine {}
 
 /// A request until its end is read.
-enum Asked {
+enum OpenRequest {
     Transfer(Transfer),
     Transaction(TxnId),
     Query(Vec<Operation>),
@@ -49,7 +49,7 @@ enum Asked {
 ///
 /// # Errors
 /// At the first line that is malformed or ends an operation that was never begun.
-pub fn read(text: &str, map: &ShardMap) -> Result<History, BadLine> {
+pub fn read(text: &str, map: &ShardMap) -> Result<History, InvalidLine> {
     let mut history = History::default();
     each_line(text, |_, line, begun| match begun {
         None => invoke(line, map, &mut history).map(Some),
@@ -63,7 +63,7 @@ pub fn read(text: &str, map: &ShardMap) -> Result<History, BadLine> {
 pub(crate) fn each_line<T>(
     text: &str,
     mut take: impl FnMut(usize, HistoryLine, Option<T>) -> Result<Option<T>, String>,
-) -> Result<(), BadLine> {
+) -> Result<(), InvalidLine> {
     // By operation number in the file.
     let mut open: BTreeMap<u64, T> = BTreeMap::new();
     for (number, text) in (1..).zip(text.lines()) {
@@ -78,54 +78,54 @@ pub(crate) fn each_line<T>(
             }
             Ok(())
         };
-        one().map_err(|message| BadLine { line: number, what: message })?;
+        one().map_err(|message| InvalidLine { line: number, message })?;
     }
     Ok(())
 }
 
 /// The request of a line that begins an operation, and whether it is a read at a level that promises less.
-pub(crate) fn begun(line: HistoryLine) -> Result<(RecordedRequest, bool), String> {
+pub(crate) fn invocation(line: HistoryLine) -> Result<(RecordedRequest, bool), String> {
     let RecordedOperation { request, level } = line.operation.ok_or("no `operation`")?;
     let is_weak = matches!(request, RecordedRequest::Query { .. }) && matches!(level, Level::Session | Level::Any);
     Ok((request, is_weak))
 }
 
 /// The response of a line that ends an operation, and when it came.
-pub(crate) fn ended(line: HistoryLine) -> Result<(RecordedAnswer, u64), String> {
+pub(crate) fn completion(line: HistoryLine) -> Result<(RecordedAnswer, u64), String> {
     Ok((line.answer.ok_or("no `answer`")?, line.end.ok_or("no `end`")?))
 }
 
-fn invoke(line: HistoryLine, map: &ShardMap, history: &mut History) -> Result<Asked, String> {
+fn invoke(line: HistoryLine, map: &ShardMap, history: &mut History) -> Result<OpenRequest, String> {
     let start = line.start;
-    Ok(match begun(line)? {
-        (_, true) => Asked::Weak,
+    Ok(match invocation(line)? {
+        (_, true) => OpenRequest::Weak,
         (RecordedRequest::Transfer { content: transfer, .. }, _) => {
             if history.transfers.get(&TxnId::from(&transfer)).is_some_and(|record| record.transfer != transfer) {
                 return Err(format!("transfer {} has two contents", transfer.id));
             }
             history.invoke(start, transfer);
-            Asked::Transfer(transfer)
+            OpenRequest::Transfer(transfer)
         }
         (RecordedRequest::Transact { content: transaction, .. }, _) => {
             let txn = transaction.txn(map);
             match history.transactions.get(&txn) {
-                None => history.transact(start, txn, &transaction, transaction.participants(map).are_several()),
+                None => history.transact(start, txn, &transaction, transaction.participants(map).is_cross_group()),
                 Some(record) if record.transaction == transaction => {}
                 Some(_) => return Err(format!("transaction {} has two contents", transaction.id)),
             }
-            Asked::Transaction(txn)
+            OpenRequest::Transaction(txn)
         }
-        (RecordedRequest::Query { content }, _) => Asked::Query(content),
-        (RecordedRequest::Cancel { content, .. }, _) => Asked::Cancel(content),
+        (RecordedRequest::Query { content }, _) => OpenRequest::Query(content),
+        (RecordedRequest::Cancel { content, .. }, _) => OpenRequest::Cancel(content),
     })
 }
 
-fn end(line: HistoryLine, asked: Asked, history: &mut History) -> Result<(), String> {
+fn end(line: HistoryLine, asked: OpenRequest, history: &mut History) -> Result<(), String> {
     let start = line.start;
-    let (RecordedAnswer { outcome, replayed, reason, replies }, at) = ended(line)?;
-    if let Asked::Query(operations) = asked {
+    let (RecordedAnswer { outcome, replayed, reason, replies }, at) = completion(line)?;
+    if let OpenRequest::Query(operations) = asked {
         if outcome == RecordedOutcome::Ok {
-            queried(operations, replies.ok_or("no `replies`")?, (start, at), history);
+            record_query(operations, replies.ok_or("no `replies`")?, (start, at), history);
         }
         return Ok(());
     }
@@ -139,22 +139,27 @@ fn end(line: HistoryLine, asked: Asked, history: &mut History) -> Result<(), Str
         _ => return Ok(()),
     };
     match asked {
-        Asked::Transfer(transfer) => drop(history.answer(at, TxnId::from(&transfer), outcome)),
-        Asked::Transaction(txn) => {
+        OpenRequest::Transfer(transfer) => drop(history.answer(at, TxnId::from(&transfer), outcome)),
+        OpenRequest::Transaction(txn) => {
             let replayed = replayed.ok_or("no `replayed`")?;
             history.answer_transaction(txn, TransactionAnswer { at, outcome, replayed, replies });
         }
-        Asked::Cancel(txn) => {
+        OpenRequest::Cancel(txn) => {
             history.answer(at, txn, outcome);
             history.settle_transaction(at, txn, outcome);
         }
-        Asked::Query(_) | Asked::Weak => {}
+        OpenRequest::Query(_) | OpenRequest::Weak => {}
     }
     Ok(())
 }
 
 /// A query of a single account is a read.
-fn queried(operations: Vec<Operation>, replies: Vec<Reply>, (invoked, completed): (u64, u64), history: &mut History) {
+fn record_query(
+    operations: Vec<Operation>,
+    replies: Vec<Reply>,
+    (invoked, completed): (u64, u64),
+    history: &mut History,
+) {
     if let [Operation::Read(account)] = operations[..] {
         let found = match replies.first() {
             Some(Reply::Account(account)) => Some(*account),

@@ -13,22 +13,22 @@ use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::placer::Placer;
-use drachma_protocol::role::{Effects, Input, Role, Summary};
+use drachma_protocol::role::{Effects, Input, Role, RoleSummary};
 use drachma_protocol::time::{Date, Time};
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 
 use crate::checkers::Checkers;
 use crate::faults::Swarm;
-use crate::node::{Assembly, Hosted, RoleInit};
+use crate::node::{RoleInit, SimulatedRole, SimulatedRoleFactory};
 use crate::run::Simulation;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// Each leader draws one, so that changes of keys are dropped at once, soon, or never.
 const KEY_CHANGE_BYTES: [u64; 3] = [1_000, 20_000, 1 << 20];
 /// The minimum capacity of a coordinator, in transfers.
-const BATCH_ROOM: usize = 64;
+const MIN_COORDINATOR_CAPACITY: usize = 64;
 
-impl Hosted for Replica {
+impl SimulatedRole for Replica {
     fn ledger(&self) -> Option<&Ledger> {
         Some(Replica::ledger(self))
     }
@@ -41,7 +41,7 @@ impl Hosted for Replica {
         Replica::measure(self, now)
     }
 
-    fn damage(&mut self) {
+    fn corrupt_state(&mut self) {
         Replica::corrupt(self);
     }
 
@@ -49,8 +49,8 @@ impl Hosted for Replica {
         Replica::damage(self)
     }
 
-    fn shown(&self) -> Summary {
-        Replica::shown(self)
+    fn state_summary(&self) -> RoleSummary {
+        Replica::summary(self)
     }
 }
 
@@ -67,7 +67,7 @@ impl Role for Witness {
     }
 }
 
-impl Hosted for Witness {
+impl SimulatedRole for Witness {
     fn may_vote(&self) -> bool {
         self.0.may_vote()
     }
@@ -76,33 +76,33 @@ impl Hosted for Witness {
         self.0.damage()
     }
 
-    fn shown(&self) -> Summary {
-        self.0.shown()
+    fn state_summary(&self) -> RoleSummary {
+        self.0.summary()
     }
 }
 
 macro_rules! hosted {
     ($($role:ident),+) => {$(
-        impl Hosted for $role {
-            fn shown(&self) -> Summary {
-                $role::shown(self)
+        impl SimulatedRole for $role {
+            fn state_summary(&self) -> RoleSummary {
+                $role::state_summary(self)
             }
         }
     )+};
 }
 hosted!(Coordinator, Participant, Mover);
 
-impl Hosted for Placer {
+impl SimulatedRole for Placer {
     fn disk(&self, node: NodeId) -> Option<DiskUse> {
         Placer::disk(self, node)
     }
 
-    fn shown(&self) -> Summary {
-        Placer::shown(self)
+    fn state_summary(&self) -> RoleSummary {
+        Placer::summary(self)
     }
 }
 
-impl Hosted for Leader {
+impl SimulatedRole for Leader {
     fn date(&self, now: Time) -> Option<Date> {
         Leader::date(self, now)
     }
@@ -111,24 +111,24 @@ impl Hosted for Leader {
         Some(Leader::status(self))
     }
 
-    fn differ(&self) -> &[NodeId] {
-        Leader::differ(self)
+    fn diverged_nodes(&self) -> &[NodeId] {
+        Leader::diverged(self)
     }
 
-    fn shown(&self) -> Summary {
-        Leader::shown(self)
+    fn state_summary(&self) -> RoleSummary {
+        Leader::summary(self)
     }
 }
 
 /// The real roles of a cluster.
 pub struct RealRoles {
-    shape: Shape,
+    shape: ClusterShape,
     first_map: ClusterMap,
 }
 
 impl RealRoles {
     /// The real roles of this cluster.
-    pub fn new(shape: Shape) -> RealRoles {
+    pub fn new(shape: ClusterShape) -> RealRoles {
         RealRoles { first_map: shape.cluster(), shape }
     }
 
@@ -136,7 +136,7 @@ impl RealRoles {
         let routes = Routes::new(map.data_groups().map(|fact| (fact.group, fact.voters.clone())));
         let config = TxnConfig::new(me, routes, self.shape.map.clone(), seed);
         // As small as the shape's limits, but large enough for any batch.
-        let limit = self.shape.limits.waiting.clamp(BATCH_ROOM, config.limit);
+        let limit = self.shape.limits.waiting.clamp(MIN_COORDINATOR_CAPACITY, config.limit);
         let peer_limit = config.peer_limit.min(self.shape.limits.in_doubt_per_group);
         let probe_after = self.shape.probe_after;
         let inquire_after = self.shape.inquire_after;
@@ -144,9 +144,9 @@ impl RealRoles {
     }
 }
 
-impl Assembly for RealRoles {
-    fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn Hosted>)> {
-        let RoleInit { cluster, node, group, map, recovered, ledger, known_level, seed } = init;
+impl SimulatedRoleFactory for RealRoles {
+    fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn SimulatedRole>)> {
+        let RoleInit { cluster, node, group, map, recovered, ledger, supported_format: known_level, seed } = init;
         let fact = map.group(group).expect("a node saves its map before it creates a replica");
         let founders = fact.founders.clone();
         let incarnation = recovered.incarnation;
@@ -170,8 +170,8 @@ impl Assembly for RealRoles {
                 key_change_seconds: self.shape.erasure,
                 ..Capacity::default()
             },
-            known_level,
-            first_level: fact.level,
+            supported_format: known_level,
+            initial_format: fact.format_version,
             seed,
         });
         let genesis = self.shape.genesis(group);
@@ -185,18 +185,18 @@ impl Assembly for RealRoles {
             genesis,
             snapshot_every,
             parts: self.shape.parts,
-            known_level,
+            supported_format: known_level,
             seed,
         };
         let replica = match ledger {
             Some(ledger) => Replica::with_ledger(config, recovered, *ledger),
             None => Replica::new(config, recovered),
         };
-        let replica: Box<dyn Hosted> =
+        let replica: Box<dyn SimulatedRole> =
             if incarnation.is_witness() { Box::new(Witness(replica)) } else { Box::new(replica) };
         let me = |role| Address { node, group, role };
         let txn = |role, salt: u64| self.txn(me(role), &map, seed ^ salt);
-        let mut roles: Vec<(_, Box<dyn Hosted>)> =
+        let mut roles: Vec<(_, Box<dyn SimulatedRole>)> =
             vec![(RoleKind::Replica, replica), (RoleKind::Leader, Box::new(leader))];
         for kind in RoleKind::of(fact.kind).iter().copied() {
             match kind {
@@ -221,14 +221,14 @@ impl Assembly for RealRoles {
         self.shape.parts
     }
 
-    fn takes(&self, request: &Request) -> RoleKind {
+    fn role_for(&self, request: &Request) -> RoleKind {
         match &request.call {
             Call::Command(command) if command.kind.is_coordinated() => RoleKind::Coordinator,
             Call::Operator(
                 OperatorCall::LeaderStatus(_)
                 | OperatorCall::LeaderTransfer(_)
                 | OperatorCall::ReplaceDisk(_)
-                | OperatorCall::Raise(_)
+                | OperatorCall::FinalizeUpgrade(_)
                 | OperatorCall::ChangeMembers(_),
             ) => RoleKind::Leader,
             Call::Operator(
@@ -248,7 +248,7 @@ impl Assembly for RealRoles {
     }
 }
 
-fn assemble(swarm: &Swarm) -> Box<dyn Assembly> {
+fn assemble(swarm: &Swarm) -> Box<dyn SimulatedRoleFactory> {
     Box::new(RealRoles::new(swarm.shape.clone()))
 }
 

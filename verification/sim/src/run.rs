@@ -5,16 +5,16 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use crate::checkers::{Checkers, Class, Violation};
-use crate::coverage::{Coverage, Kind, READINGS};
-use crate::ending::{Ending, NotJudged};
+use crate::checkers::{Checkers, Violation, ViolationClass};
+use crate::coverage::{Coverage, CoverageKind, READINGS};
+use crate::ending::{NotJudged, RunVerdict};
 use crate::faults::Swarm;
-use crate::node::Assembly;
+use crate::node::SimulatedRoleFactory;
 use crate::plan::{Overrides, Plan};
 use crate::shop::COMMITS;
-use crate::shrink::{Limits, Shrunk, shrink};
-use crate::trace::Keep;
-use crate::world::{Outcome, World};
+use crate::shrink::{ShrinkLimits, ShrunkFailure, shrink};
+use crate::trace::TraceRetention;
+use crate::world::{RunOutcome, World};
 
 /// The default number of trace lines in a report.
 pub const LINES: usize = 60;
@@ -33,7 +33,7 @@ pub struct Failure {
     /// The number of events until then.
     pub events: u64,
     /// A smaller run with the same failure.
-    pub shrunk: Option<Shrunk>,
+    pub shrunk: Option<ShrunkFailure>,
     /// The last trace lines of the smallest known run.
     pub lines: Vec<String>,
 }
@@ -55,7 +55,7 @@ impl fmt::Display for Failure {
         match &self.shrunk {
             None => writeln!(f, "  {} events", self.events)?,
             Some(shrunk) => {
-                let Shrunk { events, before, runs, .. } = shrunk;
+                let ShrunkFailure { events, before, runs, .. } = shrunk;
                 writeln!(
                     f,
                     "  {before} events, shrunk to {events} in {runs} runs; as the seed draws it: {}",
@@ -74,12 +74,12 @@ impl fmt::Display for Failure {
     }
 }
 
-impl fmt::Display for Class {
+impl fmt::Display for ViolationClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Class::Safety => "safety",
-            Class::Liveness => "liveness",
-            Class::Crash => "crash",
+            ViolationClass::Safety => "safety",
+            ViolationClass::Liveness => "liveness",
+            ViolationClass::Crash => "crash",
         })
     }
 }
@@ -87,7 +87,7 @@ impl fmt::Display for Class {
 /// How to run a seed.
 pub struct Simulation<'a> {
     /// Creates the roles.
-    pub assembly: &'a (dyn Fn(&Swarm) -> Box<dyn Assembly> + Sync),
+    pub assembly: &'a (dyn Fn(&Swarm) -> Box<dyn SimulatedRoleFactory> + Sync),
     /// Creates the checkers.
     pub checkers: &'a (dyn Fn() -> Checkers + Sync),
 }
@@ -105,16 +105,16 @@ pub struct Hunt<'a> {
     /// The number of trace lines in a report.
     pub lines: usize,
     /// The first failure of each checker is shrunk within these limits and reported with its trace.
-    pub shrink: Option<Limits>,
+    pub shrink: Option<ShrinkLimits>,
     /// Set it to stop early.
     pub stop: &'a AtomicBool,
     /// The progress so far.
-    pub progress: &'a Progress,
+    pub progress: &'a HuntProgress,
 }
 
 /// The progress of a hunt.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct HuntProgress {
     /// Completed seeds.
     pub seeds: AtomicU64,
     /// Failed seeds.
@@ -125,8 +125,8 @@ pub struct Progress {
     pub length: AtomicU64,
 }
 
-impl Progress {
-    fn add(&self, outcome: &Outcome) {
+impl HuntProgress {
+    fn add(&self, outcome: &RunOutcome) {
         self.seeds.fetch_add(1, Ordering::Relaxed);
         self.failed.fetch_add(outcome.ending.has_failed().into(), Ordering::Relaxed);
         self.events.fetch_add(outcome.events, Ordering::Relaxed);
@@ -136,12 +136,12 @@ impl Progress {
 
 impl Simulation<'_> {
     /// Runs one seed and keeps the last `lines` of its trace.
-    pub fn run(&self, seed: u64, lines: usize) -> Outcome {
-        self.run_plan(&Plan::of(seed), Keep::lines(lines), u64::MAX)
+    pub fn run(&self, seed: u64, lines: usize) -> RunOutcome {
+        self.run_plan(&Plan::of(seed), TraceRetention::lines(lines), u64::MAX)
     }
 
     /// Runs a plan and keeps this part of its trace. Stops without a result after `max_events`.
-    pub fn run_plan(&self, plan: &Plan, keep: Keep, max_events: u64) -> Outcome {
+    pub fn run_plan(&self, plan: &Plan, keep: TraceRetention, max_events: u64) -> RunOutcome {
         let (swarm, mut rng) = plan.draw();
         let assembly = (self.assembly)(&swarm);
         let world = World::new(&swarm, assembly.as_ref(), (self.checkers)(), &mut rng, 0);
@@ -152,20 +152,20 @@ impl Simulation<'_> {
     pub fn explain(
         &self,
         plan: &Plan,
-        outcome: &Outcome,
+        outcome: &RunOutcome,
         violation: &Violation,
         lines: usize,
-        shrinking: Option<(Limits, &AtomicBool)>,
+        shrinking: Option<(ShrinkLimits, &AtomicBool)>,
     ) -> Failure {
         let shrunk = shrinking.and_then(|(limits, stop)| shrink(self, plan, outcome, limits, stop));
         let smallest = shrunk.as_ref().map_or(plan, |shrunk| &shrunk.plan);
-        let again = self.run_plan(smallest, Keep::lines(lines), u64::MAX);
+        let again = self.run_plan(smallest, TraceRetention::lines(lines), u64::MAX);
         let violation = match again.ending {
-            Ending::Failed(found) if (found.checker, found.class) == (violation.checker, violation.class) => found,
+            RunVerdict::Failed(found) if (found.checker, found.class) == (violation.checker, violation.class) => found,
             _ => {
                 let text =
                     format!("another run of it ends otherwise: the simulator is not deterministic; {violation:?}");
-                Violation { checker: "world", class: Class::Crash, text }
+                Violation { checker: "world", class: ViolationClass::Crash, text }
             }
         };
         let seed = plan.seed;
@@ -174,9 +174,9 @@ impl Simulation<'_> {
     }
 
     /// Runs seeds `from..from + count` on this many threads, and reports each failure with its trace.
-    pub fn hunt(&self, from: u64, count: u64, threads: usize, report: &(dyn Fn(&Failure) + Sync)) -> Summary {
+    pub fn hunt(&self, from: u64, count: u64, threads: usize, report: &(dyn Fn(&Failure) + Sync)) -> HuntSummary {
         let stop = AtomicBool::new(false);
-        let progress = Progress::default();
+        let progress = HuntProgress::default();
         let with = Overrides::default();
         self.hunt_for(
             &Hunt { from, count, with, threads, lines: LINES, shrink: None, stop: &stop, progress: &progress },
@@ -187,19 +187,19 @@ impl Simulation<'_> {
     /// Runs a hunt and reports each failure. With shrinking, the first failure of each checker is shrunk and reported
     /// with its trace, the others with the command that repeats them. Without shrinking, all are reported with their
     /// traces.
-    pub fn hunt_for(&self, hunt: &Hunt<'_>, report: &(dyn Fn(&Failure) + Sync)) -> Summary {
+    pub fn hunt_for(&self, hunt: &Hunt<'_>, report: &(dyn Fn(&Failure) + Sync)) -> HuntSummary {
         let next = AtomicU64::new(0);
         let reported = Mutex::new(BTreeSet::new());
         // Each thread has its own summary; nothing is shared while a seed runs.
         let work = || {
-            let mut summary = Summary::default();
+            let mut summary = HuntSummary::default();
             while !hunt.stop.load(Ordering::Relaxed) {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= hunt.count {
                     break;
                 }
                 let plan = Plan { seed: hunt.from.wrapping_add(number), with: hunt.with.clone() };
-                let outcome = self.run_plan(&plan, Keep::NOTHING, u64::MAX);
+                let outcome = self.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
                 hunt.progress.add(&outcome);
                 summary.add(plan.seed, &outcome);
                 let Some(violation) = outcome.ending.violation() else { continue };
@@ -211,7 +211,7 @@ impl Simulation<'_> {
         };
         let mut summary = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..hunt.threads.max(1)).map(|_| scope.spawn(work)).collect();
-            let mut all = Summary::default();
+            let mut all = HuntSummary::default();
             for thread in threads {
                 match thread.join() {
                     Ok(summary) => all.merge(summary),
@@ -229,7 +229,7 @@ impl Simulation<'_> {
         &self,
         hunt: &Hunt<'_>,
         plan: &Plan,
-        outcome: &Outcome,
+        outcome: &RunOutcome,
         violation: &Violation,
         is_first: bool,
     ) -> Failure {
@@ -250,7 +250,7 @@ impl Simulation<'_> {
 
 /// The totals of many runs.
 #[derive(Debug, Default)]
-pub struct Summary {
+pub struct HuntSummary {
     /// Runs that passed.
     pub passed: u64,
     /// Simulated microseconds.
@@ -266,17 +266,17 @@ pub struct Summary {
     /// The seeds that neither passed nor failed, with the reasons.
     pub not_judged: Vec<(u64, NotJudged)>,
     /// The longest recovery after the healing, in simulated microseconds, and its seed.
-    pub longest_rest: (u64, u64),
+    pub longest_recovery: (u64, u64),
     /// The longest recovery relative to the bound of its run, in thousandths, and its seed.
-    pub tightest_rest: (u64, u64),
+    pub tightest_recovery: (u64, u64),
     /// The counts of everything that happened.
     pub coverage: Coverage,
     /// The seeds that failed, with the violations.
     pub failed: Vec<(u64, Violation)>,
 }
 
-impl Summary {
-    fn add(&mut self, seed: u64, outcome: &Outcome) {
+impl HuntSummary {
+    fn add(&mut self, seed: u64, outcome: &RunOutcome) {
         let history = &outcome.history;
         self.length += outcome.length;
         self.events += outcome.events;
@@ -285,13 +285,14 @@ impl Summary {
         self.reads += history.reads.len() as u64;
         self.coverage.merge(&outcome.coverage);
         match &outcome.ending {
-            Ending::Passed(_) => {
+            RunVerdict::Passed(_) => {
                 self.passed += 1;
-                self.longest_rest = self.longest_rest.max((outcome.rest, seed));
-                self.tightest_rest = self.tightest_rest.max((outcome.rest * 1000 / outcome.bound.max(1), seed));
+                self.longest_recovery = self.longest_recovery.max((outcome.recovery_time, seed));
+                self.tightest_recovery =
+                    self.tightest_recovery.max((outcome.recovery_time * 1000 / outcome.bound.max(1), seed));
             }
-            Ending::Failed(violation) => self.failed.push((seed, violation.clone())),
-            Ending::NotJudged(reason) => self.not_judged.push((seed, *reason)),
+            RunVerdict::Failed(violation) => self.failed.push((seed, violation.clone())),
+            RunVerdict::NotJudged(reason) => self.not_judged.push((seed, *reason)),
         }
     }
 
@@ -309,7 +310,7 @@ impl Summary {
         not_judged > 3 + self.seeds() / 20 || 2 * not_judged >= self.seeds()
     }
 
-    fn merge(&mut self, other: Summary) {
+    fn merge(&mut self, other: HuntSummary) {
         self.passed += other.passed;
         self.length += other.length;
         self.events += other.events;
@@ -318,19 +319,21 @@ impl Summary {
         self.reads += other.reads;
         self.not_judged.extend(other.not_judged);
         self.coverage.merge(&other.coverage);
-        self.longest_rest = self.longest_rest.max(other.longest_rest);
-        self.tightest_rest = self.tightest_rest.max(other.tightest_rest);
+        self.longest_recovery = self.longest_recovery.max(other.longest_recovery);
+        self.tightest_recovery = self.tightest_recovery.max(other.tightest_recovery);
         self.failed.extend(other.failed);
     }
 
     /// The worst class of failure: safety before crashes before liveness.
-    pub fn worst(&self) -> Option<Class> {
-        let classes: Vec<Class> = self.failed.iter().map(|(_, violation)| violation.class).collect();
-        [Class::Safety, Class::Crash, Class::Liveness].into_iter().find(|class| classes.contains(class))
+    pub fn worst(&self) -> Option<ViolationClass> {
+        let classes: Vec<ViolationClass> = self.failed.iter().map(|(_, violation)| violation.class).collect();
+        [ViolationClass::Safety, ViolationClass::Crash, ViolationClass::Liveness]
+            .into_iter()
+            .find(|class| classes.contains(class))
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for HuntSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.coverage)?;
         write!(
@@ -342,16 +345,16 @@ impl fmt::Display for Summary {
         )?;
         write!(f, "{} simulated seconds, {} events; ", self.length / 1_000_000, self.events)?;
         writeln!(f, "{} transfers ({} committed), {} reads", self.transfers, self.committed, self.reads)?;
-        for (kind, names) in [(Kind::PaymentSeeds, COMMITS), (Kind::BooksSeeds, READINGS)] {
+        for (kind, names) in [(CoverageKind::PaymentSeeds, COMMITS), (CoverageKind::BooksSeeds, READINGS)] {
             let seeds = names.iter().map(|name| format!("{name} {}", self.coverage.count(kind, name)));
             writeln!(f, "{} {}", kind.title(), seeds.into_iter().collect::<Vec<_>>().join(", "))?;
         }
         let [majority, destroyed] = ["seeds with a damaged majority", "seeds with a destroyed unit"]
-            .map(|name| self.coverage.count(Kind::Decay, name));
+            .map(|name| self.coverage.count(CoverageKind::BitRot, name));
         writeln!(f, "{majority} seeds damaged a majority of a group's replicas at once, {destroyed} destroyed a unit")?;
-        let (rest, seed) = self.longest_rest;
+        let (rest, seed) = self.longest_recovery;
         write!(f, "longest time to come to rest: {:.3} s (seed {seed}), ", rest as f64 / 1e6)?;
-        let (share, seed) = self.tightest_rest;
+        let (share, seed) = self.tightest_recovery;
         write!(f, "at most {}.{} % of a run's bound (seed {seed})", share / 10, share % 10)
     }
 }
@@ -364,7 +367,7 @@ mod tests {
     fn too_many_seeds_without_a_verdict_make_a_hunt_inconclusive() {
         let is_inconclusive = |passed, not_judged| {
             let not_judged = vec![(1, NotJudged::TooManyDisksLost); not_judged];
-            Summary { passed, not_judged, ..Summary::default() }.is_inconclusive()
+            HuntSummary { passed, not_judged, ..HuntSummary::default() }.is_inconclusive()
         };
         assert!(!is_inconclusive(1, 0));
         assert!(!is_inconclusive(92, 8));
@@ -375,14 +378,17 @@ mod tests {
 
     #[test]
     fn the_worst_of_several_failures_is_told() {
-        let summary = |classes: &[Class]| {
-            let violation = |class: &Class| Violation { checker: "c", class: *class, text: String::new() };
+        let summary = |classes: &[ViolationClass]| {
+            let violation = |class: &ViolationClass| Violation { checker: "c", class: *class, text: String::new() };
             let failed = classes.iter().map(|class| (1, violation(class))).collect();
-            Summary { failed, ..Summary::default() }.worst()
+            HuntSummary { failed, ..HuntSummary::default() }.worst()
         };
         assert_eq!(summary(&[]), None);
-        assert_eq!(summary(&[Class::Liveness]), Some(Class::Liveness));
-        assert_eq!(summary(&[Class::Liveness, Class::Crash]), Some(Class::Crash));
-        assert_eq!(summary(&[Class::Crash, Class::Safety, Class::Liveness]), Some(Class::Safety));
+        assert_eq!(summary(&[ViolationClass::Liveness]), Some(ViolationClass::Liveness));
+        assert_eq!(summary(&[ViolationClass::Liveness, ViolationClass::Crash]), Some(ViolationClass::Crash));
+        assert_eq!(
+            summary(&[ViolationClass::Crash, ViolationClass::Safety, ViolationClass::Liveness]),
+            Some(ViolationClass::Safety)
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! The shape of a simulated cluster: its nodes, groups and shards.
 
 use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId};
-use drachma_protocol::ledger::{Genesis, Limits};
+use drachma_protocol::ledger::{Genesis, LedgerLimits};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout};
 use drachma_protocol::placement::map::ShardMap;
@@ -17,7 +17,7 @@ const STRIDE: u64 = 256;
 
 /// A cluster before its first start.
 #[derive(Clone, Debug)]
-pub struct Shape {
+pub struct ClusterShape {
     /// Every data group with its nodes.
     pub groups: Vec<(GroupId, Vec<NodeId>)>,
     /// Whether it is bootstrapped with a placement group.
@@ -37,7 +37,7 @@ pub struct Shape {
     /// The clusters from whose backups it is restored; see [`Genesis::ancestors`].
     pub ancestors: Vec<(ClusterId, Timestamp)>,
     /// The limits used by apply.
-    pub limits: Limits,
+    pub limits: LedgerLimits,
     /// Heartbeat interval of a leader.
     pub heartbeat: Span,
     /// Time without a heartbeat after which a leader is suspected.
@@ -59,16 +59,16 @@ pub struct Shape {
     pub parts: usize,
 }
 
-impl Shape {
+impl ClusterShape {
     /// A cluster of `groups` groups with three or five replicas each, on separate or shared nodes.
-    pub fn draw(rng: &mut Rng, groups: u16) -> Shape {
+    pub fn draw(rng: &mut Rng, groups: u16) -> ClusterShape {
         let replicas = pick(rng, &[3, 3, 3, 5]);
         // Each group on its own nodes; all groups on the same nodes; or something in between.
         let nodes = pick(rng, &[groups * replicas, groups * replicas, replicas, replicas + 2]);
         let members = |group: u16| (0..replicas).map(|n| NodeId((group * replicas + n) % nodes + 1)).collect();
         let accounts = between(rng, 12, 60);
         let heartbeat = between(rng, 30, 80);
-        Shape {
+        ClusterShape {
             groups: (0..groups).map(|group| (GroupId(group + 1), members(group))).collect(),
             has_placement: false,
             zones: 0,
@@ -132,9 +132,9 @@ impl Shape {
     pub fn cluster(&self) -> ClusterMap {
         let founding = |(group, nodes): &(GroupId, Vec<NodeId>)| {
             let full = nodes.len() - self.witnesses.min(nodes.len().saturating_sub(1) / 2);
-            GroupFact::founding(*group, nodes.clone(), nodes[full..].to_vec())
+            GroupFact::bootstrap(*group, nodes.clone(), nodes[full..].to_vec())
         };
-        let mut map = ClusterMap::founding(
+        let mut map = ClusterMap::bootstrap(
             self.nodes()
                 .into_iter()
                 .filter(|node| Some(node) != self.spares.last())
@@ -176,8 +176,8 @@ impl Shape {
 }
 
 /// Usually the default limits; sometimes so small that clients reach them.
-fn limits(rng: &mut Rng) -> Limits {
-    let usual = Limits::default();
+fn limits(rng: &mut Rng) -> LedgerLimits {
+    let usual = LedgerLimits::default();
     let mut limits = usual;
     if rng.chance(30) {
         limits.waiting = pick(rng, &[2, 8, 64]);
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn every_account_has_an_owner_and_every_group_its_nodes() {
         for seed in 0..50 {
-            let shape = Shape::draw(&mut Rng::new(seed), 3);
+            let shape = ClusterShape::draw(&mut Rng::new(seed), 3);
             assert_eq!(shape.groups.len(), 3);
             for (group, nodes) in &shape.groups {
                 assert!([3, 5].contains(&nodes.len()));
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn what_is_left_of_a_shape_owns_everything() {
-        let mut shape = Shape::draw(&mut Rng::new(4), 3);
+        let mut shape = ClusterShape::draw(&mut Rng::new(4), 3);
         shape.restrict(2, 2);
         assert_eq!(shape.groups.iter().map(|(_, nodes)| nodes.len()).collect::<Vec<_>>(), [2, 2]);
         for account in 1..=shape.accounts {

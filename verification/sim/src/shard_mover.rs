@@ -4,7 +4,7 @@
 
 pub mod accounts;
 
-use drachma_protocol::ids::{AccountId, GroupId, MoveId, ShardId, Term};
+use drachma_protocol::ids::{AccountId, GroupId, MoveId, ShardGeneration, ShardId};
 use drachma_protocol::message::moves::{AccountOrder, Departure, DeparturePhase, Destination, MoveAction, MoveOrder};
 use drachma_protocol::message::operator::{MoveCall, OperatorCall};
 use drachma_protocol::model::Key;
@@ -21,7 +21,7 @@ use accounts::Accounts;
 
 /// An order, the group that gets it, and the time until it is sent, in microseconds.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct ScheduledOrder {
     /// The delay.
     pub after: u64,
     /// The group.
@@ -65,7 +65,7 @@ impl ShardMover {
     }
 
     /// Sets the groups that shall have shards.
-    pub fn follow(&mut self, groups: Vec<GroupId>) {
+    pub fn set_groups(&mut self, groups: Vec<GroupId>) {
         self.former.extend(&self.groups);
         self.former.retain(|group| !groups.contains(group));
         self.groups = groups;
@@ -77,19 +77,19 @@ impl ShardMover {
     }
 
     /// The orders of a turn, given the newest owners and the moves that are not decided.
-    pub fn orders(&mut self, map: &ShardMap, open: &[Departure]) -> Vec<Order> {
+    pub fn orders(&mut self, map: &ShardMap, open: &[Departure]) -> Vec<ScheduledOrder> {
         let mut orders = Vec::new();
         for record in open {
             let is_paused = matches!(record.phase, DeparturePhase::Paused(_));
             if self.rng.chance(if is_paused { 50 } else { 10 }) {
                 let action = if self.rng.chance(75) { self.start(record.to.target) } else { self.stop() };
-                orders.push(about(record, action));
+                orders.push(order_for_move(record, action));
             }
         }
         if let Some((group, turns)) = self.emptied.take().filter(|(_, turns)| *turns > 0) {
             self.emptied = Some((group, turns - 1));
             let all = map.shards_of(group).into_iter().filter_map(|shard| map.ownership(shard));
-            orders.extend(all.map(|shard| self.away(shard)));
+            orders.extend(all.map(|shard| self.move_away(shard)));
         } else {
             orders.extend(self.new_orders(map));
         }
@@ -97,7 +97,7 @@ impl ShardMover {
         orders
     }
 
-    fn new_orders(&mut self, map: &ShardMap) -> Vec<Order> {
+    fn new_orders(&mut self, map: &ShardMap) -> Vec<ScheduledOrder> {
         let shard = self.shard(map);
         let target = self.other(shard.owner);
         let first = shard.owner;
@@ -107,10 +107,13 @@ impl ShardMover {
             0..40 => vec![start],
             // Back at once, with a few tries.
             40..55 => {
-                let back = order(Ownership { term: Term(shard.term.0 + 1), owner: target, ..shard }, self.start(first));
+                let back = order(
+                    Ownership { generation: ShardGeneration(shard.generation.0 + 1), owner: target, ..shard },
+                    self.start(first),
+                );
                 [start]
                     .into_iter()
-                    .chain([1, 2, 4].map(|times| Order { after: times * soon, ..back.clone() }))
+                    .chain([1, 2, 4].map(|times| ScheduledOrder { after: times * soon, ..back.clone() }))
                     .collect()
             }
             // Two shards in opposite directions, which must not keep each other from draining.
@@ -119,15 +122,15 @@ impl ShardMover {
                 [start].into_iter().chain(opposite.map(|other| order(other, self.start(first)))).collect()
             }
             // Perhaps to two targets, of which only one may get the shard.
-            65..72 => vec![start, self.away(shard)],
-            72..82 => vec![start, Order { after: soon, ..order(shard, self.stop()) }],
+            65..72 => vec![start, self.move_away(shard)],
+            72..82 => vec![start, ScheduledOrder { after: soon, ..order(shard, self.stop()) }],
             // Stopped and started again, while messages of the first try are on their way.
             82..92 => {
                 let again = soon + exponential(&mut self.rng, self.duration / 4);
                 vec![
                     start,
-                    Order { after: soon, ..order(shard, self.stop()) },
-                    Order { after: again, ..self.away(shard) },
+                    ScheduledOrder { after: soon, ..order(shard, self.stop()) },
+                    ScheduledOrder { after: again, ..self.move_away(shard) },
                 ]
             }
             92..98 => vec![self.mistake(shard)],
@@ -139,11 +142,11 @@ impl ShardMover {
     }
 
     /// An order that must change nothing, unless a move makes it valid before it arrives.
-    fn mistake(&mut self, shard: Ownership) -> Order {
+    fn mistake(&mut self, shard: Ownership) -> ScheduledOrder {
         match self.rng.below(5) {
-            0 => self.away(Ownership { term: Term(shard.term.0 - 1), ..shard }),
-            1 => Order { group: self.other(shard.owner), ..self.away(shard) },
-            2 => self.away(Ownership { shard: ShardId(u16::MAX), ..shard }),
+            0 => self.move_away(Ownership { generation: ShardGeneration(shard.generation.0 - 1), ..shard }),
+            1 => ScheduledOrder { group: self.other(shard.owner), ..self.move_away(shard) },
+            2 => self.move_away(Ownership { shard: ShardId(u16::MAX), ..shard }),
             3 => order(shard, self.start(shard.owner)),
             _ => order(shard, self.start(GroupId(u16::MAX))),
         }
@@ -162,7 +165,7 @@ impl ShardMover {
         if others.is_empty() { group } else { pick(&mut self.rng, &others) }
     }
 
-    fn away(&mut self, shard: Ownership) -> Order {
+    fn move_away(&mut self, shard: Ownership) -> ScheduledOrder {
         let target = self.other(shard.owner);
         order(shard, self.start(target))
     }
@@ -182,20 +185,20 @@ impl ShardMover {
 }
 
 /// An order for a shard.
-pub fn order(Ownership { shard, term: generation, owner, .. }: Ownership, action: MoveAction) -> Order {
-    Order {
+pub fn order(Ownership { shard, generation, owner, .. }: Ownership, action: MoveAction) -> ScheduledOrder {
+    ScheduledOrder {
         after: 0,
         group: owner,
-        call: OperatorCall::Move(MoveCall { order: MoveOrder { shard, term: generation, action } }),
+        call: OperatorCall::Move(MoveCall { order: MoveOrder { shard, generation, action } }),
     }
 }
 
 /// An order for a move in progress.
-pub fn about(record: &Departure, action: MoveAction) -> Order {
-    let MoveId { shard, term: generation, source: owner, order: number, .. } = record.id;
-    if record.id.is_of_accounts() {
+pub fn order_for_move(record: &Departure, action: MoveAction) -> ScheduledOrder {
+    let MoveId { shard, generation, source: owner, order: number, .. } = record.id;
+    if record.id.is_account_move() {
         accounts::order(owner, AccountOrder { number, action, accounts: Vec::new() })
     } else {
-        order(Ownership { shard, term: generation, owner, guests: Default::default() }, action)
+        order(Ownership { shard, generation, owner, moved_accounts: Default::default() }, action)
     }
 }

@@ -9,32 +9,32 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::checkers::Class;
+use crate::checkers::ViolationClass;
 use crate::faults::{FaultKind, Swarm};
 use crate::plan::{Overrides, Plan};
 use crate::run::Simulation;
-use crate::trace::Keep;
-use crate::world::Outcome;
+use crate::trace::TraceRetention;
+use crate::world::RunOutcome;
 
 /// The limits of a search.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ShrinkLimits {
     /// Maximum duration.
     pub time: Duration,
     /// Maximum number of runs.
     pub runs: u64,
 }
 
-impl Default for Limits {
+impl Default for ShrinkLimits {
     /// Twenty seconds.
-    fn default() -> Limits {
-        Limits { time: Duration::from_secs(20), runs: 20_000 }
+    fn default() -> ShrinkLimits {
+        ShrinkLimits { time: Duration::from_secs(20), runs: 20_000 }
     }
 }
 
 /// A shrunk failure.
 #[derive(Clone, Debug)]
-pub struct Shrunk {
+pub struct ShrunkFailure {
     /// The plan that fails.
     pub plan: Plan,
     /// Events of its run.
@@ -47,17 +47,17 @@ pub struct Shrunk {
 
 /// The minimum time to recover, in microseconds. With less, even a healthy cluster fails: that run is short, but does
 /// not show the bug.
-const LEAST_REST: u64 = 10_000_000;
+const MIN_RECOVERY_TIME: u64 = 10_000_000;
 
 /// Up to this number, faults are left out one by one; if there are more, only halves are tried.
 const FEW_FAULTS: u64 = 60;
 
 /// Variations of the draws to try per step. Each round without success takes the next number.
-const PATIENCE: [u64; 4] = [1, 4, 12, 30];
+const VARIATIONS: [u64; 4] = [1, 4, 12, 30];
 
 /// One way to make a run smaller.
 #[derive(Clone, Debug)]
-enum Step {
+enum Reduction {
     Number(&'static str, u64),
     Kinds(BTreeSet<FaultKind>),
     Without(u64),
@@ -67,16 +67,16 @@ enum Step {
     Vary,
 }
 
-impl Step {
-    fn take(&self, with: &Overrides) -> Option<Overrides> {
+impl Reduction {
+    fn apply(&self, with: &Overrides) -> Option<Overrides> {
         let with = with.clone();
         match self {
-            Step::Number(name, value) => with.set(name, *value).ok(),
-            Step::Kinds(kinds) => Some(with.only(kinds.clone())),
-            Step::Without(fault) => Some(with.without(*fault)),
-            Step::Safety(length) => Some(with.safety(*length)),
-            Step::Liveness(length) => Some(with.liveness(Some(*length))),
-            Step::Vary => Some(with),
+            Reduction::Number(name, value) => with.set(name, *value).ok(),
+            Reduction::Kinds(kinds) => Some(with.only(kinds.clone())),
+            Reduction::Without(fault) => Some(with.without(*fault)),
+            Reduction::Safety(length) => Some(with.safety(*length)),
+            Reduction::Liveness(length) => Some(with.liveness(Some(*length))),
+            Reduction::Vary => Some(with),
         }
     }
 }
@@ -85,8 +85,8 @@ struct Search<'a> {
     simulation: &'a Simulation<'a>,
     stop: &'a AtomicBool,
     until: Instant,
-    limits: Limits,
-    wanted: (&'static str, Class),
+    limits: ShrinkLimits,
+    wanted: (&'static str, ViolationClass),
     best: Plan,
     // Events of the best run.
     events: u64,
@@ -100,10 +100,10 @@ struct Search<'a> {
 pub fn shrink(
     simulation: &Simulation<'_>,
     plan: &Plan,
-    outcome: &Outcome,
-    limits: Limits,
+    outcome: &RunOutcome,
+    limits: ShrinkLimits,
     stop: &AtomicBool,
-) -> Option<Shrunk> {
+) -> Option<ShrunkFailure> {
     let violation = outcome.ending.violation()?;
     let mut search = Search {
         simulation,
@@ -119,7 +119,7 @@ pub fn shrink(
         variation: plan.with.number("vary").unwrap_or(0),
     };
     search.descend();
-    Some(Shrunk { plan: search.best, events: search.events, before: outcome.events, runs: search.runs })
+    Some(ShrunkFailure { plan: search.best, events: search.events, before: outcome.events, runs: search.runs })
 }
 
 /// Real time, which no run can see.
@@ -131,9 +131,9 @@ fn wall_clock() -> Instant {
 impl Search<'_> {
     fn descend(&mut self) {
         let mut round = 0;
-        while let Some(variations) = PATIENCE.get(round) {
+        while let Some(variations) = VARIATIONS.get(round) {
             let before = self.events;
-            for step in self.steps() {
+            for step in self.reductions() {
                 if self.is_over() {
                     return;
                 }
@@ -149,8 +149,8 @@ impl Search<'_> {
     }
 
     /// Tries a step with the original draws and with variations.
-    fn attempt(&mut self, step: &Step, variations: u64) {
-        let Some(with) = step.take(&self.best.with) else { return };
+    fn attempt(&mut self, step: &Reduction, variations: u64) {
+        let Some(with) = step.apply(&self.best.with) else { return };
         if with != self.best.with && self.fails_sooner(with.clone()) {
             return;
         }
@@ -166,7 +166,7 @@ impl Search<'_> {
     fn fails_sooner(&mut self, with: Overrides) -> bool {
         self.runs += 1;
         let plan = Plan { seed: self.best.seed, with };
-        let outcome = self.simulation.run_plan(&plan, Keep::NOTHING, self.events);
+        let outcome = self.simulation.run_plan(&plan, TraceRetention::NOTHING, self.events);
         if !self.is_wanted(&outcome) || outcome.events >= self.events || !self.is_stuck_for_good(&plan) {
             return false;
         }
@@ -177,7 +177,7 @@ impl Search<'_> {
         true
     }
 
-    fn is_wanted(&self, outcome: &Outcome) -> bool {
+    fn is_wanted(&self, outcome: &RunOutcome) -> bool {
         outcome.ending.violation().is_some_and(|found| (found.checker, found.class) == self.wanted)
     }
 
@@ -185,20 +185,20 @@ impl Search<'_> {
     fn is_stuck_for_good(&self, plan: &Plan) -> bool {
         let with = plan.with.clone().liveness(None);
         !plan.with.has_liveness()
-            || self.is_wanted(&self.simulation.run_plan(&Plan { with, ..*plan }, Keep::NOTHING, u64::MAX))
+            || self.is_wanted(&self.simulation.run_plan(&Plan { with, ..*plan }, TraceRetention::NOTHING, u64::MAX))
     }
 
     /// What can be left out of the best run, the largest parts first.
-    fn steps(&self) -> Vec<Step> {
+    fn reductions(&self) -> Vec<Reduction> {
         let (swarm, _) = self.best.draw();
-        let has = |name| Overrides::found(&swarm, name).unwrap_or(0);
-        let mut steps = vec![Step::Vary];
-        if self.wanted.1 == Class::Liveness && swarm.bound() > LEAST_REST {
-            steps.extend([LEAST_REST, swarm.bound() / 2].map(Step::Liveness));
+        let has = |name| Overrides::value_in(&swarm, name).unwrap_or(0);
+        let mut steps = vec![Reduction::Vary];
+        if self.wanted.1 == ViolationClass::Liveness && swarm.recovery_bound() > MIN_RECOVERY_TIME {
+            steps.extend([MIN_RECOVERY_TIME, swarm.recovery_bound() / 2].map(Reduction::Liveness));
         }
         let mut less = |name: &'static str, values: &[u64]| {
             let fewer = values.iter().copied().filter(|value| *value < has(name));
-            steps.extend(fewer.map(|value| Step::Number(name, value)));
+            steps.extend(fewer.map(|value| Reduction::Number(name, value)));
         };
         let clients = has("clients");
         let operations = has("operations");
@@ -209,8 +209,8 @@ impl Search<'_> {
         less("operations", &[1, 2, 4, operations / 4, operations / 2, operations * 3 / 4]);
         less("in-flight", &[1]);
         less("batch", &[1]);
-        steps.extend(self.shorter(&swarm).map(Step::Safety));
-        steps.extend(self.calmer(&swarm));
+        steps.extend(self.shorter(&swarm).map(Reduction::Safety));
+        steps.extend(self.fewer_faults(&swarm));
         for option in [
             "destroy",
             "damage",
@@ -234,7 +234,7 @@ impl Search<'_> {
             "torn",
         ] {
             if has(option) > 0 {
-                steps.push(Step::Number(option, 0));
+                steps.push(Reduction::Number(option, 0));
             }
         }
         steps
@@ -245,22 +245,24 @@ impl Search<'_> {
         [16, 8, 4, 2].into_iter().map(move |part| length / part).chain([length * 3 / 4, length * 15 / 16])
     }
 
-    fn calmer(&self, swarm: &Swarm) -> Vec<Step> {
+    fn fewer_faults(&self, swarm: &Swarm) -> Vec<Reduction> {
         let mut kinds: BTreeSet<FaultKind> = swarm.kinds.iter().copied().collect();
         kinds.retain(|kind| !swarm.withheld.kinds.contains(kind));
         let mut steps = Vec::new();
         if !kinds.is_empty() {
-            steps.push(Step::Kinds(BTreeSet::new()));
+            steps.push(Reduction::Kinds(BTreeSet::new()));
         }
         if kinds.len() > 1 {
-            steps.extend(kinds.iter().map(|kind| Step::Kinds(BTreeSet::from([*kind]))));
-            let others = |kind| Step::Kinds(kinds.iter().copied().filter(|other| other != kind).collect());
+            steps.extend(kinds.iter().map(|kind| Reduction::Kinds(BTreeSet::from([*kind]))));
+            let others = |kind| Reduction::Kinds(kinds.iter().copied().filter(|other| other != kind).collect());
             steps.extend(kinds.iter().map(others));
         }
         if self.faults > 0 && !kinds.is_empty() {
-            steps.extend([self.faults / 4, self.faults / 2, self.faults - 1].map(|most| Step::Number("faults", most)));
+            steps.extend(
+                [self.faults / 4, self.faults / 2, self.faults - 1].map(|most| Reduction::Number("faults", most)),
+            );
             let skipped = &swarm.withheld.numbers;
-            steps.extend((0..self.faults.min(FEW_FAULTS)).filter(|n| !skipped.contains(n)).map(Step::Without));
+            steps.extend((0..self.faults.min(FEW_FAULTS)).filter(|n| !skipped.contains(n)).map(Reduction::Without));
         }
         steps
     }

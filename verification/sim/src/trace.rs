@@ -6,51 +6,51 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use drachma_protocol::message::address::Address;
-use drachma_protocol::role::Summary;
+use drachma_protocol::role::RoleSummary;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::checkers::Violation;
-use crate::rows;
 use crate::trace_event::TraceEvent;
+use crate::trace_rows;
 
 /// How much of the end of a trace is kept.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Keep {
+pub struct TraceRetention {
     /// Maximum number of lines; with zero no line is formatted.
     pub lines: usize,
     /// Maximum size in bytes, with line ends.
     pub bytes: usize,
     /// The format.
-    pub form: Form,
+    pub form: TraceFormat,
 }
 
 /// The format of a trace.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Form {
+pub enum TraceFormat {
     /// Plain text.
     Text,
     /// Rows of the trace viewer, with the states of the roles.
     Rows,
 }
 
-impl Keep {
+impl TraceRetention {
     /// Only the hash.
-    pub const NOTHING: Keep = Keep::lines(0);
+    pub const NOTHING: TraceRetention = TraceRetention::lines(0);
 
     /// The last lines, of any length.
-    pub const fn lines(lines: usize) -> Keep {
-        Keep { lines, bytes: usize::MAX, form: Form::Text }
+    pub const fn lines(lines: usize) -> TraceRetention {
+        TraceRetention { lines, bytes: usize::MAX, form: TraceFormat::Text }
     }
 
     /// The last lines that fit in this many bytes.
-    pub const fn bytes(bytes: usize) -> Keep {
-        Keep { lines: usize::MAX, bytes, form: Form::Text }
+    pub const fn bytes(bytes: usize) -> TraceRetention {
+        TraceRetention { lines: usize::MAX, bytes, form: TraceFormat::Text }
     }
 
     /// The last viewer rows that fit in this many bytes.
-    pub const fn rows(bytes: usize) -> Keep {
-        Keep { lines: usize::MAX, bytes, form: Form::Rows }
+    pub const fn rows(bytes: usize) -> TraceRetention {
+        TraceRetention { lines: usize::MAX, bytes, form: TraceFormat::Rows }
     }
 }
 
@@ -59,12 +59,12 @@ impl Keep {
 pub struct Trace {
     hash: u64,
     events: u64,
-    keep: Keep,
+    keep: TraceRetention,
     lines: VecDeque<Line>,
     bytes: usize,
     left_out: u64,
     // Format `Rows`: the latest state of each role.
-    states: BTreeMap<Address, Summary>,
+    states: BTreeMap<Address, RoleSummary>,
     // Format `Rows`: the state of each role before the first line kept.
     before: BTreeMap<Address, String>,
 }
@@ -78,7 +78,7 @@ struct Line {
 
 impl Trace {
     /// A trace that keeps this part of its end.
-    pub fn new(keep: Keep) -> Trace {
+    pub fn new(keep: TraceRetention) -> Trace {
         let states = BTreeMap::new();
         let before = BTreeMap::new();
         Trace { hash: 0, events: 0, keep, lines: VecDeque::new(), bytes: 0, left_out: 0, states, before }
@@ -97,21 +97,21 @@ impl Trace {
             return;
         }
         let text = match self.keep.form {
-            Form::Text => format!("{:>4}.{:06} {}", now / 1_000_000, now % 1_000_000, describe()),
-            Form::Rows => describe().row(now).to_line(),
+            TraceFormat::Text => format!("{:>4}.{:06} {}", now / 1_000_000, now % 1_000_000, describe()),
+            TraceFormat::Rows => describe().row(now).to_line(),
         };
         self.push(Line { text, state_of: None });
     }
 
     /// Whether it records the states of roles; computing one costs as much as a step.
     pub fn has_states(&self) -> bool {
-        self.keep.form == Form::Rows
+        self.keep.form == TraceFormat::Rows
     }
 
     /// Records the state of a role after a step.
-    pub fn state(&mut self, now: u64, role: Address, summary: Summary) {
+    pub fn state(&mut self, now: u64, role: Address, summary: RoleSummary) {
         if self.states.get(&role) != Some(&summary) {
-            let text = rows::state(now, role.into(), &summary).to_line();
+            let text = trace_rows::state(now, role.into(), &summary).to_line();
             self.states.insert(role, summary);
             self.push(Line { text, state_of: Some(role) });
         }
@@ -119,8 +119,8 @@ impl Trace {
 
     /// Records a failed check. Plain text omits it, since the report has it.
     pub fn violation(&mut self, now: u64, violation: &Violation) {
-        if self.keep.form == Form::Rows {
-            self.push(Line { text: rows::violation(now, violation).to_line(), state_of: None });
+        if self.keep.form == TraceFormat::Rows {
+            self.push(Line { text: trace_rows::violation(now, violation).to_line(), state_of: None });
         }
     }
 
@@ -160,16 +160,16 @@ impl Trace {
 
 #[cfg(test)]
 mod tests {
-    use super::{Keep, Trace, TraceEvent};
+    use super::{Trace, TraceEvent, TraceRetention};
 
-    fn tell(n: u64) -> TraceEvent<'static> {
+    fn numbered_event(n: u64) -> TraceEvent<'static> {
         TraceEvent::World("day", n.to_string())
     }
 
     #[test]
     fn the_hash_sees_time_content_and_order() {
         let hash = |events: &[(u64, &[u8])]| {
-            let mut trace = Trace::new(Keep::NOTHING);
+            let mut trace = Trace::new(TraceRetention::NOTHING);
             for (now, what) in events.iter() {
                 trace.event(*now, what, || unreachable!("nothing is kept"));
             }
@@ -182,9 +182,9 @@ mod tests {
 
     #[test]
     fn only_the_last_lines_are_kept_and_the_others_counted() {
-        let mut trace = Trace::new(Keep::lines(2));
+        let mut trace = Trace::new(TraceRetention::lines(2));
         for n in 0..5 {
-            trace.event(n, b"", || tell(n));
+            trace.event(n, b"", || numbered_event(n));
         }
         assert_eq!(trace.left_out(), 3);
         assert_eq!(trace.into_lines(), ["   0.000003 day 3", "   0.000004 day 4"]);
@@ -192,9 +192,9 @@ mod tests {
 
     #[test]
     fn what_is_kept_fits_its_bytes() {
-        let mut trace = Trace::new(Keep::bytes(40));
+        let mut trace = Trace::new(TraceRetention::bytes(40));
         for n in 0..5 {
-            trace.note(n, || tell(n));
+            trace.note(n, || numbered_event(n));
         }
         assert_eq!((trace.left_out(), trace.events()), (3, 0));
         assert_eq!(trace.into_lines(), ["   0.000003 day 3", "   0.000004 day 4"]);

@@ -8,7 +8,7 @@ use drachma_protocol::message::Message;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
 use drachma_protocol::role::Trace;
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 
 use crate::network::Endpoint;
 
@@ -46,7 +46,7 @@ impl fmt::Display for Party {
 
 /// A message, request or response.
 #[derive(Clone, Copy, Debug)]
-pub enum Content<'a> {
+pub enum TracedContent<'a> {
     /// A message between roles.
     Message(&'a Message),
     /// A client's request with its correlation id.
@@ -55,32 +55,32 @@ pub enum Content<'a> {
     Response(u64, &'a Response),
 }
 
-impl Content<'_> {
+impl TracedContent<'_> {
     /// The name of its kind.
     pub fn kind(&self) -> &'static str {
         match self {
-            Content::Message(Message::Paxos(message)) => message.kind(),
-            Content::Message(Message::Txn(message)) => message.kind(),
-            Content::Message(Message::Local(message)) => message.kind(),
-            Content::Request(_, request) => request.call.kind(),
-            Content::Response(_, response) => response.kind(),
+            TracedContent::Message(Message::Paxos(message)) => message.kind(),
+            TracedContent::Message(Message::Txn(message)) => message.kind(),
+            TracedContent::Message(Message::Local(message)) => message.kind(),
+            TracedContent::Request(_, request) => request.call.kind(),
+            TracedContent::Response(_, response) => response.kind(),
         }
     }
 }
 
-impl fmt::Display for Content<'_> {
+impl fmt::Display for TracedContent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Content::Message(message) => write!(f, "{message:?}"),
-            Content::Request(correlation, request) => write!(f, "#{correlation:x} {request:?}"),
-            Content::Response(correlation, response) => write!(f, "#{correlation:x} {response:?}"),
+            TracedContent::Message(message) => write!(f, "{message:?}"),
+            TracedContent::Request(correlation, request) => write!(f, "#{correlation:x} {request:?}"),
+            TracedContent::Response(correlation, response) => write!(f, "#{correlation:x} {response:?}"),
         }
     }
 }
 
 /// A message in transit, with its sender and receiver.
 #[derive(Clone, Copy, Debug)]
-pub struct Passing<'a> {
+pub struct TracedMessage<'a> {
     /// The sender.
     pub from: Party,
     /// The receiver.
@@ -88,22 +88,22 @@ pub struct Passing<'a> {
     /// The number of its frame, from 1; 0 within a node.
     pub number: u32,
     /// The content.
-    pub content: Content<'a>,
+    pub content: TracedContent<'a>,
 }
 
 /// One event. It borrows its data: most runs keep no trace, and those that do convert it to their own format.
 #[derive(Debug)]
 pub enum TraceEvent<'a> {
     /// Sent; it will arrive after this many microseconds.
-    Sent(Passing<'a>, u64),
+    Sent(TracedMessage<'a>, u64),
     /// Sent, and lost at once.
-    Lost(Passing<'a>),
+    Lost(TracedMessage<'a>),
     /// Arrived.
-    Arrived(Passing<'a>),
+    Arrived(TracedMessage<'a>),
     /// Passed from one role to another on the same node.
-    Handed(Passing<'a>),
+    Local(TracedMessage<'a>),
     /// A role makes records durable.
-    Persists(Address, PersistToken, &'a [Record]),
+    Persists(Address, PersistToken, &'a [WalRecord]),
     /// A role logs an event.
     Role(Address, &'a Trace),
     /// A role's deadline has passed.
@@ -119,12 +119,12 @@ pub enum TraceEvent<'a> {
 impl fmt::Display for TraceEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TraceEvent::Sent(Passing { from, to, content, .. }, after) => {
+            TraceEvent::Sent(TracedMessage { from, to, content, .. }, after) => {
                 write!(f, "{from} -> {to} {}, there after {after} us", content.kind())
             }
-            TraceEvent::Lost(Passing { from, to, content, .. }) => write!(f, "{from} -> {to} lost {content}"),
-            TraceEvent::Arrived(Passing { from, to, content, .. }) => write!(f, "{to} <- {from} {content}"),
-            TraceEvent::Handed(Passing { from, to, content, .. }) => write!(f, "{from} -> {to} {content}"),
+            TraceEvent::Lost(TracedMessage { from, to, content, .. }) => write!(f, "{from} -> {to} lost {content}"),
+            TraceEvent::Arrived(TracedMessage { from, to, content, .. }) => write!(f, "{to} <- {from} {content}"),
+            TraceEvent::Local(TracedMessage { from, to, content, .. }) => write!(f, "{from} -> {to} {content}"),
             TraceEvent::Persists(role, token, records) => {
                 write!(f, "{} persists {} {records:?}", Party::from(*role), token.0)
             }

@@ -8,7 +8,7 @@ use drachma_protocol::rng::Rng;
 use crate::client::key_ranges::KeyRanges;
 use crate::client::names::PREFIXES;
 use crate::draw::pick;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// Percentage of the versions of the file in which a user has fewer than all rights.
 const RESTRICTED: u64 = 15;
@@ -34,7 +34,7 @@ impl Rights {
     /// Every right, for a client.
     pub fn all(client: u32) -> Rights {
         let user = format!("c{client}").parse().expect("a valid name");
-        Rights { user, roles: &UserRole::OF_DATA, ledger: None, keys: None, names: None, max_amount: None }
+        Rights { user, roles: &UserRole::DATA_ROLES, ledger: None, keys: None, names: None, max_amount: None }
     }
 
     /// Those of the admin, who only changes the access list.
@@ -49,7 +49,7 @@ impl Rights {
 
     /// Whether these are all rights.
     pub fn are_all(&self) -> bool {
-        self.roles == UserRole::OF_DATA
+        self.roles == UserRole::DATA_ROLES
     }
 
     /// The only ledger that the user may read, if there is such a bound. Operators read everything.
@@ -58,7 +58,7 @@ impl Rights {
     }
 
     /// The rights of a client on a node at the time `now`. The file changes every `period`; both are in microseconds.
-    pub fn at(seed: u64, period: u64, (client, node): (u32, NodeId), now: u64, shape: &Shape) -> Rights {
+    pub fn at(seed: u64, period: u64, (client, node): (u32, NodeId), now: u64, shape: &ClusterShape) -> Rights {
         use UserRole::{Forcer, Importer, Manager, Operator, Poster, Reader};
         let lag = Rng::new(seed ^ u64::from(node.0)).below(3 * period);
         let mut rng = Rng::new(seed ^ (u64::from(client) << 48) ^ ((now + lag) / period) << 16);

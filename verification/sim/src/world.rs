@@ -25,30 +25,30 @@ mod events;
 mod faults;
 mod healing;
 mod operators;
-pub mod past;
 mod random;
 mod runtime;
+pub mod saved;
 pub mod scale;
 #[cfg(test)]
 mod tests;
 
-pub use clients::failover::Loss;
-pub use faults::scripted::Performed;
+pub use clients::failover::LeaderLoss;
+pub use faults::scripted::ScriptLog;
 
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::Input;
 
-use crate::checkers::{Checkers, Class};
+use crate::checkers::{Checkers, ViolationClass};
 use crate::client::Alarm;
 use crate::coverage::Coverage;
-use crate::ending::{Ending, NotJudged};
+use crate::ending::{NotJudged, RunVerdict};
 use crate::faults::{Injector, Swarm};
 use crate::history::History;
 use crate::leader_mover::LeaderMover;
-use crate::node::Assembly;
+use crate::node::SimulatedRoleFactory;
 use crate::panics;
 use crate::shop::ShopAlarm;
-use crate::trace::{Keep, Trace};
+use crate::trace::{Trace, TraceRetention};
 use crate::trace_event::TraceEvent;
 use checks::disaster::DisasterDrills;
 use checks::divergence::DivergenceCheck;
@@ -106,9 +106,9 @@ pub struct World<'a> {
 
 /// The result of a run.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct RunOutcome {
     /// The verdict.
-    pub ending: Ending,
+    pub ending: RunVerdict,
     /// The hash of the trace, which is equal for equal runs.
     pub hash: u64,
     /// The number of events.
@@ -118,7 +118,7 @@ pub struct Outcome {
     /// The number of faults drawn.
     pub faults: u64,
     /// The duration of the recovery after the healing, in simulated microseconds.
-    pub rest: u64,
+    pub recovery_time: u64,
     /// The longest permitted recovery, in simulated microseconds.
     pub bound: u64,
     /// The counts of everything that happened: faults, messages, transitions, timers, events of roles.
@@ -133,10 +133,16 @@ pub struct Outcome {
 
 impl<'a> World<'a> {
     /// Creates a world that keeps the last `lines` lines of its trace.
-    pub fn new(swarm: &'a Swarm, assembly: &'a dyn Assembly, checkers: Checkers, rng: &mut Rng, lines: usize) -> Self {
+    pub fn new(
+        swarm: &'a Swarm,
+        assembly: &'a dyn SimulatedRoleFactory,
+        checkers: Checkers,
+        rng: &mut Rng,
+        lines: usize,
+    ) -> Self {
         let mut streams = RandomStreams::new(rng);
         let clients = Clients::new(swarm, &mut streams);
-        let mut ctx = Context::new(swarm, assembly, checkers, streams.shared, Keep::lines(lines));
+        let mut ctx = Context::new(swarm, assembly, checkers, streams.shared, TraceRetention::lines(lines));
         let mut cluster = Cluster::new(swarm, streams.nodes, streams.network.clone());
 
         let mut creation = Creation::new(&swarm.shape, side_stream(&streams.base, b"init"));
@@ -176,7 +182,7 @@ impl<'a> World<'a> {
     }
 
     /// Keeps this part of the trace.
-    pub fn keep(mut self, keep: Keep) -> Self {
+    pub fn keep(mut self, keep: TraceRetention) -> Self {
         self.ctx.trace = Trace::new(keep);
         self
     }
@@ -190,7 +196,7 @@ impl<'a> World<'a> {
     /// Runs until everything has recovered, the time is over, or a violation is found. A role that panics is a
     /// violation, in builds that can catch panics. In some runs, the backup or the result of a recovery is then
     /// restored in a second world.
-    pub fn run(mut self) -> Outcome {
+    pub fn run(mut self) -> RunOutcome {
         self.run_catching_panics();
         let recovered = self.disasters.to_restore();
         let restores = self.ctx.ending.has_passed()
@@ -209,7 +215,7 @@ impl<'a> World<'a> {
     fn run_catching_panics(&mut self) {
         if let Err(text) = panics::catch(|| self.run_events()) {
             self.ctx.record(b"panic", || TraceEvent::World("PANIC", text.clone()));
-            self.ctx.fail("assertion", Class::Crash, text);
+            self.ctx.fail("assertion", ViolationClass::Crash, text);
         }
     }
 
@@ -240,26 +246,26 @@ impl<'a> World<'a> {
             }
             self.dispatch(event);
             if self.ctx.trace.events() > EVENT_LIMIT {
-                self.ctx.fail("world", Class::Liveness, "a role spins: too many events".to_owned());
+                self.ctx.fail("world", ViolationClass::Liveness, "a role spins: too many events".to_owned());
             }
         }
         // The checks of erasure and of a corrupted state follow the final checks, and may have been cut short.
         if !self.ctx.ending.has_failed() {
-            self.ctx.ending = Ending::NotJudged(NotJudged::Unfinished);
+            self.ctx.ending = RunVerdict::NotJudged(NotJudged::Unfinished);
         }
     }
 
-    fn outcome(self) -> Outcome {
+    fn outcome(self) -> RunOutcome {
         let recovered_at = self.divergence.corrupted.as_ref().map_or(self.ctx.now, |replica| replica.recovered_at);
         let recovered_at = self.erasure.deadline.as_ref().map_or(recovered_at, |deadline| deadline.recovered_at);
         let rest = recovered_at.saturating_sub(self.ctx.heals_at());
-        Outcome {
+        RunOutcome {
             ending: self.ctx.ending,
             hash: self.ctx.trace.hash(),
             events: self.ctx.trace.events(),
             length: self.ctx.now,
-            rest,
-            bound: self.ctx.swarm.bound(),
+            recovery_time: rest,
+            bound: self.ctx.swarm.recovery_bound(),
             coverage: self.ctx.coverage,
             history: self.ctx.history,
             faults: self.injector.drawn(),
@@ -305,7 +311,7 @@ impl<'a> World<'a> {
                 runtime.complete_io(ctx, cluster, node, role_slot, Input::SnapshotRead { slot, offset, piece });
             }
             Event::TaskDone { node, role_slot, task, .. } => {
-                let Ok(()) = task.carry_out(&mut cluster.nodes[node].disk.history());
+                let Ok(()) = task.execute(&mut cluster.nodes[node].disk.history());
                 runtime.complete_io(ctx, cluster, node, role_slot, Input::TaskDone);
             }
             Event::MapSaved { node, map, .. } => maps::on_map_saved(ctx, cluster, runtime, node, &map),
@@ -349,7 +355,9 @@ impl<'a> World<'a> {
             Event::Clog { node, until } => cluster.transport.clog(ctx, &cluster.nodes, node, until),
             Event::CrashAgain { node, crashes, .. } => cluster.crash_again(ctx, node, crashes),
             Event::DelayedProposal { number } => runtime.delayed.on_due(ctx, number),
-            Event::EndLinkFaults(links, faults) if !ctx.healed => cluster.transport.network.end_weather(&links, faults),
+            Event::EndLinkFaults(links, faults) if !ctx.healed => {
+                cluster.transport.network.remove_faults(&links, faults)
+            }
             Event::EndSlowdown { node, slow } if cluster.nodes[node].slow == slow => cluster.nodes[node].slow = 0,
             // The healing or a later fault has superseded these.
             Event::EndLinkFaults(..) | Event::EndSlowdown { .. } => {}
@@ -403,7 +411,7 @@ impl<'a> World<'a> {
         cluster.traps.armed = None;
         runtime.delayed.release_all(ctx);
         for node in cluster.nodes.iter_mut() {
-            node.disk.device_mut().relieve();
+            node.disk.device_mut().disarm_fault();
         }
         self.creation.heal(ctx, cluster);
         runtime.upgrader.heal(ctx, cluster);
@@ -421,7 +429,7 @@ fn schedule_first_turns(ctx: &mut Context<'_>) {
     let turns = [
         (true, SAMPLE_EVERY, Event::Sample),
         (swarm.malformed_client, SAMPLE_EVERY, Event::HostileTurn),
-        (swarm.moves.is_some(), SAMPLE_EVERY, Event::LeaderTransfer),
+        (swarm.leader_transfers.is_some(), SAMPLE_EVERY, Event::LeaderTransfer),
         (swarm.payments.is_some(), SAMPLE_EVERY, Event::Shop(ShopAlarm::Customer)),
         (swarm.controls.is_some(), SAMPLE_EVERY, Event::Shop(ShopAlarm::Case)),
         (swarm.controls.is_some(), SAMPLE_EVERY, Event::Periods),
@@ -430,8 +438,8 @@ fn schedule_first_turns(ctx: &mut Context<'_>) {
         (swarm.books.is_some(), SAMPLE_EVERY, Event::Books),
         (swarm.disasters > 0, SAMPLE_EVERY, Event::Disaster),
         (swarm.shard_moves.is_some(), SAMPLE_EVERY, Event::ShardTurn),
-        (swarm.clients.changing, SAMPLE_EVERY, Event::MemberTurn),
-        (swarm.clients.changing, members::FOLLOW_UP_EVERY, Event::FollowUp),
+        (swarm.clients.members_change, SAMPLE_EVERY, Event::MemberTurn),
+        (swarm.clients.members_change, members::FOLLOW_UP_EVERY, Event::FollowUp),
         (submitter::is_active(swarm), SAMPLE_EVERY, Event::Submit),
         (true, maps::EXCHANGE_EVERY, Event::ExchangeMaps),
         (swarm.repairs.is_some(), SAMPLE_EVERY, Event::Repair),

@@ -1,10 +1,10 @@
 //! A few short seeds and a small model, which are quick even without optimisation. The long runs are in `simulations/`.
 
-use drachma_sim::ending::{Ending, NotJudged};
-use drachma_sim::model::{self, Name, Options};
+use drachma_sim::ending::{NotJudged, RunVerdict};
+use drachma_sim::model::{self, ModelName, Options};
 use drachma_sim::plan::Plan;
 use drachma_sim::roles::REAL;
-use drachma_sim::trace::Keep;
+use drachma_sim::trace::TraceRetention;
 
 fn short(seed: u64) -> Plan {
     Plan { seed, with: "size=small,safety=2s".parse().expect("valid overrides") }
@@ -15,7 +15,7 @@ fn short_seeds_pass_all_checks() {
     let mut settled = 0;
     for seed in 1..3 {
         let plan = short(seed);
-        let outcome = REAL.run_plan(&plan, Keep::NOTHING, u64::MAX);
+        let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
         assert!(outcome.ending.has_passed(), "{plan}: {}", outcome.ending);
         settled += outcome.history.settled();
     }
@@ -23,16 +23,16 @@ fn short_seeds_pass_all_checks() {
 }
 
 #[test]
-fn a_run_that_is_stopped_early_is_not_judged() {
-    let whole = REAL.run_plan(&short(0), Keep::NOTHING, u64::MAX);
+fn a_run_that_is_stopped_early_is_not_checked() {
+    let whole = REAL.run_plan(&short(0), TraceRetention::NOTHING, u64::MAX);
     assert!(whole.ending.has_passed(), "{}", whole.ending);
-    let stopped = REAL.run_plan(&short(0), Keep::NOTHING, whole.events / 10);
-    assert_eq!(stopped.ending, Ending::NotJudged(NotJudged::Unfinished));
+    let stopped = REAL.run_plan(&short(0), TraceRetention::NOTHING, whole.events / 10);
+    assert_eq!(stopped.ending, RunVerdict::NotJudged(NotJudged::Unfinished));
 }
 
 #[test]
 fn a_transfer_across_groups_is_atomic_in_every_order_of_messages() {
-    let bounds = Options { elections: 0, crashes: 0, timers: 0, commands: 1, ..Options::of(Name::Commit) };
-    let report = model::check(Name::Commit, &bounds, &|_| {});
+    let bounds = Options { elections: 0, crashes: 0, timers: 0, commands: 1, ..Options::of(ModelName::Commit) };
+    let report = model::check(ModelName::Commit, &bounds, &|_| {});
     assert_eq!(report.conclusion(), model::Conclusion::Complete, "{:?}", report.progress);
 }

@@ -14,7 +14,7 @@ const PREFIX: &str = "drachma-bench-";
 /// The usual period of a quota. A short one keeps the pauses of a capped process short.
 const PERIOD_MICROS: u64 = 20_000;
 /// The smallest quota that the kernel accepts.
-const LEAST_QUOTA_MICROS: u64 = 1_000;
+const MIN_QUOTA_MICROS: u64 = 1_000;
 /// How often, and at which interval, the removal of a cgroup is tried while its processes end.
 const REMOVALS: (u32, Duration) = (100, Duration::from_millis(20));
 
@@ -30,7 +30,7 @@ impl Quota {
 
     /// The CPU time per period, and the period.
     fn micros(self) -> (u64, u64) {
-        let quota = (PERIOD_MICROS * self.0 / 100).max(LEAST_QUOTA_MICROS);
+        let quota = (PERIOD_MICROS * self.0 / 100).max(MIN_QUOTA_MICROS);
         (quota, quota * 100 / self.0)
     }
 }
@@ -44,14 +44,14 @@ pub(super) enum Version {
 
 /// A cgroup whose children have the `cpu` controller.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Parent {
+pub(super) struct ParentCgroup {
     path: PathBuf,
     pub(super) version: Version,
 }
 
-impl Parent {
+impl ParentCgroup {
     /// The root of the hierarchy with the `cpu` controller, given the text of `/proc/self/mounts`.
-    pub(super) fn find(mounts: &str) -> Result<Parent, Failure> {
+    pub(super) fn find(mounts: &str) -> Result<ParentCgroup, Failure> {
         let with_cpu = |line: &str| {
             let [_, path, kind, options, ..] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
             let path = PathBuf::from(path);
@@ -63,19 +63,19 @@ impl Parent {
             .then_some(path)
         };
         let path = mounts.lines().find_map(with_cpu);
-        Parent::at(
+        ParentCgroup::at(
             path.ok_or_else(|| Failure::usage("cannot cap nodes: no cgroups with the `cpu` controller are mounted"))?,
         )
     }
 
     /// The cgroup with this directory.
-    pub(super) fn at(path: PathBuf) -> Result<Parent, Failure> {
+    pub(super) fn at(path: PathBuf) -> Result<ParentCgroup, Failure> {
         let control = path.join("cgroup.subtree_control");
         let failure = || Failure::usage(format!("cannot cap nodes: {} has no `cpu` controller", path.display()));
         if path.join("cpu.cfs_quota_us").exists() {
-            Ok(Parent { path, version: Version::V1 })
+            Ok(ParentCgroup { path, version: Version::V1 })
         } else if lists_cpu(&control) {
-            Ok(Parent { path, version: Version::V2 })
+            Ok(ParentCgroup { path, version: Version::V2 })
         } else if control.exists() {
             // That changes how the machine schedules its other programs, so it is left to the user.
             Err(failure().hint(format!("enable it with `echo +cpu >{}`", control.display())))
@@ -86,7 +86,7 @@ impl Parent {
 
     /// Creates the cgroups for this many processes. Also removes those that a killed run has left behind.
     pub(super) fn create(&self, count: u64) -> Result<Cgroups, Failure> {
-        for entry in fs::read_dir(&self.path).map_err(|error| cannot(&self.path, &error))?.flatten() {
+        for entry in fs::read_dir(&self.path).map_err(|error| cgroup_error(&self.path, &error))?.flatten() {
             let name = entry.file_name();
             let owner = name.to_str().and_then(|name| name.strip_prefix(PREFIX));
             if owner.is_some_and(|process| !Path::new("/proc").join(process).exists()) {
@@ -95,11 +95,11 @@ impl Parent {
         }
         let top = self.path.join(format!("{PREFIX}{}", std::process::id()));
         let version = self.version;
-        fs::create_dir_all(&top).map_err(|error| cannot(&top, &error))?;
+        fs::create_dir_all(&top).map_err(|error| cgroup_error(&top, &error))?;
         let cgroups =
-            Cgroups { each: (1..=count).map(|number| top.join(format!("n{number}"))).collect(), top, version };
-        for path in &cgroups.each {
-            fs::create_dir_all(path).map_err(|error| cannot(path, &error))?;
+            Cgroups { children: (1..=count).map(|number| top.join(format!("n{number}"))).collect(), top, version };
+        for path in &cgroups.children {
+            fs::create_dir_all(path).map_err(|error| cgroup_error(path, &error))?;
             if version == Version::V2 {
                 write(path, "cgroup.type", "threaded")?;
             }
@@ -120,17 +120,17 @@ impl Parent {
 #[derive(Debug)]
 pub(super) struct Cgroups {
     top: PathBuf,
-    each: Vec<PathBuf>,
+    children: Vec<PathBuf>,
     version: Version,
 }
 
 impl Cgroups {
     /// Caps each process, except for the threads that are listed with it.
     pub(super) fn cap(&self, processes: &[(u32, Vec<u32>)], quota: Quota) -> Result<Caps<'_>, Failure> {
-        assert_eq!(processes.len(), self.each.len(), "each process has its own cgroup");
+        assert_eq!(processes.len(), self.children.len(), "each process has its own cgroup");
         let caps = Caps(self);
         let (quota, period) = quota.micros();
-        for ((process, exempt), path) in processes.iter().zip(&self.each) {
+        for ((process, exempt), path) in processes.iter().zip(&self.children) {
             let threads = match self.version {
                 Version::V1 => {
                     write(path, "cpu.cfs_period_us", period)?;
@@ -172,16 +172,16 @@ impl Caps<'_> {
     pub(super) fn throttled(&self) -> Result<Vec<u64>, Failure> {
         let of = |path: &PathBuf| {
             let path = path.join("cpu.stat");
-            let text = fs::read_to_string(&path).map_err(|error| cannot(&path, &error))?;
-            Ok(crate::cost::line(&text, "nr_throttled"))
+            let text = fs::read_to_string(&path).map_err(|error| cgroup_error(&path, &error))?;
+            Ok(crate::cost::labelled_number(&text, "nr_throttled"))
         };
-        self.0.each.iter().map(of).collect()
+        self.0.children.iter().map(of).collect()
     }
 }
 
 impl Drop for Caps<'_> {
     fn drop(&mut self) {
-        for path in &self.0.each {
+        for path in &self.0.children {
             // If that fails, the process only ends more slowly.
             let _ = match self.0.version {
                 Version::V1 => write(path, "cpu.cfs_quota_us", -1),
@@ -199,7 +199,8 @@ fn lists_cpu(file: &Path) -> bool {
 fn write(cgroup: &Path, file: &str, value: impl std::fmt::Display) -> Result<(), Failure> {
     let path = cgroup.join(file);
     let file = OpenOptions::new().append(true).create(true).open(&path);
-    file.and_then(|mut file| file.write_all(format!("{value}\n").as_bytes())).map_err(|error| cannot(&path, &error))
+    file.and_then(|mut file| file.write_all(format!("{value}\n").as_bytes()))
+        .map_err(|error| cgroup_error(&path, &error))
 }
 
 /// Removes a cgroup and those below it. Their files go with them.
@@ -210,7 +211,7 @@ fn remove(cgroup: &Path) -> io::Result<()> {
     fs::remove_dir(cgroup)
 }
 
-fn cannot(path: &Path, error: &io::Error) -> Failure {
+fn cgroup_error(path: &Path, error: &io::Error) -> Failure {
     let failure = Failure::usage(format!("cannot cap nodes: {}: {error}", path.display()));
     match error.kind() {
         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
@@ -239,16 +240,16 @@ mod tests {
     /// Caps two processes at 7 % and lifts the caps. Returns what was written to each file but those of the second
     /// process.
     fn written(root: &TempDir) -> Vec<String> {
-        let cgroups = Parent::at(root.path().to_owned()).unwrap().create(2).unwrap();
+        let cgroups = ParentCgroup::at(root.path().to_owned()).unwrap().create(2).unwrap();
         let caps = cgroups.cap(&[(10, vec![11]), (20, vec![21, 22])], Quota(7)).unwrap();
-        for (path, count) in cgroups.each.iter().zip([5, 6]) {
+        for (path, count) in cgroups.children.iter().zip([5, 6]) {
             fs::write(path.join("cpu.stat"), format!("nr_periods 9\nnr_throttled {count}\n")).unwrap();
         }
         assert_eq!(caps.throttled().unwrap(), [5, 6]);
         drop(caps);
         let top = cgroups.top.clone();
         let mut all = Vec::new();
-        for directory in cgroups.each.iter().chain([&top]) {
+        for directory in cgroups.children.iter().chain([&top]) {
             for file in
                 fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file())
             {
@@ -299,8 +300,8 @@ mod tests {
         let off = tree(&[("cgroup.controllers", "cpu io"), ("cgroup.subtree_control", "io")]);
         let mount = |root: &TempDir, rest: &str| format!("cgroup {} {rest} 0 0\n", root.path().display());
         let others = mount(&bare, "cgroup rw,cpuset") + &mount(&bare, "cgroup2 rw");
-        let find = |last: String| Parent::find(&(others.clone() + &last));
-        let found = |root: &TempDir, version| Parent { path: root.path().to_owned(), version };
+        let find = |last: String| ParentCgroup::find(&(others.clone() + &last));
+        let found = |root: &TempDir, version| ParentCgroup { path: root.path().to_owned(), version };
         assert_eq!(find(mount(&v1, "cgroup rw,cpu,cpuacct")).unwrap(), found(&v1, Version::V1));
         assert_eq!(find(mount(&v2, "cgroup2 rw")).unwrap(), found(&v2, Version::V2));
         assert!(find(mount(&off, "cgroup2 rw")).unwrap_err().hint.unwrap().contains("echo +cpu"));
@@ -314,13 +315,13 @@ mod tests {
         for top in [&killed, &running].iter() {
             fs::create_dir_all(top.join("n1")).unwrap();
         }
-        drop(Parent::at(root.path().to_owned()).unwrap().create(1).unwrap());
+        drop(ParentCgroup::at(root.path().to_owned()).unwrap().create(1).unwrap());
         assert!(!killed.exists() && running.exists());
     }
 
     #[test]
     fn missing_rights_come_with_advice() {
-        let failure = cannot(Path::new("/sys/fs/cgroup/x"), &ErrorKind::PermissionDenied.into());
+        let failure = cgroup_error(Path::new("/sys/fs/cgroup/x"), &ErrorKind::PermissionDenied.into());
         assert!(failure.hint.unwrap().contains("as root"));
     }
 

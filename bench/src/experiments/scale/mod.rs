@@ -22,12 +22,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::experiments::payer::{Home, Work};
-use cgroup::Parent;
+use crate::experiments::payer::{Home, PaymentKind};
+use cgroup::ParentCgroup;
 use report::Record;
 
 /// The quota for which [`Workload::clients`] are chosen, in percent.
-const USUAL_QUOTA: u64 = 7;
+const DEFAULT_QUOTA: u64 = 7;
 /// An overloaded cluster has this many times the clients.
 const OVERLOAD: u64 = 3;
 
@@ -53,7 +53,7 @@ pub(crate) struct ScaleOptions {
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = value_parser!(u64).range(1..=7))]
     replicas: u64,
     /// Each node's share of a core
-    #[arg(long, default_value_t = USUAL_QUOTA, value_name = "PERCENT", value_parser = value_parser!(u64).range(1..=100))]
+    #[arg(long, default_value_t = DEFAULT_QUOTA, value_name = "PERCENT", value_parser = value_parser!(u64).range(1..=100))]
     quota: u64,
     /// Runs per row; with 0, only show and draw the --results
     #[arg(long, default_value_t = 5, value_name = "COUNT", value_parser = value_parser!(u64).range(0..=1000))]
@@ -103,18 +103,18 @@ enum Workload {
 }
 
 impl Workload {
-    fn work(self) -> Work {
+    fn payment_kind(self) -> PaymentKind {
         match self {
-            Workload::Singles => Work::Raw,
-            Workload::Batches => Work::RawBatch,
-            Workload::Holds => Work::RawHold,
-            Workload::Named => Work::Named(Home::Payer),
-            Workload::NamedHash => Work::Named(Home::Hash),
-            Workload::Http => Work::Http(Home::Payer),
+            Workload::Singles => PaymentKind::Raw,
+            Workload::Batches => PaymentKind::RawBatch,
+            Workload::Holds => PaymentKind::RawHold,
+            Workload::Named => PaymentKind::Named(Home::Payer),
+            Workload::NamedHash => PaymentKind::Named(Home::Hash),
+            Workload::Http => PaymentKind::Http(Home::Payer),
         }
     }
 
-    /// Clients per group at [`USUAL_QUOTA`]. With far fewer, the pauses of the caps limit the rate; with far more,
+    /// Clients per group at [`DEFAULT_QUOTA`]. With far fewer, the pauses of the caps limit the rate; with far more,
     /// responses take so long that clients send requests again.
     fn clients(self) -> u64 {
         match self {
@@ -171,10 +171,10 @@ impl ScaleOptions {
         let quota = self.quota;
         let mut setups = Vec::new();
         for &workload in workloads {
-            let clients = self.clients.unwrap_or((workload.clients() * quota).div_ceil(USUAL_QUOTA).max(2));
+            let clients = self.clients.unwrap_or((workload.clients() * quota).div_ceil(DEFAULT_QUOTA).max(2));
             for &partners in &self.partners {
                 // Creating named accounts takes time, and so does moving accounts.
-                let is_slow = workload.work().is_named() || partners == Partners::Communities;
+                let is_slow = workload.payment_kind().is_named() || partners == Partners::Communities;
                 let accounts = self.accounts.unwrap_or(if is_slow { 10_000 } else { 100_000 });
                 let setup = |&groups| Setup { workload, partners, replicas, accounts, quota, clients, groups };
                 setups.extend(self.groups.iter().map(setup));
@@ -183,10 +183,10 @@ impl ScaleOptions {
         setups
     }
 
-    fn parent(&self) -> Result<Parent, Failure> {
+    fn parent(&self) -> Result<ParentCgroup, Failure> {
         let parent = match &self.cgroup {
-            Some(path) => Parent::at(path.clone())?,
-            None => Parent::find(&std::fs::read_to_string("/proc/self/mounts")?)?,
+            Some(path) => ParentCgroup::at(path.clone())?,
+            None => ParentCgroup::find(&std::fs::read_to_string("/proc/self/mounts")?)?,
         };
         eprintln!("each node gets {} % of a core, by cgroups {:?}", self.quota, parent.version);
         Ok(parent)

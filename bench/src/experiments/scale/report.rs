@@ -8,7 +8,7 @@ use plotters::prelude::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::run::{Limit, Measured};
+use super::run::{Bottleneck, ScaleMeasurement};
 use super::{Partners, Setup, Workload, word};
 use crate::experiments::spread::spread;
 
@@ -21,7 +21,7 @@ pub(super) struct Record {
     #[serde(flatten)]
     pub(super) setup: Setup,
     #[serde(flatten)]
-    pub(super) measured: Measured,
+    pub(super) measured: ScaleMeasurement,
     /// The rate of a single group in the same round.
     pub(super) one_group_rate: f64,
 }
@@ -44,8 +44,8 @@ impl Row<'_> {
         median(self.all(of))
     }
 
-    fn limit(&self) -> Limit {
-        Limit::of(self.median(|run| run.measured.throttled), self.median(|run| run.measured.generator))
+    fn limit(&self) -> Bottleneck {
+        Bottleneck::of(self.median(|run| run.measured.throttled), self.median(|run| run.measured.generator))
     }
 }
 
@@ -69,22 +69,22 @@ fn title(Setup { workload, partners, groups, .. }: Setup) -> String {
     }
 }
 
-fn limit_word(limit: Limit) -> &'static str {
+fn limit_word(limit: Bottleneck) -> &'static str {
     match limit {
-        Limit::Nodes => "nodes",
-        Limit::Generator => "load generator",
-        Limit::Waiting => "waiting",
+        Bottleneck::Nodes => "nodes",
+        Bottleneck::Generator => "load generator",
+        Bottleneck::Waiting => "waiting",
     }
 }
 
 /// One run in a line.
-pub(super) fn summary(setup: Setup, measured: &Measured) -> String {
-    let Measured { rate, nodes_cpu_us, throttled, generator, sent_again, .. } = measured;
+pub(super) fn summary(setup: Setup, measured: &ScaleMeasurement) -> String {
+    let ScaleMeasurement { rate, nodes_cpu_us, throttled, generator, sent_again, .. } = measured;
     format!(
         "{}: {rate:.0}/s, nodes' CPU {nodes_cpu_us:.1} us, {sent_again} sent again, throttled {throttled:.0} %, generator \
          {generator:.0} %, limit: {}",
         title(setup),
-        limit_word(Limit::of(*throttled, *generator))
+        limit_word(Bottleneck::of(*throttled, *generator))
     )
 }
 
@@ -127,9 +127,9 @@ pub(super) fn table(records: &[Record]) -> String {
 pub(super) fn advice(records: &[Record]) -> Vec<String> {
     let warning = |(setup, row): (Setup, Row<'_>)| {
         let advice = match row.limit() {
-            Limit::Nodes => return None,
-            Limit::Generator => "the load generator was the limit; lower --quota",
-            Limit::Waiting => "no node was saturated; raise --clients, or stop other programs",
+            Bottleneck::Nodes => return None,
+            Bottleneck::Generator => "the load generator was the limit; lower --quota",
+            Bottleneck::Waiting => "no node was saturated; raise --clients, or stop other programs",
         };
         Some(format!("warning: {}: {advice}", title(setup)))
     };
@@ -139,7 +139,7 @@ pub(super) fn advice(records: &[Record]) -> Vec<String> {
 /// Plots capacity against groups as an SVG, with a panel for each kind of partners. It has only the rows in which the
 /// nodes were the bottleneck.
 pub(super) fn plot(records: &[Record]) -> Result<String, String> {
-    let valid = rows(records).into_iter().filter(|(setup, row)| setup.groups > 1 && row.limit() == Limit::Nodes);
+    let valid = rows(records).into_iter().filter(|(setup, row)| setup.groups > 1 && row.limit() == Bottleneck::Nodes);
     let several: Vec<&Record> = valid.flat_map(|(_, row)| row.0).collect();
     if several.is_empty() {
         return Err("there is nothing to draw without runs of several groups whose nodes were the limit".to_owned());
@@ -207,7 +207,7 @@ mod tests {
         let workload = Workload::Singles;
         let partners = Partners::Random;
         let setup = Setup { workload, partners, replicas: 1, accounts: 1000, quota: 7, clients: 10, groups };
-        let measured = Measured { rate, throttled: 99.0, generator: 30.0, ..Measured::default() };
+        let measured = ScaleMeasurement { rate, throttled: 99.0, generator: 30.0, ..ScaleMeasurement::default() };
         Record { setup, measured, one_group_rate }
     }
 

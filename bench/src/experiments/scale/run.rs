@@ -7,30 +7,32 @@ use std::time::{Duration, Instant};
 
 use drachma::cli::exit::Failure;
 use drachma::local::temporary_directory;
-use drachma_admin::audit::{self, SETTLE, Verdict};
-use drachma_bench::http::Site;
+use drachma_admin::audit::{self, AuditVerdict, SETTLE_TIMEOUT};
+use drachma_bench::http::HttpEndpoints;
 use drachma_client::Client;
 use drachma_client::books::Books;
 use drachma_config::TlsMode;
 use drachma_formats::plan_file;
 use drachma_protocol::ids::AccountId;
-use drachma_protocol::placement::plan::reshard::{PLAN_LIMIT, Present, SAMPLE_LIMIT, Sample, for_workload};
+use drachma_protocol::placement::plan::reshard::{
+    CurrentPlacement, PLAN_LIMIT, SAMPLE_LIMIT, TrafficSample, for_workload,
+};
 use drachma_workload::communities::{Communities, Settings};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::cgroup::{Caps, Parent, Quota};
+use super::cgroup::{Caps, ParentCgroup, Quota};
 use super::{Partners, ScaleOptions, Setup};
 use crate::cluster::{self, Cluster};
-use crate::cost::{Spent, threads};
-use crate::experiments::payer::{Draw, Payer, pair};
+use crate::cost::{UsageSnapshot, threads};
+use crate::experiments::payer::{AccountSampler, Payer, pair};
 
 /// Connections to each node, which the clients share.
 const CONNECTIONS: usize = 2;
 /// The thread that fills new log segments with zeros is not capped. That would take a node's quota for seconds, and in
 /// a short run it happens once or twice on every node, whatever the rate.
-const EXEMPT: &str = "log-prepare";
+const EXEMPT_THREAD: &str = "log-prepare";
 /// The accounts of a community, and the percentage of its payments that go to a random account.
 const COMMUNITY: (u64, u64) = (10, 2);
 /// The payments per account from which the moves are planned.
@@ -43,7 +45,7 @@ const SATURATED: f64 = 80.0;
 
 /// The result of a run whose audit was clean.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Measured {
+pub(super) struct ScaleMeasurement {
     /// Payments per second.
     pub(super) rate: f64,
     /// The same in the slower half of the measurement.
@@ -63,27 +65,27 @@ pub(super) struct Measured {
 
 /// What has limited the rate.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Limit {
+pub(super) enum Bottleneck {
     Nodes,
     Generator,
     /// Neither was busy: there are too few clients, or other programs took the cores.
     Waiting,
 }
 
-impl Limit {
-    /// Takes the percentages of [`Measured`].
-    pub(super) fn of(throttled: f64, generator: f64) -> Limit {
+impl Bottleneck {
+    /// Takes the percentages of [`ScaleMeasurement`].
+    pub(super) fn of(throttled: f64, generator: f64) -> Bottleneck {
         if generator >= BUSY_GENERATOR {
-            Limit::Generator
+            Bottleneck::Generator
         } else if throttled >= SATURATED {
-            Limit::Nodes
+            Bottleneck::Nodes
         } else {
-            Limit::Waiting
+            Bottleneck::Waiting
         }
     }
 }
 
-impl Measured {
+impl ScaleMeasurement {
     /// Why this overloaded run counts as a collapse: a payment has failed, or either half of the measurement had less
     /// than half of the usual rate.
     pub(super) fn collapse(&self, usual_rate: f64) -> Option<String> {
@@ -104,11 +106,15 @@ struct Progress {
 ///
 /// # Errors
 /// If the nodes cannot be started or capped, or the audit is not clean.
-pub(super) async fn run(setup: Setup, options: &ScaleOptions, parent: &Parent) -> Result<Measured, Failure> {
+pub(super) async fn run(
+    setup: Setup,
+    options: &ScaleOptions,
+    parent: &ParentCgroup,
+) -> Result<ScaleMeasurement, Failure> {
     let Setup { groups, replicas, accounts, .. } = setup;
     // On every path the caps are lifted first, then the nodes end, and then their cgroups are removed.
     let cgroups = parent.create(groups * replicas)?;
-    let (mut cluster, site) = if setup.workload.work().is_named() {
+    let (mut cluster, site) = if setup.workload.payment_kind().is_named() {
         Cluster::with_http(groups, replicas, accounts, None).await.map(|(cluster, site)| (cluster, Some(site)))?
     } else {
         (Cluster::start(groups, replicas, accounts, None, TlsMode::Off).await?, None)
@@ -116,11 +122,11 @@ pub(super) async fn run(setup: Setup, options: &ScaleOptions, parent: &Parent) -
     let operator = cluster.connect().await?;
     let draw = partners(setup, &mut cluster, &operator).await?;
     let payers = payers(setup, &cluster, site.as_ref(), &draw).await?;
-    let nodes: Vec<u32> = Spent::now(&operator).await.node_processes().collect();
+    let nodes: Vec<u32> = UsageSnapshot::now(&operator).await.node_processes().collect();
     if nodes.len() as u64 != groups * replicas {
         return Err(Failure::failed(format!("only {} of {} nodes respond", nodes.len(), groups * replicas)));
     }
-    let exempt = |node| threads(node).filter(|thread| thread.name == EXEMPT).map(|thread| thread.id).collect();
+    let exempt = |node| threads(node).filter(|thread| thread.name == EXEMPT_THREAD).map(|thread| thread.id).collect();
     // Cap the nodes before the load begins, so that no backlog is left from a time of higher speed.
     let caps = cgroups.cap(&nodes.iter().map(|node| (*node, exempt(*node))).collect::<Vec<_>>(), Quota(setup.quota))?;
 
@@ -136,18 +142,18 @@ pub(super) async fn run(setup: Setup, options: &ScaleOptions, parent: &Parent) -
     drop(caps);
 
     let payers = clients.join_all().await;
-    let sent_again = payers.iter().map(Payer::sent_again).sum();
+    let sent_again = payers.iter().map(Payer::retries).sum();
     let acknowledged = payers.into_iter().flat_map(|payer| payer.acknowledged);
-    let audit = audit::audit(&operator, cluster.opening(), acknowledged, SETTLE).await;
-    if audit.verdict != Verdict::Clean {
+    let audit = audit::audit(&operator, cluster.opening(), acknowledged, SETTLE_TIMEOUT).await;
+    if audit.verdict != AuditVerdict::Clean {
         return Err(Failure::failed(format!("the audit is not clean:\n{}", audit.findings.join("\n"))));
     }
-    Ok(Measured { sent_again, failure: progress.failure.take(), ..measured })
+    Ok(ScaleMeasurement { sent_again, failure: progress.failure.take(), ..measured })
 }
 
 /// How the clients draw their accounts. For communities it moves the accounts first.
-async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Result<Draw, Failure> {
-    let kind = setup.workload.work();
+async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Result<AccountSampler, Failure> {
+    let kind = setup.workload.payment_kind();
     let accounts = setup.accounts;
     match setup.partners {
         Partners::Random => Ok(Rc::new(move |rng| pair(rng, accounts))),
@@ -168,11 +174,11 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
             let communities = RefCell::new(Communities::new(settings, 1));
             let draw = move || communities.borrow_mut().draw().map(|AccountId(id)| id as u64 - 1);
             let ids: Vec<_> = (0..accounts).map(|index| kind.account(index)).collect();
-            let mut sample = Sample::default();
+            let mut sample = TrafficSample::default();
             for _ in 0..(accounts * SAMPLED).min(SAMPLE_LIMIT as u64) {
                 sample.push(draw().map(|index| ids[index as usize]));
             }
-            let plan = for_workload(&sample, &Present::new(operator.map().map), PLAN_LIMIT);
+            let plan = for_workload(&sample, &CurrentPlacement::new(operator.map().map), PLAN_LIMIT);
             let directory = temporary_directory()?;
             let file = directory.path().join("plan.txt");
             crate::run::write(&file, &plan_file::write("", &plan.moves))?;
@@ -183,8 +189,13 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
 }
 
 /// Connects all clients.
-async fn payers(setup: Setup, cluster: &Cluster, site: Option<&Site>, draw: &Draw) -> Result<Vec<Payer>, Failure> {
-    let kind = setup.workload.work();
+async fn payers(
+    setup: Setup,
+    cluster: &Cluster,
+    site: Option<&HttpEndpoints>,
+    draw: &AccountSampler,
+) -> Result<Vec<Payer>, Failure> {
+    let kind = setup.workload.payment_kind();
     let mut connections = Vec::new();
     let mut payers = Vec::new();
     for _ in 0..CONNECTIONS {
@@ -220,7 +231,7 @@ async fn watch(
     nodes: &[u32],
     progress: &Progress,
     duration: Duration,
-) -> Result<Measured, Failure> {
+) -> Result<ScaleMeasurement, Failure> {
     let own = [std::process::id()];
     let throttled = caps.throttled()?;
     let nodes_cpu = CpuTimes::of(nodes);
@@ -233,23 +244,23 @@ async fn watch(
     let seconds = |from: usize, to: usize| (samples[to].0 - samples[from].0).as_secs_f64();
     let rate = |from: usize, to: usize| (samples[to].1 - samples[from].1) as f64 / seconds(from, to);
     let periods = caps.throttled()?.into_iter().zip(throttled).map(|(now, before)| now - before).max().unwrap_or(0);
-    Ok(Measured {
+    Ok(ScaleMeasurement {
         rate: rate(0, 2),
         slower_half_rate: rate(0, 1).min(rate(1, 2)),
         nodes_cpu_us: 1e6 * CpuTimes::of(nodes).since(&nodes_cpu) / (samples[2].1 - samples[0].1).max(1) as f64,
         throttled: (100.0 * periods as f64 * quota.period().as_secs_f64() / seconds(0, 2)).min(100.0),
         generator: 100.0 * CpuTimes::of(&own).since(&own_cpu) / seconds(0, 2),
-        ..Measured::default()
+        ..ScaleMeasurement::default()
     })
 }
 
-/// The CPU time of each thread that is not [`EXEMPT`]. That of a whole process comes in ticks, which are too coarse for
-/// a small quota.
+/// The CPU time of each thread that is not [`EXEMPT_THREAD`]. That of a whole process comes in ticks, which are too
+/// coarse for a small quota.
 struct CpuTimes(BTreeMap<u32, Duration>);
 
 impl CpuTimes {
     fn of(processes: &[u32]) -> CpuTimes {
-        let all = processes.iter().flat_map(|process| threads(*process)).filter(|thread| thread.name != EXEMPT);
+        let all = processes.iter().flat_map(|process| threads(*process)).filter(|thread| thread.name != EXEMPT_THREAD);
         CpuTimes(all.map(|thread| (thread.id, thread.cpu)).collect())
     }
 
@@ -265,17 +276,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn throttled_nodes_are_the_limit_only_while_the_generator_has_room() {
-        let limits = [(99.0, 40.0), (99.0, 85.0), (30.0, 10.0)].map(|(nodes, generator)| Limit::of(nodes, generator));
-        assert_eq!(limits, [Limit::Nodes, Limit::Generator, Limit::Waiting]);
+    fn throttled_nodes_are_the_limit_only_while_the_generator_has_spare_capacity() {
+        let limits =
+            [(99.0, 40.0), (99.0, 85.0), (30.0, 10.0)].map(|(nodes, generator)| Bottleneck::of(nodes, generator));
+        assert_eq!(limits, [Bottleneck::Nodes, Bottleneck::Generator, Bottleneck::Waiting]);
     }
 
     #[test]
     fn a_failed_payment_or_a_slow_half_is_a_collapse() {
-        let run = |slower_half_rate| Measured { rate: 900.0, slower_half_rate, ..Measured::default() };
+        let run = |slower_half_rate| ScaleMeasurement { rate: 900.0, slower_half_rate, ..ScaleMeasurement::default() };
         assert_eq!(run(600.0).collapse(1000.0), None);
         assert!(run(400.0).collapse(1000.0).is_some());
         assert!(run(0.0).collapse(0.0).is_some(), "a cluster that commits nothing does not pass");
-        assert!(Measured { failure: Some("unknown".to_owned()), ..run(900.0) }.collapse(1000.0).is_some());
+        assert!(ScaleMeasurement { failure: Some("unknown".to_owned()), ..run(900.0) }.collapse(1000.0).is_some());
     }
 }

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use drachma_types::ids::AccountId;
 use drachma_types::model::{
-    self, Balance, BalanceIs, BalancesAt, Condition, Key, Operation, Reason, Reply, SCAN_LIMIT, Scan, Transaction,
+    self, Balance, BalanceCondition, BalancesAt, Condition, Key, Operation, Reason, Reply, SCAN_LIMIT, Scan,
+    Transaction,
 };
-use drachma_types::time::{Date, Dated};
+use drachma_types::time::{Date, DateBasis};
 use drachma_types::wire::codec::Nothing;
 
 use super::{
-    Account, AccountRef, Books, Code, Create, Error, Found, Ledger, LedgerRef, Made, Metadata, PAGE_LIMIT, Read, Until,
+    Account, AccountRef, Books, CallDeadline, Code, Create, CreateOutcome, Error, Ledger, LedgerRef, Metadata,
+    PAGE_LIMIT, Read, ReadValue,
 };
 use crate::batch::join_all;
 use crate::{Status, new_id};
@@ -31,7 +33,7 @@ impl Books {
     ///
     /// # Errors
     /// [`Code::ExistsDifferent`] if it exists with another rule, code or `history`; [`Code::AccountsLimit`].
-    pub async fn create(&self, create: &Create, deadline: Option<Duration>) -> Result<Made<Account>, Error> {
+    pub async fn create(&self, create: &Create, deadline: Option<Duration>) -> Result<CreateOutcome<Account>, Error> {
         let until = self.until(deadline);
         let ledger = self.resolve(&create.ledger, until).await?;
         let new = create.in_ledger(ledger.number);
@@ -41,17 +43,18 @@ impl Books {
             Error::refused(Code::ExistsDifferent, detail)
         };
         if let Some(known) = self.client.read_account(new.id, until.left()).await.account? {
-            let value = in_ledger(&ledger, name, Some(known).filter(|known| new.is(known))).ok_or_else(different)?;
-            return Ok(Made { value, is_new: false });
+            let value =
+                in_ledger(&ledger, name, Some(known).filter(|known| new.matches(known))).ok_or_else(different)?;
+            return Ok(CreateOutcome { value, is_new: false });
         }
         let labels: Vec<_> = name.label(ledger.number).into_iter().collect();
         let transaction =
             Transaction { labels, ..Transaction::new(new_id(), Vec::new(), vec![Operation::Create(new)]) };
-        if transaction.fault().is_some() {
+        if transaction.validation_error().is_some() {
             return Err(Error::of_creation(Status::Rejected(Reason::NoSuchAccount)));
         }
         match self.client.transact(&transaction, until.left()).await.status {
-            Status::Committed => Ok(Made { value: self.existing(&ledger, name, until).await?, is_new: true }),
+            Status::Committed => Ok(CreateOutcome { value: self.existing(&ledger, name, until).await?, is_new: true }),
             Status::Rejected(Reason::ExistsDifferent) => Err(different()),
             status => Err(Error::of_creation(status)),
         }
@@ -74,12 +77,12 @@ impl Books {
         &self,
         ledger: &LedgerRef,
         account: &AccountRef,
-        until: Until,
+        until: CallDeadline,
     ) -> Result<Account, Error> {
         self.existing(&self.resolve(ledger, until).await?, account, until).await
     }
 
-    async fn existing(&self, ledger: &Ledger, name: &AccountRef, until: Until) -> Result<Account, Error> {
+    async fn existing(&self, ledger: &Ledger, name: &AccountRef, until: CallDeadline) -> Result<Account, Error> {
         let raw = self.client.read_account(name.id(ledger.number), until.left()).await.account?;
         in_ledger(ledger, name, raw).ok_or_else(|| no_such_account(ledger, name))
     }
@@ -99,7 +102,7 @@ impl Books {
         let until = self.until(deadline);
         let Account { ledger, name, raw, .. } = self.find_account(ledger, account, until).await?;
         let BalancesAt { debits_pending, debits_posted, credits_pending, credits_posted, .. } =
-            self.client.balance_at(raw.id, Some(at), Dated::Posted, until.left()).await?;
+            self.client.balance_at(raw.id, Some(at), DateBasis::Posted, until.left()).await?;
         let raw = model::Account { debits_pending, debits_posted, credits_pending, credits_posted, ..raw };
         Ok(Account::of(ledger, name, raw))
     }
@@ -147,7 +150,7 @@ impl Books {
             return Ok(before);
         }
         let id = before.raw.id;
-        let zero = BalanceIs { account: id, balance: Balance::default() };
+        let zero = BalanceCondition { account: id, balance: Balance::default() };
         let (conditions, operation) = if closed {
             (vec![Condition::AtLeast(zero), Condition::AtMost(zero), Condition::NoHolds(id)], Operation::Close(id))
         } else {
@@ -183,7 +186,7 @@ impl Books {
     ///
     /// # Errors
     /// [`Code::Invalid`] for a malformed scan, or if the results exceed 2 MiB. Fields are `/0`, `/1` and so on.
-    pub async fn read(&self, reads: &[Read], deadline: Option<Duration>) -> Result<Vec<Found>, Error> {
+    pub async fn read(&self, reads: &[Read], deadline: Option<Duration>) -> Result<Vec<ReadValue>, Error> {
         if reads.len() > PAGE_LIMIT as usize {
             return Err(Error::refused(Code::Invalid, format!("a snapshot has at most {PAGE_LIMIT} reads")));
         }
@@ -211,12 +214,13 @@ impl Books {
             });
         }
         let mut ledgers = ledgers.into_iter();
-        let mut account =
-            |raw| Found::Account(ledgers.next().and_then(|(ledger, name)| in_ledger(&ledger, name, raw)).map(Box::new));
+        let mut account = |raw| {
+            ReadValue::Account(ledgers.next().and_then(|(ledger, name)| in_ledger(&ledger, name, raw)).map(Box::new))
+        };
         let replies = self.snapshot(&operations, until).await?;
         let found = replies.into_iter().map(|reply| match reply {
-            Reply::Value(value) => Found::Value(value),
-            Reply::Rows(rows) => Found::Rows(rows),
+            Reply::Value(value) => ReadValue::Value(value),
+            Reply::Rows(rows) => ReadValue::Rows(rows),
             Reply::Account(raw) => account(Some(raw)),
             _ => account(None),
         });
@@ -224,7 +228,7 @@ impl Books {
     }
 
     /// As [`Client::query`](crate::Client::query), but a missing account never fails it.
-    async fn snapshot(&self, reads: &[Operation], until: Until) -> Result<Vec<Reply>, Error> {
+    async fn snapshot(&self, reads: &[Operation], until: CallDeadline) -> Result<Vec<Reply>, Error> {
         let mut missing = Vec::new();
         loop {
             let is_asked = |read: &&Operation| !matches!(read, Operation::Read(id) if missing.contains(id));
@@ -254,16 +258,16 @@ impl Books {
         }
     }
 
-    async fn missing(&self, accounts: Vec<AccountId>, until: Until) -> Result<Vec<AccountId>, Error> {
-        let found = self.each_account(&accounts, until).await?;
+    async fn missing(&self, accounts: Vec<AccountId>, until: CallDeadline) -> Result<Vec<AccountId>, Error> {
+        let found = self.read_accounts(&accounts, until).await?;
         Ok(accounts.into_iter().zip(found).filter(|(_, found)| found.is_none()).map(|(id, _)| id).collect())
     }
 
     /// Reads accounts concurrently, but not as one snapshot.
-    pub(super) async fn each_account(
+    pub(super) async fn read_accounts(
         &self,
         accounts: &[AccountId],
-        until: Until,
+        until: CallDeadline,
     ) -> Result<Vec<Option<model::Account>>, Error> {
         let reads: Vec<_> = accounts.iter().map(|id| self.client.read_account(*id, until.left())).collect();
         join_all(reads).await.into_iter().map(|answer| Ok(answer.account?)).collect()

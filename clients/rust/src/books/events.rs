@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use drachma_payments::{EventBatch, Known, Ledgers, Needs};
+use drachma_payments::{EventBatch, EventLookupResults, EventLookups, Ledgers};
 use drachma_types::ids::AccountId;
 use drachma_types::model::{ChangeFilter, Grant, Pattern};
 use drachma_types::stream::ChangeCursor;
@@ -99,9 +99,12 @@ impl Events {
                 empty.insert((batch, EventPage { events: Vec::new(), cursor, is_current, until: window.until }))
             }
         };
-        let needs = batch.needs();
-        let known =
-            self.books.look_up_all(&needs, until.left()).await.map_err(|error| self.books.obstacle(&needs, &error))?;
+        let needs = batch.lookups();
+        let known = self
+            .books
+            .look_up_all(&needs, until.left())
+            .await
+            .map_err(|error| self.books.stream_error(&needs, &error))?;
         let page = self.held.take().map(|(batch, page)| EventPage { events: batch.finish(&known), ..page });
         self.cursor = self.changes.cursor();
         Ok(page)
@@ -157,7 +160,11 @@ impl Books {
     /// # Errors
     /// [`Error::Unknown`] if a group does not respond; [`Code::Denied`] if the user has lost a right since it read the
     /// rows.
-    pub async fn look_up_all(&self, needs: &Needs, deadline: Option<Duration>) -> Result<Known, Error> {
+    pub async fn look_up_all(
+        &self,
+        needs: &EventLookups,
+        deadline: Option<Duration>,
+    ) -> Result<EventLookupResults, Error> {
         let until = self.until(deadline);
         let mut ledgers = Ledgers::default();
         for chunk in needs.ledgers.chunks(READS_AT_ONCE) {
@@ -169,11 +176,11 @@ impl Books {
         }
         let (names, titles) =
             tokio::try_join!(self.names(&needs.names, until.left()), self.titles(&needs.records, until.left()))?;
-        Ok(Known { ledgers, names: needs.names.iter().copied().zip(names).collect(), titles })
+        Ok(EventLookupResults { ledgers, names: needs.names.iter().copied().zip(names).collect(), titles })
     }
 
     /// A failed lookup as an error of the stream, with the groups that it may have waited for.
-    fn obstacle(&self, needs: &Needs, error: &Error) -> ChangesError {
+    fn stream_error(&self, needs: &EventLookups, error: &Error) -> ChangesError {
         if error.code() == Some(Code::Denied) {
             return ChangesError::Denied;
         }
@@ -209,7 +216,7 @@ impl Books {
         let wanted: Vec<_> = wanted.into_values().collect();
         for chunk in wanted.chunks(READS_AT_ONCE) {
             let ids: Vec<AccountId> = chunk.iter().map(|(ledger, account)| account.id(ledger.number)).collect();
-            let accounts = self.each_account(&ids, until).await?;
+            let accounts = self.read_accounts(&ids, until).await?;
             found.extend(chunk.iter().zip(accounts).filter_map(|((ledger, name), raw)| in_ledger(ledger, name, raw)));
         }
         Ok(found)

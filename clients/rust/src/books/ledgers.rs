@@ -5,19 +5,19 @@ use std::ops::Range;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use drachma_payments::{Ledgers, Stored};
+use drachma_payments::{Ledgers, VerifiedRecord};
 use drachma_types::ids::AccountId;
 use drachma_types::model::{Label, LedgerDefinition, LedgerName, Reason, SCALE_LIMIT, Transaction, UserRole};
 use tokio::time::Instant;
 
-use super::{Books, Code, Error, Ledger, LedgerRef, Made, Receipt, TrialBalance, Until};
+use super::{Books, CallDeadline, Code, CreateOutcome, Error, Ledger, LedgerRef, Receipt, TrialBalance};
 use crate::batch::join_all;
 use crate::{Status, new_id};
 
 /// Maximum number of entries in the cache, which has two for each ledger.
-const CACHED: usize = 4096;
+const CACHE_CAPACITY: usize = 4096;
 /// How long a number counts as undefined before it is looked up again.
-const UNDEFINED_FOR: Duration = Duration::from_secs(1);
+const UNDEFINED_LEDGER_TTL: Duration = Duration::from_secs(1);
 /// How long an unknown name's error may wait for a suggestion, which may need another group.
 const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it waits for the user's rights, if the call has no deadline.
@@ -43,7 +43,7 @@ fn check_scale(scale: u8) -> Result<(), Error> {
     Ok(())
 }
 
-fn different(detail: String) -> Error {
+fn exists_different(detail: String) -> Error {
     Error::refused(Code::ExistsDifferent, detail + "; a definition never changes")
 }
 
@@ -58,14 +58,14 @@ impl Books {
         name: &LedgerName,
         scale: u8,
         deadline: Option<Duration>,
-    ) -> Result<Made<Ledger>, Error> {
+    ) -> Result<CreateOutcome<Ledger>, Error> {
         check_scale(scale)?;
         let until = self.until(deadline);
         let mut numbers = candidates(name);
         loop {
-            match self.named(name, until.left()).await? {
-                Some(value) if value.scale == scale => return Ok(Made { value, is_new: false }),
-                Some(known) => return Err(different(format!("{name} has the scale {}", known.scale))),
+            match self.find_ledger_by_name(name, until.left()).await? {
+                Some(value) if value.scale == scale => return Ok(CreateOutcome { value, is_new: false }),
+                Some(known) => return Err(exists_different(format!("{name} has the scale {}", known.scale))),
                 None => {}
             }
             let Some(number) = numbers.next() else {
@@ -92,24 +92,24 @@ impl Books {
         &self,
         definition: &LedgerDefinition,
         deadline: Option<Duration>,
-    ) -> Result<Made<Ledger>, Error> {
+    ) -> Result<CreateOutcome<Ledger>, Error> {
         check_scale(definition.scale)?;
         let until = self.until(deadline);
         let value = Ledger::from(definition.clone());
-        match self.named(&definition.name, until.left()).await? {
-            Some(known) if known == value => return Ok(Made { value, is_new: false }),
+        match self.find_ledger_by_name(&definition.name, until.left()).await? {
+            Some(known) if known == value => return Ok(CreateOutcome { value, is_new: false }),
             Some(other) => {
-                return Err(different(format!("{other} is ledger {} with scale {}", other.number, other.scale)));
+                return Err(exists_different(format!("{other} is ledger {} with scale {}", other.number, other.scale)));
             }
             None => {}
         }
         match self.client.transact(&Transaction::define(new_id(), definition.clone()), until.left()).await.status {
             Status::Committed => {
-                self.remember(&value);
-                Ok(Made { value, is_new: true })
+                self.cache_ledger(&value);
+                Ok(CreateOutcome { value, is_new: true })
             }
             Status::Rejected(Reason::ExistsDifferent) => {
-                Err(different(format!("the number {} or the name {value} has another definition", value.number)))
+                Err(exists_different(format!("the number {} or the name {value} has another definition", value.number)))
             }
             status => Err(Error::of_creation(status)),
         }
@@ -124,10 +124,10 @@ impl Books {
         self.resolve(ledger, self.until(deadline)).await
     }
 
-    pub(super) async fn resolve(&self, wanted: &LedgerRef, until: Until) -> Result<Ledger, Error> {
+    pub(super) async fn resolve(&self, wanted: &LedgerRef, until: CallDeadline) -> Result<Ledger, Error> {
         match self.cached(wanted) {
             Some(ledger) => Ok(ledger),
-            None => Box::pin(self.look_up(wanted, until)).await.inspect(|ledger| self.remember(ledger)),
+            None => Box::pin(self.look_up(wanted, until)).await.inspect(|ledger| self.cache_ledger(ledger)),
         }
     }
 
@@ -139,11 +139,11 @@ impl Books {
             .map(|(ledger, _)| ledger.clone())
     }
 
-    async fn look_up(&self, wanted: &LedgerRef, until: Until) -> Result<Ledger, Error> {
+    async fn look_up(&self, wanted: &LedgerRef, until: CallDeadline) -> Result<Ledger, Error> {
         match wanted {
-            LedgerRef::Name(name) => match self.named(name, until.left()).await? {
+            LedgerRef::Name(name) => match self.find_ledger_by_name(name, until.left()).await? {
                 Some(ledger) => Ok(ledger),
-                None => Err(self.unknown(name, until).await),
+                None => Err(self.unknown_ledger_error(name, until).await),
             },
             LedgerRef::Number(number) => {
                 match self.client.labels(&[AccountId::of_ledger(*number)], until.left()).await?.pop() {
@@ -154,25 +154,31 @@ impl Books {
         }
     }
 
-    async fn named(&self, name: &LedgerName, deadline: Option<Duration>) -> Result<Option<Ledger>, Error> {
+    async fn find_ledger_by_name(
+        &self,
+        name: &LedgerName,
+        deadline: Option<Duration>,
+    ) -> Result<Option<Ledger>, Error> {
         if let Some(ledger) = self.cached(&name.clone().into()) {
             return Ok(Some(ledger));
         }
         let account = self.client.read_account(name.account(), deadline).await.account?;
         let definition = account.and_then(|account| LedgerDefinition::in_account(name, &account));
-        Ok(definition.map(Ledger::from).inspect(|ledger| self.remember(ledger)))
+        Ok(definition.map(Ledger::from).inspect(|ledger| self.cache_ledger(ledger)))
     }
 
     /// The error for an unknown name. A definition is permanent, so it must not advise one for `eur` if `EUR` exists.
     /// It tries the usual spellings, because a list of all ledgers would let one wrong request ask every group.
-    async fn unknown(&self, name: &LedgerName, until: Until) -> Error {
+    async fn unknown_ledger_error(&self, name: &LedgerName, until: CallDeadline) -> Error {
         let upper = name.as_str().to_ascii_uppercase();
         let lower = name.as_str().to_ascii_lowercase();
         let capitalised = upper.chars().take(1).chain(lower.chars().skip(1)).collect();
         let others = BTreeSet::from([upper, lower, capitalised]).into_iter().filter(|other| other != name.as_str());
         let deadline = until.left().min(Some(SUGGESTION_TIMEOUT));
-        let found =
-            join_all(others.map(|other| async move { self.named(&other.parse().ok()?, deadline).await.ok()? })).await;
+        let found = join_all(
+            others.map(|other| async move { self.find_ledger_by_name(&other.parse().ok()?, deadline).await.ok()? }),
+        )
+        .await;
         let similar = found.into_iter().flatten().next();
         let advice = |otherwise: &str| {
             similar
@@ -192,17 +198,17 @@ impl Books {
         }
     }
 
-    fn remember(&self, ledger: &Ledger) {
+    fn cache_ledger(&self, ledger: &Ledger) {
         let mut cache = self.ledgers.lock().unwrap_or_else(PoisonError::into_inner);
-        if cache.len() + 2 > CACHED {
+        if cache.len() + 2 > CACHE_CAPACITY {
             cache.clear();
         }
-        let end = ledger.name.is_none().then(|| Instant::now() + UNDEFINED_FOR);
+        let end = ledger.name.is_none().then(|| Instant::now() + UNDEFINED_LEDGER_TTL);
         cache.extend([LedgerRef::Number(ledger.number), ledger.into()].map(|key| (key, (ledger.clone(), end))));
     }
 
     /// The receipt of a record, in the scales of its ledgers.
-    pub(super) async fn render(&self, stored: Stored, until: Until) -> Result<Receipt, Error> {
+    pub(super) async fn render(&self, stored: VerifiedRecord, until: CallDeadline) -> Result<Receipt, Error> {
         let mut ledgers = Ledgers::default();
         while let Some(wanted) = ledgers.missing(stored.ledgers()) {
             ledgers.0.push(self.resolve(&wanted, until).await?);

@@ -4,37 +4,37 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use drachma_payments::{Lister, Listing, Of, Stored, check_reference, reference_hash};
+use drachma_payments::{CursorKind, Lister, Listing, VerifiedRecord, check_reference, reference_hash};
 use drachma_types::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
 use drachma_types::model::{self, Balance, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, RecordReply, Sides};
-use drachma_types::time::{Date, Dated};
+use drachma_types::time::{Date, DateBasis};
 use drachma_types::wire::codec::{Decode, Encode, Nothing};
 
 use super::pay::RECORDS_AT_ONCE;
 use super::{
-    Account, AccountRef, Amount, Books, Code, Cursor, Effect, Entry, Error, Ledger, LedgerRef, Line, OpenHold,
-    PAGE_LIMIT, Page, Paging, Pattern, Period, Receipt, Selector, Statement, TermsChange, TransactionFilter,
-    Transactions, Until,
+    Account, AccountRef, AccountSelector, Amount, Books, CallDeadline, Code, ControlsChange, Cursor, Effect, Entry,
+    Error, Ledger, LedgerRef, Line, OpenHold, PAGE_LIMIT, Page, Paging, Pattern, Period, Receipt, Statement,
+    TransactionFilter, Transactions,
 };
-use crate::{ChangesError, Client, Sorted, SortedRequest, Status, changes};
+use crate::{ChangesError, Client, SortedAccounts, SortedRequest, Status, changes};
 
 /// Maximum number of requests for one page. A node returns an empty page when its budget for a request is spent.
-const REQUESTS: usize = 64;
+const MAX_REQUESTS_PER_PAGE: usize = 64;
 
 /// A position in the lists of all groups: the map's epoch, the group and the index of its list, and that list's cursor.
-type Walk = (Epoch, (GroupId, u8), Option<model::Cursor>);
+type WalkPosition = (Epoch, (GroupId, u8), Option<model::ListCursor>);
 /// The filter of a statement: the account, `since` and `until`, `effective` and `newest`, and whether its first page
 /// was complete.
-type StatementOf = (AccountId, (Option<Date>, Option<Date>), (bool, bool, bool));
+type StatementFilter = (AccountId, (Option<Date>, Option<Date>), (bool, bool, bool));
 /// The filter of a list of updates: the account, `since` and `until`, and `newest`.
-type UpdatesOf = (AccountId, (Option<Date>, Option<Date>), bool);
+type UpdatesFilter = (AccountId, (Option<Date>, Option<Date>), bool);
 
-fn other_list() -> Error {
+fn cursor_mismatch() -> Error {
     Error::refused(Code::Invalid, "the cursor belongs to another list or filter")
 }
 
-fn unlisted(status: Status) -> Error {
-    if status == Client::BAD_CURSOR { other_list() } else { status.into() }
+fn list_error(status: Status) -> Error {
+    if status == Client::BAD_CURSOR { cursor_mismatch() } else { status.into() }
 }
 
 fn unexpected() -> Error {
@@ -42,11 +42,11 @@ fn unexpected() -> Error {
 }
 
 /// Checks the limit, and returns the cursor's filter and position.
-fn open<F: Decode, P: Decode>(paging: &Paging, of: Of) -> Result<(Option<F>, Option<P>), Error> {
+fn decode_paging<F: Decode, P: Decode>(paging: &Paging, of: CursorKind) -> Result<(Option<F>, Option<P>), Error> {
     if !(1..=PAGE_LIMIT).contains(&paging.limit) {
         return Err(Error::refused(Code::Invalid, format!("the limit must be 1 to {PAGE_LIMIT}")));
     }
-    Ok(paging.cursor.as_ref().map(|cursor| cursor.open(of).ok_or_else(other_list)).transpose()?.unzip())
+    Ok(paging.cursor.as_ref().map(|cursor| cursor.open(of).ok_or_else(cursor_mismatch)).transpose()?.unzip())
 }
 
 /// Whether a part of a filter is either not given, or that of the cursor.
@@ -57,7 +57,7 @@ fn agrees<T: PartialEq>(given: Option<T>, stored: Option<T>) -> bool {
 /// Checks the dates of a list, which may come from its cursor, against those that are given.
 fn check_period(given: Period, (start, end): (Option<Date>, Option<Date>)) -> Result<(), Error> {
     if !agrees(given.since, start) || !agrees(given.until, end) {
-        return Err(other_list());
+        return Err(cursor_mismatch());
     }
     if start.zip(end).is_some_and(|(start, end)| start > end) {
         return Err(Error::refused(Code::Invalid, "the period ends before it begins"));
@@ -65,7 +65,7 @@ fn check_period(given: Period, (start, end): (Option<Date>, Option<Date>)) -> Re
     Ok(())
 }
 
-fn page<T>(rows: Vec<T>, of: Of, filter: &impl Encode, next: Option<impl Encode>) -> Page<T> {
+fn page<T>(rows: Vec<T>, of: CursorKind, filter: &impl Encode, next: Option<impl Encode>) -> Page<T> {
     Page { rows, next: next.map(|next| Cursor::new(of, filter, &next)) }
 }
 
@@ -81,10 +81,10 @@ impl Books {
     async fn walk(
         &self,
         lists: &[ListOf],
-        from: Option<Walk>,
+        from: Option<WalkPosition>,
         limit: u32,
-        until: Until,
-    ) -> Result<(Vec<ListedRows>, Option<Walk>), Error> {
+        until: CallDeadline,
+    ) -> Result<(Vec<ListedRows>, Option<WalkPosition>), Error> {
         let once = || async {
             let map = self.client.inner.router.map().0;
             let epoch = map.map.epoch;
@@ -103,7 +103,9 @@ impl Books {
             let mut remaining = &remaining[..];
             let mut pages = Vec::new();
             let mut left = limit;
-            while let Some(&(group, list)) = remaining.first().filter(|_| left > 0 && pages.len() < REQUESTS) {
+            while let Some(&(group, list)) =
+                remaining.first().filter(|_| left > 0 && pages.len() < MAX_REQUESTS_PER_PAGE)
+            {
                 let list = List { from: cursor, limit: left, ..first_page(lists[usize::from(list)]) };
                 let listed = self.client.list(group, list, until.left()).await?;
                 left = left.saturating_sub(listed.rows.len() as u32);
@@ -113,13 +115,14 @@ impl Books {
             }
             Ok::<_, Status>(Some((pages, remaining.first().map(|place| (epoch, *place, cursor)))))
         };
-        let found = crate::all_groups::between_moves(&self.client.inner, || until.0, once).await?.map_err(unlisted)?;
+        let found =
+            crate::all_groups::between_moves(&self.client.inner, || until.0, once).await?.map_err(list_error)?;
         found
             .ok_or_else(|| Error::refused(Code::CursorExpired, "a shard or an account has moved; begin the list again"))
     }
 
     /// Whether any group has an account, open or closed, in the ledger with this number.
-    pub(super) async fn has_accounts(&self, ledger: u32, until: Until) -> Result<bool, Error> {
+    pub(super) async fn has_accounts(&self, ledger: u32, until: CallDeadline) -> Result<bool, Error> {
         let mut from = None;
         loop {
             from = match self.walk(&[ListOf::Accounts((ledger, None))], from, 1, until).await {
@@ -133,14 +136,18 @@ impl Books {
     }
 
     /// Up to `list.limit` rows of an account's list, and the next cursor.
-    async fn fill(&self, mut list: List, until: Until) -> Result<(Vec<ListedRows>, Option<model::Cursor>), Error> {
+    async fn read_account_list(
+        &self,
+        mut list: List,
+        until: CallDeadline,
+    ) -> Result<(Vec<ListedRows>, Option<model::ListCursor>), Error> {
         let mut pages = Vec::new();
         loop {
-            let listed = self.client.list(GroupId::NONE, list.clone(), until.left()).await.map_err(unlisted)?;
+            let listed = self.client.list(GroupId::NONE, list.clone(), until.left()).await.map_err(list_error)?;
             list.limit = list.limit.saturating_sub(listed.rows.len() as u32);
             list.from = listed.next;
             pages.push(listed.rows);
-            if list.from.is_none() || list.limit == 0 || pages.len() == REQUESTS {
+            if list.from.is_none() || list.limit == 0 || pages.len() == MAX_REQUESTS_PER_PAGE {
                 return Ok((pages, list.from));
             }
         }
@@ -151,7 +158,7 @@ impl Books {
     /// # Errors
     /// [`Error::Unknown`] if a group does not respond.
     pub async fn ledgers(&self, paging: &Paging, deadline: Option<Duration>) -> Result<Page<Ledger>, Error> {
-        let (_, after) = open::<Nothing, LedgerName>(paging, Of::Ledgers)?;
+        let (_, after) = decode_paging::<Nothing, LedgerName>(paging, CursorKind::Ledgers)?;
         let until = self.until(deadline);
         let limit = paging.limit as usize;
         let mut rows = BTreeSet::new();
@@ -174,7 +181,7 @@ impl Books {
                 let next = rows.iter().nth(limit - 1).filter(|_| rows.len() > limit).map(|last| last.name.clone());
                 return Ok(page(
                     rows.into_iter().take(limit).map(Ledger::from).collect(),
-                    Of::Ledgers,
+                    CursorKind::Ledgers,
                     &Nothing {},
                     next,
                 ));
@@ -194,11 +201,11 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<Page<Account>, Error> {
         let until = self.until(deadline);
-        let (filter, from) = open(paging, Of::Accounts)?;
+        let (filter, from) = decode_paging(paging, CursorKind::Accounts)?;
         let ledger = self.resolve(ledger, until).await?;
         let filter: (u32, Option<u16>) = filter.unwrap_or((ledger.number, code));
         if filter.0 != ledger.number || !agrees(code, filter.1) {
-            return Err(other_list());
+            return Err(cursor_mismatch());
         }
         let (pages, next) = self.walk(&[ListOf::Accounts(filter)], from, paging.limit, until).await?;
         let mut rows = Vec::new();
@@ -210,7 +217,7 @@ impl Books {
                     .map(|(raw, label)| Account::of(ledger.clone(), AccountRef::of(raw.id, label.as_ref()), raw)),
             );
         }
-        Ok(page(rows, Of::Accounts, &filter, next))
+        Ok(page(rows, CursorKind::Accounts, &filter, next))
     }
 
     /// The named accounts of a ledger that match a pattern and have a code, in the order of the bytes of their names.
@@ -227,24 +234,24 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<Page<Account>, Error> {
         let until = self.until(deadline);
-        let (filter, last) = open::<(u32, Selector), AccountId>(paging, Of::Sorted)?;
+        let (filter, last) = decode_paging::<(u32, AccountSelector), AccountId>(paging, CursorKind::Sorted)?;
         let ledger = self.resolve(ledger, until).await?;
         let (number, selector) =
-            filter.unwrap_or_else(|| (ledger.number, Selector { pattern: pattern.cloned(), code }));
+            filter.unwrap_or_else(|| (ledger.number, AccountSelector { pattern: pattern.cloned(), code }));
         if number != ledger.number || !agrees(pattern, selector.pattern.as_ref()) || !agrees(code, selector.code) {
-            return Err(other_list());
+            return Err(cursor_mismatch());
         }
         // A cursor is too small for both a pattern and a name, so it holds the id of the last account.
         let after = match self.names(last.as_slice(), until.left()).await?.pop() {
             Some(AccountRef::Name(name)) => Some(name),
-            Some(AccountRef::Raw(_)) => return Err(other_list()),
+            Some(AccountRef::Raw(_)) => return Err(cursor_mismatch()),
             None => None,
         };
         let request = SortedRequest { ledger: number, selector, after, limit: paging.limit };
-        let Sorted { accounts, has_more, .. } = self.client.sorted(&request, until.left()).await?;
+        let SortedAccounts { accounts, has_more, .. } = self.client.sorted(&request, until.left()).await?;
         let next = accounts.last().filter(|_| has_more).map(|(_, raw)| raw.id);
         let rows = accounts.into_iter().map(|(name, raw)| Account::of(ledger.clone(), AccountRef::Name(name), raw));
-        Ok(page(rows.collect(), Of::Sorted, &(number, request.selector), next))
+        Ok(page(rows.collect(), CursorKind::Sorted, &(number, request.selector), next))
     }
 
     /// The open holds from and for an account, oldest first.
@@ -259,13 +266,14 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<Page<OpenHold>, Error> {
         let until = self.until(deadline);
-        let (filter, from) = open::<AccountId, _>(paging, Of::Holds)?;
+        let (filter, from) = decode_paging::<AccountId, _>(paging, CursorKind::Holds)?;
         let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
         if filter.is_some_and(|id| id != raw.id) {
-            return Err(other_list());
+            return Err(cursor_mismatch());
         }
-        let (pages, next) =
-            self.fill(List { from, limit: paging.limit, ..first_page(ListOf::Open(raw.id)) }, until).await?;
+        let (pages, next) = self
+            .read_account_list(List { from, limit: paging.limit, ..first_page(ListOf::Open(raw.id)) }, until)
+            .await?;
         let mut holds = Vec::new();
         for found in pages {
             let ListedRows::Pending(found) = found else { return Err(unexpected()) };
@@ -294,7 +302,7 @@ impl Books {
                 reference: title.and_then(|title| title.reference.clone()),
             }
         });
-        Ok(page(rows.collect(), Of::Holds, &raw.id, next))
+        Ok(page(rows.collect(), CursorKind::Holds, &raw.id, next))
     }
 
     /// A page of an account's posted transfers in a period, with its opening and closing balance. The first page also
@@ -311,16 +319,16 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<Statement, Error> {
         let until = self.until(deadline);
-        let (filter, from) = open(paging, Of::Statement)?;
+        let (filter, from) = decode_paging(paging, CursorKind::Statement)?;
         let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
-        let filter: StatementOf = filter.unwrap_or((
+        let filter: StatementFilter = filter.unwrap_or((
             raw.id,
             (period.since, period.until),
             (period.effective == Some(true), period.newest == Some(true), false),
         ));
         let (id, (start, end), (effective, newest, was_complete)) = filter;
         if id != raw.id || !agrees(period.effective, Some(effective)) || !agrees(period.newest, Some(newest)) {
-            return Err(other_list());
+            return Err(cursor_mismatch());
         }
         check_period(period, (start, end))?;
         // Check completeness before reading, so that a period that is reported as complete has all its entries. Later
@@ -335,11 +343,11 @@ impl Books {
             Some(end) => self.client.is_complete(id, end, until.left()).await?,
             None => false,
         };
-        let filter: StatementOf = (id, (start, end), (effective, newest, complete));
-        let dated = if effective { Dated::Effective } else { Dated::Posted };
+        let filter: StatementFilter = (id, (start, end), (effective, newest, complete));
+        let dated = if effective { DateBasis::Effective } else { DateBasis::Posted };
         let list =
             List { of: ListOf::Entries((id, dated)), newest, since: start, until: end, from, limit: paging.limit };
-        let (pages, next) = self.fill(list, until).await?;
+        let (pages, next) = self.read_account_list(list, until).await?;
         let rows = self.entries(&ledger, id, pages, until).await?;
         let balance = |date| self.client.balance_at(id, date, dated, until.left());
         let balances =
@@ -359,7 +367,14 @@ impl Books {
             rows.last().filter(|_| next.is_none())
         };
         let closing = last.map_or(closing, |entry| entry.balance);
-        Ok(Statement { ledger, opening, closing, complete, page: page(rows, Of::Statement, &filter, next), updates })
+        Ok(Statement {
+            ledger,
+            opening,
+            closing,
+            complete,
+            page: page(rows, CursorKind::Statement, &filter, next),
+            updates,
+        })
     }
 
     /// A page of the changes of an account's freeze, limit and metadata in a period, each with its user.
@@ -374,14 +389,15 @@ impl Books {
         period: Period,
         paging: &Paging,
         deadline: Option<Duration>,
-    ) -> Result<Page<TermsChange>, Error> {
+    ) -> Result<Page<ControlsChange>, Error> {
         let until = self.until(deadline);
-        let (filter, from) = open(paging, Of::Updates)?;
+        let (filter, from) = decode_paging(paging, CursorKind::Updates)?;
         let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
-        let filter: UpdatesOf = filter.unwrap_or((raw.id, (period.since, period.until), period.newest == Some(true)));
+        let filter: UpdatesFilter =
+            filter.unwrap_or((raw.id, (period.since, period.until), period.newest == Some(true)));
         let (id, dates, newest) = filter;
         if id != raw.id || !agrees(period.newest, Some(newest)) {
-            return Err(other_list());
+            return Err(cursor_mismatch());
         }
         check_period(period, dates)?;
         self.updates_page(&ledger, filter, from, paging.limit, until).await
@@ -390,14 +406,14 @@ impl Books {
     async fn updates_page(
         &self,
         ledger: &Ledger,
-        filter: UpdatesOf,
-        from: Option<model::Cursor>,
+        filter: UpdatesFilter,
+        from: Option<model::ListCursor>,
         limit: u32,
-        until: Until,
-    ) -> Result<Page<TermsChange>, Error> {
+        until: CallDeadline,
+    ) -> Result<Page<ControlsChange>, Error> {
         let (id, (since, end), newest) = filter;
         let list = List { of: ListOf::Updates(id), newest, since, until: end, from, limit };
-        let (pages, next) = self.fill(list, until).await?;
+        let (pages, next) = self.read_account_list(list, until).await?;
         let mut found = Vec::new();
         for rows in pages {
             let ListedRows::Updates(rows) = rows else { return Err(unexpected()) };
@@ -407,9 +423,9 @@ impl Books {
         let titles = self.titles(&transactions, until.left()).await?;
         let rows = found.into_iter().map(|update| {
             let name = titles.get(&update.transaction).map(|title| title.name.clone());
-            TermsChange::of(ledger, update, name)
+            ControlsChange::of(ledger, update, name)
         });
-        Ok(page(rows.collect(), Of::Updates, &filter, next))
+        Ok(page(rows.collect(), CursorKind::Updates, &filter, next))
     }
 
     async fn entries(
@@ -417,7 +433,7 @@ impl Books {
         ledger: &Ledger,
         account: AccountId,
         pages: Vec<ListedRows>,
-        until: Until,
+        until: CallDeadline,
     ) -> Result<Vec<Entry>, Error> {
         let mut rows = Vec::new();
         for found in pages {
@@ -493,10 +509,10 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<Page<Receipt>, Error> {
         let until = self.until(deadline);
-        let (filter, from) = open::<String, _>(paging, Of::Search)?;
+        let (filter, from) = decode_paging::<String, _>(paging, CursorKind::Search)?;
         let filter = filter.unwrap_or_else(|| reference.unwrap_or_default().to_owned());
         if reference.is_some_and(|given| given != filter) {
-            return Err(other_list());
+            return Err(cursor_mismatch());
         }
         check_reference(&filter)?;
         let lists = [ListOf::UserData128, ListOf::PendingWith].map(|list| list(reference_hash(&filter)));
@@ -524,12 +540,12 @@ impl Books {
         let mut rows = Vec::new();
         for (txn, reply) in named.iter().zip(self.client.records(&named, until.left()).await?) {
             let RecordReply::Found(record, _) = reply else { continue };
-            let stored = Stored::from(*record);
+            let stored = VerifiedRecord::from(*record);
             if stored.listed_at(*txn, &filter).is_some_and(|id| hits.contains(&(*txn, id))) {
                 rows.push(self.render(stored, until).await?);
             }
         }
         rows.sort_by_key(|receipt| receipt.at);
-        Ok(page(rows, Of::Search, &filter, next))
+        Ok(page(rows, CursorKind::Search, &filter, next))
     }
 }

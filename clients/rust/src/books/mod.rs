@@ -68,18 +68,21 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub use drachma_types::model::{AccountName, Freeze, LedgerDefinition, LedgerName, NameError, TxnName};
-pub use drachma_types::model::{AccountType, By, CHART_LIMIT, Chart, ChartError, ChartLine, Pattern, Selector};
-pub use drachma_types::time::{Date, Dated};
+pub use drachma_types::model::{
+    AccountSelector, AccountType, CHART_LIMIT, Chart, ChartError, ChartLine, GroupBy, Pattern,
+};
+pub use drachma_types::time::{Date, DateBasis};
 
 pub use drachma_payments::{
-    Account, AccountRef, Action, Amount, Amounts, Bound, Cancellation, Check, Code, Create, Culprit, Cursor, Details,
-    Effect, Entry, Error, Found, Hold, HoldState, Kind, LEGS_LIMIT, Ledger, LedgerRef, Leg, Line,
-    METADATA_ENTRIES_LIMIT, METADATA_FILTERS_LIMIT, METADATA_LIMIT, Made, Measure, Of, OpenHold, Outcomes, PAGE_LIMIT,
-    Page, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, Receipt, Refusal, Rule, Statement,
-    Sum, Sums, Title, TransactionFilter, Transactions, TrialBalance, Write, reference, with_home,
+    Account, AccountRef, Action, Amount, Amounts, Bound, Cancellation, Check, Code, Create, CreateOutcome, Culprit,
+    Cursor, CursorKind, Details, Effect, Entry, Error, Hold, HoldState, LEGS_LIMIT, Ledger, LedgerRef, Leg, Line,
+    METADATA_ENTRIES_LIMIT, METADATA_FILTERS_LIMIT, METADATA_LIMIT, Measure, OpenHold, Outcomes, PAGE_LIMIT, Page,
+    Paging, Payment, Period, Quantity, REFERENCE_LIMIT, REVERSALS_LIMIT, Read, ReadValue, Receipt, ReceiptKind,
+    Refusal, Rule, Statement, Sum, Sums, Title, TransactionFilter, Transactions, TrialBalance, Write, reference,
+    with_home,
 };
-pub use drachma_payments::{AccountUpdate, METADATA_KEY_LIMIT, Metadata, Terms, TermsChange};
-pub use drachma_payments::{Event, EventBatch, EventId, EventKind, Happened, Known, Needs};
+pub use drachma_payments::{AccountUpdate, Controls, ControlsChange, METADATA_KEY_LIMIT, Metadata};
+pub use drachma_payments::{Event, EventBatch, EventContent, EventId, EventKind, EventLookupResults, EventLookups};
 pub use drachma_payments::{Figures, Report, ReportLine, ReportRequest};
 pub use events::{EventPage, Events};
 
@@ -114,16 +117,16 @@ impl Books {
         Books { client: self.client.recorded(recorder), ..self.clone() }
     }
 
-    fn until(&self, deadline: Option<Duration>) -> Until {
-        Until(self.client.until(deadline))
+    fn until(&self, deadline: Option<Duration>) -> CallDeadline {
+        CallDeadline(self.client.until(deadline))
     }
 }
 
 /// The end of a call that makes several requests.
 #[derive(Clone, Copy)]
-struct Until(Option<Instant>);
+struct CallDeadline(Option<Instant>);
 
-impl Until {
+impl CallDeadline {
     /// The deadline for the next request.
     fn left(self) -> Option<Duration> {
         Some(self.0.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now())))
@@ -164,7 +167,7 @@ fn calls_can_be_sent(
             books.search(None, paging, None).await,
         );
         let _ = books.transactions(&TransactionFilter::default(), paging, None).await;
-        let _ = books.report(ledger, &ReportRequest::new(By::Code), None).await;
+        let _ = books.report(ledger, &ReportRequest::new(GroupBy::Code), None).await;
         let _ = books.accounts_by_name(ledger, None, None, paging, None).await;
         let _ = books.metadata(ledger, account, None).await;
         let _ = books.updates(ledger, account, Period::default(), paging, None).await;

@@ -5,74 +5,80 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, SystemTime};
 
-use drachma_payments::{Answer, Ledgers, Lookup, Payer, Question, Titles, preview, title};
+use drachma_payments::{DriverRequest, DriverResponse, Ledgers, Lookup, Payer, Titles, preview, title};
 use drachma_types::ids::{Epoch, TxnId};
 use drachma_types::message::client::{Call, CancelCall, Response};
 use drachma_types::message::level::Level;
 use drachma_types::model::{RecordReply, Transaction, TxnName};
 use tokio::sync::SemaphorePermit;
 
-use super::{Books, Cancellation, Date, Details, Error, LedgerRef, Line, Payment, Receipt, Until};
+use super::{Books, CallDeadline, Cancellation, Date, Details, Error, LedgerRef, Line, Payment, Receipt};
 use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
-use crate::history::{Asked, Ended};
+use crate::history::{Invocation, RecordEnd};
 use crate::race::within;
 use crate::{Status, TransactionAnswer, single, transaction};
 
 /// Maximum number of payments of a batch that are in progress at once.
-const SIDE_BY_SIDE: usize = 1024;
+const MAX_CONCURRENT_PAYMENTS: usize = 1024;
 /// Maximum number of records in memory while only their names are wanted.
 pub(super) const RECORDS_AT_ONCE: usize = 128;
 
 /// Does the I/O that the state machine of one call requests.
 struct Driver<'a> {
     books: &'a Books,
-    until: Until,
+    until: CallDeadline,
     backoff: Backoff,
     /// Held while the call has the record of a conflict in memory.
-    turn: Option<SemaphorePermit<'a>>,
+    conflict_permit: Option<SemaphorePermit<'a>>,
 }
 
 impl<'a> Driver<'a> {
-    fn new(books: &'a Books, until: Until) -> Driver<'a> {
-        Driver { books, until, backoff: Backoff::of_moves(), turn: None }
+    fn new(books: &'a Books, until: CallDeadline) -> Driver<'a> {
+        Driver { books, until, backoff: Backoff::for_moves(), conflict_permit: None }
     }
 
-    async fn answer(&mut self, question: Question<'_>) -> Result<Answer, Error> {
+    async fn answer(&mut self, question: DriverRequest<'_>) -> Result<DriverResponse, Error> {
         let client = &self.books.client;
         let until = self.until;
         // The reads are boxed, so that the future of a common payment stays small.
         Ok(match question {
-            Question::Ledger(wanted) => Answer::Ledger(self.books.resolve(&wanted, until).await?),
-            Question::Transact(transaction) => {
-                let recording = client.begin(Asked::Transact(transaction), Level::Linearizable);
+            DriverRequest::Ledger(wanted) => DriverResponse::Ledger(self.books.resolve(&wanted, until).await?),
+            DriverRequest::Transact(transaction) => {
+                let recording = client.record_start(Invocation::Transact(transaction), Level::Linearizable);
                 let done = transaction::transact(&client.inner, transaction, until.0).await;
-                recording.transacted(&done);
+                recording.end_transaction(&done);
                 let TransactionAnswer { status, replayed, decision, .. } = done;
-                Answer::Transacted { status, replayed, decision }
+                DriverResponse::Transacted { status, replayed, decision }
             }
-            Question::Record(name) => Box::pin(self.record(name)).await?,
-            Question::Rival(name) => {
+            DriverRequest::Record(name) => Box::pin(self.record(name)).await?,
+            DriverRequest::ExistingRecord(name) => {
                 let permit = Box::pin(within(until.0, self.books.conflicts.acquire())).await;
-                self.turn = permit.ok_or(Status::Unknown)?.ok();
+                self.conflict_permit = permit.ok_or(Status::Unknown)?.ok();
                 Box::pin(self.record(name)).await?
             }
-            Question::Accounts(ids) => Answer::Accounts(Box::pin(self.books.each_account(&ids, until)).await?),
-            Question::Outcomes(ids) => Answer::Outcomes(Box::pin(client.outcomes(&ids, until.left())).await?),
-            Question::Holds(ids) => Answer::Holds(Box::pin(client.holds(&ids, until.left())).await?),
-            Question::Titles(ids) => Answer::Titles(Box::pin(self.books.titles(&ids, until.left())).await?),
-            Question::Pause if until.has_passed() => return Err(Status::Unknown.into()),
-            Question::Pause => {
-                self.turn = None;
+            DriverRequest::Accounts(ids) => {
+                DriverResponse::Accounts(Box::pin(self.books.read_accounts(&ids, until)).await?)
+            }
+            DriverRequest::Outcomes(ids) => {
+                DriverResponse::Outcomes(Box::pin(client.outcomes(&ids, until.left())).await?)
+            }
+            DriverRequest::Holds(ids) => DriverResponse::Holds(Box::pin(client.holds(&ids, until.left())).await?),
+            DriverRequest::Titles(ids) => {
+                DriverResponse::Titles(Box::pin(self.books.titles(&ids, until.left())).await?)
+            }
+            DriverRequest::Pause if until.has_passed() => return Err(Status::Unknown.into()),
+            DriverRequest::Pause => {
+                self.conflict_permit = None;
                 Box::pin(single::pause(&mut self.backoff, until.0)).await;
-                Answer::Paused(random() as u32)
+                DriverResponse::Paused(random() as u32)
             }
         })
     }
 
-    async fn record(&self, name: &TxnName) -> Result<Answer, Error> {
+    async fn record(&self, name: &TxnName) -> Result<DriverResponse, Error> {
         let mut replies = self.books.client.records(&[self.books.txn(name)], self.until.left()).await?;
-        Ok(Answer::Record(replies.pop().unwrap_or(RecordReply::Absent)))
+        Ok(DriverResponse::Record(replies.pop().unwrap_or(RecordReply::Absent)))
     }
 }
 
@@ -97,13 +103,13 @@ impl Books {
     ) -> Vec<Result<Receipt, Error>> {
         let until = self.until(deadline);
         let mut results = Vec::with_capacity(payments.len());
-        for chunk in payments.chunks(SIDE_BY_SIDE) {
+        for chunk in payments.chunks(MAX_CONCURRENT_PAYMENTS) {
             // Fill the cache of ledgers once, instead of once per payment. Each payment reports a failed lookup itself.
             let ledgers: HashSet<&LedgerRef> = chunk
                 .iter()
                 .flat_map(|(_, payment)| payment.ledgers())
                 .map(|ledger| ledger.0)
-                .take(SIDE_BY_SIDE)
+                .take(MAX_CONCURRENT_PAYMENTS)
                 .collect();
             let lookups: Vec<_> = ledgers.into_iter().map(|ledger| self.resolve(ledger, until)).collect();
             join_all(lookups).await;
@@ -113,14 +119,14 @@ impl Books {
         results
     }
 
-    async fn pay_of_batch(&self, name: &TxnName, payment: &Payment, until: Until) -> Result<Receipt, Error> {
+    async fn pay_of_batch(&self, name: &TxnName, payment: &Payment, until: CallDeadline) -> Result<Receipt, Error> {
         match self.pay_until(name, payment, until).await {
             Err(Error::Conflict(_)) => Err(Error::Conflict(None)),
             result => result,
         }
     }
 
-    async fn pay_until(&self, name: &TxnName, payment: &Payment, until: Until) -> Result<Receipt, Error> {
+    async fn pay_until(&self, name: &TxnName, payment: &Payment, until: CallDeadline) -> Result<Receipt, Error> {
         let now = Date(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
         let mut payer = Payer::new(name, Cow::Borrowed(payment), now)?;
         let mut driver = Driver::new(self, until);
@@ -169,13 +175,13 @@ impl Books {
         let txn = self.txn(name);
         let call = |deadline, _: Epoch| Call::Cancel(CancelCall { txn, deadline, name: Some(name.clone()) });
         let accept = |response| if let Response::Outcome(done) = response { done.outcome } else { None };
-        let recording = self.client.begin(Asked::Cancel(txn), Level::Linearizable);
+        let recording = self.client.record_start(Invocation::Cancel(txn), Level::Linearizable);
         let reply = single::ask(&self.client.inner, txn.first, self.until(deadline).0, call, accept).await;
         let outcome = match reply.result {
             Some(Err(Status::Denied)) if reply.is_in_doubt => Err(Status::Unknown),
             result => result.unwrap_or(Err(Status::Unknown)),
         };
-        recording.settled(outcome);
+        recording.end_cancel(outcome);
         Ok(outcome?.into())
     }
 

@@ -3,12 +3,12 @@
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
-use drachma_payments::{Closer, PeriodAnswer, PeriodMachine, PeriodQuestion, TotalsKeeper};
+use drachma_payments::{PeriodAnswer, PeriodCloser, PeriodMachine, PeriodQuestion, TotalsWriter};
 use drachma_types::ids::AccountId;
 use drachma_types::model::{Operation, Reply};
 
-use super::{Books, Code, Date, Error, Ledger, LedgerRef, Made, Until};
-use crate::all_groups::learn_all;
+use super::{Books, CallDeadline, Code, CreateOutcome, Date, Error, Ledger, LedgerRef};
+use crate::all_groups::refresh_from_all_leaders;
 use crate::backoff::Backoff;
 use crate::{Status, cut, new_id, report, single};
 
@@ -36,13 +36,13 @@ impl Books {
         ledger: &LedgerRef,
         before: Date,
         deadline: Option<Duration>,
-    ) -> Result<Made<Date>, Error> {
+    ) -> Result<CreateOutcome<Date>, Error> {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
         let shards = self.client.inner.router.map().0.map.owners.len();
-        let closer = Closer::new(shards, ledger.number, before, report::today(), new_id());
+        let closer = PeriodCloser::new(shards, ledger.number, before, report::today(), new_id());
         let is_new = self.drive(closer, until).await.map_err(needs_manager)?;
-        Ok(Made { value: before, is_new })
+        Ok(CreateOutcome { value: before, is_new })
     }
 
     /// Computes the totals of the ledger's chart at its last closing, and stores them. A report by chart and effective
@@ -55,7 +55,7 @@ impl Books {
     pub async fn keep_totals(&self, ledger: &LedgerRef, deadline: Option<Duration>) -> Result<bool, Error> {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
-        self.drive(TotalsKeeper::new(ledger.number, new_id()), until).await.map_err(needs_manager)
+        self.drive(TotalsWriter::new(ledger.number, new_id()), until).await.map_err(needs_manager)
     }
 
     /// The date before which a ledger's periods are closed, if any are.
@@ -72,12 +72,16 @@ impl Books {
             return Ok(None);
         }
         let definition = self.client.read_account(AccountId::of_ledger(ledger.number), deadline).await.account?;
-        Ok(definition.map(|account| account.terms.closed_before).filter(|date| *date > Date(0)))
+        Ok(definition.map(|account| account.controls.closed_before).filter(|date| *date > Date(0)))
     }
 
     /// Runs a machine until it has its result.
-    pub(super) async fn drive<M: PeriodMachine>(&self, mut machine: M, until: Until) -> Result<M::Output, Error> {
-        let mut backoff = Backoff::of_moves();
+    pub(super) async fn drive<M: PeriodMachine>(
+        &self,
+        mut machine: M,
+        until: CallDeadline,
+    ) -> Result<M::Output, Error> {
+        let mut backoff = Backoff::for_moves();
         let mut step = machine.begin();
         loop {
             let question = match step {
@@ -93,7 +97,7 @@ impl Books {
         &self,
         question: PeriodQuestion,
         backoff: &mut Backoff,
-        until: Until,
+        until: CallDeadline,
     ) -> Result<PeriodAnswer, Error> {
         let client = &self.client;
         Ok(match question {
@@ -105,12 +109,12 @@ impl Books {
                 PeriodAnswer::Keys(replies.into_iter().map(value).collect::<Result<_, _>>()?)
             }
             PeriodQuestion::Leaders(question) => {
-                PeriodAnswer::Leaders(cut::leaders(&client.inner, &question, until.0).await?)
+                PeriodAnswer::Leaders(cut::ask_all_leaders(&client.inner, &question, until.0).await?)
             }
             PeriodQuestion::Remap if until.has_passed() => return Err(Status::Unknown.into()),
             PeriodQuestion::Remap => {
                 single::pause(backoff, until.0).await;
-                learn_all(&client.inner, until.0).await?;
+                refresh_from_all_leaders(&client.inner, until.0).await?;
                 PeriodAnswer::Remapped
             }
             PeriodQuestion::Sums(request) => PeriodAnswer::Sums(client.report(&request, until.left()).await?),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use drachma_payments::{Reporting, stored_chart};
+use drachma_payments::{ReportMachine, stored_chart};
 use drachma_types::model::{Operation, Reason, Reply};
 
 use super::{Books, Chart, Code, Error, LedgerRef, Report, ReportRequest};
@@ -36,7 +36,7 @@ impl Books {
     ) -> Result<Report, Error> {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
-        self.drive(Reporting::new(ledger, request.clone()), until).await
+        self.drive(ReportMachine::new(ledger, request.clone()), until).await
     }
 
     /// Replaces the chart of accounts of a defined ledger. Needs a manager of the ledger. It regroups all reports, also

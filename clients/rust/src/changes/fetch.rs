@@ -1,4 +1,4 @@
-//! Drives a [`Reader`] or a [`Lister`] over the network, and looks for single timestamps.
+//! Drives a [`StreamReader`] or a [`Lister`] over the network, and looks for single timestamps.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -6,18 +6,20 @@ use std::time::Duration;
 
 use drachma_payments::{ListStep, Lister, Listing};
 use drachma_types::ids::GroupId;
-use drachma_types::message::changes::{ChangesAnswer, ChangesCall, RowsQuestion};
-use drachma_types::message::client::{Call, Response, Why};
-use drachma_types::message::cut::{CutAnswer, CutQuestion, cut_after};
+use drachma_types::message::changes::{ChangesAnswer, ChangesCall, RowsRequest};
+use drachma_types::message::client::{Call, RefusalReason, Response};
+use drachma_types::message::cut::{CutAnswer, CutRequest, cut_after};
 use drachma_types::model::ChangeFilter;
-use drachma_types::stream::{ChangeCursor, CursorError, Question, Reader, Step, StreamError, Window};
+use drachma_types::stream::{
+    ChangeCursor, ChangeWindow, CursorError, ReaderStep, StreamError, StreamReader, StreamRequest,
+};
 use drachma_types::time::{Moment, Timestamp};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ChangesError;
 use crate::backoff::Backoff;
 use crate::batch::join_all;
-use crate::moves::Miss;
+use crate::moves::GroupError;
 use crate::race::{race, within};
 use crate::{Client, Inner, Status, cut, replicas, single};
 
@@ -37,11 +39,11 @@ const SEARCH_GROWTH: u64 = 16;
 
 /// The leaders' last cut, and when they were asked for it. The readers of a client share it, so a thousand cost as much
 /// as one.
-pub(crate) type Sighting = tokio::sync::Mutex<Option<(Instant, Timestamp)>>;
+pub(crate) type CachedCut = tokio::sync::Mutex<Option<(Instant, Timestamp)>>;
 
 /// A reader between two windows.
-pub(super) struct Reading {
-    pub(super) reader: Reader,
+pub(super) struct ReaderState {
+    pub(super) reader: StreamReader,
     /// Whether it has never restarted.
     pub(super) is_new: bool,
     /// The client's count of disconnections when the reader learned its watermarks; `None` if disconnections do not
@@ -49,13 +51,13 @@ pub(super) struct Reading {
     disconnections: Option<u64>,
     /// The questions at which the last call was interrupted. With a narrow filter, a window may take longer than any
     /// deadline.
-    unanswered: Option<Vec<(GroupId, Question)>>,
+    unanswered: Option<Vec<(GroupId, StreamRequest)>>,
     poll_at: Instant,
 }
 
-impl Reading {
-    pub(super) fn new(reader: Reader, disconnections: Option<u64>) -> Reading {
-        Reading { reader, is_new: true, disconnections, unanswered: None, poll_at: Instant::now() }
+impl ReaderState {
+    pub(super) fn new(reader: StreamReader, disconnections: Option<u64>) -> ReaderState {
+        ReaderState { reader, is_new: true, disconnections, unanswered: None, poll_at: Instant::now() }
     }
 
     pub(super) fn stop_at(&mut self, end: Option<Timestamp>) {
@@ -71,7 +73,7 @@ impl Reading {
     pub(super) fn restart_if_disconnected(&mut self, client: &Client) -> bool {
         let is_disconnected = self.is_disconnected(client);
         if is_disconnected {
-            self.reader.forget();
+            self.reader.reset_progress();
             self.disconnections = Some(client.inner.router.disconnections());
             self.unanswered = None;
             self.is_new = false;
@@ -94,27 +96,27 @@ impl Fetcher {
     }
 
     /// The error of a call that was dropped.
-    pub(super) fn waiting(&self) -> ChangesError {
+    pub(super) fn waiting_error(&self) -> ChangesError {
         ChangesError::Waiting(self.awaited.clone())
     }
 
     /// The next window; `None` if a connection has ended meanwhile.
-    pub(super) async fn read(&mut self, reading: &mut Reading) -> Result<Option<Window>, ChangesError> {
+    pub(super) async fn read(&mut self, reading: &mut ReaderState) -> Result<Option<ChangeWindow>, ChangesError> {
         let client = self.client.clone();
-        let mut backoff = Backoff::of_moves();
+        let mut backoff = Backoff::for_moves();
         let mut rounds = 0;
         sleep_until(reading.poll_at).await;
         let poll_at = Instant::now() + POLL_EVERY;
         let groups = data_groups(&client.inner);
         let mut step = match reading.unanswered.take() {
-            Some(questions) if questions.iter().all(|(group, _)| groups.contains(group)) => Step::Ask(questions),
+            Some(questions) if questions.iter().all(|(group, _)| groups.contains(group)) => ReaderStep::Ask(questions),
             _ => reading.reader.begin(&groups),
         };
         loop {
             step = match step {
-                Step::Ask(questions) => {
+                ReaderStep::Ask(questions) => {
                     reading.unanswered = Some(questions.clone());
-                    rounds += u32::from(matches!(questions.first(), Some((_, Question::Leader(_)))));
+                    rounds += u32::from(matches!(questions.first(), Some((_, StreamRequest::Leader(_)))));
                     // A follower that stays behind its leader, or behind a move, may be cut off.
                     let answers = self.ask_all(&questions, rounds > 1).await?;
                     reading.unanswered = None;
@@ -126,17 +128,17 @@ impl Fetcher {
                         Err(error) => return Err(report(&client, error).await),
                     }
                 }
-                Step::Deliver(window) => {
+                ReaderStep::Deliver(window) => {
                     // Only a reader that is behind continues at once.
                     let is_behind = window.until.0 - window.since.0 > 2 * POLL_EVERY.as_nanos() as u64;
                     reading.poll_at = if is_behind || window.rows.len() > 1000 { reading.poll_at } else { poll_at };
                     return Ok(Some(window));
                 }
-                Step::Wait => {
+                ReaderStep::Wait => {
                     reading.poll_at = poll_at;
-                    return Ok(Some(reading.reader.idle()));
+                    return Ok(Some(reading.reader.empty_window()));
                 }
-                Step::Remap => {
+                ReaderStep::Remap => {
                     rounds += 1;
                     single::pause(&mut backoff, None).await;
                     client.inner.router.learn_from_all().await;
@@ -147,15 +149,15 @@ impl Fetcher {
     }
 
     /// The next window of a reader that is far behind, with the reader after it; `None` after anything unusual.
-    pub(super) async fn read_once(mut self, mut reader: Reader) -> Option<(Reader, Window)> {
+    pub(super) async fn read_once(mut self, mut reader: StreamReader) -> Option<(StreamReader, ChangeWindow)> {
         let mut step = reader.begin(&data_groups(&self.client.inner));
         loop {
             let answers = match step {
-                Step::Ask(questions) if matches!(questions.first(), Some((_, Question::Replica(_)))) => {
+                ReaderStep::Ask(questions) if matches!(questions.first(), Some((_, StreamRequest::Replica(_)))) => {
                     self.ask_all(&questions, false).await.ok()?
                 }
-                Step::Deliver(window) => return Some((reader, window)),
-                Step::Ask(_) | Step::Wait | Step::Remap => return None,
+                ReaderStep::Deliver(window) => return Some((reader, window)),
+                ReaderStep::Ask(_) | ReaderStep::Wait | ReaderStep::Remap => return None,
             };
             // Sorting takes milliseconds, in which the runtime must go on with other windows.
             let take = move || reader.on_answers(answers).ok().map(|step| (reader, step));
@@ -174,13 +176,13 @@ impl Fetcher {
     /// A page of a list of transactions.
     pub(super) async fn list(&mut self, lister: &mut Lister) -> Result<Listing, ChangesError> {
         let client = self.client.clone();
-        let mut backoff = Backoff::of_moves();
+        let mut backoff = Backoff::for_moves();
         let mut rounds = 0;
         let mut step = lister.begin(&data_groups(&client.inner));
         loop {
             step = match step {
                 ListStep::Ask(questions) => {
-                    rounds += u32::from(matches!(questions.first(), Some((_, Question::Leader(_)))));
+                    rounds += u32::from(matches!(questions.first(), Some((_, StreamRequest::Leader(_)))));
                     // After the cut and one advance, a follower that is still behind may be cut off.
                     lister.on_answers(self.ask_all(&questions, rounds > 2).await?)?
                 }
@@ -197,7 +199,7 @@ impl Fetcher {
 
     async fn ask_all(
         &mut self,
-        questions: &[(GroupId, Question)],
+        questions: &[(GroupId, StreamRequest)],
         prefers_leaders: bool,
     ) -> Result<Vec<Option<Response>>, ChangesError> {
         self.awaited = questions.iter().map(|(group, _)| *group).collect();
@@ -216,16 +218,16 @@ impl Fetcher {
     /// A cut above everything that was acknowledged before `oldest`.
     pub(super) async fn cut(&mut self, oldest: Instant) -> Result<Timestamp, ChangesError> {
         let client = self.client.clone();
-        let mut backoff = Backoff::of_moves();
+        let mut backoff = Backoff::for_moves();
         self.awaited = data_groups(&client.inner);
         loop {
-            let mut cached = client.inner.sighting.lock().await;
+            let mut cached = client.inner.cached_cut.lock().await;
             if let Some((_, cut)) = cached.filter(|(requested_at, _)| *requested_at >= oldest) {
                 self.awaited.clear();
                 return Ok(cut);
             }
             let requested_at = Instant::now();
-            let question = Question::Leader(CutQuestion::Reach(Moment::default()));
+            let question = StreamRequest::Leader(CutRequest::Reach(Moment::default()));
             let questions: Vec<_> =
                 data_groups(&client.inner).into_iter().map(|group| (group, question.clone())).collect();
             let now = |answer| if let Some(Response::Cut(CutAnswer::Now(now))) = answer { Some(now) } else { None };
@@ -240,10 +242,11 @@ impl Fetcher {
         }
     }
 
-    fn search(&self, part: Range<Timestamp>, filter: ChangeFilter) -> Reading {
-        let mut reader = Reader::new(&self.client.inner.router.map().0.map.layout, part.start, filter, SEARCH_BYTES);
+    fn search(&self, part: Range<Timestamp>, filter: ChangeFilter) -> ReaderState {
+        let mut reader =
+            StreamReader::new(&self.client.inner.router.map().0.map.layout, part.start, filter, SEARCH_BYTES);
         reader.stop_at(Some(part.end));
-        Reading::new(reader, None)
+        ReaderState::new(reader, None)
     }
 
     /// Checks that the stream has the transaction before a cursor. A user who may not read everything can only check
@@ -308,10 +311,10 @@ impl Fetcher {
 async fn report(client: &Client, error: StreamError) -> ChangesError {
     let StreamError::Unpaired(row) = error else { return error.into() };
     let inner = &*client.inner;
-    let call = ChangesCall::Rows(RowsQuestion::report(row.at.timestamp));
+    let call = ChangesCall::Rows(RowsRequest::report_unreadable(row.at.timestamp));
     if let Some(group) = data_groups(inner).first() {
         // The consumer learns of the row whether a node does or not.
-        let _ = any_replica(inner, *group, (&call, false), Some(Instant::now() + REPORT_TIMEOUT)).await;
+        let _ = ask_any_replica(inner, *group, (&call, false), Some(Instant::now() + REPORT_TIMEOUT)).await;
     }
     ChangesError::Unreadable { after: ChangeCursor::after(client.cluster(), &row), row }
 }
@@ -325,22 +328,22 @@ pub(super) fn data_groups(inner: &Inner) -> Vec<GroupId> {
 async fn ask(
     inner: &Inner,
     group: GroupId,
-    question: &Question,
+    question: &StreamRequest,
     prefers_leader: bool,
 ) -> Result<Option<Response>, ChangesError> {
     let until = Some(Instant::now() + GROUP_TIMEOUT);
     match question {
-        Question::Replica(call) => {
-            let prefers_leader = prefers_leader && matches!(call, ChangesCall::Mark(_));
-            Ok(any_replica(inner, group, (call, prefers_leader), until).await?.map(Response::Changes))
+        StreamRequest::Replica(call) => {
+            let prefers_leader = prefers_leader && matches!(call, ChangesCall::Watermark(_));
+            Ok(ask_any_replica(inner, group, (call, prefers_leader), until).await?.map(Response::Changes))
         }
-        Question::Leader(question) => {
+        StreamRequest::Leader(question) => {
             match cut::ask(inner, &inner.router.route([]), group, question.clone(), Some, until).await {
                 Ok(answer) => {
                     sleep(FOLLOWER_DELAY).await;
                     Ok(Some(Response::Cut(answer)))
                 }
-                Err(Miss::Over(Status::Denied)) => Err(ChangesError::Denied),
+                Err(GroupError::Failed(Status::Denied)) => Err(ChangesError::Denied),
                 Err(_) => Ok(None),
             }
         }
@@ -348,18 +351,18 @@ async fn ask(
 }
 
 /// Asks the replicas of a group in turn: the followers first, or the leader.
-async fn any_replica(
+async fn ask_any_replica(
     inner: &Inner,
     group: GroupId,
     (call, prefers_leader): (&ChangesCall, bool),
     until: Option<Instant>,
 ) -> Result<Option<ChangesAnswer>, ChangesError> {
-    let mut backoff = Backoff::of_requests();
+    let mut backoff = Backoff::for_requests();
     while until.is_none_or(|until| Instant::now() < until) {
-        let mut nodes = replicas::in_turn(inner, group);
-        let leader = inner.router.next(group, |_| false);
+        let mut nodes = replicas::read_order(inner, group);
+        let leader = inner.router.next_node(group, |_| false);
         nodes.sort_by_key(|node| (Some(*node) == leader) != prefers_leader);
-        inner.router.by_silence(&mut nodes);
+        inner.router.sort_responsive_first(&mut nodes);
         if nodes.is_empty() {
             break;
         }
@@ -367,9 +370,9 @@ async fn any_replica(
             match replicas::ask_node(inner, (group, node), |_| Call::Changes(call.clone()), until).await? {
                 Response::Changes(answer) => Some(Ok(Some(answer))),
                 Response::Refused(refused) => match refused.why {
-                    Why::Moved => Some(Ok(None)),
-                    Why::Denied => Some(Err(ChangesError::Denied)),
-                    Why::Malformed => Some(Err(StreamError::Protocol.into())),
+                    RefusalReason::Moved => Some(Ok(None)),
+                    RefusalReason::Denied => Some(Err(ChangesError::Denied)),
+                    RefusalReason::Malformed => Some(Err(StreamError::Protocol.into())),
                     _ => None,
                 },
                 _ => Some(Err(StreamError::Protocol.into())),
@@ -384,18 +387,18 @@ async fn any_replica(
 }
 
 /// Retries a call until the deadline. Before each attempt, `group` chooses the target from the newest map.
-pub(super) async fn insist(
+pub(super) async fn ask_until_deadline(
     inner: &Inner,
     group: impl Fn(&Inner) -> GroupId,
     call: &ChangesCall,
     until: Option<Instant>,
 ) -> Result<ChangesAnswer, ChangesError> {
-    let mut backoff = Backoff::of_moves();
+    let mut backoff = Backoff::for_moves();
     loop {
         let group = group(inner);
         let soon = Instant::now() + GROUP_TIMEOUT;
         if let Some(answer) =
-            any_replica(inner, group, (call, false), Some(until.map_or(soon, |until| until.min(soon)))).await?
+            ask_any_replica(inner, group, (call, false), Some(until.map_or(soon, |until| until.min(soon)))).await?
         {
             return Ok(answer);
         }

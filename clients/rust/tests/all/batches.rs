@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::fake::{Fake, Reply, SHORT, Seen, committed, done, item, refused, transfer};
+use crate::fake::{FakeCluster, Reply, RequestLog, SHORT_DEADLINE, committed, done, item, refused, transfer};
 use drachma_client::{Answer, Status};
 use drachma_types::ids::{AccountId, Epoch, GroupId};
-use drachma_types::message::client::{CreatedDone, Response, TransactionItem, Why};
+use drachma_types::message::client::{CreatedDone, RefusalReason, Response, TransactionItem};
 use drachma_types::message::command::CommandKind;
 use drachma_types::model::{ItemResult, Outcome, Reason, Transfer, TransferResult};
 use drachma_types::placement::layout::{AccountRange, Layout};
@@ -17,9 +17,9 @@ use tokio::sync::Notify;
 
 #[tokio::test(start_paused = true)]
 async fn a_batch_is_split_by_group_and_kind_and_put_together_again() {
-    let seen: Seen = Arc::default();
+    let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
         let rejected = TransferResult::Done(Outcome::Rejected(Reason::ExceedsCredits));
         // In each command, ids that end in 5 are rejected; everything else is not listed.
         let fives = (0..).zip(question.transfers()).filter(|(_, transfer)| transfer.id.0 % 10 == 5);
@@ -65,7 +65,7 @@ async fn a_batch_is_split_by_group_and_kind_and_put_together_again() {
 async fn a_large_batch_becomes_several_commands() {
     let counts: Arc<Mutex<Vec<u32>>> = Arc::default();
     let seen = Arc::clone(&counts);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         seen.lock().unwrap().push(question.command().count);
         committed()
     })
@@ -83,9 +83,9 @@ async fn a_large_batch_becomes_several_commands() {
 
 #[tokio::test(start_paused = true)]
 async fn items_without_an_answer_are_sent_again_alone() {
-    let seen: Seen = Arc::default();
+    let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         let mut asked = asked.lock().unwrap();
         asked.push(question);
         if asked.len() > 1 {
@@ -110,7 +110,7 @@ async fn items_without_an_answer_are_sent_again_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn the_coordinators_last_word_counts_at_the_deadline() {
-    let fake = Fake::start(&[&[1], &[2]], &[], |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], |question| {
         let results = [TransferResult::Unavailable, TransferResult::Unknown, TransferResult::Retry];
         let items =
             (0..).zip(question.transfers()).map(|(index, transfer)| item(index, results[transfer.id.0 as usize - 1]));
@@ -118,7 +118,7 @@ async fn the_coordinators_last_word_counts_at_the_deadline() {
     })
     .await;
     let batch: Vec<Transfer> = (1..=3).map(|id| transfer(id, 1, 101)).collect();
-    let answers = fake.client().await.transfers(&batch, SHORT).await;
+    let answers = fake.client().await.transfers(&batch, SHORT_DEADLINE).await;
     let statuses: Vec<Status> = answers.iter().map(|answer| answer.status).collect();
     assert_eq!(statuses, [Status::Unavailable, Status::Unknown, Status::Unknown]);
 }
@@ -126,7 +126,7 @@ async fn the_coordinators_last_word_counts_at_the_deadline() {
 #[tokio::test(start_paused = true)]
 async fn an_answer_that_does_not_fit_the_question_is_not_believed() {
     let tries = AtomicU32::new(0);
-    let fake = Fake::start(&[&[1]], &[], move |_| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |_| {
         let rejected = TransferResult::Done(Outcome::Rejected(Reason::Closed));
         match tries.fetch_add(1, Ordering::SeqCst) {
             // An invalid index, a duplicate one, another kind of response.
@@ -143,14 +143,14 @@ async fn an_answer_that_does_not_fit_the_question_is_not_believed() {
 
 #[tokio::test(start_paused = true)]
 async fn moved_fetches_the_map_and_asks_the_new_owner() {
-    let seen: Seen = Arc::default();
+    let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
         let group = question.request.group;
         let epoch = question.command().epoch;
         asked.lock().unwrap().push(question);
         match (group, epoch) {
-            (GroupId(1), Epoch(1)) => refused(Why::Moved, None),
+            (GroupId(1), Epoch(1)) => refused(RefusalReason::Moved, None),
             (GroupId(2), Epoch(2)) => committed(),
             other => panic!("{other:?}"),
         }
@@ -166,7 +166,7 @@ async fn moved_fetches_the_map_and_asks_the_new_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn moved_items_are_split_anew() {
-    let fake = Fake::start(&[&[1], &[2]], &[], |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], |question| {
         if question.request.group == GroupId(1) && question.command().epoch == Epoch(1) {
             return Reply::Answer(done(vec![item(1, TransferResult::Moved)]));
         }
@@ -190,7 +190,7 @@ async fn a_transfer_that_waits(is_lost: bool) -> (Answer, Answer) {
     let waiting: Mutex<Option<u64>> = Mutex::default();
     let has_arrived = Arc::new(Notify::new());
     let arrived = Arc::clone(&has_arrived);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         let mut waiting = waiting.lock().unwrap();
         let is_first = question.transfers()[0].id.0 == 7 && question.command().kind == CommandKind::TransfersAtOnce;
         match waiting.take() {
@@ -236,7 +236,7 @@ async fn a_transfer_that_waits_is_sent_again_if_the_connection_is_lost() {
 async fn a_transfer_without_a_place_in_the_queue_goes_on_alone() {
     let kinds: Arc<Mutex<Vec<CommandKind>>> = Arc::default();
     let seen = Arc::clone(&kinds);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         let kind = question.command().kind;
         seen.lock().unwrap().push(kind);
         let retry = vec![item(0, TransferResult::Retry)];
@@ -250,9 +250,11 @@ async fn a_transfer_without_a_place_in_the_queue_goes_on_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn a_transfer_whose_time_is_over_before_it_is_sent_says_so() {
-    let fake = Fake::start(&[&[1]], &[], |_| Reply::Silence).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |_| Reply::Silence).await;
     let client = fake.client().await;
-    let ask = |id| client.transfer(transfer(id, 1, 2), if id < 5 { SHORT } else { SHORT.map(|short| short / 4) });
+    let ask = |id| {
+        client.transfer(transfer(id, 1, 2), if id < 5 { SHORT_DEADLINE } else { SHORT_DEADLINE.map(|short| short / 4) })
+    };
     let answers: [Answer; 5] = tokio::join!(ask(1), ask(2), ask(3), ask(4), ask(5)).into();
     assert!(answers.iter().all(|answer| answer.status == Status::Unknown));
     assert_eq!(answers.map(|answer| answer.attempts), [1, 1, 1, 1, 0]);
@@ -262,7 +264,7 @@ async fn a_transfer_whose_time_is_over_before_it_is_sent_says_so() {
 async fn callers_that_give_up_hold_nobody_up() {
     let asked = Arc::new(tokio::sync::Semaphore::new(0));
     let seen = Arc::clone(&asked);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         seen.add_permits(1);
         assert!(question.transfers().iter().all(|sent| sent.id.0 != 6), "the request of a dropped caller is not sent");
         if question.transfers()[0].id.0 < 5 { Reply::Working } else { committed() }
@@ -293,7 +295,7 @@ async fn callers_that_give_up_hold_nobody_up() {
 async fn batches_heard_of(answer: fn() -> Reply) -> usize {
     let heard: Arc<Mutex<BTreeSet<u128>>> = Arc::default();
     let hears = Arc::clone(&heard);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         hears.lock().unwrap().insert(question.transfers()[0].id.0 >> 120);
         answer()
     })
@@ -303,7 +305,7 @@ async fn batches_heard_of(answer: fn() -> Reply) -> usize {
     for caller in 1..=20 {
         let client = client.clone();
         let batch: Vec<Transfer> = (0..8189).map(|id| transfer(caller << 120 | id, 1, 2)).collect();
-        callers.spawn(async move { client.transfers(&batch, SHORT).await[0] });
+        callers.spawn(async move { client.transfers(&batch, SHORT_DEADLINE).await[0] });
     }
     let answers = callers.join_all().await;
     assert!(answers.iter().all(|answer| answer.status == Status::Unknown));
@@ -320,7 +322,7 @@ async fn a_node_that_does_not_answer_is_not_sent_everything() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_overloaded_is_not_sent_everything_in_turn() {
-    let heard = batches_heard_of(|| refused(Why::Overloaded, None)).await;
+    let heard = batches_heard_of(|| refused(RefusalReason::Overloaded, None)).await;
     assert!((1..10).contains(&heard), "{heard}");
 }
 
@@ -328,7 +330,7 @@ async fn a_node_that_is_overloaded_is_not_sent_everything_in_turn() {
 async fn single_transfers_across_groups_are_combined_for_each_target() {
     let commands = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&commands);
-    let fake = Fake::start(&[&[1], &[2], &[3]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], move |question| {
         assert_eq!((question.request.group, question.command().kind), (GroupId(1), CommandKind::TransfersAcrossAtOnce));
         let credits: Vec<u128> = question.transfers().iter().map(|transfer| transfer.credit.0).collect();
         assert!(credits.iter().all(|credit| *credit == credits[0]), "{credits:?}");

@@ -5,24 +5,26 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::fake::{Fake, Reply, SHORT, Seen, committed, done, item, refused, transfer};
+use crate::fake::{FakeCluster, Reply, RequestLog, SHORT_DEADLINE, committed, done, item, refused, transfer};
 use drachma_client::{Client, ClientError, LookupError, Options, Status};
 use drachma_types::ids::{AccountId, GroupId, NodeId, Session, Slot, TransferId, TxnId};
 use drachma_types::ids::{Ballot, ClusterId, SessionId};
-use drachma_types::message::client::{Call, CreatedDone, Found, OutcomeDone, QueryDone, ReadDone, Response, Why};
+use drachma_types::message::client::{
+    Call, CreatedDone, OutcomeDone, QueryDone, ReadDone, RefusalReason, Response, VersionedReply,
+};
 use drachma_types::message::command::CommandKind;
 use drachma_types::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_types::model::{
-    self, Account, CreateResult, ItemResult, List, ListOf, Listed, ListedRows, NewAccount, Operation, Outcome, Reason,
-    Recorded, TransferResult,
+    self, Account, CreateResult, IdRecord, ItemResult, List, ListOf, ListPage, ListedRows, NewAccount, Operation,
+    Outcome, Reason, TransferResult,
 };
 use drachma_types::time::Date;
 use drachma_types::wire::codec::from_slice;
-use drachma_types::wire::frame::{self, Kind, LIMIT_PEER};
+use drachma_types::wire::frame::{self, FrameKind, LIMIT_PEER};
 
 #[tokio::test(start_paused = true)]
 async fn hello_passes_and_the_map_is_learnt_from_any_endpoint() {
-    let fake = Fake::start(&[&[1, 2, 3]], &[], |_| committed()).await;
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |_| committed()).await;
     let mut options = fake.options();
     // The first endpoint is a port without a listener.
     options.endpoints.insert(0, "127.0.0.1:1".to_owned());
@@ -33,13 +35,13 @@ async fn hello_passes_and_the_map_is_learnt_from_any_endpoint() {
 
 #[tokio::test(start_paused = true)]
 async fn another_cluster_is_refused_and_nobody_is_unreachable() {
-    let fake = Fake::start(&[&[1]], &[], |_| committed()).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |_| committed()).await;
     let options = Options { cluster: Some(ClusterId(1)), ..fake.options() };
     assert!(matches!(Client::connect(options).await, Err(ClientError::Protocol(text)) if text.contains("Cluster")));
     let endpoints = vec!["127.0.0.1:1".to_owned()];
-    let options = Options { endpoints, deadline: SHORT, ..Options::default() };
+    let options = Options { endpoints, deadline: SHORT_DEADLINE, ..Options::default() };
     assert!(matches!(Client::connect(options).await, Err(ClientError::Unreachable(_))));
-    let none = Options { endpoints: Vec::new(), deadline: SHORT, ..Options::default() };
+    let none = Options { endpoints: Vec::new(), deadline: SHORT_DEADLINE, ..Options::default() };
     assert!(matches!(Client::connect(none).await, Err(ClientError::Unreachable(_))));
 }
 
@@ -50,7 +52,7 @@ async fn a_thousand_transfers_share_one_connection() {
     let counted = Arc::clone(&commands);
     let connections: Arc<Mutex<BTreeSet<u64>>> = Arc::default();
     let seen = Arc::clone(&connections);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         seen.lock().unwrap().insert(question.connection);
         let reason = TransferResult::Done(Outcome::Rejected(Reason::Closed));
         let transfers = question.transfers();
@@ -95,12 +97,12 @@ async fn a_thousand_transfers_share_one_connection_on_two_threads() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_hint_is_followed_and_remembered() {
-    let seen: Seen = Arc::default();
+    let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = Fake::start(&[&[1, 2, 3]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |question| {
         let node = question.node;
         asked.lock().unwrap().push(question);
-        if node == 3 { committed() } else { refused(Why::NotLeader, Some(3)) }
+        if node == 3 { committed() } else { refused(RefusalReason::NotLeader, Some(3)) }
     })
     .await;
     let client = fake.client().await;
@@ -114,34 +116,34 @@ async fn a_leader_hint_is_followed_and_remembered() {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_that_all_deny_a_quorum_are_unavailable() {
-    let fake = Fake::start(&[&[1, 2, 3]], &[], |_| refused(Why::NoQuorum, None)).await;
-    let answer = fake.client().await.transfer(transfer(1, 1, 2), SHORT).await;
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |_| refused(RefusalReason::NoQuorum, None)).await;
+    let answer = fake.client().await.transfer(transfer(1, 1, 2), SHORT_DEADLINE).await;
     assert_eq!(answer.status, Status::Unavailable);
     assert!(answer.attempts >= 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_node_without_a_quorum_is_unknown_not_unavailable() {
-    let fake = Fake::start(&[&[1, 2, 3]], &[], |question| match question.node {
-        1 => refused(Why::NoQuorum, None),
-        _ => refused(Why::NotLeader, None),
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |question| match question.node {
+        1 => refused(RefusalReason::NoQuorum, None),
+        _ => refused(RefusalReason::NotLeader, None),
     })
     .await;
-    let answer = fake.client().await.transfer(transfer(1, 1, 2), SHORT).await;
+    let answer = fake.client().await.transfer(transfer(1, 1, 2), SHORT_DEADLINE).await;
     assert_eq!(answer.status, Status::Unknown);
 }
 
 #[tokio::test(start_paused = true)]
 async fn silence_is_unknown_at_the_deadline() {
-    let fake = Fake::start(&[&[1, 2, 3]], &[], |_| Reply::Silence).await;
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |_| Reply::Silence).await;
     let client = fake.client().await;
     let began = tokio::time::Instant::now();
-    let answer = client.transfer(transfer(1, 1, 2), SHORT).await;
+    let answer = client.transfer(transfer(1, 1, 2), SHORT_DEADLINE).await;
     assert_eq!((answer.status, answer.attempts), (Status::Unknown, 3), "each node is asked once");
     assert!((300..=301).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
-    assert_eq!(client.read(AccountId(1), SHORT).await.account, Err(Status::Unknown));
+    assert_eq!(client.read(AccountId(1), SHORT_DEADLINE).await.account, Err(Status::Unknown));
     assert_eq!(
-        client.lookup(TxnId { id: TransferId(1), first: AccountId(1) }, SHORT).await,
+        client.lookup(TxnId { id: TransferId(1), first: AccountId(1) }, SHORT_DEADLINE).await,
         Err(LookupError::NotFinal(Status::Unknown))
     );
 }
@@ -149,14 +151,14 @@ async fn silence_is_unknown_at_the_deadline() {
 /// The first copy may have arrived, and may commit later.
 #[tokio::test(start_paused = true)]
 async fn what_later_copies_are_refused_for_is_no_answer() {
-    for why in [Why::Overloaded, Why::Expired, Why::NotLeader] {
+    for why in [RefusalReason::Overloaded, RefusalReason::Expired, RefusalReason::NotLeader] {
         let copies = AtomicU32::new(0);
-        let fake = Fake::start(&[&[1, 2, 3]], &[], move |_| match copies.fetch_add(1, Ordering::SeqCst) {
+        let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |_| match copies.fetch_add(1, Ordering::SeqCst) {
             0 => Reply::HangUp,
             _ => refused(why, None),
         })
         .await;
-        let answer = fake.client().await.transfer(transfer(1, 1, 2), SHORT).await;
+        let answer = fake.client().await.transfer(transfer(1, 1, 2), SHORT_DEADLINE).await;
         assert!(answer.attempts > 1);
         assert_eq!(answer.status, Status::Unknown, "{why:?}");
     }
@@ -165,21 +167,22 @@ async fn what_later_copies_are_refused_for_is_no_answer() {
 #[tokio::test(start_paused = true)]
 async fn a_majority_that_refuses_connections_is_unavailable() {
     // The remaining node does not lead. Without a majority there is no leader.
-    let fake = Fake::start(&[&[1, 2, 3]], &[1, 3], |_| refused(Why::NotLeader, None)).await;
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[1, 3], |_| refused(RefusalReason::NotLeader, None)).await;
     let client = fake.client().await;
-    let answer = client.transfer(transfer(1, 1, 2), SHORT).await;
+    let answer = client.transfer(transfer(1, 1, 2), SHORT_DEADLINE).await;
     assert_eq!(answer.status, Status::Unavailable);
-    assert_eq!(client.read(AccountId(1), SHORT).await.account, Err(Status::Unavailable));
-    let created = client.create_accounts(&[NewAccount { id: AccountId(1), ..NewAccount::default() }], SHORT).await;
+    assert_eq!(client.read(AccountId(1), SHORT_DEADLINE).await.account, Err(Status::Unavailable));
+    let created =
+        client.create_accounts(&[NewAccount { id: AccountId(1), ..NewAccount::default() }], SHORT_DEADLINE).await;
     assert_eq!(created, [Err(Status::Unavailable)]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_minority_that_refuses_connections_is_passed_over() {
-    let fake = Fake::start(&[&[1, 2, 3]], &[1], |question| match question.node {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[1], |question| match question.node {
         3 => committed(),
         // Hints to unreachable nodes are ignored.
-        _ => refused(Why::NotLeader, Some(1)),
+        _ => refused(RefusalReason::NotLeader, Some(1)),
     })
     .await;
     let answer = fake.client().await.transfer(transfer(1, 1, 2), None).await;
@@ -188,9 +191,9 @@ async fn a_minority_that_refuses_connections_is_passed_over() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_connection_is_followed_by_the_same_id_and_body() {
-    let seen: Seen = Arc::default();
+    let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         let mut asked = asked.lock().unwrap();
         asked.push(question);
         if asked.len() == 1 {
@@ -213,9 +216,9 @@ async fn a_lost_connection_is_followed_by_the_same_id_and_body() {
 
 #[tokio::test(start_paused = true)]
 async fn a_frame_over_the_limit_closes_the_connection_before_memory_is_taken() {
-    let seen: Seen = Arc::default();
+    let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         let mut asked = asked.lock().unwrap();
         asked.push(question);
         match asked.len() {
@@ -235,22 +238,22 @@ async fn a_frame_over_the_limit_closes_the_connection_before_memory_is_taken() {
 #[tokio::test(start_paused = true)]
 async fn a_wrong_checksum_or_an_answer_to_nobody_does_no_harm() {
     let tries = AtomicU32::new(0);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         let mut bytes = Vec::new();
         match tries.fetch_add(1, Ordering::SeqCst) {
             0 => {
-                frame::encode(&mut bytes, frame::NEWEST, Kind::Response, question.correlation, &done(Vec::new()));
+                frame::encode(&mut bytes, frame::NEWEST, FrameKind::Response, question.correlation, &done(Vec::new()));
                 bytes[21] ^= 1;
             }
             _ => {
                 frame::encode(
                     &mut bytes,
                     frame::NEWEST,
-                    Kind::Response,
+                    FrameKind::Response,
                     999_999,
                     &done(vec![item(0, TransferResult::Retry)]),
                 );
-                frame::encode(&mut bytes, frame::NEWEST, Kind::Response, question.correlation, &done(Vec::new()));
+                frame::encode(&mut bytes, frame::NEWEST, FrameKind::Response, question.correlation, &done(Vec::new()));
             }
         }
         Reply::Raw(bytes)
@@ -263,7 +266,7 @@ async fn a_wrong_checksum_or_an_answer_to_nobody_does_no_harm() {
 #[tokio::test(start_paused = true)]
 async fn the_answer_to_an_earlier_try_is_taken() {
     // The first node responds after the second one was asked, too.
-    let fake = Fake::start(&[&[1, 2]], &[], |question| match question.node {
+    let fake = FakeCluster::start(&[&[1, 2]], &[], |question| match question.node {
         1 => Reply::Later(Duration::from_millis(200), done(Vec::new())),
         _ => Reply::Silence,
     })
@@ -275,10 +278,10 @@ async fn the_answer_to_an_earlier_try_is_taken() {
 #[tokio::test(start_paused = true)]
 async fn a_session_is_registered_once_and_anew_when_it_is_lost() {
     let registrations = Arc::new(AtomicU64::new(0));
-    let seen: Seen = Arc::default();
+    let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
     let registered = Arc::clone(&registrations);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         let command = question.command();
         if command.kind == CommandKind::Register {
             let id: SessionId = from_slice(&command.body).unwrap();
@@ -289,7 +292,7 @@ async fn a_session_is_registered_once_and_anew_when_it_is_lost() {
         let mut asked = asked.lock().unwrap();
         asked.push(question);
         if asked.len() == 1 {
-            return refused(Why::UnknownSession, None);
+            return refused(RefusalReason::UnknownSession, None);
         }
         let results = accounts.iter().map(|account| match account.id.0 {
             50 => CreateResult::Exists,
@@ -316,7 +319,7 @@ async fn a_session_is_registered_once_and_anew_when_it_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn reads_cancels_and_lookups() {
-    let fake = Fake::start(&[&[1], &[2]], &[], |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], |question| {
         Reply::Answer(match &question.request.call {
             Call::Read(call) => {
                 let account = Account { id: call.account, credits_posted: 5, ..Account::default() };
@@ -356,12 +359,12 @@ async fn no_cancel_denies_what_has_committed_under_another_account() {
         let at = Date(5);
         let transfer = Some(paid);
         if id == TransferId(2) {
-            vec![Recorded { txn, outcome, at, transfer, state: None, blame: None, transaction: None }]
+            vec![IdRecord { txn, outcome, at, transfer, state: None, blame: None, transaction: None }]
         } else {
             Vec::new()
         }
     };
-    let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
         Reply::Answer(match &question.request.call {
             Call::Lookup(_) => Response::Outcome(OutcomeDone { outcome: None }),
             Call::Cancel(call) if call.txn.id.0 == 3 => {
@@ -373,8 +376,11 @@ async fn no_cancel_denies_what_has_committed_under_another_account() {
                 };
                 let rows = if question.request.group == GroupId(2) { paid(id) } else { Vec::new() };
                 let reply =
-                    model::Reply::Listed(Listed { rows: ListedRows::Recorded(rows), next: None, by: Vec::new() });
-                Response::Queried(QueryDone { slot: Slot(1), found: Some(vec![Found { reply, version: Slot(1) }]) })
+                    model::Reply::Listed(ListPage { rows: ListedRows::Recorded(rows), next: None, by: Vec::new() });
+                Response::Queried(QueryDone {
+                    slot: Slot(1),
+                    found: Some(vec![VersionedReply { reply, version: Slot(1) }]),
+                })
             }
             other => panic!("{other:?}"),
         })
@@ -408,8 +414,12 @@ async fn an_operator_call_goes_to_one_node_once() {
     };
     let answer = OperatorAnswer::LeaderStatus(status);
     let told = answer.clone();
-    let fake = Fake::start(&[&[1, 2, 3]], &[3], move |question| {
-        if question.node == 1 { refused(Why::WrongNode, None) } else { Reply::Answer(Response::Operator(told.clone())) }
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[3], move |question| {
+        if question.node == 1 {
+            refused(RefusalReason::WrongNode, None)
+        } else {
+            Reply::Answer(Response::Operator(told.clone()))
+        }
     })
     .await;
     let client = fake.client().await;
@@ -423,7 +433,7 @@ async fn an_operator_call_goes_to_one_node_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_is_found_malformed_is_not_repeated() {
-    let fake = Fake::start(&[&[1]], &[], |_| refused(Why::Malformed, None)).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |_| refused(RefusalReason::Malformed, None)).await;
     let answer = fake.client().await.transfer(transfer(1, 1, 2), None).await;
     assert_eq!((answer.status, answer.attempts), (Status::Unknown, 1));
 }
@@ -431,11 +441,11 @@ async fn a_request_that_is_found_malformed_is_not_repeated() {
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_node_is_asked_again() {
     let tries = AtomicU32::new(0);
-    let fake = Fake::start(&[&[1, 2, 3]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |question| {
         assert_eq!(question.node, 1, "the others would only redirect to it");
         match tries.fetch_add(1, Ordering::SeqCst) {
-            0 => refused(Why::Overloaded, None),
-            1 => refused(Why::Expired, None),
+            0 => refused(RefusalReason::Overloaded, None),
+            1 => refused(RefusalReason::Expired, None),
             _ => committed(),
         }
     })
@@ -447,7 +457,7 @@ async fn an_overloaded_node_is_asked_again() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_comes_back_is_found_before_the_deadline() {
     // Only the node that is down at first could lead.
-    let mut fake = Fake::start(&[&[1, 2, 3]], &[1], |_| refused(Why::NotLeader, Some(1))).await;
+    let mut fake = FakeCluster::start(&[&[1, 2, 3]], &[1], |_| refused(RefusalReason::NotLeader, Some(1))).await;
     let client = fake.client().await;
     let asking = tokio::spawn({
         let client = client.clone();
@@ -459,7 +469,7 @@ async fn a_node_that_comes_back_is_found_before_the_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn connections_close_with_the_last_client() {
-    let fake = Fake::start(&[&[1]], &[], |_| committed()).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |_| committed()).await;
     let client = fake.client().await;
     let clone = client.clone();
     assert_eq!(client.transfer(transfer(1, 1, 2), None).await.status, Status::Committed);
@@ -472,7 +482,7 @@ async fn connections_close_with_the_last_client() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deadline_beyond_all_clocks_is_none() {
-    let fake = Fake::start(&[&[1]], &[], |_| committed()).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |_| committed()).await;
     let answer = fake.client().await.transfer(transfer(1, 1, 2), Some(Duration::MAX)).await;
     assert_eq!(answer.status, Status::Committed);
 }
@@ -481,7 +491,7 @@ async fn a_deadline_beyond_all_clocks_is_none() {
 #[tokio::test(start_paused = true)]
 async fn a_connection_that_stays_silent_is_given_up() {
     let silent = Mutex::new(None);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         let first = *silent.lock().unwrap().get_or_insert(question.connection);
         if question.connection == first { Reply::Silence } else { committed() }
     })
@@ -492,10 +502,10 @@ async fn a_connection_that_stays_silent_is_given_up() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_without_a_deadline_outlives_a_node_that_was_away() {
-    let mut fake = Fake::start(&[&[1], &[2]], &[2], |_| committed()).await;
+    let mut fake = FakeCluster::start(&[&[1], &[2]], &[2], |_| committed()).await;
     let options = Options { deadline: None, ..fake.options() };
     let client = Client::connect(options).await.unwrap();
-    let short = client.transfer(transfer(1, 101, 102), SHORT).await;
+    let short = client.transfer(transfer(1, 101, 102), SHORT_DEADLINE).await;
     assert_eq!((short.status, short.attempts), (Status::Unavailable, 0));
     let asking = tokio::spawn({
         let client = client.clone();
@@ -513,14 +523,14 @@ async fn a_request_without_a_deadline_outlives_a_node_that_was_away() {
 #[tokio::test(start_paused = true)]
 async fn a_refused_or_moved_creation_is_no_answer_and_a_reserved_id_is_one() {
     let tries = AtomicU32::new(0);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         if question.command().kind == CommandKind::Register {
             let id: SessionId = from_slice(&question.command().body).unwrap();
             return Reply::Answer(Response::Registered(Session { id, registered: Slot(1) }));
         }
         match tries.fetch_add(1, Ordering::SeqCst) {
-            0 => refused(Why::Moved, None),
-            1 => refused(Why::SessionWindow, None),
+            0 => refused(RefusalReason::Moved, None),
+            1 => refused(RefusalReason::SessionWindow, None),
             // The map does not change, as while no group has the shard.
             2..5 => Reply::Answer(Response::Created(CreatedDone { results: vec![CreateResult::Moved] })),
             _ => Reply::Answer(Response::Created(CreatedDone { results: vec![CreateResult::Created] })),
@@ -534,9 +544,9 @@ async fn a_refused_or_moved_creation_is_no_answer_and_a_reserved_id_is_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_takes_its_time_is_not_asked_without_a_pause() {
-    let fake = Fake::start(&[&[1, 2, 3]], &[3], |question| match question.node {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[3], |question| match question.node {
         1 => Reply::Silence,
-        _ => refused(Why::NotLeader, Some(1)),
+        _ => refused(RefusalReason::NotLeader, Some(1)),
     })
     .await;
     let answer = fake.client().await.transfer(transfer(7, 1, 2), Some(Duration::from_millis(1_200))).await;

@@ -7,18 +7,18 @@ use drachma_client::books::{Books, Code};
 use drachma_client::{
     AccountId, Key, Level, Linked, Operation, Outcome, Put, Reason, Status, Transaction, Transfer, TransferId, Value,
 };
-use drachma_types::message::client::{Call, OutcomeDone, Response, TransactionDone, TransfersDone, Why};
+use drachma_types::message::client::{Call, OutcomeDone, RefusalReason, Response, TransactionDone, TransfersDone};
 use drachma_types::message::command::CommandKind;
 use drachma_types::message::level::{WriteDone, WriteResult};
 use drachma_types::model::{TransferResult, TxnName};
 
-use crate::fake::{Fake, Question, Reply, item, refused, transfer};
+use crate::fake::{FakeCluster, ReceivedRequest, Reply, item, refused, transfer};
 
 const CONFLICT: TransferResult = TransferResult::Done(Outcome::Rejected(Reason::IdConflict));
 
 /// Transfer 1 committed, 2 was rejected, and others have no outcome. All ids belong to other content.
-fn taken(question: Question) -> Reply {
-    let done = |question: &Question| {
+fn taken(question: ReceivedRequest) -> Reply {
+    let done = |question: &ReceivedRequest| {
         let items = (0..question.command().count).map(|index| item(index, CONFLICT)).collect();
         TransfersDone { items }
     };
@@ -53,7 +53,7 @@ fn taken(question: Question) -> Reply {
 
 #[tokio::test(start_paused = true)]
 async fn an_id_that_belongs_to_another_transfer_is_no_rejection() {
-    let fake = Fake::start(&[&[1], &[2]], &[], taken).await;
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], taken).await;
     let client = fake.client().await;
     let expected = [
         Status::IdConflict(Some(Outcome::Committed)),
@@ -77,7 +77,7 @@ async fn an_id_that_belongs_to_another_transfer_is_no_rejection() {
 
 #[tokio::test(start_paused = true)]
 async fn of_a_chain_the_member_is_named_whose_id_is_taken() {
-    let fake = Fake::start(&[&[1], &[2]], &[], taken).await;
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], taken).await;
     let client = fake.client().await;
     let member = |id, linked| Linked { operation: Operation::Transfer(transfer(id, 1, 2)), linked };
     let chain = [member(8, true), member(2, true), member(9, false)];
@@ -88,7 +88,7 @@ async fn of_a_chain_the_member_is_named_whose_id_is_taken() {
 
 #[tokio::test(start_paused = true)]
 async fn a_transaction_with_a_transfer_whose_id_is_taken_says_so() {
-    let fake = Fake::start(&[&[1], &[2]], &[], taken).await;
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], taken).await;
     let client = fake.client().await;
     let put = Put { key: Key::new("a").unwrap(), value: Value::new("1").unwrap() };
     let operations = vec![Operation::Read(AccountId(1)), Operation::Transfer(transfer(1, 1, 2)), Operation::Put(put)];
@@ -102,23 +102,23 @@ async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
     type First = fn() -> Reply;
     let cases: [(First, Status); 3] = [
         (|| Reply::HangUp, Status::Unknown),
-        (|| refused(Why::Deposed, None), Status::Unknown),
-        (|| refused(Why::NotLeader, None), Status::Denied),
+        (|| refused(RefusalReason::Deposed, None), Status::Unknown),
+        (|| refused(RefusalReason::NotLeader, None), Status::Denied),
     ];
     let name: TxnName = "order-1".parse().unwrap();
     for (first, expected) in cases {
         let start = async || {
             let is_first = AtomicBool::new(true);
-            let deny = move |question: Question| {
+            let deny = move |question: ReceivedRequest| {
                 if is_first.swap(false, Ordering::Relaxed) {
                     first()
                 } else if matches!(question.request.call, Call::Cancel(_)) {
-                    refused(Why::Denied, None)
+                    refused(RefusalReason::Denied, None)
                 } else {
                     question.transacted(&TransferResult::Denied.into())
                 }
             };
-            Fake::start(&[&[1]], &[], deny).await
+            FakeCluster::start(&[&[1]], &[], deny).await
         };
         let closing = Transaction::new(TransferId(1), Vec::new(), vec![Operation::Close(AccountId(1))]);
         for transaction in [Transaction::default().named(name.clone()), closing] {
@@ -133,19 +133,19 @@ async fn a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
 
 #[tokio::test(start_paused = true)]
 async fn an_attempt_whose_data_has_moved_leaves_no_doubt() {
-    type Moved = fn(&Question) -> Reply;
+    type Moved = fn(&ReceivedRequest) -> Reply;
     let forms: [Moved; 2] =
-        [|question| question.transacted(&TransferResult::Moved.into()), |_| refused(Why::Moved, None)];
+        [|question| question.transacted(&TransferResult::Moved.into()), |_| refused(RefusalReason::Moved, None)];
     // The large one gets a command of its own.
     for (moved, count) in forms.into_iter().flat_map(|moved| [(moved, 1), (moved, 400)]) {
         for (lost, expected) in [(0, Status::Denied), (1, Status::Unknown)] {
             let asked = AtomicU32::new(0);
-            let deny = move |question: Question| match asked.fetch_add(1, Ordering::Relaxed) {
+            let deny = move |question: ReceivedRequest| match asked.fetch_add(1, Ordering::Relaxed) {
                 number if number < lost => Reply::HangUp,
                 number if number == lost => moved(&question),
                 _ => question.transacted(&TransferResult::Denied.into()),
             };
-            let fake = Fake::start(&[&[1]], &[], deny).await;
+            let fake = FakeCluster::start(&[&[1]], &[], deny).await;
             let closing = Transaction::new(TransferId(1), Vec::new(), vec![Operation::Close(AccountId(1)); count]);
             assert_eq!(fake.client().await.transact(&closing, None).await.status, expected, "{count} operations");
         }
@@ -158,11 +158,11 @@ async fn a_denial_waits_for_the_copy_that_another_node_got() {
         Reply::Answer(response) => Reply::Later(Duration::from_millis(millis), response),
         other => other,
     };
-    for (why, expected) in [(Why::NotLeader, Status::Denied), (Why::Deposed, Status::Unknown)] {
+    for (why, expected) in [(RefusalReason::NotLeader, Status::Denied), (RefusalReason::Deposed, Status::Unknown)] {
         // The large one gets a command of its own.
         for count in [1, 400] {
             let asked = AtomicU32::new(0);
-            let deny_slowly = move |question: Question| {
+            let deny_slowly = move |question: ReceivedRequest| {
                 let denial = question.transacted(&TransferResult::Denied.into());
                 match asked.fetch_add(1, Ordering::Relaxed) {
                     0 => after(350, denial),
@@ -170,7 +170,7 @@ async fn a_denial_waits_for_the_copy_that_another_node_got() {
                     _ => denial,
                 }
             };
-            let fake = Fake::start(&[&[1, 2]], &[], deny_slowly).await;
+            let fake = FakeCluster::start(&[&[1, 2]], &[], deny_slowly).await;
             let closing = Transaction::new(TransferId(1), Vec::new(), vec![Operation::Close(AccountId(1)); count]);
             assert_eq!(fake.client().await.transact(&closing, None).await.status, expected, "{count} operations");
         }

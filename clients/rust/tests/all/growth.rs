@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use drachma_client::{Client, Level, List, ListOf, Listed, ListedRows, MapDone, Options, Outcome, Recorded};
+use drachma_client::{Client, IdRecord, Level, List, ListOf, ListPage, ListedRows, MapDone, Options, Outcome};
 use drachma_types::ids::{AccountId, GroupId, NodeId, ReplicaId, ShardId, Slot, TransferId, TxnId};
-use drachma_types::message::client::{Call, Found, GroupNodes, QueryDone, ReadDone, Response, Why};
+use drachma_types::message::client::{Call, GroupNodes, QueryDone, ReadDone, RefusalReason, Response, VersionedReply};
 use drachma_types::model;
 
-use crate::fake::{Fake, Question, Reply, group, refused, transfer};
+use crate::fake::{FakeCluster, ReceivedRequest, Reply, group, refused, transfer};
 use crate::moves::{KINDS, serve, succeeds};
 
 /// A client that only knows g1, on n1 and n2, with all shards. The nodes' map then has all nodes again, and no other
 /// change.
-async fn early_client(fake: &Fake) -> Client {
+async fn early_client(fake: &FakeCluster) -> Client {
     let options = Options { endpoints: vec![fake.address(1)], ..fake.options() };
     let nodes = map(fake).nodes.clone();
     {
@@ -28,16 +28,16 @@ async fn early_client(fake: &Fake) -> Client {
     client
 }
 
-fn map(fake: &Fake) -> std::sync::MutexGuard<'_, MapDone> {
+fn map(fake: &FakeCluster) -> std::sync::MutexGuard<'_, MapDone> {
     fake.map.lock().unwrap()
 }
 
-fn relocate(fake: &Fake) {
+fn relocate(fake: &FakeCluster) {
     map(fake).groups = vec![GroupNodes { version: ReplicaId(9), ..group(1, &[3]) }];
 }
 
 /// g2 is bootstrapped on n3, gets all shards, and g1 closes.
-fn replace_group(fake: &Fake) {
+fn replace_group(fake: &FakeCluster) {
     for shard in 0..2 {
         fake.move_shard(shard, 2);
     }
@@ -47,11 +47,16 @@ fn replace_group(fake: &Fake) {
 }
 
 /// Starts n1 and n2, which react with `old`, and n3, which serves everything.
-async fn start(old: fn() -> Reply) -> Fake {
-    Fake::start(&[&[1, 2], &[3]], &[], move |asked: Question| if asked.node == 3 { serve(&asked) } else { old() }).await
+async fn start(old: fn() -> Reply) -> FakeCluster {
+    FakeCluster::start(
+        &[&[1, 2], &[3]],
+        &[],
+        move |asked: ReceivedRequest| if asked.node == 3 { serve(&asked) } else { old() },
+    )
+    .await
 }
 
-async fn every_request_follows(change: fn(&Fake), old: fn() -> Reply) {
+async fn every_request_follows(change: fn(&FakeCluster), old: fn() -> Reply) {
     for kind in 0..KINDS {
         let fake = start(old).await;
         let client = early_client(&fake).await;
@@ -64,15 +69,15 @@ async fn every_request_follows(change: fn(&Fake), old: fn() -> Reply) {
 
 #[tokio::test(start_paused = true)]
 async fn every_request_follows_a_group_to_other_nodes() {
-    every_request_follows(relocate, || refused(Why::WrongNode, None)).await;
-    every_request_follows(relocate, || refused(Why::NotLeader, Some(3))).await;
+    every_request_follows(relocate, || refused(RefusalReason::WrongNode, None)).await;
+    every_request_follows(relocate, || refused(RefusalReason::NotLeader, Some(3))).await;
     every_request_follows(relocate, || Reply::Silence).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_request_follows_a_group_whose_nodes_are_all_gone() {
     for kind in 0..KINDS {
-        let fake = Fake::start(&[&[1, 2], &[3]], &[1, 2], |question| serve(&question)).await;
+        let fake = FakeCluster::start(&[&[1, 2], &[3]], &[1, 2], |question| serve(&question)).await;
         let client = fake.client().await;
         relocate(&fake);
         assert!(succeeds(&client, kind).await, "request {kind}");
@@ -81,8 +86,8 @@ async fn every_request_follows_a_group_whose_nodes_are_all_gone() {
 
 #[tokio::test(start_paused = true)]
 async fn every_request_follows_the_shards_of_a_closed_group_to_a_new_one() {
-    every_request_follows(replace_group, || refused(Why::Moved, None)).await;
-    every_request_follows(replace_group, || refused(Why::WrongNode, None)).await;
+    every_request_follows(replace_group, || refused(RefusalReason::Moved, None)).await;
+    every_request_follows(replace_group, || refused(RefusalReason::WrongNode, None)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,11 +105,11 @@ async fn an_idle_client_outlives_all_nodes_that_it_knew() {
 
 #[tokio::test(start_paused = true)]
 async fn a_session_and_a_list_that_name_a_closed_group_still_work() {
-    let fake = start(|| refused(Why::WrongNode, None)).await;
+    let fake = start(|| refused(RefusalReason::WrongNode, None)).await;
     let client = early_client(&fake).await;
     let mut token = client.session().token();
-    token.see(GroupId(1), Slot(1_000));
-    token.see_shard(ShardId(0), GroupId(1));
+    token.observe(GroupId(1), Slot(1_000));
+    token.observe_shard(ShardId(0), GroupId(1));
     replace_group(&fake);
     let session = client.resume(token).unwrap();
     let (_, read) = session.read(AccountId(1), Level::Session, None).await.unwrap();
@@ -117,7 +122,7 @@ async fn a_session_and_a_list_that_name_a_closed_group_still_work() {
 #[tokio::test(start_paused = true)]
 async fn an_id_is_found_in_a_group_that_the_client_did_not_know() {
     let txn = TxnId { id: TransferId(1), first: AccountId(1) };
-    let row = Recorded {
+    let row = IdRecord {
         txn,
         outcome: Outcome::Committed,
         at: Default::default(),
@@ -126,17 +131,17 @@ async fn an_id_is_found_in_a_group_that_the_client_did_not_know() {
         blame: None,
         transaction: None,
     };
-    let fake = Fake::start(&[&[1, 2], &[3]], &[], move |asked| {
+    let fake = FakeCluster::start(&[&[1, 2], &[3]], &[], move |asked| {
         match asked.request.call {
             Call::Read(_) => return Reply::Answer(Response::Read(ReadDone { account: None, slot: Slot(1) })),
             Call::Position(_) => return serve(&asked),
             _ => {}
         }
         let rows = ListedRows::Recorded(if asked.node == 3 { vec![row] } else { Vec::new() });
-        let reply = model::Reply::Listed(Listed { rows, next: None, by: Vec::new() });
+        let reply = model::Reply::Listed(ListPage { rows, next: None, by: Vec::new() });
         Reply::Answer(Response::Queried(QueryDone {
             slot: Slot(1),
-            found: Some(vec![Found { reply, version: Slot(1) }]),
+            found: Some(vec![VersionedReply { reply, version: Slot(1) }]),
         }))
     })
     .await;
@@ -150,10 +155,10 @@ async fn an_id_is_found_in_a_group_that_the_client_did_not_know() {
 async fn reads_use_read_only_members_and_nothing_goes_to_a_witness() {
     let asked = Arc::new(Mutex::new(BTreeSet::new()));
     let log = Arc::clone(&asked);
-    let fake = Fake::start(&[&[1, 2, 3, 4]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1, 2, 3, 4]], &[], move |question| {
         let is_read = matches!(question.request.call, Call::ReplicaRead(_));
         log.lock().unwrap().insert((question.node, is_read));
-        if is_read || question.node == 3 { serve(&question) } else { refused(Why::NotLeader, None) }
+        if is_read || question.node == 3 { serve(&question) } else { refused(RefusalReason::NotLeader, None) }
     })
     .await;
     let client = fake.client().await;

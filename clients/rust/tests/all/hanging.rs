@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use drachma_client::{Client, ClientError, Level, Options, Status};
 use drachma_types::ids::{AccountId, Ballot, GroupId, NodeId, Slot};
-use drachma_types::message::client::{Call, Found, LeaderDone, ReadDone, Response, Why};
+use drachma_types::message::client::{Call, LeaderDone, ReadDone, RefusalReason, Response, VersionedReply};
 use drachma_types::message::level::ReplicaReadDone;
 use drachma_types::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_types::model::{Account, Reply as Value};
 use tokio::time::Instant;
 
-use crate::fake::{Fake, Question, Reply, SHORT, committed, done, refused, transfer};
+use crate::fake::{FakeCluster, ReceivedRequest, Reply, SHORT_DEADLINE, committed, done, refused, transfer};
 
 /// How a node hangs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -30,17 +30,17 @@ enum Hang {
 const HANGS: [Hang; 3] = [Hang::Frozen, Hang::Gone, Hang::Mute];
 
 /// A cluster in which the nodes `hanging` hang. The first of the others leads all groups.
-async fn cluster(groups: &[&[u16]], hanging: &[u16], hang: Hang) -> Fake {
+async fn cluster(groups: &[&[u16]], hanging: &[u16], hang: Hang) -> FakeCluster {
     let mute: Vec<u16> = if hang == Hang::Mute { hanging.to_vec() } else { Vec::new() };
     let leaders: Vec<u16> =
         groups.iter().map(|nodes| *nodes.iter().find(|node| !hanging.contains(node)).unwrap()).collect();
     let down = if hang == Hang::Mute { &[] } else { hanging };
-    let mut fake = Fake::start(groups, down, move |question| {
+    let mut fake = FakeCluster::start(groups, down, move |question| {
         let leader = leaders[usize::from(question.request.group.0) - 1];
         match question.node {
             node if mute.contains(&node) => Reply::Silence,
             node if node == leader => answer(&question),
-            _ => refused(Why::NotLeader, Some(leader)),
+            _ => refused(RefusalReason::NotLeader, Some(leader)),
         }
     })
     .await;
@@ -54,7 +54,7 @@ async fn cluster(groups: &[&[u16]], hanging: &[u16], hang: Hang) -> Fake {
     fake
 }
 
-fn answer(question: &Question) -> Reply {
+fn answer(question: &ReceivedRequest) -> Reply {
     match &question.request.call {
         Call::Read(call) => {
             let account = Account { id: call.account, ..Account::default() };
@@ -64,7 +64,7 @@ fn answer(question: &Question) -> Reply {
     }
 }
 
-async fn connect(fake: &Fake, nodes: &[u16]) -> Client {
+async fn connect(fake: &FakeCluster, nodes: &[u16]) -> Client {
     let endpoints = nodes.iter().map(|node| fake.address(*node)).collect();
     Client::connect(Options { endpoints, ..fake.options() }).await.unwrap()
 }
@@ -130,12 +130,12 @@ async fn the_next_leader_is_found_soon_after_its_election() {
     let is_elected = move || began.elapsed() >= Duration::from_millis(400);
     let asked = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&asked);
-    let fake = Fake::start(&[&[1, 2, 3]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |question| {
         counted.fetch_add(1, Ordering::SeqCst);
         match question.node {
             1 => Reply::Silence,
             3 if is_elected() => committed(),
-            _ => refused(Why::NotLeader, Some(if is_elected() { 3 } else { 1 })),
+            _ => refused(RefusalReason::NotLeader, Some(if is_elected() { 3 } else { 1 })),
         }
     })
     .await;
@@ -149,9 +149,9 @@ async fn the_next_leader_is_found_soon_after_its_election() {
 
 /// A group whose leader n1 responds only to reads of account 1. n3 is elected after `millis`, and n2 says so when it is
 /// asked.
-async fn with_election(millis: u64, watches: Arc<AtomicU32>) -> Fake {
+async fn with_election(millis: u64, watches: Arc<AtomicU32>) -> FakeCluster {
     let elected = Instant::now() + Duration::from_millis(millis);
-    Fake::watched(&[&[1, 2, 3]], &[], move |question| match (question.node, &question.request.call) {
+    FakeCluster::watched(&[&[1, 2, 3]], &[], move |question| match (question.node, &question.request.call) {
         (1, Call::Read(call)) if call.account.0 == 1 => answer(&question),
         (1, _) | (3, Call::Leader(_)) => Reply::Silence,
         (_, Call::Leader(_)) => {
@@ -159,7 +159,7 @@ async fn with_election(millis: u64, watches: Arc<AtomicU32>) -> Fake {
             Reply::Later(elected - Instant::now(), Response::Leader(LeaderDone { leader: Some(NodeId(3)) }))
         }
         (3, _) if Instant::now() >= elected => answer(&question),
-        _ => refused(Why::NotLeader, Some(1)),
+        _ => refused(RefusalReason::NotLeader, Some(1)),
     })
     .await
 }
@@ -197,7 +197,7 @@ async fn a_leader_that_hangs_after_it_has_answered_a_later_request_is_left_as_so
 async fn a_hanging_endpoint_alone_is_named_at_the_deadline() {
     for hang in [Hang::Frozen, Hang::Gone] {
         let fake = cluster(&[&[1, 2]], &[1], hang).await;
-        let options = Options { endpoints: vec![fake.address(1)], deadline: SHORT, ..fake.options() };
+        let options = Options { endpoints: vec![fake.address(1)], deadline: SHORT_DEADLINE, ..fake.options() };
         let (refused, took) = millis(Client::connect(options)).await;
         let Err(ClientError::Unreachable(text)) = refused else { panic!("{hang:?}: connecting succeeds") };
         assert!(text.contains(&fake.address(1)), "{text}");
@@ -210,11 +210,11 @@ async fn an_overloaded_cluster_is_not_asked_twice_as_often() {
     // Each response takes a second, without any other bytes on the connection.
     let asked: Arc<Mutex<[u32; 4]>> = Arc::default();
     let counted = Arc::clone(&asked);
-    let fake = Fake::start(&[&[1, 2, 3]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |question| {
         counted.lock().unwrap()[usize::from(question.node)] += 1;
         match question.node {
             1 => Reply::Later(Duration::from_secs(1), done(Vec::new())),
-            _ => refused(Why::NotLeader, Some(1)),
+            _ => refused(RefusalReason::NotLeader, Some(1)),
         }
     })
     .await;
@@ -232,7 +232,7 @@ async fn an_overloaded_cluster_is_not_asked_twice_as_often() {
 #[tokio::test(start_paused = true)]
 async fn a_request_that_waits_at_a_living_node_is_not_sent_to_others() {
     // Reads of account 7 wait; all others get a response.
-    let fake = Fake::start(&[&[1, 2, 3]], &[], |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |question| match &question.request.call {
         _ if question.node != 1 => panic!("node {} does not lead", question.node),
         Call::Read(call) if call.account.0 == 7 => Reply::Silence,
         _ => answer(&question),
@@ -255,7 +255,7 @@ async fn a_request_that_waits_at_a_living_node_is_not_sent_to_others() {
 async fn a_node_that_works_on_a_request_gets_no_copy_and_neither_do_the_others() {
     let asked = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&asked);
-    let fake = Fake::start(&[&[1, 2, 3], &[4]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1, 2, 3], &[4]], &[], move |question| {
         assert_eq!(question.node, 1, "the others do not lead");
         counted.fetch_add(1, Ordering::SeqCst);
         Reply::Working
@@ -275,7 +275,7 @@ async fn a_node_that_works_on_a_request_gets_no_copy_and_neither_do_the_others()
 #[tokio::test(start_paused = true)]
 async fn a_request_that_was_lost_on_a_working_connection_is_repeated_soon() {
     let asked = AtomicU32::new(0);
-    let fake = Fake::start(&[&[1]], &[], move |_| match asked.fetch_add(1, Ordering::SeqCst) {
+    let fake = FakeCluster::start(&[&[1]], &[], move |_| match asked.fetch_add(1, Ordering::SeqCst) {
         0 => Reply::Lost,
         _ => committed(),
     })
@@ -291,12 +291,12 @@ async fn a_replica_that_hangs_does_not_hold_up_reads_of_a_session() {
     for hang in HANGS {
         let mute = move |node| hang == Hang::Mute && node == 1;
         let down: &[u16] = if hang == Hang::Mute { &[] } else { &[1] };
-        let mut fake = Fake::start(&[&[1, 2, 3]], down, move |question| {
+        let mut fake = FakeCluster::start(&[&[1, 2, 3]], down, move |question| {
             let Call::ReplicaRead(_) = &question.request.call else { panic!("another question") };
             if mute(question.node) {
                 return Reply::Silence;
             }
-            let found = vec![Found { reply: Value::Account(Account::default()), version: Slot(1) }];
+            let found = vec![VersionedReply { reply: Value::Account(Account::default()), version: Slot(1) }];
             Reply::Answer(Response::ReplicaRead(ReplicaReadDone { slot: Slot(1), age: None, found: Some(found) }))
         })
         .await;
@@ -322,7 +322,7 @@ async fn a_replica_that_hangs_does_not_hold_up_reads_of_a_session() {
 async fn a_node_that_hangs_does_not_hold_up_the_command_line() {
     for hang in HANGS {
         let down: &[u16] = if hang == Hang::Mute { &[] } else { &[1] };
-        let mut fake = Fake::start(&[&[1, 2, 3]], down, |question| {
+        let mut fake = FakeCluster::start(&[&[1, 2, 3]], down, |question| {
             let leads = question.node == 3;
             let status = LeaderStatus {
                 phase: if leads { LeaderPhase::Serving } else { LeaderPhase::Following },
@@ -363,7 +363,7 @@ async fn a_node_that_hangs_does_not_hold_up_the_command_line() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deadline_is_kept_while_the_leader_is_lost_and_its_followers_hang() {
-    let mut fake = Fake::start(&[&[1, 2, 3], &[4]], &[2, 3], |_| Reply::HangUp).await;
+    let mut fake = FakeCluster::start(&[&[1, 2, 3], &[4]], &[2, 3], |_| Reply::HangUp).await;
     fake.freeze(2);
     fake.freeze(3);
     let client = connect(&fake, &[1]).await;

@@ -4,10 +4,12 @@ use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::fake::{CLUSTER, Fake, Question, Reply, SHORT, committed, refused, transfer};
+use crate::fake::{CLUSTER, FakeCluster, ReceivedRequest, Reply, SHORT_DEADLINE, committed, refused, transfer};
 use drachma_client::{Level, LevelError, Linked, OtherCluster, ReadError, Recorder, SessionToken, Status};
 use drachma_types::ids::{AccountId, ClusterId, GroupId, NodeId, Slot};
-use drachma_types::message::client::{Call, Found, QueryDone, Refused, Response, TransactionDone, TransfersDone, Why};
+use drachma_types::message::client::{
+    Call, QueryDone, RefusalReason, Refused, Response, TransactionDone, TransfersDone, VersionedReply,
+};
 use drachma_types::message::command::CommandKind;
 use drachma_types::message::level::{PositionDone, ReplicaReadCall, ReplicaReadDone, WriteDone, WriteResult};
 use drachma_types::model::{Operation, Outcome, Reply as Yielded, TransferResult, Value};
@@ -22,8 +24,8 @@ fn number(value: i64) -> Yielded {
     Yielded::Value(Some(Value::from(value)))
 }
 
-fn told(call: &ReplicaReadCall, slot: u64, value: i64, age: Option<u64>) -> Reply {
-    let one = |_: &Operation| Found { reply: number(value), version: Slot(3) };
+fn replica_reply(call: &ReplicaReadCall, slot: u64, value: i64, age: Option<u64>) -> Reply {
+    let one = |_: &Operation| VersionedReply { reply: number(value), version: Slot(3) };
     let found = Some(call.operations.iter().map(one).collect());
     Reply::Answer(Response::ReplicaRead(ReplicaReadDone { slot: Slot(slot), age: age.map(Span), found }))
 }
@@ -37,9 +39,9 @@ fn position(slot: u64, everywhere: bool) -> Reply {
     Reply::Answer(Response::Position(PositionDone { slot: Slot(slot), everywhere }))
 }
 
-fn confirmed(question: &Question, slot: u64) -> Option<Reply> {
+fn confirmed(question: &ReceivedRequest, slot: u64) -> Option<Reply> {
     let Call::Query(query) = &question.request.call else { return None };
-    let one = |_: &Operation| Found { reply: number(7), version: Slot(3) };
+    let one = |_: &Operation| VersionedReply { reply: number(7), version: Slot(3) };
     let found = Some(query.operations.iter().map(one).collect());
     Some(Reply::Answer(Response::Queried(QueryDone { slot: Slot(slot), found })))
 }
@@ -48,14 +50,14 @@ fn confirmed(question: &Question, slot: u64) -> Option<Reply> {
 async fn a_session_says_how_far_it_is_and_moves_on_from_replicas_that_lag() {
     let asked: Arc<Mutex<Vec<(u16, Slot, bool)>>> = Arc::default();
     let seen = Arc::clone(&asked);
-    let fake = Fake::start(&[&[1, 2, 3]], &[], move |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |question| match &question.request.call {
         Call::Write(write) => {
             assert_eq!(write.level, Level::Session);
             written(40)
         }
         Call::ReplicaRead(call) => {
             seen.lock().unwrap().push((question.node, call.after, call.settled));
-            if question.node == 3 { told(call, 45, 9, None) } else { refused(Why::Lagging, Some(1)) }
+            if question.node == 3 { replica_reply(call, 45, 9, None) } else { refused(RefusalReason::Lagging, Some(1)) }
         }
         other => panic!("{other:?}"),
     })
@@ -73,8 +75,8 @@ async fn a_session_says_how_far_it_is_and_moves_on_from_replicas_that_lag() {
 
 #[tokio::test(start_paused = true)]
 async fn what_no_replica_answers_for_a_session_is_asked_of_the_leader() {
-    let fake = Fake::start(&[&[1, 2, 3]], &[], |question| match &question.request.call {
-        Call::ReplicaRead(_) => refused(Why::Lagging, Some(1)),
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], |question| match &question.request.call {
+        Call::ReplicaRead(_) => refused(RefusalReason::Lagging, Some(1)),
         Call::Position(_) => position(50, false),
         _ => confirmed(&question, 49).unwrap(),
     })
@@ -87,7 +89,7 @@ async fn what_no_replica_answers_for_a_session_is_asked_of_the_leader() {
 /// Otherwise a session could miss its own transfer in another group.
 #[tokio::test(start_paused = true)]
 async fn after_a_write_over_groups_each_group_tells_how_far_it_is() {
-    let fake = Fake::start(&[&[1], &[2]], &[], |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], |question| match &question.request.call {
         Call::Command(_) => committed(),
         Call::Position(call) => position(u64::from(question.node) * 10, call.everywhere && question.node == 1),
         other => panic!("{other:?}"),
@@ -107,7 +109,8 @@ async fn after_a_write_over_groups_each_group_tells_how_far_it_is() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_without_an_outcome_meets_no_level() {
-    let fake = Fake::start(&[&[1], &[2]], &[], |_| Reply::Answer(Response::refused(Why::Overloaded))).await;
+    let fake =
+        FakeCluster::start(&[&[1], &[2]], &[], |_| Reply::Answer(Response::refused(RefusalReason::Overloaded))).await;
     let session = fake.client().await.session();
     // Within a group, and across groups.
     for (credit, level) in [(2, Level::All), (101, Level::All), (2, Level::Session), (2, Level::Any)] {
@@ -118,7 +121,7 @@ async fn a_write_without_an_outcome_meets_no_level() {
 
 #[tokio::test(start_paused = true)]
 async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
-    let fake = Fake::start(&[&[1, 2]], &[], |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1, 2]], &[], |question| match &question.request.call {
         Call::Write(_) => {
             let result = WriteResult::Accepted(Nothing {});
             Reply::Answer(Response::Written(WriteDone { result, slot: Slot(0), level_met: true }))
@@ -126,7 +129,7 @@ async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
         Call::ReplicaRead(call) => {
             assert!(call.after == Slot(0) && !call.settled);
             let age = (call.operations.len() == 1).then_some(2_000);
-            told(call, 8, 1, age)
+            replica_reply(call, 8, 1, age)
         }
         other => panic!("{other:?}"),
     })
@@ -145,19 +148,20 @@ async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
 #[tokio::test(start_paused = true)]
 async fn level_all_asks_every_replica_and_compares_what_has_the_same_version() {
     let start = async |bad: Option<u16>, down: Option<u16>| {
-        Fake::start(&[&[1, 2, 3]], &[], move |question| match &question.request.call {
+        FakeCluster::start(&[&[1, 2, 3]], &[], move |question| match &question.request.call {
             Call::ReplicaRead(call) if down == Some(question.node) => {
                 assert_eq!(call.after, Slot(50));
-                refused(Why::Lagging, None)
+                refused(RefusalReason::Lagging, None)
             }
-            Call::ReplicaRead(call) => told(call, 51, if bad == Some(question.node) { 8 } else { 7 }, None),
+            Call::ReplicaRead(call) => replica_reply(call, 51, if bad == Some(question.node) { 8 } else { 7 }, None),
             Call::Position(_) => position(50, false),
             _ => confirmed(&question, 49).unwrap(),
         })
         .await
     };
     let good = start(None, None).await;
-    let read_all = async |fake: &Fake| fake.client().await.session().query(&read(1), Level::All, SHORT).await;
+    let read_all =
+        async |fake: &FakeCluster| fake.client().await.session().query(&read(1), Level::All, SHORT_DEADLINE).await;
     assert!(read_all(&good).await.unwrap().level_met);
     let lagging = start(None, Some(2)).await;
     let found = read_all(&lagging).await.unwrap();
@@ -168,10 +172,10 @@ async fn level_all_asks_every_replica_and_compares_what_has_the_same_version() {
 
 #[tokio::test(start_paused = true)]
 async fn a_token_goes_on_where_it_was_taken_but_not_in_another_cluster() {
-    let fake = Fake::start(&[&[1]], &[], |_| Reply::Silence).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |_| Reply::Silence).await;
     let client = fake.client().await;
     let mut token = SessionToken::new(CLUSTER);
-    token.see(GroupId(1), Slot(12));
+    token.observe(GroupId(1), Slot(12));
     let resumed = client.resume(token.to_string().parse().unwrap()).ok().unwrap();
     assert_eq!(resumed.token(), token);
     assert_eq!(client.resume(SessionToken::new(ClusterId(5))).err(), Some(OtherCluster));
@@ -179,9 +183,9 @@ async fn a_token_goes_on_where_it_was_taken_but_not_in_another_cluster() {
 
 /// A writer that keeps its output in memory.
 #[derive(Clone, Default)]
-struct Kept(Arc<Mutex<Vec<u8>>>);
+struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Kept {
+impl Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().unwrap().write(bytes)
     }
@@ -193,20 +197,20 @@ impl Write for Kept {
 
 #[tokio::test(start_paused = true)]
 async fn a_recorded_client_writes_the_beginning_and_the_end_of_each_operation() {
-    let fake = Fake::start(&[&[1]], &[], |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1]], &[], |question| match &question.request.call {
         Call::Command(command) if command.sequence == 1 => committed(),
         Call::Command(_) => Reply::Silence,
         _ => {
-            let refused = Refused { why: Why::Malformed, leader: Some(NodeId(1)), after: Span(0) };
+            let refused = Refused { why: RefusalReason::Malformed, leader: Some(NodeId(1)), after: Span(0) };
             Reply::Answer(Response::Refused(refused))
         }
     })
     .await;
-    let kept = Kept::default();
+    let kept = SharedBuffer::default();
     let recorder = Recorder::new(kept.clone());
     let client = fake.client().await.recorded(&recorder);
     client.transfer(transfer(7, 1, 2), None).await;
-    client.transfer(transfer(8, 1, 2), SHORT).await;
+    client.transfer(transfer(8, 1, 2), SHORT_DEADLINE).await;
     recorder.flush().unwrap();
     let text = String::from_utf8(kept.0.lock().unwrap().clone()).unwrap();
     let lines: Vec<&str> = text.lines().collect();
@@ -223,12 +227,12 @@ async fn a_recorded_client_writes_the_beginning_and_the_end_of_each_operation() 
 
 #[tokio::test(start_paused = true)]
 async fn batches_with_chains_are_recorded_as_they_are_sent() {
-    let fake = Fake::start(&[&[1]], &[], |_| Reply::Silence).await;
-    let kept = Kept::default();
+    let fake = FakeCluster::start(&[&[1]], &[], |_| Reply::Silence).await;
+    let kept = SharedBuffer::default();
     let recorder = Recorder::new(kept.clone());
     let client = fake.client().await.recorded(&recorder);
     let member = |id, linked| Linked { operation: Operation::Transfer(transfer(id, 1, 2)), linked };
-    let answers = client.linked(&[member(7, false), member(8, true), member(9, false)], SHORT).await;
+    let answers = client.linked(&[member(7, false), member(8, true), member(9, false)], SHORT_DEADLINE).await;
     assert!(answers.iter().all(|answer| answer.status == Status::Unknown), "{answers:?}");
     recorder.flush().unwrap();
     let text = String::from_utf8(kept.0.lock().unwrap().clone()).unwrap();
@@ -239,7 +243,7 @@ async fn batches_with_chains_are_recorded_as_they_are_sent() {
 
 #[tokio::test(start_paused = true)]
 async fn a_chain_does_not_wait_for_what_stands_beside_it() {
-    let fake = Fake::start(&[&[1]], &[], |question| match &question.request.call {
+    let fake = FakeCluster::start(&[&[1]], &[], |question| match &question.request.call {
         Call::Command(command) if command.kind == CommandKind::TransactionsAtOnce => {
             let result = TransferResult::Done(Outcome::Committed);
             question.transacted(&TransactionDone { result, replayed: false, replies: Some(Vec::new()), decision: None })
@@ -250,6 +254,6 @@ async fn a_chain_does_not_wait_for_what_stands_beside_it() {
     let member = |id, linked| Linked { operation: Operation::Transfer(transfer(id, 1, 2)), linked };
     let batch = [member(7, false), member(8, true), member(9, false)];
     let statuses: Vec<Status> =
-        fake.client().await.linked(&batch, SHORT).await.into_iter().map(|answer| answer.status).collect();
+        fake.client().await.linked(&batch, SHORT_DEADLINE).await.into_iter().map(|answer| answer.status).collect();
     assert_eq!(statuses, [Status::Unknown, Status::Committed, Status::Committed]);
 }

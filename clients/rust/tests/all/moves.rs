@@ -3,24 +3,26 @@
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 
-use drachma_client::{Client, Level, List, ListOf, Listed, ListedRows, NewAccount, Operation, Status};
+use drachma_client::{Client, Level, List, ListOf, ListPage, ListedRows, NewAccount, Operation, Status};
 use drachma_types::ids::{AccountId, GroupId, Session, SessionId, ShardId, Slot};
-use drachma_types::message::client::{Call, CreatedDone, Found, QueryDone, ReadDone, Response, TransfersDone, Why};
+use drachma_types::message::client::{
+    Call, CreatedDone, QueryDone, ReadDone, RefusalReason, Response, TransfersDone, VersionedReply,
+};
 use drachma_types::message::command::CommandKind;
 use drachma_types::message::level::{PositionDone, ReplicaReadDone};
 use drachma_types::model::{self, CreateResult, TransferResult};
 use drachma_types::wire::codec::{Nothing, from_slice};
 
-use crate::fake::{Fake, Question, Reply, SHORT, committed, item, refused, transfer};
+use crate::fake::{FakeCluster, ReceivedRequest, Reply, SHORT_DEADLINE, committed, item, refused, transfer};
 
 const NOTHING: model::Reply = model::Reply::Done(Nothing {});
 const LIST: List =
     List { of: ListOf::Account(AccountId(1)), newest: false, since: None, until: None, from: None, limit: 1 };
 
 /// The responses of a group that has every shard, at slot 70.
-pub(crate) fn serve(question: &Question) -> Reply {
+pub(crate) fn serve(question: &ReceivedRequest) -> Reply {
     let slot = Slot(70);
-    let found = |reply| Some(vec![Found { reply, version: Slot(1) }]);
+    let found = |reply| Some(vec![VersionedReply { reply, version: Slot(1) }]);
     Reply::Answer(match &question.request.call {
         Call::Command(command) if command.kind == CommandKind::Register => {
             let id: SessionId = from_slice(&command.body).unwrap();
@@ -31,7 +33,7 @@ pub(crate) fn serve(question: &Question) -> Reply {
         }
         Call::Command(_) => return committed(),
         Call::Query(query) if query.operations == [Operation::List(LIST)] => {
-            let page = Listed { rows: ListedRows::Posted(Vec::new()), next: None, by: Vec::new() };
+            let page = ListPage { rows: ListedRows::Posted(Vec::new()), next: None, by: Vec::new() };
             Response::Queried(QueryDone { slot, found: found(model::Reply::Listed(page)) })
         }
         Call::Query(_) => Response::Queried(QueryDone { slot, found: found(NOTHING) }),
@@ -44,8 +46,8 @@ pub(crate) fn serve(question: &Question) -> Reply {
 /// Each kind of request, from a client that does not know yet that shard s0 has left g1.
 async fn every_request_follows(down: &[u16], old_owner: fn() -> Reply) {
     for kind in 0..KINDS {
-        let handler = move |question: Question| if question.node == 1 { old_owner() } else { serve(&question) };
-        let fake = Fake::start(&[&[1], &[2]], down, handler).await;
+        let handler = move |question: ReceivedRequest| if question.node == 1 { old_owner() } else { serve(&question) };
+        let fake = FakeCluster::start(&[&[1], &[2]], down, handler).await;
         let client = fake.client().await;
         fake.move_shard(0, 2);
         assert!(succeeds(&client, kind).await, "request {kind}");
@@ -77,7 +79,7 @@ pub(crate) async fn succeeds(client: &Client, kind: usize) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn every_request_follows_a_move() {
-    every_request_follows(&[], || refused(Why::Moved, None)).await;
+    every_request_follows(&[], || refused(RefusalReason::Moved, None)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -92,7 +94,7 @@ async fn every_request_follows_a_move_if_the_old_owner_hangs() {
 
 #[tokio::test(start_paused = true)]
 async fn a_moved_transfer_does_not_wait_for_the_rest_of_its_batch() {
-    let fake = Fake::start(&[&[1], &[2], &[3]], &[], |question| match question.node {
+    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], |question| match question.node {
         1 => Reply::Answer(Response::Transfers(TransfersDone { items: vec![item(0, TransferResult::Moved)] })),
         2 => committed(),
         _ => Reply::Working,
@@ -100,7 +102,7 @@ async fn a_moved_transfer_does_not_wait_for_the_rest_of_its_batch() {
     .await;
     let client = fake.client().await;
     fake.move_shard(0, 2);
-    let answers = client.transfers(&[transfer(1, 1, 2), transfer(2, 201, 202)], SHORT).await;
+    let answers = client.transfers(&[transfer(1, 1, 2), transfer(2, 201, 202)], SHORT_DEADLINE).await;
     assert_eq!([answers[0].status, answers[1].status], [Status::Committed, Status::Unknown]);
 }
 
@@ -108,7 +110,7 @@ async fn a_moved_transfer_does_not_wait_for_the_rest_of_its_batch() {
 async fn a_session_gets_the_position_of_the_new_owner_once() {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&asked);
-    let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
         let after = if let Call::ReplicaRead(read) = &question.request.call { Some(read.after) } else { None };
         log.lock().unwrap().push(after);
         serve(&question)
@@ -117,8 +119,8 @@ async fn a_session_gets_the_position_of_the_new_owner_once() {
     let client = fake.client().await;
     // The session has used s0 in g2, from where it has come back.
     let mut token = client.session().token();
-    token.see(GroupId(2), Slot(5));
-    token.see_shard(ShardId(0), GroupId(2));
+    token.observe(GroupId(2), Slot(5));
+    token.observe_shard(ShardId(0), GroupId(2));
     let session = client.resume(token).unwrap();
     for _ in 0..2 {
         session.read(AccountId(1), Level::Session, None).await.unwrap();
@@ -130,8 +132,8 @@ async fn a_session_gets_the_position_of_the_new_owner_once() {
 /// Each kind of request, from a client that does not know yet that accounts 1 and 2 have left g1 for shard s1.
 async fn every_request_follows_its_accounts(down: &[u16], old_owner: fn() -> Reply) {
     for kind in 0..KINDS {
-        let handler = move |question: Question| if question.node == 1 { old_owner() } else { serve(&question) };
-        let fake = Fake::start(&[&[1], &[2]], down, handler).await;
+        let handler = move |question: ReceivedRequest| if question.node == 1 { old_owner() } else { serve(&question) };
+        let fake = FakeCluster::start(&[&[1], &[2]], down, handler).await;
         let client = fake.client().await;
         fake.move_accounts(&[1, 2], 0, 1);
         assert!(succeeds(&client, kind).await, "request {kind}");
@@ -141,7 +143,7 @@ async fn every_request_follows_its_accounts(down: &[u16], old_owner: fn() -> Rep
 
 #[tokio::test(start_paused = true)]
 async fn every_request_follows_a_move_of_its_accounts() {
-    every_request_follows_its_accounts(&[], || refused(Why::Moved, None)).await;
+    every_request_follows_its_accounts(&[], || refused(RefusalReason::Moved, None)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -151,9 +153,11 @@ async fn every_request_follows_its_accounts_if_the_old_owner_is_down_or_hangs() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_names_a_guest_by_its_birth_shard() {
-    let handler = |question: Question| if question.node == 1 { refused(Why::Moved, None) } else { serve(&question) };
-    let fake = Fake::start(&[&[1], &[2], &[3]], &[], handler).await;
+async fn a_token_names_a_moved_account_by_its_original_shard() {
+    let handler = |question: ReceivedRequest| {
+        if question.node == 1 { refused(RefusalReason::Moved, None) } else { serve(&question) }
+    };
+    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], handler).await;
     let session = fake.client().await.session();
     fake.move_accounts(&[1], 0, 1);
     session.read(AccountId(1), Level::Linearizable, None).await.unwrap();
@@ -164,17 +168,17 @@ async fn a_token_names_a_guest_by_its_birth_shard() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_of_all_groups_waits_while_accounts_are_between_two_groups() {
-    let handler = |question: Question| match question.request.call {
+    let handler = |question: ReceivedRequest| match question.request.call {
         Call::Read(_) => Reply::Answer(Response::Read(ReadDone { account: None, slot: Slot(70) })),
         _ => serve(&question),
     };
-    let fake = Fake::start(&[&[1], &[2]], &[], handler).await;
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], handler).await;
     let client = fake.client().await;
     let walks = Cell::new(0);
     let walk = async || Ok::<_, ()>(walks.replace(walks.get() + 1));
     fake.cross(0, 0, 1);
     client.current_map(None).await.unwrap();
-    assert_eq!((client.between_moves(SHORT, &walk).await, walks.get()), (Err(Status::Unknown), 0));
+    assert_eq!((client.between_moves(SHORT_DEADLINE, &walk).await, walks.get()), (Err(Status::Unknown), 0));
     fake.cross(1, 1, u64::MAX);
     assert_eq!(client.between_moves(None, &walk).await, Ok(Ok(0)));
 }

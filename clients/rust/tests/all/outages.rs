@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use drachma_client::{Client, Status};
 use drachma_types::ids::{AccountId, GroupId, NodeId, Slot};
-use drachma_types::message::client::{Call, LeaderDone, ReadDone, Response, Why};
+use drachma_types::message::client::{Call, LeaderDone, ReadDone, RefusalReason, Response};
 use drachma_types::model::TransferResult;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::fake::{Fake, Question, Reply, committed, done, item, refused, transfer};
+use crate::fake::{FakeCluster, ReceivedRequest, Reply, committed, done, item, refused, transfer};
 
 const WAITING: u128 = 1000;
 const OUTAGE: Duration = Duration::from_secs(4);
@@ -24,11 +24,11 @@ const SETTLED: Duration = Duration::from_secs(1);
 const MOST_ATTEMPTS: usize = 1000;
 
 /// Two groups. During the outage, `during` responds to the requests that need the second one.
-async fn cluster(during: fn(&Question) -> Reply) -> (Fake, Arc<AtomicUsize>) {
+async fn cluster(during: fn(&ReceivedRequest) -> Reply) -> (FakeCluster, Arc<AtomicUsize>) {
     let began = Instant::now();
     let attempts = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&attempts);
-    let fake = Fake::start(&[&[1, 2, 3], &[4, 5, 6]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1, 2, 3], &[4, 5, 6]], &[], move |question| {
         let is_read = matches!(question.request.call, Call::Read(_));
         if began.elapsed() < OUTAGE && (question.request.group == GroupId(2) || !is_read) {
             counted.fetch_add(usize::from(began.elapsed() >= SETTLED), Ordering::SeqCst);
@@ -43,7 +43,7 @@ async fn cluster(during: fn(&Question) -> Reply) -> (Fake, Arc<AtomicUsize>) {
 }
 
 /// Has many requests wait through the outage. `request` returns whether it has succeeded before its deadline.
-async fn wait_through<F>(during: fn(&Question) -> Reply, request: fn(Client, u128, Option<Duration>) -> F)
+async fn wait_through<F>(during: fn(&ReceivedRequest) -> Reply, request: fn(Client, u128, Option<Duration>) -> F)
 where
     F: Future<Output = bool> + Send + 'static,
 {
@@ -76,18 +76,18 @@ async fn pay_across(client: Client, id: u128, deadline: Option<Duration>) -> boo
     client.transfer(transfer(id, 1, 101), deadline).await.status == Status::Committed
 }
 
-fn all(question: &Question, result: TransferResult) -> Reply {
+fn all(question: &ReceivedRequest, result: TransferResult) -> Reply {
     Reply::Answer(done((0..question.command().count).map(|index| item(index, result)).collect()))
 }
 
 #[tokio::test(start_paused = true)]
 async fn requests_for_a_group_without_a_quorum_share_their_retries() {
-    wait_through(|_| refused(Why::NoQuorum, None), read).await;
+    wait_through(|_| refused(RefusalReason::NoQuorum, None), read).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn requests_for_an_overloaded_group_share_their_retries() {
-    wait_through(|_| refused(Why::Overloaded, None), read).await;
+    wait_through(|_| refused(RefusalReason::Overloaded, None), read).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,9 +106,9 @@ const ELECTION: Duration = Duration::from_millis(350);
 /// for the next leader. Returns how often the batch was sent, and how long it took.
 async fn batch_during_election(next_leader: fn(Duration) -> Reply) -> (u32, Duration) {
     let began = Instant::now();
-    let fake = Fake::watched(&[&[1]], &[], move |question| match question.request.call {
+    let fake = FakeCluster::watched(&[&[1]], &[], move |question| match question.request.call {
         Call::Leader(_) => next_leader(ELECTION.saturating_sub(began.elapsed())),
-        _ if began.elapsed() < ELECTION => refused(Why::NoQuorum, None),
+        _ if began.elapsed() < ELECTION => refused(RefusalReason::NoQuorum, None),
         _ => committed(),
     })
     .await;

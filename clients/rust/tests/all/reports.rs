@@ -3,14 +3,14 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::fake::{Fake, Reply, group, refused};
-use drachma_client::books::By;
+use crate::fake::{FakeCluster, Reply, group, refused};
+use drachma_client::books::GroupBy;
 use drachma_client::{
-    Cursor, Dated, Grouping, LineKey, ReportError, ReportFailure, Status, SumsRequest, Timestamp, Turnover,
+    DateBasis, Grouping, LineKey, ListCursor, ReportError, ReportFailure, Status, SumsRequest, Timestamp, Turnover,
 };
-use drachma_types::ids::{GroupId, NodeId, ReplicaId, ShardId, Term};
-use drachma_types::message::client::{Call, GroupNodes, Response, Why};
-use drachma_types::message::cut::{CutAnswer, GroupNow};
+use drachma_types::ids::{GroupId, NodeId, ReplicaId, ShardGeneration, ShardId};
+use drachma_types::message::client::{Call, GroupNodes, RefusalReason, Response};
+use drachma_types::message::cut::{CutAnswer, GroupPosition};
 use drachma_types::message::report::{LinesPage, PageLine, ReportAnswer, ReportCall, ReportPass};
 use drachma_types::placement::map::Ownership;
 use drachma_types::wire::codec::Nothing;
@@ -19,14 +19,19 @@ use drachma_types::wire::codec::Nothing;
 async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with_memory() {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&asked);
-    let fake = Fake::start(&[&[1, 2, 3, 4]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1, 2, 3, 4]], &[], move |question| {
         let page = match &question.request.call {
             Call::Report(ReportCall::Page(page)) => page,
-            _ if question.node != 1 => return refused(Why::NotLeader, Some(1)),
+            _ if question.node != 1 => return refused(RefusalReason::NotLeader, Some(1)),
             _ => {
-                let shard =
-                    Ownership { shard: ShardId(0), term: Term(1), owner: GroupId(1), guests: Default::default() };
-                let now = GroupNow { last: Timestamp(5), shards: vec![shard], bookmark: Cursor::new(&[0]).unwrap() };
+                let shard = Ownership {
+                    shard: ShardId(0),
+                    generation: ShardGeneration(1),
+                    owner: GroupId(1),
+                    moved_accounts: Default::default(),
+                };
+                let now =
+                    GroupPosition { last: Timestamp(5), shards: vec![shard], bookmark: ListCursor::new(&[0]).unwrap() };
                 return Reply::Answer(Response::Cut(CutAnswer::Now(now)));
             }
         };
@@ -39,7 +44,7 @@ async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with
                 ReportAnswer::Lines(LinesPage { lines, next: (page.from < 3).then_some(page.from + 1), posted: 0 })
             }
             (3 | 4, 1, _) => ReportAnswer::Lines(LinesPage { lines: Vec::new(), next: None, posted: 0 }),
-            (_, 4, _) => return refused(Why::Moved, None),
+            (_, 4, _) => return refused(RefusalReason::Moved, None),
             _ => ReportAnswer::NoMemory(Nothing {}),
         };
         Reply::Answer(Response::Report(answer))
@@ -49,8 +54,9 @@ async fn a_report_begins_on_a_read_only_member_and_continues_on_any_replica_with
     let members = GroupNodes { read_only: vec![NodeId(4)], version: ReplicaId(9), ..group(1, &[1, 2, 3]) };
     fake.map.lock().unwrap().groups = vec![members];
     client.refresh_map(Duration::from_secs(10)).await;
-    let grouping = Grouping { by: By::Code, pattern: None, chart: Vec::new(), only: None };
-    let request = SumsRequest { ledger: 1, grouping, since: None, until: None, dated: Dated::Posted, balances: true };
+    let grouping = Grouping { by: GroupBy::Code, pattern: None, chart: Vec::new(), only: None };
+    let request =
+        SumsRequest { ledger: 1, grouping, since: None, until: None, dated: DateBasis::Posted, balances: true };
     let summed = client.report(&request, None).await.unwrap();
     assert_eq!((summed.cut, summed.lines[&LineKey::Code(1)].during.debits.low), (Timestamp(6), 4));
     assert_eq!(asked.lock().unwrap()[0], 4);

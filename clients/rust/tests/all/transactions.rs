@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::fake::{Fake, Question, Reply, SHORT, Seen, refused, transfer};
+use crate::fake::{FakeCluster, ReceivedRequest, Reply, RequestLog, SHORT_DEADLINE, refused, transfer};
 use drachma_client::Status;
 use drachma_types::ids::{AccountId, GroupId, Slot, TransferId};
 use drachma_types::message::client::{
-    Call, Found, QueryCall, QueryDone, Response, TransactionDone, TransactionItem, TransactionsDone, Why,
+    Call, QueryCall, QueryDone, RefusalReason, Response, TransactionDone, TransactionItem, TransactionsDone,
+    VersionedReply,
 };
 use drachma_types::message::command::CommandKind;
 use drachma_types::model::{
@@ -35,11 +36,11 @@ fn of(operations: Vec<Operation>) -> Transaction {
 
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 
-fn done(question: &Question, result: TransferResult, replies: Option<Vec<Yielded>>) -> Reply {
+fn done(question: &ReceivedRequest, result: TransferResult, replies: Option<Vec<Yielded>>) -> Reply {
     question.transacted(&TransactionDone { result, replayed: false, replies, decision: None })
 }
 
-fn query(question: &Question) -> Option<&QueryCall> {
+fn query(question: &ReceivedRequest) -> Option<&QueryCall> {
     match &question.request.call {
         Call::Query(query) => Some(query),
         _ => None,
@@ -47,8 +48,10 @@ fn query(question: &Question) -> Option<&QueryCall> {
 }
 
 fn found(query: &QueryCall, version: u64) -> Reply {
-    let one =
-        |_: &Operation| Found { reply: Yielded::Value(Some(Value::from(version as i64))), version: Slot(version) };
+    let one = |_: &Operation| VersionedReply {
+        reply: Yielded::Value(Some(Value::from(version as i64))),
+        version: Slot(version),
+    };
     let found = Some(query.operations.iter().map(one).collect());
     Reply::Answer(Response::Queried(QueryDone { slot: Slot(version), found }))
 }
@@ -56,9 +59,9 @@ fn found(query: &QueryCall, version: u64) -> Reply {
 /// All attempts of a transaction must agree on the group that coordinates it.
 #[tokio::test(start_paused = true)]
 async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
-    let seen: Seen = Arc::default();
+    let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
         let operations = question.transactions()[0].operations.len();
         let answer = done(&question, COMMITTED, Some(vec![Yielded::Done(Nothing {}); operations]));
         asked.lock().unwrap().push(question);
@@ -91,13 +94,13 @@ async fn a_transaction_goes_to_the_group_of_what_it_names_first() {
 
 #[tokio::test(start_paused = true)]
 async fn what_is_no_answer_is_sent_again_as_it_was() {
-    let seen: Seen = Arc::default();
+    let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         let mut asked = asked.lock().unwrap();
         let answer = match asked.len() {
             0 => done(&question, TransferResult::Retry, None),
-            1 => Reply::Answer(Response::refused(Why::Overloaded)),
+            1 => Reply::Answer(Response::refused(RefusalReason::Overloaded)),
             2 => Reply::HangUp,
             _ => done(&question, TransferResult::Done(Outcome::Rejected(Reason::Condition)), None),
         };
@@ -117,7 +120,7 @@ async fn what_is_no_answer_is_sent_again_as_it_was() {
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_commit_that_yields_nothing_but_that_it_is_done_says_so() {
-    let fake = Fake::start(&[&[1]], &[], |question| done(&question, COMMITTED, None)).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |question| done(&question, COMMITTED, None)).await;
     let client = fake.client().await;
     let answer = client.transact(&of(vec![put(key(1, 0)), Operation::Delete(key(1, 0))]), None).await;
     assert_eq!((answer.status, answer.replies), (Status::Committed, Some(vec![Yielded::Done(Nothing {}); 2])));
@@ -127,10 +130,10 @@ async fn a_repeated_commit_that_yields_nothing_but_that_it_is_done_says_so() {
 
 #[tokio::test(start_paused = true)]
 async fn a_transaction_without_an_answer_is_unknown_at_its_deadline_and_a_malformed_one_at_once() {
-    let fake = Fake::start(&[&[1]], &[], |_| Reply::Silence).await;
-    let answer = fake.client().await.transact(&of(vec![put(key(1, 0))]), SHORT).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |_| Reply::Silence).await;
+    let answer = fake.client().await.transact(&of(vec![put(key(1, 0))]), SHORT_DEADLINE).await;
     assert_eq!((answer.status, answer.replies), (Status::Unknown, None));
-    let fake = Fake::start(&[&[1]], &[], |_| refused(Why::Malformed, None)).await;
+    let fake = FakeCluster::start(&[&[1]], &[], |_| refused(RefusalReason::Malformed, None)).await;
     let answer = fake.client().await.transact(&of(vec![put(key(1, 0))]), None).await;
     assert_eq!((answer.status, answer.attempts), (Status::Unknown, 1));
 }
@@ -139,7 +142,7 @@ async fn a_transaction_without_an_answer_is_unknown_at_its_deadline_and_a_malfor
 async fn transactions_of_many_callers_go_out_together_and_each_is_told_its_own() {
     let counts: Arc<Mutex<Vec<u32>>> = Arc::default();
     let seen = Arc::clone(&counts);
-    let fake = Fake::start(&[&[1]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1]], &[], move |question| {
         seen.lock().unwrap().push(question.command().count);
         let number = |transaction: &Transaction| transaction.id.0 as i64;
         let item = |(index, transaction): (u32, &Transaction)| {
@@ -178,7 +181,7 @@ fn payment(id: u128, credits: &[u128]) -> Transaction {
 async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() {
     let counts: Arc<Mutex<Vec<usize>>> = Arc::default();
     let seen = Arc::clone(&counts);
-    let fake = Fake::start(&[&[1], &[2], &[3]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], move |question| {
         assert_eq!(
             (question.request.group, question.command().kind),
             (GroupId(1), CommandKind::TransactionsAcrossAtOnce)
@@ -210,7 +213,7 @@ async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() 
 async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retried() {
     let kinds: Arc<Mutex<Vec<CommandKind>>> = Arc::default();
     let seen = Arc::clone(&kinds);
-    let fake = Fake::start(&[&[1], &[2], &[3], &[4]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2], &[3], &[4]], &[], move |question| {
         let kind = question.command().kind;
         seen.lock().unwrap().push(kind);
         let late = |result: TransferResult| {
@@ -251,7 +254,7 @@ async fn a_transaction_across_groups_goes_alone_if_it_is_large_or_has_to_be_retr
 async fn one_group_is_read_once_and_confirmed() {
     let reads = Arc::new(AtomicU32::new(0));
     let counter = Arc::clone(&reads);
-    let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
         counter.fetch_add(1, Ordering::SeqCst);
         let query = query(&question).unwrap();
         assert!(query.confirmed);
@@ -270,13 +273,13 @@ async fn one_group_is_read_once_and_confirmed() {
 
 #[tokio::test(start_paused = true)]
 async fn several_groups_are_read_until_nothing_has_changed_between_two_reads() {
-    let seen: Seen = Arc::default();
+    let seen: RequestLog = Arc::default();
     let asked = Arc::clone(&seen);
     // The second group changes between its first and its second read.
-    let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| {
         let mut asked = asked.lock().unwrap();
         let group = question.request.group;
-        let before = asked.iter().filter(|known: &&Question| known.request.group == group).count();
+        let before = asked.iter().filter(|known: &&ReceivedRequest| known.request.group == group).count();
         let version = if group == GroupId(2) && before > 0 { 2 } else { 1 };
         let answer = found(query(&question).unwrap(), version);
         asked.push(question);
@@ -294,7 +297,7 @@ async fn several_groups_are_read_until_nothing_has_changed_between_two_reads() {
 async fn what_is_in_doubt_or_does_not_come_to_rest_is_read_under_locks() {
     for in_doubt in [true, false] {
         let version = AtomicU32::new(0);
-        let fake = Fake::start(&[&[1], &[2]], &[], move |question| match query(&question) {
+        let fake = FakeCluster::start(&[&[1], &[2]], &[], move |question| match query(&question) {
             Some(_) if in_doubt => Reply::Answer(Response::Queried(QueryDone { slot: Slot(1), found: None })),
             Some(query) => found(query, u64::from(version.fetch_add(1, Ordering::SeqCst))),
             None => {

@@ -45,8 +45,8 @@ impl Cell {
         Cell::Text(value.to_string())
     }
 
-    /// A whole number. Its type alone determines whether it is a number or a string in JSON, see [`Whole`].
-    pub fn number<N: Whole>(value: N) -> Cell {
+    /// A whole number. Its type alone determines whether it is a number or a string in JSON, see [`JsonInteger`].
+    pub fn number<N: JsonInteger>(value: N) -> Cell {
         if N::IS_WIDE { Cell::wide(value) } else { Cell::Number(value.to_string()) }
     }
 
@@ -95,14 +95,14 @@ impl Serialize for Cell {
 /// Most languages read JSON numbers as floating-point numbers, which are exact only below 2^53. So values of types that
 /// can exceed this (account ids, amounts, balances, numbers under keys) are always strings of digits, and counts are
 /// numbers.
-pub trait Whole: Display {
+pub trait JsonInteger: Display {
     /// Whether it is a string in JSON.
     const IS_WIDE: bool;
 }
 
 macro_rules! whole {
     ($($type:ty: $wide:literal),* $(,)?) => {
-        $(impl Whole for $type {
+        $(impl JsonInteger for $type {
             const IS_WIDE: bool = $wide;
         })*
     };
@@ -110,7 +110,7 @@ macro_rules! whole {
 whole!(u8: false, u16: false, u32: false, u64: false, usize: false, Slot: false);
 whole!(i64: true, u128: true, i128: true, AccountId: true, Balance: true);
 
-impl<N: Whole> Whole for &N {
+impl<N: JsonInteger> JsonInteger for &N {
     const IS_WIDE: bool = N::IS_WIDE;
 }
 

@@ -8,7 +8,7 @@ use crate::bytes::to_hex;
 
 /// A key or a value.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Data {
+pub enum ByteString {
     /// Text, or `{"hex":"00ff"}` if the bytes are not UTF-8.
     Bytes(Vec<u8>),
     /// A string of hexadecimal digits, whatever the bytes are.
@@ -17,38 +17,38 @@ pub enum Data {
     Absent,
 }
 
-impl Data {
+impl ByteString {
     /// A key.
-    pub fn key(key: &Key) -> Data {
-        Data::Bytes(key.as_bytes().to_vec())
+    pub fn key(key: &Key) -> ByteString {
+        ByteString::Bytes(key.as_bytes().to_vec())
     }
 
     /// A key's value; `None` if the key does not exist.
-    pub fn value(value: Option<&Value>) -> Data {
-        value.map_or(Data::Absent, |value| Data::Bytes(value.as_bytes().to_vec()))
+    pub fn value(value: Option<&Value>) -> ByteString {
+        value.map_or(ByteString::Absent, |value| ByteString::Bytes(value.as_bytes().to_vec()))
     }
 
     /// The same bytes in hexadecimal digits, if `hex` is set.
     #[must_use]
-    pub fn hex_if(self, hex: bool) -> Data {
+    pub fn hex_if(self, hex: bool) -> ByteString {
         match self {
-            Data::Bytes(bytes) if hex => Data::Hex(bytes),
+            ByteString::Bytes(bytes) if hex => ByteString::Hex(bytes),
             other => other,
         }
     }
 }
 
-impl From<Data> for Cell {
-    fn from(data: Data) -> Cell {
+impl From<ByteString> for Cell {
+    fn from(data: ByteString) -> Cell {
         match data {
-            Data::Bytes(bytes) => Cell::Bytes(bytes),
-            Data::Hex(bytes) => Cell::Text(to_hex(&bytes)),
-            Data::Absent => Cell::Absent,
+            ByteString::Bytes(bytes) => Cell::Bytes(bytes),
+            ByteString::Hex(bytes) => Cell::Text(to_hex(&bytes)),
+            ByteString::Absent => Cell::Absent,
         }
     }
 }
 
-impl Field for Data {
+impl Field for ByteString {
     fn cells(&self, cells: &mut Vec<Cell>) {
         cells.push(self.clone().into());
     }
@@ -58,8 +58,8 @@ row! {
     /// A key with its value: `get`, `mget`, `scan`.
     Entry {
         /// The key.
-        key: Data,
+        key: ByteString,
         /// Its value.
-        value: Data,
+        value: ByteString,
     }
 }

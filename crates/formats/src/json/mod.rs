@@ -10,7 +10,7 @@ mod row;
 #[cfg(test)]
 mod tests;
 
-pub use cell::{Cell, Object, Whole, wide};
-pub use keys::{Data, Entry};
-pub use outcomes::{Age, Blame, Conflict, Found, Freshness, Lookup, Outcome, Swapped, Verdict};
+pub use cell::{Cell, JsonInteger, Object, wide};
+pub use keys::{ByteString, Entry};
+pub use outcomes::{Age, Blame, Conflict, FoundTransaction, Freshness, Lookup, Outcome, Swapped, Verdict};
 pub use row::{Column, Field, Optional, Row, Table};

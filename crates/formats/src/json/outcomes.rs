@@ -1,12 +1,12 @@
 //! The outcomes of writes, and the replies of their operations.
 
 use drachma_types::ids::{AccountId, TransferId};
-use drachma_types::model::{self, Reason, Recorded};
+use drachma_types::model::{self, IdRecord, Reason};
 use drachma_types::placement::map::ShardMap;
 use drachma_types::time::Date;
 
 use super::row::row;
-use super::{Cell, Data, Field, Optional};
+use super::{ByteString, Cell, Field, Optional};
 
 row! {
     /// An outcome with its reason.
@@ -30,13 +30,13 @@ row! {
     }
 }
 
-impl From<Option<model::Blame>> for Blame {
-    fn from(blame: Option<model::Blame>) -> Blame {
+impl From<Option<model::RejectionCause>> for Blame {
+    fn from(blame: Option<model::RejectionCause>) -> Blame {
         let part = |kind, index: u32| Some(format!("{kind} {}", u64::from(index) + 1));
         let (account, cause) = match blame {
-            Some(model::Blame::Account(account)) => (Some(account.to_string()), None),
-            Some(model::Blame::Condition(index)) => (None, part("condition", index)),
-            Some(model::Blame::Operation(index)) => (None, part("operation", index)),
+            Some(model::RejectionCause::Account(account)) => (Some(account.to_string()), None),
+            Some(model::RejectionCause::Condition(index)) => (None, part("condition", index)),
+            Some(model::RejectionCause::Operation(index)) => (None, part("operation", index)),
             None => (None, None),
         };
         Blame { account: Optional(account), cause: Optional(cause) }
@@ -111,16 +111,16 @@ row! {
     /// The values of two keys after a swap.
     Swapped {
         /// The first key's value.
-        left: Data,
+        left: ByteString,
         /// The second key's value.
-        right: Data,
+        right: ByteString,
     }
 }
 
 impl Swapped {
     /// Each key has the other one's previous value.
-    fn after(before: &model::Swapped) -> Swapped {
-        Swapped { left: Data::value(before.right.as_ref()), right: Data::value(before.left.as_ref()) }
+    fn after(before: &model::SwappedValues) -> Swapped {
+        Swapped { left: ByteString::value(before.right.as_ref()), right: ByteString::value(before.left.as_ref()) }
     }
 }
 
@@ -138,7 +138,7 @@ row! {
 
 row! {
     /// A transfer or transaction that was found by its id alone: `txn show --id`.
-    Found {
+    FoundTransaction {
         /// Its id.
         id: TransferId,
         /// The debited account, or a transaction's first account; none if the transaction has a name or begins with a
@@ -159,12 +159,12 @@ row! {
     }
 }
 
-impl Found {
+impl FoundTransaction {
     /// The row for a record with this outcome.
-    pub fn new(record: &Recorded, verdict: &Verdict, map: &ShardMap) -> Found {
+    pub fn new(record: &IdRecord, verdict: &Verdict, map: &ShardMap) -> FoundTransaction {
         let first = record.txn.first;
         let begins_with_key = first.is_name_home() || map.shard_of(first).map(ShardMap::reserved) == Some(first);
-        Found {
+        FoundTransaction {
             id: record.txn.id,
             debit: record.transfer.map(|transfer| transfer.debit).or((!begins_with_key).then_some(first)),
             credit: record.transfer.map(|transfer| transfer.credit),

@@ -26,7 +26,7 @@ fn an_optional_field_has_its_columns_only_if_some_row_has_a_value() {
 #[test]
 fn an_absent_value_has_a_cell_but_no_json_field() {
     let mut row = outcome("committed");
-    row.add_reply(&model::Reply::Swapped(model::Swapped { left: Value::new("a"), right: None }));
+    row.add_reply(&model::Reply::Swapped(model::SwappedValues { left: Value::new("a"), right: None }));
     assert_eq!(json(&row), r#"{"id":"ff","outcome":"committed","attempts":2,"right":"a"}"#);
     assert_eq!(Table::of([row]).rows[0][5..], [Cell::Absent, Cell::Bytes(b"a".to_vec())]);
 }

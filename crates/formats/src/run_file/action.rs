@@ -6,7 +6,7 @@ use drachma_types::ids::NodeId;
 use drachma_types::model::Transfer;
 
 use super::columns::{Column, Layout};
-use super::csv::{Brackets, Wrong, record, trim};
+use super::csv::{Brackets, ParseError, record, trim};
 use super::{Action, Level};
 use crate::literals::{Amount, Literal};
 
@@ -18,19 +18,19 @@ const NO_CHAINS: &str = "no chains in a scenario (`drachma txn run` takes transa
 
 /// Parses a transaction in the scenario format; `defaults` has the ledger and code of its transfers. Positions in
 /// errors are relative to the start of `text`.
-pub(super) fn transaction(text: &str, defaults: &Transfer) -> Result<(Action, Level), Wrong> {
+pub(super) fn transaction(text: &str, defaults: &Transfer) -> Result<(Action, Level), ParseError> {
     if text.eq_ignore_ascii_case("LF") {
         return Ok((Action::FailLeader, Level::default()));
     }
     if text.split_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with('+')) {
-        return Err(Wrong::new(0, NO_CHAINS, text));
+        return Err(ParseError::new(0, NO_CHAINS, text));
     }
     match call(text)? {
-        ("", inner) => money(&inner, defaults),
+        ("", inner) => balance_or_transfer(&inner, defaults),
         ("F" | "f", inner) => Ok((Action::Fail(inner.node()?), Level::default())),
         ("R" | "r", inner) => Ok((Action::Recover(inner.node()?), Level::default())),
-        (verb, _) if is_hold(verb) => Err(Wrong::new(0, NO_HOLDS, text)),
-        _ => Err(Wrong::new(0, FORMS, text)),
+        (verb, _) if is_hold(verb) => Err(ParseError::new(0, NO_HOLDS, text)),
+        _ => Err(ParseError::new(0, FORMS, text)),
     }
 }
 
@@ -39,10 +39,10 @@ fn is_hold(verb: &str) -> bool {
 }
 
 /// Splits `VERB(...)`.
-fn call(text: &str) -> Result<(&str, Span<'_>), Wrong> {
-    let Some(open) = text.find('(') else { return Err(Wrong::new(0, FORMS, text)) };
+fn call(text: &str) -> Result<(&str, Span<'_>), ParseError> {
+    let Some(open) = text.find('(') else { return Err(ParseError::new(0, FORMS, text)) };
     let Some(inner) = text[open + 1..].strip_suffix(')') else {
-        return Err(Wrong::new(text.len(), "a closing parenthesis", ""));
+        return Err(ParseError::new(text.len(), "a closing parenthesis", ""));
     };
     Ok((text[..open].trim(), Span { text, start: open + 1, end: open + 1 + inner.len() }))
 }
@@ -54,17 +54,17 @@ pub(super) fn has_verb(cell: &str) -> bool {
 }
 
 /// Checks that a row has the cells that it needs. Others may be left out at its end.
-pub(super) fn require_cells(cells: &[Range<usize>], layout: &Layout) -> Result<(), Wrong> {
+pub(super) fn require_cells(cells: &[Range<usize>], layout: &Layout) -> Result<(), ParseError> {
     let needed = [Column::Debit, Column::Credit, Column::Amount, Column::Id, Column::Name];
-    if needed.into_iter().filter_map(|column| layout.place(column)).any(|index| index >= cells.len()) {
+    if needed.into_iter().filter_map(|column| layout.index_of(column)).any(|index| index >= cells.len()) {
         let expected = if layout.is_named { "a cell for each column" } else { "from,to,amount" };
-        return Err(Wrong::new(cells.last().map_or(0, |cell| cell.end), expected, ""));
+        return Err(ParseError::new(cells.last().map_or(0, |cell| cell.end), expected, ""));
     }
     Ok(())
 }
 
 /// Parses a line that has one transfer in its columns.
-pub(super) fn transfer(text: &str, layout: &Layout, defaults: &Transfer) -> Result<(Action, Level), Wrong> {
+pub(super) fn transfer(text: &str, layout: &Layout, defaults: &Transfer) -> Result<(Action, Level), ParseError> {
     let mut cells = Vec::with_capacity(3);
     record(text, 0, layout.separator, Brackets::Group, &mut cells)?;
     let mut transfer = *defaults;
@@ -90,18 +90,18 @@ pub(super) fn transfer(text: &str, layout: &Layout, defaults: &Transfer) -> Resu
 }
 
 /// The error for a cell in no column.
-pub(super) fn stray(cell: &Span<'_>, layout: &Layout) -> Wrong {
+pub(super) fn stray(cell: &Span<'_>, layout: &Layout) -> ParseError {
     if layout.is_named {
-        cell.wrong("nothing in a column without a name")
+        cell.error("nothing in a column without a name")
     } else {
-        cell.wrong("nothing after from,to,amount; a header can name more columns")
+        cell.error("nothing after from,to,amount; a header can name more columns")
     }
 }
 
 /// Parses a list of nodes such as `[n1, S2]`, also without brackets.
-pub(super) fn nodes(text: &str) -> Result<Vec<NodeId>, Wrong> {
+pub(super) fn nodes(text: &str) -> Result<Vec<NodeId>, ParseError> {
     let list = match text.strip_prefix('[') {
-        Some(rest) => rest.strip_suffix(']').ok_or_else(|| Wrong::new(text.len(), "a closing bracket", ""))?,
+        Some(rest) => rest.strip_suffix(']').ok_or_else(|| ParseError::new(text.len(), "a closing bracket", ""))?,
         None => text,
     };
     let start = usize::from(text.starts_with('['));
@@ -112,7 +112,7 @@ pub(super) fn nodes(text: &str) -> Result<Vec<NodeId>, Wrong> {
     list.split(',').iter().map(Span::node).collect()
 }
 
-fn money(inner: &Span<'_>, defaults: &Transfer) -> Result<(Action, Level), Wrong> {
+fn balance_or_transfer(inner: &Span<'_>, defaults: &Transfer) -> Result<(Action, Level), ParseError> {
     let elements = inner.split(',');
     match elements.as_slice() {
         [account] => Ok((Action::Balance(account.read()?), Level::default())),
@@ -124,8 +124,8 @@ fn money(inner: &Span<'_>, defaults: &Transfer) -> Result<(Action, Level), Wrong
             let level = rest.first().map_or(Ok(Level::default()), Span::level)?;
             Ok((Action::Transfer(Transfer { debit, credit, amount, ..*defaults }), level))
         }
-        [_, _, _, _, fifth, ..] => Err(Wrong::new(fifth.trimmed().start, "a closing parenthesis", fifth.get())),
-        _ => Err(Wrong::new(inner.start, FORMS, inner.get())),
+        [_, _, _, _, fifth, ..] => Err(ParseError::new(fifth.trimmed().start, "a closing parenthesis", fifth.get())),
+        _ => Err(ParseError::new(inner.start, FORMS, inner.get())),
     }
 }
 
@@ -159,16 +159,16 @@ impl<'a> Span<'a> {
         self.get().split(separator).map(part).collect()
     }
 
-    pub(super) fn wrong(&self, expected: &str) -> Wrong {
+    pub(super) fn error(&self, expected: &str) -> ParseError {
         let trimmed = self.trimmed();
-        Wrong::new(trimmed.start, expected, &self.text[trimmed])
+        ParseError::new(trimmed.start, expected, &self.text[trimmed])
     }
 
     /// Reads a value. Numbers have no sign, which could be meant as a direction.
-    pub(super) fn read<T: Literal>(&self) -> Result<T, Wrong> {
+    pub(super) fn read<T: Literal>(&self) -> Result<T, ParseError> {
         let text = &self.text[self.trimmed()];
         let value = if T::IS_NUMBER && text.starts_with('+') { None } else { T::parse(text) };
-        value.ok_or_else(|| self.wrong(T::EXPECTED))
+        value.ok_or_else(|| self.error(T::EXPECTED))
     }
 
     /// The text of a cell. Within quotes, two quotes stand for one.
@@ -177,17 +177,17 @@ impl<'a> Span<'a> {
         if is_quoted { self.get().replace("\"\"", "\"") } else { self.get().to_owned() }
     }
 
-    fn amount(&self) -> Result<u128, Wrong> {
+    fn amount(&self) -> Result<u128, ParseError> {
         self.read().map(|Amount(amount)| amount)
     }
 
-    fn node(&self) -> Result<NodeId, Wrong> {
+    fn node(&self) -> Result<NodeId, ParseError> {
         let name = &self.text[self.trimmed()];
         let number = name.strip_prefix(['n', 'N', 'S', 's']).unwrap_or_default();
-        format!("n{number}").parse().map_err(|_| self.wrong("a node such as n1 or S1"))
+        format!("n{number}").parse().map_err(|_| self.error("a node such as n1 or S1"))
     }
 
-    fn level(&self) -> Result<Level, Wrong> {
-        self.text[self.trimmed()].parse().map_err(|_| self.wrong(LEVELS))
+    fn level(&self) -> Result<Level, ParseError> {
+        self.text[self.trimmed()].parse().map_err(|_| self.error(LEVELS))
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::str::FromStr;
 
 use super::action::has_verb;
-use super::csv::Wrong;
+use super::csv::ParseError;
 
 /// The content of a column.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -30,7 +30,7 @@ pub(super) enum Column {
 }
 
 /// The usual names of each column, in lower-case letters and digits.
-const WORDS: [(Column, &[&str]); 16] = [
+const COLUMN_NAMES: [(Column, &[&str]); 16] = [
     (Column::Debit, &["from", "debit", "debitor", "debtor", "payer", "sender", "source", "src"]),
     (
         Column::Credit,
@@ -65,7 +65,7 @@ const WORDS: [(Column, &[&str]); 16] = [
     (Column::Contact, &["contactservers", "contactnodes", "contact"]),
 ];
 /// Suffixes after the word for an account, as in `debit_account_id`.
-const OF_ACCOUNTS: [&str; 5] = ["", "account", "accountid", "accountnumber", "id"];
+const ACCOUNT_SUFFIXES: [&str; 5] = ["", "account", "accountid", "accountnumber", "id"];
 
 const PAYMENTS: &str = "a column of payments (from, to, amount, ledger, code, id, transaction_name, reference, effective_at, \
                         metadata.KEY, user_data_128, user_data_64, user_data_32; `txn run --column` maps or ignores others)";
@@ -85,9 +85,9 @@ impl Column {
             words
                 .iter()
                 .filter_map(rest)
-                .any(|rest| rest.is_empty() || is_account(*column) && OF_ACCOUNTS.contains(&rest))
+                .any(|rest| rest.is_empty() || is_account(*column) && ACCOUNT_SUFFIXES.contains(&rest))
         };
-        WORDS.iter().find(fits).map(|(column, _)| *column)
+        COLUMN_NAMES.iter().find(fits).map(|(column, _)| *column)
     }
 
     fn is_of_scenarios(self) -> bool {
@@ -160,15 +160,15 @@ pub(super) struct Layout {
 impl Layout {
     /// Payments without a header.
     pub(super) fn payments(separator: u8) -> Layout {
-        Layout::by_place(separator, &[Column::Debit, Column::Credit, Column::Amount])
+        Layout::positional(separator, &[Column::Debit, Column::Credit, Column::Amount])
     }
 
     /// Scenarios without a header.
     pub(super) fn scenarios(separator: u8) -> Layout {
-        Layout::by_place(separator, &[Column::Set, Column::Transactions, Column::Live, Column::Contact])
+        Layout::positional(separator, &[Column::Set, Column::Transactions, Column::Live, Column::Contact])
     }
 
-    fn by_place(separator: u8, columns: &[Column]) -> Layout {
+    fn positional(separator: u8, columns: &[Column]) -> Layout {
         Layout { separator, columns: columns.iter().copied().map(Some).collect(), keys: Vec::new(), is_named: false }
     }
 
@@ -179,7 +179,7 @@ impl Layout {
         text: &str,
         cells: &[Range<usize>],
         mappings: &[Mapping],
-    ) -> Result<Layout, Wrong> {
+    ) -> Result<Layout, ParseError> {
         let mut layout =
             Layout { separator, columns: Vec::with_capacity(cells.len()), keys: Vec::new(), is_named: true };
         // Whether the file has scenarios or payments. Its first named column decides, and all others must agree.
@@ -196,7 +196,7 @@ impl Layout {
                 used[at] = true;
             }
             let mapping = mapping.map(|at| &mappings[at]);
-            let invalid = |expected: &str| Wrong::new(cell.start, expected, name);
+            let invalid = |expected: &str| ParseError::new(cell.start, expected, name);
             let allowed = is_scenario.map_or(PAYMENTS, |of_scenarios| if of_scenarios { SCENARIOS } else { PAYMENTS });
             let column = mapping
                 .map(|mapping| mapping.column)
@@ -220,14 +220,14 @@ impl Layout {
 
         let end = cells.last().map_or(0, |cell| cell.end);
         if let Some((Mapping { field, source, .. }, _)) = mappings.iter().zip(used).find(|(_, used)| !used) {
-            return Err(Wrong::new(end, format!("a column of its own for `--column {field}={source}`"), ""));
+            return Err(ParseError::new(end, format!("a column of its own for `--column {field}={source}`"), ""));
         }
         let needed: &[(Column, &str)] = match is_scenario {
             Some(true) => &[(Column::Transactions, "transactions")],
             _ => &[(Column::Debit, "from"), (Column::Credit, "to"), (Column::Amount, "amount")],
         };
-        match needed.iter().find(|(column, _)| layout.place(*column).is_none()) {
-            Some((_, name)) => Err(Wrong::new(end, format!("a column `{name}` in the header"), "")),
+        match needed.iter().find(|(column, _)| layout.index_of(*column).is_none()) {
+            Some((_, name)) => Err(ParseError::new(end, format!("a column `{name}` in the header"), "")),
             None => Ok(layout),
         }
     }
@@ -239,8 +239,8 @@ impl Layout {
             Column::Metadata => {
                 self.keys.iter().find(|(_, known)| Some(known.as_str()) == key).map(|(index, _)| *index)
             }
-            Column::Id | Column::Name => self.place(Column::Id).or(self.place(Column::Name)),
-            _ => self.place(column),
+            Column::Id | Column::Name => self.index_of(Column::Id).or(self.index_of(Column::Name)),
+            _ => self.index_of(column),
         }
     }
 
@@ -251,16 +251,16 @@ impl Layout {
 
     /// The index of a column that only a named transaction can fill.
     pub(super) fn named_column(&self) -> Option<usize> {
-        [Column::Name, Column::Reference, Column::Metadata].into_iter().find_map(|column| self.place(column))
+        [Column::Name, Column::Reference, Column::Metadata].into_iter().find_map(|column| self.index_of(column))
     }
 
     /// Whether each row is a payment.
     pub(super) fn is_of_payments(&self) -> bool {
-        self.place(Column::Amount).is_some()
+        self.index_of(Column::Amount).is_some()
     }
 
     /// The index of a column.
-    pub(super) fn place(&self, column: Column) -> Option<usize> {
+    pub(super) fn index_of(&self, column: Column) -> Option<usize> {
         self.columns.iter().position(|known| *known == Some(column))
     }
 

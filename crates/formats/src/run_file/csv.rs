@@ -13,7 +13,7 @@ use crate::text_file::excerpt;
 
 /// An error in the text: position, expected and actual content.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Wrong {
+pub(super) struct ParseError {
     /// The byte offset within the given text.
     pub(super) at: usize,
     /// What is allowed there.
@@ -22,9 +22,9 @@ pub(super) struct Wrong {
     pub(super) found: String,
 }
 
-impl Wrong {
-    pub(super) fn new(at: usize, expected: impl Into<String>, found: &str) -> Wrong {
-        Wrong { at, expected: expected.into(), found: excerpt(found) }
+impl ParseError {
+    pub(super) fn new(at: usize, expected: impl Into<String>, found: &str) -> ParseError {
+        ParseError { at, expected: expected.into(), found: excerpt(found) }
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) fn record(
     separator: u8,
     brackets: Brackets,
     cells: &mut Vec<Range<usize>>,
-) -> Result<usize, Wrong> {
+) -> Result<usize, ParseError> {
     cells.clear();
     let bytes = text.as_bytes();
     loop {
@@ -97,7 +97,7 @@ fn field_end(text: &str, start: usize, separator: u8) -> usize {
 }
 
 /// The content of a field that begins with a quote.
-fn unquote(text: &str, field: Range<usize>, separator: u8) -> Result<Range<usize>, Wrong> {
+fn unquote(text: &str, field: Range<usize>, separator: u8) -> Result<Range<usize>, ParseError> {
     let inner = field.start + 1;
     let mut quotes = text[inner..field.end].match_indices('"').map(|(offset, _)| inner + offset);
     while let Some(quote) = quotes.next() {
@@ -113,9 +113,9 @@ fn unquote(text: &str, field: Range<usize>, separator: u8) -> Result<Range<usize
             b'\t' => "a tab after the closing quote",
             _ => "a comma after the closing quote",
         };
-        return Err(Wrong::new(rest.start, expected, text[rest.start..].lines().next().unwrap_or_default()));
+        return Err(ParseError::new(rest.start, expected, text[rest.start..].lines().next().unwrap_or_default()));
     }
-    Err(Wrong::new(field.start, "a closing quote", "the end of the file"))
+    Err(ParseError::new(field.start, "a closing quote", "the end of the file"))
 }
 
 fn open_brackets(before: usize, text: &str) -> usize {

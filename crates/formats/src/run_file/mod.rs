@@ -136,12 +136,12 @@ pub struct FileError {
 #[derive(Clone, Debug)]
 pub struct Scenario {
     // The ledger and code of transfers whose file has none.
-    usual: Transfer,
+    defaults: Transfer,
     sources: Vec<Source>,
     sets: Vec<Set>,
-    parts: Vec<Part>,
-    controls: bool,
-    levels: bool,
+    row_spans: Vec<RowSpan>,
+    has_control_rows: bool,
+    has_levels: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -153,7 +153,7 @@ struct Source {
 
 // The position of a row's text in its source.
 #[derive(Clone, Copy, Debug)]
-struct Part {
+struct RowSpan {
     start: u32,
     length: u32,
 }
@@ -162,12 +162,12 @@ impl Scenario {
     /// No rows yet. Transfers whose file has no ledger or code get these.
     pub fn new(ledger: u32, code: u16) -> Scenario {
         Scenario {
-            usual: Transfer { ledger, code, ..Transfer::default() },
+            defaults: Transfer { ledger, code, ..Transfer::default() },
             sources: Vec::new(),
             sets: Vec::new(),
-            parts: Vec::new(),
-            controls: false,
-            levels: false,
+            row_spans: Vec::new(),
+            has_control_rows: false,
+            has_levels: false,
         }
     }
 
@@ -184,12 +184,12 @@ impl Scenario {
 
     /// The number of rows.
     pub fn len(&self) -> usize {
-        self.parts.len()
+        self.row_spans.len()
     }
 
     /// Whether there are no rows.
     pub fn is_empty(&self) -> bool {
-        self.parts.is_empty()
+        self.row_spans.is_empty()
     }
 
     /// The sets in the order of the files, at least one for each file.
@@ -199,7 +199,7 @@ impl Scenario {
 
     /// Whether nodes are stopped or started: by rows, or because a set specifies the nodes that are up.
     pub fn needs_control(&self) -> bool {
-        self.controls || self.has_live()
+        self.has_control_rows || self.has_live()
     }
 
     /// Whether any set specifies the nodes that are up.
@@ -209,7 +209,7 @@ impl Scenario {
 
     /// Whether any row has a level other than linearizable.
     pub fn has_levels(&self) -> bool {
-        self.levels
+        self.has_levels
     }
 
     /// One row.
@@ -218,12 +218,12 @@ impl Scenario {
     /// If there is no such row.
     pub fn row(&self, index: usize) -> Row<'_> {
         let (set, source) = self.set_of(index);
-        let part = self.parts[index];
+        let part = self.row_spans[index];
         let text = &source.text[part.start as usize..][..part.length as usize];
         let read = if source.layout.is_of_payments() {
-            action::transfer(text, &source.layout, &self.usual)
+            action::transfer(text, &source.layout, &self.defaults)
         } else {
-            action::transaction(text, &self.usual)
+            action::transaction(text, &self.defaults)
         };
         let (action, level) = read.expect("every row was checked when its file was added");
         Row { index, set: set.number, text, action, level }
@@ -233,9 +233,9 @@ impl Scenario {
     ///
     /// # Panics
     /// If there is no such row.
-    pub fn place(&self, index: usize) -> String {
+    pub fn location(&self, index: usize) -> String {
         let source = self.set_of(index).1;
-        let (line, column) = position(&source.text, self.parts[index].start as usize);
+        let (line, column) = position(&source.text, self.row_spans[index].start as usize);
         format!("{}:{line}:{column}", source.name)
     }
 
@@ -243,7 +243,7 @@ impl Scenario {
     pub fn lines(&self) -> impl Iterator<Item = usize> {
         // For each file: the position up to which lines are counted, and the line there.
         let mut counted = vec![(0, 1); self.sources.len()];
-        self.parts.iter().enumerate().map(move |(index, part)| {
+        self.row_spans.iter().enumerate().map(move |(index, part)| {
             let (set, source) = self.set_of(index);
             let (position, line) = &mut counted[set.source];
             *line += source.text[*position..part.start as usize].matches('\n').count();
@@ -275,11 +275,11 @@ impl Scenario {
                 }
             }
             // Only rows that stop or start nodes name nodes; a long file has none.
-            for index in set.rows.clone().filter(|_| self.controls) {
+            for index in set.rows.clone().filter(|_| self.has_control_rows) {
                 if let Action::Fail(node) | Action::Recover(node) = self.row(index).action
                     && !known.contains(&node)
                 {
-                    return Err(unknown(source, self.parts[index].start as usize, node));
+                    return Err(unknown(source, self.row_spans[index].start as usize, node));
                 }
             }
         }
@@ -288,7 +288,7 @@ impl Scenario {
 }
 
 impl Source {
-    fn locate(&self, error: csv::Wrong) -> FileError {
+    fn locate(&self, error: csv::ParseError) -> FileError {
         self.error(error.at, error.expected, error.found)
     }
 

@@ -8,7 +8,7 @@ use drachma_types::time::Date;
 
 use super::action::{Span, require_cells, stray};
 use super::columns::{Column, Layout, Mapping, is_header, separator};
-use super::csv::{Brackets, Wrong, record};
+use super::csv::{Brackets, ParseError, record};
 use super::{FileError, Source};
 
 /// What the user says about payment files.
@@ -68,7 +68,7 @@ impl PaymentFile {
         Ok(file)
     }
 
-    fn read_header(&mut self) -> Result<(), Wrong> {
+    fn read_header(&mut self) -> Result<(), ParseError> {
         let text = &self.source.text;
         let mappings = &self.options.mappings;
         let mut cells = Vec::new();
@@ -90,7 +90,7 @@ impl PaymentFile {
             };
             if !self.source.layout.is_of_payments() {
                 let expected = "a header of payments (`drachma run` takes scenarios)";
-                return Err(Wrong::new(cells[0].start, expected, &text[cells[0].clone()]));
+                return Err(ParseError::new(cells[0].start, expected, &text[cells[0].clone()]));
             }
             break;
         }
@@ -124,7 +124,7 @@ impl PaymentFile {
         rows.map(|row| row.map_err(|error| self.source.locate(error)))
     }
 
-    fn row(&self, line: usize, cells: &[Range<usize>]) -> Result<PaymentRow, Wrong> {
+    fn row(&self, line: usize, cells: &[Range<usize>]) -> Result<PaymentRow, ParseError> {
         let Source { text, layout, .. } = &self.source;
         require_cells(cells, layout)?;
         let mut row = PaymentRow {
@@ -155,7 +155,7 @@ impl PaymentFile {
                     row.metadata.extend(layout.key(index).map(|key| (key.to_owned(), cell.unescaped())));
                 }
                 Some(Column::UserData128 | Column::UserData64 | Column::UserData32) => {
-                    return Err(cell.wrong("no user data in a payment, which has a reference and metadata instead"));
+                    return Err(cell.error("no user data in a payment, which has a reference and metadata instead"));
                 }
                 _ => return Err(stray(&cell, layout)),
             }
@@ -163,13 +163,13 @@ impl PaymentFile {
         Ok(row)
     }
 
-    fn ledger(&self, cells: &[Range<usize>]) -> Result<LedgerName, Wrong> {
+    fn ledger(&self, cells: &[Range<usize>]) -> Result<LedgerName, ParseError> {
         const EXPECTED: &str =
             "a ledger's name, in `--ledger` or a column `ledger` (`drachma run` takes numbered accounts)";
         let Source { text, layout, .. } = &self.source;
-        match layout.place(Column::Ledger).and_then(|index| cells.get(index)).filter(|cell| !cell.is_empty()) {
-            Some(cell) => text[cell.clone()].parse().map_err(|_| Span::new(text, cell).wrong(EXPECTED)),
-            None => self.options.ledger.clone().ok_or_else(|| Wrong::new(cells[0].start, EXPECTED, "")),
+        match layout.index_of(Column::Ledger).and_then(|index| cells.get(index)).filter(|cell| !cell.is_empty()) {
+            Some(cell) => text[cell.clone()].parse().map_err(|_| Span::new(text, cell).error(EXPECTED)),
+            None => self.options.ledger.clone().ok_or_else(|| ParseError::new(cells[0].start, EXPECTED, "")),
         }
     }
 }

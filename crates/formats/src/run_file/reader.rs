@@ -5,8 +5,8 @@ use std::ops::Range;
 use drachma_types::ids::NodeId;
 
 use super::columns::{Column, Layout, is_header, separator};
-use super::csv::{Brackets, Wrong, line, record, trim};
-use super::{Action, FileError, Level, Part, Scenario, Set, Source, action};
+use super::csv::{Brackets, ParseError, line, record, trim};
+use super::{Action, FileError, Level, RowSpan, Scenario, Set, Source, action};
 use crate::text_file;
 
 /// Reads a file and appends its rows and sets.
@@ -36,7 +36,7 @@ impl<'a> Reader<'a> {
         Reader { scenario, source, first_set }
     }
 
-    fn records(&mut self) -> Result<(), Wrong> {
+    fn records(&mut self) -> Result<(), ParseError> {
         let mut cells = Vec::with_capacity(4);
         let mut at = 0;
         let mut begun = false;
@@ -67,12 +67,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Determines the layout of the rows from the first one.
-    fn layout(&self, cells: &[Range<usize>], is_header: bool) -> Result<Layout, Wrong> {
+    fn layout(&self, cells: &[Range<usize>], is_header: bool) -> Result<Layout, ParseError> {
         let Source { text, layout, .. } = &self.source;
         if is_header {
             let layout = Layout::header(layout.separator, text, cells, &[])?;
             if let Some(cell) = layout.named_column().map(|index| cells[index].clone()) {
-                return Err(Wrong::new(cell.start, "no name, reference or metadata in a scenario", &text[cell]));
+                return Err(ParseError::new(cell.start, "no name, reference or metadata in a scenario", &text[cell]));
             }
             return Ok(layout);
         }
@@ -80,21 +80,21 @@ impl<'a> Reader<'a> {
         Ok(if is_of_payments { Layout::payments(layout.separator) } else { Layout::scenarios(layout.separator) })
     }
 
-    fn payment(&mut self, range: Range<usize>) -> Result<(), Wrong> {
+    fn payment(&mut self, range: Range<usize>) -> Result<(), ParseError> {
         if self.scenario.sets.len() == self.first_set {
             self.begin_set(1, range.start);
         }
         let part = line(&self.source.text, range);
-        let read = action::transfer(&self.source.text[part.clone()], &self.source.layout, &self.scenario.usual);
+        let read = action::transfer(&self.source.text[part.clone()], &self.source.layout, &self.scenario.defaults);
         self.push(part, read)
     }
 
-    fn scenario_row(&mut self, cells: &[Range<usize>]) -> Result<(), Wrong> {
+    fn scenario_row(&mut self, cells: &[Range<usize>]) -> Result<(), ParseError> {
         let Source { text, layout, .. } = &self.source;
         // Without a header and a column of set numbers, the transactions are the first column.
         let shift = usize::from(!layout.is_named && is_transaction(&text[cells[0].clone()]));
         let end = cells.last().map_or(0, |cell| cell.end);
-        let cell = |column: Column| match layout.place(column).and_then(|place| place.checked_sub(shift)) {
+        let cell = |column: Column| match layout.index_of(column).and_then(|place| place.checked_sub(shift)) {
             Some(index) => cells.get(index).cloned().unwrap_or(end..end),
             None => cells[0].start..cells[0].start,
         };
@@ -106,7 +106,7 @@ impl<'a> Reader<'a> {
             } else {
                 "at most four columns: set number, transactions, live nodes, contact servers"
             };
-            return Err(Wrong::new(extra.start, expected, &text[extra.clone()]));
+            return Err(ParseError::new(extra.start, expected, &text[extra.clone()]));
         }
         let [set, transactions, live, contact] =
             [Column::Set, Column::Transactions, Column::Live, Column::Contact].map(cell);
@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Starts a set if the cell says so, or at the beginning of the file.
-    fn set_cell(&mut self, cell: Range<usize>) -> Result<bool, Wrong> {
+    fn set_cell(&mut self, cell: Range<usize>) -> Result<bool, ParseError> {
         let text = &self.source.text[cell.clone()];
         let first = self.scenario.sets.len() == self.first_set;
         if text.is_empty() {
@@ -128,7 +128,7 @@ impl<'a> Reader<'a> {
         let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
         let Some(number) = number else {
             let expected = "a set number, or an empty cell, before the transactions";
-            return Err(Wrong::new(cell.start, expected, text));
+            return Err(ParseError::new(cell.start, expected, text));
         };
         let current = self.scenario.sets.last().filter(|_| !first).map(|set| set.number);
         if current == Some(number) {
@@ -138,7 +138,7 @@ impl<'a> Reader<'a> {
         Ok(true)
     }
 
-    fn node_cells(&mut self, live: Range<usize>, contact: Range<usize>, begins: bool) -> Result<(), Wrong> {
+    fn node_cells(&mut self, live: Range<usize>, contact: Range<usize>, begins: bool) -> Result<(), ParseError> {
         let live_nodes = self.node_list(live.clone())?;
         let contact_nodes = self.node_list(contact.clone())?;
         let Some(set) = self.scenario.sets.last_mut() else { return Ok(()) };
@@ -149,26 +149,26 @@ impl<'a> Reader<'a> {
             set.contact = contact_nodes.unwrap_or_default();
         } else if live_nodes.is_some() && live_nodes != set.live {
             let expected = "live nodes on the first row of a set only";
-            return Err(Wrong::new(live.start, expected, &self.source.text[live.clone()]));
+            return Err(ParseError::new(live.start, expected, &self.source.text[live.clone()]));
         }
         Ok(())
     }
 
-    fn node_list(&self, cell: Range<usize>) -> Result<Option<Vec<NodeId>>, Wrong> {
+    fn node_list(&self, cell: Range<usize>) -> Result<Option<Vec<NodeId>>, ParseError> {
         let text = &self.source.text[cell.clone()];
         if text.is_empty() {
             return Ok(None);
         }
-        action::nodes(text).map(Some).map_err(|error| Wrong { at: error.at + cell.start, ..error })
+        action::nodes(text).map(Some).map_err(|error| ParseError { at: error.at + cell.start, ..error })
     }
 
-    fn transactions(&mut self, cell: Range<usize>) -> Result<(), Wrong> {
+    fn transactions(&mut self, cell: Range<usize>) -> Result<(), ParseError> {
         let mut start = cell.start;
         while start < cell.end {
             let length = self.source.text[start..cell.end].find(';').unwrap_or(cell.end - start);
             let part = trim(&self.source.text, start..start + length);
             if !part.is_empty() {
-                let read = action::transaction(&self.source.text[part.clone()], &self.scenario.usual);
+                let read = action::transaction(&self.source.text[part.clone()], &self.scenario.defaults);
                 self.push(part, read)?;
             }
             start += length + 1;
@@ -176,20 +176,20 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn push(&mut self, part: Range<usize>, read: Result<(Action, Level), Wrong>) -> Result<(), Wrong> {
-        let (action, level) = read.map_err(|error| Wrong { at: error.at + part.start, ..error })?;
-        self.scenario.controls |= action.is_control();
-        self.scenario.levels |= level != Level::Linearizable;
+    fn push(&mut self, part: Range<usize>, read: Result<(Action, Level), ParseError>) -> Result<(), ParseError> {
+        let (action, level) = read.map_err(|error| ParseError { at: error.at + part.start, ..error })?;
+        self.scenario.has_control_rows |= action.is_control();
+        self.scenario.has_levels |= level != Level::Linearizable;
         // Both fit, because the size of the file was checked.
-        self.scenario.parts.push(Part { start: part.start as u32, length: part.len() as u32 });
+        self.scenario.row_spans.push(RowSpan { start: part.start as u32, length: part.len() as u32 });
         if let Some(set) = self.scenario.sets.last_mut() {
-            set.rows.end = self.scenario.parts.len();
+            set.rows.end = self.scenario.row_spans.len();
         }
         Ok(())
     }
 
     fn begin_set(&mut self, number: u64, at: usize) {
-        let next = self.scenario.parts.len();
+        let next = self.scenario.row_spans.len();
         self.scenario.sets.push(Set {
             number,
             live: None,

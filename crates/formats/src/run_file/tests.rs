@@ -307,7 +307,7 @@ fn a_million_plain_rows_take_little_more_than_the_file() {
     let scenario = read(&line.repeat(100_000));
     assert_eq!(scenario.len(), 100_000);
     assert_eq!(scenario.row(99_999).action, transfer(123, 4567, 1));
-    assert_eq!(size_of::<super::Part>(), 8);
+    assert_eq!(size_of::<super::RowSpan>(), 8);
 }
 
 /// Checks that a file has the rows that its expectation refers to; returns the number of its sets.

@@ -2,15 +2,15 @@
 
 use drachma_types::ids::{AccountId, ClusterId, ShardId, TransferId, TxnId};
 use drachma_types::model::{
-    Change, ChangeFilter, Changed, Decided, Freeze, Grant, NewAccount, PendingState, PendingTransfer, Posting,
-    PostingKind, Record, Sides, Switch, Terms, Transfer, Transition, Update, UserRole,
+    AccountClosure, AccountControls, Change, ChangeContent, ChangeFilter, Freeze, Grant, NewAccount, OutcomeChange,
+    PendingState, PendingTransfer, Posting, PostingKind, Record, Sides, Transfer, Transition, Update, UserRole,
 };
 use drachma_types::stream::ChangeCursor;
 use drachma_types::time::{Date, Moment, Timestamp};
 use drachma_types::wire::codec::to_vec;
 
 use super::{ledgers, made, parse, pay, reverse};
-use crate::{AccountRef, Effect, Event, EventBatch, EventId, Happened, Known, Needs};
+use crate::{AccountRef, Effect, Event, EventBatch, EventContent, EventId, EventLookupResults, EventLookups};
 
 const RAW: TxnId = TxnId { id: TransferId(5), first: AccountId(1) };
 
@@ -18,15 +18,16 @@ fn start() -> ChangeCursor {
     ChangeCursor::start(ClusterId(1))
 }
 
-fn batch(timestamp: u64, txn: TxnId, rows: Vec<Changed>) -> EventBatch {
+fn batch(timestamp: u64, txn: TxnId, rows: Vec<ChangeContent>) -> EventBatch {
     let at = Moment { timestamp: Timestamp(timestamp), date: Date(timestamp) };
     let mut batch = EventBatch::new(Grant::UNRESTRICTED);
     batch.push(start(), &rows.into_iter().map(|what| Change { at, txn, by: None, what }).collect::<Vec<_>>());
     batch
 }
 
-fn events(timestamp: u64, txn: TxnId, rows: Vec<Changed>) -> Vec<Event> {
-    batch(timestamp, txn, rows).finish(&Known { ledgers: ledgers(&["EUR"]), ..Known::default() })
+fn events(timestamp: u64, txn: TxnId, rows: Vec<ChangeContent>) -> Vec<Event> {
+    batch(timestamp, txn, rows)
+        .finish(&EventLookupResults { ledgers: ledgers(&["EUR"]), ..EventLookupResults::default() })
 }
 
 fn transfer(id: u128, amount: u128) -> Transfer {
@@ -34,16 +35,16 @@ fn transfer(id: u128, amount: u128) -> Transfer {
     Transfer { id: TransferId(id), debit: AccountId(1), credit, amount, ledger: 978, ..Transfer::default() }
 }
 
-fn posted(id: u128, amount: u128) -> Changed {
-    Changed::Posted(Posting { transfer: transfer(id, amount), sides: Sides::Both, kind: PostingKind::Within })
+fn posted(id: u128, amount: u128) -> ChangeContent {
+    ChangeContent::Posted(Posting { transfer: transfer(id, amount), sides: Sides::Both, kind: PostingKind::Within })
 }
 
 fn named(shard: u16) -> TxnId {
     TxnId { id: parse::<drachma_types::model::TxnName>("order-1").id(), first: AccountId::name_home(ShardId(shard)) }
 }
 
-fn hold(id: u128, state: PendingState, posted: u128) -> Changed {
-    Changed::Transition(Box::new(Transition::Hold(PendingTransfer {
+fn hold(id: u128, state: PendingState, posted: u128) -> ChangeContent {
+    ChangeContent::Transition(Box::new(Transition::Hold(PendingTransfer {
         transfer: transfer(id, 900),
         sides: Sides::Both,
         made_at: Date(1),
@@ -57,22 +58,26 @@ fn hold(id: u128, state: PendingState, posted: u128) -> Changed {
     })))
 }
 
-fn created(account: u128) -> Changed {
-    Changed::Transition(Box::new(Transition::Created((NewAccount::new(AccountId(account), 978), None))))
+fn created(account: u128) -> ChangeContent {
+    ChangeContent::Transition(Box::new(Transition::Created((NewAccount::new(AccountId(account), 978), None))))
 }
 
-fn switched(is_closed: bool) -> Changed {
-    Changed::Transition(Box::new(Transition::Switched(Switch { account: AccountId(1), ledger: 978, is_closed })))
+fn switched(is_closed: bool) -> ChangeContent {
+    ChangeContent::Transition(Box::new(Transition::Switched(AccountClosure {
+        account: AccountId(1),
+        ledger: 978,
+        is_closed,
+    })))
 }
 
-fn recorded(id: TxnId) -> Changed {
+fn recorded(id: TxnId) -> ChangeContent {
     outcome(id, &made("order-1", &pay("alice bob 1.00"), None).record)
 }
 
-fn outcome(id: TxnId, record: &Record) -> Changed {
+fn outcome(id: TxnId, record: &Record) -> ChangeContent {
     let outcome = record.decision.outcome;
     let record = Some(to_vec(record).into());
-    Changed::Outcome(Box::new(Decided { id, outcome, digest: None, blame: None, record }))
+    ChangeContent::Outcome(Box::new(OutcomeChange { id, outcome, digest: None, blame: None, record }))
 }
 
 #[test]
@@ -105,15 +110,16 @@ fn the_id_of_an_event_follows_from_its_content() {
 
 #[test]
 fn an_update_is_an_event_of_its_own_but_forcing_only_marks_the_transfer() {
-    let updated =
-        |update: Update| Changed::Transition(Box::new(Transition::Updated(update.applied_to(Terms::default()))));
+    let updated = |update: Update| {
+        ChangeContent::Transition(Box::new(Transition::Updated(update.applied_to(AccountControls::default()))))
+    };
     let forced = Update { forced: true, ..Update::of(AccountId(1), 978) };
     let all = events(7, RAW, vec![posted(1, 100), updated(forced)]);
-    assert!(matches!(&all[..], [Event { what: Happened::Raw { transfers, .. }, .. }] if transfers[0].forced));
+    assert!(matches!(&all[..], [Event { what: EventContent::Raw { transfers, .. }, .. }] if transfers[0].forced));
 
     let change = Update { frozen: Some(Freeze::All), overdraft_limit: Some(500), ..forced };
     let all = events(7, RAW, vec![switched(true), updated(change)]);
-    let [closed, Event { id, what: Happened::Updated { change, .. }, .. }] = &all[..] else { panic!("{all:?}") };
+    let [closed, Event { id, what: EventContent::Updated { change, .. }, .. }] = &all[..] else { panic!("{all:?}") };
     assert_ne!(closed.id, *id);
     let found = (change.before.frozen, change.after.frozen, change.after.overdraft_limit.to_string());
     assert_eq!(found, (Freeze::No, Freeze::All, "5.00".to_owned()));
@@ -127,7 +133,7 @@ fn only_the_last_event_of_a_transaction_moves_the_cursor() {
         all.iter().map(|event| (event.kind().name(), event.cursor)).collect::<Vec<_>>(),
         [("account.created", start()), ("account.updated", start()), ("transaction.committed", after)]
     );
-    assert!(matches!(all[1].what, Happened::Switched { is_closed: false, .. }));
+    assert!(matches!(all[1].what, EventContent::Switched { is_closed: false, .. }));
     assert!(events(0, RAW, vec![created(1)]).is_empty(), "an opening account");
     assert!(events(7, RAW, vec![created(AccountId::of_ledger(978).0)]).is_empty(), "a definition");
 }
@@ -136,7 +142,7 @@ fn only_the_last_event_of_a_transaction_moves_the_cursor() {
 fn a_raw_capture_counts_once() {
     use PendingState::{Open, Posted, Voided};
     let rows = vec![hold(1, Open, 0), hold(2, Posted, 400), hold(3, Voided, 0), posted(4, 400), posted(5, 400)];
-    let [Event { what: Happened::Raw { transfers, .. }, .. }] = &events(7, RAW, rows)[..] else { panic!() };
+    let [Event { what: EventContent::Raw { transfers, .. }, .. }] = &events(7, RAW, rows)[..] else { panic!() };
     assert_eq!(
         transfers.iter().map(|line| (line.effect, line.amount)).collect::<Vec<_>>(),
         [(Effect::Held, "9.00"), (Effect::Captured, "4.00"), (Effect::Released, "9.00"), (Effect::Posted, "4.00")]
@@ -146,16 +152,16 @@ fn a_raw_capture_counts_once() {
 
 #[test]
 fn only_rows_without_a_record_need_names() {
-    let bare = Needs { ledgers: vec![978], ..Needs::default() };
-    assert_eq!(batch(7, named(0), vec![posted(1, 100), recorded(named(0))]).needs(), bare);
+    let bare = EventLookups { ledgers: vec![978], ..EventLookups::default() };
+    assert_eq!(batch(7, named(0), vec![posted(1, 100), recorded(named(0))]).lookups(), bare);
     let expiries = vec![hold(1, PendingState::Expired, 0), hold(2, PendingState::Expired, 0)];
     let names = vec![transfer(1, 1).credit];
-    assert_eq!(batch(7, RAW, expiries).needs(), Needs { names, records: vec![named(0)], ..bare });
+    assert_eq!(batch(7, RAW, expiries).lookups(), EventLookups { names, records: vec![named(0)], ..bare });
 }
 
 #[test]
 fn a_filter_selects_a_record_by_the_transfers_that_its_event_shows() {
-    let count = |filter: &ChangeFilter, grant: &Grant, rows: &[Changed]| {
+    let count = |filter: &ChangeFilter, grant: &Grant, rows: &[ChangeContent]| {
         let at = Moment { timestamp: Timestamp(7), date: Date(7) };
         let mut batch = EventBatch::new(grant.clone());
         batch.select(filter);
@@ -196,11 +202,11 @@ fn a_filter_selects_a_record_by_the_transfers_that_its_event_shows() {
 fn a_closing_has_one_event_whichever_transaction_records_it() {
     let closing = |from, to| {
         let update = Update { closed_before: Some(Date(to)), ..Update::of(AccountId::of_ledger(978), 978) };
-        let before = Terms { closed_before: Date(from), ..Terms::default() };
-        vec![Changed::Transition(Box::new(Transition::Updated(update.applied_to(before))))]
+        let before = AccountControls { closed_before: Date(from), ..AccountControls::default() };
+        vec![ChangeContent::Transition(Box::new(Transition::Updated(update.applied_to(before))))]
     };
     let [first] = &events(70, RAW, closing(0, 50))[..] else { panic!("one event") };
-    assert!(matches!(&first.what, Happened::PeriodClosed { ledger, before: Date(50), .. } if ledger.number == 978));
+    assert!(matches!(&first.what, EventContent::PeriodClosed { ledger, before: Date(50), .. } if ledger.number == 978));
     assert_eq!(events(90, TxnId { id: TransferId(6), ..RAW }, closing(20, 50))[0].id, first.id);
     assert_ne!(events(70, RAW, closing(0, 51))[0].id, first.id);
     assert_eq!(events(80, RAW, closing(50, 50)), []);

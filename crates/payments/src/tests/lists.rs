@@ -2,10 +2,10 @@
 
 use drachma_types::ids::{ClusterId, Epoch, GroupId};
 use drachma_types::message::changes::{
-    ChangesAnswer, ChangesCall, ListedRecord, RecordsPage, RecordsQuestion, ReplicaMark, holdings,
+    ChangesAnswer, ChangesCall, ListedRecord, RecordsPage, RecordsRequest, ReplicaWatermark, ownership_checksum,
 };
 use drachma_types::message::client::Response;
-use drachma_types::message::cut::{CutAnswer, CutQuestion, GroupNow};
+use drachma_types::message::cut::{CutAnswer, CutRequest, GroupPosition};
 use drachma_types::placement::layout::Layout;
 use drachma_types::placement::map::ShardMap;
 use drachma_types::stream;
@@ -34,7 +34,7 @@ fn in_euros(account: Option<&str>, amount: Option<&str>) -> TransactionFilter {
 }
 
 /// Whether a node takes a record for a hit, and whether the reader does.
-fn finds(filter: &TransactionFilter, stored: &Stored) -> (bool, bool) {
+fn finds(filter: &TransactionFilter, stored: &VerifiedRecord) -> (bool, bool) {
     let criteria = Criteria::new(filter, filter.ledger.as_ref().and(ledgers(&["EUR"]).0.first())).unwrap();
     (criteria.filter().selects(&stored.record), criteria.confirm(stored))
 }
@@ -72,29 +72,35 @@ fn nodes_find_what_a_note_says_and_the_reader_only_believes_a_true_one() {
         assert_eq!(finds(&filter, &too_much), (true, true), "{filter:?}");
     }
     let forged =
-        Stored::from(Record { note: auth.record.note.clone(), ..made("f", &pay("eve bob 0.01"), None).record });
+        VerifiedRecord::from(Record { note: auth.record.note.clone(), ..made("f", &pay("eve bob 0.01"), None).record });
     for filter in by_note.iter() {
         assert_eq!(finds(filter, &forged), (true, false), "{filter:?}");
     }
 }
 
 /// Answers for a group that has the records whose index has its parity. Two of each timestamp follow each other.
-fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::Question)) -> Response {
+fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::StreamRequest)) -> Response {
     let map = ShardMap::new(Layout::hash(2), GROUPS.to_vec());
     let shards: Vec<_> = map.ownership(ShardId(u16::from(group == GROUPS[1]))).into_iter().collect();
     let mark = Moment { timestamp: NOW.next(), date: Date(0) };
     let (since, until, position) = match question {
-        stream::Question::Leader(CutQuestion::Reach(wanted)) => {
+        stream::StreamRequest::Leader(CutRequest::Reach(wanted)) => {
             assert!(wanted.timestamp <= mark.timestamp, "a list advances no group beyond the cut");
-            let bookmark = model::Cursor::new(&[0]).unwrap();
-            return Response::Cut(CutAnswer::Now(GroupNow { last: NOW, shards, bookmark }));
+            let bookmark = model::ListCursor::new(&[0]).unwrap();
+            return Response::Cut(CutAnswer::Now(GroupPosition { last: NOW, shards, bookmark }));
         }
-        stream::Question::Replica(ChangesCall::Records(RecordsQuestion { since, until, position, .. })) => {
+        stream::StreamRequest::Replica(ChangesCall::Records(RecordsRequest { since, until, position, .. })) => {
             (since, until, position)
         }
         _ => {
-            let mark = ReplicaMark { level: 2, epoch: Epoch(1), holdings: holdings(shards), mark, last: NOW };
-            return Response::Changes(ChangesAnswer::Mark(mark));
+            let mark = ReplicaWatermark {
+                format_version: 2,
+                epoch: Epoch(1),
+                ownership_checksum: ownership_checksum(shards),
+                watermark: mark,
+                last: NOW,
+            };
+            return Response::Changes(ChangesAnswer::Watermark(mark));
         }
     };
     let mut own: Vec<_> = records.iter().skip(usize::from(group == GROUPS[1])).step_by(2).rev().collect();
@@ -105,7 +111,7 @@ fn answer(records: &[ListedRecord], (group, question): (GroupId, stream::Questio
     let mut left = own.into_iter().enumerate().skip(next).filter(|(_, row)| (since..until).contains(&row.timestamp));
     let found = left.next();
     let rest = left.map(|(_, row)| row.timestamp.next()).max();
-    let position = rest.and(found).and_then(|(index, _)| model::Cursor::new(&[index as u8 + 1]));
+    let position = rest.and(found).and_then(|(index, _)| model::ListCursor::new(&[index as u8 + 1]));
     let rows: Vec<_> = found.map(|(_, row)| row.clone()).into_iter().collect();
     Response::Changes(ChangesAnswer::Records(RecordsPage { rows, searched: rest.unwrap_or(since), position }))
 }
@@ -178,7 +184,7 @@ fn a_short_page_asks_for_more_candidates_after_false_ones() {
     let mut step = short.begin(&GROUPS);
     let mut limits = Vec::new();
     while let ListStep::Ask(questions) = step {
-        if let Some((_, stream::Question::Replica(ChangesCall::Records(question)))) = questions.first() {
+        if let Some((_, stream::StreamRequest::Replica(ChangesCall::Records(question)))) = questions.first() {
             limits.push(question.limit);
         }
         step =
@@ -209,9 +215,10 @@ fn a_cursor_holds_the_largest_filter_and_only_continues_its_own_list() {
     };
     let criteria = Criteria::new(&largest, ledgers(&["EUR"]).0.first()).unwrap();
     let place = (Timestamp(u64::MAX - 1), TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) });
-    let cursor: Cursor = parse(&Cursor::new(Of::Transactions, &criteria, &(ClusterId(u128::MAX), place)).to_string());
+    let cursor: Cursor =
+        parse(&Cursor::new(CursorKind::Transactions, &criteria, &(ClusterId(u128::MAX), place)).to_string());
     let open = |cluster, filter: &TransactionFilter| lister(cluster, filter, Some(cursor.clone()), 1);
-    assert!(cursor.is_of(Of::Transactions) && !cursor.is_of(Of::Search));
+    assert!(cursor.has_kind(CursorKind::Transactions) && !cursor.has_kind(CursorKind::Search));
     assert_eq!([open(1, &largest).is_ok(), open(u128::MAX, &text("x")).is_ok()], [false; 2]);
     for filter in [&largest, &TransactionFilter::default()] {
         assert_eq!(page(&history(2, 0), open(u128::MAX, filter).unwrap(), &mut 0).below, NOW.next());

@@ -6,28 +6,29 @@ use drachma_types::model::{PendingTransfer, RecordReply, Sides, Status};
 
 use super::*;
 
-const CONFLICT: Answer = Answer::Transacted { status: Status::IdConflict(None), replayed: false, decision: None };
+const CONFLICT: DriverResponse =
+    DriverResponse::Transacted { status: Status::IdConflict(None), replayed: false, decision: None };
 const UNKNOWN: Error = Error::Unknown(Status::Unknown);
 
-pub(super) fn euros() -> Answer {
-    Answer::Ledger(ledgers(&["EUR"]).0.remove(0))
+pub(super) fn euros() -> DriverResponse {
+    DriverResponse::Ledger(ledgers(&["EUR"]).0.remove(0))
 }
 
-pub(super) fn found(stored: &Stored) -> Answer {
-    Answer::Record(RecordReply::Found(Box::new(stored.record.clone()), None))
+pub(super) fn found(stored: &VerifiedRecord) -> DriverResponse {
+    DriverResponse::Record(RecordReply::Found(Box::new(stored.record.clone()), None))
 }
 
-fn ended(outcome: Outcome) -> Answer {
+fn ended(outcome: Outcome) -> DriverResponse {
     let decision = Some(Decision { outcome, blame: None, at: Date(7) });
-    Answer::Transacted { status: outcome.into(), replayed: false, decision }
+    DriverResponse::Transacted { status: outcome.into(), replayed: false, decision }
 }
 
-pub(super) fn balance(cents: u128, rule: Rule) -> Answer {
-    Answer::Accounts(vec![account("bob", rule, cents, 0)])
+pub(super) fn balance(cents: u128, rule: Rule) -> DriverResponse {
+    DriverResponse::Accounts(vec![account("bob", rule, cents, 0)])
 }
 
 /// A payer that has taken these answers without ending.
-pub(super) fn payer(name: &str, payment: Payment, answers: impl IntoIterator<Item = Answer>) -> Payer<'static> {
+pub(super) fn payer(name: &str, payment: Payment, answers: impl IntoIterator<Item = DriverResponse>) -> Payer<'static> {
     let mut payer = Payer::new(&parse(name), Cow::Owned(payment), Date::LAST).unwrap();
     for answer in answers {
         assert_eq!(payer.on_answer(Ok(answer)), None);
@@ -36,24 +37,24 @@ pub(super) fn payer(name: &str, payment: Payment, answers: impl IntoIterator<Ite
 }
 
 pub(super) fn sending(payer: &Payer<'_>) -> Transaction {
-    let Question::Transact(transaction) = payer.question() else { panic!("{:?}", payer.question()) };
+    let DriverRequest::Transact(transaction) = payer.question() else { panic!("{:?}", payer.question()) };
     transaction.clone()
 }
 
-pub(super) fn end(mut payer: Payer<'_>, answer: Answer) -> Result<Receipt, Error> {
+pub(super) fn end(mut payer: Payer<'_>, answer: DriverResponse) -> Result<Receipt, Error> {
     payer.on_answer(Ok(answer)).unwrap()
 }
 
 /// The outcome of the slot that a reversal has taken.
-fn taken(reversal: &Transaction) -> Option<Recorded> {
+fn taken(reversal: &Transaction) -> Option<IdRecord> {
     let transaction = Some(TxnId { id: reversal.id, first: AccountId::name_home(ShardId(0)) });
-    Some(Recorded { transaction, ..used(Outcome::Committed, reversal.transfers().next().copied()) })
+    Some(IdRecord { transaction, ..used(Outcome::Committed, reversal.transfers().next().copied()) })
 }
 
 #[test]
 fn a_payment_asks_once_for_each_ledger_and_sends_one_transaction() {
     let mut payer = payer("p", pay("alice bob 20.00, bob fees 1.00"), []);
-    assert_eq!(payer.question(), Question::Ledger(parse("EUR")));
+    assert_eq!(payer.question(), DriverRequest::Ledger(parse("EUR")));
     assert_eq!(payer.on_answer(Ok(euros())), None);
     let expected = receipt(stored(&sending(&payer)));
     assert_eq!(end(payer, ended(Outcome::Committed)), Ok(expected));
@@ -65,20 +66,23 @@ fn a_missing_ledger_or_payment_is_refused_with_its_place() {
     let refused = missing.on_answer(Err(Error::refused(Code::NoSuchLedger, ""))).unwrap();
     assert_eq!(refusal(refused), "no_such_ledger /transfers/3/ledger");
     for reply in [RecordReply::Absent, RecordReply::Hidden] {
-        assert_eq!(refusal(end(payer("r", reverse("p", ""), []), Answer::Record(reply))), "no_such_transaction ");
+        assert_eq!(
+            refusal(end(payer("r", reverse("p", ""), []), DriverResponse::Record(reply))),
+            "no_such_transaction "
+        );
     }
 }
 
 #[test]
 fn only_a_decision_is_final() {
     let result = |answer| end(payer("p", pay("alice bob 20.00"), [euros()]), answer);
-    let without = |status| result(Answer::Transacted { status, replayed: false, decision: None });
+    let without = |status| result(DriverResponse::Transacted { status, replayed: false, decision: None });
     assert_eq!(refusal(without(Status::Denied)), "denied ");
     assert_eq!(refusal(without(Status::Rejected(Reason::TooLarge))), "invalid ");
     assert_eq!(without(Status::Unavailable), Err(Error::Unknown(Status::Unavailable)));
     assert_eq!(without(Status::Committed), Err(UNKNOWN));
     let Err(Error::Rejected(cancelled)) = result(ended(Outcome::Rejected(Reason::Cancelled))) else { panic!() };
-    assert_eq!((cancelled.kind, cancelled.transfers), (Kind::Other, Vec::new()));
+    assert_eq!((cancelled.kind, cancelled.transfers), (ReceiptKind::Other, Vec::new()));
 }
 
 #[test]
@@ -87,49 +91,56 @@ fn the_record_tells_a_replay_from_a_reused_name() {
     let conflicted = || {
         let mut payer = sweep(0);
         assert_eq!(payer.on_answer(Ok(CONFLICT)), None);
-        assert_eq!(payer.question(), Question::Rival(&parse("s")));
+        assert_eq!(payer.question(), DriverRequest::ExistingRecord(&parse("s")));
         payer
     };
     let replay = end(conflicted(), found(&stored(&sending(&sweep(500))))).unwrap();
     assert!(replay.replayed && replay.transfers[0].amount == parse("5.00"));
     let other = made("s", &pay("bob bank 5.00"), None);
     assert!(matches!(end(conflicted(), found(&other)), Err(Error::Conflict(Some(_)))));
-    assert_eq!(end(conflicted(), Answer::Record(RecordReply::Hidden)), Err(Error::Conflict(None)));
+    assert_eq!(end(conflicted(), DriverResponse::Record(RecordReply::Hidden)), Err(Error::Conflict(None)));
     let cancelled = Record::cancelled(parse("s"), Date(7)).into();
     assert!(matches!(end(conflicted(), found(&cancelled)), Err(Error::Rejected(_))));
     assert_eq!(conflicted().on_answer(Err(Status::Denied.into())), Some(Err(UNKNOWN)), "an earlier copy may have paid");
     // The other request's ledger is only needed to show it.
     let mut foreign = conflicted();
     assert_eq!(foreign.on_answer(Ok(found(&made("s", &everything(), None)))), None);
-    assert_eq!(foreign.question(), Question::Ledger(LedgerRef::Number(392)));
+    assert_eq!(foreign.question(), DriverRequest::Ledger(LedgerRef::Number(392)));
     assert_eq!(foreign.on_answer(Err(UNKNOWN)), Some(Err(Error::Conflict(None))));
 }
 
 #[test]
 fn a_sweep_is_only_refused_if_its_name_is_free() {
     let refused = || payer("s", pay("bob bank sweep"), [euros(), balance(500, Rule::None)]);
-    assert_eq!(refusal(end(refused(), Answer::Record(RecordReply::Absent))), "invalid_amount /transfers/0/amount");
-    let early = stored(&sending(&payer("s", pay("bob bank sweep"), [euros(), Answer::Accounts(vec![None])])));
+    assert_eq!(
+        refusal(end(refused(), DriverResponse::Record(RecordReply::Absent))),
+        "invalid_amount /transfers/0/amount"
+    );
+    let early = stored(&sending(&payer("s", pay("bob bank sweep"), [euros(), DriverResponse::Accounts(vec![None])])));
     assert!(matches!(end(refused(), found(&early)), Err(Error::Rejected(_))));
 }
 
 #[test]
 fn a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
     let paid = made("p", &pay("alice bob 20.00"), None);
-    let start =
-        |name, amounts| payer(name, reverse("p", amounts), [found(&paid), euros(), Answer::Outcomes(vec![None; 2])]);
+    let start = |name, amounts| {
+        payer(name, reverse("p", amounts), [found(&paid), euros(), DriverResponse::Outcomes(vec![None; 2])])
+    };
     let winner = sending(&start("r1", "15.00"));
     let mut loser = start("r2", "");
-    for answer in [CONFLICT, Answer::Record(RecordReply::Absent)] {
+    for answer in [CONFLICT, DriverResponse::Record(RecordReply::Absent)] {
         assert_eq!(loser.on_answer(Ok(answer)), None);
     }
-    assert_eq!(loser.question(), Question::Pause);
+    assert_eq!(loser.question(), DriverRequest::Pause);
     let cancelled = Some(used(Outcome::Rejected(Reason::Cancelled), None));
-    for answer in [Answer::Paused(7), Answer::Outcomes(vec![taken(&winner), cancelled])] {
+    for answer in [DriverResponse::Paused(7), DriverResponse::Outcomes(vec![taken(&winner), cancelled])] {
         assert_eq!(loser.on_answer(Ok(answer)), None);
     }
-    assert!(matches!(loser.question(), Question::Outcomes(ids) if ids.len() == 8), "all were taken, so it reads more");
-    assert_eq!(loser.on_answer(Ok(Answer::Outcomes(vec![None; 8]))), None);
+    assert!(
+        matches!(loser.question(), DriverRequest::Outcomes(ids) if ids.len() == 8),
+        "all were taken, so it reads more"
+    );
+    assert_eq!(loser.on_answer(Ok(DriverResponse::Outcomes(vec![None; 8]))), None);
     assert_eq!(shown(stored(&sending(&loser))), "Reversed bob alice 5.00");
 }
 
@@ -139,7 +150,7 @@ fn a_date_after_9998_is_refused_unless_the_name_has_its_outcome() {
     assert_eq!(sending(&payer("p", dated(Date::LAST), [euros()])).transfers().count(), 1);
     let late = dated(Date(Date::LAST.0 + 1));
     let end = |answer| payer("p", late.clone(), [euros()]).on_answer(Ok(answer)).unwrap();
-    assert!(matches!(end(Answer::Record(RecordReply::Absent)), Err(Error::Refused(_))));
+    assert!(matches!(end(DriverResponse::Record(RecordReply::Absent)), Err(Error::Refused(_))));
     assert!(end(found(&made("p", &late, None))).is_ok_and(|receipt| receipt.replayed));
 }
 
@@ -148,8 +159,8 @@ fn a_hold_takes_another_id_in_each_round_but_not_for_ever() {
     let mut payer = payer("h", hold("alice bob 1.00"), [euros()]);
     let mut ids = std::collections::BTreeSet::new();
     let result = loop {
-        assert!(ids.insert(sending(&payer).operations[0].named()));
-        let answers = [CONFLICT, Answer::Record(RecordReply::Absent), Answer::Paused(ids.len() as u32)];
+        assert!(ids.insert(sending(&payer).operations[0].own_id()));
+        let answers = [CONFLICT, DriverResponse::Record(RecordReply::Absent), DriverResponse::Paused(ids.len() as u32)];
         if let Some(result) = answers.into_iter().find_map(|answer| payer.on_answer(Ok(answer))) {
             break result;
         }
@@ -174,18 +185,18 @@ fn a_raw_account_in_a_condition_must_be_in_its_ledger() {
     };
     let payment = Payment { conditions: ["~7", "alice", "~8"].map(bound).to_vec(), ..pay("alice bob 1.00") };
     let payer = payer("p", payment, [euros(), balance(0, Rule::None)]);
-    assert_eq!(payer.question(), Question::Accounts(vec![AccountId(8)]));
-    let foreign = Answer::Accounts(vec![Some(model::Account { ledger: 392, ..Default::default() })]);
+    assert_eq!(payer.question(), DriverRequest::Accounts(vec![AccountId(8)]));
+    let foreign = DriverResponse::Accounts(vec![Some(model::Account { ledger: 392, ..Default::default() })]);
     assert_eq!(refusal(end(payer, foreign)), "invalid /conditions/2/account");
 }
 
 #[test]
 fn an_answer_that_does_not_fit_decides_nothing() {
     assert_eq!(end(payer("p", pay("a b 1.00"), []), ended(Outcome::Committed)), Err(UNKNOWN));
-    assert_eq!(end(payer("s", pay("a b sweep"), [euros()]), Answer::Accounts(Vec::new())), Err(UNKNOWN));
+    assert_eq!(end(payer("s", pay("a b sweep"), [euros()]), DriverResponse::Accounts(Vec::new())), Err(UNKNOWN));
     let reversal = payer("r", reverse("p", ""), [found(&made("p", &pay("a b 1.00"), None)), euros()]);
-    assert_eq!(end(reversal, Answer::Outcomes(Vec::new())), Err(UNKNOWN));
-    assert_eq!(Lookup::new(&parse("p")).on_answer(Ok(Answer::Paused(7))), Some(Err(UNKNOWN)));
+    assert_eq!(end(reversal, DriverResponse::Outcomes(Vec::new())), Err(UNKNOWN));
+    assert_eq!(Lookup::new(&parse("p")).on_answer(Ok(DriverResponse::Paused(7))), Some(Err(UNKNOWN)));
 }
 
 #[test]
@@ -211,13 +222,15 @@ fn a_lookup_shows_what_was_reversed_and_captured_of_each_transfer() {
     let title = |name| Title { name: parse(name), reference: None, metadata: BTreeMap::new(), forced: Vec::new() };
     let titles = Titles::from([(slot.unwrap().transaction.unwrap(), title("r")), (last, title("d"))]);
     let mut lookup = Lookup::new(&parse("c"));
-    for answer in [found(&first), Answer::Outcomes(vec![slot, None]), Answer::Holds(vec![Some(pending)])] {
+    for answer in
+        [found(&first), DriverResponse::Outcomes(vec![slot, None]), DriverResponse::Holds(vec![Some(pending)])]
+    {
         assert_eq!(lookup.on_answer(Ok(answer)), None);
     }
     assert!(
-        matches!(lookup.question(), Question::Titles(ids) if ids.len() == 2 && ids.iter().all(|id| titles.contains_key(id)))
+        matches!(lookup.question(), DriverRequest::Titles(ids) if ids.len() == 2 && ids.iter().all(|id| titles.contains_key(id)))
     );
-    assert_eq!(lookup.on_answer(Ok(Answer::Titles(titles))), None);
+    assert_eq!(lookup.on_answer(Ok(DriverResponse::Titles(titles))), None);
     let Details { hold, captured, reversed, reversals, .. } = lookup.on_answer(Ok(euros())).unwrap().unwrap();
     let state = HoldState { state: PendingState::Posted, expires_at: Some(Date(9)), ended_by: Some(parse("d")) };
     assert_eq!((hold, reversals), (Some(state), vec![parse("r")]));
@@ -231,9 +244,11 @@ fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
     let dated = |payment, day| Payment { effective_at: Some(Date(day * DAY)), ..payment };
     let paid = made("p", &pay("a b 1.00"), None);
     let imported = made("p", &dated(pay("a b 1.00"), 50), None);
-    let paid =
-        Stored::from(Record { decision: Decision { at: Date(90 * DAY), ..paid.record.decision }, ..paid.record });
-    let start = |payment: &Payment, original: Option<&Stored>| {
+    let paid = VerifiedRecord::from(Record {
+        decision: Decision { at: Date(90 * DAY), ..paid.record.decision },
+        ..paid.record
+    });
+    let start = |payment: &Payment, original: Option<&VerifiedRecord>| {
         let mut payer = Payer::new(&parse("n"), Cow::Owned(payment.clone()), Date(100 * DAY)).unwrap();
         for answer in original.map(found).into_iter().chain([euros()]) {
             assert_eq!(payer.on_answer(Ok(answer)), None);
@@ -247,12 +262,12 @@ fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
     ] {
         let mut payer = start(&dated(payment.clone(), right), original);
         if original.is_some() {
-            assert_eq!(payer.on_answer(Ok(Answer::Outcomes(vec![None; 2]))), None);
+            assert_eq!(payer.on_answer(Ok(DriverResponse::Outcomes(vec![None; 2]))), None);
         }
         sending(&payer);
         let wrong = dated(payment, wrong);
         for reply in [RecordReply::Absent, RecordReply::Hidden] {
-            assert_eq!(refusal(end(start(&wrong, original), Answer::Record(reply))), "invalid /effective_at");
+            assert_eq!(refusal(end(start(&wrong, original), DriverResponse::Record(reply))), "invalid /effective_at");
         }
         assert!(end(start(&wrong, original), found(&made("n", &wrong, original))).unwrap().replayed);
     }
@@ -262,7 +277,7 @@ fn a_mistaken_date_is_refused_unless_the_name_has_an_outcome() {
 fn a_held_amount_is_that_of_the_holds_from_an_account() {
     let bound = Bound { ledger: parse("EUR"), account: parse("bob"), measure: Measure::Held, amount: parse("0.00") };
     let payment = Payment { conditions: vec![Check::AtMost(bound)], ..hold("bob shop 7.00") };
-    let start = |answers: Vec<Answer>| payer("h", payment.clone(), [euros()].into_iter().chain(answers));
+    let start = |answers: Vec<DriverResponse>| payer("h", payment.clone(), [euros()].into_iter().chain(answers));
     assert!(matches!(sending(&start(vec![])).conditions[..], [Condition::PendingDebitsAtMost(_)]));
 
     // An old backup may have the payment with the other condition.

@@ -4,36 +4,41 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::ControlFlow::{Break, Continue};
 
-use drachma_types::ids::{AccountId, GroupId, ShardId, Term, TransferId};
-use drachma_types::message::cut::{CutAnswer, CutQuestion, GroupNow, Unfenced};
+use drachma_types::ids::{AccountId, GroupId, ShardGeneration, ShardId, TransferId};
+use drachma_types::message::cut::{CutAnswer, CutRequest, FenceRefusal, GroupPosition};
 use drachma_types::model::{
-    Account, AccountType, By, Chart, ChartLine, Cursor, Fence, KeptTotals, LineKey, LineSums, Operation, Put, Reason,
-    Selector, Status, Terms, Turnover, Value,
+    Account, AccountControls, AccountSelector, AccountType, Chart, ChartLine, ClosingTotals, GroupBy, LineKey,
+    LineSums, ListCursor, Operation, PeriodFence, Put, Reason, Status, Turnover, Value,
 };
-use drachma_types::placement::map::{GuestTally, Ownership};
-use drachma_types::stream::report::Summed;
-use drachma_types::time::{Date, Dated, Moment, Timestamp};
+use drachma_types::placement::map::{MovedAccountTally, Ownership};
+use drachma_types::stream::report::ReportSums;
+use drachma_types::time::{Date, DateBasis, Moment, Timestamp};
 
 use super::ledgers;
 use crate::{
-    Closer, Code, PeriodAnswer, PeriodMachine, PeriodQuestion, PeriodStep, Report, ReportRequest, Reporting,
-    TotalsKeeper,
+    Code, PeriodAnswer, PeriodCloser, PeriodMachine, PeriodQuestion, PeriodStep, Report, ReportMachine, ReportRequest,
+    TotalsWriter,
 };
 
-const OCTOBER: Fence = Fence { ledger: 978, before: Date(50) };
+const OCTOBER: PeriodFence = PeriodFence { ledger: 978, before: Date(50) };
 const COMMITTED: PeriodAnswer = PeriodAnswer::Transacted(Status::Committed);
 
 fn closed(before: u64) -> PeriodAnswer {
-    let terms = Terms { closed_before: Date(before), ..Terms::default() };
-    PeriodAnswer::Account(Some(Account { terms, ..Account::default() }))
+    let terms = AccountControls { closed_before: Date(before), ..AccountControls::default() };
+    PeriodAnswer::Account(Some(Account { controls: terms, ..Account::default() }))
 }
 
 /// The answers of groups with one shard each, and these timestamps.
 fn leaders(lasts: &[u64]) -> PeriodAnswer {
     let now = |(shard, last): (u16, &u64)| {
-        let guests = GuestTally { count: 0, crossings: 0 };
-        let shards = vec![Ownership { shard: ShardId(shard), term: Term(1), owner: GroupId(shard + 1), guests }];
-        CutAnswer::Now(GroupNow { last: Timestamp(*last), shards, bookmark: Cursor::new(&[0]).unwrap() })
+        let guests = MovedAccountTally { count: 0, crossings: 0 };
+        let shards = vec![Ownership {
+            shard: ShardId(shard),
+            generation: ShardGeneration(1),
+            owner: GroupId(shard + 1),
+            moved_accounts: guests,
+        }];
+        CutAnswer::Now(GroupPosition { last: Timestamp(*last), shards, bookmark: ListCursor::new(&[0]).unwrap() })
     };
     PeriodAnswer::Leaders((0..).zip(lasts).map(now).collect())
 }
@@ -51,15 +56,15 @@ fn code<T: Debug>(step: PeriodStep<T>) -> Option<Code> {
     step.break_value().expect("it has ended").unwrap_err().code()
 }
 
-fn closer(before: u64) -> Closer {
-    Closer::new(2, 978, Date(before), Date(100), TransferId(7))
+fn closer(before: u64) -> PeriodCloser {
+    PeriodCloser::new(2, 978, Date(before), Date(100), TransferId(7))
 }
 
 #[test]
 fn a_closing_is_recorded_after_all_earlier_votes_and_their_decisions() {
     let reach =
-        |at| Continue(PeriodQuestion::Leaders(CutQuestion::Reach(Moment { timestamp: Timestamp(at), date: Date(0) })));
-    let fence = Continue(PeriodQuestion::Leaders(CutQuestion::Fence(OCTOBER)));
+        |at| Continue(PeriodQuestion::Leaders(CutRequest::Reach(Moment { timestamp: Timestamp(at), date: Date(0) })));
+    let fence = Continue(PeriodQuestion::Leaders(CutRequest::Fence(OCTOBER)));
     let mut closer = closer(50);
     assert_eq!(after(&mut closer, [COMMITTED, leaders(&[1, 1]), closed(0), leaders(&[1, 1])]), fence);
     assert_eq!(closer.on_answer(leaders(&[70])), Continue(PeriodQuestion::Remap), "a shard is on its way");
@@ -73,7 +78,7 @@ fn a_closing_is_recorded_after_all_earlier_votes_and_their_decisions() {
 
 #[test]
 fn a_closing_that_is_refused_or_repeated_sets_no_fence() {
-    let probe = Continue(PeriodQuestion::Leaders(CutQuestion::Fence(Fence { before: Date(0), ..OCTOBER })));
+    let probe = Continue(PeriodQuestion::Leaders(CutRequest::Fence(PeriodFence { before: Date(0), ..OCTOBER })));
     assert_eq!(after(&mut closer(50), [COMMITTED]), probe);
     let ends = |before| after(&mut closer(before), [COMMITTED, leaders(&[1, 1]), closed(50)]);
     assert_eq!(ends(50), Break(Ok(false)));
@@ -81,7 +86,7 @@ fn a_closing_that_is_refused_or_repeated_sets_no_fence() {
         [0, 49, 101].map(|before| code(ends(before))),
         [Code::Invalid, Code::AlreadyClosed, Code::Invalid].map(Some)
     );
-    let full_group = PeriodAnswer::Leaders(vec![CutAnswer::Unfenced(Unfenced::Full)]);
+    let full_group = PeriodAnswer::Leaders(vec![CutAnswer::Unfenced(FenceRefusal::Full)]);
     for (answers, expected) in [
         (vec![COMMITTED, full_group], Code::Invalid),
         (vec![PeriodAnswer::Transacted(Status::Rejected(Reason::NoSuchAccount))], Code::NoSuchLedger),
@@ -92,7 +97,7 @@ fn a_closing_that_is_refused_or_repeated_sets_no_fence() {
 }
 
 fn chart() -> PeriodAnswer {
-    let selector = Selector { pattern: None, code: Some(1) };
+    let selector = AccountSelector { pattern: None, code: Some(1) };
     let chart = Chart::new(vec![ChartLine { label: "Cash".to_owned(), kind: AccountType::Asset, selector }]).unwrap();
     PeriodAnswer::Keys(vec![Some(chart.to_value())])
 }
@@ -104,24 +109,24 @@ fn paid(amount: u128) -> PeriodAnswer {
         ..LineSums::default()
     };
     let lines = BTreeMap::from([(LineKey::Chart(0), line(amount, 0)), (LineKey::Unassigned, line(0, amount))]);
-    PeriodAnswer::Sums(Summed { cut: Timestamp(1), is_complete: false, lines })
+    PeriodAnswer::Sums(ReportSums { cut: Timestamp(1), is_complete: false, lines })
 }
 
 /// What is stored at a closing.
 fn kept(before: u64, amount: u128) -> Put {
-    let step = after(&mut TotalsKeeper::new(978, TransferId(7)), [closed(before), chart(), paid(amount)]);
+    let step = after(&mut TotalsWriter::new(978, TransferId(7)), [closed(before), chart(), paid(amount)]);
     let Continue(PeriodQuestion::Transact(transaction)) = step else { panic!("{step:?}") };
     let [Operation::Put(put)] = &transaction.operations[..] else { panic!("{transaction:?}") };
-    assert_eq!(KeptTotals::closing_of(&put.key), Some(Fence { ledger: 978, before: Date(before) }));
+    assert_eq!(ClosingTotals::closing_of(&put.key), Some(PeriodFence { ledger: 978, before: Date(before) }));
     put.clone()
 }
 
-fn october(recompute: bool) -> Reporting {
+fn october(recompute: bool) -> ReportMachine {
     let since = Some(Date(20));
     let until = Some(OCTOBER.before);
-    let dates = Dated::Effective;
-    let request = ReportRequest { since, until, dates, recompute, ..ReportRequest::new(By::Chart) };
-    Reporting::new(ledgers(&["EUR"]).0.remove(0), request)
+    let dates = DateBasis::Effective;
+    let request = ReportRequest { since, until, dates, recompute, ..ReportRequest::new(GroupBy::Chart) };
+    ReportMachine::new(ledgers(&["EUR"]).0.remove(0), request)
 }
 
 fn report(step: PeriodStep<Report>) -> Report {
@@ -162,6 +167,6 @@ fn a_report_between_two_closings_reads_their_totals_unless_these_are_missing_or_
 #[test]
 fn no_totals_are_kept_without_a_closing_or_a_chart() {
     for answers in [vec![closed(0)], vec![closed(50), PeriodAnswer::Keys(vec![None])]] {
-        assert_eq!(after(&mut TotalsKeeper::new(978, TransferId(7)), answers), Break(Ok(false)));
+        assert_eq!(after(&mut TotalsWriter::new(978, TransferId(7)), answers), Break(Ok(false)));
     }
 }

@@ -58,7 +58,7 @@ fn an_account_has_one_update_and_its_metadata_stays_out_of_the_record() {
     let Receipt { updated, transfers, kind, .. } = receipt(record);
     assert_eq!(
         (kind, updated),
-        (Kind::Payment, vec![limit("alice", "5.00"), self::update("bob"), self::update("carol")])
+        (ReceiptKind::Payment, vec![limit("alice", "5.00"), self::update("bob"), self::update("carol")])
     );
     assert_eq!(transfers.iter().map(|line| line.forced).collect::<Vec<_>>(), [true, true, false]);
 }
@@ -90,13 +90,13 @@ fn a_rejection_points_at_the_update_or_the_frozen_debit() {
     let payment = Payment { create, update, ..pay("alice bob 1.00, bob fees 1.00") };
     let transaction = sent(&plan("u", &payment, None), |_| {});
     for (reason, blame, expected) in [
-        (Reason::NoSuchAccount, Blame::Account(id("ghost")), "no_such_account /update/0 ghost"),
-        (Reason::NoFloor, Blame::Account(id("bob")), "no_floor /update/1 bob"),
-        (Reason::NoFloor, Blame::Account(id("new")), "no_floor /update/2 new"),
-        (Reason::NoFloor, Blame::Operation(4), "no_floor /update/1 bob"),
-        (Reason::TooLarge, Blame::Operation(6), "too_large /update"),
-        (Reason::Frozen, Blame::Account(id("bob")), "frozen /transfers/1 bob"),
-        (Reason::Frozen, Blame::Account(id("fees")), "frozen /transfers/1 fees"),
+        (Reason::NoSuchAccount, RejectionCause::Account(id("ghost")), "no_such_account /update/0 ghost"),
+        (Reason::NoFloor, RejectionCause::Account(id("bob")), "no_floor /update/1 bob"),
+        (Reason::NoFloor, RejectionCause::Account(id("new")), "no_floor /update/2 new"),
+        (Reason::NoFloor, RejectionCause::Operation(4), "no_floor /update/1 bob"),
+        (Reason::TooLarge, RejectionCause::Operation(6), "too_large /update"),
+        (Reason::Frozen, RejectionCause::Account(id("bob")), "frozen /transfers/1 bob"),
+        (Reason::Frozen, RejectionCause::Account(id("fees")), "frozen /transfers/1 fees"),
     ] {
         assert_eq!(shown(decided(&transaction, Outcome::Rejected(reason), Some(blame))), expected);
     }
@@ -112,11 +112,12 @@ fn a_sweep_needs_what_it_has_read_and_fails_for_lack_of_funds() {
     let transaction = sweep(500);
     let failing = |cents, held| {
         let mut account = account("bob", Rule::NoOverdraft, cents, held).unwrap();
-        account.terms.overdraft_limit = 10_000;
+        account.controls.overdraft_limit = 10_000;
         transaction.conditions.iter().position(|condition| !condition.holds_for(&account))
     };
     assert_eq!([failing(500, 0), failing(499, 0), failing(500, 1), failing(0, 900)], [None, Some(3), Some(3), Some(3)]);
-    let rejected = |index| decided(&transaction, Outcome::Rejected(Reason::Condition), Some(Blame::Condition(index)));
+    let rejected =
+        |index| decided(&transaction, Outcome::Rejected(Reason::Condition), Some(RejectionCause::Condition(index)));
     assert_eq!(shown(rejected(3)), "exceeds_credits /transfers/2 bob");
     assert_eq!(shown(rejected(0)), "condition /conditions/0");
 

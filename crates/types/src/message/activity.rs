@@ -10,7 +10,7 @@ use crate::wire::tolerant::{strict, tolerant};
 
 tolerant!(ActivityCall, ActivityPage);
 
-/// The length of a [`Period`].
+/// The length of a [`ActivityInterval`].
 pub const PERIOD: Span = Span::from_millis(2_000);
 /// The number of complete periods that a node keeps: ten minutes.
 pub const PERIODS_LIMIT: u32 = 300;
@@ -28,12 +28,12 @@ pub struct ActivityPage {
     /// The present, by the clock that numbers the periods.
     pub date: Date,
     /// The oldest first, without idle ones. The last may be incomplete.
-    pub periods: Vec<Period>,
+    pub periods: Vec<ActivityInterval>,
 }
 
 /// The writes that were answered during one [`PERIOD`].
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Period {
+pub struct ActivityInterval {
     /// The number of periods between 1970 and this one.
     pub number: u64,
     /// The transfers and transactions that committed, without replays.
@@ -46,7 +46,7 @@ pub struct Period {
     pub latencies: Vec<(u8, u64)>,
 }
 
-impl Period {
+impl ActivityInterval {
     /// When it ends.
     pub fn end(&self) -> Date {
         Date(self.number.saturating_add(1).saturating_mul(PERIOD.0))
@@ -72,11 +72,11 @@ impl Period {
 
     /// Adds up the pages of several nodes, which were asked at `now`. Returns the last `periods` complete periods, the
     /// oldest first. The page of a node whose clock is wrong is shifted to `now`.
-    pub fn sum(pages: impl IntoIterator<Item = ActivityPage>, now: Date, periods: u32) -> Vec<Period> {
+    pub fn sum(pages: impl IntoIterator<Item = ActivityPage>, now: Date, periods: u32) -> Vec<ActivityInterval> {
         let current = now.0 / PERIOD.0;
         let numbers = current.saturating_sub(periods.min(PERIODS_LIMIT).into())..current;
-        let mut sums: BTreeMap<u64, Period> =
-            numbers.map(|number| (number, Period { number, ..Period::default() })).collect();
+        let mut sums: BTreeMap<u64, ActivityInterval> =
+            numbers.map(|number| (number, ActivityInterval { number, ..ActivityInterval::default() })).collect();
         for page in pages {
             let behind = now.since(page.date).0 / PERIOD.0;
             let ahead = page.date.since(now).0 / PERIOD.0;
@@ -97,7 +97,7 @@ impl Period {
 
 /// Records the activity of one node. The dates that it is given must not go back.
 #[derive(Debug, Default)]
-pub struct Activity(VecDeque<Period>);
+pub struct Activity(VecDeque<ActivityInterval>);
 
 impl Activity {
     /// Records the response to a write, with the number of its outcomes.
@@ -107,7 +107,7 @@ impl Activity {
             if self.0.len() > PERIODS_LIMIT as usize {
                 self.0.pop_front();
             }
-            self.0.push_back(Period { number, ..Period::default() });
+            self.0.push_back(ActivityInterval { number, ..ActivityInterval::default() });
         }
         let period = self.0.back_mut().expect("there is a current period");
         period.committed += committed;
@@ -155,7 +155,7 @@ mod tests {
             slow.record(at(8), Span(64_000), 0, 1);
         }
         slow.record(at(10), Span(1), 1, 1);
-        let sums = Period::sum([fast.page(at(510), ALL), slow.page(at(10), ALL)], at(100), 3);
+        let sums = ActivityInterval::sum([fast.page(at(510), ALL), slow.page(at(10), ALL)], at(100), 3);
         let counts: Vec<_> = sums.iter().map(|sum| (sum.number, sum.committed, sum.rejected)).collect();
         assert_eq!(counts, [(97, 0, 0), (98, 196, 2), (99, 0, 0)]);
         assert_eq!([50, 99].map(|percent| sums[1].percentile(percent)), [Some(Span(1_024)), Some(Span(65_536))]);

@@ -19,7 +19,7 @@ pub const STEPS_LIMIT: usize = 256;
 /// Maximum encoded size of a bundled transaction in bytes. Larger ones wait for their user's share of the log.
 const BUNDLED_BYTES: usize = 2048;
 /// Most steps fit this many bytes.
-const USUAL_BYTES: usize = 512;
+const TYPICAL_STEP_BYTES: usize = 512;
 
 const PREPARE: u8 = 1;
 const COMMIT: u8 = 2;
@@ -41,20 +41,20 @@ wire_struct!(TxnBundle { home, target, body, by });
 
 impl TxnBundle {
     /// Its steps in order. They end before one that is malformed, of another home, or beyond [`STEPS_LIMIT`].
-    pub fn steps(self) -> Steps {
-        Steps { bundle: self, at: 0, index: 0 }
+    pub fn steps(self) -> BundleSteps {
+        BundleSteps { bundle: self, offset: 0, index: 0 }
     }
 }
 
 /// Decodes the steps of a [`TxnBundle`] one by one.
 #[derive(Clone, Debug, Default)]
-pub struct Steps {
+pub struct BundleSteps {
     bundle: TxnBundle,
-    at: usize,
+    offset: usize,
     index: u32,
 }
 
-impl Steps {
+impl BundleSteps {
     fn decode(&self, reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
         let is_home = self.bundle.home == self.bundle.target;
         let fields = reader.array_len()?;
@@ -91,16 +91,16 @@ impl Steps {
     }
 }
 
-impl Iterator for Steps {
+impl Iterator for BundleSteps {
     type Item = Command;
 
     fn next(&mut self) -> Option<Command> {
-        if self.at == self.bundle.body.len() || self.index as usize == STEPS_LIMIT {
+        if self.offset == self.bundle.body.len() || self.index as usize == STEPS_LIMIT {
             return None;
         }
-        let mut reader = Reader::sharing(&self.bundle.body, self.at);
+        let mut reader = Reader::sharing(&self.bundle.body, self.offset);
         let step = self.decode(&mut reader).ok()?;
-        self.at = self.bundle.body.len() - reader.remaining();
+        self.offset = self.bundle.body.len() - reader.remaining();
         self.index += 1;
         Some(step)
     }
@@ -111,7 +111,7 @@ impl Command {
     pub fn steps(&self) -> impl Iterator<Item = Command> + use<> {
         let (alone, steps) = match self {
             Command::TxnBundle(bundle) => (None, bundle.clone().steps()),
-            other => (Some(other.clone()), Steps::default()),
+            other => (Some(other.clone()), BundleSteps::default()),
         };
         alone.into_iter().chain(steps)
     }
@@ -137,14 +137,14 @@ impl Command {
 
 /// A [`TxnBundle`] that is being filled.
 #[derive(Clone, Debug, Default)]
-pub struct Packer {
+pub struct TxnBundleBuilder {
     between: (GroupId, GroupId),
     count: u32,
     body: Vec<u8>,
     by: BundleGrants,
 }
 
-impl Packer {
+impl TxnBundleBuilder {
     /// Adds a step, given its [home and target](Command::bundled_between). Returns false if it needs a new bundle.
     pub fn push(&mut self, between: (GroupId, GroupId), step: &Command) -> bool {
         if self.count > 0 && (self.between != between || self.count as usize == STEPS_LIMIT) {
@@ -170,8 +170,8 @@ impl Packer {
     }
 
     fn encode(&mut self, fields: &[&dyn Encode]) {
-        if self.body.capacity() - self.body.len() < USUAL_BYTES {
-            self.body.reserve(USUAL_BYTES + 3 * self.body.len());
+        if self.body.capacity() - self.body.len() < TYPICAL_STEP_BYTES {
+            self.body.reserve(TYPICAL_STEP_BYTES + 3 * self.body.len());
         }
         encode_array_len(&mut self.body, fields.len());
         for field in fields.iter() {
@@ -181,20 +181,20 @@ impl Packer {
 
     /// Empties the builder. Returns a single step as a plain command, and several as a bundle.
     pub fn take(&mut self) -> Option<Command> {
-        let Packer { between: (home, target), count, body, by } = std::mem::take(self);
+        let TxnBundleBuilder { between: (home, target), count, body, by } = std::mem::take(self);
         let bundle = TxnBundle { home, target, body: body.into(), by };
         if count > 1 { Some(Command::TxnBundle(bundle)) } else { bundle.steps().next() }
     }
 }
 
 /// Bundles the consecutive steps among the proposals of `group`, and keeps their order.
-pub fn bundled(proposals: impl IntoIterator<Item = Command>, group: GroupId) -> Vec<Command> {
+pub fn bundle_commands(proposals: impl IntoIterator<Item = Command>, group: GroupId) -> Vec<Command> {
     let proposals = proposals.into_iter();
     if proposals.size_hint().1 == Some(1) {
         return proposals.collect();
     }
     let mut commands = Vec::new();
-    let mut builder = Packer::default();
+    let mut builder = TxnBundleBuilder::default();
     for command in proposals {
         match command.bundled_between(group) {
             Some(between) if builder.push(between, &command) => {}
@@ -253,7 +253,7 @@ impl TxnBundleReply {
             }
             _ => return false,
         }
-        self.group = message.speaks_for();
+        self.group = message.sender_group();
         true
     }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use crate::ids::{ClusterId, Epoch, ShardId, TxnId};
-use crate::model::{Change, ChangeFilter, Cursor, Key, KeyParts, RecordFilter, Value};
+use crate::model::{Change, ChangeFilter, Key, KeyParts, ListCursor, RecordFilter, Value};
 use crate::placement::layout::Layout;
 use crate::placement::map::Ownership;
 use crate::time::{Moment, Timestamp};
@@ -19,17 +19,17 @@ pub enum ChangesCall {
     /// The initial state of the stream.
     Origin(Nothing),
     /// The replica's watermark.
-    Mark(Nothing),
+    Watermark(Nothing),
     /// Rows. `Moved` if the replica has a later epoch, `Lagging` if it has an earlier one or its watermark is below
     /// `until`.
-    Rows(RowsQuestion),
+    Rows(RowsRequest),
     /// The keys of a shard, for a reader of everything. `Moved` if the shard is not here, `Lagging` if the watermark is
     /// too low.
-    Keys(KeysQuestion),
+    Keys(KeysRequest),
     /// The candidates of a list of transactions. Refused like `Rows`.
-    Records(RecordsQuestion),
+    Records(RecordsRequest),
 }
-wire_enum!(ChangesCall { 1 => Origin, 2 => Mark, 3 => Rows, 4 => Keys, 5 => Records });
+wire_enum!(ChangesCall { 1 => Origin, 2 => Watermark, 3 => Rows, 4 => Keys, 5 => Records });
 
 /// The answer to the [`ChangesCall`] of the same name.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -37,7 +37,7 @@ pub enum ChangesAnswer {
     /// The initial state of the stream.
     Origin(StreamOrigin),
     /// The replica's watermark.
-    Mark(ReplicaMark),
+    Watermark(ReplicaWatermark),
     /// Some rows.
     Rows(RowsPage),
     /// Some keys.
@@ -45,7 +45,7 @@ pub enum ChangesAnswer {
     /// Some records.
     Records(RecordsPage),
 }
-wire_enum!(ChangesAnswer { 1 => Origin, 2 => Mark, 3 => Rows, 4 => Keys, 5 => Records });
+wire_enum!(ChangesAnswer { 1 => Origin, 2 => Watermark, 3 => Rows, 4 => Keys, 5 => Records });
 
 /// The state before the first change. It is the same in all groups, and never changes.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -66,7 +66,7 @@ impl StreamOrigin {
     pub const ACCOUNTS_LIMIT: u64 = 1_000_000_000;
 
     /// Whether a cluster can be bootstrapped with it. Check an origin from outside before any other use.
-    pub fn is_possible(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.layout.check().is_ok()
             && self.accounts <= StreamOrigin::ACCOUNTS_LIMIT
             && self.initial_balance.checked_mul(self.accounts.into()).is_some()
@@ -75,31 +75,33 @@ impl StreamOrigin {
 
 /// A replica's watermark: the moment before which its history is complete.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct ReplicaMark {
+pub struct ReplicaWatermark {
     /// The format version of its rows. A reader stops at one above its own.
-    pub level: u8,
+    pub format_version: u8,
     /// Changes whenever its group gets or loses a shard or an account.
     pub epoch: Epoch,
-    /// The [`holdings`] of its shards.
-    pub holdings: u64,
+    /// The [`ownership_checksum`] of its shards.
+    pub ownership_checksum: u64,
     /// These shards never get another row with a lower timestamp, or an earlier date.
-    pub mark: Moment,
+    pub watermark: Moment,
     /// The greatest timestamp that it has applied. None of its rows is above it.
     pub last: Timestamp,
 }
-wire_struct!(ReplicaMark { level, epoch, holdings, mark, last });
+wire_struct!(ReplicaWatermark { format_version, epoch, ownership_checksum, watermark, last });
 
 /// A checksum of the data that some shards own: the sum, modulo 2^64, of each shard's crossings and the XXH3 hash of
 /// its number as two big-endian bytes.
 ///
 /// Groups answer at different times, so a reader could miss data that is moving, or see it twice. It has each shard and
 /// each account exactly once if their checksums add up to [that of the layout](all_holdings).
-pub fn holdings(shards: impl IntoIterator<Item = Ownership>) -> u64 {
-    shards.into_iter().fold(0, |sum, owned| sum.wrapping_add(hash(owned.shard)).wrapping_add(owned.guests.crossings))
+pub fn ownership_checksum(shards: impl IntoIterator<Item = Ownership>) -> u64 {
+    shards
+        .into_iter()
+        .fold(0, |sum, owned| sum.wrapping_add(hash(owned.shard)).wrapping_add(owned.moved_accounts.crossings))
 }
 
-/// The [`holdings`] of a whole cluster.
-pub fn all_holdings(layout: &Layout) -> u64 {
+/// The [`ownership_checksum`] of a whole cluster.
+pub fn full_ownership_checksum(layout: &Layout) -> u64 {
     (0..layout.shards() as u16).fold(0, |sum, shard| sum.wrapping_add(hash(ShardId(shard))))
 }
 
@@ -109,8 +111,8 @@ fn hash(shard: ShardId) -> u64 {
 
 /// Asks for the rows of a group with `since <= timestamp < until`, in no particular order.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct RowsQuestion {
-    /// From the group's [`ReplicaMark`].
+pub struct RowsRequest {
+    /// From the group's [`ReplicaWatermark`].
     pub epoch: Epoch,
     /// The lowest timestamp.
     pub since: Timestamp,
@@ -120,36 +122,36 @@ pub struct RowsQuestion {
     pub filter: ChangeFilter,
     /// The `position` of the group's last page, of this window or an earlier one; `None` at first. Valid on all its
     /// replicas.
-    pub position: Option<Cursor>,
+    pub position: Option<ListCursor>,
     /// Asks for `Denied` unless the user may read everything. Otherwise the page silently lacks what the user may not
     /// read.
     pub needs_all_rights: bool,
 }
-wire_struct!(RowsQuestion { epoch, since, until, filter, position, needs_all_rights });
+wire_struct!(RowsRequest { epoch, since, until, filter, position, needs_all_rights });
 
-impl RowsQuestion {
+impl RowsRequest {
     /// Tells a node that a reader cannot get past a row with this timestamp. It asks for nothing, so nodes of any
     /// version take it.
-    pub fn report(unreadable: Timestamp) -> RowsQuestion {
+    pub fn report_unreadable(unreadable: Timestamp) -> RowsRequest {
         let epoch = Epoch(0);
         let until = Timestamp(0);
         let filter = ChangeFilter::NONE;
-        RowsQuestion { epoch, since: unreadable, until, filter, position: None, needs_all_rights: false }
+        RowsRequest { epoch, since: unreadable, until, filter, position: None, needs_all_rights: false }
     }
 
-    /// The timestamp of a [report](RowsQuestion::report).
-    pub fn reported(&self) -> Option<Timestamp> {
-        (self.since > self.until && *self == RowsQuestion::report(self.since)).then_some(self.since)
+    /// The timestamp of a [report](RowsRequest::report_unreadable).
+    pub fn reported_unreadable(&self) -> Option<Timestamp> {
+        (self.since > self.until && *self == RowsRequest::report_unreadable(self.since)).then_some(self.since)
     }
 }
 
-/// Some of the rows that a [`RowsQuestion`] asks for.
+/// Some of the rows that a [`RowsRequest`] asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RowsPage {
     /// The rows that the user may read, with their sides in this group. There may be none although more follow.
     pub rows: Vec<Change>,
     /// Where the next page begins; after the last page, where a later window may begin.
-    pub position: Cursor,
+    pub position: ListCursor,
     /// Whether it is the last page.
     pub is_last: bool,
     /// The greatest timestamp of a dropped change of a key, if that is not below `since`. Changes of keys are then
@@ -166,15 +168,15 @@ wire_struct!(RowsPage { rows, position, is_last, trimmed, examined; lost });
 
 /// Asks for the present keys of a shard, in order.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct KeysQuestion {
+pub struct KeysRequest {
     /// The shard.
     pub shard: ShardId,
     /// The first key; `None` for the shard's first.
     pub from: Option<Key>,
     /// The page must have all changes below this timestamp.
-    pub mark: Timestamp,
+    pub watermark: Timestamp,
 }
-wire_struct!(KeysQuestion { shard, from, mark });
+wire_struct!(KeysRequest { shard, from, watermark });
 
 /// Some keys of a shard.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -191,8 +193,8 @@ wire_struct!(ShardKeys { rows, next, last });
 /// Asks for the records of names with `since <= timestamp < until` that a filter selects, from the newest timestamp
 /// down.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct RecordsQuestion {
-    /// From the group's [`ReplicaMark`].
+pub struct RecordsRequest {
+    /// From the group's [`ReplicaWatermark`].
     pub epoch: Epoch,
     /// The lowest timestamp. It may rise from page to page.
     pub since: Timestamp,
@@ -203,11 +205,11 @@ pub struct RecordsQuestion {
     /// The maximum number of records in the page.
     pub limit: u32,
     /// The `position` of the group's last page; `None` at first. Valid on all its replicas.
-    pub position: Option<Cursor>,
+    pub position: Option<ListCursor>,
 }
-wire_struct!(RecordsQuestion { epoch, since, until, filter, limit, position });
+wire_struct!(RecordsRequest { epoch, since, until, filter, limit, position });
 
-/// Some of the records that a [`RecordsQuestion`] asks for.
+/// Some of the records that a [`RecordsRequest`] asks for.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RecordsPage {
     /// Those that are [listed for the user](crate::model::Record::is_listed_for), in no particular order. Some may be
@@ -216,7 +218,7 @@ pub struct RecordsPage {
     /// This page and the earlier ones have all records from this timestamp on.
     pub searched: Timestamp,
     /// Where the next page begins; `None` once the search has reached `since`.
-    pub position: Option<Cursor>,
+    pub position: Option<ListCursor>,
 }
 wire_struct!(RecordsPage { rows, searched, position });
 

@@ -7,8 +7,8 @@ use crate::model::{
     Account, CreateResult, Decision, Grant, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Reply, Scan,
     TransferResult, TxnName, UserRole,
 };
+use crate::placement::account_locations::Location;
 use crate::placement::cluster::{ClusterMap, GroupFact, GroupStage, NodeFact};
-use crate::placement::guests::Location;
 use crate::placement::map::ShardMap;
 use crate::time::Span;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
@@ -16,7 +16,7 @@ use crate::wire::tolerant::{strict, tolerant};
 
 use super::changes::{ChangesAnswer, ChangesCall};
 use super::command::{ClientCommand, CommandKind};
-use super::cut::{CutAnswer, CutCall, CutQuestion};
+use super::cut::{CutAnswer, CutCall, CutRequest};
 use super::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
@@ -90,7 +90,7 @@ impl Call {
     pub fn role(&self) -> Option<UserRole> {
         Some(match self {
             Call::Map(_) | Call::Ping(_) | Call::Grant(_) | Call::Operator(OperatorCall::Access(_)) => return None,
-            Call::Cut(CutCall { question: CutQuestion::Fence(_), .. }) => UserRole::Manager,
+            Call::Cut(CutCall { question: CutRequest::Fence(_), .. }) => UserRole::Manager,
             Call::Read(_)
             | Call::Lookup(_)
             | Call::Query(_)
@@ -139,7 +139,7 @@ wire_struct!(QueryCall { operations, confirmed, deadline, epoch });
 
 impl QueryCall {
     /// Whether the request is valid: only reads, not too many, and scans within one shard.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         only_reads(&self.operations)
     }
 }
@@ -220,8 +220,8 @@ pub struct MapCall {
     /// The client's current version.
     pub epoch: Epoch,
     /// Accounts to locate: those of a request with the result `Moved`. Only the first
-    /// [`LOCATE_LIMIT`](crate::placement::guests::LOCATE_LIMIT) are looked up. A node without a data group knows no
-    /// account locations, and refuses with [`Why::WrongNode`] if any account has moved.
+    /// [`LOCATE_LIMIT`](crate::placement::account_locations::LOCATE_LIMIT) are looked up. A node without a data group
+    /// knows no account locations, and refuses with [`RefusalReason::WrongNode`] if any account has moved.
     #[serde(default)]
     pub accounts: Vec<AccountId>,
 }
@@ -330,19 +330,19 @@ pub struct QueryDone {
     /// The position.
     pub slot: Slot,
     /// The results, in the order of the request. `None` if any of them is in doubt: read it in a transaction instead.
-    pub found: Option<Vec<Found>>,
+    pub found: Option<Vec<VersionedReply>>,
 }
 wire_struct!(QueryDone { slot, found });
 
 /// The result of one read.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Found {
+pub struct VersionedReply {
     /// A `Value`, `Rows` or `Account`; `Done` if there is no such account.
     pub reply: Reply,
     /// The version of the result: if a later read returns the same version, the result has not changed in between.
     pub version: Slot,
 }
-wire_struct!(Found { reply, version });
+wire_struct!(VersionedReply { reply, version });
 
 /// One result for each account of the request.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -466,7 +466,7 @@ tolerant!(MapCall, MapDone);
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Refused {
     /// The reason.
-    pub why: Why,
+    pub why: RefusalReason,
     /// The node that may lead the group.
     pub leader: Option<NodeId>,
     /// Earliest time for a retry.
@@ -476,7 +476,7 @@ wire_struct!(Refused { why, leader, after });
 
 /// The reason why a request has no result.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub enum Why {
+pub enum RefusalReason {
     /// This node does not lead the group; another one may.
     NotLeader,
     /// This node has not found a quorum of the group; or it leads the group and stopped writing, because the replicas'
@@ -508,14 +508,14 @@ pub enum Why {
     /// effect.
     Deposed,
 }
-wire_tags!(Why {
+wire_tags!(RefusalReason {
     1 => NotLeader, 2 => NoQuorum, 3 => Overloaded, 4 => Moved, 5 => UnknownSession, 6 => SessionWindow,
     7 => Expired, 8 => Malformed, 9 => WrongNode, 10 => Denied, 11 => Deposed, 16 => Lagging, 17 => Level,
 });
 
 impl Response {
     /// A refusal without hints.
-    pub fn refused(why: Why) -> Response {
+    pub fn refused(why: RefusalReason) -> Response {
         Response::Refused(Refused { why, leader: None, after: Span(0) })
     }
 
@@ -523,7 +523,7 @@ impl Response {
     pub fn has_denial(&self) -> bool {
         let is_denied = |result| result == TransferResult::Denied;
         match self {
-            Response::Refused(refused) => refused.why == Why::Denied,
+            Response::Refused(refused) => refused.why == RefusalReason::Denied,
             Response::Transfers(done) | Response::Written(WriteDone { result: WriteResult::Transfers(done), .. }) => {
                 done.items.iter().any(|item| is_denied(item.result))
             }
@@ -537,7 +537,7 @@ impl Response {
     }
 
     /// The indexes of the transfers or transactions whose results will follow in `Late` responses.
-    pub fn late(&self) -> Vec<u32> {
+    pub fn waiting_indexes(&self) -> Vec<u32> {
         let waits = |(index, result)| (result == TransferResult::Waiting).then_some(index);
         match self {
             Response::Transfers(done) => {
@@ -561,7 +561,7 @@ mod tests {
         let key = |text: &str| Key::new(text.to_owned()).expect("a key");
         let sound = |operation| {
             let operations = vec![operation];
-            QueryCall { operations, confirmed: true, deadline: Span(0), epoch: Epoch(1) }.is_sound()
+            QueryCall { operations, confirmed: true, deadline: Span(0), epoch: Epoch(1) }.is_valid()
         };
         let scan = |to: Option<&str>| Operation::Scan(Scan { from: key("a/1"), to: to.map(key), limit: 1 });
         assert!(sound(Operation::Get(key("a"))) && sound(scan(None)) && sound(scan(Some("a/2"))));

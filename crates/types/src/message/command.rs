@@ -7,8 +7,8 @@ use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, Session, TxnI
 use crate::message::bundle::TxnBundle;
 use crate::message::moves::MoveCommand;
 use crate::model::{
-    EncodedAction, Fence, Grant, Member, Members, OperationReply, Outcome, Rejection, Reply, TransferResult, TxnName,
-    UserName,
+    EncodedAction, Grant, Member, Members, OperationReply, Outcome, PeriodFence, Rejection, Reply, TransferResult,
+    TxnName, UserName,
 };
 use crate::placement::Participants;
 use crate::placement::catalog::CatalogCommand;
@@ -20,7 +20,7 @@ use crate::wire::tolerant::strict_field;
 
 pub use crate::format::FORMAT;
 
-// The tags of `Content`, for the functions that inspect an entry without decoding all of it.
+// The tags of `EntryContent`, for the functions that inspect an entry without decoding all of it.
 const LEADER_START_TAG: u64 = 1;
 const COMMANDS_TAG: u64 = 2;
 const MEMBERS_TAG: u64 = 3;
@@ -35,7 +35,7 @@ pub struct Entry {
     /// The date proposed by the leader. The group's date becomes the greater of this and the last applied one.
     pub date: Date,
     /// The content.
-    pub content: Content,
+    pub content: EntryContent,
 }
 
 impl Encode for Entry {
@@ -48,7 +48,7 @@ impl Encode for Entry {
 impl Decode for Entry {
     fn decode(reader: &mut Reader<'_>) -> Result<Entry, DecodeError> {
         let (format, time, date) = entry::decode_start(reader)?;
-        Ok(Entry { format, time, date, content: Content::decode(reader)? })
+        Ok(Entry { format, time, date, content: EntryContent::decode(reader)? })
     }
 }
 
@@ -56,34 +56,34 @@ impl Entry {
     /// The new members of the group, if this entry changes them. Does not decode commands.
     pub fn members(bytes: &[u8]) -> Option<Members> {
         let mut reader = Reader::new(bytes);
-        let (_, _, tag) = entry::head(&mut reader).ok()?;
+        let (_, _, tag) = entry::decode_header(&mut reader).ok()?;
         match tag {
-            LEADER_START_TAG => LeaderStart::decode(&mut reader).ok()?.first_members(Entry::level(bytes)?),
+            LEADER_START_TAG => LeaderStart::decode(&mut reader).ok()?.initial_members(Entry::format_version(bytes)?),
             MEMBERS_TAG => Members::decode(&mut reader).ok(),
             _ => None,
         }
     }
 
     /// Its format version, even if this build does not support it.
-    pub fn level(bytes: &[u8]) -> Option<u8> {
-        entry::level(bytes)
+    pub fn format_version(bytes: &[u8]) -> Option<u8> {
+        entry::format_version(bytes)
     }
 
     /// The date proposed by the leader. Does not decode commands.
     pub fn date(bytes: &[u8]) -> Option<Date> {
-        entry::head(&mut Reader::new(bytes)).ok().map(|(_, date, _)| date)
+        entry::decode_header(&mut Reader::new(bytes)).ok().map(|(_, date, _)| date)
     }
 
     /// The ballot, if this is a leader's first entry. Does not decode commands.
     pub fn leader(bytes: &[u8]) -> Option<Ballot> {
-        entry::leader(bytes)
+        entry::leader_ballot(bytes)
     }
 
     /// Whether a node that supports the format versions up to `known` can apply the entry; does not check the bodies of
     /// clients' commands. Entries from peers are checked before they are accepted, because every replica must apply
     /// them once they are chosen.
     pub fn is_well_formed(bytes: &[u8], known: u8) -> bool {
-        let Some(version) = Entry::level(bytes).filter(|version| (OLDEST..=known).contains(version)) else {
+        let Some(version) = Entry::format_version(bytes).filter(|version| (OLDEST..=known).contains(version)) else {
             return false;
         };
         let mut reader = Reader::new(bytes);
@@ -91,14 +91,14 @@ impl Entry {
     }
 
     fn check(reader: &mut Reader<'_>, version: u8) -> Result<(), DecodeError> {
-        let (_, _, tag) = entry::head(reader)?;
+        let (_, _, tag) = entry::decode_header(reader)?;
         match tag {
             LEADER_START_TAG => {
-                LeaderStart::decode(reader)?.first_members(version).map_or(Ok(()), |members| members.check())
+                LeaderStart::decode(reader)?.initial_members(version).map_or(Ok(()), |members| members.check())
             }
             // The entry that finalizes an upgrade has the new version itself, so only nodes that support it accept it.
             MEMBERS_TAG => match Members::decode(reader)? {
-                members if members.level == version => members.check(),
+                members if members.format_version == version => members.check(),
                 _ => Err(DecodeError::Expected("members at the level of their entry")),
             },
             // Decode one at a time: an entry is large, a single command usually is not.
@@ -110,7 +110,7 @@ impl Entry {
 
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Content {
+pub enum EntryContent {
     /// The first entry of a leader.
     LeaderStart(LeaderStart),
     /// A batch of commands.
@@ -119,7 +119,7 @@ pub enum Content {
     /// old and the new members cannot decide independently.
     Members(Members),
 }
-wire_enum!(Content { 1 => LeaderStart, 2 => Commands, 3 => Members });
+wire_enum!(EntryContent { 1 => LeaderStart, 2 => Commands, 3 => Members });
 
 /// A leader's first entry. Records of lower ballots have no effect after it.
 #[derive(Clone, Debug, PartialEq)]
@@ -135,8 +135,8 @@ wire_struct!(LeaderStart { ballot, members, capacity });
 
 impl LeaderStart {
     /// The members in a group's first entry. The group starts with the format version of that entry.
-    pub fn first_members(self, version: u8) -> Option<Members> {
-        self.members.map(|voters| Members { level: version, ..Members::first(voters) })
+    pub fn initial_members(self, version: u8) -> Option<Members> {
+        self.members.map(|voters| Members { format_version: version, ..Members::initial(voters) })
     }
 }
 
@@ -213,7 +213,7 @@ pub enum Command {
     /// Any group of a transaction: many `Begin` and `Decide`, or many `Prepare` and `Resolve` commands.
     TxnBundle(TxnBundle),
     /// Raises the group's fence for a ledger, unless the date is still to come.
-    Fence(Fence),
+    Fence(PeriodFence),
 }
 wire_enum!(Command {
     1 => Client, 2 => Begin, 3 => Prepare, 4 => Decide, 5 => Resolve, 6 => Forget, 7 => Read, 8 => Cancel, 9 => Bundle,
@@ -509,7 +509,7 @@ impl BundleGrants {
         if position == self.grants.len() {
             self.grants.push(grant.clone());
         }
-        if position != self.place(index) {
+        if position != self.grant_index(index) {
             self.changes.push((index, position as u8));
         }
         true
@@ -517,7 +517,7 @@ impl BundleGrants {
 
     /// The grant of a transfer.
     pub fn of(&self, index: u32) -> &Grant {
-        self.grants.get(self.place(index)).unwrap_or(&Grant::UNRESTRICTED)
+        self.grants.get(self.grant_index(index)).unwrap_or(&Grant::UNRESTRICTED)
     }
 
     /// The different grants.
@@ -526,7 +526,7 @@ impl BundleGrants {
     }
 
     /// The position of a transfer's grant among [all](Self::all).
-    pub fn place(&self, index: u32) -> usize {
+    pub fn grant_index(&self, index: u32) -> usize {
         let before = self.changes.partition_point(|(first, _)| *first <= index);
         self.changes[..before].last().map_or(0, |(_, position)| usize::from(*position))
     }

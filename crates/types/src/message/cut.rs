@@ -1,13 +1,13 @@
 //! Reads at a *cut*: the state after exactly those changes of all groups whose timestamps are below one number.
 //!
-//! A trial balance takes two rounds. The client first asks each group for its [`GroupNow`], and [derives](cut_after) a
-//! cut above everything that they have applied. Each group then waits until its watermark has reached the cut, and
-//! returns its sums without the changes from the cut on. No writer waits for any of this.
+//! A trial balance takes two rounds. The client first asks each group for its [`GroupPosition`], and
+//! [derives](cut_after) a cut above everything that they have applied. Each group then waits until its watermark has
+//! reached the cut, and returns its sums without the changes from the cut on. No writer waits for any of this.
 
 use std::collections::BTreeMap;
 
 use crate::ids::AccountId;
-use crate::model::{Checksums, Cursor, Fence, Key, Total};
+use crate::model::{Checksums, Key, ListCursor, PeriodFence, Total};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Span, Timestamp};
@@ -17,7 +17,7 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CutCall {
     /// The question.
-    pub question: CutQuestion,
+    pub question: CutRequest,
     /// The client's remaining time.
     pub deadline: Span,
 }
@@ -25,35 +25,35 @@ wire_struct!(CutCall { question, deadline });
 
 /// The requests that a `CutCall` can make.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum CutQuestion {
+pub enum CutRequest {
     /// The group's current position.
     Now(Nothing),
     /// The group's part of a trial balance. `Moved` if it has got or lost a shard or an account since the bookmark, or
     /// has written more than a million rows.
-    Sums(SumsQuestion),
+    Sums(TrialBalanceRequest),
     /// Whether an account has all its rows of a period.
-    Complete(CompleteQuestion),
+    Complete(CompletenessRequest),
     /// As `Now`, once the group's watermark has reached this timestamp and this date.
     Reach(Moment),
     /// The group's part of a check, for a reader of everything. `Moved` as for `Sums`.
-    Check(CheckQuestion),
+    Check(CheckRequest),
     /// Whether the group still waits for a shard from a backup.
     AwaitsRestore(Nothing),
     /// As `Now`, once the group has this fence, and will pass it on with all its shards. It waits for the date, and
     /// needs a manager of the ledger. With the date 0, it only tells whether the group would take a fence.
-    Fence(Fence),
+    Fence(PeriodFence),
 }
-wire_enum!(CutQuestion { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check, 6 => AwaitsRestore, 7 => Fence });
+wire_enum!(CutRequest { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check, 6 => AwaitsRestore, 7 => Fence });
 
 /// Asks for the digests of the state at a cut.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct CheckQuestion {
+pub struct CheckRequest {
     /// The cut. It must be above the `last` that came with the bookmark.
     pub cut: Timestamp,
-    /// From this group's [`GroupNow`].
-    pub bookmark: Cursor,
+    /// From this group's [`GroupPosition`].
+    pub bookmark: ListCursor,
 }
-wire_struct!(CheckQuestion { cut, bookmark });
+wire_struct!(CheckRequest { cut, bookmark });
 
 /// The maximum size of the keys that a group's [`KeysCheck`] leaves out, in bytes.
 pub const CHANGED_KEYS_BYTES: usize = 1024 * 1024;
@@ -61,7 +61,7 @@ pub const CHANGED_KEYS_BYTES: usize = 1024 * 1024;
 /// The digests of the live state at a cut. They do not come from the change stream, so they prove that a replay of it
 /// is whole.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Check {
+pub struct StateCheck {
     /// The state has all changes with a lower timestamp, and no others.
     pub cut: Timestamp,
     /// The digests of accounts, holds and outcomes.
@@ -69,7 +69,7 @@ pub struct Check {
     /// The digest of the keys; `None` if too many have changed since the cut.
     pub keys: Option<KeysCheck>,
 }
-wire_struct!(Check { cut, sums, keys });
+wire_struct!(StateCheck { cut, sums, keys });
 
 /// The digest of the keys that have not changed since a cut.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -81,10 +81,10 @@ pub struct KeysCheck {
 }
 wire_struct!(KeysCheck { digest, changed });
 
-impl Check {
+impl StateCheck {
     /// Adds up the parts of all groups.
-    pub fn of_groups(cut: Timestamp, parts: impl IntoIterator<Item = Check>) -> Check {
-        let mut whole = Check { cut, sums: Checksums::default(), keys: Some(KeysCheck::default()) };
+    pub fn of_groups(cut: Timestamp, parts: impl IntoIterator<Item = StateCheck>) -> StateCheck {
+        let mut whole = StateCheck { cut, sums: Checksums::default(), keys: Some(KeysCheck::default()) };
         for part in parts {
             whole.sums.add(part.sums);
             whole.keys = whole.keys.zip(part.keys).map(|(mut all, more)| {
@@ -98,72 +98,72 @@ impl Check {
 
 /// Asks for the sums of a ledger's accounts at a cut.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct SumsQuestion {
+pub struct TrialBalanceRequest {
     /// The ledger.
     pub ledger: u32,
     /// The cut. It must be above the `last` that came with the bookmark.
     pub cut: Timestamp,
-    /// From this group's [`GroupNow`].
-    pub bookmark: Cursor,
+    /// From this group's [`GroupPosition`].
+    pub bookmark: ListCursor,
 }
-wire_struct!(SumsQuestion { ledger, cut, bookmark });
+wire_struct!(TrialBalanceRequest { ledger, cut, bookmark });
 
 /// Asks whether an account can still get a row that is dated before `until`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct CompleteQuestion {
+pub struct CompletenessRequest {
     /// The account.
     pub account: AccountId,
     /// The end of the period.
     pub until: Date,
 }
-wire_struct!(CompleteQuestion { account, until });
+wire_struct!(CompletenessRequest { account, until });
 
-/// The answer to the [`CutQuestion`] of the same name.
+/// The answer to the [`CutRequest`] of the same name.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum CutAnswer {
     /// The group's current position.
-    Now(GroupNow),
+    Now(GroupPosition),
     /// The sums over the group's accounts.
     Sums(TrialBalance),
     /// True if no such row will ever come. False if the period has not ended, or a transaction of it stays in doubt.
     Complete(bool),
     /// The digests of the group's state.
-    Check(Check),
+    Check(StateCheck),
     /// True until the restore has committed the group's last shard.
     AwaitsRestore(bool),
     /// The group cannot take the fence.
-    Unfenced(Unfenced),
+    Unfenced(FenceRefusal),
 }
 wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete, 5 => Check, 6 => AwaitsRestore, 7 => Unfenced });
 
 /// Why a group cannot take a fence.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Unfenced {
+pub enum FenceRefusal {
     /// It has fences for [`LEDGERS_LIMIT`](crate::model::LEDGERS_LIMIT) other ledgers.
     Full,
 }
-wire_tags!(Unfenced { 2 => Full });
+wire_tags!(FenceRefusal { 2 => Full });
 
 /// The current position of a group's history.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct GroupNow {
+pub struct GroupPosition {
     /// The greatest timestamp that it has given or applied.
     pub last: Timestamp,
     /// Its shards.
     pub shards: Vec<Ownership>,
     /// The end of its history. Valid on all its replicas.
-    pub bookmark: Cursor,
+    pub bookmark: ListCursor,
 }
-wire_struct!(GroupNow { last, shards, bookmark });
+wire_struct!(GroupPosition { last, shards, bookmark });
 
 /// The lowest cut that includes every change that was acknowledged before these groups were asked. Returns `None`
 /// unless together they own each of the cluster's `shards`, and each account, exactly once. Otherwise data was moving
 /// between them, and a read would miss it or count it twice.
-pub fn cut_after<'a>(groups: impl Iterator<Item = &'a GroupNow> + Clone, shards: usize) -> Option<Timestamp> {
+pub fn cut_after<'a>(groups: impl Iterator<Item = &'a GroupPosition> + Clone, shards: usize) -> Option<Timestamp> {
     let owned = groups.clone().flat_map(|group| &group.shards);
     let mut ids: Vec<usize> = owned.clone().map(|ownership| ownership.shard.0.into()).collect();
     ids.sort_unstable();
-    let crossings = owned.fold(0, |sum: u64, ownership| sum.wrapping_add(ownership.guests.crossings));
+    let crossings = owned.fold(0, |sum: u64, ownership| sum.wrapping_add(ownership.moved_accounts.crossings));
     let is_whole = planted!(Bug::CutByGroups => true, else ids.into_iter().eq(0..shards) && crossings == 0);
     groups.map(|group| group.last.next()).max().filter(|_| is_whole)
 }
@@ -264,21 +264,21 @@ impl TrialBalance {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{GroupId, ShardId, Term};
-    use crate::placement::map::GuestTally;
+    use crate::ids::{GroupId, ShardGeneration, ShardId};
+    use crate::placement::map::MovedAccountTally;
 
     /// A group with these shards and crossings.
-    fn group(last: u64, shards: &[(u16, u64)]) -> GroupNow {
+    fn group(last: u64, shards: &[(u16, u64)]) -> GroupPosition {
         let owned = |&(shard, crossings): &(u16, u64)| Ownership {
             shard: ShardId(shard),
-            term: Term(1),
+            generation: ShardGeneration(1),
             owner: GroupId(1),
-            guests: GuestTally { count: 0, crossings },
+            moved_accounts: MovedAccountTally { count: 0, crossings },
         };
-        GroupNow {
+        GroupPosition {
             last: Timestamp(last),
             shards: shards.iter().map(owned).collect(),
-            bookmark: Cursor::new(&[0]).unwrap(),
+            bookmark: ListCursor::new(&[0]).unwrap(),
         }
     }
 

@@ -59,7 +59,7 @@ pub struct Welcome {
 
 /// The reason why a node closes a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Refusal {
+pub enum ConnectionRefusal {
     /// No common version.
     Version,
     /// The caller expects another cluster.
@@ -81,7 +81,7 @@ pub enum Refusal {
     /// The node has no data, and waits for a cluster.
     Waiting,
 }
-wire_tags!(Refusal {
+wire_tags!(ConnectionRefusal {
     1 => Version, 2 => Cluster, 3 => Stranger, 4 => TooLarge, 5 => Malformed, 6 => Overloaded, 7 => Stopping,
     8 => Removed, 9 => Unreachable, 10 => Waiting,
 });
@@ -90,10 +90,10 @@ wire_tags!(Refusal {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Goodbye {
     /// The reason.
-    pub refusal: Refusal,
+    pub refusal: ConnectionRefusal,
     /// A readable description.
     pub text: String,
 }
 
-strict_field!(Caller, Refusal);
+strict_field!(Caller, ConnectionRefusal);
 tolerant!(Hello, Welcome, Goodbye);

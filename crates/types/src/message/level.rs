@@ -23,7 +23,7 @@ use crate::model::Operation;
 use crate::time::Span;
 use crate::wire::codec::{wire_enum, wire_struct, wire_tags};
 
-use super::client::{Found, TransactionDone, TransfersDone};
+use super::client::{TransactionDone, TransfersDone, VersionedReply};
 use super::command::ClientCommand;
 use crate::wire::codec::Nothing;
 
@@ -45,7 +45,7 @@ wire_tags!(Level { 1 => Linearizable, 2 => All, 3 => Session, 4 => Any });
 
 impl Level {
     /// The names accepted by [`FromStr`], for error messages.
-    pub const WORDS: &'static str = "linearizable (or quorum), all, session (ryw) or any (eventual)";
+    pub const NAMES: &'static str = "linearizable (or quorum), all, session (ryw) or any (eventual)";
 }
 
 impl fmt::Display for Level {
@@ -69,7 +69,7 @@ impl FromStr for Level {
             "all" => Ok(Level::All),
             "session" | "ryw" => Ok(Level::Session),
             "any" | "eventual" => Ok(Level::Any),
-            _ => Err(format!("the levels are {}", Level::WORDS)),
+            _ => Err(format!("the levels are {}", Level::NAMES)),
         }
     }
 }
@@ -157,7 +157,7 @@ pub struct ReplicaReadDone {
     /// The maximum age of that state: it includes everything acknowledged at least this long ago. `None` if unknown.
     pub age: Option<Span>,
     /// The results, in the order of the request; `None` if they exceed the size limit of a reply.
-    pub found: Option<Vec<Found>>,
+    pub found: Option<Vec<VersionedReply>>,
 }
 wire_struct!(ReplicaReadDone { slot, age, found });
 

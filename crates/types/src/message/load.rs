@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{AccountId, Ballot, GroupId, NodeId, ShardId, Term};
+use crate::ids::{AccountId, Ballot, GroupId, NodeId, ShardGeneration, ShardId};
 use crate::message::operator::{LeaderPhase, LeaderStatus};
 use crate::time::Span;
 use crate::wire::tolerant::{strict, tolerant};
@@ -23,7 +23,7 @@ pub struct NodeReport {
     pub groups: Vec<GroupReport>,
     /// The highest format version that it knows.
     #[serde(default)]
-    pub known_level: u8,
+    pub supported_format: u8,
     /// Whether its disk keeps damaging files.
     #[serde(default)]
     pub is_disk_failing: bool,
@@ -125,20 +125,20 @@ pub struct ShardSize {
     /// The shard.
     pub shard: ShardId,
     /// Its generation.
-    pub term: Term,
+    pub generation: ShardGeneration,
     /// The estimated bytes that it takes on the disk of each replica.
     pub bytes: u64,
 }
 
 /// The placer's conclusions from the latest reports.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Outlook {
+pub struct PlacementStatus {
     /// The data groups whose load is known, by id.
-    pub groups: Vec<GroupFigures>,
+    pub groups: Vec<GroupLoadStatus>,
     /// The busiest group, if it has been overloaded for a whole period.
     pub overloaded: Option<GroupId>,
     /// The step that `balance = on` takes next.
-    pub advice: Option<Advice>,
+    pub advice: Option<BalanceAdvice>,
     /// Why there is no advice for the overloaded group.
     pub obstacle: Option<String>,
     /// The dead nodes that are still members of a group.
@@ -146,7 +146,7 @@ pub struct Outlook {
     /// The spares that are up and in no group.
     pub spares: Vec<NodeId>,
     /// The groups with a majority of their voters in one zone.
-    pub crowded: Vec<Crowding>,
+    pub crowded: Vec<ZoneRisk>,
     /// The nodes with a failing disk that are still members of a group.
     #[serde(default)]
     pub failing: Vec<DeadNode>,
@@ -154,7 +154,7 @@ pub struct Outlook {
 
 /// A group that the outage of one zone would stop.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Crowding {
+pub struct ZoneRisk {
     /// The group.
     pub group: GroupId,
     /// The zone.
@@ -163,7 +163,7 @@ pub struct Crowding {
 
 /// The load of a group, from its latest report.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct GroupFigures {
+pub struct GroupLoadStatus {
     /// The group.
     pub group: GroupId,
     /// Its leader.
@@ -178,7 +178,7 @@ pub struct GroupFigures {
 
 /// A step of balancing.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Advice {
+pub struct BalanceAdvice {
     /// The commands with which an operator would take it.
     pub commands: Vec<String>,
     /// Why, and the expected result.
@@ -196,7 +196,7 @@ pub struct DeadNode {
 
 impl DeadNode {
     /// The sentence for operators about a node whose disk is failing.
-    pub fn disk_verdict(&self) -> String {
+    pub fn failing_disk_message(&self) -> String {
         match &self.obstacle {
             Some(why) => format!("{} has a failing disk and is not replaced: {why}", self.node),
             None => format!("{} has a failing disk, and gets a spare", self.node),
@@ -204,7 +204,7 @@ impl DeadNode {
     }
 
     /// The sentence for operators about a dead node, if it needs one.
-    pub fn complaint(&self) -> Option<String> {
+    pub fn dead_node_message(&self) -> Option<String> {
         Some(format!("{} is dead and is not replaced: {}", self.node, self.obstacle.as_ref()?))
     }
 }

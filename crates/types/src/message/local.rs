@@ -7,15 +7,15 @@ use super::command::{BundleEnd, Command};
 use super::cut::CutCall;
 use crate::ids::{AccountId, Ballot, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
 use crate::message::memory::Pressure;
-use crate::message::moves::{Departure, Pull, Pulled};
-use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle, TxnOutput};
+use crate::message::moves::{Departure, PieceRequest, PieceResponse};
+use crate::message::output::{ClientOutput, CoordinatedTxn, InDoubt, PreparedBundle, TxnOutput};
 use crate::model::{Grant, Members, Operation, Subject};
+use crate::placement::account_locations::MovedAccountList;
 use crate::placement::catalog::{Catalog, CatalogResult};
-use crate::placement::guests::GuestList;
 use crate::placement::map::{Ownership, ShardMap};
 use crate::time::{Date, LogTime, Span};
 use crate::wal::lineage::Lineage;
-use crate::wal::record::Remembered;
+use crate::wal::record::RememberedAck;
 use crate::wire::codec::Nothing;
 
 /// A message between the roles of one group on one node.
@@ -40,17 +40,17 @@ pub enum LocalMessage {
     /// Replica to leader: results of clients' commands.
     Answers(Vec<ClientOutput>),
     /// Replica to leader: progress of applying entries.
-    Applied(AppliedTo),
+    Applied(ApplyProgress),
     /// Replica to coordinator, participant and mover: results of their commands.
     Events(Vec<TxnOutput>),
     /// Replica to leader: the other replicas' acknowledged lengths.
-    Remembered(Vec<Remembered>),
+    Remembered(Vec<RememberedAck>),
     /// Replica to leader: the last leaders among the applied entries, before any other report of these entries.
     Lineage(Lineage),
     /// Replica to coordinator and mover: the owners of shards that have moved, according to the applied entries.
     Owners(Vec<Ownership>),
     /// Replica to coordinator: the moved accounts of the group's own shards, before the owners with their generations.
-    Guests(Vec<GuestList>),
+    Guests(Vec<MovedAccountList>),
     /// Replica to leader: whether it has just started, and other groups have yet to say what they remember of this one.
     AwaitsGroups(bool),
     /// Mover to leader: the shards that take every write from now on, sorted.
@@ -60,9 +60,9 @@ pub enum LocalMessage {
     /// Leader to coordinator, participant and mover: which writes the group refuses. That ends when this node follows.
     Pressure(Pressure),
     /// Mover to replica: make the next piece of a stream.
-    Pull(Pull),
+    Pull(PieceRequest),
     /// Replica to mover: the piece.
-    Pulled(Pulled),
+    Pulled(PieceResponse),
     /// Mover to replica: no more pieces of this move are needed.
     Release(MoveId),
     /// Leader to replica: a majority of the voters has lost the end of its log, so no leader can be elected.
@@ -142,13 +142,13 @@ pub struct Serve {
     /// The group's date.
     pub date: Date,
     /// The group's format version.
-    pub level: u8,
+    pub format_version: u8,
     /// The group's age counter.
     pub counter: u64,
     /// The shard map according to the log: exact for the shards of this group.
     pub map: ShardMap,
     /// For the coordinator: transactions that the group coordinates.
-    pub coordinated: Vec<Coordinated>,
+    pub coordinated: Vec<CoordinatedTxn>,
     /// For the participant: transactions in doubt here that other groups decide.
     pub in_doubt: Vec<InDoubt>,
     /// Bundles that are prepared here: for the coordinator those of this group, for the participant those of others.
@@ -220,7 +220,7 @@ pub struct CutTicket {
 
 /// A read that waits until a position of the log is applied.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Read {
+pub enum PendingRead {
     /// One account: then also waits until nothing there is in doubt.
     Account(ReadTicket),
     /// Several keys and accounts: answered at once, possibly with "in doubt".
@@ -229,31 +229,31 @@ pub enum Read {
     Cut(Box<CutTicket>),
 }
 
-impl Read {
+impl PendingRead {
     /// The user, and its rights.
     pub fn by(&self) -> &Grant {
         match self {
-            Read::Account(ticket) => &ticket.by,
-            Read::Query(ticket) => &ticket.by,
-            Read::Cut(ticket) => &ticket.by,
+            PendingRead::Account(ticket) => &ticket.by,
+            PendingRead::Query(ticket) => &ticket.by,
+            PendingRead::Cut(ticket) => &ticket.by,
         }
     }
 
     /// The first account or key that it reads.
     pub fn subject(&self) -> Option<Subject<'_>> {
         match self {
-            Read::Account(ticket) => Some(Subject::Account(ticket.account)),
-            Read::Query(ticket) => ticket.operations.first()?.subjects()[0],
-            Read::Cut(_) => None,
+            PendingRead::Account(ticket) => Some(Subject::Account(ticket.account)),
+            PendingRead::Query(ticket) => ticket.operations.first()?.subjects()[0],
+            PendingRead::Cut(_) => None,
         }
     }
 
     /// The destination of the response.
     pub fn origin(&self) -> Origin {
         match self {
-            Read::Account(ticket) => ticket.origin,
-            Read::Query(ticket) => ticket.origin,
-            Read::Cut(ticket) => ticket.origin,
+            PendingRead::Account(ticket) => ticket.origin,
+            PendingRead::Query(ticket) => ticket.origin,
+            PendingRead::Cut(ticket) => ticket.origin,
         }
     }
 }
@@ -264,7 +264,7 @@ pub struct ConfirmedReads {
     /// The chosen length when the last of them arrived: they must wait until it is applied.
     pub at: Slot,
     /// The reads.
-    pub reads: Vec<Read>,
+    pub reads: Vec<PendingRead>,
 }
 
 /// The size in bytes from which a serving replica tells its leader when it has applied an entry.
@@ -272,7 +272,7 @@ pub const LARGE_ENTRY: usize = 16 * 1024;
 
 /// The progress of a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct AppliedTo {
+pub struct ApplyProgress {
     /// The applied length.
     pub applied: Slot,
     /// The chosen length.

@@ -10,8 +10,18 @@ use crate::wal::lineage::{Lineage, LogMark};
 use crate::wire::codec::wire_tags;
 use crate::wire::tolerant::{strict, strict_field, tolerant};
 
-strict_field!(MembersResult, CloseResult, RaiseResult, Members, Claims, Lineage);
-tolerant!(ClaimsCall, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone, RaiseCall, RaiseDone);
+strict_field!(MembersResult, CloseResult, FinalizeUpgradeResult, Members, Claims, Lineage);
+tolerant!(
+    ClaimsCall,
+    MembersCall,
+    MembersDone,
+    ClusterPage,
+    ClusterCall,
+    ClusterDone,
+    CloseDone,
+    FinalizeUpgradeCall,
+    FinalizeUpgradeDone
+);
 
 /// Changes the claims that a replica has stored. The response comes when they are on its disk.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -51,7 +61,7 @@ impl MembersCall {
     pub fn fits(&self, group: GroupId, map: &ClusterMap) -> bool {
         // The leader refuses an order that names more.
         let added = self.add.iter().chain(&self.add_witnesses).chain(&self.add_read_only);
-        added.take(4 * REPLICAS_LIMIT).all(|node| map.has_room(*node, group))
+        added.take(4 * REPLICAS_LIMIT).all(|node| map.has_capacity(*node, group))
     }
 }
 
@@ -98,16 +108,16 @@ pub struct MembersDone {
 /// Finalizes an upgrade: advances a group's format version by one, unless it already has the requested one. The
 /// response comes when the change is applied.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct RaiseCall {
+pub struct FinalizeUpgradeCall {
     /// The wanted version.
-    pub level: u8,
+    pub format_version: u8,
 }
 
-/// The result of a [`RaiseCall`]. Only `Raised` may have changed anything.
+/// The result of a [`FinalizeUpgradeCall`]. Only `Finalized` may have changed anything.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum RaiseResult {
+pub enum FinalizeUpgradeResult {
     /// The upgrade is finalized, now or earlier.
-    Raised,
+    Finalized,
     /// The members are changing, or another upgrade is being finalized.
     Busy,
     /// A replica has not responded since the order.
@@ -117,15 +127,15 @@ pub enum RaiseResult {
     /// A replica has not written a snapshot since the previous upgrade.
     NoSnapshot,
 }
-wire_tags!(RaiseResult { 1 => Raised, 2 => Busy, 3 => Down, 4 => OldBuild, 5 => NoSnapshot });
+wire_tags!(FinalizeUpgradeResult { 1 => Finalized, 2 => Busy, 3 => Down, 4 => OldBuild, 5 => NoSnapshot });
 
-/// The response to [`RaiseCall`].
+/// The response to [`FinalizeUpgradeCall`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct RaiseDone {
+pub struct FinalizeUpgradeDone {
     /// The result.
-    pub result: RaiseResult,
+    pub result: FinalizeUpgradeResult,
     /// The group's present version.
-    pub level: u8,
+    pub format_version: u8,
     /// The node that is in the way, if one is.
     pub node: Option<NodeId>,
 }

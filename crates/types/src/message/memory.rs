@@ -39,7 +39,7 @@ impl Pressure {
 }
 
 /// Whether an amount has reached four fifths of its limit, where operators are warned.
-pub fn is_near(used: u64, limit: u64) -> bool {
+pub fn is_near_limit(used: u64, limit: u64) -> bool {
     u128::from(used) * 5 >= u128::from(limit) * 4
 }
 

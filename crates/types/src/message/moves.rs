@@ -5,15 +5,15 @@ use bytes::Bytes;
 
 use super::command::Capacity;
 use super::members::CloseResult;
-use crate::ids::{Ballot, GroupId, MoveId, ShardId, Term};
-use crate::model::Fence;
-use crate::placement::event::Pace;
-use crate::placement::guests::CLUSTER_GUESTS_LIMIT;
+use crate::ids::{Ballot, GroupId, MoveId, ShardGeneration, ShardId};
+use crate::model::PeriodFence;
+use crate::placement::account_locations::MOVED_PER_CLUSTER_LIMIT;
+use crate::placement::event::MovePace;
 use crate::placement::map::ShardMap;
 use crate::time::{Date, Moment, Span};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 
-pub use crate::placement::guests::{AccountMove, MOVED_ACCOUNTS_LIMIT};
+pub use crate::placement::account_locations::{ACCOUNTS_PER_MOVE_LIMIT, AccountMove};
 
 /// Maximum number of shards that a group copies to others at a time.
 pub const MOVES_LIMIT: usize = 64;
@@ -30,11 +30,11 @@ pub struct MoveOrder {
     /// The shard.
     pub shard: ShardId,
     /// Its generation, as the operator saw it. An order for an older state changes nothing.
-    pub term: Term,
+    pub generation: ShardGeneration,
     /// What to do.
     pub action: MoveAction,
 }
-wire_struct!(MoveOrder { shard, term, action });
+wire_struct!(MoveOrder { shard, generation, action });
 
 /// An operator's order to move accounts from one group to another.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -44,7 +44,7 @@ pub struct AccountOrder {
     pub number: u64,
     /// What to do.
     pub action: MoveAction,
-    /// For the first `Start`: 1 to [`MOVED_ACCOUNTS_LIMIT`] different accounts. Ignored otherwise.
+    /// For the first `Start`: 1 to [`ACCOUNTS_PER_MOVE_LIMIT`] different accounts. Ignored otherwise.
     pub accounts: Vec<AccountMove>,
 }
 wire_struct!(AccountOrder { number, action, accounts });
@@ -56,13 +56,13 @@ impl AccountOrder {
         let new = self.accounts.iter().filter(is_new).count() as u64;
         !matches!(self.action, MoveAction::Start(_))
             || new == 0
-            || map.guest_count() + new <= CLUSTER_GUESTS_LIMIT as u64
+            || map.moved_account_count() + new <= MOVED_PER_CLUSTER_LIMIT as u64
     }
 }
 
 /// The reason why one account of an order is not moved.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub enum Skip {
+pub enum AccountSkipReason {
     /// It does not exist.
     Missing,
     /// It is not in this group, or not in the shard that the order names.
@@ -79,10 +79,11 @@ pub enum Skip {
     NoHost,
     /// Its host is leaving the target.
     HostMoving,
-    /// Its host has [`GUESTS_LIMIT`](crate::placement::guests::GUESTS_LIMIT) moved accounts.
+    /// Its host has [`MOVED_PER_SHARD_LIMIT`](crate::placement::account_locations::MOVED_PER_SHARD_LIMIT) moved
+    /// accounts.
     HostFull,
 }
-wire_tags!(Skip {
+wire_tags!(AccountSkipReason {
     1 => Missing, 2 => NotHere, 3 => Reserved, 4 => Moving, 5 => TooManyHolds, 6 => OrderFull, 7 => NoHost,
     8 => HostMoving, 9 => HostFull,
 });
@@ -93,11 +94,11 @@ pub struct HostRefusal {
     /// The host.
     pub host: ShardId,
     /// The reason.
-    pub why: Skip,
+    pub reason: AccountSkipReason,
     /// For [`Skip::HostFull`]: the number of moved accounts that it still takes.
-    pub room: u32,
+    pub capacity: u32,
 }
-wire_struct!(HostRefusal { host, why, room });
+wire_struct!(HostRefusal { host, reason, capacity });
 
 /// What an operator wants of a shard, or of the accounts of an order.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -131,7 +132,7 @@ impl Destination {
     }
 
     /// A target at an event's pace.
-    pub fn at(target: GroupId, pace: Pace) -> Destination {
+    pub fn at(target: GroupId, pace: MovePace) -> Destination {
         let usual = Destination::new(target);
         Destination {
             target,
@@ -163,7 +164,7 @@ pub enum OrderResult {
     Invalid,
     /// The source reaches no majority of the target. Only for accounts.
     TargetDown,
-    /// The cluster would have more than [`CLUSTER_GUESTS_LIMIT`] moved accounts.
+    /// The cluster would have more than [`MOVED_PER_CLUSTER_LIMIT`] moved accounts.
     TooManyGuests,
 }
 wire_tags!(OrderResult {
@@ -187,9 +188,9 @@ pub enum MoveCommand {
     /// Deletes the record of a move whose end the target has acknowledged.
     Forget(MoveId),
     /// Begins a copy, or reports how far it is.
-    Expect(Offer),
+    Expect(MoveOffer),
     /// Adds a piece to the copy, if it is the next one.
-    Import(Piece),
+    Import(MovePiece),
     /// Makes the copy a shard of this group, or drops it.
     End(MoveEnd),
     /// Ends a group that has nothing left. The number identifies the request at the leader.
@@ -226,9 +227,9 @@ pub struct Departure {
     /// Its current phase.
     pub phase: DeparturePhase,
     /// Once a move of accounts is committed: the greatest generation of their former shards. Otherwise 0.
-    pub term: Term,
+    pub generation: ShardGeneration,
 }
-wire_struct!(Departure { id, to, size, phase, term });
+wire_struct!(Departure { id, to, size, phase, generation });
 
 /// The phase of a move at its source.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -293,9 +294,9 @@ pub struct StreamId {
     /// Distinguishes the streams of a leader.
     pub number: u64,
     /// The format version of the source, for which all its pieces are written. Only a group at that version takes them.
-    pub level: u8,
+    pub format_version: u8,
 }
-wire_struct!(StreamId { id, ballot, number, level });
+wire_struct!(StreamId { id, ballot, number, format_version });
 
 /// Positions in the logs of a group's history, except that of the records, which follow their outcomes.
 /// They are the same on all its replicas.
@@ -344,17 +345,17 @@ impl HistoryCursor {
 
 /// Begins a stream.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Offer {
+pub struct MoveOffer {
     /// The stream.
     pub stream: StreamId,
     /// The capacity that the shard needs.
     pub size: Capacity,
 }
-wire_struct!(Offer { stream, size });
+wire_struct!(MoveOffer { stream, size });
 
 /// Some rows of a shard.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Piece {
+pub struct MovePiece {
     /// The stream.
     pub stream: StreamId,
     /// The position in the stream, from 0.
@@ -364,13 +365,13 @@ pub struct Piece {
     /// How far the source's history is copied with this piece.
     pub history: HistoryCursor,
     /// Only in the last piece of a frozen shard. Boxed, because every command is as large as a piece.
-    pub seal: Option<Box<Seal>>,
+    pub seal: Option<Box<MoveSeal>>,
 }
-wire_struct!(Piece { stream, number, rows, history, seal });
+wire_struct!(MovePiece { stream, number, rows, history, seal });
 
 /// Says that a copy is complete, and what it must contain.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Seal {
+pub struct MoveSeal {
     /// The attempt in which the shard is frozen. A vote on an earlier attempt must not count, because its copy lacks
     /// the writes since then.
     pub attempt: u64,
@@ -379,9 +380,9 @@ pub struct Seal {
     /// The contents of the shard.
     pub summary: ShardSummary,
     /// The source's fences, which the target takes over so that closed periods stay closed.
-    pub fences: Vec<Fence>,
+    pub fences: Vec<PeriodFence>,
 }
-wire_struct!(Seal { attempt, date, summary; fences });
+wire_struct!(MoveSeal { attempt, date, summary; fences });
 
 /// Counts and sums over the accounts, keys and pending transfers of a shard, or of the accounts of a move.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -448,18 +449,18 @@ pub struct MoveEnd {
     pub id: MoveId,
     /// The moment of the commit; `None` if the move is cancelled.
     pub committed: Option<Moment>,
-    /// See [`Departure::term`].
-    pub term: Term,
+    /// See [`Departure::generation`].
+    pub generation: ShardGeneration,
 }
-wire_struct!(MoveEnd { id, committed, term });
+wire_struct!(MoveEnd { id, committed, generation });
 
 /// A message between the movers of two groups.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum MoveMessage {
     /// Source: begins a stream. Repeated until the target responds.
-    Offer(Offer),
+    Offer(MoveOffer),
     /// Source: the next piece. Repeated while the target is silent.
-    Piece(Piece),
+    Piece(MovePiece),
     /// Source: the decision. Repeated until the target has acknowledged it.
     End(MoveEnd),
     /// Target: the response to an offer or a piece.
@@ -471,9 +472,11 @@ wire_enum!(MoveMessage { 1 => Offer, 2 => Piece, 3 => End, 4 => Progress, 5 => E
 
 impl MoveMessage {
     /// The group on whose behalf the message is sent.
-    pub fn speaks_for(&self) -> GroupId {
+    pub fn sender_group(&self) -> GroupId {
         match self {
-            MoveMessage::Offer(Offer { stream, .. }) | MoveMessage::Piece(Piece { stream, .. }) => stream.id.source,
+            MoveMessage::Offer(MoveOffer { stream, .. }) | MoveMessage::Piece(MovePiece { stream, .. }) => {
+                stream.id.source
+            }
             MoveMessage::End(end) => end.id.source,
             MoveMessage::Progress(CopyProgress { target, .. }) | MoveMessage::Ended((_, target)) => *target,
         }
@@ -498,23 +501,23 @@ pub enum MoveOutput {
     /// The result of the order to close the group with this number.
     Closed(u64, CloseResult),
     /// The group has a new format version, so its streams must begin again.
-    Raised(u8),
+    Upgraded(u8),
 }
 
 /// Asks the replica for the next piece of a stream.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Pull {
+pub struct PieceRequest {
     /// The stream.
     pub stream: StreamId,
     /// For its first piece: how much of the history the target has.
     pub history: HistoryCursor,
 }
 
-/// The response to a [`Pull`].
+/// The response to a [`PieceRequest`].
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Pulled {
+pub struct PieceResponse {
     /// The piece.
-    pub piece: Piece,
+    pub piece: MovePiece,
     /// The number of rows that its round has yet to examine; 0 exactly in the last piece of a round.
     pub rows_left: u64,
     /// A group whose decision something in the shard had awaited for long when the round began.

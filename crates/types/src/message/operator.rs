@@ -13,15 +13,15 @@ use crate::message::faults::{FaultsCall, FaultsDone};
 use crate::message::health::ProblemsPage;
 use crate::message::load::{Measurement, NodeReport};
 use crate::message::members::{
-    ClaimsCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone, RaiseCall,
-    RaiseDone,
+    ClaimsCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FinalizeUpgradeCall, FinalizeUpgradeDone,
+    FollowerStatus, MembersCall, MembersDone,
 };
 use crate::message::memory::{HoldsStatus, MemoryStatus};
 use crate::message::moves::{CancelReason, MoveOrder, OrderResult};
 use crate::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventsCall, EventsPage, PlacementCall, PlacementPage,
 };
-use crate::model::{Account, Action, Key, Members, Outcome, Posted, UserName, Value};
+use crate::model::{Account, Action, Key, Members, Outcome, PostedTransfer, UserName, Value};
 use crate::placement::cluster::ClusterOrder;
 use crate::time::Date;
 use crate::wal::claim::Claims;
@@ -32,9 +32,9 @@ use crate::wire::tolerant::{strict, strict_field, tolerant};
 mod shards;
 
 pub use shards::{
-    AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
-    MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage, RestoreCall, RestoreDone, ShardStatus,
-    ShardsPage, Whereabouts, WhereaboutsCall, WhereaboutsPage,
+    AccountLocation, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, LocateAccountsCall,
+    LocateAccountsPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovedAccountsCall,
+    MovedAccountsPage, MovesPage, RestoreCall, RestoreDone, ShardStatus, ShardsPage,
 };
 
 /// An operator's request. Goes to a group, except where noted.
@@ -72,7 +72,7 @@ pub enum OperatorCall {
     /// Begin or end fault injection. To [`GroupId::NONE`].
     Faults(FaultsCall),
     /// The cluster's bootstrap configuration. To [`GroupId::NONE`].
-    Founding(NoArguments),
+    Bootstrap(NoArguments),
     /// The shards of a group, according to this replica.
     Shards(NoArguments),
     /// Start, pause or cancel the move of a shard. Only for the leader of its owner.
@@ -113,13 +113,13 @@ pub enum OperatorCall {
     /// The state of an order for accounts, with those that were skipped, according to a replica of the source.
     AccountOrder(AccountOrderCall),
     /// A page of the moved accounts of a group's shards.
-    Guests(GuestsCall),
+    MovedAccounts(MovedAccountsCall),
     /// Where some accounts are in a group, and whether they can move.
-    Whereabouts(WhereaboutsCall),
+    LocateAccounts(LocateAccountsCall),
     /// Copy a shard from a backup. Only for the leader of the group that waits for it.
     Restore(RestoreCall),
     /// Finalize a group's upgrade to the next format version. Only for the leader.
-    Raise(RaiseCall),
+    FinalizeUpgrade(FinalizeUpgradeCall),
     /// The node's access list. To [`GroupId::NONE`].
     Access(AccessCall),
     /// Replace the access list. Only for the leader of the placement group.
@@ -130,11 +130,11 @@ pub enum OperatorCall {
 wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
-    15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
+    15 => Faults, 16 => Bootstrap, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => Claims, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
-    50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts, 60 => Restore, 61 => Raise,
+    50 => MoveAccounts, 51 => AccountOrder, 52 => MovedAccounts, 53 => LocateAccounts, 60 => Restore, 61 => FinalizeUpgrade,
     70 => Access, 71 => SetAccess, 72 => Deny,
 });
 
@@ -155,7 +155,7 @@ impl OperatorCall {
                 | OperatorCall::Catalog(_)
                 | OperatorCall::MoveAccounts(_)
                 | OperatorCall::Restore(_)
-                | OperatorCall::Raise(_)
+                | OperatorCall::FinalizeUpgrade(_)
                 | OperatorCall::SetAccess(_)
                 | OperatorCall::Deny(_)
                 | Resume(_)
@@ -206,8 +206,8 @@ pub enum OperatorAnswer {
     ReplaceDisk(ReplaceDiskDone),
     /// To [`OperatorCall::Faults`].
     Faults(FaultsDone),
-    /// To [`OperatorCall::Founding`].
-    Founding(Founding),
+    /// To [`OperatorCall::Bootstrap`].
+    Bootstrap(BootstrapInfo),
     /// To [`OperatorCall::Shards`].
     Shards(ShardsPage),
     /// To [`OperatorCall::Move`].
@@ -246,14 +246,14 @@ pub enum OperatorAnswer {
     MoveAccounts(MoveDone),
     /// To [`OperatorCall::AccountOrder`].
     AccountOrder(AccountOrderPage),
-    /// To [`OperatorCall::Guests`].
-    Guests(GuestsPage),
-    /// To [`OperatorCall::Whereabouts`].
-    Whereabouts(WhereaboutsPage),
+    /// To [`OperatorCall::MovedAccounts`].
+    MovedAccounts(MovedAccountsPage),
+    /// To [`OperatorCall::LocateAccounts`].
+    LocateAccounts(LocateAccountsPage),
     /// To [`OperatorCall::Restore`].
     Restore(RestoreDone),
-    /// To [`OperatorCall::Raise`].
-    Raise(RaiseDone),
+    /// To [`OperatorCall::FinalizeUpgrade`].
+    FinalizeUpgrade(FinalizeUpgradeDone),
     /// To [`OperatorCall::Access`] and [`OperatorCall::Deny`].
     Access(AccessPage),
     /// To [`OperatorCall::SetAccess`] and [`OperatorCall::Deny`], if they are refused.
@@ -262,20 +262,20 @@ pub enum OperatorAnswer {
 wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
-    15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
+    15 => Faults, 16 => Bootstrap, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => Claims, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
-    50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts, 60 => Restore, 61 => Raise,
+    50 => MoveAccounts, 51 => AccountOrder, 52 => MovedAccounts, 53 => LocateAccounts, 60 => Restore, 61 => FinalizeUpgrade,
     70 => Access, 71 => AccessRefused,
 });
 
-strict_field!(LeaderPhase, LeaderTransferEnd, ReplaceDiskEnd, MoveOrder, OrderResult, MovePhase, CancelReason);
+strict_field!(LeaderPhase, LeaderTransferResult, ReplaceDiskResult, MoveOrder, OrderResult, MovePhase, CancelReason);
 tolerant! {
     NoArguments, AccountsCall, PageCall, OutcomesCall, LeaderTransferCall, KeysCall, ReplaceDiskCall, LeaderStatus,
     ReplicaStatus, NodeStatus, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, Totals, OutcomesPage,
-    Performance, LeaderTransferDone, KeysPage, ReplaceDiskDone, Founding, ShardsPage, MoveCall, MoveDone, MovesPage,
-    MoveAccountsCall, AccountOrderCall, AccountOrderPage, GuestsCall, GuestsPage, WhereaboutsCall, WhereaboutsPage,
+    Performance, LeaderTransferDone, KeysPage, ReplaceDiskDone, BootstrapInfo, ShardsPage, MoveCall, MoveDone, MovesPage,
+    MoveAccountsCall, AccountOrderCall, AccountOrderPage, MovedAccountsCall, MovedAccountsPage, LocateAccountsCall, LocateAccountsPage,
     RestoreCall, RestoreDone,
 }
 
@@ -285,7 +285,7 @@ pub struct NoArguments {}
 
 /// The configuration with which the cluster was bootstrapped, and the settings that a joining node needs.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Founding {
+pub struct BootstrapInfo {
     /// The immutable part of the configuration.
     pub configuration: String,
     /// The node's whole configuration, from which a joining node without one takes its timers and limits.
@@ -446,10 +446,10 @@ pub struct ReplicaStatus {
     pub history: Box<HistoryStatus>,
     /// The highest format version that its node knows. It abstains while its group has a higher one.
     #[serde(default)]
-    pub known_level: u8,
-    /// The format version of the snapshot at which its log begins. A witness has none, and repeats `known_level`.
+    pub supported_format: u8,
+    /// The format version of the snapshot at which its log begins. A witness has none, and repeats `supported_format`.
     #[serde(default)]
-    pub stored_level: u8,
+    pub snapshot_format: u8,
     /// The damage of its history, its snapshot and its entries.
     #[serde(default)]
     pub damage: Box<DamageStatus>,
@@ -473,7 +473,7 @@ pub struct HistoryStatus {
     /// The rows that it has read for moves since it started.
     pub rows_read: u64,
     /// Whether garbage collection has yet to free disk space after a move.
-    pub is_cleaning: bool,
+    pub is_collecting_garbage: bool,
 }
 
 /// The status of a node.
@@ -494,7 +494,7 @@ pub struct NodeStatus {
     pub version: String,
     /// The highest format version that it knows.
     #[serde(default)]
-    pub known_level: u8,
+    pub supported_format: u8,
     /// Its memory.
     #[serde(default)]
     pub memory: Box<MemoryStatus>,
@@ -565,7 +565,7 @@ pub struct PostedPage {
     /// The transfers in the order of posting, with their sides in the group's present shards. Rows without such a side
     /// are left out, so a page may be short or empty.
     #[serde(with = "strict")]
-    pub rows: Vec<Posted>,
+    pub rows: Vec<PostedTransfer>,
     /// The number of positions, including those of rows that are left out.
     pub total: u64,
     /// The applied length of the log at that time.
@@ -758,7 +758,7 @@ pub struct LeaderTransferCall {
 /// The result of a leadership transfer. Except for `Moved`, the previous leader continues, unless a newer one was
 /// elected.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum LeaderTransferEnd {
+pub enum LeaderTransferResult {
     /// Another node leads: see [`LeaderTransferDone::leader`].
     Moved,
     /// The target leads already.
@@ -774,7 +774,7 @@ pub enum LeaderTransferEnd {
     /// Another transfer is in progress.
     Busy,
 }
-wire_tags!(LeaderTransferEnd {
+wire_tags!(LeaderTransferResult {
     1 => Moved, 2 => Already, 3 => NotMember, 4 => Down, 5 => Lagging, 6 => NotTaken, 7 => Busy,
 });
 
@@ -782,7 +782,7 @@ wire_tags!(LeaderTransferEnd {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LeaderTransferDone {
     /// The result.
-    pub end: LeaderTransferEnd,
+    pub end: LeaderTransferResult,
     /// The current leader, as far as the responding node knows.
     pub leader: NodeId,
     /// Its ballot.
@@ -799,7 +799,7 @@ pub struct ReplaceDiskCall {
 
 /// The result of replacing a disk.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum ReplaceDiskEnd {
+pub enum ReplaceDiskResult {
     /// The node's directory is now a member, and enough replicas know that for the group to survive the loss of another
     /// disk.
     Admitted,
@@ -814,12 +814,12 @@ pub enum ReplaceDiskEnd {
     /// Another member change is in progress.
     Busy,
 }
-wire_tags!(ReplaceDiskEnd { 1 => Admitted, 2 => Already, 3 => NotMember, 4 => Down, 5 => NoQuorum, 6 => Busy });
+wire_tags!(ReplaceDiskResult { 1 => Admitted, 2 => Already, 3 => NotMember, 4 => Down, 5 => NoQuorum, 6 => Busy });
 
-impl ReplaceDiskEnd {
+impl ReplaceDiskResult {
     /// Whether the node's directory is now a member of the group.
     pub fn is_member(self) -> bool {
-        matches!(self, ReplaceDiskEnd::Admitted | ReplaceDiskEnd::Already)
+        matches!(self, ReplaceDiskResult::Admitted | ReplaceDiskResult::Already)
     }
 }
 
@@ -827,7 +827,7 @@ impl ReplaceDiskEnd {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ReplaceDiskDone {
     /// The result.
-    pub end: ReplaceDiskEnd,
+    pub end: ReplaceDiskResult,
     /// The id of the node's replica, if it is a member.
     pub replica: Option<ReplicaId>,
     /// The current leader.

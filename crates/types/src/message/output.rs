@@ -1,7 +1,7 @@
 //! Outputs of applied entries. Only the leader's node uses them.
 
 use crate::ids::{AccountId, Age, Attempt, Ballot, CommandRef, Session, TxnId};
-use crate::message::client::{TransactionDone, TransactionItem, Why};
+use crate::message::client::{RefusalReason, TransactionDone, TransactionItem};
 use crate::message::command::{Bundle, BundleEnd, Verdict};
 use crate::message::moves::MoveOutput;
 use crate::message::txn::{BundleVote, VoteKind};
@@ -15,7 +15,7 @@ use crate::wire::codec::wire_struct;
 
 /// One output of an applied entry.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Output {
+pub enum ApplyOutput {
     /// The result of a client's command.
     Client(ClientOutput),
     /// An event for the coordinator, the participant or the mover.
@@ -63,7 +63,7 @@ pub enum CommandResult {
     Outcome(Outcome),
     /// A cancel found a transaction that is queued or in doubt. A later output has its outcome; this one is not a
     /// response.
-    Refused(Why),
+    Refused(RefusalReason),
 }
 
 /// An event of two-phase commit.
@@ -173,7 +173,7 @@ pub struct PreparedBundle {
 /// A transaction that this group coordinates. Exists from its `Begin` until every participant has acknowledged the
 /// decision.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Coordinated {
+pub struct CoordinatedTxn {
     /// The transaction.
     pub txn: TxnId,
     /// The attempt.
@@ -199,7 +199,20 @@ pub struct Coordinated {
     /// The user, and its rights.
     pub by: Grant,
 }
-wire_struct!(Coordinated { txn, attempt, age, participants, action, deadline, vote, values, verdict, at, swapped, by });
+wire_struct!(CoordinatedTxn {
+    txn,
+    attempt,
+    age,
+    participants,
+    action,
+    deadline,
+    vote,
+    values,
+    verdict,
+    at,
+    swapped,
+    by
+});
 
 /// A transaction that is prepared here and decided by another group. It holds what it needs until the decision arrives,
 /// however long that takes.
@@ -214,5 +227,5 @@ pub struct InDoubt {
     /// Whether it is still waiting to be prepared. Otherwise it has voted yes.
     pub waiting: bool,
     /// Whether its vote contains values. These are not stored: a repeated `Prepare` computes them again.
-    pub yields: bool,
+    pub has_values: bool,
 }

@@ -8,7 +8,7 @@ use crate::message::memory::Pressure;
 use crate::time::{Date, Time};
 use crate::wal::claim::Claims;
 use crate::wal::lineage::{Lineage, LogMark, LogStart};
-use crate::wal::record::Remembered;
+use crate::wal::record::RememberedAck;
 use crate::wire::codec::{wire_enum, wire_newtype, wire_struct};
 
 wire_newtype!(Time);
@@ -74,7 +74,7 @@ wire_enum!(PaxosMessage {
 impl PaxosMessage {
     /// The ballot of the sender, if it sends this as candidate or leader. Only the node of that ballot's replica may
     /// send it.
-    pub fn speaks_for(&self) -> Option<Ballot> {
+    pub fn sender_ballot(&self) -> Option<Ballot> {
         match self {
             PaxosMessage::Prepare(message) => Some(message.ballot),
             PaxosMessage::Synchronise(message) => Some(message.ballot),
@@ -108,7 +108,7 @@ impl PaxosMessage {
             | PaxosMessage::SnapshotPiece(_)
             | PaxosMessage::ReadIndex(_)
             | PaxosMessage::ReadIndexReply(_) => None,
-            leader => leader.speaks_for(),
+            leader => leader.sender_ballot(),
         }
     }
 }
@@ -154,9 +154,9 @@ pub struct Prepare {
     pub reached: Option<Slot>,
     /// The number of the leader's request. A process that answers a request made after another process of the replica
     /// had answered must have started later.
-    pub question: u64,
+    pub request_number: u64,
 }
-wire_struct!(Prepare { ballot, accepted, length, chosen, incarnation, reached, question });
+wire_struct!(Prepare { ballot, accepted, length, chosen, incarnation, reached, request_number });
 
 /// The response to [`Prepare`], with the end of the replica's log, possibly in parts.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -187,13 +187,13 @@ pub struct Promise {
     /// do not count.
     pub reached: Slot,
     /// The request number of the [`Prepare`].
-    pub question: u64,
+    pub request_number: u64,
     /// Random number that identifies the replica's process.
-    pub life: u64,
+    pub process_nonce: u64,
     /// The promise on its disk when its process started.
     pub recovered: Ballot,
     /// Evidence by which the candidate detects disks that were restored from an old copy.
-    pub evidence: Box<Evidence>,
+    pub evidence: Box<RollbackEvidence>,
     /// Whether this replica's log has provably lost its end. If a majority has, chosen entries may be gone, so no
     /// leader is elected.
     pub lost_tail: bool,
@@ -210,8 +210,8 @@ wire_struct!(Promise {
     incarnation,
     clock,
     reached,
-    question,
-    life,
+    request_number,
+    process_nonce,
     recovered,
     evidence;
     lost_tail
@@ -219,11 +219,11 @@ wire_struct!(Promise {
 
 /// A replica's memory of its group's history. A disk that was rolled back to an old copy contradicts it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Evidence {
+pub struct RollbackEvidence {
     /// Whether no leader has checked its disk since its process started.
     pub is_unchecked: bool,
     /// The other replicas' acknowledged lengths.
-    pub remembered: Vec<Remembered>,
+    pub remembered: Vec<RememberedAck>,
     /// Its chosen entries; `None` if it has none, or does not know their last leader.
     pub mark: Option<LogMark>,
     /// The last leaders among its applied entries.
@@ -231,7 +231,7 @@ pub struct Evidence {
     /// The claims that it has stored.
     pub claims: Claims,
 }
-wire_struct!(Evidence { is_unchecked, remembered, mark, lineage; claims });
+wire_struct!(RollbackEvidence { is_unchecked, remembered, mark, lineage; claims });
 
 /// The claims about a group that the sender knows.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -239,9 +239,9 @@ pub struct ClaimsUpdate {
     /// The open and the dismissed ones.
     pub claims: Claims,
     /// From a leader: the marks of the receiver's claims whose entries the group has.
-    pub met: Vec<LogMark>,
+    pub satisfied: Vec<LogMark>,
 }
-wire_struct!(ClaimsUpdate { claims, met });
+wire_struct!(ClaimsUpdate { claims, satisfied });
 
 /// Replaces the replica's log from its chosen length on. Sent in parts, but takes effect atomically.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -258,11 +258,11 @@ pub struct Synchronise {
     pub last: bool,
     /// The leader's chosen length.
     pub chosen: Slot,
-    /// The `life` in the [`Promise`] that this responds to. A replica that has restarted since then ignores the
-    /// message.
-    pub life: u64,
+    /// The `process_nonce` in the [`Promise`] that this responds to. A replica that has restarted since then ignores
+    /// the message.
+    pub process_nonce: u64,
 }
-wire_struct!(Synchronise { ballot, from, start, entries, last, chosen, life });
+wire_struct!(Synchronise { ballot, from, start, entries, last, chosen, process_nonce });
 
 /// The entry at `slot`, which directly follows the previous one.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -286,9 +286,9 @@ pub struct Accepted {
     /// The length of the log.
     pub length: Slot,
     /// Random number that identifies the replica's process.
-    pub life: u64,
+    pub process_nonce: u64,
 }
-wire_struct!(Accepted { ballot, length, life });
+wire_struct!(Accepted { ballot, length, process_nonce });
 
 /// The chosen length. Only valid for a replica that was synchronised under this ballot: any other may have different
 /// entries at these slots.
@@ -317,11 +317,11 @@ pub struct Heartbeat {
     /// The acknowledged length of each replica, so that others notice, too, if a replica returns with less.
     pub acknowledged: Vec<Acknowledged>,
     /// The length that all full replicas have on their disks as chosen. Witnesses may delete the entries before it.
-    pub kept: Slot,
+    pub chosen_on_all_disks: Slot,
     /// Whether the group can do without the followers whose disks are exhausted, so that they need not take entries.
     pub excuses_exhausted: bool,
 }
-wire_struct!(Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept; excuses_exhausted });
+wire_struct!(Heartbeat { ballot, round, length, chosen, succession, acknowledged, chosen_on_all_disks; excuses_exhausted });
 
 /// See [`Heartbeat::acknowledged`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -345,17 +345,17 @@ pub struct HeartbeatAck {
     /// The version of the last members that it has applied, and would find again after a restart.
     pub members: ReplicaId,
     /// Random number that identifies the replica's process.
-    pub life: u64,
+    pub process_nonce: u64,
     /// The current wall-clock time of its node. The leader's date follows a majority of the clocks.
     pub clock: Date,
     /// The last computed digest of its state.
     pub digest: Option<StateDigest>,
     /// The bytes that copies of shards may take on its disk.
-    pub room: u64,
+    pub free_space: u64,
     /// The highest format version that its process knows.
-    pub known_level: u8,
-    /// The format version of the snapshot at which its log begins. A witness has none, and repeats `known_level`.
-    pub stored_level: u8,
+    pub supported_format: u8,
+    /// The format version of the snapshot at which its log begins. A witness has none, and repeats `supported_format`.
+    pub snapshot_format: u8,
     /// Whether its node has used up its memory.
     pub is_memory_full: bool,
     /// Whether it needs a peer to repair its disk.
@@ -364,7 +364,7 @@ pub struct HeartbeatAck {
     pub disk: Pressure,
 }
 wire_struct!(HeartbeatAck {
-    ballot, round, chosen, members, life, clock, digest, room, known_level, stored_level;
+    ballot, round, chosen, members, process_nonce, clock, digest, free_space, supported_format, snapshot_format;
     is_memory_full, has_hole, disk
 });
 
@@ -405,9 +405,9 @@ pub struct Missing {
     /// The length of its log if it is synchronised, otherwise its chosen length.
     pub from: Slot,
     /// Random number that identifies the replica's process.
-    pub life: u64,
+    pub process_nonce: u64,
 }
-wire_struct!(Missing { ballot, synchronised, from, life });
+wire_struct!(Missing { ballot, synchronised, from, process_nonce });
 
 /// Requests the chosen entries from a position on.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -497,9 +497,9 @@ pub struct HistoryRows {
     /// if the sender's rows do.
     pub pages: Vec<Bytes>,
     /// An applied length at which all rows in the gaps were already garbage.
-    pub swept: Slot,
+    pub collected_at: Slot,
 }
-wire_struct!(HistoryRows { log, first, pages, swept });
+wire_struct!(HistoryRows { log, first, pages, collected_at });
 
 /// Requests the current chosen length, so that a replica can tell the age of its state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -507,16 +507,16 @@ pub struct ReadIndex {
     /// A random number of the replica's process, which reveals responses to an earlier process.
     pub nonce: u64,
     /// The time of the request by the replica's clock. Ages count from here.
-    pub asked: Time,
+    pub sent_at: Time,
 }
-wire_struct!(ReadIndex { nonce, asked });
+wire_struct!(ReadIndex { nonce, sent_at });
 
 /// Confirms that at some moment after the request, this leader led the group and `chosen` was the chosen length.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReadIndexReply {
     /// The request.
-    pub question: ReadIndex,
+    pub request: ReadIndex,
     /// The chosen length. It includes everything that was acknowledged to anyone before the request.
     pub chosen: Slot,
 }
-wire_struct!(ReadIndexReply { question, chosen });
+wire_struct!(ReadIndexReply { request, chosen });

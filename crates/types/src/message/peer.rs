@@ -8,7 +8,7 @@ use crate::ids::{GroupId, NodeId};
 use crate::message::address::{Address, RoleKind};
 use crate::message::{Message, PaxosMessage, TxnMessage};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len};
-use crate::wire::frame::{self, Frame, Kind};
+use crate::wire::frame::{self, Frame, FrameKind};
 
 fn encode_role(role: RoleKind, out: &mut Vec<u8>) {
     (role as u64 + 1).encode(out);
@@ -70,9 +70,9 @@ pub fn encode(out: &mut Vec<u8>, version: u8, from: Address, to: Address, messag
     match message {
         Message::Paxos(message) => {
             assert_eq!(from.group, to.group, "Paxos messages stay within a group");
-            frame::encode(out, version, Kind::Paxos, 0, &PaxosBody(to.group, from.role, to.role, message));
+            frame::encode(out, version, FrameKind::Paxos, 0, &PaxosBody(to.group, from.role, to.role, message));
         }
-        Message::Txn(message) => frame::encode(out, version, Kind::Txn, 0, &TxnBody(from, to, message)),
+        Message::Txn(message) => frame::encode(out, version, FrameKind::Txn, 0, &TxnBody(from, to, message)),
         Message::Local(_) => panic!("local messages stay on their node"),
     }
 }
@@ -84,8 +84,8 @@ pub fn encode(out: &mut Vec<u8>, version: u8, from: Address, to: Address, messag
 pub fn decode(frame: Frame<'_>, sender: NodeId, own: NodeId) -> Result<(Address, Address, Message), DecodeError> {
     let mut reader = Reader::new(frame.body);
     let paxos = match frame.kind {
-        Kind::Paxos => true,
-        Kind::Txn => false,
+        FrameKind::Paxos => true,
+        FrameKind::Txn => false,
         _ => return Err(DecodeError::Expected("a message between nodes")),
     };
 

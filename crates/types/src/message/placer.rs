@@ -6,19 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use super::address::{Address, RoleKind};
 use super::client::Response;
-use super::load::Outlook;
+use super::load::PlacementStatus;
 use super::operator::{MoveStatus, OperatorCall};
 use crate::ids::{GroupId, NodeId, Origin};
-use crate::placement::catalog::{CatalogOrder, CatalogResult, Mark};
+use crate::placement::catalog::{CatalogOrder, CatalogResult, NodeMarker};
 use crate::placement::cluster::{ClusterMap, ClusterOrder};
 use crate::placement::configuration::Configuration;
-use crate::placement::event::{Author, Event, EventKind, EventState};
+use crate::placement::event::{ClusterEvent, ClusterEventKind, EventAuthor, EventState};
 use crate::placement::policy::Policy;
 use crate::time::{Date, Span};
 use crate::wire::codec::wire_struct;
 use crate::wire::tolerant::{strict, strict_field, tolerant};
 
-strict_field!(EventKind, EventState, Author);
+strict_field!(ClusterEventKind, EventState, EventAuthor);
 tolerant!(CatalogCall, CatalogDone, EventsCall, EventsPage, EventCall, EventPage, PlacementCall, PlacementPage);
 
 /// Submits or controls an event, or changes settings or marks. The response comes when the change is in the log.
@@ -59,11 +59,11 @@ pub struct EventSummary {
     /// Its number.
     pub number: u64,
     /// What it is for.
-    pub kind: EventKind,
+    pub kind: ClusterEventKind,
     /// Its state.
     pub state: EventState,
     /// Who submitted it.
-    pub by: Author,
+    pub by: EventAuthor,
     /// What it concerns.
     pub subject: String,
     /// Why it was submitted.
@@ -103,7 +103,7 @@ pub struct EventCall {
 pub struct EventPage {
     /// The event; `None` if it is not kept.
     #[serde(with = "strict")]
-    pub event: Option<Arc<Event>>,
+    pub event: Option<Arc<ClusterEvent>>,
     /// What its first open steps wait for.
     pub waits: Vec<StepWait>,
 }
@@ -134,7 +134,7 @@ pub struct PlacementPage {
     pub policy: Policy,
     /// The marks of nodes, sorted.
     #[serde(with = "strict")]
-    pub marks: Vec<(NodeId, Mark)>,
+    pub marks: Vec<(NodeId, NodeMarker)>,
     /// The number of the oldest configuration that is kept.
     pub oldest: u64,
     /// The number of the newest one; 0 before the first.
@@ -143,7 +143,7 @@ pub struct PlacementPage {
     #[serde(with = "strict")]
     pub configuration: Option<Configuration>,
     /// The load, the advice and the dead nodes.
-    pub outlook: Outlook,
+    pub status: PlacementStatus,
 }
 
 /// An operator's request that a placer sends over the links between nodes. The receiving node handles it like a
@@ -186,7 +186,7 @@ impl PlacerCall {
             Move(_) | ChangeMembers(_) | Close(_) | LeaderTransfer(_) => true,
             OperatorCall::MoveAccounts(_) | OperatorCall::AccountOrder(_) => true,
             OperatorCall::ChangeCluster(call) => match &call.order {
-                ClusterOrder::ReserveGroup(fact) | ClusterOrder::FoundGroup(fact) => fact.is_data(),
+                ClusterOrder::ReserveGroup(fact) | ClusterOrder::BootstrapGroup(fact) => fact.is_data(),
                 ClusterOrder::AbandonGroup(group) => !map.is_placement(*group),
                 _ => false,
             },
@@ -217,21 +217,23 @@ impl PlacerAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::client::Why;
+    use crate::message::client::RefusalReason;
     use crate::message::members::ClusterCall;
     use crate::message::operator::{NoArguments, PageCall};
     use crate::placement::cluster::{GroupFact, GroupStage};
 
     #[test]
     fn only_a_voter_of_the_open_placement_group_may_call_and_only_for_events() {
-        let g0 = GroupFact { read_only: vec![NodeId(3)], ..GroupFact::founding_placement(GroupId(0), vec![NodeId(1)]) };
-        let mut map = ClusterMap::founding([], [g0, GroupFact::founding(GroupId(1), vec![NodeId(2)], Vec::new())]);
+        let g0 =
+            GroupFact { read_only: vec![NodeId(3)], ..GroupFact::bootstrap_placement(GroupId(0), vec![NodeId(1)]) };
+        let mut map = ClusterMap::bootstrap([], [g0, GroupFact::bootstrap(GroupId(1), vec![NodeId(2)], Vec::new())]);
         let admit = |map: &ClusterMap, from, group, call| {
             PlacerCall { group: GroupId(group), number: 7, call }.admit(map, NodeId(from), GroupId(1))
         };
         let close = || OperatorCall::Close(NoArguments {});
         let origin = admit(&map, 1, 0, close()).unwrap();
-        let (from, to, answer) = PlacerAnswer::to(origin, NodeId(2), &Response::refused(Why::NotLeader)).unwrap();
+        let (from, to, answer) =
+            PlacerAnswer::to(origin, NodeId(2), &Response::refused(RefusalReason::NotLeader)).unwrap();
         assert_eq!((from.group.0, to.node.0, to.group.0, answer.number), (1, 1, 0, 7));
         assert_eq!(PlacerAnswer::to(Origin { connection: 9, correlation: 7 }, NodeId(2), &answer.response), None);
 

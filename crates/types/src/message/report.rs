@@ -2,8 +2,8 @@
 //! keeps no job: each page may come from another replica. [`Reporter`](crate::stream::report::Reporter) adds them up.
 
 use crate::ids::AccountId;
-use crate::model::{Account, AccountName, Cursor, Grouping, LineKey, Selector, Turnover};
-use crate::time::{Date, Dated, Timestamp};
+use crate::model::{Account, AccountName, AccountSelector, Grouping, LineKey, ListCursor, Turnover};
+use crate::time::{Date, DateBasis, Timestamp};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 
 /// The maximum number of accounts in a [`SortedPage`]: those of a list's page, and one that tells whether more follow.
@@ -17,7 +17,7 @@ pub enum ReportCall {
     Names(u32),
     /// A page. `Moved` if the group has got or lost a shard or an account since the bookmark, `Lagging` if the replica
     /// has not reached the bookmark or the cut.
-    Page(Box<ReportQuestion>),
+    Page(Box<ReportPageRequest>),
 }
 wire_enum!(ReportCall { 1 => Names, 2 => Page });
 
@@ -44,19 +44,19 @@ impl ReportCall {
 
 /// Asks for the next page of a pass over a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct ReportQuestion {
+pub struct ReportPageRequest {
     /// The ledger.
     pub ledger: u32,
     /// The cut. It must be above the `last` that came with the bookmark.
     pub cut: Timestamp,
-    /// From this group's [`GroupNow`](super::cut::GroupNow).
-    pub bookmark: Cursor,
+    /// From this group's [`GroupPosition`](super::cut::GroupPosition).
+    pub bookmark: ListCursor,
     /// What is read.
     pub pass: ReportPass,
     /// 0 at first, then `next` of the last page. Valid on all replicas of the group.
     pub from: u64,
 }
-wire_struct!(ReportQuestion { ledger, cut, bookmark, pass, from });
+wire_struct!(ReportPageRequest { ledger, cut, bookmark, pass, from });
 
 /// What a series of pages reads.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -88,7 +88,7 @@ pub struct PostingsPass {
     /// The lines.
     pub grouping: Grouping,
     /// Which date of a posting counts.
-    pub dated: Dated,
+    pub dated: DateBasis,
     /// The start of the period, inclusive.
     pub since: Date,
     /// Its end, exclusive.
@@ -102,7 +102,7 @@ wire_struct!(PostingsPass { grouping, dated, since, until, with_later });
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SortedPass {
     /// Their names and their code.
-    pub selector: Selector,
+    pub selector: AccountSelector,
     /// Only names after this one, in the order of their bytes.
     pub after: Option<AccountName>,
     /// Only names before this one. It may fall from page to page.

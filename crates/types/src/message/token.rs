@@ -19,7 +19,7 @@ use crate::wire::tolerant::{strict, tolerant};
 /// The prefix of a token's text, with its version.
 const HEAD: &str = "drachma-session-1:";
 /// The maximum length of a text that is decoded. Enough for more groups than a cluster can have.
-const LONGEST: usize = 1 << 20;
+const MAX_LENGTH: usize = 1 << 20;
 
 /// The positions that a session has seen in each group of a cluster. They only grow.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -54,7 +54,7 @@ pub struct GroupSlot {
 /// The text is not a valid token.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("it is no session token, which is `{HEAD}` and hexadecimal digits")]
-pub struct NoToken;
+pub struct InvalidSessionToken;
 
 impl SessionToken {
     /// The token of a new session.
@@ -73,13 +73,14 @@ impl SessionToken {
     }
 
     /// Records that the session has seen this position.
-    pub fn see(&mut self, group: GroupId, slot: Slot) {
+    pub fn observe(&mut self, group: GroupId, slot: Slot) {
         let known = self.slots.entry(group).or_default();
         *known = slot.max(*known);
     }
 
-    /// Records that the session has written or read a shard in this group. Call it together with [`SessionToken::see`].
-    pub fn see_shard(&mut self, shard: ShardId, group: GroupId) {
+    /// Records that the session has written or read a shard in this group. Call it together with
+    /// [`SessionToken::observe`].
+    pub fn observe_shard(&mut self, shard: ShardId, group: GroupId) {
         self.shards.insert((shard, group));
     }
 
@@ -89,20 +90,21 @@ impl SessionToken {
         all.map(|(_, other)| *other).filter(move |other| *other != group)
     }
 
-    /// Whether the session must [see](SessionToken::see) the current position of `group` before it reads a shard there.
+    /// Whether the session must [see](SessionToken::observe) the current position of `group` before it reads a shard
+    /// there.
     pub fn needs_position(&self, shard: ShardId, group: GroupId) -> bool {
         self.others(shard, group).next().is_some()
     }
 
     /// Records that such a read has found the shard in `group`. `before` is the token from before the position was
     /// requested: what the session has seen elsewhere since then is not covered.
-    pub fn settle(&mut self, shard: ShardId, group: GroupId, before: &SessionToken) {
+    pub fn confirm_shard(&mut self, shard: ShardId, group: GroupId, before: &SessionToken) {
         for other in before.others(shard, group) {
             if self.slot(other) == before.slot(other) {
                 self.shards.remove(&(shard, other));
             }
         }
-        self.see_shard(shard, group);
+        self.observe_shard(shard, group);
     }
 }
 
@@ -118,16 +120,16 @@ impl fmt::Display for SessionToken {
 }
 
 impl FromStr for SessionToken {
-    type Err = NoToken;
+    type Err = InvalidSessionToken;
 
-    fn from_str(text: &str) -> Result<SessionToken, NoToken> {
-        let digits = text.strip_prefix(HEAD).filter(|digits| digits.len() <= LONGEST).ok_or(NoToken)?;
-        let bytes = from_hex(digits).ok_or(NoToken)?;
-        let body: TokenBody = from_slice(&bytes).map_err(|_| NoToken)?;
+    fn from_str(text: &str) -> Result<SessionToken, InvalidSessionToken> {
+        let digits = text.strip_prefix(HEAD).filter(|digits| digits.len() <= MAX_LENGTH).ok_or(InvalidSessionToken)?;
+        let bytes = from_hex(digits).ok_or(InvalidSessionToken)?;
+        let body: TokenBody = from_slice(&bytes).map_err(|_| InvalidSessionToken)?;
         if !body.slots.is_sorted_by(|one, next| one.group < next.group)
             || !body.shards.is_sorted_by(|one, next| one < next)
         {
-            return Err(NoToken);
+            return Err(InvalidSessionToken);
         }
         let slots = body.slots.into_iter().map(|known| (known.group, known.slot)).collect();
         Ok(SessionToken { cluster: body.cluster, slots, shards: body.shards.into_iter().collect() })
@@ -140,8 +142,8 @@ mod tests {
 
     fn token() -> SessionToken {
         let mut token = SessionToken::new(ClusterId(0x1234_5678_9abc_def0_1234_5678_9abc_def0));
-        token.see(GroupId(3), Slot(300));
-        token.see(GroupId(1), Slot(7));
+        token.observe(GroupId(3), Slot(300));
+        token.observe(GroupId(1), Slot(7));
         token
     }
 
@@ -158,7 +160,7 @@ mod tests {
     #[test]
     fn it_only_grows() {
         let mut token = token();
-        token.see(GroupId(3), Slot(299));
+        token.observe(GroupId(3), Slot(299));
         assert_eq!((token.slot(GroupId(3)), token.slot(GroupId(2))), (Slot(300), Slot(0)));
     }
 
@@ -176,9 +178,9 @@ mod tests {
             &unsorted,
             &doubled,
         ] {
-            assert_eq!(bad.parse::<SessionToken>(), Err(NoToken), "{bad}");
+            assert_eq!(bad.parse::<SessionToken>(), Err(InvalidSessionToken), "{bad}");
         }
-        assert_eq!(format!("{good}00").parse::<SessionToken>(), Err(NoToken));
+        assert_eq!(format!("{good}00").parse::<SessionToken>(), Err(InvalidSessionToken));
     }
 
     #[test]
@@ -186,15 +188,15 @@ mod tests {
         let shard = ShardId(5);
         let [g1, g2] = [1, 2].map(GroupId);
         let mut token = SessionToken::new(ClusterId(1));
-        token.see_shard(shard, g1);
+        token.observe_shard(shard, g1);
         assert!(!token.needs_position(shard, g1) && !token.needs_position(ShardId(6), g2));
         let before: SessionToken = token.to_string().parse().unwrap();
         assert!(before.needs_position(shard, g2));
         let mut meanwhile = token.clone();
-        token.settle(shard, g2, &before);
+        token.confirm_shard(shard, g2, &before);
         assert!(!token.needs_position(shard, g2) && token.needs_position(shard, g1));
-        meanwhile.see(g1, Slot(9)); // The shard has come back, and the session has written there.
-        meanwhile.settle(shard, g2, &before);
+        meanwhile.observe(g1, Slot(9)); // The shard has come back, and the session has written there.
+        meanwhile.confirm_shard(shard, g2, &before);
         assert!(meanwhile.needs_position(shard, g2));
     }
 }

@@ -7,12 +7,12 @@
 
 use bytes::Bytes;
 
-use crate::ids::{Attempt, BundleId, GroupId, NodeId, ShardId, Slot, Term, TxnId};
+use crate::ids::{Attempt, BundleId, GroupId, NodeId, ShardGeneration, ShardId, Slot, TxnId};
 use crate::message::address::Address;
 use crate::message::moves::MoveMessage;
 use crate::message::placer::{PlacerAnswer, PlacerCall};
 use crate::model::{OperationReply, Outcome, Reason, Rejection};
-use crate::placement::guests::GuestList;
+use crate::placement::account_locations::MovedAccountList;
 use crate::time::{Date, Moment, Timestamp};
 use crate::wal::lineage::{Lineage, LogMark};
 use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
@@ -65,9 +65,9 @@ pub enum TxnMessage {
     Answer(Box<PlacerAnswer>),
     /// Coordinator, whether it leads or not, to another one: asks for the moved accounts of shards. Repeated until they
     /// have arrived.
-    AskGuests(AskGuests),
+    AskGuests(MovedAccountsRequest),
     /// Coordinator: the moved accounts of a shard of its group.
-    Guests(GuestList),
+    Guests(MovedAccountList),
     /// Coordinator: many `Prepare` and `Resolve` messages.
     TxnBundle(TxnBundle),
     /// Participant: many `Vote` and `Resolved` messages.
@@ -82,7 +82,7 @@ wire_enum!(TxnMessage {
 
 impl TxnMessage {
     /// The group on whose behalf the message is sent. Only the home of an attempt asks for votes, and decides.
-    pub fn speaks_for(&self) -> GroupId {
+    pub fn sender_group(&self) -> GroupId {
         match self {
             TxnMessage::Prepare(message) => message.attempt.home,
             TxnMessage::Vote(message) => message.group,
@@ -96,7 +96,7 @@ impl TxnMessage {
             TxnMessage::BundleVote(message) => message.id.target,
             TxnMessage::BundleEnd(message) => message.id.home,
             TxnMessage::BundleEnded(message) => message.id.target,
-            TxnMessage::Move(message) => message.speaks_for(),
+            TxnMessage::Move(message) => message.sender_group(),
             TxnMessage::Ping(message) => message.group,
             TxnMessage::Relay(message) => message.from.group,
             TxnMessage::LogPosition(message) => message.group,
@@ -171,22 +171,22 @@ pub struct Reminder {
     /// The entries; `None` if the sender knows of none.
     pub mark: Option<LogMark>,
     /// Whether the sender asks for a reminder in return.
-    pub is_question: bool,
+    pub wants_reply: bool,
 }
-wire_struct!(Reminder { group, mark, is_question });
+wire_struct!(Reminder { group, mark, wants_reply });
 
 /// Maximum number of shards in an [`AskGuests`].
-pub const ASKED_LISTS_LIMIT: usize = 16;
+pub const REQUESTED_LISTS_LIMIT: usize = 16;
 
 /// Asks a node of their owner for the moved accounts of some shards.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct AskGuests {
+pub struct MovedAccountsRequest {
     /// The group that asks.
     pub group: GroupId,
     /// The shards, each with the minimum generation that the sender needs.
-    pub shards: Vec<(ShardId, Term)>,
+    pub shards: Vec<(ShardId, ShardGeneration)>,
 }
-wire_struct!(AskGuests { group, shards });
+wire_struct!(MovedAccountsRequest { group, shards });
 
 /// A vote on a `Prepare`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -266,7 +266,7 @@ wire_struct!(Redirect { group, leader, no_quorum });
 
 /// Why a group has not prepared its side of a transfer in a bundle.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Refusal {
+pub enum BundleRefusal {
     /// The id has this outcome already, with the same content.
     Known(Outcome),
     /// The current state does not allow the transfer; the rejection is final.
@@ -282,7 +282,7 @@ pub enum Refusal {
 }
 
 /// The refusals of a group, by the index of the transfer, in ascending order.
-pub type Refusals = Vec<(u32, Refusal)>;
+pub type BundleRefusals = Vec<(u32, BundleRefusal)>;
 
 /// The votes of a group on a bundle.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -292,7 +292,7 @@ pub struct BundleVote {
     /// When the votes were given.
     pub at: Moment,
     /// The transfers that it has not prepared. It holds what all others need until the home decides.
-    pub refused: Refusals,
+    pub refused: BundleRefusals,
 }
 wire_struct!(BundleVote { id, at, refused });
 
@@ -337,7 +337,7 @@ pub struct ProbeReply {
 wire_struct!(ProbeReply { group, missing, bundles });
 
 mod refusal {
-    use super::Refusal;
+    use super::BundleRefusal;
     use crate::model::{Outcome, Reason};
     use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 
@@ -349,16 +349,16 @@ mod refusal {
     }
 
     // 64 and above are special, and anything else is the tag of a reason.
-    impl Encode for Refusal {
+    impl Encode for BundleRefusal {
         fn encode(&self, out: &mut Vec<u8>) {
             match self {
-                Refusal::No(reason) => reason.encode(out),
-                Refusal::Busy => 64u8.encode(out),
-                Refusal::Later => 65u8.encode(out),
-                Refusal::Known(Outcome::Committed) => 66u8.encode(out),
-                Refusal::Moved => 67u8.encode(out),
-                Refusal::Denied => 68u8.encode(out),
-                Refusal::Known(Outcome::Rejected(reason)) => {
+                BundleRefusal::No(reason) => reason.encode(out),
+                BundleRefusal::Busy => 64u8.encode(out),
+                BundleRefusal::Later => 65u8.encode(out),
+                BundleRefusal::Known(Outcome::Committed) => 66u8.encode(out),
+                BundleRefusal::Moved => 67u8.encode(out),
+                BundleRefusal::Denied => 68u8.encode(out),
+                BundleRefusal::Known(Outcome::Rejected(reason)) => {
                     let tag = Reason::ALL.iter().find(|(known, _)| known == reason).map_or(0, |(_, tag)| *tag);
                     (KNOWN + tag).encode(out);
                 }
@@ -366,16 +366,16 @@ mod refusal {
         }
     }
 
-    impl Decode for Refusal {
-        fn decode(reader: &mut Reader<'_>) -> Result<Refusal, DecodeError> {
+    impl Decode for BundleRefusal {
+        fn decode(reader: &mut Reader<'_>) -> Result<BundleRefusal, DecodeError> {
             match reader.uint()? {
-                64 => Ok(Refusal::Busy),
-                65 => Ok(Refusal::Later),
-                66 => Ok(Refusal::Known(Outcome::Committed)),
-                67 => Ok(Refusal::Moved),
-                68 => Ok(Refusal::Denied),
-                tag if tag >= KNOWN => Ok(Refusal::Known(Outcome::Rejected(reason(tag - KNOWN)?))),
-                tag => Ok(Refusal::No(reason(tag)?)),
+                64 => Ok(BundleRefusal::Busy),
+                65 => Ok(BundleRefusal::Later),
+                66 => Ok(BundleRefusal::Known(Outcome::Committed)),
+                67 => Ok(BundleRefusal::Moved),
+                68 => Ok(BundleRefusal::Denied),
+                tag if tag >= KNOWN => Ok(BundleRefusal::Known(Outcome::Rejected(reason(tag - KNOWN)?))),
+                tag => Ok(BundleRefusal::No(reason(tag)?)),
             }
         }
     }

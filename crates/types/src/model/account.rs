@@ -6,7 +6,7 @@ use crate::ids::{AccountId, TransferId};
 use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct, wire_tags};
 
-use super::terms::Terms;
+use super::controls::AccountControls;
 
 /// The maximum number of ledgers in which a group ever has accounts. Its totals, and the seal of a shard that moves,
 /// have a row for each, and must fit a frame.
@@ -22,7 +22,8 @@ pub struct Flags(u8);
 impl Flags {
     /// No rule.
     pub const NONE: Flags = Flags(0);
-    /// No debit takes the balance below its *floor*: zero, less the [overdraft limit](Terms::overdraft_limit).
+    /// No debit takes the balance below its *floor*: zero, less the [overdraft
+    /// limit](AccountControls::overdraft_limit).
     pub const DEBITS_MUST_NOT_EXCEED_CREDITS: Flags = Flags(1);
     /// The balance never rises above zero.
     pub const CREDITS_MUST_NOT_EXCEED_DEBITS: Flags = Flags(2);
@@ -48,8 +49,8 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
-    /// Whether an account with these rules may have an [overdraft limit](Terms::overdraft_limit): it has a floor, and
-    /// no ceiling. One with both rules must stay at zero.
+    /// Whether an account with these rules may have an [overdraft limit](AccountControls::overdraft_limit): it has a
+    /// floor, and no ceiling. One with both rules must stay at zero.
     pub const fn allows_limit(self) -> bool {
         self.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && !self.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS)
     }
@@ -60,7 +61,7 @@ impl Flags {
     }
 
     /// The set with these [bits](Flags::bits).
-    pub const fn of_bits(bits: u8) -> Flags {
+    pub const fn from_bits(bits: u8) -> Flags {
         Flags(bits)
     }
 }
@@ -119,7 +120,7 @@ impl NewAccount {
 
     /// Whether an existing account matches this request. Ignores whether it is closed, because that may have changed
     /// before a retry.
-    pub fn is(&self, account: &Account) -> bool {
+    pub fn matches(&self, account: &Account) -> bool {
         let Account { id, ledger, code, flags, user_data_128, user_data_64, user_data_32, .. } = *account;
         let rules = |new: NewAccount| NewAccount { flags: new.flags.without(Flags::CLOSED), ..new };
         rules(*self) == rules(NewAccount { id, ledger, code, flags, user_data_128, user_data_64, user_data_32 })
@@ -152,7 +153,7 @@ pub struct Account {
     /// The sum of all posted credits.
     pub credits_posted: u128,
     /// Its overdraft limit and its freeze.
-    pub terms: Terms,
+    pub controls: AccountControls,
 }
 wire_struct!(Account {
     id,
@@ -166,7 +167,7 @@ wire_struct!(Account {
     debits_posted,
     credits_pending,
     credits_posted;
-    terms,
+    controls,
 });
 
 impl From<NewAccount> for Account {
@@ -240,15 +241,15 @@ impl Account {
 
     /// The greatest [overdraft](Account::overdraft) that the next transaction may leave without force. An account that
     /// is below its floor may stay there, but not sink.
-    pub fn greatest_overdraft(&self) -> u128 {
-        self.overdraft().max(self.terms.overdraft_limit)
+    pub fn max_overdraft(&self) -> u128 {
+        self.overdraft().max(self.controls.overdraft_limit)
     }
 
     /// The [available](Account::available) amount plus the overdraft limit. Below zero if the account is below its
     /// floor.
     pub fn spendable(&self) -> Balance {
         let Balance { negative, magnitude } = self.available();
-        let limit = self.terms.overdraft_limit;
+        let limit = self.controls.overdraft_limit;
         if negative { Balance::of(limit, magnitude) } else { Balance::of(magnitude.saturating_add(limit), 0) }
     }
 }

@@ -6,13 +6,13 @@ use crate::ids::{AccountId, TxnId};
 use crate::time::Moment;
 use crate::wire::codec::{from_slice, wire_enum, wire_struct, wire_tags};
 
+use super::controls::AppliedUpdate;
 use super::digest::ContentDigest;
 use super::grant::UserName;
 use super::key::{Key, Value};
 use super::outcome::Outcome;
 use super::pending::PendingTransfer;
-use super::record::{Blame, Record};
-use super::terms::Updated;
+use super::record::{Record, RejectionCause};
 use super::transfer::{Sides, Transfer};
 use super::transition::Transition;
 
@@ -28,23 +28,23 @@ pub struct Change {
     /// update, [the ledger's managers](super::Updated::shows_author_to) do, too.
     pub by: Option<UserName>,
     /// The content of the row.
-    pub what: Changed,
+    pub what: ChangeContent,
 }
 wire_struct!(Change { at, txn, by, what });
 
 /// The content of a [`Change`].
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Changed {
+pub enum ChangeContent {
     /// A transfer was posted.
     Posted(Posting),
     /// The transaction has its outcome, or an operation in it that has an id of its own.
-    Outcome(Box<Decided>),
+    Outcome(Box<OutcomeChange>),
     /// An account was created, updated, closed or reopened, or a pending transfer began or ended.
     Transition(Box<Transition>),
     /// A key has a new value, or none.
     Key((Key, Option<Value>)),
 }
-wire_enum!(Changed { 1 => Posted, 2 => Outcome, 3 => Transition, 4 => Key });
+wire_enum!(ChangeContent { 1 => Posted, 2 => Outcome, 3 => Transition, 4 => Key });
 
 /// A posted transfer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -72,7 +72,7 @@ wire_tags!(PostingKind { 1 => Alone, 2 => Recorded, 3 => Within });
 
 /// The outcome of an id or a name.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Decided {
+pub struct OutcomeChange {
     /// The id: that of the transaction, or of an operation in it.
     pub id: TxnId,
     /// The outcome; never `IdConflict`.
@@ -80,15 +80,15 @@ pub struct Decided {
     /// The digest of the content; `None` if the outcome applies to any content, as a cancellation does.
     pub digest: Option<ContentDigest>,
     /// For a rejection: its cause, unless it has no single one.
-    pub blame: Option<Blame>,
+    pub blame: Option<RejectionCause>,
     /// For a name: its encoded [`Record`].
     pub record: Option<Bytes>,
 }
-wire_struct!(Decided { id, outcome, digest, blame, record });
+wire_struct!(OutcomeChange { id, outcome, digest, blame, record });
 
-impl Decided {
+impl OutcomeChange {
     /// The record of the name, if it is one.
-    pub fn decoded(&self) -> Option<Record> {
+    pub fn decode_record(&self) -> Option<Record> {
         from_slice(self.record.as_ref()?).ok()
     }
 }
@@ -98,43 +98,45 @@ impl Change {
     pub fn bytes(&self) -> usize {
         size_of::<Change>()
             + match &self.what {
-                Changed::Posted(_) => 0,
-                Changed::Outcome(decided) => size_of::<Decided>() + decided.record.as_ref().map_or(0, Bytes::len),
-                Changed::Transition(_) => size_of::<Transition>(),
-                Changed::Key((key, value)) => {
+                ChangeContent::Posted(_) => 0,
+                ChangeContent::Outcome(decided) => {
+                    size_of::<OutcomeChange>() + decided.record.as_ref().map_or(0, Bytes::len)
+                }
+                ChangeContent::Transition(_) => size_of::<Transition>(),
+                ChangeContent::Key((key, value)) => {
                     key.as_bytes().len() + value.as_ref().map_or(0, |value| value.as_bytes().len())
                 }
             }
     }
 }
 
-impl Changed {
+impl ChangeContent {
     /// The update of an account, if it is one.
-    pub fn updated(&self) -> Option<&Updated> {
-        let Changed::Transition(transition) = self else { return None };
+    pub fn updated(&self) -> Option<&AppliedUpdate> {
+        let ChangeContent::Transition(transition) = self else { return None };
         if let Transition::Updated(updated) = &**transition { Some(updated) } else { None }
     }
 
     /// The accounts that it changes, if any. Both are the same unless it is a posting or a hold.
     pub fn accounts(&self) -> Option<[AccountId; 2]> {
         match self {
-            Changed::Posted(posting) => Some([posting.transfer.debit, posting.transfer.credit]),
-            Changed::Transition(transition) => Some(transition.accounts()),
-            Changed::Outcome(_) | Changed::Key(_) => None,
+            ChangeContent::Posted(posting) => Some([posting.transfer.debit, posting.transfer.credit]),
+            ChangeContent::Transition(transition) => Some(transition.accounts()),
+            ChangeContent::Outcome(_) | ChangeContent::Key(_) => None,
         }
     }
 
     /// The hold that it begins or ends, if any.
     pub fn hold(&self) -> Option<&PendingTransfer> {
-        let Changed::Transition(transition) = self else { return None };
+        let ChangeContent::Transition(transition) = self else { return None };
         if let Transition::Hold(hold) = &**transition { Some(hold) } else { None }
     }
 
     /// The transfer of a posting or a hold, and the row's sides.
-    pub fn sided(&self) -> Option<(&Transfer, Sides)> {
+    pub fn transfer_and_sides(&self) -> Option<(&Transfer, Sides)> {
         match self {
-            Changed::Posted(posting) => Some((&posting.transfer, posting.sides)),
-            Changed::Transition(transition) => match &**transition {
+            ChangeContent::Posted(posting) => Some((&posting.transfer, posting.sides)),
+            ChangeContent::Transition(transition) => match &**transition {
                 Transition::Hold(hold) => Some((&hold.transfer, hold.sides)),
                 _ => None,
             },
@@ -188,14 +190,14 @@ impl ChangeFilter {
 
     /// Whether it selects a row for its own sake. Only a record says what a rejected transaction was about, so a
     /// rejected id has no ledger and no code, and only its first account.
-    pub fn selects(&self, row: &Changed) -> bool {
+    pub fn selects(&self, row: &ChangeContent) -> bool {
         match row {
-            Changed::Key((key, _)) => self.keys.as_ref().is_some_and(|prefix| key.as_bytes().starts_with(prefix)),
+            ChangeContent::Key((key, _)) => self.keys.as_ref().is_some_and(|prefix| key.as_bytes().starts_with(prefix)),
             _ if self.has_whole_ledger() => true,
-            Changed::Posted(Posting { transfer, .. }) => {
+            ChangeContent::Posted(Posting { transfer, .. }) => {
                 self.has(Some(transfer.ledger), &[transfer.debit, transfer.credit], Some(transfer.code))
             }
-            Changed::Transition(transition) => {
+            ChangeContent::Transition(transition) => {
                 let code = match &**transition {
                     Transition::Created((new, _)) => Some(new.code),
                     Transition::Hold(hold) => Some(hold.transfer.code),
@@ -203,9 +205,9 @@ impl ChangeFilter {
                 };
                 self.has(Some(transition.ledger()), &transition.accounts(), code)
             }
-            Changed::Outcome(decided) if decided.outcome == Outcome::Committed => false,
-            Changed::Outcome(decided) => {
-                let Some(Record { ledgers, operations, .. }) = decided.decoded() else {
+            ChangeContent::Outcome(decided) if decided.outcome == Outcome::Committed => false,
+            ChangeContent::Outcome(decided) => {
+                let Some(Record { ledgers, operations, .. }) = decided.decode_record() else {
                     return self.has(None, &[decided.id.first], None);
                 };
                 let subjects = operations.iter().flat_map(|(_, operation)| operation.subjects()).flatten();

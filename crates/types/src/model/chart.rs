@@ -96,25 +96,25 @@ impl Decode for Pattern {
 
 /// Selects accounts by name and code. An account must match each criterion that is set.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Selector {
+pub struct AccountSelector {
     /// A matching name. An account without a name matches no pattern.
     pub pattern: Option<Pattern>,
     /// This code.
     pub code: Option<u16>,
 }
-wire_struct!(Selector { pattern, code });
+wire_struct!(AccountSelector { pattern, code });
 
 fn has_name(pattern: Option<&Pattern>, name: Option<&str>) -> bool {
     pattern.is_none_or(|pattern| name.is_some_and(|name| pattern.matches(name)))
 }
 
-impl Selector {
+impl AccountSelector {
     /// Whether it selects an account with this name and this code.
     pub fn selects(&self, name: Option<&str>, code: u16) -> bool {
         self.code.is_none_or(|wanted| wanted == code) && has_name(self.pattern.as_ref(), name)
     }
 
-    fn covers(&self, other: &Selector) -> bool {
+    fn covers(&self, other: &AccountSelector) -> bool {
         let covers = |own: &Pattern| other.pattern.as_ref().is_some_and(|pattern| own.covers(pattern));
         (self.code.is_none() || self.code == other.code) && self.pattern.as_ref().is_none_or(covers)
     }
@@ -162,13 +162,13 @@ pub struct ChartLine {
     /// Its type.
     pub kind: AccountType,
     /// Its accounts, apart from those of earlier lines.
-    pub selector: Selector,
+    pub selector: AccountSelector,
 }
 wire_struct!(ChartLine { label, kind, selector });
 
 impl ChartLine {
     /// The invalid field and its problem, if there is one.
-    fn fault(&self, earlier: &[ChartLine]) -> Option<(&'static str, String)> {
+    fn validation_error(&self, earlier: &[ChartLine]) -> Option<(&'static str, String)> {
         let ChartLine { label, selector, .. } = self;
         Some(if label.trim().is_empty() || label.len() > LABEL_LIMIT || label.contains(char::is_control) {
             ("label", format!("a label has 1 to {LABEL_LIMIT} bytes, and no control characters"))
@@ -176,7 +176,7 @@ impl ChartLine {
             ("label", format!("`{UNASSIGNED}` is the label of the accounts that match no line; choose another one"))
         } else if earlier.iter().any(|line| line.label == *label) {
             ("label", format!("an earlier line has the label `{label}`, too"))
-        } else if *selector == Selector::default() {
+        } else if *selector == AccountSelector::default() {
             ("match", format!("`{label}` needs `match` or `code`; `*` matches every name"))
         } else {
             let first = &earlier.iter().find(|line| line.selector.covers(selector))?.label;
@@ -214,7 +214,7 @@ impl Chart {
             return Err(ChartError { field: "/lines".to_owned(), problem });
         }
         for (index, line) in lines.iter().enumerate() {
-            if let Some((member, problem)) = line.fault(&lines[..index]) {
+            if let Some((member, problem)) = line.validation_error(&lines[..index]) {
                 return Err(ChartError { field: format!("/lines/{index}/{member}"), problem });
             }
         }
@@ -254,7 +254,7 @@ impl Chart {
 
 /// How a report groups accounts into lines.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum By {
+pub enum GroupBy {
     /// The lines of the ledger's chart.
     Chart,
     /// The codes of accounts.
@@ -264,23 +264,23 @@ pub enum By {
     Name(u8),
 }
 
-impl Encode for By {
+impl Encode for GroupBy {
     fn encode(&self, out: &mut Vec<u8>) {
         let pair: (u8, u8) = match *self {
-            By::Chart => (1, 0),
-            By::Code => (2, 0),
-            By::Name(depth) => (3, depth),
+            GroupBy::Chart => (1, 0),
+            GroupBy::Code => (2, 0),
+            GroupBy::Name(depth) => (3, depth),
         };
         pair.encode(out);
     }
 }
 
-impl Decode for By {
-    fn decode(reader: &mut Reader<'_>) -> Result<By, DecodeError> {
+impl Decode for GroupBy {
+    fn decode(reader: &mut Reader<'_>) -> Result<GroupBy, DecodeError> {
         match <(u8, u8)>::decode(reader)? {
-            (1, 0) => Ok(By::Chart),
-            (2, 0) => Ok(By::Code),
-            (3, depth @ 1..) => Ok(By::Name(depth)),
+            (1, 0) => Ok(GroupBy::Chart),
+            (2, 0) => Ok(GroupBy::Code),
+            (3, depth @ 1..) => Ok(GroupBy::Name(depth)),
             _ => Err(DecodeError::Expected("a chart, codes, or names with a depth")),
         }
     }
@@ -339,11 +339,11 @@ impl Decode for LineKey {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Grouping {
     /// How accounts are grouped into lines.
-    pub by: By,
+    pub by: GroupBy,
     /// Only the accounts with a matching name.
     pub pattern: Option<Pattern>,
     /// The lines of the chart, if `by` or `only` needs them; at most [`CHART_LIMIT`].
-    pub chart: Vec<Selector>,
+    pub chart: Vec<AccountSelector>,
     /// Only the accounts of the chart's line with this index. The index after the last stands for those of no line.
     pub only: Option<u8>,
 }
@@ -366,7 +366,7 @@ impl Decode for Grouping {
 impl Grouping {
     /// Whether the line of an account may depend on its name.
     pub fn needs_names(&self) -> bool {
-        matches!(self.by, By::Name(_))
+        matches!(self.by, GroupBy::Name(_))
             || self.pattern.is_some()
             || self.chart.iter().any(|selector| selector.pattern.is_some())
     }
@@ -390,9 +390,9 @@ impl Grouping {
             LineKey::Name(end.map_or(name, |(end, _)| &name[..end]))
         };
         let line = match self.by {
-            By::Chart => index.map(|index| LineKey::Chart(index as u8)),
-            By::Code => Some(LineKey::Code(code)),
-            By::Name(depth) => name.map(|name| cut(name, depth)),
+            GroupBy::Chart => index.map(|index| LineKey::Chart(index as u8)),
+            GroupBy::Code => Some(LineKey::Code(code)),
+            GroupBy::Name(depth) => name.map(|name| cut(name, depth)),
         };
         Some(line.unwrap_or(LineKey::Unassigned))
     }
@@ -462,9 +462,9 @@ mod tests {
     }
 
     /// `customer:*`, `#2`, or `customer:*#2`.
-    fn selector(text: &str) -> Selector {
+    fn selector(text: &str) -> AccountSelector {
         let (name, code) = text.split_once('#').unwrap_or((text, ""));
-        Selector { pattern: name.parse().ok(), code: code.parse().ok() }
+        AccountSelector { pattern: name.parse().ok(), code: code.parse().ok() }
     }
 
     fn chart(lines: &[(&str, &str)]) -> Result<Chart, String> {
@@ -533,12 +533,12 @@ mod tests {
             accounts.map(|(name, code)| grouping.line_of(name, code))
         };
         let [first, second] = [0, 1].map(LineKey::Chart);
-        assert_eq!(lines(By::Chart, "", None), [first, second, Unassigned, second, Unassigned].map(Some));
+        assert_eq!(lines(GroupBy::Chart, "", None), [first, second, Unassigned, second, Unassigned].map(Some));
         assert_eq!(
-            lines(By::Name(2), "", None),
+            lines(GroupBy::Name(2), "", None),
             [Name("a:b"), Name("a:x"), Name("z"), Unassigned, Unassigned].map(Some)
         );
-        assert_eq!(lines(By::Name(1), "a*", Some(1)), [None, Some(Name("a")), None, None, None]);
-        assert_eq!(lines(By::Code, "", Some(2)), [None, None, Some(Code(1)), None, Some(Code(3))]);
+        assert_eq!(lines(GroupBy::Name(1), "a*", Some(1)), [None, Some(Name("a")), None, None, None]);
+        assert_eq!(lines(GroupBy::Code, "", Some(2)), [None, None, Some(Code(1)), None, Some(Code(3))]);
     }
 }

@@ -7,7 +7,8 @@
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::{
-    Account, Change, Changed, Decided, Flags, Key, PendingState, PendingTransfer, Sides, Terms, Transition, Value,
+    Account, AccountControls, Change, ChangeContent, Flags, Key, OutcomeChange, PendingState, PendingTransfer, Sides,
+    Transition, Value,
 };
 use crate::ids::{AccountId, TxnId};
 use crate::time::Moment;
@@ -27,7 +28,7 @@ wire_struct!(Checksums { accounts, holds, outcomes });
 
 /// The mutable fields of an account.
 #[derive(Clone, Copy)]
-enum Part {
+enum AccountField {
     DebitsPosted,
     CreditsPosted,
     DebitsPending,
@@ -43,16 +44,19 @@ fn hash(value: &impl Encode) -> u128 {
 }
 
 /// The weight is odd, so no amount vanishes.
-fn weighted(account: AccountId, part: Part, amount: u128) -> u128 {
+fn weighted(account: AccountId, part: AccountField, amount: u128) -> u128 {
     let weight = || xxhash_rust::xxh3::xxh3_128_with_seed(&account.0.to_be_bytes(), part as u64) | 1;
     if amount == 0 { 0 } else { weight().wrapping_mul(amount) }
 }
 
 /// Zero for the default, so that the checks in earlier backups stay right.
-fn of_terms(account: AccountId, Terms { overdraft_limit, frozen, closed_before }: Terms) -> u128 {
-    weighted(account, Part::OverdraftLimit, overdraft_limit)
-        .wrapping_add(weighted(account, Part::Frozen, frozen as u128))
-        .wrapping_add(weighted(account, Part::ClosedBefore, closed_before.0.into()))
+fn of_controls(
+    account: AccountId,
+    AccountControls { overdraft_limit, frozen, closed_before }: AccountControls,
+) -> u128 {
+    weighted(account, AccountField::OverdraftLimit, overdraft_limit)
+        .wrapping_add(weighted(account, AccountField::Frozen, frozen as u128))
+        .wrapping_add(weighted(account, AccountField::ClosedBefore, closed_before.0.into()))
 }
 
 impl Checksums {
@@ -68,13 +72,13 @@ impl Checksums {
         let Account { id, ledger, code, flags, user_data_128, user_data_64, user_data_32, .. } = *account;
         let fixed = ((id, ledger, code), flags.without(Flags::CLOSED), (user_data_128, user_data_64, user_data_32));
         let parts = [
-            (Part::DebitsPosted, account.debits_posted),
-            (Part::CreditsPosted, account.credits_posted),
-            (Part::DebitsPending, account.debits_pending),
-            (Part::CreditsPending, account.credits_pending),
-            (Part::Closed, flags.has(Flags::CLOSED).into()),
+            (AccountField::DebitsPosted, account.debits_posted),
+            (AccountField::CreditsPosted, account.credits_posted),
+            (AccountField::DebitsPending, account.debits_pending),
+            (AccountField::CreditsPending, account.credits_pending),
+            (AccountField::Closed, flags.has(Flags::CLOSED).into()),
         ];
-        let sum = self.accounts.wrapping_add(hash(&fixed)).wrapping_add(of_terms(id, account.terms));
+        let sum = self.accounts.wrapping_add(hash(&fixed)).wrapping_add(of_controls(id, account.controls));
         self.accounts = parts.into_iter().fold(sum, |sum, (part, amount)| sum.wrapping_add(weighted(id, part, amount)));
     }
 
@@ -88,31 +92,31 @@ impl Checksums {
     }
 
     /// Subtracts the effect of a row, which gives the digests of the state without it.
-    pub fn take_back(&mut self, row: &Change) {
+    pub fn undo(&mut self, row: &Change) {
         let mut effect = Checksums::default();
         let mut is_undone = false;
-        let mut parts = [Part::DebitsPosted, Part::CreditsPosted];
+        let mut parts = [AccountField::DebitsPosted, AccountField::CreditsPosted];
         match &row.what {
-            Changed::Posted(_) | Changed::Key(_) => {}
-            Changed::Outcome(decided) => effect.outcomes = of_outcome(row.at, row.txn, decided),
-            Changed::Transition(transition) => match &**transition {
+            ChangeContent::Posted(_) | ChangeContent::Key(_) => {}
+            ChangeContent::Outcome(decided) => effect.outcomes = of_outcome(row.at, row.txn, decided),
+            ChangeContent::Transition(transition) => match &**transition {
                 Transition::Created((new, _)) => effect.add_account(&(*new).into()),
                 Transition::Switched(switch) => {
-                    effect.accounts = weighted(switch.account, Part::Closed, 1);
+                    effect.accounts = weighted(switch.account, AccountField::Closed, 1);
                     is_undone = !switch.is_closed;
                 }
                 Transition::Updated(update) => {
-                    let before = of_terms(update.account, update.before);
-                    effect.accounts = of_terms(update.account, update.after).wrapping_sub(before);
+                    let before = of_controls(update.account, update.before);
+                    effect.accounts = of_controls(update.account, update.after).wrapping_sub(before);
                 }
                 Transition::Hold(hold) => {
                     effect.add_hold(hold);
-                    parts = [Part::DebitsPending, Part::CreditsPending];
+                    parts = [AccountField::DebitsPending, AccountField::CreditsPending];
                     is_undone = hold.state != PendingState::Open;
                 }
             },
         }
-        if let Some((transfer, sides)) = row.what.sided() {
+        if let Some((transfer, sides)) = row.what.transfer_and_sides() {
             let amount = |other| if sides == other { 0 } else { transfer.amount };
             let debit = weighted(transfer.debit, parts[0], amount(Sides::Credit));
             effect.accounts = debit.wrapping_add(weighted(transfer.credit, parts[1], amount(Sides::Debit)));
@@ -126,7 +130,11 @@ impl Checksums {
 }
 
 /// The digest of an outcome in the transaction `txn`, with its record.
-pub fn of_outcome(at: Moment, txn: TxnId, Decided { id, outcome, digest, blame, record }: &Decided) -> u128 {
+pub fn of_outcome(
+    at: Moment,
+    txn: TxnId,
+    OutcomeChange { id, outcome, digest, blame, record }: &OutcomeChange,
+) -> u128 {
     let record = record.as_ref().map_or(0, |record| of_record(record));
     hash(&((at, txn, id), (outcome, digest, blame))).wrapping_add(record)
 }

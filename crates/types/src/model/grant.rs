@@ -27,7 +27,7 @@ pub const BOUNDS_LIMIT: usize = 64;
 pub const DEFAULT_MAX_AMOUNT: u128 = 1 << 88;
 
 /// A manager may use the reserve of a shared resource while it holds at most the limit divided by this number.
-const FREEZE_PARTS: usize = 2048;
+const FREEZE_SHARE_DIVISOR: usize = 2048;
 
 /// The name of a user: a DNS label in lower case, because it is part of the name in a certificate.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -109,7 +109,7 @@ impl UserRole {
         UserRole::Backup,
     ];
     /// The roles that give rights in data groups.
-    pub const OF_DATA: [UserRole; 6] = [
+    pub const DATA_ROLES: [UserRole; 6] = [
         UserRole::Reader,
         UserRole::Poster,
         UserRole::Manager,
@@ -119,7 +119,7 @@ impl UserRole {
     ];
 
     /// The role's name in the access list.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             UserRole::Reader => "reader",
             UserRole::Poster => "poster",
@@ -153,14 +153,14 @@ impl FromStr for UserRole {
     fn from_str(word: &str) -> Result<UserRole, &'static str> {
         UserRole::ALL
             .into_iter()
-            .find(|role| role.word() == word)
+            .find(|role| role.as_str() == word)
             .ok_or("reader, poster, manager, operator, importer, forcer, backup or admin")
     }
 }
 
 impl fmt::Display for UserRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
@@ -323,7 +323,7 @@ impl Grant {
     #[inline]
     pub fn may_take(&self, more: usize, pool: Pool) -> bool {
         let Some(own) = self.user().and(pool.own) else { return Pool { own: None, ..pool }.admits(more) };
-        let may_be_freeze = || self.has(UserRole::Manager) && own + more <= pool.limit.div_ceil(FREEZE_PARTS);
+        let may_be_freeze = || self.has(UserRole::Manager) && own + more <= pool.limit.div_ceil(FREEZE_SHARE_DIVISOR);
         pool.admits(more) || pool.with_reserve(self.is_essential() || may_be_freeze()).admits(more)
     }
 
@@ -353,7 +353,7 @@ impl Grant {
     /// Whether an account of a ledger must look missing to the user. Anyone can derive the number from a guessed name,
     /// so a denial would confirm the guess.
     #[inline]
-    pub fn is_blind_to(&self, account: AccountId, ledger: u32) -> bool {
+    pub fn hides_account(&self, account: AccountId, ledger: u32) -> bool {
         account.is_from_name() && !self.has_in_ledger(UserRole::Reader, ledger)
     }
 

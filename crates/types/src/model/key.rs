@@ -78,7 +78,7 @@ impl Key {
     }
 
     /// The first possible key with this part: the part and a `/`.
-    pub fn below_part(&self) -> Vec<u8> {
+    pub fn part_prefix(&self) -> Vec<u8> {
         [self.part(), &[SEPARATOR]].concat()
     }
 }
@@ -135,7 +135,7 @@ impl KeyParts {
     /// The part of a key, or its family if no right can name the part.
     pub fn of(key: &Key) -> KeyParts {
         let is_named = !key.is_reserved() && key.part().len() <= NAME_LIMIT;
-        KeyParts(vec![if is_named { Key(key.below_part().into()) } else { KeyParts::family(key) }])
+        KeyParts(vec![if is_named { Key(key.part_prefix().into()) } else { KeyParts::family(key) }])
     }
 
     /// The first key below each part; `None` for any.

@@ -6,20 +6,20 @@ use std::str::FromStr;
 use bytes::Bytes;
 
 use crate::ids::{AccountId, TransferId, TxnId};
-use crate::time::{Date, Dated};
+use crate::time::{Date, DateBasis};
 use crate::wire::codec::{
     Decode, DecodeError, Encode, Nothing, Reader, encode_array_len, encode_bin, wire_enum, wire_struct,
 };
 use crate::wire::hex::from_hex;
 
 use super::account::{Account, Balance, BalancesAt};
+use super::controls::UpdateRecord;
 use super::grant::UserName;
-use super::name::{LONGEST_NAME, Label, LedgerDefinition};
+use super::name::{Label, LedgerDefinition, MAX_NAME_LENGTH};
 use super::outcome::Outcome;
 use super::pending::{PendingState, PendingTransfer};
-use super::record::Blame;
-use super::terms::UpdatedAt;
-use super::transfer::{Posted, Transfer};
+use super::record::RejectionCause;
+use super::transfer::{PostedTransfer, Transfer};
 
 /// The maximum number of rows in one page of a list.
 pub const LIST_LIMIT: u32 = 1024;
@@ -47,16 +47,16 @@ pub enum ListOf {
     /// together, so a page may exceed its limit by a few rows.
     Id(TransferId),
     /// Posted transfers that satisfy several conditions.
-    Matching(Filter),
+    Matching(ListFilter),
     /// The statement of an account: its postings, each with the balance at the period's start plus the entries so far.
     /// The second field says which date `since` and `until` select; the order is that of posting.
     ///
     /// Within a transaction, an account that stores its balances gets its money before it spends it. For other accounts
     /// the order is that of the operations, and the first row takes longer the more was posted since the period.
-    Entries((AccountId, Dated)),
+    Entries((AccountId, DateBasis)),
     /// The totals of everything that an account has before `until`, or at all: one row, in the last page. The pending
     /// amounts are 0 if the account does not store its balances.
-    BalanceAt((AccountId, Dated)),
+    BalanceAt((AccountId, DateBasis)),
     /// The open pending transfers from or to an account, by date.
     Open(AccountId),
     /// Pending transfers with this `user_data_128`, including those that have ended.
@@ -67,7 +67,7 @@ pub enum ListOf {
     /// The defined ledgers. Each is in the list of one group.
     Ledgers(Nothing),
     /// As `Matching`, but `since` and `until` select by effective date.
-    Effective(Filter),
+    Effective(ListFilter),
     /// The updates of an account, without those that only force.
     Updates(AccountId),
 }
@@ -80,7 +80,7 @@ wire_enum!(ListOf {
 /// Conditions on a transfer, all of which must hold. A list needs at least one other than the ledger, which has no
 /// index.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Filter {
+pub struct ListFilter {
     /// Its debit or credit account; `None` for any.
     pub account: Option<AccountId>,
     /// Its ledger; `None` for any.
@@ -95,7 +95,7 @@ pub struct Filter {
     pub user_data_32: u32,
 }
 
-impl Filter {
+impl ListFilter {
     /// The names of the fields, in the order of their encoding.
     pub const FIELDS: &'static [&'static str] =
         &["account", "ledger", "code", "user_data_128", "user_data_64", "user_data_32"];
@@ -111,9 +111,9 @@ impl Filter {
     }
 }
 
-impl Encode for Filter {
+impl Encode for ListFilter {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Filter { account, ledger, code, user_data_128, user_data_64, user_data_32 } = self;
+        let ListFilter { account, ledger, code, user_data_128, user_data_64, user_data_32 } = self;
         let fields: [&dyn Encode; 6] = [account, ledger, code, user_data_128, user_data_64, user_data_32];
         encode_array_len(out, fields.len());
         for field in fields {
@@ -122,10 +122,10 @@ impl Encode for Filter {
     }
 }
 
-impl Decode for Filter {
-    fn decode(reader: &mut Reader<'_>) -> Result<Filter, DecodeError> {
+impl Decode for ListFilter {
+    fn decode(reader: &mut Reader<'_>) -> Result<ListFilter, DecodeError> {
         reader.array_of(6)?;
-        let filter = Filter {
+        let filter = ListFilter {
             account: Decode::decode(reader)?,
             ledger: Decode::decode(reader)?,
             code: Decode::decode(reader)?,
@@ -133,7 +133,7 @@ impl Decode for Filter {
             user_data_64: Decode::decode(reader)?,
             user_data_32: Decode::decode(reader)?,
         };
-        if (Filter { ledger: None, ..filter }) == Filter::default() {
+        if (ListFilter { ledger: None, ..filter }) == ListFilter::default() {
             return Err(DecodeError::Expected("a filter with an account, a code or user data"));
         }
         Ok(filter)
@@ -145,15 +145,15 @@ impl Decode for Filter {
 /// Use it with the same list, order and dates. A list with a cursor that no node has issued may be empty or
 /// meaningless, but has no rows that its user may not read.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Cursor(Bytes);
+pub struct ListCursor(Bytes);
 
-impl Cursor {
+impl ListCursor {
     /// The maximum length in bytes.
     pub const LIMIT: usize = 128;
 
     /// A cursor of these bytes; `None` if there are none or too many.
-    pub fn new(bytes: &[u8]) -> Option<Cursor> {
-        (1..=Cursor::LIMIT).contains(&bytes.len()).then(|| Cursor(Bytes::copy_from_slice(bytes)))
+    pub fn new(bytes: &[u8]) -> Option<ListCursor> {
+        (1..=ListCursor::LIMIT).contains(&bytes.len()).then(|| ListCursor(Bytes::copy_from_slice(bytes)))
     }
 
     /// Its bytes.
@@ -162,29 +162,29 @@ impl Cursor {
     }
 }
 
-impl fmt::Display for Cursor {
+impl fmt::Display for ListCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
-impl FromStr for Cursor {
+impl FromStr for ListCursor {
     type Err = &'static str;
 
-    fn from_str(digits: &str) -> Result<Cursor, &'static str> {
-        from_hex(digits).and_then(|bytes| Cursor::new(&bytes)).ok_or("2 to 256 hexadecimal digits")
+    fn from_str(digits: &str) -> Result<ListCursor, &'static str> {
+        from_hex(digits).and_then(|bytes| ListCursor::new(&bytes)).ok_or("2 to 256 hexadecimal digits")
     }
 }
 
-impl Encode for Cursor {
+impl Encode for ListCursor {
     fn encode(&self, out: &mut Vec<u8>) {
         encode_bin(out, &self.0);
     }
 }
 
-impl Decode for Cursor {
-    fn decode(reader: &mut Reader<'_>) -> Result<Cursor, DecodeError> {
-        Cursor::new(reader.bin()?).ok_or(DecodeError::Expected("a cursor of 1 to 128 bytes"))
+impl Decode for ListCursor {
+    fn decode(reader: &mut Reader<'_>) -> Result<ListCursor, DecodeError> {
+        ListCursor::new(reader.bin()?).ok_or(DecodeError::Expected("a cursor of 1 to 128 bytes"))
     }
 }
 
@@ -201,7 +201,7 @@ pub struct List {
     pub until: Option<Date>,
     /// The start of the page: `next` of the previous one. In the list of an account, it stays valid when the shard
     /// moves.
-    pub from: Option<Cursor>,
+    pub from: Option<ListCursor>,
     /// Maximum number of rows, up to [`LIST_LIMIT`].
     pub limit: u32,
 }
@@ -209,36 +209,36 @@ wire_struct!(List { of, newest, since, until, from, limit });
 
 /// A page of a list.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Listed {
+pub struct ListPage {
     /// The rows, in the requested order.
     pub rows: ListedRows,
     /// The start of the next page, if there are more rows.
-    pub next: Option<Cursor>,
+    pub next: Option<ListCursor>,
     /// For operators: the user who posted or reserved each transfer. Empty for other users and lists, and if no row has
     /// a user.
     pub by: Vec<Option<UserName>>,
 }
-wire_struct!(Listed { rows, next, by });
+wire_struct!(ListPage { rows, next, by });
 
 /// The rows of a list.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ListedRows {
     /// Posted transfers.
-    Posted(Vec<Posted>),
+    Posted(Vec<PostedTransfer>),
     /// Pending transfers.
     Pending(Vec<PendingTransfer>),
     /// Balances.
     Balances(Vec<BalancesAt>),
     /// Records of an id.
-    Recorded(Vec<Recorded>),
+    Recorded(Vec<IdRecord>),
     /// The entries of a statement.
-    Entries(Vec<Entry>),
+    Entries(Vec<StatementEntry>),
     /// Accounts, each with its label if it has one.
     Accounts(Vec<(Account, Option<Label>)>),
     /// Definitions of ledgers.
     Ledgers(Vec<LedgerDefinition>),
     /// Updates of an account.
-    Updates(Vec<UpdatedAt>),
+    Updates(Vec<UpdateRecord>),
 }
 wire_enum!(ListedRows {
     1 => Posted, 2 => Pending, 3 => Balances, 4 => Recorded, 5 => Entries, 6 => Accounts, 7 => Ledgers, 8 => Updates,
@@ -246,7 +246,7 @@ wire_enum!(ListedRows {
 
 /// A posting in the statement of an account.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Entry {
+pub struct StatementEntry {
     /// The date of the posting.
     pub at: Date,
     /// The transfer's effective date; 0 for none.
@@ -268,7 +268,7 @@ pub struct Entry {
     /// The same for the credits.
     pub credits_posted: u128,
 }
-wire_struct!(Entry {
+wire_struct!(StatementEntry {
     at,
     effective_at,
     transfer,
@@ -281,7 +281,7 @@ wire_struct!(Entry {
     credits_posted,
 });
 
-impl Entry {
+impl StatementEntry {
     /// The balance after it.
     pub fn balance(&self) -> Balance {
         Balance::of(self.credits_posted, self.debits_posted)
@@ -290,7 +290,7 @@ impl Entry {
 
 /// A record of an id. A transaction has one for each transfer that it posted in the group.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Recorded {
+pub struct IdRecord {
     /// The id, and the account under which it was used.
     pub txn: TxnId,
     /// The outcome of the id.
@@ -303,11 +303,11 @@ pub struct Recorded {
     /// For a pending transfer: its current state.
     pub state: Option<PendingState>,
     /// For a rejection: its cause, unless it has no single one.
-    pub blame: Option<Blame>,
+    pub blame: Option<RejectionCause>,
     /// For an operation with its own id inside a transaction: that transaction.
     pub transaction: Option<TxnId>,
 }
-wire_struct!(Recorded { txn, outcome, at, transfer, state; blame, transaction });
+wire_struct!(IdRecord { txn, outcome, at, transfer, state; blame, transaction });
 
 impl ListedRows {
     /// The number of rows.
@@ -344,13 +344,13 @@ impl ListOf {
     /// The size of a row in memory, in bytes.
     pub fn row_size(&self) -> usize {
         match self.no_rows() {
-            ListedRows::Posted(_) => size_of::<Posted>(),
+            ListedRows::Posted(_) => size_of::<PostedTransfer>(),
             ListedRows::Pending(_) => size_of::<PendingTransfer>(),
             ListedRows::Balances(_) => size_of::<BalancesAt>(),
-            ListedRows::Recorded(_) => size_of::<Recorded>(),
-            ListedRows::Updates(_) => size_of::<UpdatedAt>(),
-            ListedRows::Entries(_) => size_of::<Entry>(),
-            ListedRows::Accounts(_) | ListedRows::Ledgers(_) => size_of::<(Account, Label)>() + LONGEST_NAME,
+            ListedRows::Recorded(_) => size_of::<IdRecord>(),
+            ListedRows::Updates(_) => size_of::<UpdateRecord>(),
+            ListedRows::Entries(_) => size_of::<StatementEntry>(),
+            ListedRows::Accounts(_) | ListedRows::Ledgers(_) => size_of::<(Account, Label)>() + MAX_NAME_LENGTH,
         }
     }
 
@@ -370,11 +370,11 @@ impl ListOf {
     }
 
     /// Which date of a row `since` and `until` select.
-    pub fn dated(&self) -> Dated {
+    pub fn date_basis(&self) -> DateBasis {
         match self {
             ListOf::Entries((_, dated)) | ListOf::BalanceAt((_, dated)) => *dated,
-            ListOf::Effective(_) => Dated::Effective,
-            _ => Dated::Posted,
+            ListOf::Effective(_) => DateBasis::Effective,
+            _ => DateBasis::Posted,
         }
     }
 }

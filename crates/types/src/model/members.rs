@@ -77,27 +77,27 @@ pub struct Members {
     /// Removed voters that keep their replicas until a majority of the voters has their removal on disk.
     pub retired: Vec<NodeId>,
     /// The group's [format version](crate::format). Finalizing an upgrade is a change of its own.
-    pub level: u8,
+    pub format_version: u8,
 }
-wire_struct!(Members { last, voters, read_only, change, retired, level });
+wire_struct!(Members { last, voters, read_only, change, retired, format_version });
 
 impl Default for Members {
     fn default() -> Members {
-        Members::first(Vec::new())
+        Members::initial(Vec::new())
     }
 }
 
 impl Members {
     /// The first members of a group.
-    pub fn first(voters: Vec<Member>) -> Members {
+    pub fn initial(voters: Vec<Member>) -> Members {
         let last = voters.iter().map(|member| member.replica).max().unwrap_or_default();
         let change = MemberChange::default();
-        Members { last, voters, read_only: Vec::new(), change, retired: Vec::new(), level: OLDEST }
+        Members { last, voters, read_only: Vec::new(), change, retired: Vec::new(), format_version: OLDEST }
     }
 
     /// Whether a group may have this many voters and, among them, witnesses. It needs a full replica, and has at most
     /// one witness: a witness may skip entries that were chosen without it, so those must be on full replicas.
-    pub fn may_have(voters: usize, witnesses: usize) -> bool {
+    pub fn is_valid_size(voters: usize, witnesses: usize) -> bool {
         witnesses <= 1 && voters > witnesses
     }
 
@@ -200,7 +200,7 @@ impl fmt::Display for Members {
         for (name, nodes) in lists.into_iter().filter(|(_, nodes)| !nodes.is_empty()) {
             write!(f, "; {name} {}", nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))?;
         }
-        if self.level == OLDEST { Ok(()) } else { write!(f, "; level {}", self.level) }
+        if self.format_version == OLDEST { Ok(()) } else { write!(f, "; level {}", self.format_version) }
     }
 }
 

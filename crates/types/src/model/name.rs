@@ -27,7 +27,7 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 use super::account::{Account, Flags, NewAccount};
 
 /// The maximum length of the name of a transaction, account or ledger, in bytes.
-pub const LONGEST_NAME: usize = 255;
+pub const MAX_NAME_LENGTH: usize = 255;
 
 /// The maximum scale of a ledger. An amount has 38 digits, and a 39th that cannot take every value.
 pub const SCALE_LIMIT: u8 = 38;
@@ -159,12 +159,12 @@ fn with_home(text: &str, respell: fn(&str) -> Cow<'_, str>) -> Cow<'_, str> {
 }
 
 /// Respells a name in which `@` means nothing.
-fn alone(text: &str, respell: fn(&str) -> Cow<'_, str>) -> Cow<'_, str> {
+fn without_home(text: &str, respell: fn(&str) -> Cow<'_, str>) -> Cow<'_, str> {
     respell(text)
 }
 
 /// The length of a stored name, for an error.
-fn length(stored: &str) -> String {
+fn describe_length(stored: &str) -> String {
     let reason = if stored.contains(ESCAPE) { ": a leading `-` or `_` counts as 5" } else { "" };
     format!("{}{reason}", stored.len())
 }
@@ -179,7 +179,7 @@ fn check_transaction(text: &str) -> Result<(), NameError> {
         return Err(NameError { of: TRANSACTION, problem: "must not contain `/.`".to_owned() });
     }
     let plain = check(text, TRANSACTION, TRANSACTION_SIGNS);
-    if plain.is_ok() || text.len() > LONGEST_NAME {
+    if plain.is_ok() || text.len() > MAX_NAME_LENGTH {
         return plain;
     }
     let mut masked = text.to_owned();
@@ -198,8 +198,8 @@ fn check(text: &str, of: &'static str, signs: &str) -> Result<(), NameError> {
     let is_wrong = |letter: &char| !letter.is_ascii_alphanumeric() && !signs.contains(*letter);
     let problem = if let Some(wrong) = text.chars().find(is_wrong) {
         format!("may only contain ASCII letters, digits and the signs `{signs}`, not {wrong:?}")
-    } else if !(1..=LONGEST_NAME).contains(&text.len()) {
-        format!("must have 1 to {LONGEST_NAME} characters, not {}", length(text))
+    } else if !(1..=MAX_NAME_LENGTH).contains(&text.len()) {
+        format!("must have 1 to {MAX_NAME_LENGTH} characters, not {}", describe_length(text))
     } else if matches!(text.as_bytes()[0], b'-' | b'_' | b'.' | b':' | b'=' | b'@') {
         format!("must not begin with `{}`", &text[..1])
     } else {
@@ -262,8 +262,8 @@ macro_rules! names {
 }
 names!(
     TxnName with_home "the name of a transaction",
-    AccountName alone "the name of an account",
-    LedgerName alone "the name of a ledger"
+    AccountName without_home "the name of an account",
+    LedgerName without_home "the name of a ledger"
 );
 
 /// The name of a transaction, such as `order-4711`: 1 to 255 letters, digits and `-_.:=+/~`, not beginning with
@@ -339,8 +339,9 @@ impl TxnName {
         let (local, home) = text.split_once('@').map_or((text, None), |(local, home)| (local, Some(home)));
         check_transaction(local)?;
         let home = home.map_or(Ok(AccountId(0)), parse_home)?;
-        if text.len() > LONGEST_NAME {
-            let problem = format!("must have at most {LONGEST_NAME} characters with its home, not {}", length(text));
+        if text.len() > MAX_NAME_LENGTH {
+            let problem =
+                format!("must have at most {MAX_NAME_LENGTH} characters with its home, not {}", describe_length(text));
             return Err(NameError { of: TRANSACTION, problem });
         }
         let id = TransferId(hash(Sha256::new_with_prefix(text)));
@@ -453,7 +454,7 @@ impl LedgerDefinition {
     pub fn in_account(name: &LedgerName, account: &Account) -> Option<LedgerDefinition> {
         let scale = u8::try_from(account.user_data_32).ok()?;
         let definition = LedgerDefinition { name: name.clone(), number: account.ledger, scale };
-        definition.accounts().iter().any(|new| new.is(account)).then_some(definition)
+        definition.accounts().iter().any(|new| new.matches(account)).then_some(definition)
     }
 }
 
@@ -621,7 +622,7 @@ mod tests {
 
     #[test]
     fn the_home_counts_towards_the_length() {
-        let long = name(&"a".repeat(LONGEST_NAME - 3));
+        let long = name(&"a".repeat(MAX_NAME_LENGTH - 3));
         assert!(long.at_raw(AccountId(9)).is_ok());
         assert!(long.at_raw(AccountId(10)).is_err());
     }

@@ -5,15 +5,15 @@ use crate::planted::{Bug, planted};
 use crate::wire::codec::{wire_enum, wire_struct};
 
 use super::account::{Account, Balance, NewAccount};
+use super::controls::Update;
 use super::digest::ContentDigest;
 use super::grant::{Grant, UserRole};
 use super::key::{Key, Value};
 use super::list::{List, ListOf};
 use super::name::TxnName;
 use super::outcome::Reason;
-use super::pending::{Pend, PostPending, VoidPending};
+use super::pending::{CaptureHold, PlaceHold, ReleaseHold};
 use super::reply::Reply;
-use super::terms::Update;
 use super::transfer::Transfer;
 
 /// The maximum number of rows in a scan.
@@ -23,23 +23,23 @@ pub const SCAN_LIMIT: u32 = 1024;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Condition {
     /// The key has exactly this value; `None`: the key does not exist.
-    Is(KeyIs),
+    Is(KeyCondition),
     /// The key has a different value; `None`: the key exists.
-    IsNot(KeyIs),
+    IsNot(KeyCondition),
     /// The account's balance is at least this. If the account does not exist, the transaction is rejected with a
     /// separate reason.
-    AtLeast(BalanceIs),
+    AtLeast(BalanceCondition),
     /// The account's balance is at most this. If the account does not exist, the transaction is rejected with a
     /// separate reason.
-    AtMost(BalanceIs),
+    AtMost(BalanceCondition),
     /// As `AtLeast`, for the [available](Account::available) amount, which counts holds.
-    AvailableAtLeast(BalanceIs),
+    AvailableAtLeast(BalanceCondition),
     /// As `AtMost`, for the available amount.
-    AvailableAtMost(BalanceIs),
+    AvailableAtMost(BalanceCondition),
     /// As `AtLeast`, for the [held](Account::held) amount.
-    HeldAtLeast(HeldIs),
+    HeldAtLeast(HeldCondition),
     /// As `AtMost`, for the held amount.
-    HeldAtMost(HeldIs),
+    HeldAtMost(HeldCondition),
     /// The account has no open pending transfer, in either direction.
     NoHolds(AccountId),
     /// The transaction with this name has committed, and the user may read all its ledgers. This one then follows it in
@@ -49,9 +49,9 @@ pub enum Condition {
     /// its own the outcome of a name. Only in named transactions, and not with `Cancelled`, `IdConflict` or `ZeroId`.
     Never(Reason),
     /// As `AtLeast`, for the pending debits, whatever the account's rule.
-    PendingDebitsAtLeast(HeldIs),
+    PendingDebitsAtLeast(HeldCondition),
     /// As `AtMost`, for the pending debits.
-    PendingDebitsAtMost(HeldIs),
+    PendingDebitsAtMost(HeldCondition),
 }
 wire_enum!(Condition {
     1 => Is, 2 => IsNot, 3 => AtLeast, 4 => AtMost, 5 => AvailableAtLeast, 6 => AvailableAtMost, 7 => HeldAtLeast,
@@ -60,33 +60,33 @@ wire_enum!(Condition {
 
 /// Compares a key's value.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct KeyIs {
+pub struct KeyCondition {
     /// The key.
     pub key: Key,
     /// The value to compare with; `None` means that the key does not exist.
     pub value: Option<Value>,
 }
-wire_struct!(KeyIs { key, value });
+wire_struct!(KeyCondition { key, value });
 
 /// Compares an account's balance.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct BalanceIs {
+pub struct BalanceCondition {
     /// The account.
     pub account: AccountId,
     /// The balance to compare with.
     pub balance: Balance,
 }
-wire_struct!(BalanceIs { account, balance });
+wire_struct!(BalanceCondition { account, balance });
 
 /// Compares an account's held amount.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct HeldIs {
+pub struct HeldCondition {
     /// The account.
     pub account: AccountId,
     /// The amount to compare with.
     pub amount: u128,
 }
-wire_struct!(HeldIs { account, amount });
+wire_struct!(HeldCondition { account, amount });
 
 /// An operation of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -110,11 +110,11 @@ pub enum Operation {
     /// Reads an account. Returns `Account`. Rejects the transaction if the account does not exist.
     Read(AccountId),
     /// Places a hold, which reserves the amount of a transfer. Returns `Done`, as do the next four operations.
-    Pend(Pend),
+    Hold(PlaceHold),
     /// Captures a hold, fully or partially.
-    Post(PostPending),
+    Capture(CaptureHold),
     /// Releases a hold.
-    Void(VoidPending),
+    Release(ReleaseHold),
     /// Closes an account: it accepts no more transfers, and its holds can only be released.
     Close(AccountId),
     /// Reopens a closed account.
@@ -130,7 +130,7 @@ pub enum Operation {
     /// Reads the label with which an account was created. Only for queries. Returns `Label`.
     Label(AccountId),
     /// Reads a hold, by its id and debit account. Only for queries. Returns `Reply::Hold`.
-    Hold(TxnId),
+    ReadHold(TxnId),
     /// Reads the outcome of an id, with its transfer, and the transaction that contains it. Only for queries. Returns
     /// `Recorded`.
     Outcome(TxnId),
@@ -139,8 +139,8 @@ pub enum Operation {
 }
 wire_enum!(Operation {
     1 => Transfer, 2 => Put, 3 => Delete, 4 => Append, 5 => Add, 6 => Swap, 7 => Get, 8 => Scan, 9 => Read,
-    10 => Pend, 11 => Post, 12 => Void, 13 => Close, 14 => Open, 15 => List,
-    16 => Create, 17 => Record, 18 => Label, 19 => Hold, 20 => Outcome, 21 => Update,
+    10 => Hold, 11 => Capture, 12 => Release, 13 => Close, 14 => Open, 15 => List,
+    16 => Create, 17 => Record, 18 => Label, 19 => ReadHold, 20 => Outcome, 21 => Update,
 });
 
 /// Sets or extends the value of a key.
@@ -207,15 +207,15 @@ impl Condition {
     /// The account, key or name that it examines, if any.
     pub fn subject(&self) -> Option<Subject<'_>> {
         Some(match self {
-            Condition::Is(KeyIs { key, .. }) | Condition::IsNot(KeyIs { key, .. }) => Subject::Key(key),
-            Condition::AtLeast(BalanceIs { account, .. })
-            | Condition::AtMost(BalanceIs { account, .. })
-            | Condition::AvailableAtLeast(BalanceIs { account, .. })
-            | Condition::AvailableAtMost(BalanceIs { account, .. })
-            | Condition::HeldAtLeast(HeldIs { account, .. })
-            | Condition::HeldAtMost(HeldIs { account, .. })
-            | Condition::PendingDebitsAtLeast(HeldIs { account, .. })
-            | Condition::PendingDebitsAtMost(HeldIs { account, .. })
+            Condition::Is(KeyCondition { key, .. }) | Condition::IsNot(KeyCondition { key, .. }) => Subject::Key(key),
+            Condition::AtLeast(BalanceCondition { account, .. })
+            | Condition::AtMost(BalanceCondition { account, .. })
+            | Condition::AvailableAtLeast(BalanceCondition { account, .. })
+            | Condition::AvailableAtMost(BalanceCondition { account, .. })
+            | Condition::HeldAtLeast(HeldCondition { account, .. })
+            | Condition::HeldAtMost(HeldCondition { account, .. })
+            | Condition::PendingDebitsAtLeast(HeldCondition { account, .. })
+            | Condition::PendingDebitsAtMost(HeldCondition { account, .. })
             | Condition::NoHolds(account) => Subject::Account(*account),
             Condition::Committed(name) => Subject::Name(name),
             Condition::Never(_) => return None,
@@ -257,11 +257,11 @@ impl Operation {
     pub fn has_reply(&self) -> bool {
         match self {
             Operation::Transfer(_) | Operation::Put(_) | Operation::Delete(_) => false,
-            Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => false,
+            Operation::Hold(_) | Operation::Capture(_) | Operation::Release(_) => false,
             Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::Update(_) => false,
             Operation::Append(_) | Operation::Add(_) | Operation::Swap(_) => true,
             Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => true,
-            Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) | Operation::Outcome(_) => true,
+            Operation::Record(_) | Operation::Label(_) | Operation::ReadHold(_) | Operation::Outcome(_) => true,
         }
     }
 
@@ -272,7 +272,7 @@ impl Operation {
             Operation::List(_)
                 | Operation::Record(_)
                 | Operation::Label(_)
-                | Operation::Hold(_)
+                | Operation::ReadHold(_)
                 | Operation::Outcome(_)
         )
     }
@@ -292,9 +292,9 @@ impl Operation {
     pub fn subjects(&self) -> [Option<Subject<'_>>; 2] {
         match self {
             Operation::Transfer(Transfer { debit, credit, .. })
-            | Operation::Pend(Pend { transfer: Transfer { debit, credit, .. }, .. })
-            | Operation::Post(PostPending { debit, credit, .. })
-            | Operation::Void(VoidPending { debit, credit, .. }) => {
+            | Operation::Hold(PlaceHold { transfer: Transfer { debit, credit, .. }, .. })
+            | Operation::Capture(CaptureHold { debit, credit, .. })
+            | Operation::Release(ReleaseHold { debit, credit, .. }) => {
                 [Some(Subject::Account(*debit)), Some(Subject::Account(*credit))]
             }
             Operation::Put(Put { key, .. })
@@ -311,17 +311,17 @@ impl Operation {
             | Operation::Label(account)
             | Operation::Record(TxnId { first: account, .. })
             | Operation::Outcome(TxnId { first: account, .. })
-            | Operation::Hold(TxnId { first: account, .. }) => [Some(Subject::Account(*account)), None],
+            | Operation::ReadHold(TxnId { first: account, .. }) => [Some(Subject::Account(*account)), None],
             Operation::List(list) => [list.of.account().map(Subject::Account), None],
             Operation::Create(new) => [Some(Subject::Account(new.id)), None],
         }
     }
 
     /// The operation's own id, if it has one, with the account under which the id is unique.
-    pub fn named(&self) -> Option<TxnId> {
+    pub fn own_id(&self) -> Option<TxnId> {
         let txn = match self {
-            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => TxnId::from(transfer),
-            Operation::Post(PostPending { id, debit, .. }) | Operation::Void(VoidPending { id, debit, .. }) => {
+            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => TxnId::from(transfer),
+            Operation::Capture(CaptureHold { id, debit, .. }) | Operation::Release(ReleaseHold { id, debit, .. }) => {
                 TxnId { id: *id, first: *debit }
             }
             _ => return None,
@@ -332,9 +332,9 @@ impl Operation {
     /// The pending transfer that it begins or ends.
     pub fn pending(&self) -> Option<TxnId> {
         match self {
-            Operation::Pend(hold) => Some(TxnId::from(&hold.transfer)),
-            Operation::Post(capture) => Some(capture.named().txn),
-            Operation::Void(release) => Some(release.named().txn),
+            Operation::Hold(hold) => Some(TxnId::from(&hold.transfer)),
+            Operation::Capture(capture) => Some(capture.named().txn),
+            Operation::Release(release) => Some(release.named().txn),
             _ => None,
         }
     }
@@ -352,7 +352,7 @@ impl Operation {
         match self {
             Operation::Update(update) if update.only_forces() => UserRole::Forcer,
             Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_) => UserRole::Manager,
-            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => transfer.role(),
+            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => transfer.role(),
             _ if self.writes() => UserRole::Poster,
             _ => UserRole::Reader,
         }
@@ -368,7 +368,7 @@ impl Operation {
     }
 
     /// Whether a grant has its roles, in the ledger that it names, and allows the amount that it names.
-    pub fn is_within(&self, by: &Grant) -> bool {
+    pub fn is_allowed_by(&self, by: &Grant) -> bool {
         self.missing_role(by).is_none()
             && self.ledger().is_none_or(|ledger| by.has_in_ledger(self.role(), ledger))
             && self.amount().is_none_or(|amount| by.may_move(amount))
@@ -378,8 +378,8 @@ impl Operation {
     #[inline]
     pub fn amount(&self) -> Option<u128> {
         match self {
-            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer.amount),
-            Operation::Post(capture) => capture.amount,
+            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => Some(transfer.amount),
+            Operation::Capture(capture) => capture.amount,
             _ => None,
         }
     }
@@ -387,7 +387,7 @@ impl Operation {
     /// The ledger that it names, if any.
     pub fn ledger(&self) -> Option<u32> {
         match self {
-            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer.ledger),
+            Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => Some(transfer.ledger),
             Operation::Create(NewAccount { ledger, .. }) | Operation::Update(Update { ledger, .. }) => Some(*ledger),
             Operation::List(List { of: ListOf::Accounts((ledger, _)), .. }) => Some(*ledger),
             _ => None,
@@ -400,16 +400,16 @@ impl Operation {
     }
 
     /// Whether `reply` has the right type for this operation.
-    pub(super) fn takes(&self, reply: &Reply) -> bool {
+    pub(super) fn matches_reply(&self, reply: &Reply) -> bool {
         matches!(
             (self, reply),
             (
                 Operation::Transfer(_)
                     | Operation::Put(_)
                     | Operation::Delete(_)
-                    | Operation::Pend(_)
-                    | Operation::Post(_)
-                    | Operation::Void(_)
+                    | Operation::Hold(_)
+                    | Operation::Capture(_)
+                    | Operation::Release(_)
                     | Operation::Close(_)
                     | Operation::Open(_)
                     | Operation::Create(_)

@@ -98,17 +98,17 @@ impl PendingTransfer {
 
 /// Reserves an amount of the debit account for the credit account.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Pend {
+pub struct PlaceHold {
     /// The transfer that a full capture posts. Its id must not be 0.
     pub transfer: Transfer,
     /// How long it may stay pending, by the date of the debit account's group; `None` for no limit.
     pub timeout: Option<Span>,
 }
-wire_struct!(Pend { transfer, timeout });
+wire_struct!(PlaceHold { transfer, timeout });
 
 /// Captures a hold, fully or partially. The rest is released.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct PostPending {
+pub struct CaptureHold {
     /// The id of the posting, unique per debit account; 0 for none.
     pub id: TransferId,
     /// The id of the hold.
@@ -128,9 +128,9 @@ pub struct PostPending {
     /// As [`code`](Self::code).
     pub user_data_32: Option<u32>,
 }
-wire_struct!(PostPending { id, pending, debit, credit, amount, code, user_data_128, user_data_64, user_data_32 });
+wire_struct!(CaptureHold { id, pending, debit, credit, amount, code, user_data_128, user_data_64, user_data_32 });
 
-impl PostPending {
+impl CaptureHold {
     /// The transfer to post for `pending`.
     pub fn posted(&self, pending: &Transfer) -> Transfer {
         Transfer {
@@ -147,7 +147,7 @@ impl PostPending {
 
 /// Releases a hold without posting anything.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct VoidPending {
+pub struct ReleaseHold {
     /// The id of this operation, unique per debit account; 0 for none.
     pub id: TransferId,
     /// The id of the hold.
@@ -157,7 +157,7 @@ pub struct VoidPending {
     /// Its credit account.
     pub credit: AccountId,
 }
-wire_struct!(VoidPending { id, pending, debit, credit });
+wire_struct!(ReleaseHold { id, pending, debit, credit });
 
 /// Ends an expired hold between two groups. Sent by the debit account's group; clients cannot send it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -192,4 +192,4 @@ macro_rules! named {
         }
     )+};
 }
-named!(PostPending, VoidPending, Expire);
+named!(CaptureHold, ReleaseHold, Expire);

@@ -20,7 +20,7 @@ pub const RECORD_LIMIT: usize = 256 * 1024;
 
 /// The part of a transaction that caused its rejection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Blame {
+pub enum RejectionCause {
     /// An account: it is missing, closed or of another ledger, or its rule forbids the net effect on it.
     Account(AccountId),
     /// The condition with this index does not hold.
@@ -28,7 +28,7 @@ pub enum Blame {
     /// The operation with this index is not possible.
     Operation(u32),
 }
-wire_enum!(Blame { 1 => Account, 2 => Condition, 3 => Operation });
+wire_enum!(RejectionCause { 1 => Account, 2 => Condition, 3 => Operation });
 
 /// The reason for a rejection, with its cause.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -36,14 +36,14 @@ pub struct Rejection {
     /// The reason.
     pub reason: Reason,
     /// The cause; `None` if it has no single one, as with a limit of the group.
-    pub blame: Option<Blame>,
+    pub blame: Option<RejectionCause>,
 }
 
 impl Rejection {
     /// The rejection that the [test format version](crate::format::NEXT) gives instead of [`Reason::HoldsLimit`]. It
     /// stands in for a reason that a later release adds. A client's own `Other` differs from it, because that has a
     /// condition as its cause.
-    pub const OF_TEST_LEVEL: Rejection = Rejection::new(Reason::Other);
+    pub const OF_TEST_VERSION: Rejection = Rejection::new(Reason::Other);
 
     /// A rejection without a single cause.
     pub const fn new(reason: Reason) -> Rejection {
@@ -52,7 +52,7 @@ impl Rejection {
 
     /// The same rejection with this cause, unless it has one.
     #[must_use]
-    pub fn or(self, blame: Blame) -> Rejection {
+    pub fn or(self, blame: RejectionCause) -> Rejection {
         Rejection { blame: self.blame.or(Some(blame)), ..self }
     }
 
@@ -96,7 +96,7 @@ pub struct Decision {
     /// The outcome; never `IdConflict`.
     pub outcome: Outcome,
     /// For a rejection: its cause, unless it has no single one.
-    pub blame: Option<Blame>,
+    pub blame: Option<RejectionCause>,
     /// The date of the decision, which is also that of the postings.
     pub at: Date,
 }

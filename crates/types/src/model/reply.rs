@@ -5,7 +5,7 @@ use crate::wire::codec::{Encode, Nothing, wire_enum, wire_struct};
 
 use super::account::Account;
 use super::key::{Key, Value};
-use super::list::{Listed, Recorded};
+use super::list::{IdRecord, ListPage};
 use super::name::Label;
 use super::pending::PendingTransfer;
 use super::record::RecordReply;
@@ -29,15 +29,15 @@ pub enum Reply {
     /// An account.
     Account(Account),
     /// The result of a scan.
-    Rows(Rows),
+    Rows(ScanRows),
     /// The new number in a counter.
     Number(i64),
     /// The new length of a value in bytes.
     Length(u64),
     /// The previous values of two swapped keys.
-    Swapped(Swapped),
+    Swapped(SwappedValues),
     /// A page of a list.
-    Listed(Listed),
+    Listed(ListPage),
     /// The record of a name.
     Record(RecordReply),
     /// The label with which an account was created; `None` if it has none, or does not exist.
@@ -45,7 +45,7 @@ pub enum Reply {
     /// A pending transfer, open or ended; `None` if there is none.
     Hold(Option<Box<PendingTransfer>>),
     /// The outcome of an id, with the first transfer under it; `None` if it has none, or the user may not see it.
-    Recorded(Option<Box<Recorded>>),
+    Recorded(Option<Box<IdRecord>>),
     /// A read of a record, label, pending transfer or outcome was left out, because the reads before it in the query
     /// took too many pages or bytes. Ask for it again; the first read of a query is never left out.
     Later(Nothing),
@@ -59,7 +59,7 @@ impl Reply {
     /// The bytes that count towards [`REPLIES_LIMIT`]: never fewer than its encoding has.
     pub fn bytes(&self) -> usize {
         match self {
-            Reply::Rows(Rows { rows, .. }) => {
+            Reply::Rows(ScanRows { rows, .. }) => {
                 ROW_BYTES * rows.len() + planted!(Bug::ScanEndUncounted => rows.encoded_len(), else self.encoded_len())
             }
             Reply::Listed(listed) => self.encoded_len().max(ROW_BYTES * listed.rows.len()),
@@ -70,23 +70,23 @@ impl Reply {
 
 /// The result of a scan.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Rows {
+pub struct ScanRows {
     /// Keys and values, in the order of the keys.
     pub rows: Vec<(Key, Value)>,
     /// The key at which to continue, if the limit was reached before the end of the range.
     pub next: Option<Key>,
 }
-wire_struct!(Rows { rows, next });
+wire_struct!(ScanRows { rows, next });
 
 /// The previous values of two swapped keys. Between groups, each one first knows only its own side.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Swapped {
+pub struct SwappedValues {
     /// The previous value of the first key.
     pub left: Option<Value>,
     /// The previous value of the second key.
     pub right: Option<Value>,
 }
-wire_struct!(Swapped { left, right });
+wire_struct!(SwappedValues { left, right });
 
 /// The reply to one operation of a transaction, as sent between groups.
 #[derive(Clone, Debug, Eq, PartialEq)]

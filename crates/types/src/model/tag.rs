@@ -11,13 +11,13 @@ use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::ids::{AccountId, TransferId, TxnId};
-use crate::time::{Date, Dated};
+use crate::time::{Date, DateBasis};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, wire_newtype, wire_struct};
 
 use super::name::{account_in_note, unescape};
 use super::operation::Operation;
 use super::outcome::Outcome;
-use super::pending::Pend;
+use super::pending::PlaceHold;
 use super::record::Record;
 use super::transfer::Transfer;
 
@@ -58,25 +58,25 @@ impl Tag {
 
 /// The values under which a record is indexed.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Facets {
+pub struct RecordIndexKeys {
     /// Its tags, sorted, each once.
     pub tags: Vec<Tag>,
     /// The first effective date of its transfers; if it has no operation but creations and updates, that of its note.
     pub effective_at: Option<Date>,
 }
 
-impl Facets {
+impl RecordIndexKeys {
     /// A note with more steps gives no tags. That bounds the work of applying an entry.
     pub const STEPS_LIMIT: usize = 300;
     /// The same for entries of metadata.
     pub const METADATA_LIMIT: usize = 128;
 
     /// Derives the index keys of a record.
-    pub fn of(record: &Record) -> Facets {
-        Facets::with_note(record, &Note::read(&record.note).unwrap_or_default())
+    pub fn of(record: &Record) -> RecordIndexKeys {
+        RecordIndexKeys::with_note(record, &Note::read(&record.note).unwrap_or_default())
     }
 
-    fn with_note(record: &Record, note: &Note<'_>) -> Facets {
+    fn with_note(record: &Record, note: &Note<'_>) -> RecordIndexKeys {
         let mut tags = Vec::with_capacity(16);
         let mut moves = 0;
         for (_, operation) in &record.operations {
@@ -100,7 +100,7 @@ impl Facets {
         tags.dedup();
         let effective_at = transfers(record).map(|transfer| transfer.effective_at).find(|date| *date != Date(0));
         // A forged note must not move money to another date.
-        Facets { tags, effective_at: if moves == 0 { note.effective_at } else { effective_at } }
+        RecordIndexKeys { tags, effective_at: if moves == 0 { note.effective_at } else { effective_at } }
     }
 }
 
@@ -116,7 +116,7 @@ impl Record {
             }
             TransferId(u128::from_be_bytes(Sha256::digest(bytes).as_chunks().0[0]))
         };
-        let earlier = |step: &Step<'_>| {
+        let earlier = |step: &IndexedStep<'_>| {
             let slot = step.slot.checked_sub(1)?;
             let own = id(step.leg, step.slot);
             Some(TxnId { id: id(step.leg, slot), first: transfers(self).find(|transfer| transfer.id == own)?.debit })
@@ -128,7 +128,7 @@ impl Record {
 /// The transfers that a record posts or holds.
 fn transfers(record: &Record) -> impl Iterator<Item = &Transfer> {
     record.operations.iter().filter_map(|(_, operation)| match operation {
-        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer),
+        Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => Some(transfer),
         _ => None,
     })
 }
@@ -138,13 +138,13 @@ fn transfers(record: &Record) -> impl Iterator<Item = &Transfer> {
 struct Note<'a> {
     /// The name of the earlier payment.
     earlier: Option<&'a str>,
-    steps: Vec<Step<'a>>,
+    steps: Vec<IndexedStep<'a>>,
     /// The name of the earlier payment, the reference, and the values of the metadata.
     texts: Vec<&'a str>,
     effective_at: Option<Date>,
 }
 
-struct Step<'a> {
+struct IndexedStep<'a> {
     ledger: u32,
     accounts: [&'a str; 2],
     amount: u128,
@@ -164,18 +164,18 @@ impl<'a> Note<'a> {
         let _kind = reader.uint()?;
         note.earlier = reader.optional_text()?;
         note.texts.extend(note.earlier);
-        for _ in 0..reader.array_within(0, Facets::STEPS_LIMIT)? {
+        for _ in 0..reader.array_within(0, RecordIndexKeys::STEPS_LIMIT)? {
             reader.array_of(8)?;
             let _effect = reader.uint()?;
             let ledger = u32::decode(reader)?;
             let accounts = [reader.text()?, reader.text()?];
             let amount = reader.uint128()?;
             let _code = reader.uint()?;
-            note.steps.push(Step { ledger, accounts, amount, leg: reader.uint()?, slot: reader.uint()? });
+            note.steps.push(IndexedStep { ledger, accounts, amount, leg: reader.uint()?, slot: reader.uint()? });
         }
         let _hold = Option::<u32>::decode(reader)?;
         note.texts.extend(reader.optional_text()?);
-        for _ in 0..reader.array_within(0, Facets::METADATA_LIMIT)? {
+        for _ in 0..reader.array_within(0, RecordIndexKeys::METADATA_LIMIT)? {
             reader.array_of(2)?;
             let _key = reader.text()?;
             note.texts.push(reader.text()?);
@@ -199,7 +199,7 @@ pub struct RecordFilter {
     /// The first date that is too late.
     pub until: Option<Date>,
     /// Which of its dates counts.
-    pub dated: Dated,
+    pub dated: DateBasis,
     /// The least and the greatest amount of one of its transfers in `ledger`.
     pub amounts: Option<(u128, u128)>,
 }
@@ -211,7 +211,7 @@ impl RecordFilter {
 
     /// Whether a record with these dates is in the period.
     pub fn has_dates(&self, at: Date, effective_at: Option<Date>) -> bool {
-        let date = effective_at.filter(|_| self.dated == Dated::Effective).unwrap_or(at);
+        let date = effective_at.filter(|_| self.dated == DateBasis::Effective).unwrap_or(at);
         self.since.is_none_or(|since| since <= date) && self.until.is_none_or(|until| date < until)
     }
 
@@ -224,7 +224,7 @@ impl RecordFilter {
     /// Whether a record matches, if its note is true.
     pub fn selects(&self, record: &Record) -> bool {
         let note = Note::read(&record.note).unwrap_or_default();
-        let Facets { tags, effective_at } = Facets::with_note(record, &note);
+        let RecordIndexKeys { tags, effective_at } = RecordIndexKeys::with_note(record, &note);
         let noted = note.steps.iter().map(|step| (step.ledger, step.amount));
         let mut amounts = noted.chain(transfers(record).map(|transfer| (transfer.ledger, transfer.amount)));
         self.ledger.is_none_or(|ledger| record.ledgers.contains(&ledger))
@@ -269,15 +269,15 @@ mod tests {
         let mut tags = vec![Tag::REJECTED, Tag::of_ledger(978), Tag::of_text("n")];
         tags.sort_unstable();
         for length in 0..note.len() - 2 {
-            let facets = Facets::of(&Record { note: note[..length].to_vec().into(), ..bare.clone() });
+            let facets = RecordIndexKeys::of(&Record { note: note[..length].to_vec().into(), ..bare.clone() });
             assert_eq!((&facets.tags, facets.effective_at), (&tags, None), "{length} bytes are no note");
         }
         tags.extend(["p", "r", "v"].map(Tag::of_text));
         tags.extend(["a".parse::<AccountName>().unwrap().account(1), AccountId(42)].map(Tag::of_account));
         tags.sort_unstable();
-        let facets = Facets::of(&Record { note: note.to_vec().into(), ..bare.clone() });
-        assert_eq!(facets, Facets { tags, effective_at: Some(Date(9)) });
+        let facets = RecordIndexKeys::of(&Record { note: note.to_vec().into(), ..bare.clone() });
+        assert_eq!(facets, RecordIndexKeys { tags, effective_at: Some(Date(9)) });
         let operations = vec![(0, Operation::Transfer(Transfer::default()))];
-        assert_eq!(Facets::of(&Record { note: note.to_vec().into(), operations, ..bare }).effective_at, None);
+        assert_eq!(RecordIndexKeys::of(&Record { note: note.to_vec().into(), operations, ..bare }).effective_at, None);
     }
 }

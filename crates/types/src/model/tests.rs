@@ -48,7 +48,7 @@ fn a_transaction_has_at_most_1024_conditions_and_operations() {
     let many = |count: usize| transaction((0..count).map(|n| put(&format!("k{n}"))).collect());
     assert!(decodes(&many(OPERATIONS_LIMIT)));
     assert!(!decodes(&many(OPERATIONS_LIMIT + 1)));
-    let condition = Condition::Is(KeyIs { key: key("k"), value: None });
+    let condition = Condition::Is(KeyCondition { key: key("k"), value: None });
     let both = |operations: usize| Transaction { conditions: vec![condition.clone()], ..many(operations) };
     assert!(decodes(&both(OPERATIONS_LIMIT - 1)));
     assert!(!decodes(&both(OPERATIONS_LIMIT)));

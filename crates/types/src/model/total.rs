@@ -21,7 +21,7 @@ impl Total {
     pub const ZERO: Total = Total { carries: 0, low: 0 };
 
     /// The sum, if it fits 128 bits.
-    pub fn narrow(self) -> Option<u128> {
+    pub fn to_u128(self) -> Option<u128> {
         (self.carries == 0).then_some(self.low)
     }
 
@@ -61,7 +61,7 @@ impl<T: Into<Total>> SubAssign<T> for Total {
 impl fmt::Display for Total {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const BASE: u128 = 10u128.pow(19);
-        if let Some(small) = self.narrow() {
+        if let Some(small) = self.to_u128() {
             return write!(f, "{small}");
         }
         // Long division, in digits of 64 bits.
@@ -86,9 +86,9 @@ mod tests {
         for _ in 0..3 {
             total += u128::MAX;
         }
-        assert_eq!((total.narrow(), &*total.to_string()), (None, "1020847100762815390390123822295304634364"));
+        assert_eq!((total.to_u128(), &*total.to_string()), (None, "1020847100762815390390123822295304634364"));
         let ten_to_the_39 = Total { carries: 2, low: 319_435_266_158_123_073_073_250_785_136_463_577_088 };
         assert_eq!(ten_to_the_39.to_string(), format!("1{:039}", 0));
-        assert_eq!(ten_to_the_39.abs_diff(total).narrow(), Some(20_847_100_762_815_390_390_123_822_295_304_634_364));
+        assert_eq!(ten_to_the_39.abs_diff(total).to_u128(), Some(20_847_100_762_815_390_390_123_822_295_304_634_364));
     }
 }

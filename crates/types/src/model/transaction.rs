@@ -15,19 +15,21 @@ use smallvec::SmallVec;
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::planted::{Bug, planted};
 use crate::time::Date;
-use crate::wire::codec::{DEFAULT_AT_END, Decode, DecodeError, Encode, Reader, encode_array_len, to_vec, trailing};
+use crate::wire::codec::{
+    DEFAULT_AT_END, Decode, DecodeError, Encode, Reader, encode_array_len, to_vec, trailing_field_count,
+};
 
 use super::account::NewAccount;
+use super::controls::{Freeze, Update};
 use super::digest::ContentDigest;
 use super::grant::{Grant, UserRole};
 use super::key::Key;
 use super::name::{Label, LedgerDefinition, SCALE_LIMIT, TxnName};
-use super::operation::{Add, Condition, HeldIs, Operation, Put, Scan, Subject, Swap};
+use super::operation::{Add, Condition, HeldCondition, Operation, Put, Scan, Subject, Swap};
 use super::outcome::Reason;
-use super::pending::Pend;
-use super::record::{Blame, Naming, RECORD_LIMIT, Rejection};
+use super::pending::PlaceHold;
+use super::record::{Naming, RECORD_LIMIT, Rejection, RejectionCause};
 use super::reply::Reply;
-use super::terms::{Freeze, Update};
 use super::transfer::{OPERATIONS_LIMIT, Transfer};
 
 /// The hash of derived ids is not cryptographic: with a crafted transaction id, two of them can be equal. That needs
@@ -84,16 +86,16 @@ impl Decode for Transaction {
     fn decode(reader: &mut Reader<'_>) -> Result<Transaction, DecodeError> {
         let more = reader.array_within(Transaction::REQUIRED, Transaction::FIELDS.len())?;
         let id = TransferId::decode(reader)?;
-        let conditions: Vec<Condition> = bounded(reader, OPERATIONS_LIMIT)?;
-        let operations = bounded(reader, OPERATIONS_LIMIT - conditions.len())?;
+        let conditions: Vec<Condition> = decode_bounded(reader, OPERATIONS_LIMIT)?;
+        let operations = decode_bounded(reader, OPERATIONS_LIMIT - conditions.len())?;
         let mut left = more;
-        let labels = reader.trailing_field(&mut left, |reader| bounded(reader, OPERATIONS_LIMIT))?;
+        let labels = reader.trailing_field(&mut left, |reader| decode_bounded(reader, OPERATIONS_LIMIT))?;
         let naming = reader.trailing_field(&mut left, Decode::decode)?;
         let transaction = Transaction { id, conditions, operations, labels, naming };
         if transaction.fields().1 != Transaction::REQUIRED + more {
             return Err(DEFAULT_AT_END);
         }
-        match transaction.fault() {
+        match transaction.validation_error() {
             None => Ok(transaction),
             Some(fault) => Err(DecodeError::Expected(fault)),
         }
@@ -107,8 +109,8 @@ const FREEZE_PAIRS_LIMIT: usize = 128;
 
 /// Whether an operation adds no account, hold or key, and moves no money but what a hold has reserved.
 fn stores_nothing(operation: &Operation) -> bool {
-    use Operation::{Close, Delete, Get, Post, Read, Scan, Update, Void};
-    matches!(operation, Post(_) | Void(_) | Delete(_) | Close(_) | Get(_) | Scan(_) | Read(_) | Update(_))
+    use Operation::{Capture, Close, Delete, Get, Read, Release, Scan, Update};
+    matches!(operation, Capture(_) | Release(_) | Delete(_) | Close(_) | Get(_) | Scan(_) | Read(_) | Update(_))
 }
 
 impl Transaction {
@@ -120,12 +122,12 @@ impl Transaction {
     /// Its fields, and how many of them are encoded.
     fn fields(&self) -> ([&dyn Encode; 5], usize) {
         let Transaction { id, conditions, operations, labels, naming } = self;
-        let count = Transaction::REQUIRED + trailing([!labels.is_empty(), naming.is_some()]);
+        let count = Transaction::REQUIRED + trailing_field_count([!labels.is_empty(), naming.is_some()]);
         ([id, conditions, operations, labels, naming], count)
     }
 }
 
-fn bounded<T: Decode>(reader: &mut Reader<'_>, limit: usize) -> Result<Vec<T>, DecodeError> {
+fn decode_bounded<T: Decode>(reader: &mut Reader<'_>, limit: usize) -> Result<Vec<T>, DecodeError> {
     let count = reader.array_len()? as usize;
     if count > limit {
         return Err(DecodeError::TooMany(OPERATIONS_LIMIT));
@@ -154,7 +156,7 @@ impl Transaction {
     pub fn is_freeze(&self) -> bool {
         let metadata_start = |operation: &Operation| match operation {
             Operation::Update(Update { account, ledger, frozen: Some(Freeze::Debits | Freeze::All), .. }) => {
-                Key::of_account(*ledger, *account, "").map(|key| key.below_part())
+                Key::of_account(*ledger, *account, "").map(|key| key.part_prefix())
             }
             _ => None,
         };
@@ -166,7 +168,7 @@ impl Transaction {
         let mut pairs = 0;
         for operation in self.operations.iter().filter(|operation| !stores_nothing(operation)) {
             let Operation::Put(Put { key, value }) = operation else { return false };
-            let Some(start) = frozen.get(&key.below_part()) else { return false };
+            let Some(start) = frozen.get(&key.part_prefix()) else { return false };
             bytes += key.as_bytes().len().saturating_sub(start.len()) + value.as_bytes().len();
             pairs += 1;
         }
@@ -191,7 +193,8 @@ impl Transaction {
     /// A transaction on the reserved keys of a defined ledger. It begins with the ledger's definition, so its id
     /// belongs to the ledger, and its user needs no right to any other key. That condition always holds.
     pub fn of_ledger(id: TransferId, ledger: u32, operations: Vec<Operation>) -> Transaction {
-        let is_defined = Condition::PendingDebitsAtLeast(HeldIs { account: AccountId::of_ledger(ledger), amount: 0 });
+        let is_defined =
+            Condition::PendingDebitsAtLeast(HeldCondition { account: AccountId::of_ledger(ledger), amount: 0 });
         Transaction::new(id, vec![is_defined], operations)
     }
 
@@ -232,7 +235,7 @@ impl Transaction {
     /// transaction.
     pub fn of_chain(operations: Vec<Operation>) -> Transaction {
         let id = match &operations[..] {
-            [one] if one.pending().is_some() => one.named().map(|named| named.id),
+            [one] if one.pending().is_some() => one.own_id().map(|named| named.id),
             _ => None,
         };
         let id = id.unwrap_or_else(|| TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&operations))));
@@ -279,18 +282,18 @@ impl Transaction {
 
     /// Whether a grant has the roles, ledgers, keys, names and amounts that it names. Only the state knows the ledgers
     /// of accounts.
-    pub fn is_within(&self, by: &Grant) -> bool {
-        self.has_names_within(by)
+    pub fn is_allowed_by(&self, by: &Grant) -> bool {
+        self.names_allowed_by(by)
             && self.operations.iter().all(|operation| {
                 let is_hidden =
                     |subject| matches!(subject, Some(Subject::Key(key)) if !by.has_for_key(operation.role(), key));
-                operation.is_within(by) && !operation.subjects().into_iter().any(is_hidden)
+                operation.is_allowed_by(by) && !operation.subjects().into_iter().any(is_hidden)
             })
     }
 
     /// Whether a grant allows its name, its labels, and the ledgers that it declares.
     #[inline]
-    pub fn has_names_within(&self, by: &Grant) -> bool {
+    pub fn names_allowed_by(&self, by: &Grant) -> bool {
         let reads = |ledger: &u32| by.has_in_ledger(UserRole::Reader, *ledger);
         let allows_label = |label: &Label| match label {
             Label::Account { ledger, .. } => reads(ledger),
@@ -308,9 +311,9 @@ impl Transaction {
     }
 
     /// Whether `replies` fit the operations. Used to check values from other groups before they take effect.
-    pub fn takes(&self, replies: &[Reply]) -> bool {
+    pub fn matches_replies(&self, replies: &[Reply]) -> bool {
         let mut pairs = self.operations.iter().zip(replies);
-        self.operations.len() == replies.len() && pairs.all(|(operation, reply)| operation.takes(reply))
+        self.operations.len() == replies.len() && pairs.all(|(operation, reply)| operation.matches_reply(reply))
     }
 
     /// A digest of the whole content. The same id with a different digest is an `id_conflict`.
@@ -352,29 +355,29 @@ impl Transaction {
 
     /// Rejects a transaction whose rows would mislead readers: one with a date after [`Date::LAST`], or with an
     /// explicit id that equals one of its derived ids. `txn` returns its identity. These are not [validation
-    /// errors](Transaction::fault), because a restored backup may have the outcome of such a transaction, and a retry
-    /// must get it.
-    pub fn misleading(&self, txn: impl FnOnce() -> TxnId, today: Date) -> Option<Rejection> {
+    /// errors](Transaction::validation_error), because a restored backup may have the outcome of such a transaction,
+    /// and a retry must get it.
+    pub fn reject_if_misleading(&self, txn: impl FnOnce() -> TxnId, today: Date) -> Option<Rejection> {
         let is_too_late = |operation: &Operation| match operation {
             Operation::Transfer(transfer) => transfer.is_too_late(),
-            Operation::Pend(Pend { transfer, timeout }) => {
+            Operation::Hold(PlaceHold { transfer, timeout }) => {
                 let expires_late = timeout.is_some_and(|timeout| today + timeout > Date::LAST);
                 transfer.is_too_late() || planted!(Bug::DateUnbounded => false, else expires_late)
             }
             _ => false,
         };
         let late = self.operations.iter().position(is_too_late).map(|index| (Reason::Overflow, index));
-        let (reason, index) = late.or_else(|| Some((Reason::IdConflict, self.takes_derived_id(txn)?)))?;
+        let (reason, index) = late.or_else(|| Some((Reason::IdConflict, self.derived_id_collision(txn)?)))?;
         planted!(Bug::DerivedIdTaken => if reason == Reason::IdConflict { return None }, else {});
-        Some(Rejection::new(reason).or(Blame::Operation(index as u32)))
+        Some(Rejection::new(reason).or(RejectionCause::Operation(index as u32)))
     }
 
     /// The index of an operation whose id is derived for another one. `txn` returns the transaction's identity.
-    pub fn takes_derived_id(&self, txn: impl FnOnce() -> TxnId) -> Option<usize> {
+    pub fn derived_id_collision(&self, txn: impl FnOnce() -> TxnId) -> Option<usize> {
         let all = || self.operations.iter().enumerate();
-        let own = || all().filter_map(|(index, operation)| Some((operation.named()?.id, index)));
+        let own = || all().filter_map(|(index, operation)| Some((operation.own_id()?.id, index)));
         let posts = |operation: &Operation| {
-            matches!(operation, Operation::Transfer(_) | Operation::Post(_)) && operation.named().is_none()
+            matches!(operation, Operation::Transfer(_) | Operation::Capture(_)) && operation.own_id().is_none()
         };
         // Skip the hashing when no collision is possible, as in an ordinary payment.
         if (self.operations.len() <= COLLISION_DISTANCE && own().next().is_none()) || !self.operations.iter().any(posts)
@@ -383,34 +386,34 @@ impl Transaction {
         }
         let txn = txn();
         let mut ids: BTreeMap<_, _> = own().collect();
-        all().filter(|(_, operation)| posts(operation)).find_map(|(index, _)| ids.insert(txn.posting(index), index))
+        all().filter(|(_, operation)| posts(operation)).find_map(|(index, _)| ids.insert(txn.posting_id(index), index))
     }
 
     /// Why the transaction is invalid in any state; `None` if it is not.
-    pub fn fault(&self) -> Option<&'static str> {
+    pub fn validation_error(&self) -> Option<&'static str> {
         if self.conditions.is_empty() && self.operations.is_empty() && self.naming.is_none() {
             return Some("at least one condition or operation");
         }
-        self.fault_of_operations().or_else(|| self.fault_of_name()).or_else(|| self.fault_of_labels())
+        self.operation_error().or_else(|| self.name_error()).or_else(|| self.label_error())
     }
 
-    fn fault_of_updates(&self) -> Option<&'static str> {
+    fn update_error(&self) -> Option<&'static str> {
         let mut forced = BTreeMap::new();
         for update in self.updates() {
             let twice =
                 forced.insert(update.account, update.forced).map(|_| "each account updated once in one transaction");
-            if let Some(fault) = twice.or_else(|| update.fault()) {
+            if let Some(fault) = twice.or_else(|| update.validation_error()) {
                 return Some(fault);
             }
         }
         let holds = |operation: &Operation| match operation {
-            Operation::Pend(hold) => forced.get(&hold.transfer.debit) == Some(&true),
+            Operation::Hold(hold) => forced.get(&hold.transfer.debit) == Some(&true),
             _ => false,
         };
         self.operations.iter().any(holds).then_some("no new hold against an account whose debits are forced")
     }
 
-    fn fault_of_name(&self) -> Option<&'static str> {
+    fn name_error(&self) -> Option<&'static str> {
         for condition in &self.conditions {
             match condition {
                 Condition::Never(_) if self.naming.is_none() => {
@@ -445,7 +448,7 @@ impl Transaction {
 
     /// An account whose number is derived from a name is only created with that name, in the ledger that is part of the
     /// derivation. The accounts of a definition are only created together, and never opened.
-    fn fault_of_labels(&self) -> Option<&'static str> {
+    fn label_error(&self) -> Option<&'static str> {
         let created: BTreeMap<_, _> =
             self.creations().filter(|new| new.id.needs_label()).map(|new| (new.id, new)).collect();
         let labels = if created.is_empty() { BTreeMap::new() } else { self.labels_by_account() };
@@ -468,7 +471,7 @@ impl Transaction {
         self.operations.iter().any(switches).then_some("no opening or closing of an account that defines a ledger")
     }
 
-    fn fault_of_operations(&self) -> Option<&'static str> {
+    fn operation_error(&self) -> Option<&'static str> {
         let mut written: SmallVec<[&Key; 8]> = SmallVec::new();
         let mut swapped: SmallVec<[&Key; 4]> = SmallVec::new();
         let mut ids: SmallVec<[TxnId; 4]> = SmallVec::new();
@@ -477,10 +480,10 @@ impl Transaction {
         let mut has_updates = false;
         for operation in &self.operations {
             pending.extend(operation.pending());
-            match operation.named() {
+            match operation.own_id() {
                 // Both would be recorded, perhaps under one identity. Only an operation that is the whole transaction
                 // may share its id.
-                Some(named) if named.id == self.id && !self.is_named_as_its_only_operation() => {
+                Some(named) if named.id == self.id && !self.shares_id_with_only_operation() => {
                     return Some("transfers with ids of their own, or with id 0, not with the transaction's");
                 }
                 named => ids.extend(named),
@@ -494,7 +497,7 @@ impl Transaction {
                 Operation::Scan(Scan { from, to: Some(to), .. }) if from.part() != to.part() => {
                     return Some("a scan within the keys that share the part before the first `/`");
                 }
-                Operation::Pend(hold) if hold.transfer.id == TransferId(0) => {
+                Operation::Hold(hold) if hold.transfer.id == TransferId(0) => {
                     return Some("pending transfers with ids of their own");
                 }
                 Operation::Close(account)
@@ -527,15 +530,15 @@ impl Transaction {
         if switched.windows(2).any(|pair| pair[0] == pair[1]) {
             return Some("each account created, closed or opened once in one transaction");
         }
-        if has_updates { self.fault_of_updates() } else { None }
+        if has_updates { self.update_error() } else { None }
     }
 
     /// Whether its only operation begins or ends a pending transfer, under the transaction's id.
-    fn is_named_as_its_only_operation(&self) -> bool {
+    fn shares_id_with_only_operation(&self) -> bool {
         let alone = self.conditions.is_empty() && self.operations.len() == 1 && self.naming.is_none();
         let first = self.operations.first().filter(|_| alone);
         first.is_some_and(|operation| {
-            operation.pending().is_some() && operation.named().is_some_and(|named| named.id == self.id)
+            operation.pending().is_some() && operation.own_id().is_some_and(|named| named.id == self.id)
         })
     }
 }

@@ -18,7 +18,7 @@ pub const BATCH_LIMIT: usize = 8190;
 /// A movement of money between two accounts of one ledger.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Transfer {
-    /// Permanently unique per debit account, among the ids that clients choose. A [derived one](TxnId::posting) may
+    /// Permanently unique per debit account, among the ids that clients choose. A [derived one](TxnId::posting_id) may
     /// repeat.
     pub id: TransferId,
     /// The account to debit.
@@ -81,7 +81,7 @@ impl Transfer {
 
 /// A posted transfer, as a group has recorded it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Posted {
+pub struct PostedTransfer {
     /// The transfer.
     pub transfer: Transfer,
     /// The accounts of the transfer that this group owns.
@@ -92,7 +92,7 @@ pub struct Posted {
     /// The transaction that posted it; `None` for a separate transfer.
     pub transaction: Option<TxnId>,
 }
-wire_struct!(Posted { transfer, sides, posted_at, transaction });
+wire_struct!(PostedTransfer { transfer, sides, posted_at, transaction });
 
 /// The accounts of a transfer that a group owns.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -119,7 +119,7 @@ impl Sides {
     }
 
     /// Keeps only the sides whose accounts satisfy `counts`.
-    pub fn among(self, transfer: &Transfer, counts: impl Fn(AccountId) -> bool) -> Option<Sides> {
+    pub fn restricted_to(self, transfer: &Transfer, counts: impl Fn(AccountId) -> bool) -> Option<Sides> {
         Sides::of(self != Sides::Credit && counts(transfer.debit), self != Sides::Debit && counts(transfer.credit))
     }
 }
@@ -201,23 +201,24 @@ wire_struct!(ItemResult { index, result, replayed });
 impl TxnId {
     /// The id under which the transaction posts its operation with this index, if that has no id of its own. It is the
     /// same in all groups. It gets no outcome, so another transaction may use it, too, and cannot keep this one out.
-    pub fn posting(self, index: usize) -> TransferId {
+    pub fn posting_id(self, index: usize) -> TransferId {
         TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(self, index as u64))))
     }
 
-    /// The number of indexes for which this id is that of the transaction's [posting](TxnId::posting). It takes a
+    /// The number of indexes for which this id is that of the transaction's [posting](TxnId::posting_id). It takes a
     /// thousand hashes.
     pub fn derivations(self, id: TransferId) -> usize {
-        (0..OPERATIONS_LIMIT).filter(|index| self.posting(*index) == id).count()
+        (0..OPERATIONS_LIMIT).filter(|index| self.posting_id(*index) == id).count()
     }
 
-    /// Whether this id is that of one of the transaction's [postings](TxnId::posting). It may take a thousand hashes.
+    /// Whether this id is that of one of the transaction's [postings](TxnId::posting_id). It may take a thousand
+    /// hashes.
     pub fn derives(self, id: TransferId) -> bool {
-        (0..OPERATIONS_LIMIT).any(|index| self.posting(index) == id)
+        (0..OPERATIONS_LIMIT).any(|index| self.posting_id(index) == id)
     }
 
     /// The id under which this pending transfer expires, when it is due at this date.
-    pub fn expiry(self, due: Date) -> TransferId {
+    pub fn expiry_id(self, due: Date) -> TransferId {
         TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(self, due))))
     }
 }

@@ -4,9 +4,9 @@ use crate::ids::AccountId;
 use crate::wire::codec::{wire_enum, wire_struct};
 
 use super::account::NewAccount;
+use super::controls::AppliedUpdate;
 use super::name::Label;
 use super::pending::PendingTransfer;
-use super::terms::Updated;
 
 /// A step in the life of an account or a pending transfer. With the opening accounts and the postings, these give the
 /// state of all accounts and pending transfers.
@@ -15,17 +15,17 @@ pub enum Transition {
     /// An account was created, with its label if it has one.
     Created((NewAccount, Option<Label>)),
     /// An account was closed, or opened again.
-    Switched(Switch),
+    Switched(AccountClosure),
     /// A pending transfer has begun, if its state is `Open`. Otherwise it has ended.
     Hold(PendingTransfer),
     /// An account was updated, or its debits were forced.
-    Updated(Updated),
+    Updated(AppliedUpdate),
 }
 wire_enum!(Transition { 1 => Created, 2 => Switched, 3 => Hold, 4 => Updated });
 
 /// The closing or reopening of an account.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Switch {
+pub struct AccountClosure {
     /// The account.
     pub account: AccountId,
     /// Its ledger, which decides who may see the change.
@@ -33,15 +33,15 @@ pub struct Switch {
     /// Whether it is closed now. Before, it was the reverse.
     pub is_closed: bool,
 }
-wire_struct!(Switch { account, ledger, is_closed });
+wire_struct!(AccountClosure { account, ledger, is_closed });
 
 impl Transition {
     /// The accounts that it concerns; twice the same unless it is one of a pending transfer.
     pub fn accounts(&self) -> [AccountId; 2] {
         match self {
             Transition::Created((NewAccount { id: account, .. }, _))
-            | Transition::Switched(Switch { account, .. })
-            | Transition::Updated(Updated { account, .. }) => [*account; 2],
+            | Transition::Switched(AccountClosure { account, .. })
+            | Transition::Updated(AppliedUpdate { account, .. }) => [*account; 2],
             Transition::Hold(hold) => [hold.transfer.debit, hold.transfer.credit],
         }
     }
@@ -50,17 +50,17 @@ impl Transition {
     pub fn ledger(&self) -> u32 {
         match self {
             Transition::Created((NewAccount { ledger, .. }, _))
-            | Transition::Switched(Switch { ledger, .. })
-            | Transition::Updated(Updated { ledger, .. }) => *ledger,
+            | Transition::Switched(AccountClosure { ledger, .. })
+            | Transition::Updated(AppliedUpdate { ledger, .. }) => *ledger,
             Transition::Hold(hold) => hold.transfer.ledger,
         }
     }
 
     /// The part of it that concerns the accounts that satisfy `counts`; `None` if there is none.
-    pub fn among(&self, counts: impl Fn(AccountId) -> bool) -> Option<Transition> {
+    pub fn restricted_to(&self, counts: impl Fn(AccountId) -> bool) -> Option<Transition> {
         match self {
             Transition::Hold(hold) => {
-                Some(Transition::Hold(hold.with_sides(hold.sides.among(&hold.transfer, counts)?)))
+                Some(Transition::Hold(hold.with_sides(hold.sides.restricted_to(&hold.transfer, counts)?)))
             }
             _ => counts(self.accounts()[0]).then(|| self.clone()),
         }

@@ -92,7 +92,7 @@ impl AccessList {
     }
 
     /// Whether it is within its limits.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.version.number > 0 && self.text.len() <= ACCESS_LIMIT
     }
 }
@@ -138,7 +138,7 @@ impl ClusterMap {
     }
 
     /// Whether the node has stored a newer list than this one.
-    fn has_passed(&self, version: AccessVersion) -> bool {
+    fn has_stored_newer(&self, version: AccessVersion) -> bool {
         let is_later = |last: AccessVersion| last.includes(version) || self.prefers(last, Some(version));
         self.access.is_some_and(|last| last != version && is_later(last))
     }
@@ -146,25 +146,25 @@ impl ClusterMap {
 
 /// A newer version that a peer has named.
 #[derive(Clone, Copy, Debug)]
-struct Claim {
+struct VersionClaim {
     from: NodeId,
     version: AccessVersion,
     // Rounds since it was last repeated.
     silence: u32,
 }
 
-/// The part of [`Keeper`](super::keeper::Keeper) that keeps the access list up to date. Each `map` parameter is its
-/// draft.
+/// The part of [`ClusterMapSync`](super::map_sync::ClusterMapSync) that keeps the access list up to date. Each `map`
+/// parameter is its draft.
 #[derive(Clone, Debug, Default)]
-pub struct AccessKeeper {
+pub struct AccessListSync {
     node: NodeId,
     // The list on the node's disk.
     held: Option<Arc<AccessList>>,
     // The version of the last list that the node was given to store.
     taken: Option<AccessVersion>,
-    claim: Option<Claim>,
+    claim: Option<VersionClaim>,
     // The last claim of a later list than `held`, also of a replaced group, whose lists the node can no longer take.
-    missed: Option<Claim>,
+    missed: Option<VersionClaim>,
     // Whether an unverified claim has caused a request in this round.
     has_asked: bool,
     // The voters that have reported their versions to this process.
@@ -177,9 +177,9 @@ pub struct AccessKeeper {
     served: BTreeMap<NodeId, AccessVersion>,
 }
 
-impl AccessKeeper {
-    pub(super) fn new(node: NodeId) -> AccessKeeper {
-        AccessKeeper { node, ..AccessKeeper::default() }
+impl AccessListSync {
+    pub(super) fn new(node: NodeId) -> AccessListSync {
+        AccessListSync { node, ..AccessListSync::default() }
     }
 
     /// The list on the node's disk.
@@ -189,7 +189,7 @@ impl AccessKeeper {
 
     /// Whether the node knows that the cluster has a list. Unverified claims do not count.
     pub fn knows_of_list(&self, map: &ClusterMap) -> bool {
-        let is_certain = |claim: Claim| claim.from == self.node || map.access_sources().contains(&claim.from);
+        let is_certain = |claim: VersionClaim| claim.from == self.node || map.access_sources().contains(&claim.from);
         self.held.is_some() || map.access.is_some() || self.claim.is_some_and(is_certain)
     }
 
@@ -256,9 +256,9 @@ impl AccessKeeper {
 
     /// Begins with the stored list, unless the map shows that the disk has lost a later one. Returns the peers to ask.
     pub(super) fn on_start(&mut self, map: &ClusterMap, stored: Option<Arc<AccessList>>) -> Vec<NodeId> {
-        self.held = stored.filter(|list| !map.has_passed(list.version));
+        self.held = stored.filter(|list| !map.has_stored_newer(list.version));
         self.taken = self.version();
-        self.others(map)
+        self.other_sources(map)
     }
 
     /// Merges the version in a peer's map, or in a part of it. Returns the peers to ask.
@@ -280,12 +280,12 @@ impl AccessKeeper {
             return Vec::new();
         };
         if self.lacks(version) {
-            self.missed = Some(Claim { from, version, silence: 0 });
+            self.missed = Some(VersionClaim { from, version, silence: 0 });
         }
         if !map.may_prefer(version, self.version()) {
             return Vec::new();
         }
-        self.note(map, from, version);
+        self.record_claim(map, from, version);
         if !map.prefers(version, self.taken) {
             return Vec::new();
         }
@@ -295,18 +295,18 @@ impl AccessKeeper {
 
         // The peer is not trusted with the list, so ask the voters, at most once a round.
         let has_asked = std::mem::replace(&mut self.has_asked, true);
-        if has_asked { Vec::new() } else { self.others(map) }
+        if has_asked { Vec::new() } else { self.other_sources(map) }
     }
 
     /// Whether to store a list from a peer, or from the node's own replica.
-    pub(super) fn takes(&mut self, map: &ClusterMap, from: NodeId, list: &AccessList) -> bool {
+    pub(super) fn accept(&mut self, map: &ClusterMap, from: NodeId, list: &AccessList) -> bool {
         let is_source = map.access_sources().contains(&from);
         let is_believed = planted!(Bug::AccessHearsayTaken => true, else is_source || from == self.node);
-        if !is_believed || !map.prefers(list.version, self.taken) || map.has_passed(list.version) {
+        if !is_believed || !map.prefers(list.version, self.taken) || map.has_stored_newer(list.version) {
             return false;
         }
         self.heard.extend(is_source.then_some(from));
-        self.note(map, from, list.version);
+        self.record_claim(map, from, list.version);
         self.taken = Some(list.version);
         true
     }
@@ -322,7 +322,7 @@ impl AccessKeeper {
     }
 
     /// Whether to send a peer this list: only once a round, because a request of a few bytes costs up to a megabyte.
-    pub(super) fn serves(&mut self, peer: NodeId, version: AccessVersion) -> bool {
+    pub(super) fn should_send(&mut self, peer: NodeId, version: AccessVersion) -> bool {
         self.served.insert(peer, version) != Some(version)
     }
 
@@ -336,7 +336,7 @@ impl AccessKeeper {
         self.served.clear();
         let held = self.version();
         // One voter may be ahead of the others, but not for long.
-        let is_disputable = |claim: Claim| {
+        let is_disputable = |claim: VersionClaim| {
             claim.from != self.node && (claim.silence >= FORGET_ROUNDS || !map.access_sources().contains(&claim.from))
         };
         let is_contradicted = self.claim.is_some_and(is_disputable) && self.is_majority(map, &self.heard_lately);
@@ -353,22 +353,22 @@ impl AccessKeeper {
         });
         let is_missing = self.taken.is_none() && map.access.is_some();
         self.has_asked = is_missing || self.claim.is_some_and(|claim| map.may_prefer(claim.version, self.taken));
-        if self.has_asked { self.others(map) } else { Vec::new() }
+        if self.has_asked { self.other_sources(map) } else { Vec::new() }
     }
 
     /// Records a claim, unless an open one from a trusted source already covers it.
-    fn note(&mut self, map: &ClusterMap, from: NodeId, version: AccessVersion) {
+    fn record_claim(&mut self, map: &ClusterMap, from: NodeId, version: AccessVersion) {
         let is_certain = |node| node == self.node || map.access_sources().contains(&node);
-        let stays = |claim: Claim| {
+        let stays = |claim: VersionClaim| {
             let is_open = map.prefers(claim.version, self.version()) && is_certain(claim.from);
             is_open && (!is_certain(from) || claim.version.includes(version))
         };
         if !self.claim.is_some_and(stays) {
-            self.claim = Some(Claim { from, version, silence: 0 });
+            self.claim = Some(VersionClaim { from, version, silence: 0 });
         }
     }
 
-    fn others(&self, map: &ClusterMap) -> Vec<NodeId> {
+    fn other_sources(&self, map: &ClusterMap) -> Vec<NodeId> {
         map.access_sources().into_iter().filter(|node| *node != self.node).collect()
     }
 }

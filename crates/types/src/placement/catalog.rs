@@ -13,9 +13,12 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::access::AccessList;
 use super::cluster::{GROUPS_LIMIT, NODES_LIMIT};
 use super::configuration::{Configuration, Configurations};
-use super::event::{Author, Event, EventKind, EventRequest, EventState, Goal, Skip, SkipCause, Stage, Step, Verb};
+use super::event::{
+    ClusterEvent, ClusterEventKind, EventAuthor, EventRequest, EventState, EventStep, Goal, OrderKind, SkipCause,
+    StepSkip, StepStage,
+};
 use super::layout::SHARDS_LIMIT;
-use super::policy::{BalanceMode, Policy, Rest, Setting};
+use super::policy::{BalanceMode, Cooldown, Policy, Setting};
 use crate::ids::{GroupId, NodeId, ShardId};
 use crate::time::{Date, Span};
 use crate::wire::codec::{Encode, Nothing, to_vec, wire_enum, wire_struct, wire_tags};
@@ -31,13 +34,13 @@ const ENDED_BYTES: usize = 8 << 20;
 
 /// An operator's note on a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Mark {
+pub enum NodeMarker {
     /// Repair may use it to replace a dead node.
     Spare,
     /// It is down on purpose, so repair does not replace it.
     Maintenance,
 }
-wire_tags!(Mark { 1 => Spare, 2 => Maintenance });
+wire_tags!(NodeMarker { 1 => Spare, 2 => Maintenance });
 
 /// A change of the catalog that an operator or a policy asks for. Each may be repeated.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -53,7 +56,7 @@ pub enum CatalogOrder {
     /// Change settings: all of them, or none.
     Set(Vec<(Setting, u64)>),
     /// Set the marks of nodes; `None` clears one.
-    Mark(Vec<(NodeId, Option<Mark>)>),
+    Mark(Vec<(NodeId, Option<NodeMarker>)>),
     /// An operator has chosen this group's leader: balancing leaves it alone for `rest_for`.
     KeepLeader(GroupId),
 }
@@ -61,9 +64,9 @@ wire_enum!(CatalogOrder { 1 => Submit, 2 => Pause, 3 => Resume, 4 => Cancel, 5 =
 
 impl CatalogOrder {
     /// Whether it is within all limits.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         match self {
-            CatalogOrder::Submit(request) => request.is_sound(),
+            CatalogOrder::Submit(request) => request.is_valid(),
             CatalogOrder::Set(values) => {
                 values.len() <= Setting::ALL.len() && values.iter().all(|(name, value)| name.unit().allows(*value))
             }
@@ -78,27 +81,27 @@ impl CatalogOrder {
 
 /// New stages for some steps of an event.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Advance {
+pub struct EventAdvance {
     /// The event.
     pub event: u64,
     /// The [`Event::version`] for which they were decided. They have no effect on any other.
     pub version: u64,
     /// The index of each step, with its stage.
-    pub stages: Vec<(u32, Stage)>,
+    pub stages: Vec<(u32, StepStage)>,
 }
-wire_struct!(Advance { event, version, stages });
+wire_struct!(EventAdvance { event, version, stages });
 
 /// A command in the placement group's log.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum CatalogCommand {
     /// Executes an order. The author comes from the node that admitted it, never from the client.
-    Order((CatalogOrder, Author)),
+    Order((CatalogOrder, EventAuthor)),
     /// Logs the progress of an event.
-    Advance(Advance),
+    Advance(EventAdvance),
     /// Logs the next configuration, as a difference.
     Configure(Configuration),
     /// Replaces the access list by the one with the next number.
-    Access((Arc<AccessList>, Author)),
+    Access((Arc<AccessList>, EventAuthor)),
 }
 wire_enum!(CatalogCommand { 1 => Order, 2 => Advance, 3 => Configure, 4 => Access });
 
@@ -133,13 +136,13 @@ pub enum CatalogRow {
     /// The settings, unless they are the defaults.
     Policy(Policy),
     /// The mark of a node.
-    Mark((NodeId, Mark)),
+    Mark((NodeId, NodeMarker)),
     /// The last move of a shard.
-    Rest((ShardId, Rest)),
+    Rest((ShardId, Cooldown)),
     /// The oldest configuration, or the next difference.
     Configuration(Arc<Configuration>),
     /// An event.
-    Event(Arc<Event>),
+    Event(Arc<ClusterEvent>),
     /// The last deliberate transfer of a group's leadership.
     LeaderMove((GroupId, Date)),
     /// The access list.
@@ -155,40 +158,40 @@ pub struct Catalog {
     /// The settings.
     pub policy: Policy,
     /// The marks of nodes.
-    pub marks: BTreeMap<NodeId, Mark>,
+    pub marks: BTreeMap<NodeId, NodeMarker>,
     /// When each group's leadership was last moved on purpose, by an operator or an event.
     pub leader_moves: BTreeMap<GroupId, Date>,
     /// The newest configurations.
     pub configurations: Configurations,
     /// The access list, once an admin has submitted one to this group. The cluster's first list is in no log.
     pub access: Option<Arc<AccessList>>,
-    open: BTreeMap<u64, Arc<Event>>,
-    ended: BTreeMap<u64, Arc<Event>>,
+    open: BTreeMap<u64, Arc<ClusterEvent>>,
+    ended: BTreeMap<u64, Arc<ClusterEvent>>,
     /// The encoded size of the ended events, and the sum of their hashes.
     sealed: (usize, u128),
 }
 
 impl Catalog {
     /// An event, if it is kept.
-    pub fn event(&self, number: u64) -> Option<&Arc<Event>> {
+    pub fn event(&self, number: u64) -> Option<&Arc<ClusterEvent>> {
         self.open.get(&number).or_else(|| self.ended.get(&number))
     }
 
     /// The events that have not ended, the oldest first.
-    pub fn open(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
+    pub fn open(&self) -> impl DoubleEndedIterator<Item = &Arc<ClusterEvent>> {
         self.open.values()
     }
 
     /// The ended events that are kept, in the order of submission.
-    pub fn ended(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
+    pub fn ended(&self) -> impl DoubleEndedIterator<Item = &Arc<ClusterEvent>> {
         self.ended.values()
     }
 
     /// Executes a command at the group's date. An invalid one changes nothing.
     pub fn apply(&mut self, command: CatalogCommand, date: Date) -> CatalogResult {
         let result = match command {
-            CatalogCommand::Order((order, _)) if !order.is_sound() => INVALID,
-            CatalogCommand::Order((CatalogOrder::Submit(request), Author::Placer(_)))
+            CatalogCommand::Order((order, _)) if !order.is_valid() => INVALID,
+            CatalogCommand::Order((CatalogOrder::Submit(request), EventAuthor::Placer(_)))
                 if !self.allows(&request, date) =>
             {
                 INVALID
@@ -213,14 +216,14 @@ impl Catalog {
         let number = list.version.number;
         // Of two changes to one list, the second fails here. A gap is allowed: if the group has lost entries, the nodes
         // hold a later list than this catalog, and the leader's gateway only passes on a change to that one.
-        if !list.is_sound() || number <= last {
+        if !list.is_valid() || number <= last {
             return INVALID;
         }
         self.access = Some(list);
         CatalogResult::Submitted(number)
     }
 
-    fn order(&mut self, order: CatalogOrder, by: Author, date: Date) -> CatalogResult {
+    fn order(&mut self, order: CatalogOrder, by: EventAuthor, date: Date) -> CatalogResult {
         match order {
             CatalogOrder::Submit(request) => self.submit(*request, by, date),
             CatalogOrder::Pause(number) => self.control(number, EventState::Paused, date),
@@ -256,10 +259,10 @@ impl Catalog {
     fn allows(&self, request: &EventRequest, date: Date) -> bool {
         let has_rested = |goal: &Goal| {
             let Goal::Move(goal) = goal else { return true };
-            self.configurations.rests.get(&goal.shard).is_none_or(|rest| date >= rest.end(&self.policy))
+            self.configurations.cooldowns.get(&goal.shard).is_none_or(|rest| date >= rest.end(&self.policy))
         };
         match request.kind {
-            EventKind::Replace => self.policy.repairs(),
+            ClusterEventKind::Replace => self.policy.repairs(),
             _ => self.policy.balance() == BalanceMode::On && request.goals.iter().all(has_rested),
         }
     }
@@ -270,20 +273,21 @@ impl Catalog {
         }
     }
 
-    fn submit(&mut self, request: EventRequest, by: Author, date: Date) -> CatalogResult {
+    fn submit(&mut self, request: EventRequest, by: EventAuthor, date: Date) -> CatalogResult {
         if let Some(known) = self.open().chain(self.ended()).find(|event| event.request.id == request.id) {
             return CatalogResult::Repeated(known.number);
         }
 
         // A request with a new id still repeats an open event that has all its goals, or its kind and subject.
-        let wanted: BTreeSet<Vec<u8>> = request.goals.iter().map(key).collect();
+        let wanted: BTreeSet<Vec<u8>> = request.goals.iter().map(goal_key).collect();
         let alive = || self.open().filter(|event| event.state != EventState::Cancelling);
-        let overlaps: Vec<(&Arc<Event>, usize)> = alive().map(|event| (event, shared(event, &wanted))).collect();
-        let is_named = request.kind != EventKind::Move;
-        let is_same = |(event, shared): &&(&Arc<Event>, usize)| {
+        let overlaps: Vec<(&Arc<ClusterEvent>, usize)> =
+            alive().map(|event| (event, shared_goal_count(event, &wanted))).collect();
+        let is_named = request.kind != ClusterEventKind::Move;
+        let is_same = |(event, shared): &&(&Arc<ClusterEvent>, usize)| {
             let has_name = (event.request.kind, &event.request.subject) == (request.kind, &request.subject);
             // A second event for a plan would find its accounts in the moves of the first.
-            let is_alive = event.first_skip().is_none() || request.kind == EventKind::Reshard;
+            let is_alive = event.first_skip().is_none() || request.kind == ClusterEventKind::Reshard;
             *shared == wanted.len() || is_named && has_name && is_alive
         };
         let same = overlaps.iter().find(is_same).map(|(event, _)| event.number);
@@ -291,14 +295,14 @@ impl Catalog {
         let paced: Vec<u64> = paced.chain(same).collect();
 
         // Repairs get twice the limit, so that other events cannot keep them out.
-        let limit = OPEN_EVENTS_LIMIT * if request.kind == EventKind::Replace { 2 } else { 1 };
+        let limit = OPEN_EVENTS_LIMIT * if request.kind == ClusterEventKind::Replace { 2 } else { 1 };
         let bytes = self.open().map(|event| &event.request).chain([&request]).map(Encode::encoded_len).sum::<usize>();
         if same.is_none() && (self.open.len() >= limit || bytes > OPEN_BYTES) {
             return CatalogResult::Full(Nothing {});
         }
         // Otherwise a request for a faster pace would wait behind the slow moves that it is about.
         for number in paced {
-            let Some(event) = self.change(number, date) else { continue };
+            let Some(event) = self.event_mut(number, date) else { continue };
             event.request.pace = request.pace;
             restart_moves(event);
         }
@@ -314,9 +318,9 @@ impl Catalog {
         }
         let last = self.open.keys().next_back().max(self.ended.keys().next_back());
         let number = last.map_or(1, |last| last.saturating_add(1));
-        let event = Event {
+        let event = ClusterEvent {
             number,
-            steps: vec![Step { stage: Stage::PLANNED, started: Date(0), took: Span(0) }; request.goals.len()],
+            steps: vec![EventStep { stage: StepStage::PLANNED, started: Date(0), took: Span(0) }; request.goals.len()],
             request,
             by,
             state: EventState::Running,
@@ -340,26 +344,26 @@ impl Catalog {
             }
             Some(_) => {}
         }
-        if let Some(event) = self.change(number, date) {
+        if let Some(event) = self.event_mut(number, date) {
             event.state = wanted;
             event.waits_for = None;
             if wanted == EventState::Running {
                 restart_moves(event);
             }
         }
-        self.settle(number);
+        self.end_if_complete(number);
         DONE
     }
 
-    fn advance(&mut self, Advance { event: number, version, stages }: Advance, date: Date) -> CatalogResult {
-        let fits = |event: &&Arc<Event>| {
+    fn advance(&mut self, EventAdvance { event: number, version, stages }: EventAdvance, date: Date) -> CatalogResult {
+        let fits = |event: &&Arc<ClusterEvent>| {
             let is_open = |index: u32| event.steps.get(index as usize).is_some_and(|step| !step.stage.has_ended());
-            event.version == version && stages.iter().all(|(index, stage)| is_open(*index) && stage.is_sound())
+            event.version == version && stages.iter().all(|(index, stage)| is_open(*index) && stage.is_valid())
         };
         if self.open.get(&number).filter(fits).is_none() {
             return INVALID;
         }
-        let Some(event) = self.change(number, date) else { return INVALID };
+        let Some(event) = self.event_mut(number, date) else { return INVALID };
         for (index, stage) in stages {
             let step = &mut event.steps[index as usize];
             if step.started == Date(0) {
@@ -368,12 +372,12 @@ impl Catalog {
             step.stage = stage;
             step.took = date.since(step.started);
         }
-        self.settle(number);
+        self.end_if_complete(number);
         DONE
     }
 
     /// An open event, to be changed.
-    fn change(&mut self, number: u64, date: Date) -> Option<&mut Event> {
+    fn event_mut(&mut self, number: u64, date: Date) -> Option<&mut ClusterEvent> {
         let event = Arc::make_mut(self.open.get_mut(&number)?);
         event.version = event.version.wrapping_add(1);
         event.changed = date;
@@ -382,15 +386,15 @@ impl Catalog {
     }
 
     /// Skips the steps that shall not begin any more, and ends the event if none is left.
-    fn settle(&mut self, number: u64) {
+    fn end_if_complete(&mut self, number: u64) {
         let Some(event) = self.open.get_mut(&number).map(Arc::make_mut) else { return };
-        let stops = |(goal, step): (&Goal, &Step)| {
+        let stops = |(goal, step): (&Goal, &EventStep)| {
             step.stage.skip().is_some_and(|skip| skip.cause == SkipCause::Cancelled || !goal.is_independent())
         };
         if event.state == EventState::Cancelling || event.goals().any(stops) {
-            let planned = event.steps.iter_mut().filter(|step| step.stage == Stage::PLANNED);
+            let planned = event.steps.iter_mut().filter(|step| step.stage == StepStage::PLANNED);
             for step in planned {
-                step.stage = Stage::Skipped(Skip::new(SkipCause::NotStarted, "not started"));
+                step.stage = StepStage::Skipped(StepSkip::new(SkipCause::NotStarted, "not started"));
             }
         }
         if !event.steps.iter().all(|step| step.stage.has_ended()) {
@@ -403,27 +407,27 @@ impl Catalog {
             _ => EventState::Failed,
         };
         let Some(event) = self.open.remove(&number) else { return };
-        if matches!(event.by, Author::Placer(_)) {
-            self.rest_skipped(&event);
+        if matches!(event.by, EventAuthor::Placer(_)) {
+            self.cool_down_skipped(&event);
         }
         self.seal(event);
     }
 
     /// Starts a cooldown for the shards of skipped moves, as if they had moved. Otherwise balancing would copy them
     /// again in every period, even after an operator has cancelled that.
-    fn rest_skipped(&mut self, event: &Event) {
+    fn cool_down_skipped(&mut self, event: &ClusterEvent) {
         for (goal, _) in event.goals().filter(|(_, step)| step.stage.skip().is_some()) {
             if let Goal::Move(goal) = goal
                 && usize::from(goal.shard.0) < SHARDS_LIMIT
             {
-                let rests = Arc::make_mut(&mut self.configurations.rests);
+                let rests = Arc::make_mut(&mut self.configurations.cooldowns);
                 let last = rests.get(&goal.shard).copied();
-                rests.insert(goal.shard, Rest::after(last, (goal.from, goal.to), event.changed, &self.policy));
+                rests.insert(goal.shard, Cooldown::after(last, (goal.from, goal.to), event.changed, &self.policy));
             }
         }
     }
 
-    fn seal(&mut self, event: Arc<Event>) {
+    fn seal(&mut self, event: Arc<ClusterEvent>) {
         let bytes = to_vec(&event);
         self.sealed = (self.sealed.0 + bytes.len(), self.sealed.1.wrapping_add(xxh3_128(&bytes)));
         self.ended.insert(event.number, event);
@@ -432,7 +436,8 @@ impl Catalog {
     /// Decides which events run, and drops the oldest ended ones.
     fn schedule(&mut self, date: Date) {
         let active = self.open().filter(|event| matches!(event.state, EventState::Waiting | EventState::Running));
-        let (repairs, others): (Vec<_>, Vec<_>) = active.partition(|event| event.request.kind == EventKind::Replace);
+        let (repairs, others): (Vec<_>, Vec<_>) =
+            active.partition(|event| event.request.kind == ClusterEventKind::Replace);
         let repair = repairs.first().map(|event| event.number);
 
         // An event waits for the first repair, or else for the latest earlier event that uses one of its groups.
@@ -441,11 +446,11 @@ impl Catalog {
         for event in repairs.into_iter().chain(others) {
             let earlier =
                 event.request.groups().into_iter().filter_map(|group| users.insert(group, event.number)).max();
-            let waits_for = repair.filter(|_| event.request.kind != EventKind::Replace).or(earlier);
+            let waits_for = repair.filter(|_| event.request.kind != ClusterEventKind::Replace).or(earlier);
             changes.extend((waits_for != event.waits_for).then_some((event.number, waits_for)));
         }
         for (number, waits_for) in changes {
-            let Some(event) = self.change(number, date) else { continue };
+            let Some(event) = self.event_mut(number, date) else { continue };
             event.waits_for = waits_for;
             event.state = if waits_for.is_some() { EventState::Waiting } else { EventState::Running };
         }
@@ -474,7 +479,7 @@ impl Catalog {
     fn unsealed_rows(&self) -> impl Iterator<Item = CatalogRow> {
         let policy = (self.policy != Policy::default()).then_some(CatalogRow::Policy(self.policy));
         let marks = self.marks.iter().map(|(node, mark)| CatalogRow::Mark((*node, *mark)));
-        let moves = self.configurations.rests.iter().map(|(shard, last)| CatalogRow::Rest((*shard, *last)));
+        let moves = self.configurations.cooldowns.iter().map(|(shard, last)| CatalogRow::Rest((*shard, *last)));
         let leaders = self.leader_moves.iter().map(|(group, date)| CatalogRow::LeaderMove((*group, *date)));
         let configurations = self.configurations.kept().cloned().map(CatalogRow::Configuration);
         policy
@@ -488,7 +493,7 @@ impl Catalog {
     }
 
     /// The digest of all rows; 0 for an empty catalog.
-    pub fn sum(&self) -> u128 {
+    pub fn digest(&self) -> u128 {
         self.unsealed_rows().map(|row| xxh3_128(&to_vec(&row))).fold(self.sealed.1, u128::wrapping_add)
     }
 
@@ -504,16 +509,16 @@ impl Catalog {
             }
             CatalogRow::Mark((node, mark)) => self.marks.insert(node, mark).is_none(),
             CatalogRow::Rest((shard, last)) => {
-                let is_new = Arc::make_mut(&mut self.configurations.rests).insert(shard, last).is_none();
+                let is_new = Arc::make_mut(&mut self.configurations.cooldowns).insert(shard, last).is_none();
                 is_new && usize::from(shard.0) < SHARDS_LIMIT
             }
             CatalogRow::LeaderMove((group, date)) => self.leader_moves.insert(group, date).is_none(),
-            CatalogRow::Access(list) => list.is_sound() && self.access.replace(list).is_none(),
+            CatalogRow::Access(list) => list.is_valid() && self.access.replace(list).is_none(),
             CatalogRow::Configuration(row) => self.configurations.load(row),
             CatalogRow::Event(event) => {
-                let is_sound = event.request.is_sound()
+                let is_sound = event.request.is_valid()
                     && event.steps.len() == event.request.goals.len()
-                    && event.steps.iter().all(|step| step.stage.is_sound())
+                    && event.steps.iter().all(|step| step.stage.is_valid())
                     && self.event(event.number).is_none()
                     && self.open.len() + self.ended.len() < EVENTS_LIMIT;
                 if is_sound && event.state.has_ended() {
@@ -529,7 +534,7 @@ impl Catalog {
 }
 
 /// The same bytes for goals with the same result.
-fn key(goal: &Goal) -> Vec<u8> {
+fn goal_key(goal: &Goal) -> Vec<u8> {
     match goal {
         Goal::Move(goal) => to_vec(&(goal.shard, goal.to, Nothing {})),
         goal => to_vec(goal),
@@ -537,20 +542,20 @@ fn key(goal: &Goal) -> Vec<u8> {
 }
 
 /// The number of wanted goals that an event still pursues.
-fn shared(event: &Event, wanted: &BTreeSet<Vec<u8>>) -> usize {
-    let is_pursued = |step: &Step| !step.stage.has_ended() && !matches!(step.stage, Stage::Cancelling(_));
-    let keys = event.goals().filter(|(_, step)| is_pursued(step)).map(|(goal, _)| key(goal));
+fn shared_goal_count(event: &ClusterEvent, wanted: &BTreeSet<Vec<u8>>) -> usize {
+    let is_pursued = |step: &EventStep| !step.stage.has_ended() && !matches!(step.stage, StepStage::Cancelling(_));
+    let keys = event.goals().filter(|(_, step)| is_pursued(step)).map(|(goal, _)| goal_key(goal));
     keys.filter(|key| wanted.contains(key)).collect::<BTreeSet<_>>().len()
 }
 
 /// Has the orders of running moves sent again, which resumes paused ones and sets the pace.
-fn restart_moves(event: &mut Event) {
+fn restart_moves(event: &mut ClusterEvent) {
     for (goal, step) in event.request.goals.iter().zip(&mut event.steps) {
-        if let Stage::Running(order) = step.stage
+        if let StepStage::Running(order) = step.stage
             && goal.is_move()
-            && order.verb == Verb::Start
+            && order.verb == OrderKind::Start
         {
-            step.stage = Stage::Sending(order);
+            step.stage = StepStage::Sending(order);
         }
     }
 }

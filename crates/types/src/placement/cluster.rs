@@ -4,8 +4,8 @@
 //! the group's log, a shard's owner from the logs of its owners. Two maps are merged fact by fact, so none overrules
 //! another as a whole. No vote and no applied entry depends on a map.
 //!
-//! A node creates and deletes replicas only because its map says so ([`ClusterMap::duties`]), after the map is on its
-//! disk. So a map never falls behind what its node has done, and a crash at any step only repeats the step.
+//! A node creates and deletes replicas only because its map says so ([`ClusterMap::reconcile_actions`]), after the map
+//! is on its disk. So a map never falls behind what its node has done, and a crash at any step only repeats the step.
 //! [`trust`](super::trust) decides which facts of its peers get into that map.
 
 use super::access::AccessVersion;
@@ -100,8 +100,8 @@ pub struct GroupFact {
     pub retired: Vec<NodeId>,
     /// What it is for.
     pub kind: GroupKind,
-    /// [`Members::level`]; until the group has chosen its first entry, the version at which it shall begin.
-    pub level: u8,
+    /// [`Members::format_version`]; until the group has chosen its first entry, the version at which it shall begin.
+    pub format_version: u8,
 }
 wire_struct!(GroupFact {
     group,
@@ -114,12 +114,12 @@ wire_struct!(GroupFact {
     read_only,
     retired,
     kind,
-    level
+    format_version
 });
 
 impl GroupFact {
     /// The initial fact of a data group, which is also the order to bootstrap it. `witnesses` are among the `founders`.
-    pub fn founding(group: GroupId, founders: Vec<NodeId>, witnesses: Vec<NodeId>) -> GroupFact {
+    pub fn bootstrap(group: GroupId, founders: Vec<NodeId>, witnesses: Vec<NodeId>) -> GroupFact {
         GroupFact {
             group,
             stage: GroupStage::Open,
@@ -131,13 +131,13 @@ impl GroupFact {
             read_only: Vec::new(),
             retired: Vec::new(),
             kind: GroupKind::Data,
-            level: FORMAT,
+            format_version: FORMAT,
         }
     }
 
     /// The same for a placement group.
-    pub fn founding_placement(group: GroupId, founders: Vec<NodeId>) -> GroupFact {
-        GroupFact { kind: GroupKind::Placement, ..GroupFact::founding(group, founders, Vec::new()) }
+    pub fn bootstrap_placement(group: GroupId, founders: Vec<NodeId>) -> GroupFact {
+        GroupFact { kind: GroupKind::Placement, ..GroupFact::bootstrap(group, founders, Vec::new()) }
     }
 
     /// An open data group with these members. A log does not know its group's kind, so [`ClusterMap::with_kind`]
@@ -154,7 +154,7 @@ impl GroupFact {
             read_only: members.staying_read_only().collect(),
             retired: members.retired.clone(),
             kind: GroupKind::Data,
-            level: members.level,
+            format_version: members.format_version,
         }
     }
 
@@ -165,7 +165,7 @@ impl GroupFact {
 
     /// Whether replicas with empty logs may bootstrap the group. Once it is known to have begun, that would start a
     /// second group under the same id.
-    pub fn may_found(&self) -> bool {
+    pub fn may_bootstrap(&self) -> bool {
         self.version == ReplicaId(0)
     }
 
@@ -185,7 +185,7 @@ impl GroupFact {
     }
 
     /// Whether two facts are about the same group, and not only about the same id.
-    pub(super) fn is_founded_as(&self, other: &GroupFact) -> bool {
+    pub(super) fn is_same_group(&self, other: &GroupFact) -> bool {
         (&self.founders, self.kind) == (&other.founders, other.kind)
     }
 
@@ -196,13 +196,13 @@ impl GroupFact {
         let is_voter = self.voters.contains(&node) || self.joining.contains(&node);
         let is_wrong_kind = is_voter && self.witnesses.contains(&node) != replica.is_witness()
             || self.read_only.contains(&node) && replica.is_witness();
-        self.stage != GroupStage::Closed && (self.may_found() || self.has(node) && !is_wrong_kind)
+        self.stage != GroupStage::Closed && (self.may_bootstrap() || self.has(node) && !is_wrong_kind)
     }
 
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         let lists = [&self.founders, &self.voters, &self.joining, &self.read_only];
         self.group != GroupId::NONE
-            && self.level >= OLDEST
+            && self.format_version >= OLDEST
             && lists.iter().all(|list| list.len() <= REPLICAS_LIMIT)
             && self.retired.len() <= RETIRED_LIMIT
             && !self.founders.is_empty()
@@ -230,7 +230,7 @@ wire_struct!(ClusterMap { nodes, groups, owners; access });
 
 /// The result of a merge.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Merged {
+pub struct MergeResult {
     /// Whether the map has changed.
     pub is_new: bool,
     /// Descriptions of facts that were refused, because they concern another node or group of the same name.
@@ -239,16 +239,16 @@ pub struct Merged {
 
 /// What a node has to do so that its replicas match its map.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Duty {
+pub enum ReconcileAction {
     /// Create an empty replica with a new incarnation.
-    Enter {
+    CreateReplica {
         /// The group.
         group: GroupId,
         /// Whether it is a witness.
         is_witness: bool,
     },
     /// Stop the replica of this group, move it aside, and take it out of the log.
-    Leave(GroupId),
+    DeleteReplica(GroupId),
 }
 
 /// An operator's change of the map.
@@ -258,18 +258,18 @@ pub enum ClusterOrder {
     Join((NodeId, String, DirectoryId)),
     /// Remove a node that no group names.
     RemoveNode(NodeId),
-    /// Reserve a group's id for the founders in this [bootstrap order](GroupFact::founding). A node agrees to only one,
-    /// so at most one order gets a majority of the nodes.
+    /// Reserve a group's id for the founders in this [bootstrap order](GroupFact::bootstrap). A node agrees to only
+    /// one, so at most one order gets a majority of the nodes.
     ReserveGroup(GroupFact),
     /// Bootstrap a group whose id a majority of the nodes has reserved.
-    FoundGroup(GroupFact),
+    BootstrapGroup(GroupFact),
     /// Merge the map of another node, for which the operator vouches.
     AdoptMap(ClusterMap),
     /// Close a group that cannot close itself: one that has not begun, or a placement group that is lost.
     AbandonGroup(GroupId),
 }
 wire_enum!(ClusterOrder {
-    1 => Join, 2 => RemoveNode, 3 => ReserveGroup, 4 => FoundGroup, 5 => AdoptMap, 6 => AbandonGroup,
+    1 => Join, 2 => RemoveNode, 3 => ReserveGroup, 4 => BootstrapGroup, 5 => AdoptMap, 6 => AbandonGroup,
 });
 
 /// The result of a [`ClusterOrder`]. Only `Done` changes anything.
@@ -293,7 +293,7 @@ wire_enum!(ClusterResult { 1 => Done, 2 => IdTaken, 3 => AddressTaken, 4 => NoSu
 
 impl ClusterMap {
     /// The map of a new cluster.
-    pub fn founding(
+    pub fn bootstrap(
         nodes: impl IntoIterator<Item = (NodeId, String)>,
         groups: impl IntoIterator<Item = GroupFact>,
     ) -> ClusterMap {
@@ -324,7 +324,7 @@ impl ClusterMap {
             Err("its facts are not sorted, or occur twice")
         } else if !is_bounded {
             Err("it exceeds a limit")
-        } else if !self.groups.iter().all(GroupFact::is_sound) {
+        } else if !self.groups.iter().all(GroupFact::is_valid) {
             Err("a group has impossible members")
         } else {
             Ok(())
@@ -384,14 +384,14 @@ impl ClusterMap {
 
     /// Whether a node may have a replica of this group, given those of the other groups. The placement group does not
     /// count.
-    pub fn has_room(&self, node: NodeId, group: GroupId) -> bool {
+    pub fn has_capacity(&self, node: NodeId, group: GroupId) -> bool {
         let hosted = self.data_groups().filter(|fact| fact.group != group && fact.has(node));
         self.is_placement(group) || hosted.count() < GROUPS_PER_NODE_LIMIT
     }
 
     /// Merges the newer facts of a [valid](Self::check) map.
-    pub fn merge(&mut self, other: &ClusterMap) -> Merged {
-        let mut merged = Merged::default();
+    pub fn merge(&mut self, other: &ClusterMap) -> MergeResult {
+        let mut merged = MergeResult::default();
         for fact in other.nodes.iter() {
             self.merge_node(fact, &mut merged);
         }
@@ -411,7 +411,7 @@ impl ClusterMap {
         };
         let is_newer_owner = |owner: &&Ownership| {
             let known = other.owners.binary_search_by_key(&owner.shard, |known| known.shard);
-            !known.is_ok_and(|at| other.owners[at].term >= owner.term)
+            !known.is_ok_and(|at| other.owners[at].generation >= owner.generation)
         };
         ClusterMap {
             nodes: self.nodes.iter().filter(is_newer_node).cloned().collect(),
@@ -422,8 +422,8 @@ impl ClusterMap {
     }
 
     /// Merges a fact from a replica of the group.
-    pub fn learn_group(&mut self, fact: &GroupFact) -> Merged {
-        let mut merged = Merged::default();
+    pub fn learn_group(&mut self, fact: &GroupFact) -> MergeResult {
+        let mut merged = MergeResult::default();
         self.merge_group(fact, &mut merged);
         merged
     }
@@ -433,7 +433,7 @@ impl ClusterMap {
         let mut is_new = false;
         for owner in owners {
             match self.owners.binary_search_by_key(&owner.shard, |known| known.shard) {
-                Ok(at) if self.owners[at].term >= owner.term => continue,
+                Ok(at) if self.owners[at].generation >= owner.generation => continue,
                 Ok(at) => self.owners[at] = owner,
                 Err(at) => self.owners.insert(at, owner),
             }
@@ -442,7 +442,7 @@ impl ClusterMap {
         is_new
     }
 
-    pub(super) fn merge_node(&mut self, fact: &NodeFact, merged: &mut Merged) {
+    pub(super) fn merge_node(&mut self, fact: &NodeFact, merged: &mut MergeResult) {
         match self.nodes.binary_search_by_key(&fact.node, |known| known.node) {
             Err(_) if self.nodes.len() >= NODES_LIMIT => return,
             Err(at) => self.nodes.insert(at, fact.clone()),
@@ -464,13 +464,13 @@ impl ClusterMap {
         merged.is_new = true;
     }
 
-    pub(super) fn merge_group(&mut self, fact: &GroupFact, merged: &mut Merged) {
+    pub(super) fn merge_group(&mut self, fact: &GroupFact, merged: &mut MergeResult) {
         match self.groups.binary_search_by_key(&fact.group, |known| known.group) {
             Err(_) if self.groups.len() >= GROUPS_LIMIT => return,
             Err(at) => self.groups.insert(at, fact.clone()),
             Ok(at) => {
                 let known = &mut self.groups[at];
-                if !known.is_founded_as(fact) && known.stage.min(fact.stage) > GroupStage::Reserved {
+                if !known.is_same_group(fact) && known.stage.min(fact.stage) > GroupStage::Reserved {
                     return merged.conflicts.push(format!("two groups were founded as {}", fact.group));
                 }
                 if (fact.stage, fact.version) <= (known.stage, known.version) {
@@ -487,7 +487,7 @@ impl ClusterMap {
     ///
     /// The version is at least the date, because the cluster may know a later address than this map does: the directory
     /// may be from a backup, or a copy of it may have run elsewhere.
-    pub fn assert_address(&mut self, node: NodeId, address: &str, zone: Option<&str>, now: Date) -> bool {
+    pub fn record_own_address(&mut self, node: NodeId, address: &str, zone: Option<&str>, now: Date) -> bool {
         let Some(fact) = self.nodes.iter_mut().find(|fact| fact.node == node) else { return false };
         fact.version = fact.version.saturating_add(1).max(now.0);
         address.clone_into(&mut fact.address);
@@ -500,8 +500,8 @@ impl ClusterMap {
         let result = match order {
             ClusterOrder::Join((node, address, directory)) => self.join(node, address, directory),
             ClusterOrder::RemoveNode(node) => self.remove(node),
-            ClusterOrder::ReserveGroup(fact) => self.found(fact, GroupStage::Reserved),
-            ClusterOrder::FoundGroup(fact) => self.found(fact, GroupStage::Open),
+            ClusterOrder::ReserveGroup(fact) => self.bootstrap_group(fact, GroupStage::Reserved),
+            ClusterOrder::BootstrapGroup(fact) => self.bootstrap_group(fact, GroupStage::Open),
             ClusterOrder::AdoptMap(map) => {
                 map.check().map(|()| drop(self.merge(&map))).map_err(|_| ClusterResult::Invalid(Nothing {}))
             }
@@ -525,7 +525,7 @@ impl ClusterMap {
             return Err(ClusterResult::Invalid(Nothing {}));
         }
         let fact = NodeFact { node, is_removed: false, version: 1, address, joined_with: Some(directory), zone: None };
-        self.merge_node(&fact, &mut Merged::default());
+        self.merge_node(&fact, &mut MergeResult::default());
         Ok(())
     }
 
@@ -540,20 +540,20 @@ impl ClusterMap {
 
     fn abandon(&mut self, group: GroupId) -> Result<(), ClusterResult> {
         let fact = self.groups.iter_mut().find(|fact| fact.group == group).ok_or(ClusterResult::Invalid(Nothing {}))?;
-        if fact.is_data() && !fact.may_found() && fact.stage != GroupStage::Closed {
+        if fact.is_data() && !fact.may_bootstrap() && fact.stage != GroupStage::Closed {
             return Err(ClusterResult::InUse(group));
         }
         fact.stage = GroupStage::Closed;
         Ok(())
     }
 
-    fn found(&mut self, fact: GroupFact, stage: GroupStage) -> Result<(), ClusterResult> {
-        let order = GroupFact::founding(fact.group, fact.founders.clone(), fact.witnesses.clone());
-        let is_order = fact == GroupFact { kind: fact.kind, level: fact.level, ..order };
+    fn bootstrap_group(&mut self, fact: GroupFact, stage: GroupStage) -> Result<(), ClusterResult> {
+        let order = GroupFact::bootstrap(fact.group, fact.founders.clone(), fact.witnesses.clone());
+        let is_order = fact == GroupFact { kind: fact.kind, format_version: fact.format_version, ..order };
         let has_capacity = (self.groups.len() < GROUPS_LIMIT || self.group(fact.group).is_some())
             && (!fact.is_data()
-                || fact.founders.iter().take(REPLICAS_LIMIT).all(|node| self.has_room(*node, fact.group)));
-        let is_sound = fact.is_sound() && Members::may_have(fact.voters.len(), fact.witnesses.len());
+                || fact.founders.iter().take(REPLICAS_LIMIT).all(|node| self.has_capacity(*node, fact.group)));
+        let is_sound = fact.is_valid() && Members::is_valid_size(fact.voters.len(), fact.witnesses.len());
         if !is_order || !is_sound || !has_capacity || fact.group == GroupId(0) {
             return Err(ClusterResult::Invalid(Nothing {}));
         }
@@ -566,24 +566,28 @@ impl ClusterMap {
         // The reservation of a minority gives way to the order that a majority has agreed to.
         let is_taken = |known: &GroupFact| {
             let gives_way = (known.stage, stage) == (GroupStage::Reserved, GroupStage::Open);
-            let differs = !known.is_founded_as(&fact) || known.may_found() && known.witnesses != fact.witnesses;
+            let differs = !known.is_same_group(&fact) || known.may_bootstrap() && known.witnesses != fact.witnesses;
             known.stage == GroupStage::Closed || differs && !gives_way
         };
         if self.group(fact.group).is_some_and(is_taken) {
             return Err(ClusterResult::IdTaken(Nothing {}));
         }
         // The operator's build may be newer or older than the cluster.
-        self.learn_group(&GroupFact { stage, level: self.founding_level(), ..fact });
+        self.learn_group(&GroupFact { stage, format_version: self.bootstrap_format_version(), ..fact });
         Ok(())
     }
 
     /// The format version at which a new group begins: the lowest of the open groups.
-    pub fn founding_level(&self) -> u8 {
-        self.open_groups().map(|open| open.level).min().unwrap_or(FORMAT)
+    pub fn bootstrap_format_version(&self) -> u8 {
+        self.open_groups().map(|open| open.format_version).min().unwrap_or(FORMAT)
     }
 
     /// The actions, in order, that make the replicas `hosted` of a node match this map.
-    pub fn duties(&self, node: NodeId, hosted: impl IntoIterator<Item = (GroupId, Incarnation)>) -> Vec<Duty> {
+    pub fn reconcile_actions(
+        &self,
+        node: NodeId,
+        hosted: impl IntoIterator<Item = (GroupId, Incarnation)>,
+    ) -> Vec<ReconcileAction> {
         // A replica is only deleted because of a fact about its group, never because the group is unknown.
         let is_needed = |(group, replica): &(GroupId, Incarnation)| {
             self.group(*group).is_none_or(|fact| fact.needs(node, *replica))
@@ -593,9 +597,12 @@ impl ClusterMap {
             let is_wanted = fact.has(node) && !fact.retired.contains(&node);
             is_wanted && !kept.iter().any(|(group, _)| *group == fact.group)
         };
-        let enter = |fact: &GroupFact| Duty::Enter { group: fact.group, is_witness: fact.witnesses.contains(&node) };
+        let enter = |fact: &GroupFact| ReconcileAction::CreateReplica {
+            group: fact.group,
+            is_witness: fact.witnesses.contains(&node),
+        };
         gone.iter()
-            .map(|(group, _)| Duty::Leave(*group))
+            .map(|(group, _)| ReconcileAction::DeleteReplica(*group))
             .chain(self.open_groups().filter(is_missing).map(enter))
             .collect()
     }
@@ -604,7 +611,7 @@ impl ClusterMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{ShardId, Term};
+    use crate::ids::{ShardGeneration, ShardId};
     use crate::wire::codec::{from_slice, to_vec};
 
     const G1: GroupId = GroupId(1);
@@ -616,21 +623,25 @@ mod tests {
     }
 
     fn order(group: u16, founders: &[u16]) -> GroupFact {
-        GroupFact::founding(GroupId(group), nodes(founders), Vec::new())
+        GroupFact::bootstrap(GroupId(group), nodes(founders), Vec::new())
     }
 
     /// Five nodes, and g1 on the first three.
-    fn founded() -> ClusterMap {
-        ClusterMap::founding((1..=5).map(|node| (NodeId(node), format!("host:{node}"))), [order(1, &[1, 2, 3])])
+    fn initial_map() -> ClusterMap {
+        ClusterMap::bootstrap((1..=5).map(|node| (NodeId(node), format!("host:{node}"))), [order(1, &[1, 2, 3])])
     }
 
     #[test]
-    fn a_new_group_begins_at_the_lowest_level_of_the_others() {
+    fn a_new_group_begins_at_the_oldest_format_version_of_the_others() {
         for (levels, expected) in [([1, 2], 1), ([2, 2], 2)] {
-            let groups = [1, 2].map(|group| GroupFact { level: levels[usize::from(group) - 1], ..order(group, &[1]) });
-            let mut map = ClusterMap::founding([(NodeId(1), "a:1".to_owned())], groups);
-            assert_eq!(map.order(ClusterOrder::FoundGroup(GroupFact { level: 7, ..order(3, &[1]) })), DONE);
-            assert_eq!(map.group(GroupId(3)).map(|fact| fact.level), Some(expected));
+            let groups =
+                [1, 2].map(|group| GroupFact { format_version: levels[usize::from(group) - 1], ..order(group, &[1]) });
+            let mut map = ClusterMap::bootstrap([(NodeId(1), "a:1".to_owned())], groups);
+            assert_eq!(
+                map.order(ClusterOrder::BootstrapGroup(GroupFact { format_version: 7, ..order(3, &[1]) })),
+                DONE
+            );
+            assert_eq!(map.group(GroupId(3)).map(|fact| fact.format_version), Some(expected));
         }
     }
 
@@ -644,19 +655,19 @@ mod tests {
 
     #[test]
     fn maps_are_merged_fact_by_fact_in_any_order() {
-        let mut one = founded();
-        let mut two = founded();
+        let mut one = initial_map();
+        let mut two = initial_map();
         one.learn_group(&at(9, &[1, 2, 4]));
         two.learn_group(&at(4, &[1, 2, 3]));
-        assert!(two.assert_address(NodeId(5), "new:5", None, Date(0)));
+        assert!(two.record_own_address(NodeId(5), "new:5", None, Date(0)));
         assert!(two.learn_owners([Ownership {
             shard: ShardId(3),
-            term: Term(2),
+            generation: ShardGeneration(2),
             owner: G1,
-            guests: Default::default()
+            moved_accounts: Default::default()
         }]));
         let before = one.clone();
-        assert!(one.merge(&two).is_new && two.merge(&before).is_new && !one.merge(&founded()).is_new);
+        assert!(one.merge(&two).is_new && two.merge(&before).is_new && !one.merge(&initial_map()).is_new);
         assert_eq!((&one, one.check()), (&two, Ok(())));
         assert_eq!((one.groups[0].version.0, one.nodes[4].address.as_str(), one.owners.len()), (9, "new:5", 1));
         assert_eq!(from_slice(&to_vec(&one)), Ok(one));
@@ -664,13 +675,13 @@ mod tests {
 
     #[test]
     fn the_address_of_the_last_start_counts_even_from_an_older_map() {
-        let mut original = founded();
-        let mut copy = founded();
-        copy.assert_address(NodeId(5), "copy:5", None, Date(100));
-        original.assert_address(NodeId(5), "host:5", None, Date(200));
+        let mut original = initial_map();
+        let mut copy = initial_map();
+        copy.record_own_address(NodeId(5), "copy:5", None, Date(100));
+        original.record_own_address(NodeId(5), "host:5", None, Date(200));
         assert!(!original.merge(&copy).is_new && copy.merge(&original).is_new);
         assert_eq!(copy.nodes[4].address, "host:5");
-        original.assert_address(NodeId(5), "new:5", None, Date(7));
+        original.record_own_address(NodeId(5), "new:5", None, Date(7));
         assert!(copy.merge(&original).is_new, "a clock that went back");
     }
 
@@ -679,40 +690,49 @@ mod tests {
         let full = Incarnation::new(7, false);
         let witness = Incarnation::new(7, true);
         let duties = |fact: GroupFact, hosted: Option<Incarnation>| {
-            let mut map = founded();
+            let mut map = initial_map();
             map.learn_group(&fact);
-            map.duties(NodeId(4), hosted.map(|incarnation| (G1, incarnation)))
+            map.reconcile_actions(NodeId(4), hosted.map(|incarnation| (G1, incarnation)))
         };
-        let enter = |is_witness| Duty::Enter { group: G1, is_witness };
+        let enter = |is_witness| ReconcileAction::CreateReplica { group: G1, is_witness };
         let without = at(9, &[1, 2, 3]);
         let n4 = nodes(&[4]);
         let joining = GroupFact { joining: n4.clone(), ..without.clone() };
         let retired = GroupFact { retired: n4.clone(), ..without.clone() };
         assert_eq!((duties(joining.clone(), None), duties(joining.clone(), Some(full))), (vec![enter(false)], vec![]));
         assert_eq!((duties(retired.clone(), None), duties(retired, Some(full))), (vec![], vec![]));
-        assert_eq!(duties(without, Some(witness)), [Duty::Leave(G1)]);
-        assert_eq!(duties(GroupFact { witnesses: n4, ..joining }, Some(full)), [Duty::Leave(G1), enter(true)]);
-        assert_eq!(duties(GroupFact { stage: GroupStage::Closed, ..at(9, &[4]) }, Some(full)), [Duty::Leave(G1)]);
+        assert_eq!(duties(without, Some(witness)), [ReconcileAction::DeleteReplica(G1)]);
+        assert_eq!(
+            duties(GroupFact { witnesses: n4, ..joining }, Some(full)),
+            [ReconcileAction::DeleteReplica(G1), enter(true)]
+        );
+        assert_eq!(
+            duties(GroupFact { stage: GroupStage::Closed, ..at(9, &[4]) }, Some(full)),
+            [ReconcileAction::DeleteReplica(G1)]
+        );
         let hosted = [(G1, full), (GroupId(9), full)];
-        assert_eq!(founded().duties(NodeId(4), hosted), [], "a map that knows nothing deletes nothing");
+        assert_eq!(initial_map().reconcile_actions(NodeId(4), hosted), [], "a map that knows nothing deletes nothing");
     }
 
     #[test]
     fn a_voter_replaces_a_replica_of_the_wrong_kind() {
         for is_witness in [false, true] {
             let witnesses = if is_witness { nodes(&[3]) } else { Vec::new() };
-            let mut map = founded();
+            let mut map = initial_map();
             map.learn_group(&GroupFact { witnesses, ..at(9, &[1, 2, 3]) });
-            let duties = |kind| map.duties(NodeId(3), [(G1, Incarnation::new(7, kind))]);
+            let duties = |kind| map.reconcile_actions(NodeId(3), [(G1, Incarnation::new(7, kind))]);
             assert_eq!(duties(is_witness), []);
-            assert_eq!(duties(!is_witness), [Duty::Leave(G1), Duty::Enter { group: G1, is_witness }]);
+            assert_eq!(
+                duties(!is_witness),
+                [ReconcileAction::DeleteReplica(G1), ReconcileAction::CreateReplica { group: G1, is_witness }]
+            );
         }
     }
 
     #[test]
     fn a_second_node_of_the_same_name_is_refused() {
-        let mut one = founded();
-        let mut two = founded();
+        let mut one = initial_map();
+        let mut two = initial_map();
         assert_eq!(
             [join(6, "a:6", 1), join(6, "a:6", 1), join(6, "b:6", 2), join(5, "b:5", 2)]
                 .map(|request| one.order(request)),
@@ -727,13 +747,13 @@ mod tests {
             [ClusterOrder::RemoveNode(NodeId(6)), join(6, "a:6", 1)].map(|request| one.order(request)),
             [DONE, TAKEN]
         );
-        assert_eq!(two.merge(&one), Merged { is_new: true, conflicts: Vec::new() });
+        assert_eq!(two.merge(&one), MergeResult { is_new: true, conflicts: Vec::new() });
     }
 
     #[test]
     fn a_second_group_of_the_same_name_is_refused() {
-        let mut one = founded();
-        let mut two = founded();
+        let mut one = initial_map();
+        let mut two = initial_map();
         let first = order(2, &[4]);
         let second = order(2, &[5]);
         assert_eq!(
@@ -741,15 +761,15 @@ mod tests {
             [DONE, DONE, TAKEN]
         );
         assert_eq!(two.order(ClusterOrder::ReserveGroup(second.clone())), DONE);
-        assert_eq!((one.merge(&two), one.duties(NodeId(4), [])), (Merged::default(), vec![]));
-        let mut third = founded();
+        assert_eq!((one.merge(&two), one.reconcile_actions(NodeId(4), [])), (MergeResult::default(), vec![]));
+        let mut third = initial_map();
         let orders = [order(2, &[3, 4, 5]), GroupFact { witnesses: nodes(&[5]), ..order(2, &[3, 4, 5]) }];
         assert_eq!(orders.map(|fact| third.order(ClusterOrder::ReserveGroup(fact))), [DONE, TAKEN]);
         let mut reckless = two.clone();
-        assert_eq!(one.order(ClusterOrder::FoundGroup(first)), DONE);
+        assert_eq!(one.order(ClusterOrder::BootstrapGroup(first)), DONE);
         assert!(two.merge(&one).is_new && two == one, "the reservation of a minority gives way");
         assert_eq!(
-            [&mut two, &mut reckless].map(|map| map.order(ClusterOrder::FoundGroup(second.clone()))),
+            [&mut two, &mut reckless].map(|map| map.order(ClusterOrder::BootstrapGroup(second.clone()))),
             [TAKEN, DONE]
         );
         assert_eq!((one.merge(&reckless).conflicts.len(), &one), (1, &two));
@@ -758,27 +778,27 @@ mod tests {
     #[test]
     fn orders_obey_the_limits_of_a_configuration() {
         const INVALID: ClusterResult = ClusterResult::Invalid(Nothing {});
-        let mut map = founded();
-        let bootstrap = |group| ClusterOrder::FoundGroup(order(group, &[1]));
+        let mut map = initial_map();
+        let bootstrap = |group| ClusterOrder::BootstrapGroup(order(group, &[1]));
         assert_eq!(
             (2..100).take_while(|group| map.order(bootstrap(*group)) == DONE).count(),
             GROUPS_PER_NODE_LIMIT - 1
         );
         assert_eq!(map.order(ClusterOrder::ReserveGroup(order(200, &[4, 1, 5]))), INVALID);
         assert_eq!(map.order(bootstrap(2)), DONE, "an order may be repeated");
-        assert!(map.has_room(NodeId(1), G1) && map.has_room(NodeId(2), GroupId(200)));
+        assert!(map.has_capacity(NodeId(1), G1) && map.has_capacity(NodeId(2), GroupId(200)));
         let joined = (6..2000).take_while(|node| map.order(join(*node, &format!("host:{node}"), 1)) == DONE).count();
         assert_eq!(joined + 5, PRESENT_NODES_LIMIT);
     }
 
     #[test]
     fn only_a_group_that_has_not_begun_is_abandoned() {
-        let mut map = founded();
+        let mut map = initial_map();
         let abandon = ClusterOrder::AbandonGroup(G1);
-        let mut begun = ClusterMap { groups: vec![at(3, &[1, 2, 3])], ..founded() };
+        let mut begun = ClusterMap { groups: vec![at(3, &[1, 2, 3])], ..initial_map() };
         assert_eq!((begun.order(abandon.clone()), begun.open_groups().count()), (ClusterResult::InUse(G1), 1));
         assert_eq!([map.order(abandon.clone()), map.order(abandon)], [DONE, DONE]);
-        assert_eq!(map.order(ClusterOrder::FoundGroup(order(1, &[1, 2, 3]))), TAKEN);
+        assert_eq!(map.order(ClusterOrder::BootstrapGroup(order(1, &[1, 2, 3]))), TAKEN);
         assert_eq!(map.order(ClusterOrder::RemoveNode(NodeId(3))), DONE);
     }
 
@@ -788,21 +808,24 @@ mod tests {
         for fact in [order(2, &[]), order(2, &[4, 4]), order(0, &[4]), witnesses(&[4, 5]), witnesses(&[1]), at(3, &[1])]
         {
             assert_eq!(
-                founded().order(ClusterOrder::FoundGroup(fact.clone())),
+                initial_map().order(ClusterOrder::BootstrapGroup(fact.clone())),
                 ClusterResult::Invalid(Nothing {}),
                 "{fact:?}"
             );
         }
-        assert_eq!(founded().order(ClusterOrder::FoundGroup(order(2, &[9]))), ClusterResult::NoSuchNode(NodeId(9)));
-        assert!(ClusterMap { groups: vec![order(2, &[])], ..founded() }.check().is_err());
-        assert!(ClusterMap { groups: vec![order(2, &[1]); 2], ..founded() }.check().is_err());
+        assert_eq!(
+            initial_map().order(ClusterOrder::BootstrapGroup(order(2, &[9]))),
+            ClusterResult::NoSuchNode(NodeId(9))
+        );
+        assert!(ClusterMap { groups: vec![order(2, &[])], ..initial_map() }.check().is_err());
+        assert!(ClusterMap { groups: vec![order(2, &[1]); 2], ..initial_map() }.check().is_err());
     }
 
     #[test]
     fn a_node_keeps_its_zone_until_it_names_another() {
-        let mut map = founded();
+        let mut map = initial_map();
         let zones = [Some("a"), None, Some("b")].map(|zone| {
-            map.assert_address(NodeId(5), "host:5", zone, Date(0));
+            map.record_own_address(NodeId(5), "host:5", zone, Date(0));
             map.zone(NodeId(5)).map(str::to_owned)
         });
         assert_eq!(zones, ["a", "a", "b"].map(|zone| Some(zone.to_owned())));
@@ -812,17 +835,17 @@ mod tests {
 
     #[test]
     fn a_cluster_has_one_placement_group_at_a_time() {
-        let placement = |group| GroupFact::founding_placement(GroupId(group), nodes(&[4]));
-        let mut map = founded();
+        let placement = |group| GroupFact::bootstrap_placement(GroupId(group), nodes(&[4]));
+        let mut map = initial_map();
         map.learn_group(&placement(0));
         assert_eq!((map.placement_group(), map.data_groups().count()), (Some(&placement(0)), 1));
         assert_eq!(map.with_kind(order(0, &[4])), placement(0));
         assert_eq!(map.order(ClusterOrder::RemoveNode(NodeId(4))), ClusterResult::InUse(GroupId(0)));
-        assert_eq!(map.order(ClusterOrder::FoundGroup(placement(2))), ClusterResult::InUse(GroupId(0)));
+        assert_eq!(map.order(ClusterOrder::BootstrapGroup(placement(2))), ClusterResult::InUse(GroupId(0)));
         map.learn_group(&GroupFact { stage: GroupStage::Closed, ..placement(0) });
-        assert_eq!(map.order(ClusterOrder::FoundGroup(placement(2))), DONE);
+        assert_eq!(map.order(ClusterOrder::BootstrapGroup(placement(2))), DONE);
         assert_eq!((map.placement_group(), map.data_groups().count()), (Some(&placement(2)), 1));
-        assert_eq!(map.order(ClusterOrder::FoundGroup(order(2, &[4]))), TAKEN);
+        assert_eq!(map.order(ClusterOrder::BootstrapGroup(order(2, &[4]))), TAKEN);
         let as_data = GroupFact { version: ReplicaId(9), ..order(2, &[4]) };
         assert_eq!(map.learn_group(&as_data).conflicts.len(), 1, "a group's kind never changes");
     }

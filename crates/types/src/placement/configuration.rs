@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::cluster::{ClusterMap, GROUPS_LIMIT, GroupFact, GroupStage};
 use super::layout::SHARDS_LIMIT;
 use super::map::{Ownership, ShardMap};
-use super::policy::{Policy, Rest};
+use super::policy::{Cooldown, Policy};
 use crate::ids::ShardId;
 use crate::time::Date;
 use crate::wire::codec::{Encode, wire_struct};
@@ -47,7 +47,7 @@ impl Configuration {
         let groups: Vec<GroupFact> = map.groups.iter().filter(is_new).cloned().collect();
         let all = (0..).map(ShardId).map_while(|shard| shards.ownership(shard));
         let owners: Vec<Ownership> =
-            all.filter(|new| self.owner(new.shard).is_none_or(|old| old.term < new.term)).collect();
+            all.filter(|new| self.owner(new.shard).is_none_or(|old| old.generation < new.generation)).collect();
         let is_empty = groups.is_empty() && owners.is_empty();
         (!is_empty).then(|| Configuration { number: self.number + 1, date: Date(0), groups, owners })
     }
@@ -64,9 +64,9 @@ impl Configuration {
         upsert(&mut self.owners, &difference.owners, |owner| owner.shard);
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         self.groups.is_sorted_by(|one, two| one.group < two.group)
-            && self.groups.iter().all(GroupFact::is_sound)
+            && self.groups.iter().all(GroupFact::is_valid)
             && self.owners.is_sorted_by(|one, two| one.shard < two.shard)
             && self.owners.iter().all(|owner| usize::from(owner.shard.0) < SHARDS_LIMIT)
     }
@@ -89,7 +89,7 @@ pub struct Configurations {
     newest: Arc<Configuration>,
     /// The encoded size of the differences.
     bytes: usize,
-    pub(super) rests: Arc<BTreeMap<ShardId, Rest>>,
+    pub(super) cooldowns: Arc<BTreeMap<ShardId, Cooldown>>,
 }
 
 impl Configurations {
@@ -113,8 +113,8 @@ impl Configurations {
     }
 
     /// The last move of each shard that has moved since the first configuration, or that balancing has tried to move.
-    pub fn rests(&self) -> &BTreeMap<ShardId, Rest> {
-        &self.rests
+    pub fn cooldowns(&self) -> &BTreeMap<ShardId, Cooldown> {
+        &self.cooldowns
     }
 
     /// The oldest configuration in full, and then the differences.
@@ -135,8 +135,8 @@ impl Configurations {
             let Some(from) = before.owner(now.shard).map(|old| old.owner).filter(|from| *from != now.owner) else {
                 continue;
             };
-            let cooldown = Rest::after(self.rests.get(&now.shard).copied(), (from, now.owner), date, policy);
-            Arc::make_mut(&mut self.rests).insert(now.shard, cooldown);
+            let cooldown = Cooldown::after(self.cooldowns.get(&now.shard).copied(), (from, now.owner), date, policy);
+            Arc::make_mut(&mut self.cooldowns).insert(now.shard, cooldown);
         }
         while self.kept.len() > CONFIGURATIONS_LIMIT || self.bytes > CONFIGURATIONS_BYTES {
             let Some(next) = self.kept.remove(1) else { break };
@@ -152,7 +152,7 @@ impl Configurations {
         let is_known =
             |fact: &&GroupFact| self.newest.groups.binary_search_by_key(&fact.group, |known| known.group).is_ok();
         let groups = self.newest.groups.len() + row.groups.iter().filter(|fact| !is_known(fact)).count();
-        if !follows || !row.is_sound() || groups > GROUPS_LIMIT || row.number == u64::MAX {
+        if !follows || !row.is_valid() || groups > GROUPS_LIMIT || row.number == u64::MAX {
             return false;
         }
         self.bytes += if self.kept.is_empty() { 0 } else { row.encoded_len() };
@@ -165,12 +165,12 @@ impl Configurations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{GroupId, NodeId, ReplicaId, Term};
+    use crate::ids::{GroupId, NodeId, ReplicaId, ShardGeneration};
     use crate::placement::layout::Layout;
 
     fn maps() -> (ClusterMap, ShardMap) {
-        let group = |id| GroupFact::founding(GroupId(id), vec![NodeId(id)], Vec::new());
-        (ClusterMap::founding([], [group(1), group(2)]), ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]))
+        let group = |id| GroupFact::bootstrap(GroupId(id), vec![NodeId(id)], Vec::new());
+        (ClusterMap::bootstrap([], [group(1), group(2)]), ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]))
     }
 
     fn log(all: &mut Configurations, (map, shards): &(ClusterMap, ShardMap)) -> bool {
@@ -201,16 +201,20 @@ mod tests {
         let mut now = maps();
         let owner = |term: u64| GroupId(2 - term as u16 % 2);
         for term in 1..=1200 {
-            let moved = Ownership { term: Term(term), owner: owner(term), ..now.1.ownership(ShardId(1)).unwrap() };
+            let moved = Ownership {
+                generation: ShardGeneration(term),
+                owner: owner(term),
+                ..now.1.ownership(ShardId(1)).unwrap()
+            };
             now.1.learn([moved]);
             assert!(log(&mut all, &now));
         }
         assert_eq!((all.oldest(), all.kept().count(), all.get(200)), (201, CONFIGURATIONS_LIMIT, None));
         for number in [201, 202, 1200] {
             let owners = all.get(number).unwrap().owners;
-            assert_eq!((owners[0].owner, owners[1].owner, owners[1].term.0), (GroupId(1), owner(number), number));
+            assert_eq!((owners[0].owner, owners[1].owner, owners[1].generation.0), (GroupId(1), owner(number), number));
         }
-        let last = Rest { since: Date(0), from: GroupId(1), doublings: 10 };
-        assert_eq!([0, 1].map(|shard| all.rests().get(&ShardId(shard)).copied()), [None, Some(last)]);
+        let last = Cooldown { since: Date(0), from: GroupId(1), doublings: 10 };
+        assert_eq!([0, 1].map(|shard| all.cooldowns().get(&ShardId(shard)).copied()), [None, Some(last)]);
     }
 }

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use super::account_locations::{ACCOUNTS_PER_MOVE_LIMIT, AccountMove};
 use super::cluster::GroupFact;
-use super::guests::{AccountMove, MOVED_ACCOUNTS_LIMIT};
 use crate::ids::{GroupId, NodeId, ShardId};
-use crate::model::{MemberRole, Members, REPLICAS_LIMIT, Standing, UserName, are_distinct};
+use crate::model::{MemberRole, MemberState, Members, REPLICAS_LIMIT, UserName, are_distinct};
 use crate::time::{Date, Span};
 use crate::wire::codec::{Encode, Nothing, wire_enum, wire_struct, wire_tags};
 
@@ -26,7 +26,7 @@ const SKIP_LIMIT: usize = 160;
 
 /// What an event is for. Only `Replace` is scheduled differently: it is a repair, and pauses all other events.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum EventKind {
+pub enum ClusterEventKind {
     /// Bootstraps a group, and moves shards to it.
     ScaleUp,
     /// Empties a group, and closes it.
@@ -44,21 +44,21 @@ pub enum EventKind {
     /// Moves single accounts.
     Reshard,
 }
-wire_tags!(EventKind {
+wire_tags!(ClusterEventKind {
     1 => ScaleUp, 2 => ScaleDown, 3 => Relocate, 4 => Replace, 5 => Drain, 6 => Move, 7 => Balance, 8 => Reshard,
 });
 
-impl fmt::Display for EventKind {
+impl fmt::Display for ClusterEventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            EventKind::ScaleUp => "scale-up",
-            EventKind::ScaleDown => "scale-down",
-            EventKind::Relocate => "relocate",
-            EventKind::Replace => "replace",
-            EventKind::Drain => "drain",
-            EventKind::Move => "move",
-            EventKind::Balance => "balance",
-            EventKind::Reshard => "reshard",
+            ClusterEventKind::ScaleUp => "scale-up",
+            ClusterEventKind::ScaleDown => "scale-down",
+            ClusterEventKind::Relocate => "relocate",
+            ClusterEventKind::Replace => "replace",
+            ClusterEventKind::Drain => "drain",
+            ClusterEventKind::Move => "move",
+            ClusterEventKind::Balance => "balance",
+            ClusterEventKind::Reshard => "reshard",
         })
     }
 }
@@ -100,13 +100,13 @@ impl fmt::Display for EventState {
 
 /// The source of an event or of a change of the settings.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Author {
+pub enum EventAuthor {
     /// The user of a connection; `None` without TLS.
     User(Option<UserName>),
     /// A policy of the placer.
     Placer(Nothing),
 }
-wire_enum!(Author { 1 => User, 2 => Placer });
+wire_enum!(EventAuthor { 1 => User, 2 => Placer });
 
 /// A shard and the group that shall own it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -127,7 +127,7 @@ pub struct AccountsGoal {
     pub from: GroupId,
     /// The target.
     pub to: GroupId,
-    /// 1 to [`MOVED_ACCOUNTS_LIMIT`] different accounts, with their hosts.
+    /// 1 to [`ACCOUNTS_PER_MOVE_LIMIT`] different accounts, with their hosts.
     pub accounts: Vec<AccountMove>,
 }
 wire_struct!(AccountsGoal { from, to, accounts });
@@ -147,12 +147,16 @@ wire_struct!(MembersGoal { group, roles, even });
 impl MembersGoal {
     /// The nodes that have not reached their roles yet.
     pub fn open<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = (NodeId, Option<MemberRole>)> + 'a {
-        self.roles.iter().copied().filter(|(node, role)| Standing::of(members, *node) != role.map(Standing::Member))
+        self.roles
+            .iter()
+            .copied()
+            .filter(|(node, role)| MemberState::of(members, *node) != role.map(MemberState::Member))
     }
 
     /// The nodes that will not reach their roles without a further order.
     pub fn unordered<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = (NodeId, Option<MemberRole>)> + 'a {
-        self.open(members).filter(|(node, role)| Standing::of(members, *node).and_then(Standing::future) != *role)
+        self.open(members)
+            .filter(|(node, role)| MemberState::of(members, *node).and_then(MemberState::future_role) != *role)
     }
 
     /// Whether the goal is reached, or will be by the change in progress.
@@ -162,7 +166,8 @@ impl MembersGoal {
 
     /// The members once the goal is reached.
     pub fn result(&self, members: &Members) -> BTreeMap<NodeId, MemberRole> {
-        let present = members.nodes().map(|node| (node, Standing::of(members, node).and_then(Standing::future)));
+        let present =
+            members.nodes().map(|node| (node, MemberState::of(members, node).and_then(MemberState::future_role)));
         let all: BTreeMap<NodeId, Option<MemberRole>> = present.chain(self.roles.iter().copied()).collect();
         all.into_iter().filter_map(|(node, role)| Some((node, role?))).collect()
     }
@@ -175,8 +180,8 @@ pub enum Goal {
     Move(MoveGoal),
     /// A group has these members.
     Members(MembersGoal),
-    /// A group with this [bootstrap order](GroupFact::founding) has a leader.
-    Found(Box<GroupFact>),
+    /// A group with this [bootstrap order](GroupFact::bootstrap) has a leader.
+    Bootstrap(Box<GroupFact>),
     /// A group without shards is closed.
     Close(GroupId),
     /// A group that has never had a leader is closed.
@@ -186,7 +191,7 @@ pub enum Goal {
     /// Some accounts are in a group.
     Accounts(AccountsGoal),
 }
-wire_enum!(Goal { 1 => Move, 2 => Members, 3 => Found, 4 => Close, 5 => Abandon, 6 => Leader, 7 => Accounts });
+wire_enum!(Goal { 1 => Move, 2 => Members, 3 => Bootstrap, 4 => Close, 5 => Abandon, 6 => Leader, 7 => Accounts });
 
 impl Goal {
     /// The groups that the step changes.
@@ -197,7 +202,7 @@ impl Goal {
             | Goal::Close(group)
             | Goal::Abandon(group)
             | Goal::Leader((group, _)) => [*group; 2],
-            Goal::Found(fact) => [fact.group; 2],
+            Goal::Bootstrap(fact) => [fact.group; 2],
         }
     }
 
@@ -212,16 +217,16 @@ impl Goal {
         matches!(self, Goal::Members(_) | Goal::Leader(_) | Goal::Accounts(_))
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         match self {
             Goal::Members(goal) => {
                 goal.roles.len() <= 4 * REPLICAS_LIMIT && are_distinct(goal.roles.iter().map(|(node, _)| node))
             }
             Goal::Accounts(AccountsGoal { accounts, .. }) => {
-                (1..=MOVED_ACCOUNTS_LIMIT).contains(&accounts.len())
+                (1..=ACCOUNTS_PER_MOVE_LIMIT).contains(&accounts.len())
                     && are_distinct(accounts.iter().map(|moved| moved.account))
             }
-            Goal::Found(fact) => fact.is_sound(),
+            Goal::Bootstrap(fact) => fact.is_valid(),
             Goal::Move(_) | Goal::Close(_) | Goal::Abandon(_) | Goal::Leader(_) => true,
         }
     }
@@ -242,7 +247,7 @@ impl fmt::Display for Goal {
                 [only] => write!(f, "move account {} from {from} to {to}", only.account),
                 _ => write!(f, "move {} accounts from {from} to {to}", accounts.len()),
             },
-            Goal::Found(fact) => write!(f, "create {}", fact.group),
+            Goal::Bootstrap(fact) => write!(f, "create {}", fact.group),
             Goal::Close(group) | Goal::Abandon(group) => write!(f, "close {group}"),
             Goal::Leader((group, node)) => write!(f, "make {node} the leader of {group}"),
         }
@@ -251,13 +256,13 @@ impl fmt::Display for Goal {
 
 /// How fast an event's moves copy. `None` stands for the default of a move.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Pace {
+pub struct MovePace {
     /// Maximum copy rate of each source group.
     pub bytes_per_second: Option<u64>,
     /// Time limit for each of the two steps of a handover, during which writes wait.
     pub longest_pause: Option<Span>,
 }
-wire_struct!(Pace { bytes_per_second, longest_pause });
+wire_struct!(MovePace { bytes_per_second, longest_pause });
 
 /// An event as it is submitted.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -265,7 +270,7 @@ pub struct EventRequest {
     /// Chosen at random by the submitter. A retry with the same id finds the same event, as long as that is kept.
     pub id: u128,
     /// What it is for.
-    pub kind: EventKind,
+    pub kind: ClusterEventKind,
     /// What it concerns, such as `n3 with n10`. Except for `Move`, a request with the kind and the subject of an
     /// open event repeats that event, even if it was planned differently.
     pub subject: String,
@@ -274,7 +279,7 @@ pub struct EventRequest {
     /// Whether it may break the rules for zones and disks.
     pub force: bool,
     /// How fast its moves copy.
-    pub pace: Pace,
+    pub pace: MovePace,
     /// Its steps, in order.
     pub goals: Arc<Vec<Goal>>,
 }
@@ -282,20 +287,20 @@ wire_struct!(EventRequest { id, kind, subject, reason, force, pace, goals });
 
 impl EventRequest {
     /// A request without a reason, at the default pace. A subject that is too long is cut.
-    pub fn new(id: u128, kind: EventKind, subject: String, goals: Vec<Goal>) -> EventRequest {
-        let subject = cut(subject, TEXT_LIMIT);
+    pub fn new(id: u128, kind: ClusterEventKind, subject: String, goals: Vec<Goal>) -> EventRequest {
+        let subject = truncated(subject, TEXT_LIMIT);
         let goals = Arc::new(goals);
-        EventRequest { id, kind, subject, reason: String::new(), force: false, pace: Pace::default(), goals }
+        EventRequest { id, kind, subject, reason: String::new(), force: false, pace: MovePace::default(), goals }
     }
 
     /// Whether it is within all limits.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let is_plain = |text: &String| text.len() <= TEXT_LIMIT && !text.chars().any(char::is_control);
         (1..=STEPS_LIMIT).contains(&self.goals.len())
             && [&self.subject, &self.reason].into_iter().all(is_plain)
             && self.pace.bytes_per_second != Some(0)
             && self.pace.longest_pause != Some(Span(0))
-            && self.goals.iter().all(Goal::is_sound)
+            && self.goals.iter().all(Goal::is_valid)
             && self.encoded_len() <= REQUEST_BYTES
     }
 
@@ -305,30 +310,30 @@ impl EventRequest {
     }
 }
 
-/// What an [`Order`] asks for.
+/// What an [`StepOrder`] asks for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Verb {
+pub enum OrderKind {
     /// Begin or resume the step. For a new group: reserve its id.
     Start,
     /// Pause the move.
     Pause,
     /// Bootstrap the group, whose id a majority of the nodes has reserved.
-    Found,
+    Bootstrap,
 }
-wire_tags!(Verb { 1 => Start, 2 => Pause, 3 => Found });
+wire_tags!(OrderKind { 1 => Start, 2 => Pause, 3 => Bootstrap });
 
 /// A logged order. With the step's goal it determines the call to the group, so every placer sends the same one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Order {
+pub struct StepOrder {
     /// What it asks for.
-    pub verb: Verb,
+    pub verb: OrderKind,
     /// The group that gets it.
     pub group: GroupId,
     /// The state that it starts from: the shard's generation, or [`Members::last`](crate::model::Members::last). The
     /// group refuses it in any other state. 0 for goals that need no such guard.
     pub version: u64,
 }
-wire_struct!(Order { verb, group, version });
+wire_struct!(StepOrder { verb, group, version });
 
 /// Why a step was skipped.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -346,24 +351,24 @@ wire_tags!(SkipCause { 1 => NotStarted, 2 => Cancelled, 3 => Refused, 4 => Silen
 
 /// The record of a skipped step.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Skip {
+pub struct StepSkip {
     /// Its class.
     pub cause: SkipCause,
     /// The explanation for operators.
     pub text: String,
 }
-wire_struct!(Skip { cause, text });
+wire_struct!(StepSkip { cause, text });
 
-impl Skip {
+impl StepSkip {
     /// A text that is too long is cut.
-    pub fn new(cause: SkipCause, text: impl Into<String>) -> Skip {
-        Skip { cause, text: cut(text.into(), SKIP_LIMIT) }
+    pub fn new(cause: SkipCause, text: impl Into<String>) -> StepSkip {
+        StepSkip { cause, text: truncated(text.into(), SKIP_LIMIT) }
     }
 }
 
 /// The statistics of a completed move, as its source last reported them. All 0 for other steps.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Figures {
+pub struct MoveStats {
     /// The bytes copied.
     pub bytes: u64,
     /// The number of handover attempts.
@@ -371,66 +376,66 @@ pub struct Figures {
     /// How long the last attempt kept writes out.
     pub pause: Span,
 }
-wire_struct!(Figures { bytes, attempts, pause });
+wire_struct!(MoveStats { bytes, attempts, pause });
 
 /// How far a step has got.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Stage {
+pub enum StepStage {
     /// Nothing is ordered.
     Planned(Nothing),
     /// The order is logged, and is repeated until its group accepts or refuses it.
-    Sending(Order),
+    Sending(StepOrder),
     /// The group has accepted the order, and continues without the placer.
-    Running(Order),
+    Running(StepOrder),
     /// The accepted order is being cancelled. If that is in time, the step is skipped with this record.
-    Cancelling((Order, Skip)),
+    Cancelling((StepOrder, StepSkip)),
     /// The goal is reached.
-    Done(Figures),
+    Done(MoveStats),
     /// The goal was given up.
-    Skipped(Skip),
+    Skipped(StepSkip),
 }
-wire_enum!(Stage { 1 => Planned, 2 => Sending, 3 => Running, 4 => Cancelling, 5 => Done, 6 => Skipped });
+wire_enum!(StepStage { 1 => Planned, 2 => Sending, 3 => Running, 4 => Cancelling, 5 => Done, 6 => Skipped });
 
-impl Stage {
+impl StepStage {
     /// The first stage.
-    pub const PLANNED: Stage = Stage::Planned(Nothing {});
+    pub const PLANNED: StepStage = StepStage::Planned(Nothing {});
 
     /// Whether it is final.
     pub fn has_ended(&self) -> bool {
-        matches!(self, Stage::Done(_) | Stage::Skipped(_))
+        matches!(self, StepStage::Done(_) | StepStage::Skipped(_))
     }
 
     /// The record, if the step was skipped.
-    pub fn skip(&self) -> Option<&Skip> {
-        if let Stage::Skipped(skip) = self { Some(skip) } else { None }
+    pub fn skip(&self) -> Option<&StepSkip> {
+        if let StepStage::Skipped(skip) = self { Some(skip) } else { None }
     }
 
-    pub(super) fn is_sound(&self) -> bool {
-        !matches!(self, Stage::Skipped(skip) | Stage::Cancelling((_, skip)) if skip.text.len() > SKIP_LIMIT)
+    pub(super) fn is_valid(&self) -> bool {
+        !matches!(self, StepStage::Skipped(skip) | StepStage::Cancelling((_, skip)) if skip.text.len() > SKIP_LIMIT)
     }
 }
 
 /// The progress of one goal.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Step {
+pub struct EventStep {
     /// How far it has got.
-    pub stage: Stage,
+    pub stage: StepStage,
     /// When it left `Planned`; 0 before that.
     pub started: Date,
     /// The time from then to its last change.
     pub took: Span,
 }
-wire_struct!(Step { stage, started, took });
+wire_struct!(EventStep { stage, started, took });
 
 /// An event in the placement group's state.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Event {
+pub struct ClusterEvent {
     /// Counts the group's events from 1. Operators name it by this.
     pub number: u64,
     /// What was submitted, with the pace of the latest repetition.
     pub request: EventRequest,
     /// Who submitted it.
-    pub by: Author,
+    pub by: EventAuthor,
     /// Its state.
     pub state: EventState,
     /// While it is `Waiting`: the event that goes first.
@@ -438,7 +443,7 @@ pub struct Event {
     /// Grows with every change, so that a decision that rests on an older state has no effect.
     pub version: u64,
     /// One for each goal.
-    pub steps: Vec<Step>,
+    pub steps: Vec<EventStep>,
     /// When it was submitted.
     pub submitted: Date,
     /// When it last changed.
@@ -446,26 +451,26 @@ pub struct Event {
     /// The newest configuration at that time.
     pub configuration: u64,
 }
-wire_struct!(Event { number, request, by, state, waits_for, version, steps, submitted, changed, configuration });
+wire_struct!(ClusterEvent { number, request, by, state, waits_for, version, steps, submitted, changed, configuration });
 
-impl Event {
+impl ClusterEvent {
     /// Each goal with its progress.
-    pub fn goals(&self) -> impl Iterator<Item = (&Goal, &Step)> {
+    pub fn goals(&self) -> impl Iterator<Item = (&Goal, &EventStep)> {
         self.request.goals.iter().zip(&self.steps)
     }
 
     /// The number of steps that have reached their goals.
     pub fn done(&self) -> usize {
-        self.steps.iter().filter(|step| matches!(step.stage, Stage::Done(_))).count()
+        self.steps.iter().filter(|step| matches!(step.stage, StepStage::Done(_))).count()
     }
 
     /// The skipped step that explains most: one that had begun, if there is any.
-    pub fn first_skip(&self) -> Option<&Skip> {
+    pub fn first_skip(&self) -> Option<&StepSkip> {
         self.steps.iter().filter_map(|step| step.stage.skip()).min_by_key(|skip| skip.cause == SkipCause::NotStarted)
     }
 }
 
-fn cut(mut text: String, limit: usize) -> String {
+fn truncated(mut text: String, limit: usize) -> String {
     text.truncate(text.floor_char_boundary(limit));
     text
 }

@@ -1,7 +1,7 @@
 //! The shard map: the shard layout, and each shard's owner.
 
 use super::layout::Layout;
-use crate::ids::{AccountId, Epoch, GroupId, ShardId, Term};
+use crate::ids::{AccountId, Epoch, GroupId, ShardGeneration, ShardId};
 use crate::model::Key;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::wire_struct;
@@ -12,24 +12,24 @@ pub struct Ownership {
     /// The shard.
     pub shard: ShardId,
     /// The generation.
-    pub term: Term,
+    pub generation: ShardGeneration,
     /// The group that owns it in this generation.
     pub owner: GroupId,
     /// A summary of the accounts that have moved to or from it.
-    pub guests: GuestTally,
+    pub moved_accounts: MovedAccountTally,
 }
-wire_struct!(Ownership { shard, term, owner, guests });
+wire_struct!(Ownership { shard, generation, owner, moved_accounts });
 
 /// The sums over the accounts that have moved to or from a shard. They only change with its generation.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct GuestTally {
-    /// The number of its [moved accounts](super::guests).
+pub struct MovedAccountTally {
+    /// The number of its [moved accounts](super::moved_accounts).
     pub count: u32,
     /// A hash of move and account for each departure, less the same for each arrival, modulo 2^64. Over all shards,
     /// they cancel out unless an account is in transit.
     pub crossings: u64,
 }
-wire_struct!(GuestTally { count, crossings });
+wire_struct!(MovedAccountTally { count, crossings });
 
 /// The assignment of shards to groups, as far as its holder knows.
 ///
@@ -44,11 +44,11 @@ pub struct ShardMap {
     /// The group that owns each shard, indexed by shard id.
     pub owners: Vec<GroupId>,
     /// The generation of each shard, indexed by shard id.
-    pub terms: Vec<Term>,
+    pub generations: Vec<ShardGeneration>,
     /// The moved accounts of each shard in that generation, indexed by shard id.
-    pub guests: Vec<GuestTally>,
+    pub moved_accounts: Vec<MovedAccountTally>,
 }
-wire_struct!(ShardMap { epoch, layout, owners, terms, guests });
+wire_struct!(ShardMap { epoch, layout, owners, generations, moved_accounts });
 
 impl ShardMap {
     /// The map at epoch 1.
@@ -56,9 +56,9 @@ impl ShardMap {
     /// # Panics
     /// If the layout is invalid, or there is not one owner for each shard.
     pub fn new(layout: Layout, owners: Vec<GroupId>) -> ShardMap {
-        let terms = vec![Term(1); owners.len()];
-        let guests = vec![GuestTally::default(); owners.len()];
-        let map = ShardMap { epoch: Epoch(1), layout, owners, terms, guests };
+        let terms = vec![ShardGeneration(1); owners.len()];
+        let guests = vec![MovedAccountTally::default(); owners.len()];
+        let map = ShardMap { epoch: Epoch(1), layout, owners, generations: terms, moved_accounts: guests };
         assert_eq!(map.check(), Ok(()));
         map
     }
@@ -69,32 +69,38 @@ impl ShardMap {
     /// What is wrong. The other functions may then panic.
     pub fn check(&self) -> Result<(), &'static str> {
         self.layout.check()?;
-        let is_complete = [self.owners.len(), self.terms.len(), self.guests.len()] == [self.layout.shards(); 3];
+        let is_complete =
+            [self.owners.len(), self.generations.len(), self.moved_accounts.len()] == [self.layout.shards(); 3];
         if is_complete { Ok(()) } else { Err("there is not one owner for each shard") }
     }
 
     /// The owner and generation of a shard; `None` if there is no such shard.
     pub fn ownership(&self, shard: ShardId) -> Option<Ownership> {
         let index = usize::from(shard.0);
-        Some(Ownership { shard, term: *self.terms.get(index)?, owner: self.owners[index], guests: self.guests[index] })
+        Some(Ownership {
+            shard,
+            generation: *self.generations.get(index)?,
+            owner: self.owners[index],
+            moved_accounts: self.moved_accounts[index],
+        })
     }
 
     /// The owners of all shards that have moved, or whose accounts have.
     pub fn moved(&self) -> Vec<Ownership> {
         let all = (0..self.owners.len()).filter_map(|index| self.ownership(ShardId(index as u16)));
-        all.filter(|ownership| ownership.term > Term(1)).collect()
+        all.filter(|ownership| ownership.generation > ShardGeneration(1)).collect()
     }
 
     /// Merges the owners with a greater generation than this map knows. Returns whether there were any.
     pub fn learn(&mut self, owners: impl IntoIterator<Item = Ownership>) -> bool {
         let mut is_new = false;
-        for Ownership { shard, term, owner, guests } in owners {
+        for Ownership { shard, generation: term, owner, moved_accounts: guests } in owners {
             let index = usize::from(shard.0);
-            if let Some(known) = self.terms.get_mut(index).filter(|known| **known < term) {
+            if let Some(known) = self.generations.get_mut(index).filter(|known| **known < term) {
                 self.epoch = Epoch(self.epoch.0.saturating_add(term.0 - known.0));
                 *known = term;
                 self.owners[index] = owner;
-                self.guests[index] = guests;
+                self.moved_accounts[index] = guests;
                 is_new = true;
             }
         }
@@ -106,12 +112,12 @@ impl ShardMap {
     /// it twice.
     pub fn has_each_account_once(&self) -> bool {
         planted!(Bug::CrossingsIgnored => return true, else {});
-        self.guests.iter().fold(0, |sum: u64, tally| sum.wrapping_add(tally.crossings)) == 0
+        self.moved_accounts.iter().fold(0, |sum: u64, tally| sum.wrapping_add(tally.crossings)) == 0
     }
 
     /// The number of moved accounts in all shards.
-    pub fn guest_count(&self) -> u64 {
-        self.guests.iter().map(|tally| u64::from(tally.count)).sum()
+    pub fn moved_account_count(&self) -> u64 {
+        self.moved_accounts.iter().map(|tally| u64::from(tally.count)).sum()
     }
 
     /// The reserved account of a shard, which balances the opening balances of the others.
@@ -120,7 +126,7 @@ impl ShardMap {
     }
 
     /// The birth shard of an account; `None` if the id is outside all ranges. For its present shard, see
-    /// [`Hosts`](super::guests::Hosts).
+    /// [`AccountLocator`](super::guests::AccountLocator).
     #[inline]
     pub fn shard_of(&self, account: AccountId) -> Option<ShardId> {
         self.layout.shard_of(account)
@@ -152,7 +158,7 @@ impl ShardMap {
     /// them.
     pub fn plain_shards_of(&self, group: GroupId) -> Vec<ShardId> {
         let mut shards = self.shards_of(group);
-        shards.retain(|shard| self.guests[usize::from(shard.0)] == GuestTally::default());
+        shards.retain(|shard| self.moved_accounts[usize::from(shard.0)] == MovedAccountTally::default());
         shards
     }
 
@@ -188,9 +194,9 @@ mod tests {
         let initial = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
         let at = |shard, term, owner| Ownership {
             shard: ShardId(shard),
-            term: Term(term),
+            generation: ShardGeneration(term),
             owner: GroupId(owner),
-            guests: Default::default(),
+            moved_accounts: Default::default(),
         };
         let mut one = initial.clone();
         let mut two = initial;

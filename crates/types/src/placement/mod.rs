@@ -1,14 +1,14 @@
 //! Determines which group owns which data.
 
 pub mod access;
+pub mod account_locations;
 pub mod catalog;
 pub mod cluster;
 pub mod configuration;
 pub mod event;
-pub mod guests;
-pub mod keeper;
 pub mod layout;
 pub mod map;
+pub mod map_sync;
 mod participants;
 pub mod plan;
 pub mod policy;
@@ -16,4 +16,4 @@ pub mod routes;
 pub mod trust;
 pub mod zones;
 
-pub use participants::{Participant, Participants, Share};
+pub use participants::{Participant, ParticipantShare, Participants};

@@ -8,7 +8,7 @@ use crate::ids::{AccountId, GroupId, ShardId, TxnId};
 use crate::model::{Action, Subject, Transaction, TxnName};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, array_head_len, encode_array_len};
 
-use super::guests::Hosts;
+use super::account_locations::AccountLocator;
 use super::map::ShardMap;
 
 /// A group that takes part in a transaction.
@@ -38,14 +38,14 @@ pub struct Participants {
 
 /// The part of an attempt that one group carries out.
 #[derive(Clone, Copy, Debug)]
-pub struct Share<'a> {
+pub struct ParticipantShare<'a> {
     /// The shards that are listed for it.
     pub shards: &'a [ShardId],
     /// The moved accounts of the attempt, in any group.
     pub relocated: &'a [(AccountId, ShardId)],
 }
 
-impl Hosts for [(AccountId, ShardId)] {
+impl AccountLocator for [(AccountId, ShardId)] {
     /// The pairs must be sorted.
     #[inline]
     fn host(&self, account: AccountId) -> Option<ShardId> {
@@ -96,7 +96,11 @@ impl fmt::Debug for Participants {
 
 impl Participants {
     /// The participants of an action according to the map. Accounts outside all ranges are ignored.
-    fn of<'a>(subjects: impl Iterator<Item = Subject<'a>>, map: &ShardMap, hosts: &impl Hosts) -> Participants {
+    fn of<'a>(
+        subjects: impl Iterator<Item = Subject<'a>>,
+        map: &ShardMap,
+        hosts: &impl AccountLocator,
+    ) -> Participants {
         let mut all = Vec::<Participant>::with_capacity(2);
         let mut relocated = Vec::new();
         for subject in subjects {
@@ -154,8 +158,8 @@ impl Participants {
 
     /// The part that a group carries out.
     #[inline]
-    pub fn share(&self, group: GroupId) -> Share<'_> {
-        Share { shards: self.shards_of(group), relocated: &self.relocated }
+    pub fn share(&self, group: GroupId) -> ParticipantShare<'_> {
+        ParticipantShare { shards: self.shards_of(group), relocated: &self.relocated }
     }
 
     /// The group that decides; `None` if the list is empty.
@@ -182,7 +186,7 @@ impl Participants {
     }
 
     /// Whether there are several groups, so that two-phase commit is necessary.
-    pub fn are_several(&self) -> bool {
+    pub fn is_cross_group(&self) -> bool {
         self.groups.len() > 1
     }
 }
@@ -215,7 +219,7 @@ impl Subject<'_> {
     }
 
     /// The present shard of the account, key or name; `None` for an account outside all ranges.
-    fn shard(self, map: &ShardMap, hosts: &(impl Hosts + ?Sized)) -> Option<ShardId> {
+    fn shard(self, map: &ShardMap, hosts: &(impl AccountLocator + ?Sized)) -> Option<ShardId> {
         match self {
             Subject::Account(account) => hosts.shard_of(map, account),
             Subject::Key(key) => Some(map.shard_of_key(key)),
@@ -229,7 +233,7 @@ impl Subject<'_> {
     }
 
     /// As [`Subject::owner`], with moved accounts in their hosts.
-    pub fn owner_with(self, map: &ShardMap, hosts: &impl Hosts) -> Option<GroupId> {
+    pub fn owner_with(self, map: &ShardMap, hosts: &impl AccountLocator) -> Option<GroupId> {
         self.shard(map, hosts).map(|shard| map.owner(shard))
     }
 }
@@ -262,7 +266,7 @@ impl Transaction {
     }
 
     /// As [`Transaction::shards`], with moved accounts in their hosts.
-    pub fn shards_with<'a, H: Hosts>(
+    pub fn shards_with<'a, H: AccountLocator>(
         &'a self,
         map: &'a ShardMap,
         hosts: &'a H,
@@ -276,7 +280,7 @@ impl Transaction {
     }
 
     /// As [`Transaction::participants`], with moved accounts in their hosts.
-    pub fn participants_with(&self, map: &ShardMap, hosts: &impl Hosts) -> Participants {
+    pub fn participants_with(&self, map: &ShardMap, hosts: &impl AccountLocator) -> Participants {
         Participants::of(self.subjects(), map, hosts)
     }
 }
@@ -308,7 +312,7 @@ impl Action {
     }
 
     /// As [`Action::participants`], with moved accounts in their hosts.
-    pub fn participants_with(&self, map: &ShardMap, hosts: &impl Hosts) -> Participants {
+    pub fn participants_with(&self, map: &ShardMap, hosts: &impl AccountLocator) -> Participants {
         Participants::of(self.subjects(), map, hosts)
     }
 }

@@ -24,7 +24,7 @@ pub enum BalanceMode {
 
 /// The kind of a setting's value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Unit {
+pub enum SettingUnit {
     /// The index of one of these words.
     Choice(&'static [&'static str]),
     /// Microseconds, from the first number to the second.
@@ -49,7 +49,7 @@ macro_rules! settings {
             }
 
             /// Its allowed values.
-            pub fn unit(self) -> Unit {
+            pub fn unit(self) -> SettingUnit {
                 match self { $(Setting::$variant => $unit),+ }
             }
         }
@@ -87,35 +87,35 @@ macro_rules! settings {
 
 settings! {
     /// See [`BalanceMode`].
-    1 Balance balance: Unit::Choice(&["off", "advise", "on"]), 1;
+    1 Balance balance: SettingUnit::Choice(&["off", "advise", "on"]), 1;
     /// Whether a dead node is replaced from the spares.
-    2 Repair repair: Unit::Choice(&["off", "on"]), 1;
+    2 Repair repair: SettingUnit::Choice(&["off", "on"]), 1;
     /// The interval between a node's load reports.
-    3 ReportEvery report_every: Unit::Duration(SECOND / 20, 60 * SECOND), 5 * SECOND;
+    3 ReportEvery report_every: SettingUnit::Duration(SECOND / 20, 60 * SECOND), 5 * SECOND;
     /// The period: how long a group must be overloaded before its shards move.
-    4 SkewFor skew_for: Unit::Duration(SECOND / 10, DAY), 60 * SECOND;
+    4 SkewFor skew_for: SettingUnit::Duration(SECOND / 10, DAY), 60 * SECOND;
     /// A group is overloaded if its thread is at least this busy, and its load is above `skew_above`.
-    5 BusyAbove busy_above: Unit::Percent(0, 100), 50;
+    5 BusyAbove busy_above: SettingUnit::Percent(0, 100), 50;
     /// The load, relative to the mean of all groups, above which a busy group is overloaded.
-    6 SkewAbove skew_above: Unit::Percent(100, 1000), 125;
+    6 SkewAbove skew_above: SettingUnit::Percent(100, 1000), 125;
     /// How long a node must have been up before balancing involves its groups.
-    7 UpFor up_for: Unit::Duration(0, DAY), 300 * SECOND;
-    /// How long balancing leaves a moved shard or leader alone; see [`Rest`].
-    8 RestFor rest_for: Unit::Duration(SECOND / 10, 30 * DAY), 3600 * SECOND;
+    7 UpFor up_for: SettingUnit::Duration(0, DAY), 300 * SECOND;
+    /// How long balancing leaves a moved shard or leader alone; see [`Cooldown`].
+    8 RestFor rest_for: SettingUnit::Duration(SECOND / 10, 30 * DAY), 3600 * SECOND;
     /// The silence after which a node is dead.
-    9 DeadAfter dead_after: Unit::Duration(SECOND / 2, 30 * DAY), 600 * SECOND;
+    9 DeadAfter dead_after: SettingUnit::Duration(SECOND / 2, 30 * DAY), 600 * SECOND;
     /// No copy begins that would fill a disk beyond this.
-    10 DiskLimit disk_limit: Unit::Percent(0, 100), 80;
+    10 DiskLimit disk_limit: SettingUnit::Percent(0, 100), 80;
     /// A copy is cancelled once a disk is filled beyond this, or beyond `disk_limit` if that is higher.
-    11 DiskCancel disk_cancel: Unit::Percent(0, 100), 90;
+    11 DiskCancel disk_cancel: SettingUnit::Percent(0, 100), 90;
 }
 
-impl Unit {
+impl SettingUnit {
     /// Whether a setting of this kind may have the value.
     pub fn allows(self, value: u64) -> bool {
         match self {
-            Unit::Choice(words) => value < words.len() as u64,
-            Unit::Duration(least, most) | Unit::Percent(least, most) => (least..=most).contains(&value),
+            SettingUnit::Choice(words) => value < words.len() as u64,
+            SettingUnit::Duration(least, most) | SettingUnit::Percent(least, most) => (least..=most).contains(&value),
         }
     }
 }
@@ -144,7 +144,7 @@ impl Policy {
 /// The period after a shard's move in which balancing leaves it alone, so that an unsteady load cannot send it back and
 /// forth.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Rest {
+pub struct Cooldown {
     /// The date of the move.
     pub since: Date,
     /// The group that the shard has left.
@@ -152,17 +152,17 @@ pub struct Rest {
     /// How often [`Setting::RestFor`] is doubled.
     pub doublings: u8,
 }
-wire_struct!(Rest { since, from, doublings });
+wire_struct!(Cooldown { since, from, doublings });
 
-impl Rest {
+impl Cooldown {
     /// The cooldown of a shard that moves `from` one group `to` another. It doubles if the shard returns, or moves on
     /// before twice its last cooldown is over, because it may be circling through three groups.
-    pub fn after(last: Option<Rest>, (from, to): (GroupId, GroupId), now: Date, policy: &Policy) -> Rest {
+    pub fn after(last: Option<Cooldown>, (from, to): (GroupId, GroupId), now: Date, policy: &Policy) -> Cooldown {
         let doublings = last.map_or(0, |last| {
             let is_oscillating = last.from == to || now < last.since + Span(last.length(policy).0.saturating_mul(2));
             last.doublings.saturating_add(is_oscillating.into()).min(DOUBLINGS_LIMIT)
         });
-        Rest { since: now, from, doublings }
+        Cooldown { since: now, from, doublings }
     }
 
     /// The date from which balancing may move the shard again.
@@ -186,7 +186,7 @@ mod tests {
         let rests = |moves: &[(u64, u16, u16)]| {
             let mut last = None;
             let rest = |(at, from, to): &(u64, u16, u16)| {
-                let rest = Rest::after(last, (GroupId(*from), GroupId(*to)), Date(at * hour), &policy);
+                let rest = Cooldown::after(last, (GroupId(*from), GroupId(*to)), Date(at * hour), &policy);
                 last = Some(rest);
                 rest.end(&policy).0 / hour - at
             };

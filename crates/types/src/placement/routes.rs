@@ -23,7 +23,7 @@ struct Route {
     // Nodes that reported no quorum since the last successful response.
     no_quorum: BTreeSet<NodeId>,
     // Nodes that did not respond or had no quorum, since the last successful response or the last hint to them.
-    vain: BTreeSet<NodeId>,
+    failed: BTreeSet<NodeId>,
 }
 
 impl Routes {
@@ -40,7 +40,7 @@ impl Routes {
         let route = self.groups.entry(group).or_default();
         (route.witnesses, route.nodes) = voters.iter().partition(|node| witnesses.contains(node));
         route.no_quorum.retain(|node| voters.contains(node));
-        route.vain.retain(|node| voters.contains(node));
+        route.failed.retain(|node| voters.contains(node));
         let kept = route.nodes.iter().position(|node| Some(*node) == before);
         route.current = kept.or(route.nodes.iter().position(|node| !self.down.contains(node))).unwrap_or(0);
     }
@@ -76,7 +76,7 @@ impl Routes {
         let Some(route) = self.groups.get_mut(&group) else { return };
         if no_quorum {
             route.no_quorum.insert(from);
-            route.vain.insert(from);
+            route.failed.insert(from);
         } else {
             route.no_quorum.remove(&from);
         }
@@ -85,7 +85,7 @@ impl Routes {
         }
         // Ignore one hint to a node that failed to respond: the hint may be outdated, or the node may lead by now.
         // Otherwise two nodes in a minority partition would redirect a client to each other forever.
-        let is_usable = |node: &NodeId| *node != from && !self.down.contains(node) && !route.vain.remove(node);
+        let is_usable = |node: &NodeId| *node != from && !self.down.contains(node) && !route.failed.remove(node);
         let hinted = leader.filter(is_usable);
         match hinted.and_then(|node| route.nodes.iter().position(|n| *n == node)) {
             Some(index) => route.current = index,
@@ -94,9 +94,9 @@ impl Routes {
     }
 
     /// The current node did not respond: selects the next one, and ignores the next hint back.
-    pub fn unanswered(&mut self, group: GroupId) {
+    pub fn on_timeout(&mut self, group: GroupId) {
         if let Some(route) = self.groups.get_mut(&group) {
-            route.vain.extend(route.nodes.get(route.current).copied());
+            route.failed.extend(route.nodes.get(route.current).copied());
         }
         self.advance(group);
     }
@@ -114,14 +114,14 @@ impl Routes {
     pub fn confirm(&mut self, group: GroupId, node: NodeId) {
         let Some(route) = self.groups.get_mut(&group) else { return };
         route.no_quorum.clear();
-        route.vain.clear();
+        route.failed.clear();
         if let Some(index) = route.nodes.iter().position(|n| *n == node) {
             route.current = index;
         }
     }
 
     /// Records that a connection was made or lost.
-    pub fn link(&mut self, node: NodeId, up: bool) {
+    pub fn on_link_change(&mut self, node: NodeId, up: bool) {
         if up {
             self.down.remove(&node);
             return;
@@ -161,8 +161,8 @@ mod tests {
         assert_eq!(routes.target(g), Some(NodeId(1)));
         routes.redirect(g, NodeId(1), Some(NodeId(3)), false);
         assert_eq!(routes.target(g), Some(NodeId(3)));
-        routes.link(NodeId(1), false);
-        routes.link(NodeId(3), false);
+        routes.on_link_change(NodeId(1), false);
+        routes.on_link_change(NodeId(3), false);
         assert_eq!(routes.target(g), Some(NodeId(2)));
     }
 
@@ -171,7 +171,7 @@ mod tests {
         let mut routes = routes();
         let g = GroupId(1);
         // Node 1 does not respond; node 2, in a minority partition, still considers it the leader; node 3 leads.
-        routes.unanswered(g);
+        routes.on_timeout(g);
         assert_eq!(routes.target(g), Some(NodeId(2)));
         routes.redirect(g, NodeId(2), Some(NodeId(1)), false);
         assert_eq!(routes.target(g), Some(NodeId(3)));
@@ -201,7 +201,7 @@ mod tests {
         routes.confirm(g, NodeId(3));
         routes.set(g, &[3, 4, 5].map(NodeId), &[]);
         assert_eq!(routes.target(g), Some(NodeId(3)));
-        routes.link(NodeId(4), false);
+        routes.on_link_change(NodeId(4), false);
         routes.set(g, &[4, 5, 6].map(NodeId), &[]);
         assert_eq!(routes.target(g), Some(NodeId(5)));
         routes.remove(g);
@@ -213,9 +213,9 @@ mod tests {
         let mut routes = routes();
         let g = GroupId(1);
         routes.set(g, &[1, 2, 3].map(NodeId), &[NodeId(2)]);
-        routes.link(NodeId(1), false);
+        routes.on_link_change(NodeId(1), false);
         assert_eq!((routes.target(g), routes.unavailable(g)), (Some(NodeId(3)), false));
-        routes.link(NodeId(2), false);
+        routes.on_link_change(NodeId(2), false);
         assert!(routes.unavailable(g));
     }
 
@@ -224,14 +224,14 @@ mod tests {
         let mut routes = routes();
         let g = GroupId(1);
         assert!(!routes.unavailable(g));
-        routes.link(NodeId(1), false);
+        routes.on_link_change(NodeId(1), false);
         assert!(!routes.unavailable(g));
         routes.redirect(g, NodeId(2), None, true);
         routes.redirect(g, NodeId(3), None, true);
         assert!(routes.unavailable(g));
         routes.confirm(g, NodeId(2));
         assert!(!routes.unavailable(g));
-        routes.link(NodeId(2), false);
+        routes.on_link_change(NodeId(2), false);
         assert!(routes.unavailable(g));
     }
 }

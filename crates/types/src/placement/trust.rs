@@ -19,13 +19,13 @@
 //! runs.
 //!
 //! A node that missed the replacement of all members of a group that it knew cannot verify the new ones. It says so
-//! ([`Trust::unverified`]), and an operator gives it another node's map ([`ClusterOrder::AdoptMap`]).
+//! ([`MapTrust::unverified`]), and an operator gives it another node's map ([`ClusterOrder::AdoptMap`]).
 //!
 //! [`ClusterOrder::AdoptMap`]: super::cluster::ClusterOrder::AdoptMap
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cluster::{ClusterMap, GROUPS_LIMIT, GroupFact, GroupStage, Merged};
+use super::cluster::{ClusterMap, GROUPS_LIMIT, GroupFact, GroupStage, MergeResult};
 use crate::ids::{GroupId, Incarnation, NodeId};
 use crate::planted::{Bug, planted};
 
@@ -35,15 +35,15 @@ const FORGET_ROUNDS: u32 = 5;
 const UNVERIFIED_ROUNDS: u32 = 10;
 
 /// The replicas of a node.
-pub type Hosted = BTreeMap<GroupId, Incarnation>;
+pub type HostedReplicas = BTreeMap<GroupId, Incarnation>;
 
 /// The unverified claims that a node has received about groups, and the facts that it can report itself.
 #[derive(Clone, Debug, Default)]
-pub struct Trust {
+pub struct MapTrust {
     node: NodeId,
     // The last report of each replica of this process, including deleted ones.
     reports: BTreeMap<GroupId, GroupFact>,
-    claims: BTreeMap<GroupId, Claim>,
+    claims: BTreeMap<GroupId, UnverifiedFact>,
     // The nodes that have a group according to a member's map that takes it from this node. Their reports count, too.
     successors: BTreeMap<GroupId, Vec<NodeId>>,
     // The groups whose logs have confirmed that this node's replica is no longer needed.
@@ -52,7 +52,7 @@ pub struct Trust {
 
 /// A newer fact about a group that was not trusted.
 #[derive(Clone, Debug)]
-struct Claim {
+struct UnverifiedFact {
     from: NodeId,
     fact: GroupFact,
     // Rounds since the first claim, and since the last.
@@ -63,7 +63,7 @@ struct Claim {
 impl GroupFact {
     /// Whether a node is trusted about this group. A read-only member cannot harm the group through its log, so it must
     /// not through the map either.
-    fn is_spoken_for_by(&self, node: NodeId) -> bool {
+    fn has_trusted_member(&self, node: NodeId) -> bool {
         self.has(node) && (!self.read_only.contains(&node) || self.joining.contains(&node))
     }
 }
@@ -91,7 +91,7 @@ impl ClusterMap {
         loop {
             let mut is_new = false;
             for (node, other) in maps {
-                if Trust::default().on_map(&mut map, &Hosted::new(), *node, other).is_new {
+                if MapTrust::default().on_map(&mut map, &HostedReplicas::new(), *node, other).is_new {
                     is_new = true;
                     sources.insert(*node);
                 }
@@ -116,38 +116,47 @@ impl ClusterMap {
     }
 
     /// Whether a peer is trusted about a group.
-    pub fn believes(&self, from: NodeId, fact: &GroupFact) -> bool {
+    pub fn trusts(&self, from: NodeId, fact: &GroupFact) -> bool {
         match self.group(fact.group) {
             // Nodes obey the placement group, so no node may bootstrap a second one.
             _ if !fact.is_data() && self.placement_group().is_some_and(|open| open.group != fact.group) => false,
-            Some(known) if known.is_spoken_for_by(from) => true,
+            Some(known) if known.has_trusted_member(from) => true,
             // Operators reserve, bootstrap and abandon groups. No log records that, so any group's member may pass it
             // on.
-            Some(known) if known.stage > GroupStage::Reserved && !(known.may_found() && fact.may_found()) => false,
+            Some(known) if known.stage > GroupStage::Reserved && !(known.may_bootstrap() && fact.may_bootstrap()) => {
+                false
+            }
             _ => self.is_in_any_group(from),
         }
     }
 }
 
-impl Trust {
+impl MapTrust {
     /// The state of a node that has just started.
-    pub fn new(node: NodeId) -> Trust {
-        Trust { node, ..Trust::default() }
+    pub fn new(node: NodeId) -> MapTrust {
+        MapTrust { node, ..MapTrust::default() }
     }
 
     /// Merges the trusted facts of a peer's [valid](ClusterMap::check) map, or of a part of it, into `map`.
-    pub fn on_map(&mut self, map: &mut ClusterMap, hosted: &Hosted, from: NodeId, other: &ClusterMap) -> Merged {
+    pub fn on_map(
+        &mut self,
+        map: &mut ClusterMap,
+        hosted: &HostedReplicas,
+        from: NodeId,
+        other: &ClusterMap,
+    ) -> MergeResult {
         planted!(Bug::HearsayBelieved => return map.merge(other), else {});
         let was_member = map.is_in_any_group(from);
-        let (believed, doubted): (Vec<_>, Vec<_>) = other.groups.iter().partition(|fact| map.believes(from, fact));
+        let (believed, doubted): (Vec<_>, Vec<_>) = other.groups.iter().partition(|fact| map.trusts(from, fact));
         for fact in doubted {
-            self.doubt(map, from, fact);
+            self.record_unverified(map, from, fact);
         }
-        let mut merged = Merged::default();
+        let mut merged = MergeResult::default();
         for fact in believed {
-            if planted!(Bug::DeletedUnconfirmed => false, else self.is_dismissed_by(map, hosted, fact)) {
-                self.successors.insert(fact.group, fact.nodes().filter(|node| fact.is_spoken_for_by(*node)).collect());
-                self.doubt(map, from, fact);
+            if planted!(Bug::DeletedUnconfirmed => false, else self.would_delete_replica(map, hosted, fact)) {
+                self.successors
+                    .insert(fact.group, fact.nodes().filter(|node| fact.has_trusted_member(*node)).collect());
+                self.record_unverified(map, from, fact);
             } else {
                 map.merge_group(fact, &mut merged);
             }
@@ -155,7 +164,7 @@ impl Trust {
         let is_member = was_member || map.is_in_any_group(from);
         for fact in &other.nodes {
             let is_believed = if fact.is_removed {
-                is_member && map.open_groups().all(|group| !group.has(fact.node) || group.is_spoken_for_by(from))
+                is_member && map.open_groups().all(|group| !group.has(fact.node) || group.has_trusted_member(from))
             } else {
                 is_member || fact.node == from
             };
@@ -178,20 +187,26 @@ impl Trust {
     }
 
     /// Merges the report of a replica of this node.
-    pub fn on_own_report(&mut self, map: &mut ClusterMap, hosted: &Hosted, fact: &GroupFact) -> Merged {
+    pub fn on_own_report(&mut self, map: &mut ClusterMap, hosted: &HostedReplicas, fact: &GroupFact) -> MergeResult {
         let fact = &map.with_kind(fact.clone());
         self.reports.insert(fact.group, fact.clone());
-        let mut merged = Merged::default();
+        let mut merged = MergeResult::default();
         self.confirm(map, hosted, fact, &mut merged);
         merged
     }
 
     /// Merges a peer's reports about the groups of which it is a member.
-    pub fn on_reports(&mut self, map: &mut ClusterMap, hosted: &Hosted, from: NodeId, facts: &[GroupFact]) -> Merged {
-        let mut merged = Merged::default();
+    pub fn on_reports(
+        &mut self,
+        map: &mut ClusterMap,
+        hosted: &HostedReplicas,
+        from: NodeId,
+        facts: &[GroupFact],
+    ) -> MergeResult {
+        let mut merged = MergeResult::default();
         for fact in facts {
             let is_successor = self.successors.get(&fact.group).is_some_and(|nodes| nodes.contains(&from));
-            if is_successor || map.group(fact.group).is_some_and(|known| known.is_spoken_for_by(from)) {
+            if is_successor || map.group(fact.group).is_some_and(|known| known.has_trusted_member(from)) {
                 self.confirm(map, hosted, fact, &mut merged);
             }
         }
@@ -200,12 +215,15 @@ impl Trust {
 
     /// Handles a peer that refuses this node as removed, and so sends no map. It must share a group with this node, if
     /// that has any.
-    pub fn on_removal(&self, map: &mut ClusterMap, from: NodeId) -> Merged {
+    pub fn on_removal(&self, map: &mut ClusterMap, from: NodeId) -> MergeResult {
         let has_groups = map.is_in_any_group(self.node);
         let is_believed =
-            map.open_groups().any(|fact| fact.is_spoken_for_by(from) && (!has_groups || fact.has(self.node)));
+            map.open_groups().any(|fact| fact.has_trusted_member(from) && (!has_groups || fact.has(self.node)));
         let own = map.nodes.iter_mut().find(|fact| fact.node == self.node).filter(|_| is_believed);
-        Merged { is_new: own.is_some_and(|fact| !std::mem::replace(&mut fact.is_removed, true)), conflicts: Vec::new() }
+        MergeResult {
+            is_new: own.is_some_and(|fact| !std::mem::replace(&mut fact.is_removed, true)),
+            conflicts: Vec::new(),
+        }
     }
 
     /// Begins a round, about once a second. Returns the peers that should get this node's map: those that can verify a
@@ -219,7 +237,7 @@ impl Trust {
         self.successors.retain(|group, _| self.claims.contains_key(group));
         let mut peers = BTreeSet::new();
         for claim in self.claims.values() {
-            peers.extend(map.open_groups().flat_map(GroupFact::nodes).filter(|node| map.believes(*node, &claim.fact)));
+            peers.extend(map.open_groups().flat_map(GroupFact::nodes).filter(|node| map.trusts(*node, &claim.fact)));
         }
         peers.extend(self.successors.values().flatten());
         peers.remove(&self.node);
@@ -237,27 +255,28 @@ impl Trust {
         self.confirmed.remove(&group)
     }
 
-    fn confirm(&mut self, map: &mut ClusterMap, hosted: &Hosted, fact: &GroupFact, merged: &mut Merged) {
+    fn confirm(&mut self, map: &mut ClusterMap, hosted: &HostedReplicas, fact: &GroupFact, merged: &mut MergeResult) {
         if !fact.is_data() && map.group(fact.group).is_none_or(|known| known.is_data()) {
             return; // A reservation for a data group makes no node a placer.
         }
-        if self.is_dismissed_by(map, hosted, fact) {
+        if self.would_delete_replica(map, hosted, fact) {
             self.confirmed.insert(fact.group);
         }
         map.merge_group(fact, merged);
     }
 
-    fn doubt(&mut self, map: &ClusterMap, from: NodeId, fact: &GroupFact) {
+    fn record_unverified(&mut self, map: &ClusterMap, from: NodeId, fact: &GroupFact) {
         let age = self.claims.get(&fact.group).map(|claim| claim.age);
         if map.lacks(fact) && (age.is_some() || self.claims.len() < GROUPS_LIMIT) {
-            self.claims.insert(fact.group, Claim { from, fact: fact.clone(), age: age.unwrap_or(0), silence: 0 });
+            self.claims
+                .insert(fact.group, UnverifiedFact { from, fact: fact.clone(), age: age.unwrap_or(0), silence: 0 });
         }
     }
 
     /// Whether merging the fact would take a replica from this node.
-    fn is_dismissed_by(&self, map: &ClusterMap, hosted: &Hosted, fact: &GroupFact) -> bool {
+    fn would_delete_replica(&self, map: &ClusterMap, hosted: &HostedReplicas, fact: &GroupFact) -> bool {
         let Some((known, replica)) = map.group(fact.group).zip(hosted.get(&fact.group)) else { return false };
-        let is_newer = map.lacks(fact) && known.is_founded_as(fact);
+        let is_newer = map.lacks(fact) && known.is_same_group(fact);
         is_newer && known.needs(self.node, *replica) && !fact.needs(self.node, *replica)
     }
 }
@@ -265,8 +284,8 @@ impl Trust {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{DirectoryId, ReplicaId, ShardId, Term};
-    use crate::placement::cluster::{ClusterOrder, Duty};
+    use crate::ids::{DirectoryId, ReplicaId, ShardGeneration, ShardId};
+    use crate::placement::cluster::{ClusterOrder, ReconcileAction};
     use crate::placement::map::Ownership;
 
     const G1: GroupId = GroupId(1);
@@ -276,7 +295,7 @@ mod tests {
     }
 
     fn g1(version: u32, voters: &[u16]) -> GroupFact {
-        let initial = GroupFact::founding(G1, ids(&[1, 2, 3]), Vec::new());
+        let initial = GroupFact::bootstrap(G1, ids(&[1, 2, 3]), Vec::new());
         GroupFact { version: ReplicaId(version), voters: ids(voters), ..initial }
     }
 
@@ -286,34 +305,34 @@ mod tests {
 
     /// Nine nodes, with g2 on n4.
     fn with(g1: GroupFact) -> ClusterMap {
-        let g2 = GroupFact::founding(GroupId(2), ids(&[4]), Vec::new());
-        ClusterMap::founding((1..=9).map(|node| (NodeId(node), format!("host:{node}"))), [g1, g2])
+        let g2 = GroupFact::bootstrap(GroupId(2), ids(&[4]), Vec::new());
+        ClusterMap::bootstrap((1..=9).map(|node| (NodeId(node), format!("host:{node}"))), [g1, g2])
     }
 
     fn usual() -> ClusterMap {
         with(g1(3, &[1, 2, 3]))
     }
 
-    struct Node(Trust, ClusterMap, Hosted);
+    struct Node(MapTrust, ClusterMap, HostedReplicas);
 
     impl Node {
         fn new(id: u16) -> Node {
             let map = usual();
             let node = NodeId(id);
             let hosted = map.groups.iter().filter(|fact| fact.has(node)).map(|fact| (fact.group, Incarnation(2)));
-            Node(Trust::new(node), usual(), hosted.collect())
+            Node(MapTrust::new(node), usual(), hosted.collect())
         }
 
-        fn hears(&mut self, from: u16, map: &ClusterMap) -> bool {
+        fn accepts_map(&mut self, from: u16, map: &ClusterMap) -> bool {
             self.0.on_map(&mut self.1, &self.2, NodeId(from), map).is_new
         }
 
-        fn is_told(&mut self, from: u16, fact: GroupFact) -> bool {
+        fn accepts_report(&mut self, from: u16, fact: GroupFact) -> bool {
             self.0.on_reports(&mut self.1, &self.2, NodeId(from), &[fact]).is_new
         }
 
         fn leaves(&self) -> bool {
-            self.1.duties(self.0.node, self.2.clone()) == [Duty::Leave(G1)]
+            self.1.reconcile_actions(self.0.node, self.2.clone()) == [ReconcileAction::DeleteReplica(G1)]
         }
     }
 
@@ -322,9 +341,11 @@ mod tests {
         for fact in [closed(), g1(1000, &[1, 2, 3, 9]), g1(1000, &[9])] {
             let mut node = Node::new(5);
             for stranger in [4, 9, 10] {
-                assert!(!node.hears(stranger, &with(fact.clone())) && !node.is_told(stranger, fact.clone()));
+                assert!(
+                    !node.accepts_map(stranger, &with(fact.clone())) && !node.accepts_report(stranger, fact.clone())
+                );
             }
-            assert!(node.hears(2, &with(fact.clone())) && node.1 == with(fact));
+            assert!(node.accepts_map(2, &with(fact.clone())) && node.1 == with(fact));
         }
     }
 
@@ -333,18 +354,25 @@ mod tests {
         for fact in [closed(), g1(1000, &[9]), g1(1000, &[1, 2, 3, 9])] {
             let mut node = Node::new(1);
             node.1 = with(GroupFact { read_only: ids(&[9]), ..g1(3, &[1, 2, 3]) });
-            assert!(!node.hears(9, &with(fact.clone())) && !node.is_told(9, fact.clone()) && !node.leaves());
+            assert!(
+                !node.accepts_map(9, &with(fact.clone())) && !node.accepts_report(9, fact.clone()) && !node.leaves()
+            );
             assert!(!node.0.on_removal(&mut node.1, NodeId(9)).is_new);
-            assert!(node.is_told(2, fact));
+            assert!(node.accepts_report(2, fact));
         }
     }
 
     #[test]
     fn a_node_without_a_group_is_only_believed_about_itself() {
         let forgeries: [fn(&mut ClusterMap); 5] = [
-            |map| map.groups.push(GroupFact::founding(GroupId(3), ids(&[9]), Vec::new())),
+            |map| map.groups.push(GroupFact::bootstrap(GroupId(3), ids(&[9]), Vec::new())),
             |map| {
-                map.owners.push(Ownership { shard: ShardId(0), term: Term(9), owner: G1, guests: Default::default() })
+                map.owners.push(Ownership {
+                    shard: ShardId(0),
+                    generation: ShardGeneration(9),
+                    owner: G1,
+                    moved_accounts: Default::default(),
+                })
             },
             |map| {
                 map.nodes[0].version = 9;
@@ -357,24 +385,24 @@ mod tests {
             let mut node = Node::new(1);
             let mut map = usual();
             forge(&mut map);
-            assert!(!node.hears(9, &map) && node.hears(4, &map) && node.1 == map, "{map:?}");
+            assert!(!node.accepts_map(9, &map) && node.accepts_map(4, &map) && node.1 == map, "{map:?}");
         }
         let mut joined = usual();
         forgeries[4](&mut joined);
-        assert!(Node::new(1).hears(10, &joined));
+        assert!(Node::new(1).accepts_map(10, &joined));
     }
 
     #[test]
-    fn no_node_founds_a_second_placement_group() {
+    fn no_node_bootstraps_a_second_placement_group() {
         let mut node = Node::new(5);
         let mut map = usual().with_placement_group();
         node.1 = map.clone();
-        let forged = GroupFact::founding_placement(GroupId(3), ids(&[2]));
-        node.1.order(ClusterOrder::ReserveGroup(GroupFact::founding(GroupId(3), ids(&[2]), Vec::new())));
+        let forged = GroupFact::bootstrap_placement(GroupId(3), ids(&[2]));
+        node.1.order(ClusterOrder::ReserveGroup(GroupFact::bootstrap(GroupId(3), ids(&[2]), Vec::new())));
         map.groups.push(forged.clone());
-        assert!(!node.hears(2, &map) && !node.is_told(2, forged.clone()));
+        assert!(!node.accepts_map(2, &map) && !node.accepts_report(2, forged.clone()));
         node.1.groups[0].stage = GroupStage::Closed;
-        assert!(node.hears(2, &map) && node.1.placement_group() == Some(&forged));
+        assert!(node.accepts_map(2, &map) && node.1.placement_group() == Some(&forged));
     }
 
     #[test]
@@ -382,8 +410,8 @@ mod tests {
         let mut node = Node::new(1);
         let mut map = usual();
         map.nodes[0].is_removed = true;
-        assert!(!node.hears(4, &map) && !node.hears(9, &map));
-        let removes = |own, from| Trust::new(NodeId(own)).on_removal(&mut usual(), NodeId(from)).is_new;
+        assert!(!node.accepts_map(4, &map) && !node.accepts_map(9, &map));
+        let removes = |own, from| MapTrust::new(NodeId(own)).on_removal(&mut usual(), NodeId(from)).is_new;
         assert_eq!([(1, 9), (1, 4), (8, 9)].map(|(own, from)| removes(own, from)), [false; 3]);
         assert!(removes(1, 2) && removes(8, 4));
     }
@@ -393,13 +421,13 @@ mod tests {
         let as_witness = GroupFact { joining: ids(&[1]), witnesses: ids(&[1]), ..g1(9, &[2, 3]) };
         for fact in [closed(), g1(9, &[2, 3, 5]), as_witness] {
             let mut node = Node::new(1);
-            assert!(!node.hears(2, &with(fact.clone())) && !node.hears(3, &with(fact.clone())));
+            assert!(!node.accepts_map(2, &with(fact.clone())) && !node.accepts_map(3, &with(fact.clone())));
             assert!(node.0.next_round(&node.1).is_superset(&ids(&[2, 3]).into_iter().collect()));
-            assert!(!node.is_told(9, fact.clone()) && !node.0.take_confirmation(G1));
-            assert!(node.is_told(2, fact.clone()) && node.0.take_confirmation(G1));
+            assert!(!node.accepts_report(9, fact.clone()) && !node.0.take_confirmation(G1));
+            assert!(node.accepts_report(2, fact.clone()) && node.0.take_confirmation(G1));
             let mut own = Node::new(1);
             assert!(own.0.on_own_report(&mut own.1, &own.2, &fact).is_new && own.0.take_confirmation(G1));
-            assert!(own.1.duties(NodeId(1), own.2).contains(&Duty::Leave(G1)));
+            assert!(own.1.reconcile_actions(NodeId(1), own.2).contains(&ReconcileAction::DeleteReplica(G1)));
         }
     }
 
@@ -407,19 +435,19 @@ mod tests {
     fn the_successors_that_a_member_names_may_report() {
         let mut node = Node::new(1);
         let moved = g1(9, &[5, 6, 7]);
-        assert!(!node.hears(5, &with(moved.clone())) && !node.is_told(5, moved.clone()));
-        assert!(!node.hears(2, &with(moved.clone())) && node.0.next_round(&node.1).contains(&NodeId(5)));
-        assert!(node.is_told(5, moved) && node.leaves());
+        assert!(!node.accepts_map(5, &with(moved.clone())) && !node.accepts_report(5, moved.clone()));
+        assert!(!node.accepts_map(2, &with(moved.clone())) && node.0.next_round(&node.1).contains(&NodeId(5)));
+        assert!(node.accepts_report(5, moved) && node.leaves());
     }
 
     #[test]
     fn what_was_only_heard_is_not_reported() {
         let mut node = Node::new(2);
-        assert!(node.hears(3, &with(g1(9, &[2, 3]))));
+        assert!(node.accepts_map(3, &with(g1(9, &[2, 3]))));
         assert_eq!(node.0.reports_for(&node.1, &usual()), []);
         node.0.on_own_report(&mut node.1, &node.2, &g1(9, &[2, 3]));
         assert_eq!(node.0.reports_for(&node.1, &usual()), [g1(9, &[2, 3])]);
-        let after_restart = |id| Trust::new(NodeId(id)).reports_for(&with(closed()), &usual());
+        let after_restart = |id| MapTrust::new(NodeId(id)).reports_for(&with(closed()), &usual());
         assert_eq!((after_restart(2), after_restart(4)), (vec![closed()], vec![]));
     }
 
@@ -429,7 +457,7 @@ mod tests {
         let moved = with(g1(9, &[5, 6, 7]));
         let mut after = |claims: u32, rounds: u32| {
             for round in 0..rounds {
-                assert!(round >= claims || !node.hears(5, &moved));
+                assert!(round >= claims || !node.accepts_map(5, &moved));
                 node.0.next_round(&node.1);
             }
             node.0.unverified().collect::<Vec<_>>()
@@ -453,7 +481,7 @@ mod tests {
         let old = usual().with_placement_group();
         let mut new = old.clone();
         new.groups[0].stage = GroupStage::Closed;
-        new.groups.push(GroupFact::founding_placement(GroupId(1000), ids(&[2])));
+        new.groups.push(GroupFact::bootstrap_placement(GroupId(1000), ids(&[2])));
         let gathered = |second: &ClusterMap| {
             let maps = [(1, &old), (10, second), (11, &new)].map(|(node, map)| (NodeId(node), map.clone()));
             ClusterMap::gather(&maps).0.placement_group().map(|fact| fact.group)

@@ -59,7 +59,7 @@ impl ClusterMap {
     #[must_use]
     pub fn with_placement_group(mut self) -> ClusterMap {
         let nodes: Vec<NodeId> = self.present_nodes().map(|fact| fact.node).collect();
-        self.learn_group(&GroupFact::founding_placement(FIRST_PLACEMENT_GROUP, self.placement_founders(&nodes)));
+        self.learn_group(&GroupFact::bootstrap_placement(FIRST_PLACEMENT_GROUP, self.placement_founders(&nodes)));
         self
     }
 }
@@ -75,8 +75,8 @@ mod tests {
     /// One node for each letter of `zones`; `-` is no zone.
     fn map(zones: &str, groups: &[&[u16]]) -> ClusterMap {
         let nodes = (1..=zones.len() as u16).map(|node| (NodeId(node), format!("host:{node}")));
-        let group = |(group, nodes): (u16, &&[u16])| GroupFact::founding(GroupId(group), ids(nodes), Vec::new());
-        let mut map = ClusterMap::founding(nodes, (1..).zip(groups).map(group));
+        let group = |(group, nodes): (u16, &&[u16])| GroupFact::bootstrap(GroupId(group), ids(nodes), Vec::new());
+        let mut map = ClusterMap::bootstrap(nodes, (1..).zip(groups).map(group));
         for (fact, zone) in map.nodes.iter_mut().zip(zones.chars()) {
             fact.zone = (zone != '-').then(|| zone.to_string());
         }
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_than_three_nodes_found_it_on_one() {
+    fn fewer_than_three_nodes_bootstrap_it_on_one() {
         assert_eq!([founders(map("-", &[&[1]])), founders(map("--", &[&[1]]))], [[1], [1]]);
     }
 

@@ -1,47 +1,48 @@
 //! The format of a backup: a header object, and a hash chain of numbered objects that are each written once.
 //!
-//! Changes, key scans and checks are [`Part`]s of the same chain, so none can be lost unnoticed. Every object has the
-//! [`Tip`] after it, which is all that a writer needs to continue, even in the middle of another writer's scan.
+//! Changes, key scans and checks are [`BackupPart`]s of the same chain, so none can be lost unnoticed. Every object has
+//! the [`BackupTip`] after it, which is all that a writer needs to continue, even in the middle of another writer's
+//! scan.
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use crate::ids::{ClusterId, GroupId, ShardId};
-use crate::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
+use crate::message::changes::{KeysRequest, ShardKeys, StreamOrigin};
 use crate::message::command::FORMAT;
-use crate::message::cut::Check;
-use crate::model::{Change, Changed, Key, KeyParts};
+use crate::message::cut::StateCheck;
+use crate::model::{Change, ChangeContent, Key, KeyParts};
 use crate::placement::access::AccessList;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Timestamp};
 use crate::wal::lineage::LogMark;
 use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, from_stored, to_vec, wire_enum, wire_struct};
 
-use super::{Replay, ReplayError, Window};
+use super::{ChangeWindow, Replay, ReplayError};
 
 const MAGIC: &[u8; 8] = b"DRACHMAB";
-/// The size of an encoded [`Part`] that every reader accepts, in bytes. Only the ledger's rows of one timestamp can
-/// exceed it.
+/// The size of an encoded [`BackupPart`] that every reader accepts, in bytes. Only the ledger's rows of one timestamp
+/// can exceed it.
 pub const PART_LIMIT: u32 = 48 << 20;
 /// The size that no part exceeds. The format stores sizes in 32 bits, and LZ4 makes some data a little longer.
 pub const LARGEST_PART: u32 = 3 << 30;
 /// The size of an object that every reader accepts, in bytes.
 pub const OBJECT_LIMIT: usize = 64 << 20;
 /// The first timestamp in a backup. The opening accounts, at 0, are derived from the header.
-pub const FIRST: Timestamp = Timestamp(1);
+pub const FIRST_TIMESTAMP: Timestamp = Timestamp(1);
 
 /// The reason why an object cannot be read. The message continues a sentence that begins with the object's name.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-pub enum Flaw {
+pub enum BackupCorruption {
     /// Its bytes are not those that were written.
     #[error("is damaged: its SHA-256 does not match")]
     Checksum,
     /// A newer release wrote it.
     #[error("has format level {0}, but this build only reads up to level {FORMAT}")]
-    Level(u8),
+    FormatVersion(u8),
     /// Reading it needs a machine with at least this many GiB of memory.
     #[error("is too large for this machine: reading it needs at least {0} GiB of memory")]
-    Large(u64),
+    TooLarge(u64),
     /// It has the id of another backup.
     #[error("belongs to another backup")]
     Foreign,
@@ -60,7 +61,7 @@ pub enum Flaw {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Envelope {
     /// The format version of the content.
-    pub level: u8,
+    pub format_version: u8,
     /// Whether the content is encrypted.
     pub is_encrypted: bool,
     /// The content.
@@ -71,7 +72,7 @@ impl Envelope {
     /// The bytes of the object: magic, version, whether it is encrypted, content, and the SHA-256 of all that.
     pub fn seal(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(self.content.len() + 64);
-        for part in [&MAGIC[..], &[self.level, self.is_encrypted.into()], &self.content] {
+        for part in [&MAGIC[..], &[self.format_version, self.is_encrypted.into()], &self.content] {
             bytes.extend_from_slice(part);
         }
         bytes.extend(Sha256::digest(&bytes));
@@ -82,17 +83,17 @@ impl Envelope {
     ///
     /// # Errors
     /// If they are damaged, or of a higher format version.
-    pub fn open(bytes: &Bytes) -> Result<Envelope, Flaw> {
-        let (sealed, hash) = bytes.split_last_chunk::<32>().ok_or(Flaw::Checksum)?;
+    pub fn open(bytes: &Bytes) -> Result<Envelope, BackupCorruption> {
+        let (sealed, hash) = bytes.split_last_chunk::<32>().ok_or(BackupCorruption::Checksum)?;
         if Sha256::digest(sealed)[..] != hash[..] {
-            return Err(Flaw::Checksum);
+            return Err(BackupCorruption::Checksum);
         }
         match sealed.strip_prefix(MAGIC) {
-            Some([version, ..]) if *version > FORMAT => Err(Flaw::Level(*version)),
+            Some([version, ..]) if *version > FORMAT => Err(BackupCorruption::FormatVersion(*version)),
             Some([version, flag @ (0 | 1), content @ ..]) => {
-                Ok(Envelope { level: *version, is_encrypted: *flag == 1, content: bytes.slice_ref(content) })
+                Ok(Envelope { format_version: *version, is_encrypted: *flag == 1, content: bytes.slice_ref(content) })
             }
-            _ => Err(Flaw::Invalid("it is not part of a backup")),
+            _ => Err(BackupCorruption::Invalid("it is not part of a backup")),
         }
     }
 }
@@ -106,10 +107,10 @@ pub fn hash_of(object: &[u8]) -> Bytes {
 ///
 /// # Errors
 /// If the encoding has more than `limit` bytes.
-pub fn pack(value: &impl Encode, limit: u32) -> Result<Bytes, Flaw> {
+pub fn pack(value: &impl Encode, limit: u32) -> Result<Bytes, BackupCorruption> {
     let bytes = to_vec(value);
     if bytes.len() > limit as usize {
-        return Err(Flaw::Invalid("a part is too large"));
+        return Err(BackupCorruption::Invalid("a part is too large"));
     }
     // The compressor's buffer is as large as its input.
     Ok(Bytes::copy_from_slice(&lz4_flex::block::compress_prepend_size(&bytes)))
@@ -124,15 +125,15 @@ pub fn unpacked_len(bytes: &[u8]) -> u32 {
 ///
 /// # Errors
 /// If the bytes are not such a value, or its encoding has more than `limit` bytes.
-pub fn unpack<T: Decode>(bytes: &[u8], limit: u32) -> Result<T, Flaw> {
+pub fn unpack<T: Decode>(bytes: &[u8], limit: u32) -> Result<T, BackupCorruption> {
     let plain =
         (unpacked_len(bytes) <= limit).then(|| lz4_flex::block::decompress_size_prepended(bytes).ok()).flatten();
-    Ok(from_stored(&plain.ok_or(Flaw::Invalid("a part cannot be decompressed"))?)?)
+    Ok(from_stored(&plain.ok_or(BackupCorruption::Invalid("a part cannot be decompressed"))?)?)
 }
 
 /// The content of object 0.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct BackupFounding {
+pub struct BackupHeader {
     /// Random, so that objects of two backups of one cluster cannot be mixed.
     pub id: u128,
     /// The cluster.
@@ -140,29 +141,29 @@ pub struct BackupFounding {
     /// The state before its first change.
     pub origin: StreamOrigin,
 }
-wire_struct!(BackupFounding { id, cluster, origin });
+wire_struct!(BackupHeader { id, cluster, origin });
 
 /// The content of every later object.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Link {
-    /// The id in the [`BackupFounding`].
+pub struct BackupLink {
+    /// The id in the [`BackupHeader`].
     pub backup: u128,
     /// Its number, from 1.
     pub number: u64,
     /// The hash of the object before it.
     pub previous: Bytes,
     /// The state after its parts.
-    pub tip: Tip,
-    /// Its [packed](Part::pack) parts.
+    pub tip: BackupTip,
+    /// Its [packed](BackupPart::pack) parts.
     pub parts: Vec<Bytes>,
     /// Where the newest users are, so that a reader finds them from the last object. `None` if the backup has none yet.
-    pub users_at: Option<UsersAt>,
+    pub users_at: Option<UsersLocation>,
     /// The users, if they have changed since the object before it.
     pub users: Option<SavedUsers>,
     /// How far the log of each group had come. Only a writer that is an operator learns that.
     pub marks: Vec<(GroupId, LogMark)>,
 }
-wire_struct!(Link { backup, number, previous, tip, parts; users_at, users, marks });
+wire_struct!(BackupLink { backup, number, previous, tip, parts; users_at, users, marks });
 
 /// A cluster's users. They belong to no cut: a restore to any moment takes the newest, so that it undoes no revocation.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -176,63 +177,63 @@ wire_struct!(SavedUsers { list, denials });
 
 /// The place and age of a backup's newest users.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct UsersAt {
+pub struct UsersLocation {
     /// The number of the object that has them.
     pub object: u64,
     /// When their list was last known to be the cluster's newest; `None` if it never was.
     pub confirmed: Option<Date>,
 }
-wire_struct!(UsersAt { object, confirmed });
+wire_struct!(UsersLocation { object, confirmed });
 
 /// A unit of a backup's content.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Part {
+pub enum BackupPart {
     /// The next changes.
-    Changes(Stretch),
-    /// The answer to [`Tip::next_scan`]. It is at least as new as the changes before it, and later changes replace its
-    /// values.
+    Changes(ChangeBatch),
+    /// The answer to [`BackupTip::next_scan`]. It is at least as new as the changes before it, and later changes
+    /// replace its values.
     Keys(ShardKeys),
     /// Digests of the cluster's live state after exactly the changes before it.
-    Check(Check),
+    Check(StateCheck),
 }
-wire_enum!(Part { 1 => Changes, 2 => Keys, 3 => Check });
+wire_enum!(BackupPart { 1 => Changes, 2 => Keys, 3 => Check });
 
-/// A [`Window`] that begins at the end of the one before it.
+/// A [`ChangeWindow`] that begins at the end of the one before it.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Stretch {
-    /// See [`Window::until`].
+pub struct ChangeBatch {
+    /// See [`ChangeWindow::until`].
     pub until: Timestamp,
-    /// See [`Window::complete`].
+    /// See [`ChangeWindow::complete`].
     pub complete: Date,
-    /// See [`Window::trimmed`].
+    /// See [`ChangeWindow::trimmed`].
     pub trimmed: Option<Timestamp>,
-    /// See [`Window::rows`].
+    /// See [`ChangeWindow::rows`].
     pub rows: Vec<Change>,
-    /// See [`Window::lost`].
+    /// See [`ChangeWindow::lost`].
     pub lost: KeyParts,
 }
-wire_struct!(Stretch { until, complete, trimmed, rows; lost });
+wire_struct!(ChangeBatch { until, complete, trimmed, rows; lost });
 
-impl Stretch {
+impl ChangeBatch {
     /// The rows of each transaction.
     pub fn transactions(&self) -> impl Iterator<Item = &[Change]> {
         self.rows.chunk_by(|a, b| (a.at.timestamp, a.txn) == (b.at.timestamp, b.txn))
     }
 }
 
-impl From<Window> for Part {
+impl From<ChangeWindow> for BackupPart {
     /// The rows of one timestamp cannot be divided, and may have more values than fit into a part: a transaction that
     /// appends a byte to large values records all of them. Those become a gap in the keys, which a scan closes. The
     /// ledger's rows stay, in a larger part.
-    fn from(Window { until, complete, trimmed, rows, lost, .. }: Window) -> Part {
+    fn from(ChangeWindow { until, complete, trimmed, rows, lost, .. }: ChangeWindow) -> BackupPart {
         let is_large = rows.iter().map(Change::bytes).sum::<usize>() > PART_LIMIT as usize / 2;
-        let mut part = Part::Changes(Stretch { until, complete, trimmed, rows, lost });
+        let mut part = BackupPart::Changes(ChangeBatch { until, complete, trimmed, rows, lost });
         if is_large
             && part.encoded_len() > PART_LIMIT as usize
-            && let Part::Changes(batch) = &mut part
+            && let BackupPart::Changes(batch) = &mut part
         {
-            for row in batch.rows.extract_if(.., |row| matches!(row.what, Changed::Key(_))) {
-                let Changed::Key((key, _)) = &row.what else { continue };
+            for row in batch.rows.extract_if(.., |row| matches!(row.what, ChangeContent::Key(_))) {
+                let ChangeContent::Key((key, _)) = &row.what else { continue };
                 match batch.trimmed {
                     Some(_) => batch.lost.add(&KeyParts::of(key), KeyParts::LIMIT),
                     None => batch.lost = KeyParts::of(key),
@@ -244,23 +245,25 @@ impl From<Window> for Part {
     }
 }
 
-impl Part {
+impl BackupPart {
     /// Its encoding, compressed with LZ4.
     ///
     /// # Errors
     /// If it exceeds [`LARGEST_PART`].
-    pub fn pack(&self) -> Result<Bytes, Flaw> {
+    pub fn pack(&self) -> Result<Bytes, BackupCorruption> {
         pack(self, LARGEST_PART)
     }
 
     /// The transactions of it that are below a cut; `None` if a replay up to that cut ends before it. `since` is the
     /// end of the parts before it. Keys and checks at the very cut follow its last changes, so they still count.
-    pub fn below(&self, since: Timestamp, cut: Timestamp) -> Option<Vec<&[Change]>> {
+    pub fn transactions_below(&self, since: Timestamp, cut: Timestamp) -> Option<Vec<&[Change]>> {
         match self {
             _ if since > cut => None,
-            Part::Changes(batch) if since == cut && batch.until > cut => None,
-            Part::Changes(batch) => Some(batch.transactions().take_while(|rows| rows[0].at.timestamp < cut).collect()),
-            Part::Keys(_) | Part::Check(_) => Some(Vec::new()),
+            BackupPart::Changes(batch) if since == cut && batch.until > cut => None,
+            BackupPart::Changes(batch) => {
+                Some(batch.transactions().take_while(|rows| rows[0].at.timestamp < cut).collect())
+            }
+            BackupPart::Keys(_) | BackupPart::Check(_) => Some(Vec::new()),
         }
     }
 
@@ -268,9 +271,9 @@ impl Part {
     ///
     /// # Errors
     /// If it is a check, and the books differ from it.
-    pub fn settle(&self, tip: &Tip, books: &mut Replay) -> Result<(), ReplayError> {
+    pub fn apply_keys_and_checks(&self, tip: &BackupTip, books: &mut Replay) -> Result<(), ReplayError> {
         match self {
-            Part::Changes(batch) if batch.trimmed.is_some() => {
+            BackupPart::Changes(batch) if batch.trimmed.is_some() => {
                 if books.is_in_gap {
                     books.lost.add(&batch.lost, KeyParts::LIMIT)
                 } else {
@@ -279,10 +282,12 @@ impl Part {
                 // Keys that were deleted in the gap must not return.
                 planted!(Bug::ScanKeepsOldKeys => {}, else books.keys.retain(|key, _| !books.lost.has(key)));
             }
-            Part::Changes(_) => {}
+            BackupPart::Changes(_) => {}
             // A scan is ahead of the changes, so it would spoil the keys that have no gap.
-            Part::Keys(page) => books.keys.extend(page.rows.iter().filter(|(key, _)| books.lost.has(key)).cloned()),
-            Part::Check(check) => books.check(check, tip.has_keys_at(tip.end))?,
+            BackupPart::Keys(page) => {
+                books.keys.extend(page.rows.iter().filter(|(key, _)| books.lost.has(key)).cloned())
+            }
+            BackupPart::Check(check) => books.check(check, tip.has_keys_at(tip.end))?,
         }
         books.is_in_gap = !tip.has_keys_at(tip.end);
         Ok(())
@@ -291,15 +296,15 @@ impl Part {
 
 /// The packed parts of a writer's next object.
 #[derive(Debug, Default)]
-pub struct Packed {
+pub struct PackedParts {
     parts: Vec<Bytes>,
     /// The last of the windows without rows since `parts`. It stands for them all.
-    idle: Option<Part>,
+    idle: Option<BackupPart>,
     /// The size of the parts in bytes.
     pub bytes: usize,
 }
 
-impl Packed {
+impl PackedParts {
     /// Whether nothing is worth an object.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
@@ -309,14 +314,14 @@ impl Packed {
     ///
     /// # Errors
     /// If the part cannot come here, or is too large.
-    pub fn add(&mut self, mut part: Part, tip: &mut Tip, shards: usize) -> Result<(), Flaw> {
+    pub fn add(&mut self, mut part: BackupPart, tip: &mut BackupTip, shards: usize) -> Result<(), BackupCorruption> {
         let idle = self.idle.take();
-        tip.pass(&part, shards)?;
+        tip.advance(&part, shards)?;
 
         // A batch without rows is held back, because the next batch covers its span, too. It is only written if a gap,
         // a scan or a check must begin exactly at its end.
         let before = match &mut part {
-            Part::Changes(batch) if batch.trimmed.is_none() => {
+            BackupPart::Changes(batch) if batch.trimmed.is_none() => {
                 batch.complete = tip.complete;
                 if batch.rows.is_empty() {
                     self.idle = Some(part);
@@ -334,11 +339,11 @@ impl Packed {
         Ok(())
     }
 
-    /// The parts of the [`Link`].
+    /// The parts of the [`BackupLink`].
     ///
     /// # Errors
-    /// Those of [`Part::pack`].
-    pub fn finish(mut self) -> Result<Vec<Bytes>, Flaw> {
+    /// Those of [`BackupPart::pack`].
+    pub fn finish(mut self) -> Result<Vec<Bytes>, BackupCorruption> {
         self.parts.extend(self.idle.map(|part| part.pack()).transpose()?);
         Ok(self.parts)
     }
@@ -358,7 +363,7 @@ wire_enum!(KeyState { 1 => Valid, 2 => Missing, 3 => Scanning });
 
 /// The state of a backup after its last part.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Tip {
+pub struct BackupTip {
     /// It has all changes below this timestamp.
     pub end: Timestamp,
     /// It has all changes dated before this.
@@ -370,16 +375,16 @@ pub struct Tip {
     /// The state of its keys.
     pub keys: KeyState,
 }
-wire_struct!(Tip { end, complete, newest, checked, keys });
+wire_struct!(BackupTip { end, complete, newest, checked, keys });
 
-impl Tip {
+impl BackupTip {
     /// The tip of a backup that has only its header.
-    pub const EMPTY: Tip = Tip {
-        end: FIRST,
+    pub const EMPTY: BackupTip = BackupTip {
+        end: FIRST_TIMESTAMP,
         complete: Date(0),
         newest: Timestamp(0),
         checked: Timestamp(0),
-        keys: KeyState::Valid(FIRST),
+        keys: KeyState::Valid(FIRST_TIMESTAMP),
     };
 
     /// Whether the keys are known at a cut within the last part.
@@ -389,12 +394,12 @@ impl Tip {
     }
 
     /// The page of keys that the backup needs next.
-    pub fn next_scan(&self) -> Option<KeysQuestion> {
+    pub fn next_scan(&self) -> Option<KeysRequest> {
         match &self.keys {
             KeyState::Valid(_) => None,
-            KeyState::Missing(_) => Some(KeysQuestion { shard: ShardId(0), from: None, mark: self.end }),
+            KeyState::Missing(_) => Some(KeysRequest { shard: ShardId(0), from: None, watermark: self.end }),
             KeyState::Scanning((shard, from, _)) => {
-                Some(KeysQuestion { shard: *shard, from: from.clone(), mark: self.end })
+                Some(KeysRequest { shard: *shard, from: from.clone(), watermark: self.end })
             }
         }
     }
@@ -403,13 +408,13 @@ impl Tip {
     ///
     /// # Errors
     /// If the part cannot come here.
-    pub fn pass(&mut self, part: &Part, shards: usize) -> Result<(), Flaw> {
+    pub fn advance(&mut self, part: &BackupPart, shards: usize) -> Result<(), BackupCorruption> {
         match part {
-            Part::Changes(Stretch { until, complete, trimmed, rows, .. }) => {
+            BackupPart::Changes(ChangeBatch { until, complete, trimmed, rows, .. }) => {
                 let is_inside = |row: &Change| (self.end..*until).contains(&row.at.timestamp);
                 let is_sorted = rows.is_sorted_by_key(|row| (row.at.timestamp, row.txn));
                 if *until < self.end || !is_sorted || !rows.iter().all(is_inside) {
-                    return Err(Flaw::Invalid("its changes are out of order"));
+                    return Err(BackupCorruption::Invalid("its changes are out of order"));
                 }
                 self.end = *until;
                 self.complete = self.complete.max(*complete);
@@ -418,9 +423,9 @@ impl Tip {
                     self.keys = KeyState::Missing(Nothing {});
                 }
             }
-            Part::Keys(page) => {
+            BackupPart::Keys(page) => {
                 let (shard, last) = match self.keys {
-                    KeyState::Valid(_) => return Err(Flaw::Invalid("it has keys outside a scan")),
+                    KeyState::Valid(_) => return Err(BackupCorruption::Invalid("it has keys outside a scan")),
                     KeyState::Missing(_) => (ShardId(0), page.last),
                     KeyState::Scanning((shard, _, last)) => (shard, last.max(page.last)),
                 };
@@ -430,8 +435,8 @@ impl Tip {
                     (None, None) => KeyState::Valid(Timestamp(last.0.saturating_add(1)).max(self.end)),
                 };
             }
-            Part::Check(check) if self.newest < check.cut && check.cut <= self.end => self.checked = self.end,
-            Part::Check(_) => return Err(Flaw::Invalid("a check is not at its cut")),
+            BackupPart::Check(check) if self.newest < check.cut && check.cut <= self.end => self.checked = self.end,
+            BackupPart::Check(_) => return Err(BackupCorruption::Invalid("a check is not at its cut")),
         }
         Ok(())
     }

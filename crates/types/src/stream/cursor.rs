@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::Window;
+use super::ChangeWindow;
 use crate::ids::{AccountId, ClusterId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::model::Change;
@@ -78,7 +78,7 @@ impl ChangeCursor {
     /// more. A reader of keys must pass the whole timestamp instead, or a dropped change of that timestamp would look
     /// like a gap.
     #[must_use]
-    pub fn past(self, window: &Window, has_keys: bool) -> ChangeCursor {
+    pub fn past(self, window: &ChangeWindow, has_keys: bool) -> ChangeCursor {
         let last = window.rows.last().map(|row| ChangeCursor::after(self.cluster, row));
         let is_beyond =
             window.newest > Timestamp(0) && last.is_none_or(|cursor| has_keys || cursor.timestamp < window.newest);
@@ -103,7 +103,7 @@ impl ChangeCursor {
 
     /// Whether a window contains the transaction that the cursor claims. `false` only refutes the cursor if the window
     /// has all rows of that timestamp.
-    pub fn is_proved_by(&self, window: &Window) -> bool {
+    pub fn is_proved_by(&self, window: &ChangeWindow) -> bool {
         let is_own =
             |row: &Change| row.at.timestamp == self.timestamp && (self.is_through() || self.txn == Some(row.txn));
         !self.needs_proof() || self.is_through() && window.newest == self.timestamp || window.rows.iter().any(is_own)

@@ -1,9 +1,9 @@
 //! The change stream: all changes of a cluster in one order, and what can be derived from them.
 //!
-//! Everything here runs outside the replicas, in a client or a tool. The [`Reader`] merges the rows of all groups into
-//! [`Window`]s of whole transactions. A [`ChangeCursor`] names a place in that order. [`Replay`] replays the changes,
-//! and checks them. A [`report`] adds up accounts and postings at one cut. `docs/internals/change-stream.md` says why
-//! the order is right.
+//! Everything here runs outside the replicas, in a client or a tool. The [`StreamReader`] merges the rows of all groups
+//! into [`ChangeWindow`]s of whole transactions. A [`ChangeCursor`] names a place in that order. [`Replay`] replays the
+//! changes, and checks them. A [`report`] adds up accounts and postings at one cut. `docs/internals/change-stream.md`
+//! says why the order is right.
 
 pub mod chain;
 mod cursor;
@@ -14,8 +14,8 @@ mod verifier;
 mod window;
 
 pub use cursor::{ChangeCursor, CursorError};
-pub use reader::{Question, Reader, Step, StreamError};
+pub use reader::{ReaderStep, StreamError, StreamReader, StreamRequest};
 pub use replay::{LatePostings, Replay, ReplayError};
 pub use verifier::{LedgerSums, Verifier};
 pub use window::rank;
-pub use window::{Opening, Window};
+pub use window::{ChangeWindow, OpeningWindows};

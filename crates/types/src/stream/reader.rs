@@ -11,40 +11,40 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ChangeCursor;
-use super::window::{self, Window};
+use super::window::{self, ChangeWindow};
 use crate::ids::{GroupId, TxnId};
-use crate::message::changes::{ChangesAnswer, ChangesCall, ReplicaMark, RowsQuestion, all_holdings};
+use crate::message::changes::{ChangesAnswer, ChangesCall, ReplicaWatermark, RowsRequest, full_ownership_checksum};
 use crate::message::client::Response;
 use crate::message::command::FORMAT;
-use crate::message::cut::CutQuestion;
-use crate::model::{Change, ChangeFilter, Cursor, Sides};
+use crate::message::cut::CutRequest;
+use crate::model::{Change, ChangeFilter, ListCursor, Sides};
 use crate::placement::layout::Layout;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::Nothing;
 
 /// The factor by which a window may be wider than the one before.
-const GROWTH: u64 = 16;
+const MAX_WINDOW_GROWTH: u64 = 16;
 /// After this many pages of a group, a window ends with what has been examined. Otherwise a filter that selects little
 /// would make the first window as long as the history.
-const PAGES: usize = 32;
+const PAGES_PER_WINDOW: usize = 32;
 
 /// A reader's request to a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Question {
+pub enum StreamRequest {
     /// Ask any replica with a state. After any refusal but `Moved`, try another.
     Replica(ChangesCall),
     /// Ask the leader.
-    Leader(CutQuestion),
+    Leader(CutRequest),
 }
 
-/// What the driver of a reader does next. After all but `Ask`, it calls [`Reader::begin`].
+/// What the driver of a reader does next. After all but `Ask`, it calls [`StreamReader::begin`].
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Step {
-    /// Ask these groups, and pass their answers to [`Reader::on_answers`].
-    Ask(Vec<(GroupId, Question)>),
+pub enum ReaderStep {
+    /// Ask these groups, and pass their answers to [`StreamReader::on_answers`].
+    Ask(Vec<(GroupId, StreamRequest)>),
     /// Hand the next window to the consumer.
-    Deliver(Window),
+    Deliver(ChangeWindow),
     /// Pause, because there is nothing new.
     Wait,
     /// Pause, and get a newer shard map: something has moved, or a group has not answered.
@@ -56,7 +56,7 @@ pub enum Step {
 pub enum StreamError {
     /// The cluster writes rows of a newer format, whose new fields this build would drop.
     #[error("the cluster has format level {0}, but this build only reads up to {FORMAT}; upgrade this program")]
-    Level(u8),
+    FormatVersion(u8),
     /// A transfer or a hold has only one side.
     #[error("one side of a transfer is missing from the history; run `drachma cluster audit`. The other side is {0:?}")]
     Unpaired(Box<Change>),
@@ -67,8 +67,8 @@ pub enum StreamError {
 
 /// Reads the change stream from a timestamp on.
 #[derive(Clone, Debug)]
-pub struct Reader {
-    holdings: u64,
+pub struct StreamReader {
+    ownership_checksum: u64,
     filter: ChangeFilter,
     keeps_commits: bool,
     needs_all_rights: bool,
@@ -81,7 +81,7 @@ pub struct Reader {
     end: Option<Timestamp>,
     /// The timestamps that the next window may span.
     width: u64,
-    groups: BTreeMap<GroupId, Group>,
+    groups: BTreeMap<GroupId, GroupProgress>,
     complete: Date,
     /// A date that is complete once the stream has passed the timestamp.
     completing: Option<(Date, Timestamp)>,
@@ -89,25 +89,25 @@ pub struct Reader {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Group {
-    mark: Option<ReplicaMark>,
+struct GroupProgress {
+    watermark: Option<ReplicaWatermark>,
     /// Where its last complete window has ended.
-    position: Option<Cursor>,
+    position: Option<ListCursor>,
 }
 
 #[derive(Clone, Debug)]
 enum Phase {
-    Marks,
+    Watermarks,
     Advancing,
-    Rows(Fetching),
+    Rows(PartialWindow),
 }
 
 #[derive(Clone, Debug)]
-struct Fetching {
-    window: Window,
+struct PartialWindow {
+    window: ChangeWindow,
     bytes: usize,
     /// The groups that have more pages, with their positions.
-    open: Vec<(GroupId, Option<Cursor>)>,
+    open: Vec<(GroupId, Option<ListCursor>)>,
     pages: usize,
     /// The greatest timestamp that each group has examined.
     examined: BTreeMap<GroupId, Timestamp>,
@@ -115,12 +115,12 @@ struct Fetching {
     seen: BTreeSet<Timestamp>,
 }
 
-impl Reader {
+impl StreamReader {
     /// A reader of the changes from `since` on. A window takes at most `window_bytes` of memory, unless it has only one
     /// timestamp.
-    pub fn new(layout: &Layout, since: Timestamp, filter: ChangeFilter, window_bytes: usize) -> Reader {
-        Reader {
-            holdings: all_holdings(layout),
+    pub fn new(layout: &Layout, since: Timestamp, filter: ChangeFilter, window_bytes: usize) -> StreamReader {
+        StreamReader {
+            ownership_checksum: full_ownership_checksum(layout),
             filter,
             keeps_commits: false,
             needs_all_rights: false,
@@ -133,7 +133,7 @@ impl Reader {
             groups: BTreeMap::new(),
             complete: Date(0),
             completing: None,
-            phase: Phase::Marks,
+            phase: Phase::Watermarks,
         }
     }
 
@@ -169,8 +169,8 @@ impl Reader {
     }
 
     /// Forgets all watermarks and bookmarks, which do not hold for a cluster that has restarted on older disks. Call
-    /// [`Reader::begin`] next.
-    pub fn forget(&mut self) {
+    /// [`StreamReader::begin`] next.
+    pub fn reset_progress(&mut self) {
         self.groups = BTreeMap::new();
         self.expected = Timestamp(0);
     }
@@ -186,29 +186,29 @@ impl Reader {
     }
 
     /// An empty window at its position.
-    pub fn idle(&self) -> Window {
+    pub fn empty_window(&self) -> ChangeWindow {
         let since = self.since;
         let is_current = self.newest() < self.since;
-        Window { since, until: since, complete: self.complete, is_current, ..Window::default() }
+        ChangeWindow { since, until: since, complete: self.complete, is_current, ..ChangeWindow::default() }
     }
 
     /// A second reader for the window that will begin at `since`, and where that will end unless it is too large.
-    /// `None` unless all groups are known to be past that end. Pass its first window to [`Reader::adopt`].
-    pub fn ahead(&self, since: Timestamp) -> Option<(Reader, Timestamp)> {
+    /// `None` unless all groups are known to be past that end. Pass its first window to [`StreamReader::adopt`].
+    pub fn ahead(&self, since: Timestamp) -> Option<(StreamReader, Timestamp)> {
         let until = Timestamp(since.0.checked_add(self.width)?);
-        let reached = self.marks().map(|(_, latest)| latest.mark.timestamp).min()?.min(self.newest());
+        let reached = self.watermarks().map(|(_, latest)| latest.watermark.timestamp).min()?.min(self.newest());
         // Bookmarks only hold from the own position on.
         let is_known = self.since <= since && until <= self.end.map_or(reached, |end| end.min(reached));
         is_known.then(|| {
             let filter = self.filter.clone();
             let groups = self.groups.clone();
-            (Reader { filter, since, groups, phase: Phase::Marks, ..*self }, until)
+            (StreamReader { filter, since, groups, phase: Phase::Watermarks, ..*self }, until)
         })
     }
 
-    /// Takes the window of a reader [ahead](Reader::ahead) as its own next one; `None` if it does not begin at the
-    /// position, or passes the end. Call [`Reader::begin`] next.
-    pub fn adopt(&mut self, ahead: Reader, window: Window) -> Option<Window> {
+    /// Takes the window of a reader [ahead](StreamReader::ahead) as its own next one; `None` if it does not begin at
+    /// the position, or passes the end. Call [`StreamReader::begin`] next.
+    pub fn adopt(&mut self, ahead: StreamReader, window: ChangeWindow) -> Option<ChangeWindow> {
         if window.since != self.since || self.end.is_some_and(|end| window.until > end) {
             return None;
         }
@@ -216,53 +216,61 @@ impl Reader {
         self.width = ahead.width;
         self.skipped = ahead.skipped;
         self.completing = self.completing.or(ahead.completing);
-        Some(self.pass(window))
+        Some(self.advance_past(window))
     }
 
     /// Begins the next window, and drops an unfinished one. `groups` are those that own shards, as far as the driver
     /// knows.
-    pub fn begin(&mut self, groups: &[GroupId]) -> Step {
+    pub fn begin(&mut self, groups: &[GroupId]) -> ReaderStep {
         self.groups =
             groups.iter().map(|group| (*group, self.groups.get(group).cloned().unwrap_or_default())).collect();
-        self.ask_marks()
+        self.request_watermarks()
     }
 
-    /// Takes the answers to the last [`Step::Ask`], in its order; `None` after `Moved`, or if the driver has given up.
+    /// Takes the answers to the last [`ReaderStep::Ask`], in its order; `None` after `Moved`, or if the driver has
+    /// given up.
     ///
     /// # Errors
     /// If the stream cannot continue.
-    pub fn on_answers(&mut self, answers: Vec<Option<Response>>) -> Result<Step, StreamError> {
-        match std::mem::replace(&mut self.phase, Phase::Marks) {
-            Phase::Marks => self.on_marks(answers),
-            Phase::Advancing if answers.contains(&None) => Ok(Step::Remap),
-            Phase::Advancing => Ok(self.ask_marks()),
+    pub fn on_answers(&mut self, answers: Vec<Option<Response>>) -> Result<ReaderStep, StreamError> {
+        match std::mem::replace(&mut self.phase, Phase::Watermarks) {
+            Phase::Watermarks => self.on_watermarks(answers),
+            Phase::Advancing if answers.contains(&None) => Ok(ReaderStep::Remap),
+            Phase::Advancing => Ok(self.request_watermarks()),
             Phase::Rows(fetching) => self.on_pages(fetching, answers),
         }
     }
 
-    fn ask_marks(&mut self) -> Step {
-        self.phase = Phase::Marks;
-        Step::Ask(self.groups.keys().map(|group| (*group, Question::Replica(ChangesCall::Mark(Nothing {})))).collect())
+    fn request_watermarks(&mut self) -> ReaderStep {
+        self.phase = Phase::Watermarks;
+        ReaderStep::Ask(
+            self.groups
+                .keys()
+                .map(|group| (*group, StreamRequest::Replica(ChangesCall::Watermark(Nothing {}))))
+                .collect(),
+        )
     }
 
-    fn marks(&self) -> impl Iterator<Item = (GroupId, ReplicaMark)> {
-        self.groups.iter().filter_map(|(id, group)| Some((*id, group.mark?)))
+    fn watermarks(&self) -> impl Iterator<Item = (GroupId, ReplicaWatermark)> {
+        self.groups.iter().filter_map(|(id, group)| Some((*id, group.watermark?)))
     }
 
     fn newest(&self) -> Timestamp {
-        self.marks().map(|(_, latest)| latest.last).fold(self.expected, Timestamp::max)
+        self.watermarks().map(|(_, latest)| latest.last).fold(self.expected, Timestamp::max)
     }
 
-    fn on_marks(&mut self, answers: Vec<Option<Response>>) -> Result<Step, StreamError> {
+    fn on_watermarks(&mut self, answers: Vec<Option<Response>>) -> Result<ReaderStep, StreamError> {
         let is_answered = !answers.contains(&None);
         for (group, answer) in self.groups.values_mut().zip(answers) {
-            let progress = |latest: &ReplicaMark| (latest.epoch, latest.mark.timestamp, latest.mark.date, latest.last);
+            let progress = |latest: &ReplicaWatermark| {
+                (latest.epoch, latest.watermark.timestamp, latest.watermark.date, latest.last)
+            };
             match answer {
-                Some(Response::Changes(ChangesAnswer::Mark(new))) => {
-                    if planted!(Bug::NewerLevelRead => false, else new.level > FORMAT) {
-                        return Err(StreamError::Level(new.level));
+                Some(Response::Changes(ChangesAnswer::Watermark(new))) => {
+                    if planted!(Bug::NewerLevelRead => false, else new.format_version > FORMAT) {
+                        return Err(StreamError::FormatVersion(new.format_version));
                     }
-                    group.mark = group.mark.into_iter().chain([new]).max_by_key(progress);
+                    group.watermark = group.watermark.into_iter().chain([new]).max_by_key(progress);
                 }
                 Some(_) => return Err(StreamError::Protocol),
                 None => {}
@@ -270,38 +278,38 @@ impl Reader {
         }
 
         // Unless the groups together own everything exactly once, the rows of moving data could be missed or repeated.
-        let checksum = self.marks().fold(0, |sum: u64, (_, latest)| sum.wrapping_add(latest.holdings));
-        let lowest = self.marks().map(|(_, latest)| latest.mark).reduce(Moment::earliest);
-        let is_whole = planted!(Bug::HoldingsIgnored => true, else checksum == self.holdings);
-        let Some(lowest) = lowest.filter(|_| is_answered && is_whole) else { return Ok(Step::Remap) };
+        let checksum = self.watermarks().fold(0, |sum: u64, (_, latest)| sum.wrapping_add(latest.ownership_checksum));
+        let lowest = self.watermarks().map(|(_, latest)| latest.watermark).reduce(Moment::earliest);
+        let is_whole = planted!(Bug::HoldingsIgnored => true, else checksum == self.ownership_checksum);
+        let Some(lowest) = lowest.filter(|_| is_answered && is_whole) else { return Ok(ReaderStep::Remap) };
         let newest = self.newest();
-        self.note_complete(Some((lowest.date, newest)));
+        self.advance_complete(Some((lowest.date, newest)));
 
         // Everything below the lowest watermark is final, and can be fetched.
         let until = lowest.timestamp.min(Timestamp(self.since.0.saturating_add(self.width)));
         let until = self.end.map_or(until, |end| end.min(until));
         if until > self.since {
             let open = self.groups.iter().map(|(id, group)| (*id, group.position.clone())).collect();
-            let window = Window { since: self.since, until, ..Window::default() };
+            let window = ChangeWindow { since: self.since, until, ..ChangeWindow::default() };
             let examined = BTreeMap::new();
             let seen = BTreeSet::new();
-            return Ok(self.ask_rows(Fetching { window, bytes: 0, open, pages: 0, examined, seen }));
+            return Ok(self.request_rows(PartialWindow { window, bytes: 0, open, pages: 0, examined, seen }));
         }
         if newest < self.since || self.has_ended() {
-            return Ok(Step::Wait);
+            return Ok(ReaderStep::Wait);
         }
 
         // There are newer changes, but some watermarks have not passed them yet.
         self.phase = Phase::Advancing;
-        let reach = Question::Leader(CutQuestion::Reach(Moment { timestamp: newest.next(), date: Date(0) }));
-        let behind = self.marks().filter(|(_, latest)| latest.mark.timestamp <= newest);
-        Ok(Step::Ask(behind.map(|(group, _)| (group, reach.clone())).collect()))
+        let reach = StreamRequest::Leader(CutRequest::Reach(Moment { timestamp: newest.next(), date: Date(0) }));
+        let behind = self.watermarks().filter(|(_, latest)| latest.watermark.timestamp <= newest);
+        Ok(ReaderStep::Ask(behind.map(|(group, _)| (group, reach.clone())).collect()))
     }
 
     /// Advances the date before which the stream is complete. All rows that are dated before the watermarks were
     /// applied when those were read, so the date is complete once the stream has passed the newest timestamp of that
     /// time.
-    fn note_complete(&mut self, new: Option<(Date, Timestamp)>) {
+    fn advance_complete(&mut self, new: Option<(Date, Timestamp)>) {
         for (date, newest) in [self.completing.take(), new].into_iter().flatten() {
             if newest < self.since {
                 self.complete = self.complete.max(date);
@@ -311,23 +319,27 @@ impl Reader {
         }
     }
 
-    fn ask_rows(&mut self, fetching: Fetching) -> Step {
-        let Window { since, until, .. } = fetching.window;
-        let question = |(group, position): &(GroupId, Option<Cursor>)| {
-            let epoch = self.groups[group].mark.expect("rows are fetched after the marks of all groups").epoch;
+    fn request_rows(&mut self, fetching: PartialWindow) -> ReaderStep {
+        let ChangeWindow { since, until, .. } = fetching.window;
+        let question = |(group, position): &(GroupId, Option<ListCursor>)| {
+            let epoch = self.groups[group].watermark.expect("rows are fetched after the marks of all groups").epoch;
             let filter = self.filter.clone();
             let position = position.clone();
             let needs_all_rights = self.needs_all_rights;
-            let question = RowsQuestion { epoch, since, until, filter, position, needs_all_rights };
-            (*group, Question::Replica(ChangesCall::Rows(question)))
+            let question = RowsRequest { epoch, since, until, filter, position, needs_all_rights };
+            (*group, StreamRequest::Replica(ChangesCall::Rows(question)))
         };
         let questions = fetching.open.iter().map(question).collect();
         self.phase = Phase::Rows(fetching);
-        Step::Ask(questions)
+        ReaderStep::Ask(questions)
     }
 
-    fn on_pages(&mut self, mut fetching: Fetching, answers: Vec<Option<Response>>) -> Result<Step, StreamError> {
-        let Fetching { window, bytes, open, pages, examined, seen } = &mut fetching;
+    fn on_pages(
+        &mut self,
+        mut fetching: PartialWindow,
+        answers: Vec<Option<Response>>,
+    ) -> Result<ReaderStep, StreamError> {
+        let PartialWindow { window, bytes, open, pages, examined, seen } = &mut fetching;
         for ((group, _), answer) in std::mem::take(open).into_iter().zip(answers) {
             let page = match answer {
                 Some(Response::Changes(ChangesAnswer::Rows(page))) => page,
@@ -335,7 +347,7 @@ impl Reader {
                 None => {
                     // A shorter window may fit between two moves.
                     self.width = (window.until.0 - window.since.0).div_ceil(2);
-                    return Ok(Step::Remap);
+                    return Ok(ReaderStep::Remap);
                 }
             };
             if !page.rows.iter().all(|row| (window.since..window.until).contains(&row.at.timestamp)) {
@@ -344,7 +356,7 @@ impl Reader {
             *bytes += page.rows.iter().map(Change::bytes).sum::<usize>();
             window.rows.extend(page.rows);
             if let Some(trimmed) = page.trimmed {
-                window.lose(trimmed, page.lost);
+                window.record_key_gap(trimmed, page.lost);
             }
             let greatest = examined.entry(group).or_default();
             *greatest = page.examined.max(*greatest);
@@ -360,7 +372,7 @@ impl Reader {
         *pages += 1;
         let reached =
             open.iter().map(|(group, _)| examined[group]).filter(|timestamp| *timestamp >= window.since).min();
-        if let Some(reached) = reached.filter(|_| pages.is_multiple_of(PAGES)) {
+        if let Some(reached) = reached.filter(|_| pages.is_multiple_of(PAGES_PER_WINDOW)) {
             window.until = window.until.min(reached.next());
             window.is_long = true;
             window.rows.retain(|row| row.at.timestamp < window.until);
@@ -369,10 +381,13 @@ impl Reader {
         while *bytes > self.window_bytes && halve(window) {
             *bytes = window.rows.iter().map(Change::bytes).sum();
         }
-        if open.is_empty() { self.deliver(fetching) } else { Ok(self.ask_rows(fetching)) }
+        if open.is_empty() { self.deliver(fetching) } else { Ok(self.request_rows(fetching)) }
     }
 
-    fn deliver(&mut self, Fetching { mut window, bytes, seen, .. }: Fetching) -> Result<Step, StreamError> {
+    fn deliver(
+        &mut self,
+        PartialWindow { mut window, bytes, seen, .. }: PartialWindow,
+    ) -> Result<ReaderStep, StreamError> {
         if !window::merge(&mut window.rows) {
             self.end_before_unpaired(&mut window)?;
         }
@@ -386,24 +401,24 @@ impl Reader {
         let span = window.until.0 - window.since.0;
         let aim = (self.window_bytes / 2).max(size_of::<Change>());
         let fitting = u128::from(span) * aim as u128 / bytes.max(1) as u128;
-        let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).min(span.saturating_mul(GROWTH)).max(1);
+        let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).min(span.saturating_mul(MAX_WINDOW_GROWTH)).max(1);
         self.width = if bytes > aim / 2 { fitting } else { self.width.max(fitting) };
-        Ok(Step::Deliver(self.pass(window)))
+        Ok(ReaderStep::Deliver(self.advance_past(window)))
     }
 
     /// Moves past a window, and notes in it how far the stream is then.
-    fn pass(&mut self, window: Window) -> Window {
+    fn advance_past(&mut self, window: ChangeWindow) -> ChangeWindow {
         self.since = window.until;
-        self.note_complete(None);
-        Window { complete: self.complete, is_current: self.newest() < self.since, ..window }
+        self.advance_complete(None);
+        ChangeWindow { complete: self.complete, is_current: self.newest() < self.since, ..window }
     }
 
     /// Ends a window before its first side without a partner. So a consumer has all earlier transactions when the
     /// stream fails, and loses only that one if it continues after it.
-    fn end_before_unpaired(&mut self, window: &mut Window) -> Result<(), StreamError> {
+    fn end_before_unpaired(&mut self, window: &mut ChangeWindow) -> Result<(), StreamError> {
         let place = |row: &Change| Some((row.at.timestamp, row.txn));
         let skipped = self.skipped;
-        let is_alone = |row: &&Change| row.what.sided().is_some_and(|(_, sides)| sides != Sides::Both);
+        let is_alone = |row: &&Change| row.what.transfer_and_sides().is_some_and(|(_, sides)| sides != Sides::Both);
         let mut wanted = window.rows.iter().filter(|row| place(row) > skipped);
         let Some(alone) = wanted.clone().find(is_alone).cloned() else { return Ok(()) };
         let is_first = wanted.next().is_some_and(|row| place(row) == place(&alone));
@@ -422,7 +437,7 @@ impl Reader {
 }
 
 /// Drops about the later half of a window's rows, unless they all have one timestamp.
-fn halve(window: &mut Window) -> bool {
+fn halve(window: &mut ChangeWindow) -> bool {
     let mut timestamps: Vec<_> = window.rows.iter().map(|row| row.at.timestamp).collect();
     let count = timestamps.len();
     let Some(first) = timestamps.iter().min().copied() else { return false };

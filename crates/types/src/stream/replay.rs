@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Opening;
+use super::OpeningWindows;
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
-use crate::message::cut::Check;
+use crate::message::cut::StateCheck;
 use crate::model::{
-    Account, Change, Changed, Chart, Checksums, ContentDigest, Flags, Freeze, Key, KeyParts, Outcome, PendingState,
-    PendingTransfer, Sides, Transfer, Transition, Updated, UserName, Value, checksum,
+    Account, AppliedUpdate, Change, ChangeContent, Chart, Checksums, ContentDigest, Flags, Freeze, Key, KeyParts,
+    Outcome, PendingState, PendingTransfer, Sides, Transfer, Transition, UserName, Value, checksum,
 };
 use crate::planted::{Bug, planted};
 use crate::table::Table;
@@ -52,7 +52,7 @@ pub struct LatePostings {
 pub struct Replay {
     /// In the order of creation, each with whether it has a posting.
     accounts: Vec<(Account, bool)>,
-    places: Table<AccountId, usize>,
+    account_indexes: Table<AccountId, usize>,
     holds: BTreeMap<TxnId, (PendingTransfer, Option<UserName>)>,
     /// The keys. After a gap in their changes, replace them with a scan.
     pub keys: BTreeMap<Key, Value>,
@@ -62,7 +62,7 @@ pub struct Replay {
     pub(super) is_in_gap: bool,
     outcomes: u128,
     /// The commits that may have set a chart, by the account that defines its ledger.
-    charted: BTreeMap<AccountId, Vec<(TransferId, ContentDigest)>>,
+    chart_commits: BTreeMap<AccountId, Vec<(TransferId, ContentDigest)>>,
     /// Whether any account was updated. Until then, all have the default controls.
     has_updates: bool,
     /// The postings in closed periods, if there are any.
@@ -73,7 +73,7 @@ impl Replay {
     /// The books before the first change, with the opening accounts.
     pub fn new(origin: &StreamOrigin) -> Replay {
         let mut books = Replay::empty(64);
-        for window in Opening::with_reserved(origin) {
+        for window in OpeningWindows::with_reserved(origin) {
             // An origin from outside may overflow a reserved account. A check then finds that the books differ.
             for rows in window.transactions() {
                 _ = books.apply(rows);
@@ -89,13 +89,13 @@ impl Replay {
     fn empty(parts: usize) -> Replay {
         Replay {
             accounts: Vec::new(),
-            places: Table::new(0, parts),
+            account_indexes: Table::new(0, parts),
             holds: BTreeMap::new(),
             keys: BTreeMap::new(),
             lost: KeyParts::default(),
             is_in_gap: false,
             outcomes: 0,
-            charted: BTreeMap::new(),
+            chart_commits: BTreeMap::new(),
             has_updates: false,
             late: None,
         }
@@ -106,12 +106,12 @@ impl Replay {
     pub fn allows(&self, transaction: &[Change]) -> bool {
         let rows = || transaction.iter().map(|row| &row.what);
         let mut trial = Replay { has_updates: self.has_updates, ..Replay::empty(1) };
-        let accounts: BTreeSet<AccountId> = rows().filter_map(Changed::accounts).flatten().collect();
+        let accounts: BTreeSet<AccountId> = rows().filter_map(ChangeContent::accounts).flatten().collect();
         for account in accounts.into_iter().filter_map(|id| self.account(id)) {
-            trial.places.insert(account.id, trial.accounts.len());
+            trial.account_indexes.insert(account.id, trial.accounts.len());
             trial.accounts.push((*account, false));
         }
-        for id in rows().filter_map(Changed::hold).map(|hold| TxnId::from(&hold.transfer)) {
+        for id in rows().filter_map(ChangeContent::hold).map(|hold| TxnId::from(&hold.transfer)) {
             trial.holds.extend(self.open_hold(id).map(|open| (id, (*open, None))));
         }
         if trial.apply_rows(transaction).is_err() {
@@ -120,21 +120,21 @@ impl Replay {
         let is_closed = |books: &Replay, id| books.account(id).is_some_and(|account| account.flags.has(Flags::CLOSED));
         let is_refused = |transfer: &Transfer| {
             [transfer.debit, transfer.credit].into_iter().any(|id| is_closed(self, id) && is_closed(&trial, id))
-                || self.account(transfer.credit).is_some_and(|account| account.terms.frozen == Freeze::All)
+                || self.account(transfer.credit).is_some_and(|account| account.controls.frozen == Freeze::All)
         };
         let begun = rows().filter(|row| row.hold().is_none_or(|hold| hold.state == PendingState::Open));
-        !begun.filter_map(Changed::sided).any(|(transfer, _)| is_refused(transfer))
+        !begun.filter_map(ChangeContent::transfer_and_sides).any(|(transfer, _)| is_refused(transfer))
             && transaction.first().is_none_or(|first| !self.is_late(rows(), first.at.date))
     }
 
     /// An account.
     pub fn account(&self, id: AccountId) -> Option<&Account> {
-        self.places.get(&id).map(|place| &self.accounts[*place].0)
+        self.account_indexes.get(&id).map(|place| &self.accounts[*place].0)
     }
 
     /// Whether a transfer was posted to an account. Opening balances do not count.
     pub fn has_posted(&self, id: AccountId) -> bool {
-        self.places.get(&id).is_some_and(|place| self.accounts[*place].1)
+        self.account_indexes.get(&id).is_some_and(|place| self.accounts[*place].1)
     }
 
     /// All accounts, including the reserved ones, in the order of creation.
@@ -163,12 +163,12 @@ impl Replay {
     /// has the digest of its [`Chart::put`], which has only ever committed while these keys were protected. The same
     /// holds for updates, which accompany all metadata and precede all closing totals. One update proves every key,
     /// because the protection only began in a cluster that had none.
-    pub fn remove_planted_keys(&mut self) -> usize {
+    pub fn remove_forged_keys(&mut self) -> usize {
         if self.has_updates {
             return 0;
         }
         let count = self.keys.len();
-        let charted = &self.charted;
+        let charted = &self.chart_commits;
         let is_chart = |key: &Key, value: &Value| -> Option<bool> {
             let ledger = key.ledger().filter(|ledger| *key == Chart::key(*ledger))?;
             let chart = Chart::from_value(value)?;
@@ -193,27 +193,28 @@ impl Replay {
 
     /// The date before which a ledger's periods are closed; 0 if none is.
     pub fn closed_before(&self, ledger: u32) -> Date {
-        self.account(AccountId::of_ledger(ledger)).map_or(Date(0), |account| account.terms.closed_before)
+        self.account(AccountId::of_ledger(ledger)).map_or(Date(0), |account| account.controls.closed_before)
     }
 
     /// Whether the next transaction, with these rows and this date, posts into a closed period.
-    fn is_late<'a>(&self, mut rows: impl Iterator<Item = &'a Changed>, at: Date) -> bool {
+    fn is_late<'a>(&self, mut rows: impl Iterator<Item = &'a ChangeContent>, at: Date) -> bool {
         let is_closed = |transfer: &Transfer| transfer.effective_date(at) < self.closed_before(transfer.ledger);
-        self.has_updates && rows.any(|row| matches!(row, Changed::Posted(posting) if is_closed(&posting.transfer)))
+        self.has_updates
+            && rows.any(|row| matches!(row, ChangeContent::Posted(posting) if is_closed(&posting.transfer)))
     }
 
     /// The accounts whose freezes forbid the rows of the next transaction. A forced update lifts the whole freeze here,
     /// because a recovery by version 0.3.0 marked credits and holds that way, too.
-    fn frozen_against<'a>(&self, rows: impl Iterator<Item = &'a Changed> + Clone) -> BTreeSet<AccountId> {
+    fn violated_freezes<'a>(&self, rows: impl Iterator<Item = &'a ChangeContent> + Clone) -> BTreeSet<AccountId> {
         let mut against = BTreeSet::new();
         if !self.has_updates {
             return against;
         }
-        let freeze = |id| self.account(id).map_or(Freeze::No, |account| account.terms.frozen);
+        let freeze = |id| self.account(id).map_or(Freeze::No, |account| account.controls.frozen);
         // For each account whose debits are frozen: what is posted from it, and how much of that is captured.
         let mut debits = BTreeMap::<AccountId, [u128; 2]>::new();
         for row in rows.clone() {
-            let Some((transfer, _)) = row.sided() else { continue };
+            let Some((transfer, _)) = row.transfer_and_sides() else { continue };
             let hold = row.hold();
             let is_new = hold.is_none_or(|hold| hold.state == PendingState::Open);
             against.extend(
@@ -225,7 +226,7 @@ impl Replay {
             }
         }
         against.extend(debits.into_iter().filter(|(_, [all, captured])| all > captured).map(|(id, _)| id));
-        for updated in rows.filter_map(Changed::updated).filter(|updated| updated.forced) {
+        for updated in rows.filter_map(ChangeContent::updated).filter(|updated| updated.forced) {
             against.remove(&updated.account);
         }
         against
@@ -234,8 +235,12 @@ impl Replay {
     /// Balance rules are checked after the whole transaction, against the controls from before it.
     fn apply_rows(&mut self, transaction: &[Change]) -> Result<(), String> {
         let rows = || transaction.iter().map(|row| &row.what);
-        let touched = || rows().filter_map(Changed::sided).flat_map(|(transfer, _)| [transfer.debit, transfer.credit]);
-        if let Some(id) = self.frozen_against(rows()).first() {
+        let touched = || {
+            rows()
+                .filter_map(ChangeContent::transfer_and_sides)
+                .flat_map(|(transfer, _)| [transfer.debit, transfer.credit])
+        };
+        if let Some(id) = self.violated_freezes(rows()).first() {
             return Err(format!("account {id} is frozen"));
         }
 
@@ -243,13 +248,12 @@ impl Replay {
         let mut overdrafts = BTreeMap::new();
         if self.has_updates {
             let accounts = touched().filter_map(|id| self.account(id));
-            overdrafts.extend(
-                accounts.map(|account| (account.id, account.greatest_overdraft())).filter(|(_, most)| *most > 0),
-            );
+            overdrafts
+                .extend(accounts.map(|account| (account.id, account.max_overdraft())).filter(|(_, most)| *most > 0));
         }
         overdrafts.extend(
             rows()
-                .filter_map(Changed::updated)
+                .filter_map(ChangeContent::updated)
                 .filter(|update| update.forced)
                 .map(|update| (update.account, u128::MAX)),
         );
@@ -259,28 +263,34 @@ impl Replay {
     }
 
     fn apply_row(&mut self, row: &Change, transaction: &[Change]) -> Result<(), String> {
-        if row.what.sided().is_some_and(|(transfer, sides)| sides != Sides::Both || transfer.debit == transfer.credit) {
+        if row
+            .what
+            .transfer_and_sides()
+            .is_some_and(|(transfer, sides)| sides != Sides::Both || transfer.debit == transfer.credit)
+        {
             return Err("a transfer has only one side".to_owned());
         }
         match &row.what {
-            Changed::Posted(posting) => self.post(&posting.transfer, transaction)?,
-            Changed::Outcome(decided) => {
+            ChangeContent::Posted(posting) => self.post(&posting.transfer, transaction)?,
+            ChangeContent::Outcome(decided) => {
                 self.outcomes = self.outcomes.wrapping_add(checksum::of_outcome(row.at, row.txn, decided));
                 if decided.id.first.is_definition()
                     && decided.outcome == Outcome::Committed
-                    && transaction.iter().all(|row| matches!(row.what, Changed::Key(_) | Changed::Outcome(_)))
+                    && transaction
+                        .iter()
+                        .all(|row| matches!(row.what, ChangeContent::Key(_) | ChangeContent::Outcome(_)))
                 {
-                    self.charted
+                    self.chart_commits
                         .entry(decided.id.first)
                         .or_default()
                         .extend(decided.digest.map(|digest| (decided.id.id, digest)));
                 }
             }
-            Changed::Key((key, Some(value))) => drop(self.keys.insert(key.detached(), value.detached())),
-            Changed::Key((key, None)) => drop(self.keys.remove(key)),
-            Changed::Transition(transition) => match &**transition {
+            ChangeContent::Key((key, Some(value))) => drop(self.keys.insert(key.detached(), value.detached())),
+            ChangeContent::Key((key, None)) => drop(self.keys.remove(key)),
+            ChangeContent::Transition(transition) => match &**transition {
                 Transition::Created((new, _)) => {
-                    if self.places.insert(new.id, self.accounts.len()).is_some() {
+                    if self.account_indexes.insert(new.id, self.accounts.len()).is_some() {
                         return Err(format!("account {} exists already", new.id));
                     }
                     self.accounts.push(((*new).into(), false));
@@ -300,21 +310,24 @@ impl Replay {
     }
 
     fn in_ledger(&mut self, id: AccountId, ledger: u32) -> Result<&mut (Account, bool), String> {
-        let found = self.places.get(&id).map(|place| &mut self.accounts[*place]);
+        let found = self.account_indexes.get(&id).map(|place| &mut self.accounts[*place]);
         found
             .filter(|(account, _)| account.ledger == ledger)
             .ok_or_else(|| format!("ledger {ledger} has no account {id}"))
     }
 
-    fn update(&mut self, &Updated { account: id, ledger, before, after, .. }: &Updated) -> Result<(), String> {
+    fn update(
+        &mut self,
+        &AppliedUpdate { account: id, ledger, before, after, .. }: &AppliedUpdate,
+    ) -> Result<(), String> {
         let (account, _) = self.in_ledger(id, ledger)?;
-        if account.terms != before {
+        if account.controls != before {
             return Err(format!("account {id} does not have the terms that its update replaces"));
         }
         if (after.overdraft_limit > 0 && !account.flags.allows_limit()) || after.closed_before < before.closed_before {
             return Err(format!("account {id} gets a limit against its rules, or reopens a period"));
         }
-        account.terms = after;
+        account.controls = after;
         self.has_updates = true;
         Ok(())
     }
@@ -323,7 +336,9 @@ impl Replay {
         for id in [transfer.debit, transfer.credit] {
             let (account, has_posted) = self.in_ledger(id, transfer.ledger)?;
             let switches = |row: &Change| match &row.what {
-                Changed::Transition(inner) => matches!(**inner, Transition::Switched(switch) if switch.account == id),
+                ChangeContent::Transition(inner) => {
+                    matches!(**inner, Transition::Switched(switch) if switch.account == id)
+                }
                 _ => false,
             };
             if account.flags.has(Flags::CLOSED) && !transaction.iter().any(switches) {
@@ -362,7 +377,7 @@ impl Replay {
     ///
     /// # Errors
     /// If they differ.
-    pub fn check(&self, check: &Check, with_keys: bool) -> Result<(), ReplayError> {
+    pub fn check(&self, check: &StateCheck, with_keys: bool) -> Result<(), ReplayError> {
         let mut sums = Checksums { outcomes: self.outcomes, ..Checksums::default() };
         for account in self.accounts() {
             sums.add_account(account);
@@ -403,8 +418,8 @@ fn obeys_rules(account: &Account, overdraft: u128) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{AccountType, ChartLine, Condition, Decided, Reason, Selector, Transaction};
-    use crate::model::{NewAccount, Posting, PostingKind, Terms, Update};
+    use crate::model::{AccountControls, NewAccount, Posting, PostingKind, Update};
+    use crate::model::{AccountSelector, AccountType, ChartLine, Condition, OutcomeChange, Reason, Transaction};
     use crate::placement::layout::Layout;
     use crate::time::Moment;
 
@@ -419,13 +434,13 @@ mod tests {
             let credit = AccountId(2);
             let effective_at = Date(date);
             let transfer = Transfer { debit, credit, amount: 1, ledger: 1, effective_at, ..Transfer::default() };
-            Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
+            ChangeContent::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
         };
-        let closing =
-            Update { closed_before: Some(Date(50)), ..Update::of(definition, 1) }.applied_to(Terms::default());
+        let closing = Update { closed_before: Some(Date(50)), ..Update::of(definition, 1) }
+            .applied_to(AccountControls::default());
         let [defined, closed] =
             [Transition::Created((NewAccount::new(definition, 1), None)), Transition::Updated(closing)]
-                .map(|transition| Changed::Transition(Box::new(transition)));
+                .map(|transition| ChangeContent::Transition(Box::new(transition)));
         for (id, what) in (1..).zip([defined, paid(49), closed, paid(50), paid(0), paid(49), paid(1)]) {
             books.apply(&[Change { at: Date(100).into(), txn: txn(id), by: None, what }]).unwrap();
         }
@@ -434,7 +449,7 @@ mod tests {
     }
 
     fn chart(code: u16) -> Chart {
-        let selector = Selector { pattern: None, code: Some(code) };
+        let selector = AccountSelector { pattern: None, code: Some(code) };
         Chart::new(vec![ChartLine { label: "Cash".to_owned(), kind: AccountType::Asset, selector }]).unwrap()
     }
 
@@ -447,13 +462,14 @@ mod tests {
         let planted = Transaction { conditions, ..honest.clone() };
         let left = |transaction: &Transaction, outcome, key: Key, code| {
             let txn = TxnId { id: transaction.id, first: AccountId::of_ledger(978) };
-            let decided = Decided { id: txn, outcome, digest: Some(transaction.digest()), blame: None, record: None };
-            let what = Changed::Outcome(Box::new(decided));
+            let decided =
+                OutcomeChange { id: txn, outcome, digest: Some(transaction.digest()), blame: None, record: None };
+            let what = ChangeContent::Outcome(Box::new(decided));
             let mut books = Replay::new(&origin);
             books.apply(&[Change { at: Moment::default(), txn, by: None, what }]).unwrap();
             // As from a scan, after a gap.
             books.keys.insert(key, chart(code).to_value());
-            (books.remove_planted_keys(), books.keys.len())
+            (books.remove_forged_keys(), books.keys.len())
         };
         let committed = Outcome::Committed;
         let cancelled = Outcome::Rejected(Reason::Cancelled);

@@ -16,13 +16,16 @@ use std::collections::BTreeMap;
 
 use crate::ids::{AccountId, GroupId};
 use crate::message::client::Response;
-use crate::message::cut::{CutAnswer, CutQuestion, cut_after};
+use crate::message::cut::{CutAnswer, CutRequest, cut_after};
 use crate::message::report::{
-    BeyondPass, LinesPage, PostingsPass, ReportAnswer, ReportCall, ReportPass, ReportQuestion, SORTED_LIMIT, SortedPass,
+    BeyondPass, LinesPage, PostingsPass, ReportAnswer, ReportCall, ReportPageRequest, ReportPass, SORTED_LIMIT,
+    SortedPass,
 };
-use crate::model::{Account, AccountName, Cursor, Grouping, LINES_LIMIT, LineKey, LineSums, Selector, Turnover};
+use crate::model::{
+    Account, AccountName, AccountSelector, Grouping, LINES_LIMIT, LineKey, LineSums, ListCursor, Turnover,
+};
 use crate::planted::{Bug, planted};
-use crate::time::{Date, Dated, Moment, Timestamp};
+use crate::time::{Date, DateBasis, Moment, Timestamp};
 
 /// The maximum number of lines before the last page. Those whose postings all follow the period drop out at the end.
 const UNFINISHED_LINES_LIMIT: usize = 4 * LINES_LIMIT;
@@ -39,7 +42,7 @@ pub struct SumsRequest {
     /// Its end, exclusive. It must not be before the start.
     pub until: Option<Date>,
     /// Which date of a posting counts.
-    pub dated: Dated,
+    pub dated: DateBasis,
     /// Whether the sums before the period are wanted.
     pub balances: bool,
 }
@@ -72,7 +75,7 @@ impl SumsRequest {
 
 /// The sums of a report.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Summed {
+pub struct ReportSums {
     /// It has the postings with a lower timestamp, and no others.
     pub cut: Timestamp,
     /// Whether no posting can join the period: it goes by the dates of posting, and has ended in all groups.
@@ -87,7 +90,7 @@ pub struct SortedRequest {
     /// The ledger.
     pub ledger: u32,
     /// The accounts.
-    pub selector: Selector,
+    pub selector: AccountSelector,
     /// The last name of the page before.
     pub after: Option<AccountName>,
     /// The maximum number of accounts; more than 1,000 counts as that.
@@ -103,7 +106,7 @@ impl SortedRequest {
 
 /// A page of accounts.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Sorted {
+pub struct SortedAccounts {
     /// It lacks no account that was created below this timestamp, and its balances are no older. They are no snapshot.
     pub cut: Timestamp,
     /// The accounts, in order.
@@ -114,23 +117,23 @@ pub struct Sorted {
 
 /// A reporter's request to a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Question {
+pub enum ReporterRequest {
     /// Ask any replica with a state, and another one after any refusal but `Moved`. Prefer the same one, because each
     /// loads names for itself.
     Replica(ReportCall),
     /// Ask the leader.
-    Leader(CutQuestion),
+    Leader(CutRequest),
 }
 
 /// What the driver of a reporter does next.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Step {
+pub enum ReporterStep {
     /// Ask these groups, and pass their answers to [`Reporter::on_answers`].
-    Ask(Vec<(GroupId, Question)>),
+    Ask(Vec<(GroupId, ReporterRequest)>),
     /// The result of [`Reporter::sums`].
-    Summed(Summed),
+    Summed(ReportSums),
     /// The result of [`Reporter::sorted`].
-    Sorted(Sorted),
+    Sorted(SortedAccounts),
     /// Pause, get a newer shard map, and call [`Reporter::begin`]: something has moved, or a group has not answered.
     Remap,
 }
@@ -169,7 +172,7 @@ pub struct Reporter {
     phase: Phase,
     cut: Timestamp,
     /// The groups that have more pages.
-    open: Vec<Part>,
+    open: Vec<GroupScan>,
 }
 
 /// A request, and what was found so far.
@@ -196,9 +199,9 @@ enum Phase {
 
 /// The progress of reading one group.
 #[derive(Clone, Debug)]
-struct Part {
+struct GroupScan {
     group: GroupId,
-    bookmark: Cursor,
+    bookmark: ListCursor,
     pass: ReportPass,
     from: u64,
     /// See [`BeyondPass::readings`].
@@ -224,7 +227,7 @@ impl Reporter {
 
     /// Begins, and drops what an earlier attempt has found. `groups` are those that own shards, as far as the driver
     /// knows.
-    pub fn begin(&mut self, groups: &[GroupId]) -> Step {
+    pub fn begin(&mut self, groups: &[GroupId]) -> ReporterStep {
         self.groups = groups.to_vec();
         let needs_names = match &mut self.job {
             Job::Sums { request, lines, .. } => {
@@ -236,59 +239,65 @@ impl Reporter {
                 true
             }
         };
-        if needs_names { self.ask_names() } else { self.ask_cut() }
+        if needs_names { self.request_names() } else { self.request_cut() }
     }
 
-    /// Takes the answers to the last [`Step::Ask`], in its order; `None` after `Moved`, or if the driver has given up.
+    /// Takes the answers to the last [`ReporterStep::Ask`], in its order; `None` after `Moved`, or if the driver has
+    /// given up.
     ///
     /// # Errors
     /// If there will be no result.
-    pub fn on_answers(&mut self, answers: Vec<Option<Response>>) -> Result<Step, ReportError> {
-        let Some(answers) = answers.into_iter().collect::<Option<Vec<Response>>>() else { return Ok(Step::Remap) };
+    pub fn on_answers(&mut self, answers: Vec<Option<Response>>) -> Result<ReporterStep, ReportError> {
+        let Some(answers) = answers.into_iter().collect::<Option<Vec<Response>>>() else {
+            return Ok(ReporterStep::Remap);
+        };
         match self.phase {
             Phase::Names => {
                 let mut is_loaded = true;
                 for (group, answer) in self.groups.iter().zip(answers) {
-                    is_loaded &= matches!(of_replica(*group, answer)?, ReportAnswer::Loaded(_));
+                    is_loaded &= matches!(replica_answer(*group, answer)?, ReportAnswer::Loaded(_));
                 }
-                Ok(if is_loaded { self.ask_cut() } else { self.ask_names() })
+                Ok(if is_loaded { self.request_cut() } else { self.request_names() })
             }
             Phase::Cut => self.on_cut(answers),
-            Phase::Advancing => self.ask_pages(),
+            Phase::Advancing => self.request_pages(),
             Phase::Pages if answers.len() != self.open.len() => Err(ReportError::Protocol),
             Phase::Pages => {
                 for (scan, answer) in std::mem::take(&mut self.open).into_iter().zip(answers) {
-                    let answer = of_replica(scan.group, answer)?;
+                    let answer = replica_answer(scan.group, answer)?;
                     self.open.extend(self.job.add(scan, answer)?);
                 }
-                if self.job.turns_forward()? { Ok(self.begin(&self.groups.clone())) } else { self.ask_pages() }
+                if self.job.switch_to_forward()? { Ok(self.begin(&self.groups.clone())) } else { self.request_pages() }
             }
         }
     }
 
-    fn ask_all(&mut self, phase: Phase, question: &Question) -> Step {
+    fn request_from_all(&mut self, phase: Phase, question: &ReporterRequest) -> ReporterStep {
         self.phase = phase;
-        Step::Ask(self.groups.iter().map(|group| (*group, question.clone())).collect())
+        ReporterStep::Ask(self.groups.iter().map(|group| (*group, question.clone())).collect())
     }
 
-    fn ask_names(&mut self) -> Step {
-        self.ask_all(Phase::Names, &Question::Replica(ReportCall::Names(self.job.ledger())))
+    fn request_names(&mut self) -> ReporterStep {
+        self.request_from_all(Phase::Names, &ReporterRequest::Replica(ReportCall::Names(self.job.ledger())))
     }
 
-    fn ask_cut(&mut self) -> Step {
+    fn request_cut(&mut self) -> ReporterStep {
         let ended = if let Job::Sums { ended, .. } = self.job { ended } else { None };
         let date = planted!(Bug::ReportBeforePeriodEnds => Date(0), else ended.unwrap_or_default());
-        self.ask_all(Phase::Cut, &Question::Leader(CutQuestion::Reach(Moment { date, ..Moment::default() })))
+        self.request_from_all(
+            Phase::Cut,
+            &ReporterRequest::Leader(CutRequest::Reach(Moment { date, ..Moment::default() })),
+        )
     }
 
-    fn on_cut(&mut self, answers: Vec<Response>) -> Result<Step, ReportError> {
+    fn on_cut(&mut self, answers: Vec<Response>) -> Result<ReporterStep, ReportError> {
         let position =
             |answer| if let Response::Cut(CutAnswer::Now(position)) = answer { Some(position) } else { None };
         let positions: Vec<_> =
             answers.into_iter().map(position).collect::<Option<_>>().ok_or(ReportError::Protocol)?;
-        let Some(cut) = cut_after(positions.iter(), self.shards) else { return Ok(Step::Remap) };
+        let Some(cut) = cut_after(positions.iter(), self.shards) else { return Ok(ReporterStep::Remap) };
         let pass = self.job.first_pass();
-        let scans = self.groups.iter().zip(positions).map(|(group, position)| Part {
+        let scans = self.groups.iter().zip(positions).map(|(group, position)| GroupScan {
             group: *group,
             bookmark: position.bookmark,
             pass: pass.clone(),
@@ -297,28 +306,28 @@ impl Reporter {
         });
         self.cut = cut;
         self.open = scans.collect();
-        let reach = CutQuestion::Reach(Moment { timestamp: cut, ..Moment::default() });
-        Ok(self.ask_all(Phase::Advancing, &Question::Leader(reach)))
+        let reach = CutRequest::Reach(Moment { timestamp: cut, ..Moment::default() });
+        Ok(self.request_from_all(Phase::Advancing, &ReporterRequest::Leader(reach)))
     }
 
-    fn ask_pages(&mut self) -> Result<Step, ReportError> {
+    fn request_pages(&mut self) -> Result<ReporterStep, ReportError> {
         self.phase = Phase::Pages;
         if self.open.is_empty() {
             return self.job.finish(self.cut);
         }
         let ledger = self.job.ledger();
         let cut = self.cut;
-        let question = |scan: &Part| {
+        let question = |scan: &GroupScan| {
             let bookmark = scan.bookmark.clone();
             let pass = scan.pass.clone();
-            let question = ReportQuestion { ledger, cut, bookmark, pass, from: scan.from };
-            (scan.group, Question::Replica(ReportCall::Page(Box::new(question))))
+            let question = ReportPageRequest { ledger, cut, bookmark, pass, from: scan.from };
+            (scan.group, ReporterRequest::Replica(ReportCall::Page(Box::new(question))))
         };
-        Ok(Step::Ask(self.open.iter().map(question).collect()))
+        Ok(ReporterStep::Ask(self.open.iter().map(question).collect()))
     }
 }
 
-fn of_replica(group: GroupId, answer: Response) -> Result<ReportAnswer, ReportError> {
+fn replica_answer(group: GroupId, answer: Response) -> Result<ReportAnswer, ReportError> {
     match answer {
         Response::Report(ReportAnswer::NoMemory(_)) => Err(ReportError::NoMemory(group)),
         Response::Report(ReportAnswer::Missing(account)) => Err(ReportError::Missing(account)),
@@ -352,7 +361,7 @@ impl Job {
     }
 
     /// Whether it has too many lines, and must now go forward. It fails if that would not help.
-    fn turns_forward(&mut self) -> Result<bool, ReportError> {
+    fn switch_to_forward(&mut self) -> Result<bool, ReportError> {
         let Job::Sums { request, goes_forward, lines, .. } = self else { return Ok(false) };
         if lines.len() <= UNFINISHED_LINES_LIMIT {
             return Ok(false);
@@ -362,7 +371,7 @@ impl Job {
     }
 
     /// Adds a group's page; returns how the group continues, if it does.
-    fn add(&mut self, mut scan: Part, answer: ReportAnswer) -> Result<Option<Part>, ReportError> {
+    fn add(&mut self, mut scan: GroupScan, answer: ReportAnswer) -> Result<Option<GroupScan>, ReportError> {
         match (self, answer) {
             (_, ReportAnswer::Loading(_)) => Ok(Some(scan)),
             (Job::Sums { request, goes_forward, lines, .. }, ReportAnswer::Lines(page)) => {
@@ -391,7 +400,7 @@ impl Job {
                     scan.readings.push((scan.from, posted));
                 }
                 if let Some(from) = next {
-                    return Ok(Some(Part { from, ..scan }));
+                    return Ok(Some(GroupScan { from, ..scan }));
                 }
 
                 // This pass is complete; choose the next one.
@@ -407,7 +416,7 @@ impl Job {
                 };
                 let group = scan.group;
                 let bookmark = scan.bookmark;
-                Ok(pass.map(|pass| Part { group, bookmark, pass, from: 0, readings: Vec::new() }))
+                Ok(pass.map(|pass| GroupScan { group, bookmark, pass, from: 0, readings: Vec::new() }))
             }
             (Job::Sorted(request, accounts), ReportAnswer::Sorted(page)) => {
                 let wanted = request.wanted() as usize;
@@ -418,23 +427,27 @@ impl Job {
                 if let ReportPass::Sorted(pass) = &mut scan.pass {
                     pass.before = accounts.keys().next_back().filter(|_| accounts.len() == wanted).cloned();
                 }
-                Ok(page.next.map(|from| Part { from, ..scan }))
+                Ok(page.next.map(|from| GroupScan { from, ..scan }))
             }
             _ => Err(ReportError::Protocol),
         }
     }
 
-    fn finish(&mut self, cut: Timestamp) -> Result<Step, ReportError> {
+    fn finish(&mut self, cut: Timestamp) -> Result<ReporterStep, ReportError> {
         match self {
             Job::Sums { request, ended, lines, .. } => {
-                let is_complete = ended.is_some() && request.dated == Dated::Posted;
-                Ok(Step::Summed(Summed { cut, is_complete, lines: finished(request, std::mem::take(lines))? }))
+                let is_complete = ended.is_some() && request.dated == DateBasis::Posted;
+                Ok(ReporterStep::Summed(ReportSums {
+                    cut,
+                    is_complete,
+                    lines: finished(request, std::mem::take(lines))?,
+                }))
             }
             Job::Sorted(request, accounts) => {
                 let mut accounts: Vec<_> = std::mem::take(accounts).into_iter().collect();
                 let has_more = accounts.len() == request.wanted() as usize;
                 accounts.truncate(request.wanted() as usize - 1);
-                Ok(Step::Sorted(Sorted { cut, accounts, has_more }))
+                Ok(ReporterStep::Sorted(SortedAccounts { cut, accounts, has_more }))
             }
         }
     }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{AccountId, TxnId};
 use crate::message::changes::StreamOrigin;
-use crate::model::{Change, Changed, Operation, Outcome, PostingKind};
+use crate::model::{Change, ChangeContent, Operation, Outcome, PostingKind};
 use crate::placement::layout::Layout;
 use crate::time::Timestamp;
 
-use super::chain::{FIRST, KeyState, Part, Tip};
+use super::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP, KeyState};
 use super::{LatePostings, Replay};
 
 /// Replays the parts of a backup. Its memory grows with the accounts, open holds and keys, but not with the history.
@@ -39,7 +39,7 @@ impl Verifier {
     pub fn new(origin: &StreamOrigin) -> Verifier {
         let books = Replay::new(origin);
         let layout = origin.layout.clone();
-        Verifier { books, layout, periods: vec![(FIRST, FIRST)], transactions: 0, checks: 0 }
+        Verifier { books, layout, periods: vec![(FIRST_TIMESTAMP, FIRST_TIMESTAMP)], transactions: 0, checks: 0 }
     }
 
     /// Applies the next part; `tip` is the state after it. Appends each id that gets its outcome to `decided`. There
@@ -47,23 +47,23 @@ impl Verifier {
     ///
     /// # Errors
     /// The first rule that is broken.
-    pub fn apply(&mut self, part: &Part, tip: &Tip, decided: &mut Vec<TxnId>) -> Result<(), String> {
-        if let Part::Changes(batch) = part {
+    pub fn apply(&mut self, part: &BackupPart, tip: &BackupTip, decided: &mut Vec<TxnId>) -> Result<(), String> {
+        if let BackupPart::Changes(batch) = part {
             for rows in batch.transactions() {
                 self.books.apply(rows).map_err(|error| error.to_string())?;
                 agrees_with_outcome(rows).map_err(|fault| format!("transaction {} {fault}", rows[0].txn))?;
                 decided.extend(rows.iter().filter_map(|row| match &row.what {
-                    Changed::Posted(posting) if posting.kind == PostingKind::Alone => {
+                    ChangeContent::Posted(posting) if posting.kind == PostingKind::Alone => {
                         Some(TxnId::from(&posting.transfer))
                     }
-                    Changed::Outcome(outcome) => Some(outcome.id),
+                    ChangeContent::Outcome(outcome) => Some(outcome.id),
                     _ => None,
                 }));
                 self.transactions += 1;
             }
         }
-        part.settle(tip, &mut self.books).map_err(|error| error.to_string())?;
-        self.checks += u64::from(matches!(part, Part::Check(_)));
+        part.apply_keys_and_checks(tip, &mut self.books).map_err(|error| error.to_string())?;
+        self.checks += u64::from(matches!(part, BackupPart::Check(_)));
         if let KeyState::Valid(from) = tip.keys
             && from <= tip.end
         {
@@ -112,9 +112,9 @@ impl Verifier {
 /// and a lost outcome lets a retry pay again.
 fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
     let postings =
-        rows.iter().filter_map(|row| if let Changed::Posted(posting) = &row.what { Some(posting) } else { None });
+        rows.iter().filter_map(|row| if let ChangeContent::Posted(posting) = &row.what { Some(posting) } else { None });
     let outcome = rows.iter().find_map(|row| match &row.what {
-        Changed::Outcome(decided) if decided.id == row.txn => Some(decided),
+        ChangeContent::Outcome(decided) if decided.id == row.txn => Some(decided),
         _ => None,
     });
     let Some(outcome) = outcome else {
@@ -129,7 +129,7 @@ fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
     }
 
     // Match the postings with the record's transfers. Only captures may remain.
-    let record = outcome.decoded().ok_or("has a record that cannot be decoded")?;
+    let record = outcome.decode_record().ok_or("has a record that cannot be decoded")?;
     let mut unlisted = BTreeMap::<(AccountId, AccountId, u128), u32>::new();
     for posting in postings {
         *unlisted.entry((posting.transfer.debit, posting.transfer.credit, posting.transfer.amount)).or_default() += 1;
@@ -144,7 +144,7 @@ fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
                 *left.ok_or("lacks a posting that its record lists")? -= 1;
             }
             // The amount may be that of the hold, which is not in the record.
-            Operation::Post(_) => captures += 1,
+            Operation::Capture(_) => captures += 1,
             // A recovery by version 0.3.0 could drop a closing, and keep its record.
             Operation::Update(update) if update.closed_before.is_none() && !updated.contains(&update.account) => {
                 return Err("lacks an update that its record lists");

@@ -7,8 +7,8 @@ use super::ChangeCursor;
 use crate::ids::{AccountId, ShardId, TransferId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::model::{
-    Change, ChangeFilter, Changed, KeyParts, NewAccount, OPENING, Outcome, PendingState, Posting, PostingKind, Sides,
-    Transfer, Transition,
+    Change, ChangeContent, ChangeFilter, KeyParts, NewAccount, OPENING, Outcome, PendingState, Posting, PostingKind,
+    Sides, Transfer, Transition,
 };
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
@@ -21,7 +21,7 @@ const OPENING_BYTES: usize = 2 * size_of::<Change>() + size_of::<Transition>();
 
 /// All selected changes with `since <= timestamp < until`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Window {
+pub struct ChangeWindow {
     /// The lowest timestamp.
     pub since: Timestamp,
     /// The first timestamp of the next window.
@@ -49,14 +49,14 @@ fn is_one_transaction(one: &Change, other: &Change) -> bool {
     (one.at.timestamp, one.txn) == (other.at.timestamp, other.txn)
 }
 
-impl Window {
+impl ChangeWindow {
     /// The rows of each transaction.
     pub fn transactions(&self) -> impl Iterator<Item = &[Change]> {
         self.rows.chunk_by(is_one_transaction)
     }
 
     /// Notes that changes of these keys are missing, up to a timestamp.
-    pub(super) fn lose(&mut self, trimmed: Timestamp, lost: KeyParts) {
+    pub(super) fn record_key_gap(&mut self, trimmed: Timestamp, lost: KeyParts) {
         match self.trimmed {
             Some(_) => self.lost.add(&lost, KeyParts::LIMIT),
             None => self.lost = lost,
@@ -77,35 +77,36 @@ impl Window {
                 selected = own;
                 return true;
             }
-            selected == own && matches!(&row.what, Changed::Outcome(decided) if decided.outcome == Outcome::Committed)
+            selected == own
+                && matches!(&row.what, ChangeContent::Outcome(decided) if decided.outcome == Outcome::Committed)
         });
     }
 }
 
 /// The sort key of a row within its transaction, apart from its key and sides. It does not depend on where the accounts
 /// are. In format version 1, several postings may have the same one.
-pub fn rank(row: &Changed) -> (u8, TxnId) {
+pub fn rank(row: &ChangeContent) -> (u8, TxnId) {
     let of = |first| TxnId { id: TransferId(0), first };
     match row {
-        Changed::Transition(transition) => match &**transition {
+        ChangeContent::Transition(transition) => match &**transition {
             Transition::Created((new, _)) => (0, of(new.id)),
             Transition::Hold(hold) => (1 + u8::from(hold.state != PendingState::Open), TxnId::from(&hold.transfer)),
             Transition::Switched(switch) => (3, of(switch.account)),
             // After the postings, because those are checked against the previous controls.
             Transition::Updated(updated) => (5, of(updated.account)),
         },
-        Changed::Posted(posting) => (4, TxnId::from(&posting.transfer)),
-        Changed::Key(_) => (6, TxnId::default()),
-        Changed::Outcome(decided) => (7, decided.id),
+        ChangeContent::Posted(posting) => (4, TxnId::from(&posting.transfer)),
+        ChangeContent::Key(_) => (6, TxnId::default()),
+        ChangeContent::Outcome(decided) => (7, decided.id),
     }
 }
 
 /// The order within a transaction. The sides of a transfer are equal in it.
 fn order(one: &Change, other: &Change) -> Ordering {
     match (&one.what, &other.what) {
-        (Changed::Key((one, _)), Changed::Key((other, _))) => one.cmp(other),
+        (ChangeContent::Key((one, _)), ChangeContent::Key((other, _))) => one.cmp(other),
         (one, other) => {
-            let transfers = || [one, other].map(|row| row.sided().map(|(transfer, _)| transfer));
+            let transfers = || [one, other].map(|row| row.transfer_and_sides().map(|(transfer, _)| transfer));
             let by_content =
                 || planted!(Bug::TwinRowsUnpaired => Ordering::Equal, else transfers()[0].cmp(&transfers()[1]));
             rank(one).cmp(&rank(other)).then_with(by_content)
@@ -114,7 +115,7 @@ fn order(one: &Change, other: &Change) -> Ordering {
 }
 
 fn sides(row: &Change) -> Option<Sides> {
-    row.what.sided().map(|(_, sides)| sides)
+    row.what.transfer_and_sides().map(|(_, sides)| sides)
 }
 
 /// Pairs the sides among rows of equal rank and content, and marks each debit side as the whole transfer. There may be
@@ -134,13 +135,13 @@ fn join(rows: &mut [Change]) -> bool {
     }
     for row in rows.iter_mut().filter(|row| sides(row) == Some(Sides::Debit)) {
         match &mut row.what {
-            Changed::Posted(posting) => posting.sides = Sides::Both,
-            Changed::Transition(transition) => {
+            ChangeContent::Posted(posting) => posting.sides = Sides::Both,
+            ChangeContent::Transition(transition) => {
                 if let Transition::Hold(hold) = &mut **transition {
                     hold.sides = Sides::Both;
                 }
             }
-            Changed::Outcome(_) | Changed::Key(_) => {}
+            ChangeContent::Outcome(_) | ChangeContent::Key(_) => {}
         }
     }
     true
@@ -175,24 +176,24 @@ pub(super) fn merge(rows: &mut Vec<Change>) -> bool {
 /// them to get the balances right: the reserved accounts are created, and then each account, with a transfer from the
 /// reserved one of its shard.
 #[derive(Clone, Debug)]
-pub struct Opening {
+pub struct OpeningWindows {
     origin: StreamOrigin,
     /// The transaction with the id 0 creates the reserved accounts, and each other one the account with its id.
     ids: RangeInclusive<u128>,
     per_window: usize,
 }
 
-impl Opening {
+impl OpeningWindows {
     /// The opening transactions after a cursor.
-    pub fn new(origin: &StreamOrigin, from: &ChangeCursor) -> Opening {
+    pub fn new(origin: &StreamOrigin, from: &ChangeCursor) -> OpeningWindows {
         let is_wanted = from.timestamp == Timestamp(0) && origin.accounts > 0;
         let first = if is_wanted { from.txn.map_or(0, |txn| txn.id.0.saturating_add(1)) } else { u128::MAX };
-        Opening { origin: origin.clone(), ids: first..=origin.accounts.into(), per_window: OPENING_ACCOUNTS }
+        OpeningWindows { origin: origin.clone(), ids: first..=origin.accounts.into(), per_window: OPENING_ACCOUNTS }
     }
 
     /// All of them. A cluster without opening accounts has reserved ones, too, although no consumer needs them.
-    pub(super) fn with_reserved(origin: &StreamOrigin) -> Opening {
-        Opening { origin: origin.clone(), ids: 0..=origin.accounts.into(), per_window: OPENING_ACCOUNTS }
+    pub(super) fn with_reserved(origin: &StreamOrigin) -> OpeningWindows {
+        OpeningWindows { origin: origin.clone(), ids: 0..=origin.accounts.into(), per_window: OPENING_ACCOUNTS }
     }
 
     /// Limits the memory that a window takes, unless it has only one transaction.
@@ -205,7 +206,7 @@ impl Opening {
         let (ledger, code) = OPENING;
         let txn = TxnId { id: TransferId(id), first: AccountId(id) };
         let mut push = |what| rows.push(Change { at: Moment::default(), txn, by: None, what });
-        let created = |new| Changed::Transition(Box::new(Transition::Created((new, None))));
+        let created = |new| ChangeContent::Transition(Box::new(Transition::Created((new, None))));
         if id == 0 {
             let reserved = (0..layout.shards() as u16).rev().map(|shard| ShardMap::reserved(ShardId(shard)));
             for id in reserved {
@@ -220,15 +221,15 @@ impl Opening {
         let amount = *initial_balance;
         if amount > 0 {
             let transfer = Transfer { id: txn.id, debit, credit, amount, ledger, code, ..Transfer::default() };
-            push(Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Within }));
+            push(ChangeContent::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Within }));
         }
     }
 }
 
-impl Iterator for Opening {
-    type Item = Window;
+impl Iterator for OpeningWindows {
+    type Item = ChangeWindow;
 
-    fn next(&mut self) -> Option<Window> {
+    fn next(&mut self) -> Option<ChangeWindow> {
         // The first transaction has a row for each shard.
         let count = if *self.ids.start() == 0 { 1 } else { self.per_window };
         let ids: Vec<_> = self.ids.by_ref().take(count).collect();
@@ -236,6 +237,6 @@ impl Iterator for Opening {
         for id in ids.iter() {
             self.transaction(*id, &mut rows);
         }
-        (!ids.is_empty()).then(|| Window { rows, ..Window::default() })
+        (!ids.is_empty()).then(|| ChangeWindow { rows, ..ChangeWindow::default() })
     }
 }

@@ -162,7 +162,7 @@ impl Claims {
     }
 
     /// Removes the open claims whose entries the group has.
-    pub fn remove_met(&mut self, has: impl Fn(LogMark) -> bool) {
+    pub fn remove_satisfied(&mut self, has: impl Fn(LogMark) -> bool) {
         self.claims.retain(|claim| !claim.is_open() || !has(claim.mark));
     }
 }
@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(claims.stopped_by(), [confirmed.source]);
         assert!(claims.add(dismissed(1, 9)));
         assert!(!claims.add(confirmed) && !claims.add(heard(1, 8)));
-        claims.remove_met(|_| true);
+        claims.remove_satisfied(|_| true);
         assert_eq!(claims.all(), [dismissed(1, 9)]);
     }
 

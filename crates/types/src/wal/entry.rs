@@ -13,15 +13,15 @@ const FIELDS: u32 = 4;
 const LEADER_START: u64 = 1;
 
 /// The format version of an entry. In every version, an entry is an array that begins with it.
-pub fn level(bytes: &[u8]) -> Option<u8> {
+pub fn format_version(bytes: &[u8]) -> Option<u8> {
     let mut reader = Reader::new(bytes);
     reader.array_len().ok()?;
     u8::decode(&mut reader).ok()
 }
 
 /// The first format version in `entries` that is newer than `known`.
-pub fn newer<'a>(entries: impl IntoIterator<Item = &'a Bytes>, known: u8) -> Option<u8> {
-    entries.into_iter().filter_map(|entry| level(entry)).find(|level| *level > known)
+pub fn unsupported_version<'a>(entries: impl IntoIterator<Item = &'a Bytes>, known: u8) -> Option<u8> {
+    entries.into_iter().filter_map(|entry| format_version(entry)).find(|level| *level > known)
 }
 
 /// Writes everything before the content.
@@ -40,7 +40,7 @@ pub(crate) fn decode_start(reader: &mut Reader<'_>) -> Result<(u8, LogTime, Date
 }
 
 /// Reads the leader's log time and date, and the tag of the content, which follows.
-pub fn head(reader: &mut Reader<'_>) -> Result<(LogTime, Date, u64), DecodeError> {
+pub fn decode_header(reader: &mut Reader<'_>) -> Result<(LogTime, Date, u64), DecodeError> {
     let (version, time, date) = decode_start(reader)?;
     if version > NEXT {
         return Err(DecodeError::Expected("a format level that this build knows"));
@@ -50,14 +50,14 @@ pub fn head(reader: &mut Reader<'_>) -> Result<(LogTime, Date, u64), DecodeError
 }
 
 /// The ballot in a leader's first entry; `None` for any other entry.
-pub fn leader(bytes: &[u8]) -> Option<Ballot> {
+pub fn leader_ballot(bytes: &[u8]) -> Option<Ballot> {
     leader_start(bytes).map(|(ballot, _)| ballot)
 }
 
-/// As [`leader`], with the entry's date.
+/// As [`leader_ballot`], with the entry's date.
 pub(super) fn leader_start(bytes: &[u8]) -> Option<(Ballot, Date)> {
     let mut reader = Reader::new(bytes);
-    let (_, date, tag) = head(&mut reader).ok()?;
+    let (_, date, tag) = decode_header(&mut reader).ok()?;
     if tag != LEADER_START {
         return None;
     }

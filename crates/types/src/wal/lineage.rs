@@ -10,7 +10,7 @@ use crate::time::Date;
 use crate::wire::codec::wire_struct;
 
 /// The number of leaderships that a [`Lineage`] keeps. A fork that is older than these goes undetected.
-const KEEP: usize = 64;
+const LEADERSHIPS_LIMIT: usize = 64;
 
 /// Identifies a leader's first entry.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -71,7 +71,7 @@ impl Lineage {
     /// Adds the next leadership.
     pub fn push(&mut self, leadership: Leadership) {
         self.leaderships.push(leadership);
-        self.leaderships.drain(..self.leaderships.len().saturating_sub(KEEP));
+        self.leaderships.drain(..self.leaderships.len().saturating_sub(LEADERSHIPS_LIMIT));
     }
 
     /// The leaderships, the oldest first.
@@ -177,7 +177,7 @@ mod tests {
         for round in 1..=100 {
             lineage.push(led(round, 10 * round));
         }
-        assert_eq!((lineage.leaderships.len(), lineage.last()), (KEEP, Some(led(100, 1000))));
+        assert_eq!((lineage.leaderships.len(), lineage.last()), (LEADERSHIPS_LIMIT, Some(led(100, 1000))));
         assert!(!lineage.contradicts(Slot(1001), LogMark { leadership: led(2, 20), length: Slot(30) }));
     }
 }

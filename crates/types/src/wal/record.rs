@@ -14,7 +14,7 @@ use crate::wire::codec::{
 
 /// A record of one group.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Record {
+pub enum WalRecord {
     /// The replica has promised this ballot.
     Promise(Ballot),
     /// The next entry, accepted under the log's ballot.
@@ -26,7 +26,7 @@ pub enum Record {
     /// The new chosen length.
     Chosen(Slot),
     /// Recovery found a possibly truncated log. Cleared by the next `Synchronise`.
-    Doubt(DoubtRecord),
+    Doubt(TruncationRecord),
     /// Summary of all previous records, without the chosen entries. Every segment except the first begins with one per
     /// group, so that earlier segments can be deleted.
     Base(BaseRecord),
@@ -34,66 +34,66 @@ pub enum Record {
     /// earlier entries are no longer needed. A witness has no snapshot: the full replicas have these entries.
     Snapshot(Slot),
     /// The other replicas' acknowledged lengths, as far as this one knows. Replaces the previous such record.
-    Remember(Vec<Remembered>),
+    Remember(Vec<RememberedAck>),
     /// The progress of the other groups, as far as this replica knows. Replaces the previous such record.
-    Neighbours(Vec<Neighbour>),
+    Neighbours(Vec<NeighbourProgress>),
     /// A witness continues from this log of a full replica, without the entries before it. Precedes that `Snapshot`,
     /// and replaces the previous such record.
     Skip(LogStart),
     /// The claims about this group that are open or dismissed. Replaces the previous such record.
     Claims(Claims),
 }
-wire_enum!(Record {
+wire_enum!(WalRecord {
     1 => Promise, 2 => Accept, 3 => Synchronise, 4 => Learn, 5 => Chosen, 6 => Doubt, 7 => Base, 8 => Snapshot,
     9 => Remember, 10 => Neighbours, 11 => Skip, 12 => Claims,
 });
 
-impl Record {
+impl WalRecord {
     /// The entries that it contains.
     pub fn entries(&self) -> &[Bytes] {
         match self {
-            Record::Accept(accept) => std::slice::from_ref(&accept.entry),
-            Record::Synchronise(SynchroniseRecord { entries, .. })
-            | Record::Learn(LearnRecord { entries, .. })
-            | Record::Base(BaseRecord { tail: entries, .. }) => entries,
-            Record::Promise(_)
-            | Record::Chosen(_)
-            | Record::Doubt(_)
-            | Record::Snapshot(_)
-            | Record::Remember(_)
-            | Record::Neighbours(_)
-            | Record::Claims(_)
-            | Record::Skip(_) => &[],
+            WalRecord::Accept(accept) => std::slice::from_ref(&accept.entry),
+            WalRecord::Synchronise(SynchroniseRecord { entries, .. })
+            | WalRecord::Learn(LearnRecord { entries, .. })
+            | WalRecord::Base(BaseRecord { tail: entries, .. }) => entries,
+            WalRecord::Promise(_)
+            | WalRecord::Chosen(_)
+            | WalRecord::Doubt(_)
+            | WalRecord::Snapshot(_)
+            | WalRecord::Remember(_)
+            | WalRecord::Neighbours(_)
+            | WalRecord::Claims(_)
+            | WalRecord::Skip(_) => &[],
         }
     }
 
     /// The length that this record shows to be chosen.
     pub fn chosen(&self) -> Slot {
         match self {
-            Record::Accept(AcceptRecord { chosen, .. })
-            | Record::Synchronise(SynchroniseRecord { chosen, .. })
-            | Record::Base(BaseRecord { chosen, .. })
-            | Record::Chosen(chosen)
-            | Record::Snapshot(chosen) => *chosen,
-            Record::Learn(learn) => learn.start.plus(learn.entries.len()),
-            Record::Promise(_)
-            | Record::Doubt(_)
-            | Record::Remember(_)
-            | Record::Neighbours(_)
-            | Record::Claims(_)
-            | Record::Skip(_) => Slot(0),
+            WalRecord::Accept(AcceptRecord { chosen, .. })
+            | WalRecord::Synchronise(SynchroniseRecord { chosen, .. })
+            | WalRecord::Base(BaseRecord { chosen, .. })
+            | WalRecord::Chosen(chosen)
+            | WalRecord::Snapshot(chosen) => *chosen,
+            WalRecord::Learn(learn) => learn.start.plus(learn.entries.len()),
+            WalRecord::Promise(_)
+            | WalRecord::Doubt(_)
+            | WalRecord::Remember(_)
+            | WalRecord::Neighbours(_)
+            | WalRecord::Claims(_)
+            | WalRecord::Skip(_) => Slot(0),
         }
     }
 }
 
-/// See [`Record::Doubt`].
+/// See [`WalRecord::Doubt`].
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct DoubtRecord {
-    /// See [`Recovered::lost_tail`]. It is encoded only if it is set.
+pub struct TruncationRecord {
+    /// See [`RecoveredLog::lost_tail`]. It is encoded only if it is set.
     pub lost_tail: bool,
 }
 
-impl Encode for DoubtRecord {
+impl Encode for TruncationRecord {
     fn encode(&self, out: &mut Vec<u8>) {
         encode_array_len(out, usize::from(self.lost_tail));
         if self.lost_tail {
@@ -102,16 +102,16 @@ impl Encode for DoubtRecord {
     }
 }
 
-impl Decode for DoubtRecord {
-    fn decode(reader: &mut Reader<'_>) -> Result<DoubtRecord, DecodeError> {
+impl Decode for TruncationRecord {
+    fn decode(reader: &mut Reader<'_>) -> Result<TruncationRecord, DecodeError> {
         let lost_tail = reader.array_within(0, 1)? == 1;
-        if lost_tail && !bool::decode(reader)? { Err(DEFAULT_AT_END) } else { Ok(DoubtRecord { lost_tail }) }
+        if lost_tail && !bool::decode(reader)? { Err(DEFAULT_AT_END) } else { Ok(TruncationRecord { lost_tail }) }
     }
 }
 
-/// See [`Record::Remember`].
+/// See [`WalRecord::Remember`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Remembered {
+pub struct RememberedAck {
     /// The replica that acknowledged.
     pub replica: ReplicaId,
     /// The leader's ballot.
@@ -119,11 +119,11 @@ pub struct Remembered {
     /// The acknowledged length of the log.
     pub length: Slot,
 }
-wire_struct!(Remembered { replica, ballot, length });
+wire_struct!(RememberedAck { replica, ballot, length });
 
-/// See [`Record::Neighbours`].
+/// See [`WalRecord::Neighbours`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Neighbour {
+pub struct NeighbourProgress {
     /// The other group.
     pub group: GroupId,
     /// The entries that its leader has applied.
@@ -131,9 +131,9 @@ pub struct Neighbour {
     /// Its date after them.
     pub date: Date,
 }
-wire_struct!(Neighbour { group, mark, date });
+wire_struct!(NeighbourProgress { group, mark, date });
 
-/// See [`Record::Accept`].
+/// See [`WalRecord::Accept`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct AcceptRecord {
     /// The entry's position: the length of the log before it.
@@ -145,7 +145,7 @@ pub struct AcceptRecord {
 }
 wire_struct!(AcceptRecord { slot, chosen, entry });
 
-/// See [`Record::Synchronise`].
+/// See [`WalRecord::Synchronise`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct SynchroniseRecord {
     /// The new ballot of the log.
@@ -159,7 +159,7 @@ pub struct SynchroniseRecord {
 }
 wire_struct!(SynchroniseRecord { ballot, from, entries, chosen });
 
-/// See [`Record::Learn`].
+/// See [`WalRecord::Learn`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct LearnRecord {
     /// The position of the first entry: the previous chosen length. Entries of the log from here on are dropped if they
@@ -170,7 +170,7 @@ pub struct LearnRecord {
 }
 wire_struct!(LearnRecord { start, entries });
 
-/// See [`Record::Base`].
+/// See [`WalRecord::Base`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct BaseRecord {
     /// The id that the replica got when it was created.
@@ -194,14 +194,14 @@ pub struct BaseRecord {
     /// The greatest length at which the log was accepted under its ballot. Entries that were only learned do not count.
     pub reached: Slot,
     /// The other replicas' acknowledged lengths.
-    pub remembered: Vec<Remembered>,
+    pub remembered: Vec<RememberedAck>,
     /// The progress of the other groups.
-    pub neighbours: Vec<Neighbour>,
-    /// The last [`Record::Skip`]; all zero without one.
+    pub neighbours: Vec<NeighbourProgress>,
+    /// The last [`WalRecord::Skip`]; all zero without one.
     pub skipped: LogStart,
-    /// See [`Recovered::lost_tail`].
+    /// See [`RecoveredLog::lost_tail`].
     pub lost_tail: bool,
-    /// The last [`Record::Claims`].
+    /// The last [`WalRecord::Claims`].
     pub claims: Box<Claims>,
 }
 wire_struct!(BaseRecord {
@@ -224,7 +224,7 @@ wire_struct!(BaseRecord {
 
 /// The recovered state of a group.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Recovered {
+pub struct RecoveredLog {
     /// The id that the replica got when it was created.
     pub incarnation: Incarnation,
     /// The first slot of the log; the snapshot at this slot has the state before it. 0 means that there is no snapshot.
@@ -250,12 +250,12 @@ pub struct Recovered {
     /// The greatest length at which the log was accepted under its ballot. Entries that were only learned do not count.
     pub reached: Slot,
     /// The other replicas' acknowledged lengths.
-    pub remembered: Vec<Remembered>,
+    pub remembered: Vec<RememberedAck>,
     /// The progress of the other groups.
-    pub neighbours: Vec<Neighbour>,
-    /// The last [`Record::Skip`]; all zero without one.
+    pub neighbours: Vec<NeighbourProgress>,
+    /// The last [`WalRecord::Skip`]; all zero without one.
     pub skipped: LogStart,
-    /// The last [`Record::Claims`].
+    /// The last [`WalRecord::Claims`].
     pub claims: Claims,
 }
 

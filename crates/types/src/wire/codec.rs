@@ -267,24 +267,24 @@ impl<'a> Reader<'a> {
     }
 
     /// The next value of any type. The elements of an array follow.
-    pub(super) fn plain(&mut self) -> Result<Plain<'a>, DecodeError> {
+    pub(super) fn any_value(&mut self) -> Result<AnyValue<'a>, DecodeError> {
         let marker = self.bytes.first().map(|byte| Marker::from_u8(*byte)).ok_or(DecodeError::Truncated)?;
         Ok(match marker {
             Marker::Null => {
                 self.marker()?;
-                Plain::Nil
+                AnyValue::Nil
             }
-            Marker::True | Marker::False => Plain::Bool(bool::decode(self)?),
-            Marker::FixNeg(_) | Marker::I8 | Marker::I16 | Marker::I32 | Marker::I64 => Plain::Int(self.int()?),
-            Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => Plain::Bin(self.bin()?),
-            Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => Plain::Text(self.text()?),
+            Marker::True | Marker::False => AnyValue::Bool(bool::decode(self)?),
+            Marker::FixNeg(_) | Marker::I8 | Marker::I16 | Marker::I32 | Marker::I64 => AnyValue::Int(self.int()?),
+            Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => AnyValue::Bin(self.bin()?),
+            Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => AnyValue::Text(self.text()?),
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => match self.array_len()? as usize {
                 // Every element has at least one byte. Without this check, a `Vec` would allocate for the announced
                 // length.
                 len if len > self.remaining() => return Err(DecodeError::Truncated),
-                len => Plain::Array(len),
+                len => AnyValue::Array(len),
             },
-            _ => Plain::Uint(self.uint()?),
+            _ => AnyValue::Uint(self.uint()?),
         })
     }
 
@@ -292,7 +292,7 @@ impl<'a> Reader<'a> {
     pub(super) fn skip(&mut self, mut values: usize) -> Result<(), DecodeError> {
         while values > 0 {
             values -= 1;
-            if let Plain::Array(len) = self.plain()? {
+            if let AnyValue::Array(len) = self.any_value()? {
                 values = values.saturating_add(len);
             }
         }
@@ -300,7 +300,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The bytes of the next value.
-    pub(super) fn value(&mut self) -> Result<&'a [u8], DecodeError> {
+    pub(super) fn raw_value(&mut self) -> Result<&'a [u8], DecodeError> {
         let all = self.bytes;
         self.skip(1)?;
         Ok(&all[..all.len() - self.bytes.len()])
@@ -323,10 +323,10 @@ impl<'a> Reader<'a> {
 
     /// The same for a text that may be nil.
     pub(crate) fn optional_text(&mut self) -> Result<Option<&'a str>, DecodeError> {
-        if self.nil() { Ok(None) } else { self.text().map(Some) }
+        if self.skip_nil() { Ok(None) } else { self.text().map(Some) }
     }
 
-    pub(super) fn nil(&mut self) -> bool {
+    pub(super) fn skip_nil(&mut self) -> bool {
         if self.bytes.first() == Some(&NIL) {
             self.bytes = &self.bytes[1..];
             return true;
@@ -345,7 +345,7 @@ impl<'a> Reader<'a> {
 }
 
 /// A value of unknown type.
-pub(super) enum Plain<'a> {
+pub(super) enum AnyValue<'a> {
     Nil,
     Bool(bool),
     Uint(u64),
@@ -357,11 +357,11 @@ pub(super) enum Plain<'a> {
 }
 
 /// Most encoded values fit this many bytes.
-const ENOUGH: usize = 128;
+const INITIAL_CAPACITY: usize = 128;
 
 /// Encodes one value.
 pub fn to_vec<T: Encode + ?Sized>(value: &T) -> Vec<u8> {
-    let mut out = Vec::with_capacity(ENOUGH);
+    let mut out = Vec::with_capacity(INITIAL_CAPACITY);
     value.encode(&mut out);
     out
 }
@@ -587,7 +587,7 @@ impl Decode for String {
     }
 }
 
-/// `nil` or the value. No encoded type nests two options.
+/// `skip_nil` or the value. No encoded type nests two options.
 impl<T: Encode> Encode for Option<T> {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
@@ -603,7 +603,7 @@ impl<T: Encode> Encode for Option<T> {
 
 impl<T: Decode> Decode for Option<T> {
     fn decode(reader: &mut Reader<'_>) -> Result<Option<T>, DecodeError> {
-        if reader.nil() { Ok(None) } else { T::decode(reader).map(Some) }
+        if reader.skip_nil() { Ok(None) } else { T::decode(reader).map(Some) }
     }
 }
 
@@ -765,7 +765,7 @@ macro_rules! wire_newtype {
 pub use wire_newtype;
 
 /// The number of trailing fields that are encoded: up to the last one that does not have its default.
-pub fn trailing<const N: usize>(are_set: [bool; N]) -> usize {
+pub fn trailing_field_count<const N: usize>(are_set: [bool; N]) -> usize {
     are_set.iter().rposition(|is_set| *is_set).map_or(0, |last| last + 1)
 }
 
@@ -823,7 +823,7 @@ macro_rules! wire_struct {
 
             #[inline]
             fn trailing_fields(&self) -> usize {
-                $crate::wire::codec::trailing([$($crate::wire::codec::is_set(&self.$later)),+])
+                $crate::wire::codec::trailing_field_count([$($crate::wire::codec::is_set(&self.$later)),+])
             }
         }
     };

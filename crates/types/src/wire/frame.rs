@@ -41,7 +41,7 @@ pub const LIMIT_PEER: usize = LIMIT_CLIENT + 64 * 1024;
 /// The type of a frame's body.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[repr(u16)]
-pub enum Kind {
+pub enum FrameKind {
     /// The first frame of a connection, sent by the node or client that opened it.
     Hello = 1,
     /// The response to Hello.
@@ -77,34 +77,34 @@ pub enum Kind {
     AccessList = 44,
 }
 
-impl Kind {
+impl FrameKind {
     /// Every kind.
-    pub const ALL: [Kind; 16] = [
-        Kind::Hello,
-        Kind::Welcome,
-        Kind::Goodbye,
-        Kind::Bootstrap,
-        Kind::Request,
-        Kind::Response,
-        Kind::Tunnel,
-        Kind::Paxos,
-        Kind::Txn,
-        Kind::Cluster,
-        Kind::Digest,
-        Kind::Report,
-        Kind::Announcement,
-        Kind::News,
-        Kind::AccessWanted,
-        Kind::AccessList,
+    pub const ALL: [FrameKind; 16] = [
+        FrameKind::Hello,
+        FrameKind::Welcome,
+        FrameKind::Goodbye,
+        FrameKind::Bootstrap,
+        FrameKind::Request,
+        FrameKind::Response,
+        FrameKind::Tunnel,
+        FrameKind::Paxos,
+        FrameKind::Txn,
+        FrameKind::Cluster,
+        FrameKind::Digest,
+        FrameKind::Report,
+        FrameKind::Announcement,
+        FrameKind::News,
+        FrameKind::AccessWanted,
+        FrameKind::AccessList,
     ];
 
     /// The version that such a frame has on a connection that has negotiated `agreed`.
     fn version(self, agreed: u8) -> u8 {
-        if matches!(self, Kind::Hello | Kind::Welcome | Kind::Goodbye) { HANDSHAKE } else { agreed }
+        if matches!(self, FrameKind::Hello | FrameKind::Welcome | FrameKind::Goodbye) { HANDSHAKE } else { agreed }
     }
 
-    fn from_number(number: u16) -> Option<Kind> {
-        Kind::ALL.into_iter().find(|kind| *kind as u16 == number)
+    fn from_number(number: u16) -> Option<FrameKind> {
+        FrameKind::ALL.into_iter().find(|kind| *kind as u16 == number)
     }
 }
 
@@ -140,7 +140,7 @@ pub enum FrameError {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Frame<'a> {
     /// The type of the body.
-    pub kind: Kind,
+    pub kind: FrameKind,
     /// The version of the protocol in which it is written.
     pub version: u8,
     /// The correlation id of the request.
@@ -151,7 +151,7 @@ pub struct Frame<'a> {
 
 /// Appends a frame to `out`. `version` is the one that was agreed on for the connection; it does not concern the frames
 /// of the handshake.
-pub fn encode<T: Encode + ?Sized>(out: &mut Vec<u8>, version: u8, kind: Kind, correlation: u64, body: &T) {
+pub fn encode<T: Encode + ?Sized>(out: &mut Vec<u8>, version: u8, kind: FrameKind, correlation: u64, body: &T) {
     let start = out.len();
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&(kind as u16).to_be_bytes());
@@ -215,7 +215,7 @@ pub fn decode(bytes: &[u8]) -> Result<Frame<'_>, FrameError> {
         return Err(FrameError::Checksum);
     }
     let number_of_kind = number(8..10) as u16;
-    let kind = Kind::from_number(number_of_kind).ok_or(FrameError::Kind(number_of_kind))?;
+    let kind = FrameKind::from_number(number_of_kind).ok_or(FrameError::Kind(number_of_kind))?;
     Ok(Frame { kind, version: bytes[10], correlation: number(12..20), body: &bytes[8 + COVERED..] })
 }
 
@@ -225,7 +225,7 @@ mod tests {
 
     fn frame() -> Vec<u8> {
         let mut out = Vec::new();
-        encode(&mut out, NEWEST, Kind::Request, 42, &7u64);
+        encode(&mut out, NEWEST, FrameKind::Request, 42, &7u64);
         out
     }
 
@@ -234,12 +234,14 @@ mod tests {
         let bytes = frame();
         assert_eq!(length(&bytes, 100), Ok(Some(bytes.len())));
         let frame = decode(&bytes).unwrap();
-        assert_eq!((frame.kind, frame.correlation, frame.body), (Kind::Request, 42, &[7u8][..]));
+        assert_eq!((frame.kind, frame.correlation, frame.body), (FrameKind::Request, 42, &[7u8][..]));
     }
 
     #[test]
     fn a_frame_has_the_version_that_was_agreed_on_unless_it_begins_or_ends_the_connection() {
-        for (kind, expected) in [(Kind::Request, 7), (Kind::Paxos, 7), (Kind::Hello, 1), (Kind::Goodbye, 1)] {
+        for (kind, expected) in
+            [(FrameKind::Request, 7), (FrameKind::Paxos, 7), (FrameKind::Hello, 1), (FrameKind::Goodbye, 1)]
+        {
             let mut out = Vec::new();
             encode(&mut out, 7, kind, 0, &0u64);
             let frame = decode(&out).unwrap();

@@ -11,7 +11,7 @@ use std::marker::PhantomData;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, SeqAccess, Visitor};
 use serde::{Serialize, forward_to_deserialize_any};
 
-use super::codec::{DecodeError, Plain, Reader};
+use super::codec::{AnyValue, DecodeError, Reader};
 
 /// A message that programs of other versions can send and receive, with more or fewer fields.
 ///
@@ -113,14 +113,14 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = DecodeError;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        match self.plain()? {
-            Plain::Nil => visitor.visit_unit(),
-            Plain::Bool(value) => visitor.visit_bool(value),
-            Plain::Uint(value) => visitor.visit_u64(value),
-            Plain::Int(value) => visitor.visit_i64(value),
-            Plain::Bin(value) => visitor.visit_borrowed_bytes(value),
-            Plain::Text(value) => visitor.visit_borrowed_str(value),
-            Plain::Array(left) => {
+        match self.any_value()? {
+            AnyValue::Nil => visitor.visit_unit(),
+            AnyValue::Bool(value) => visitor.visit_bool(value),
+            AnyValue::Uint(value) => visitor.visit_u64(value),
+            AnyValue::Int(value) => visitor.visit_i64(value),
+            AnyValue::Bin(value) => visitor.visit_borrowed_bytes(value),
+            AnyValue::Text(value) => visitor.visit_borrowed_str(value),
+            AnyValue::Array(left) => {
                 let mut elements = Elements { reader: self, left };
                 let value = visitor.visit_seq(&mut elements)?;
                 let Elements { reader, left } = elements;
@@ -131,7 +131,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        if self.nil() { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.skip_nil() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -139,7 +139,11 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        if name == STRICT { visitor.visit_borrowed_bytes(self.value()?) } else { visitor.visit_newtype_struct(self) }
+        if name == STRICT {
+            visitor.visit_borrowed_bytes(self.raw_value()?)
+        } else {
+            visitor.visit_newtype_struct(self)
+        }
     }
 
     forward_to_deserialize_any! {

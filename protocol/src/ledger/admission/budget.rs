@@ -15,30 +15,30 @@ use crate::planted::{Bug, planted};
 pub(crate) const STEPS_PER_USER: usize = 4096;
 /// The steps that one entry may spend on rechecking operations that remain blocked. Beyond it, such operations have to
 /// be retried.
-const STEPS_IN_VAIN: usize = 16_384;
+const WASTED_STEPS_LIMIT: usize = 16_384;
 /// Bytes that are read, copied or hashed in a step.
 const BYTES_PER_STEP: usize = 512;
 
 /// The work of the current entry.
 #[derive(Clone, Default)]
-pub(crate) struct Budget {
+pub(crate) struct EntryBudget {
     users: SmallMap<UserNumber, usize>,
-    in_vain: usize,
+    wasted: usize,
     total: usize,
     /// Completed steps that have not yet been counted against a slice, which is one call of `Ledger::apply`.
     debt: usize,
 }
 
-impl Budget {
+impl EntryBudget {
     /// Whether a user has steps left.
-    pub(crate) fn is_open_to(&self, user: UserNumber) -> bool {
+    pub(crate) fn has_steps_for(&self, user: UserNumber) -> bool {
         planted!(Bug::BudgetWithoutEnd => return true, else {});
         self.total < STEPS_PER_USER || self.users.get(&user).is_none_or(|steps| *steps < STEPS_PER_USER)
     }
 
     /// Whether a transaction may run now. Charges its operations if so.
-    pub(crate) fn admits(&mut self, user: UserNumber, transaction: &Transaction) -> bool {
-        let is_admitted = self.is_open_to(user) || !transaction.is_costly();
+    pub(crate) fn try_admit(&mut self, user: UserNumber, transaction: &Transaction) -> bool {
+        let is_admitted = self.has_steps_for(user) || !transaction.is_costly();
         if is_admitted {
             self.charge(user, transaction.steps());
         }
@@ -61,20 +61,20 @@ impl Budget {
 
     /// Charges the recheck of an operation that remains blocked, at one step plus `steps`. Returns whether it may keep
     /// waiting.
-    pub(crate) fn tolerates(&mut self, steps: usize) -> bool {
-        self.in_vain += 1 + steps;
+    pub(crate) fn charge_recheck(&mut self, steps: usize) -> bool {
+        self.wasted += 1 + steps;
         self.total += 1 + steps;
         self.debt += steps;
-        self.in_vain <= STEPS_IN_VAIN
+        self.wasted <= WASTED_STEPS_LIMIT
     }
 
     /// Counts steps against the slices only: work that is proportional to the size of the entry, or cannot be refused.
-    pub(crate) fn owe(&mut self, steps: usize) {
+    pub(crate) fn add_debt(&mut self, steps: usize) {
         self.debt += steps;
     }
 
     /// Pays one step of the debt; returns false if there is none.
-    pub(crate) fn pay(&mut self) -> bool {
+    pub(crate) fn pay_debt(&mut self) -> bool {
         let owes = self.debt > 0;
         self.debt -= usize::from(owes);
         owes

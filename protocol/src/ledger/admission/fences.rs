@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use crate::ledger::digest::DigestSum;
-use crate::ledger::section::{Fault, Row};
-use crate::model::{Fence, LEDGERS_LIMIT, Reason, Transfer};
+use crate::ledger::section::{InvalidRow, SectionRow};
+use crate::model::{LEDGERS_LIMIT, PeriodFence, Reason, Transfer};
 use crate::time::Date;
 
 /// For each ledger, the earliest effective date that the group still admits. It only rises.
@@ -30,30 +30,30 @@ impl Fences {
     }
 
     /// Whether these fences can be added without exceeding the limit on ledgers.
-    pub(crate) fn has_room_for(&self, fences: &[Fence]) -> bool {
+    pub(crate) fn has_capacity_for(&self, fences: &[PeriodFence]) -> bool {
         let new = fences.iter().filter(|fence| !self.0.contains_key(&fence.ledger)).count();
         new == 0 || self.0.len() + new <= LEDGERS_LIMIT
     }
 
     /// Raises the fence of a ledger, unless it is that high already.
-    pub(crate) fn raise(&mut self, Fence { ledger, before }: Fence) {
+    pub(crate) fn raise(&mut self, PeriodFence { ledger, before }: PeriodFence) {
         if before > self.of(ledger) {
             self.0.insert(ledger, before);
         }
     }
 
     /// All fences, by ledger.
-    pub(crate) fn all(&self) -> Vec<Fence> {
-        self.0.iter().map(|(&ledger, &before)| Fence { ledger, before }).collect()
+    pub(crate) fn all(&self) -> Vec<PeriodFence> {
+        self.0.iter().map(|(&ledger, &before)| PeriodFence { ledger, before }).collect()
     }
 
     /// Loads the next row of a snapshot.
-    pub(crate) fn load(&mut self, Fence { ledger, before }: Fence) -> Result<(), Fault> {
+    pub(crate) fn load(&mut self, PeriodFence { ledger, before }: PeriodFence) -> Result<(), InvalidRow> {
         self.0.insert(ledger, before).map_or(Ok(()), |_| Err("the fence of a ledger twice"))
     }
 }
 
-impl Row for Fence {
+impl SectionRow for PeriodFence {
     fn digest(&self, sum: &mut DigestSum) {
         sum.row(b'F', &[self]);
     }

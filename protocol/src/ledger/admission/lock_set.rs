@@ -34,7 +34,7 @@ impl NetChange {
     }
 
     /// The sum of both; `None` if it does not fit.
-    pub(super) fn and(self, other: NetChange) -> Option<NetChange> {
+    pub(super) fn checked_add(self, other: NetChange) -> Option<NetChange> {
         Some(NetChange {
             takes: self.takes.checked_add(other.takes)?,
             frees: self.frees.checked_add(other.frees)?,
@@ -64,14 +64,14 @@ pub(crate) struct AccountEffect {
     /// Whether the account is read.
     pub(crate) read: bool,
     /// Whether the account is closed, opened or updated, which requires that nothing else is in doubt.
-    pub(crate) switched: bool,
+    pub(crate) reconfigured: bool,
     /// Whether it is updated.
     pub(crate) updated: bool,
     /// Whether that update forces its debits.
     pub(crate) forced: bool,
 }
 
-wire_struct!(AccountEffect { place, debit, credit, read, switched; updated, forced });
+wire_struct!(AccountEffect { place, debit, credit, read, reconfigured; updated, forced });
 
 impl AccountEffect {
     /// A debit without a pending phase.
@@ -86,12 +86,12 @@ impl AccountEffect {
 
     /// Whether it changes the account.
     pub(crate) fn writes(&self) -> bool {
-        self.switched || !self.debit.is_none() || !self.credit.is_none()
+        self.reconfigured || !self.debit.is_none() || !self.credit.is_none()
     }
 
     /// Whether it requires an account with nothing in doubt.
-    pub(super) fn is_quiet(&self) -> bool {
-        self.read || self.switched
+    pub(super) fn needs_quiescence(&self) -> bool {
+        self.read || self.reconfigured
     }
 
     /// Whether a closed account refuses it. Only releases are allowed there.
@@ -144,7 +144,7 @@ impl AccountEffects {
     }
 
     /// The first account that does not belong to a ledger.
-    pub(crate) fn outside(&self, shards: &Shards, ledger: u32) -> Option<AccountId> {
+    pub(crate) fn first_outside_ledger(&self, shards: &Shards, ledger: u32) -> Option<AccountId> {
         self.0.iter().map(|effect| shards.row(effect.place)).find(|row| row.ledger != ledger).map(|row| row.id)
     }
 
@@ -197,7 +197,7 @@ impl LockSet {
     }
 
     /// The same locks with other effects.
-    pub(super) fn at(&self, effects: AccountEffects) -> LockSet {
+    pub(super) fn with_effects(&self, effects: AccountEffects) -> LockSet {
         LockSet { effects, locks: self.locks.clone() }
     }
 

@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
+use super::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
 use crate::collections::small_map::SmallMap;
 use crate::collections::table::Table;
 use crate::ids::{AccountId, TransferId, TxnId};
@@ -59,7 +59,7 @@ impl Lock {
         match self {
             Lock::Shared(key) | Lock::Exclusive(key) | Lock::Range(Scan { from: key, .. }) => PartId::of(key),
             Lock::Pending(_) | Lock::Account(_) => {
-                let TxnId { id, first } = self.single();
+                let TxnId { id, first } = self.index_id();
                 PartId(xxhash_rust::xxh3::xxh3_64([id.0, first.0].map(u128::to_le_bytes).as_flattened()))
             }
         }
@@ -67,7 +67,7 @@ impl Lock {
 
     /// The id under which a lock on a hold or an account is indexed. Accounts use the transfer id 0, which no hold has.
     /// At worst, an invalid attempt to end hold 0 waits for the creation of its debit account.
-    fn single(&self) -> TxnId {
+    fn index_id(&self) -> TxnId {
         match *self {
             Lock::Pending(txn) => txn,
             Lock::Account(first) => TxnId { id: TransferId(0), first },
@@ -104,25 +104,25 @@ impl Decode for Lock {
 
 /// Finds the owners of locks, and conflicts between them.
 #[derive(Clone)]
-struct Index<O> {
+struct LockIndex<O> {
     /// The owners of each key, and whether their locks are exclusive.
     keys: SmallMap<Key, SmallMap<O, bool>>,
     ranges: BTreeMap<O, Vec<Scan>>,
     /// The locks on pending transfers and accounts. They differ only if their hashes collide.
-    singles: SmallMap<(O, TxnId), ()>,
+    ids: SmallMap<(O, TxnId), ()>,
     len: usize,
     /// The number of locks on ranges.
     scans: usize,
 }
 
-impl<O> Default for Index<O> {
-    fn default() -> Index<O> {
+impl<O> Default for LockIndex<O> {
+    fn default() -> LockIndex<O> {
         let (keys, ranges, singles) = Default::default();
-        Index { keys, ranges, singles, len: 0, scans: 0 }
+        LockIndex { keys, ranges, ids: singles, len: 0, scans: 0 }
     }
 }
 
-impl<O: Copy + Ord> Index<O> {
+impl<O: Copy + Ord> LockIndex<O> {
     fn insert(&mut self, owner: O, lock: &Lock) {
         self.len += 1;
         match lock {
@@ -134,7 +134,7 @@ impl<O: Copy + Ord> Index<O> {
                 self.scans += 1;
                 self.ranges.entry(owner).or_default().push(scan.clone());
             }
-            Lock::Pending(_) | Lock::Account(_) => self.singles.insert((owner, lock.single()), ()),
+            Lock::Pending(_) | Lock::Account(_) => self.ids.insert((owner, lock.index_id()), ()),
         }
     }
 
@@ -153,11 +153,11 @@ impl<O: Copy + Ord> Index<O> {
                 self.scans -= 1;
                 self.ranges.remove(&owner);
             }
-            Lock::Pending(_) | Lock::Account(_) => drop(self.singles.remove(&(owner, lock.single()))),
+            Lock::Pending(_) | Lock::Account(_) => drop(self.ids.remove(&(owner, lock.index_id()))),
         }
     }
 
-    /// The most comparisons of a key with a range that [`Index::in_way_of`] makes.
+    /// The most comparisons of a key with a range that [`LockIndex::conflicts`] makes.
     fn comparisons(&self, lock: &Lock) -> usize {
         match lock {
             Lock::Exclusive(_) => self.scans,
@@ -167,7 +167,7 @@ impl<O: Copy + Ord> Index<O> {
     }
 
     /// The owners of locks that conflict with `lock`.
-    fn in_way_of<'a>(&'a self, lock: &'a Lock) -> Box<dyn Iterator<Item = O> + 'a> {
+    fn conflicts<'a>(&'a self, lock: &'a Lock) -> Box<dyn Iterator<Item = O> + 'a> {
         let writers =
             |owners: &'a SmallMap<O, bool>| owners.iter().filter(|(_, exclusive)| **exclusive).map(|(o, _)| *o);
         match lock {
@@ -186,32 +186,32 @@ impl<O: Copy + Ord> Index<O> {
                 let covered = covered.take_while(|(key, _)| scan.to.as_ref().is_none_or(|to| *key < to));
                 Box::new(covered.filter(|(key, _)| scan.covers(key)).flat_map(move |(_, owners)| writers(owners)))
             }
-            Lock::Pending(_) | Lock::Account(_) => Box::new(
-                self.singles.iter().filter(|((_, of), ())| *of == lock.single()).map(|((owner, _), ())| *owner),
-            ),
+            Lock::Pending(_) | Lock::Account(_) => {
+                Box::new(self.ids.iter().filter(|((_, of), ())| *of == lock.index_id()).map(|((owner, _), ())| *owner))
+            }
         }
     }
 }
 
 /// The locks of one part.
 #[derive(Clone, Default)]
-struct Part {
-    held: Index<TxnAge>,
+struct PartLocks {
+    held: LockIndex<TxnAge>,
     /// `None` if no operation waits.
-    waiting: Option<Box<Waiting>>,
+    waiting: Option<Box<LockWaiters>>,
 }
 
 /// The operations that wait at a part.
 #[derive(Clone, Default)]
-struct Waiting {
-    claims: Index<(QueuePosition, TxnAge)>,
-    turns: BTreeSet<QueuePosition>,
+struct LockWaiters {
+    claims: LockIndex<(QueuePosition, TxnAge)>,
+    positions: BTreeSet<QueuePosition>,
 }
 
-impl Part {
+impl PartLocks {
     /// The operations that wait for a lock that conflicts with `lock`.
-    fn claims_in_way_of<'a>(&'a self, lock: &'a Lock) -> impl Iterator<Item = (QueuePosition, TxnAge)> + 'a {
-        self.waiting.iter().flat_map(|waiting| waiting.claims.in_way_of(lock))
+    fn conflicting_claims<'a>(&'a self, lock: &'a Lock) -> impl Iterator<Item = (QueuePosition, TxnAge)> + 'a {
+        self.waiting.iter().flat_map(|waiting| waiting.claims.conflicts(lock))
     }
 
     fn claims(&self) -> usize {
@@ -222,7 +222,7 @@ impl Part {
 /// The locks of a group.
 #[derive(Clone)]
 pub(crate) struct Locks {
-    parts: Table<PartId, Box<Part>>,
+    parts: Table<PartId, Box<PartLocks>>,
 }
 
 impl Locks {
@@ -230,7 +230,7 @@ impl Locks {
         Locks { parts: Table::new(seed, 64) }
     }
 
-    fn part(&self, lock: &Lock) -> Option<&Part> {
+    fn part(&self, lock: &Lock) -> Option<&PartLocks> {
         if self.parts.is_empty() { None } else { self.parts.get(&lock.part()).map(|part| &**part) }
     }
 
@@ -242,11 +242,11 @@ impl Locks {
     }
 
     /// Whether an operation can get its locks now.
-    pub(crate) fn are_free(&self, locks: &[Lock], ahead: Ahead) -> bool {
+    pub(crate) fn are_free(&self, locks: &[Lock], ahead: WaitersAhead) -> bool {
         let free = |lock: &Lock| {
             let Some(part) = self.part(lock) else { return true };
-            part.held.in_way_of(lock).next().is_none()
-                && !part.claims_in_way_of(lock).any(|claim| is_ahead(claim, ahead))
+            part.held.conflicts(lock).next().is_none()
+                && !part.conflicting_claims(lock).any(|claim| is_ahead(claim, ahead))
         };
         locks.iter().all(free)
     }
@@ -259,15 +259,15 @@ impl Locks {
     /// The wait-die rule: a prepare may wait only if it is older than everything that blocks it.
     pub(crate) fn may_wait(&self, locks: &[Lock], txn_age: TxnAge) -> bool {
         let older = |lock: &Lock| {
-            self.part(lock).is_none_or(|part| part.claims_in_way_of(lock).all(|(_, other)| txn_age < other))
+            self.part(lock).is_none_or(|part| part.conflicting_claims(lock).all(|(_, other)| txn_age < other))
         };
-        self.may_go_on_waiting(locks, txn_age) && locks.iter().all(older)
+        self.may_keep_waiting(locks, txn_age) && locks.iter().all(older)
     }
 
     /// Whether a waiting prepare is still older than every conflicting transaction prepared since it began to wait.
-    pub(crate) fn may_go_on_waiting(&self, locks: &[Lock], txn_age: TxnAge) -> bool {
+    pub(crate) fn may_keep_waiting(&self, locks: &[Lock], txn_age: TxnAge) -> bool {
         let older =
-            |lock: &Lock| self.part(lock).is_none_or(|part| part.held.in_way_of(lock).all(|other| txn_age < other));
+            |lock: &Lock| self.part(lock).is_none_or(|part| part.held.conflicts(lock).all(|other| txn_age < other));
         locks.iter().all(older)
     }
 
@@ -293,7 +293,7 @@ impl Locks {
             self.change(lock, |part| {
                 let waiting = part.waiting.get_or_insert_default();
                 waiting.claims.insert((position, txn_age), lock);
-                waiting.turns.insert(position);
+                waiting.positions.insert(position);
             });
         }
     }
@@ -304,7 +304,7 @@ impl Locks {
             self.change(lock, |part| {
                 let waiting = part.waiting.as_mut().expect("only waiting operations are removed");
                 waiting.claims.remove((position, txn_age), lock);
-                waiting.turns.remove(&position);
+                waiting.positions.remove(&position);
                 if waiting.claims.len == 0 {
                     part.waiting = None;
                 }
@@ -314,7 +314,7 @@ impl Locks {
 
     /// The first operation that waits at a part, or the first after `after`.
     pub(crate) fn next_waiting(&self, part: PartId, after: Option<QueuePosition>) -> Option<QueuePosition> {
-        let waiting = &self.parts.get(&part)?.waiting.as_ref()?.turns;
+        let waiting = &self.parts.get(&part)?.waiting.as_ref()?.positions;
         match after {
             None => waiting.first().copied(),
             Some(after) => {
@@ -325,11 +325,11 @@ impl Locks {
 
     /// Whether a pending decision may change the data under a lock.
     pub(crate) fn is_in_doubt(&self, lock: &Lock) -> bool {
-        self.part(lock).is_some_and(|part| part.held.in_way_of(lock).next().is_some())
+        self.part(lock).is_some_and(|part| part.held.conflicts(lock).next().is_some())
     }
 
     /// Changes the part of a lock. Removes it if it has no locks afterwards.
-    fn change(&mut self, lock: &Lock, change: impl FnOnce(&mut Part)) {
+    fn change(&mut self, lock: &Lock, change: impl FnOnce(&mut PartLocks)) {
         let id = lock.part();
         let part = self.parts.or_default(id);
         change(part);
@@ -340,10 +340,10 @@ impl Locks {
 }
 
 /// Whether a waiting operation has precedence.
-fn is_ahead((position, txn_age): (QueuePosition, TxnAge), ahead: Ahead) -> bool {
+fn is_ahead((position, txn_age): (QueuePosition, TxnAge), ahead: WaitersAhead) -> bool {
     match ahead {
-        Ahead::All => true,
-        Ahead::Older(own) => position.lane != PriorityClass::Local || txn_age < own,
-        Ahead::Before(own) => position < own,
+        WaitersAhead::All => true,
+        WaitersAhead::Older(own) => position.class != PriorityClass::Local || txn_age < own,
+        WaitersAhead::Before(own) => position < own,
     }
 }

@@ -27,19 +27,19 @@ mod wake;
 use std::sync::Arc;
 
 use crate::ids::Slot;
-use crate::ledger::section::Fault;
-use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::section::InvalidRow;
+use crate::ledger::shards::accounts::AccountLookup;
 use crate::ledger::shards::{AccountRef, Shards};
 use crate::ledger::users::UserNumber;
-use crate::model::{Blame, Reason, Rejection};
+use crate::model::{Reason, Rejection, RejectionCause};
 use crate::time::LogTime;
-use budget::{Budget, STEPS_PER_USER};
+use budget::{EntryBudget, STEPS_PER_USER};
 use fences::Fences;
 use in_doubt::{AccountInDoubt, InDoubtEffects};
 use lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
 use locks::{Lock, Locks};
-use order::{Ahead, PriorityClass, QueuePosition, TxnAge};
-use queue::{Queue, QueuedKind, QueuedOperation, Requester};
+use order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
+use queue::{QueuedKind, QueuedOperation, Requester, WaitQueue};
 use wake::WakeList;
 
 /// Comparisons of a key with a range that count as one step.
@@ -47,7 +47,7 @@ const COMPARISONS_PER_STEP: usize = 64;
 
 /// Whether an operation can proceed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Fit {
+pub(crate) enum Admissibility {
     /// Yes, whatever happens to the transactions in doubt.
     Now,
     /// It depends on transactions in doubt, or on operations ahead in the queue.
@@ -61,9 +61,9 @@ pub(crate) enum Fit {
 pub(crate) struct Admission {
     in_doubt: InDoubtEffects,
     locks: Locks,
-    queue: Queue,
+    queue: WaitQueue,
     woken: WakeList,
-    pub(crate) budget: Budget,
+    pub(crate) budget: EntryBudget,
     pub(crate) fences: Fences,
 }
 
@@ -74,43 +74,49 @@ impl Admission {
         Admission {
             in_doubt: InDoubtEffects::new(seed),
             locks: Locks::new(seed),
-            queue: Queue::new(seed, limit),
+            queue: WaitQueue::new(seed, limit),
             woken: WakeList::default(),
-            budget: Budget::default(),
+            budget: EntryBudget::default(),
             fences: Fences::default(),
         }
     }
 
     /// Decides whether an operation can proceed, given the headroom of its accounts and its locks.
-    pub(crate) fn judge(&self, shards: &Shards, needs: &LockSet, ahead: Ahead) -> Fit {
-        match self.judge_effects(shards, &needs.effects, ahead) {
-            Fit::Now if !self.locks.are_free(needs.locks(), ahead) => Fit::Later,
+    pub(crate) fn decide(&self, shards: &Shards, needs: &LockSet, ahead: WaitersAhead) -> Admissibility {
+        match self.decide_effects(shards, &needs.effects, ahead) {
+            Admissibility::Now if !self.locks.are_free(needs.locks(), ahead) => Admissibility::Later,
             fit => fit,
         }
     }
 
-    /// As [`Admission::judge`], for an operation without locks.
-    pub(crate) fn judge_effects(&self, shards: &Shards, effects: &AccountEffects, ahead: Ahead) -> Fit {
-        self.in_doubt.judge(shards, effects, ahead)
+    /// As [`Admission::decide`], for an operation without locks.
+    pub(crate) fn decide_effects(
+        &self,
+        shards: &Shards,
+        effects: &AccountEffects,
+        ahead: WaitersAhead,
+    ) -> Admissibility {
+        self.in_doubt.decide(shards, effects, ahead)
     }
 
-    /// Turns a [`Fit::Never`] into a rejection that blames the first account that refuses for this reason.
+    /// Turns a [`Admissibility::Never`] into a rejection that blames the first account that refuses for this reason.
     #[cold]
     pub(crate) fn rejection(&self, shards: &Shards, effects: &AccountEffects, reason: Reason) -> Rejection {
         let refuses = |effect: &&AccountEffect| {
             let mut alone = AccountEffects::default();
             alone.push(**effect);
-            self.judge_effects(shards, &alone, Ahead::All) == Fit::Never(reason)
+            self.decide_effects(shards, &alone, WaitersAhead::All) == Admissibility::Never(reason)
         };
-        let blame = effects.as_slice().iter().find(refuses).map(|effect| Blame::Account(shards.row(effect.place).id));
+        let blame =
+            effects.as_slice().iter().find(refuses).map(|effect| RejectionCause::Account(shards.row(effect.place).id));
         Rejection { reason, blame }
     }
 
     /// Charges a user for comparing these locks with those that are held or awaited. Returns false, and charges
     /// nothing, if the user's budget does not allow it.
-    pub(crate) fn affords(&mut self, user: UserNumber, needs: &LockSet) -> bool {
+    pub(crate) fn try_charge_locks(&mut self, user: UserNumber, needs: &LockSet) -> bool {
         let steps = needs.locks().iter().map(|lock| self.locks.comparisons(lock)).sum::<usize>() / COMPARISONS_PER_STEP;
-        let is_affordable = steps == 0 || (steps <= STEPS_PER_USER && self.budget.is_open_to(user));
+        let is_affordable = steps == 0 || (steps <= STEPS_PER_USER && self.budget.has_steps_for(user));
         if is_affordable {
             self.budget.charge(user, steps);
         }
@@ -119,7 +125,7 @@ impl Admission {
 
     /// As [`Admission::is_locked`], for the locks of one query. `compared` counts their comparisons; once these are too
     /// many, everything counts as locked.
-    pub(crate) fn seems_locked(&self, lock: &Lock, compared: &mut usize) -> bool {
+    pub(crate) fn may_be_locked(&self, lock: &Lock, compared: &mut usize) -> bool {
         *compared += self.locks.comparisons(lock);
         *compared > STEPS_PER_USER * COMPARISONS_PER_STEP || self.is_locked(lock)
     }
@@ -136,9 +142,9 @@ impl Admission {
 
     /// Whether a waiting prepare is still older than everything prepared since it began to wait, so that it may keep
     /// waiting.
-    pub(crate) fn may_go_on_waiting(&self, shards: &Shards, needs: &LockSet, txn_age: TxnAge) -> bool {
-        self.in_doubt.may_go_on_waiting(shards, &needs.effects, txn_age)
-            && self.locks.may_go_on_waiting(needs.locks(), txn_age)
+    pub(crate) fn may_keep_waiting(&self, shards: &Shards, needs: &LockSet, txn_age: TxnAge) -> bool {
+        self.in_doubt.may_keep_waiting(shards, &needs.effects, txn_age)
+            && self.locks.may_keep_waiting(needs.locks(), txn_age)
     }
 
     /// Whether an older read, closing or opening waits at one of the prepare's accounts.
@@ -163,50 +169,55 @@ impl Admission {
     pub(crate) fn hold(&mut self, shards: &mut Shards, needs: &LockSet, txn_age: TxnAge, slot: Slot) {
         self.in_doubt.hold(shards, &needs.effects, txn_age);
         self.locks.hold(needs.locks(), txn_age);
-        touch(shards, needs, slot);
+        bump_versions(shards, needs, slot);
         // A waiting prepare may now be blocked by this older transaction. Wake it, so that it dies instead of risking a
         // deadlock.
-        self.stir_all(shards, needs, None);
+        self.wake_all(shards, needs, None);
     }
 
     /// Releases the needs of a transaction, and wakes the operations that waited for them.
     pub(crate) fn release(&mut self, shards: &mut Shards, needs: &LockSet, txn_age: TxnAge, slot: Slot) {
         self.in_doubt.release(shards, &needs.effects, txn_age);
         self.locks.release(needs.locks(), txn_age);
-        touch(shards, needs, slot);
-        self.stir_all(shards, needs, None);
+        bump_versions(shards, needs, slot);
+        self.wake_all(shards, needs, None);
     }
 
     /// Checks one side of a bundled transfer in the entry at `slot`, and reserves its amount if it can proceed. It
     /// needs no age: it never waits, so any operation may wait for it.
-    pub(crate) fn hold_alone(&mut self, shards: &mut Shards, effect: &AccountEffect, slot: Slot) -> Fit {
-        let fit = self.in_doubt.hold_alone(shards, effect);
-        if fit == Fit::Now {
+    pub(crate) fn hold_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect, slot: Slot) -> Admissibility {
+        let fit = self.in_doubt.hold_bundled(shards, effect);
+        if fit == Admissibility::Now {
             shards.touch(effect.place, slot);
         }
         fit
     }
 
     /// Prefetches into the CPU cache the data needed to release and post at several accounts.
-    pub(crate) fn fetch(&self, shards: &Shards, places: &[AccountRef]) {
-        self.in_doubt.fetch(shards, places);
+    pub(crate) fn prefetch(&self, shards: &Shards, places: &[AccountRef]) {
+        self.in_doubt.prefetch(shards, places);
     }
 
-    /// Releases what [`Admission::hold_alone`] has reserved, and wakes the operations that waited for it.
-    pub(crate) fn release_alone(&mut self, shards: &mut Shards, effect: &AccountEffect, slot: Slot) {
-        if self.in_doubt.release_alone(shards, effect) {
+    /// Releases what [`Admission::hold_bundled`] has reserved, and wakes the operations that waited for it.
+    pub(crate) fn release_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect, slot: Slot) {
+        if self.in_doubt.release_bundled(shards, effect) {
             self.wake(shards, WaitPoint::Account(effect.place), None);
         }
         shards.touch(effect.place, slot);
     }
 
-    /// As [`Admission::hold_alone`], for a row of a snapshot.
-    pub(crate) fn load_alone(&mut self, shards: &mut Shards, effect: &AccountEffect) -> Result<(), Fault> {
-        self.in_doubt.load_alone(shards, effect)
+    /// As [`Admission::hold_bundled`], for a row of a snapshot.
+    pub(crate) fn load_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> Result<(), InvalidRow> {
+        self.in_doubt.load_bundled(shards, effect)
     }
 
     /// As [`Admission::hold`], for a row of a snapshot.
-    pub(crate) fn load_held(&mut self, shards: &mut Shards, needs: &LockSet, txn_age: TxnAge) -> Result<(), Fault> {
+    pub(crate) fn load_held(
+        &mut self,
+        shards: &mut Shards,
+        needs: &LockSet,
+        txn_age: TxnAge,
+    ) -> Result<(), InvalidRow> {
         self.in_doubt.load_held(shards, &needs.effects, txn_age)?;
         self.locks.hold(needs.locks(), txn_age);
         Ok(())
@@ -215,7 +226,7 @@ impl Admission {
 
 /// Operations that cannot proceed wait in the queue.
 impl Admission {
-    pub(crate) fn queue(&self) -> &Queue {
+    pub(crate) fn queue(&self) -> &WaitQueue {
         &self.queue
     }
 
@@ -230,11 +241,11 @@ impl Admission {
     ) -> QueuePosition {
         let blockers = match class {
             PriorityClass::Read => needs.clone(),
-            PriorityClass::Prepare | PriorityClass::Local => self.obstacles(shards, needs),
+            PriorityClass::Prepare | PriorityClass::Local => self.blockers(shards, needs),
         };
-        let position = self.queue.next_turn(class);
+        let position = self.queue.next_position(class);
         self.claim(shards, position, txn_age, &blockers);
-        self.queue.insert(position, QueuedOperation { what: kind, txn_age, deadline, at: blockers, requesters });
+        self.queue.insert(position, QueuedOperation { kind, txn_age, deadline, blockers, requesters });
         position
     }
 
@@ -244,9 +255,9 @@ impl Admission {
     /// If it is not in the queue.
     pub(crate) fn dequeue(&mut self, shards: &mut Shards, position: QueuePosition) -> QueuedOperation {
         let waiter = self.queue.remove(position).expect("the operation is in the queue");
-        self.in_doubt.unclaim(shards, position, waiter.txn_age, &waiter.at.effects);
-        self.locks.unclaim(position, waiter.txn_age, waiter.at.locks());
-        self.stir_all(shards, &waiter.at, Some(position));
+        self.in_doubt.unclaim(shards, position, waiter.txn_age, &waiter.blockers.effects);
+        self.locks.unclaim(position, waiter.txn_age, waiter.blockers.locks());
+        self.wake_all(shards, &waiter.blockers, Some(position));
         waiter
     }
 
@@ -257,8 +268,8 @@ impl Admission {
     pub(crate) fn keep_waiting(&mut self, shards: &mut Shards, position: QueuePosition, needs: &LockSet) {
         let waiter = self.queue.get(position).expect("the operation is in the queue");
         let txn_age = waiter.txn_age;
-        let before = waiter.at.clone();
-        let blockers = self.obstacles(shards, needs);
+        let before = waiter.blockers.clone();
+        let blockers = self.blockers(shards, needs);
         if blockers == before {
             return;
         }
@@ -272,7 +283,7 @@ impl Admission {
         self.in_doubt.claim(shards, position, txn_age, &new);
         self.in_doubt.unclaim(shards, position, txn_age, &gone);
 
-        self.queue.move_to(position, blockers);
+        self.queue.set_blockers(position, blockers);
         for effect in old.as_slice() {
             self.wake(shards, WaitPoint::Account(effect.place), Some(position));
         }
@@ -284,8 +295,8 @@ impl Admission {
     }
 
     /// Another client reads the same account: extends the deadline of the waiting read if necessary.
-    pub(crate) fn extend(&mut self, position: QueuePosition, deadline: LogTime) {
-        self.queue.extend(position, deadline);
+    pub(crate) fn extend_deadline(&mut self, position: QueuePosition, deadline: LogTime) {
+        self.queue.extend_deadline(position, deadline);
     }
 
     /// Registers a waiting operation at the accounts and locks of `at`.
@@ -295,8 +306,8 @@ impl Admission {
     }
 
     /// What an operation that cannot proceed waits for: its locks, and the accounts that block it.
-    fn obstacles(&self, shards: &Shards, needs: &LockSet) -> LockSet {
-        let at = needs.at(self.in_doubt.obstacles(shards, &needs.effects));
+    fn blockers(&self, shards: &Shards, needs: &LockSet) -> LockSet {
+        let at = needs.with_effects(self.in_doubt.blocking_effects(shards, &needs.effects));
         assert!(!at.is_empty(), "a waiting operation waits for something");
         at
     }
@@ -306,12 +317,12 @@ impl Admission {
         &mut self,
         shards: &mut Shards,
         row: (QueuePosition, QueuedOperation),
-    ) -> Result<(), Fault> {
+    ) -> Result<(), InvalidRow> {
         let (position, waiter) = row;
         let txn_age = waiter.txn_age;
-        let at = waiter.at.clone();
-        match &waiter.what {
-            QueuedKind::Read(account, place) if shards.lookup(*account) != Lookup::Local(*place) => {
+        let at = waiter.blockers.clone();
+        match &waiter.kind {
+            QueuedKind::Read(account, place) if shards.lookup(*account) != AccountLookup::Local(*place) => {
                 return Err("a read of an account that is not where it says");
             }
             QueuedKind::Transfer(waiting) => self.in_doubt.check(shards, &waiting.effects)?,
@@ -350,7 +361,7 @@ impl Admission {
 
     /// Puts back what [`next_woken`](Self::next_woken) has returned.
     pub(crate) fn wake_again(&mut self, position: QueuePosition, wait_point: WaitPoint) {
-        self.woken.mark(wait_point, position);
+        self.woken.schedule(wait_point, position);
     }
 
     /// Schedules all operations that wait at `wait_point` for reconsideration, starting after `after`.
@@ -360,11 +371,11 @@ impl Admission {
             WaitPoint::Part(part) => self.locks.next_waiting(part, after),
         };
         if let Some(position) = next {
-            self.woken.mark(wait_point, position);
+            self.woken.schedule(wait_point, position);
         }
     }
 
-    fn stir_all(&mut self, shards: &Shards, needs: &LockSet, after: Option<QueuePosition>) {
+    fn wake_all(&mut self, shards: &Shards, needs: &LockSet, after: Option<QueuePosition>) {
         if self.queue.len() == 0 {
             return;
         }
@@ -382,7 +393,7 @@ impl Admission {
 
 /// Updates the versions of accounts and keys, so that a repeated read with the same version proves that nothing changed
 /// in between.
-fn touch(shards: &mut Shards, needs: &LockSet, slot: Slot) {
+fn bump_versions(shards: &mut Shards, needs: &LockSet, slot: Slot) {
     for effect in needs.effects.as_slice().iter().filter(|effect| effect.writes()) {
         shards.touch(effect.place, slot);
     }

@@ -46,17 +46,17 @@ impl Decode for PriorityClass {
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct QueuePosition {
     /// The priority.
-    pub(crate) lane: PriorityClass,
+    pub(crate) class: PriorityClass,
     /// A sequence number, in the order of arrival.
     pub(crate) arrival: u64,
 }
 
-wire_struct!(QueuePosition { lane, arrival });
+wire_struct!(QueuePosition { class, arrival });
 
 /// The waiting operations that an operation may not overtake. Without this rule, a stream of small debits could starve
 /// a large one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Ahead {
+pub(crate) enum WaitersAhead {
     /// All: for a new operation within this group.
     All,
     /// All prepares, and older operations within this group: for a new prepare.

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use super::lock_set::{AccountEffects, LockSet};
 use super::order::{PriorityClass, QueuePosition, TxnAge};
 use crate::collections::table::Table;
-use crate::collections::tally::Tally;
+use crate::collections::usage::UsageByUser;
 use crate::ids::{AccountId, CommandRef, Session, TxnId};
 use crate::ledger::digest::DigestSum;
-use crate::ledger::section::{Fault, Row};
+use crate::ledger::section::{InvalidRow, SectionRow};
 use crate::ledger::shards::AccountRef;
 use crate::ledger::users::UserNumber;
 use crate::model::{ContentDigest, Grant, REQUESTERS_LIMIT, Transaction, Transfer};
@@ -35,11 +35,11 @@ pub(crate) struct Requester {
     /// The index in its batch.
     pub(crate) index: u32,
     /// Whether the command is a single transaction instead of a batch.
-    pub(crate) alone: bool,
+    pub(crate) is_unbatched: bool,
     /// The client's session, which does not expire while the operation waits.
     pub(crate) session: Option<Session>,
 }
-wire_struct!(Requester { command, index, alone, session });
+wire_struct!(Requester { command, index, is_unbatched, session });
 
 /// A waiting transfer within this group.
 #[derive(Clone, Debug)]
@@ -112,23 +112,23 @@ impl Decode for QueuedKind {
 /// A waiting operation.
 #[derive(Clone, Debug)]
 pub(crate) struct QueuedOperation {
-    pub(crate) what: QueuedKind,
+    pub(crate) kind: QueuedKind,
     pub(crate) txn_age: TxnAge,
     /// When it expires.
     pub(crate) deadline: LogTime,
     /// The accounts and locks that it waits for.
-    pub(crate) at: LockSet,
+    pub(crate) blockers: LockSet,
     /// The recipients of the result; only for transfers and transactions within this group.
     pub(crate) requesters: Vec<Requester>,
 }
-wire_struct!(QueuedOperation { what, txn_age, deadline, at, requesters });
+wire_struct!(QueuedOperation { kind, txn_age, deadline, blockers, requesters });
 
 impl QueuedOperation {
     /// Adds the operation to a digest.
     pub(crate) fn digest(&self, position: QueuePosition, sum: &mut DigestSum) {
         // What it waits for is derived from the rest of the state.
-        let QueuedOperation { what, txn_age, deadline, at: _, requesters } = self;
-        let class = position.lane as u8;
+        let QueuedOperation { kind: what, txn_age, deadline, blockers: _, requesters } = self;
+        let class = position.class as u8;
         let arrival = position.arrival;
         let (kind, account, content, by) = match what {
             QueuedKind::Transfer(waiting) => (1u8, AccountId(0), waiting.transfer.checksum(), waiting.by),
@@ -143,13 +143,13 @@ impl QueuedOperation {
             let number = number as u64;
             sum.row(
                 b'q',
-                &[&arrival, &number, &requester.command, &requester.index, &requester.alone, &requester.session],
+                &[&arrival, &number, &requester.command, &requester.index, &requester.is_unbatched, &requester.session],
             );
         }
     }
 }
 
-impl Row for (QueuePosition, Arc<QueuedOperation>) {
+impl SectionRow for (QueuePosition, Arc<QueuedOperation>) {
     fn digest(&self, sum: &mut DigestSum) {
         self.1.digest(self.0, sum);
     }
@@ -157,10 +157,10 @@ impl Row for (QueuePosition, Arc<QueuedOperation>) {
 
 /// The waiting operations of a group.
 #[derive(Clone)]
-pub(crate) struct Queue {
+pub(crate) struct WaitQueue {
     limit: usize,
     waiters: BTreeMap<QueuePosition, Arc<QueuedOperation>>,
-    named: Table<TxnId, QueuePosition>,
+    by_id: Table<TxnId, QueuePosition>,
     reads: Table<AccountId, QueuePosition>,
     expiry: BTreeSet<(LogTime, QueuePosition)>,
     arrivals: u64,
@@ -170,23 +170,23 @@ pub(crate) struct Queue {
     bytes: usize,
     bytes_of: BTreeMap<UserNumber, usize>,
     /// The number of requesters of each user's operations.
-    places: Tally<UserNumber>,
+    requesters_by_user: UsageByUser<UserNumber>,
 }
 
-impl Queue {
+impl WaitQueue {
     /// An empty queue. `limit` is the maximum number of operations and additional requesters.
-    pub(crate) fn new(seed: u64, limit: usize) -> Queue {
-        Queue {
+    pub(crate) fn new(seed: u64, limit: usize) -> WaitQueue {
+        WaitQueue {
             limit,
             waiters: BTreeMap::new(),
-            named: Table::new(seed, 64),
+            by_id: Table::new(seed, 64),
             reads: Table::new(seed, 64),
             expiry: BTreeSet::new(),
             arrivals: 0,
             attached: 0,
             bytes: 0,
             bytes_of: BTreeMap::new(),
-            places: Tally::default(),
+            requesters_by_user: UsageByUser::default(),
         }
     }
 
@@ -195,16 +195,16 @@ impl Queue {
     }
 
     /// The queue's capacity, and a user's share of it.
-    pub(crate) fn places_for(&self, user: UserNumber) -> Pool {
-        let own = (user != UserNumber::NONE).then(|| self.places.of(Some(&user)));
+    pub(crate) fn pool_for(&self, user: UserNumber) -> Pool {
+        let own = (user != UserNumber::NONE).then(|| self.requesters_by_user.of(Some(&user)));
         Pool { limit: self.limit, used: self.waiters.len() + self.attached, own }
     }
 
     /// Whether a transaction fits into its user's share of the queue's length and memory.
-    pub(crate) fn has_room_for(&self, queued: &QueuedTransaction, by: &Grant) -> bool {
+    pub(crate) fn has_capacity_for(&self, queued: &QueuedTransaction, by: &Grant) -> bool {
         let own = self.bytes_of.get(&queued.by).copied().unwrap_or(0);
         let memory = Pool { limit: BYTES_LIMIT, used: self.bytes, own: Some(own) };
-        by.may_take(1, self.places_for(queued.by)) && by.may_take(queued.transaction.memory(), memory)
+        by.may_take(1, self.pool_for(queued.by)) && by.may_take(queued.transaction.memory(), memory)
     }
 
     /// Whether even the reserve is used up.
@@ -218,40 +218,40 @@ impl Queue {
 
     /// The number of waiting prepares.
     pub(crate) fn prepares_len(&self) -> usize {
-        self.waiters.len() - self.named.len() - self.reads.len()
+        self.waiters.len() - self.by_id.len() - self.reads.len()
     }
 
     /// Asserts its invariants. Takes constant time.
     pub(crate) fn check(&self) {
         assert_eq!(self.expiry.len(), self.waiters.len(), "every waiting operation expires");
         assert!(self.waiters.len() + self.attached <= Pool::ceiling(self.limit), "the queue is within its limit");
-        assert!(self.named.len() + self.reads.len() <= self.waiters.len(), "only waiting operations have names");
+        assert!(self.by_id.len() + self.reads.len() <= self.waiters.len(), "only waiting operations have names");
         assert!(self.bytes == 0 || !self.waiters.is_empty(), "only waiting transactions take memory");
     }
 
     /// The position of the next operation with this priority.
-    pub(crate) fn next_turn(&mut self, class: PriorityClass) -> QueuePosition {
+    pub(crate) fn next_position(&mut self, class: PriorityClass) -> QueuePosition {
         self.arrivals += 1;
-        QueuePosition { lane: class, arrival: self.arrivals }
+        QueuePosition { class, arrival: self.arrivals }
     }
 
     /// Adds an operation at its position.
     pub(crate) fn insert(&mut self, position: QueuePosition, waiter: QueuedOperation) {
         assert!(!self.is_exhausted(), "the queue is not full");
-        let before = match &waiter.what {
-            QueuedKind::Transfer(waiting) => self.named.insert(TxnId::from(&waiting.transfer), position),
+        let before = match &waiter.kind {
+            QueuedKind::Transfer(waiting) => self.by_id.insert(TxnId::from(&waiting.transfer), position),
             QueuedKind::Transaction(waiting) => {
                 let bytes = waiting.transaction.memory();
                 self.bytes += bytes;
                 *self.bytes_of.entry(waiting.by).or_default() += bytes;
-                self.named.insert(waiting.txn, position)
+                self.by_id.insert(waiting.txn, position)
             }
             QueuedKind::Read(account, _) => self.reads.insert(*account, position),
             QueuedKind::Prepare(_) => None,
         };
         assert!(before.is_none(), "only one operation waits under an id");
         self.expiry.insert((waiter.deadline, position));
-        self.places.add(waiter.what.user(), waiter.requesters.len());
+        self.requesters_by_user.add(waiter.kind.user(), waiter.requesters.len());
         let before = self.waiters.insert(position, Arc::new(waiter));
         assert!(before.is_none(), "each waiting operation has its own position");
     }
@@ -260,17 +260,17 @@ impl Queue {
     pub(crate) fn remove(&mut self, position: QueuePosition) -> Option<QueuedOperation> {
         let waiter = Arc::unwrap_or_clone(self.waiters.remove(&position)?);
         assert!(self.expiry.remove(&(waiter.deadline, position)), "every waiting operation expires");
-        self.places.remove(waiter.what.user(), waiter.requesters.len());
-        match &waiter.what {
+        self.requesters_by_user.remove(waiter.kind.user(), waiter.requesters.len());
+        match &waiter.kind {
             QueuedKind::Transfer(waiting) => {
-                self.named.remove(&TxnId::from(&waiting.transfer));
+                self.by_id.remove(&TxnId::from(&waiting.transfer));
                 self.attached -= waiter.requesters.len() - 1;
             }
             QueuedKind::Transaction(waiting) => {
                 let bytes = waiting.transaction.memory();
                 self.bytes -= bytes;
                 *self.bytes_of.get_mut(&waiting.by).expect("every waiting transaction was counted") -= bytes;
-                self.named.remove(&waiting.txn);
+                self.by_id.remove(&waiting.txn);
                 self.attached -= waiter.requesters.len() - 1;
             }
             QueuedKind::Read(account, _) => {
@@ -287,8 +287,8 @@ impl Queue {
     }
 
     /// Updates what an operation waits for.
-    pub(crate) fn move_to(&mut self, position: QueuePosition, at: LockSet) {
-        self.waiter(position).at = at;
+    pub(crate) fn set_blockers(&mut self, position: QueuePosition, at: LockSet) {
+        self.waiter(position).blockers = at;
     }
 
     fn waiter(&mut self, position: QueuePosition) -> &mut QueuedOperation {
@@ -296,8 +296,8 @@ impl Queue {
     }
 
     /// The operation of this group that waits under an id, if any.
-    pub(crate) fn named(&self, txn: TxnId) -> Option<QueuePosition> {
-        if self.named.is_empty() { None } else { self.named.get(&txn).copied() }
+    pub(crate) fn position_of(&self, txn: TxnId) -> Option<QueuePosition> {
+        if self.by_id.is_empty() { None } else { self.by_id.get(&txn).copied() }
     }
 
     /// The waiting read of an account, if any.
@@ -308,20 +308,20 @@ impl Queue {
     /// Adds a retry to a waiting operation, to share its result. Returns false if the queue is full.
     pub(crate) fn attach(&mut self, position: QueuePosition, requester: Requester) -> bool {
         let is_crowded = |waiter: &QueuedOperation| {
-            matches!(waiter.what, QueuedKind::Transaction(_)) && waiter.requesters.len() >= REQUESTERS_LIMIT
+            matches!(waiter.kind, QueuedKind::Transaction(_)) && waiter.requesters.len() >= REQUESTERS_LIMIT
         };
-        let user = self.get(position).and_then(|waiter| waiter.what.user()).copied();
-        if !self.places_for(user.unwrap_or(UserNumber::NONE)).admits(1) || self.get(position).is_some_and(is_crowded) {
+        let user = self.get(position).and_then(|waiter| waiter.kind.user()).copied();
+        if !self.pool_for(user.unwrap_or(UserNumber::NONE)).admits(1) || self.get(position).is_some_and(is_crowded) {
             return false;
         }
-        self.places.add(user.as_ref(), 1);
+        self.requesters_by_user.add(user.as_ref(), 1);
         self.attached += 1;
         self.waiter(position).requesters.push(requester);
         true
     }
 
     /// Extends the deadline of a waiting read if necessary.
-    pub(crate) fn extend(&mut self, position: QueuePosition, deadline: LogTime) {
+    pub(crate) fn extend_deadline(&mut self, position: QueuePosition, deadline: LogTime) {
         let waiter = Arc::make_mut(self.waiters.get_mut(&position).expect("the operation is in the queue"));
         if deadline > waiter.deadline {
             assert!(self.expiry.remove(&(waiter.deadline, position)), "every waiting operation expires");
@@ -348,24 +348,24 @@ impl Queue {
     /// All operations, in queue order, sharing their content with the queue.
     pub(crate) fn snapshot(&self) -> Vec<(QueuePosition, Arc<QueuedOperation>)> {
         // The other fields are derived from the operations, or in the head of the snapshot.
-        let Queue {
+        let WaitQueue {
             limit: _,
             waiters,
-            named: _,
+            by_id: _,
             reads: _,
             expiry: _,
             arrivals: _,
             attached: _,
             bytes: _,
             bytes_of: _,
-            places: _,
+            requesters_by_user: _,
         } = self;
         waiters.iter().map(|(position, waiter)| (*position, Arc::clone(waiter))).collect()
     }
 
     /// All waiting prepares.
     pub(crate) fn prepares(&self) -> impl Iterator<Item = (QueuePosition, TxnId)> {
-        self.waiters.iter().filter_map(|(position, waiter)| match &waiter.what {
+        self.waiters.iter().filter_map(|(position, waiter)| match &waiter.kind {
             QueuedKind::Prepare(txn) => Some((*position, *txn)),
             _ => None,
         })
@@ -377,15 +377,15 @@ impl Queue {
     }
 
     /// Loads the next operation of a snapshot.
-    pub(crate) fn load(&mut self, position: QueuePosition, waiter: QueuedOperation) -> Result<(), Fault> {
-        let attached = match &waiter.what {
+    pub(crate) fn load(&mut self, position: QueuePosition, waiter: QueuedOperation) -> Result<(), InvalidRow> {
+        let attached = match &waiter.kind {
             QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => waiter.requesters.len().checked_sub(1),
             QueuedKind::Prepare(_) | QueuedKind::Read(..) => waiter.requesters.is_empty().then_some(0),
         };
         let attached = attached.ok_or("a waiter that nobody asked for, or somebody who cannot be told")?;
-        let known = match &waiter.what {
-            QueuedKind::Transfer(waiting) => self.named.get(&TxnId::from(&waiting.transfer)),
-            QueuedKind::Transaction(waiting) => self.named.get(&waiting.txn),
+        let known = match &waiter.kind {
+            QueuedKind::Transfer(waiting) => self.by_id.get(&TxnId::from(&waiting.transfer)),
+            QueuedKind::Transaction(waiting) => self.by_id.get(&waiting.txn),
             QueuedKind::Read(account, _) => self.reads.get(account),
             QueuedKind::Prepare(_) => None,
         };

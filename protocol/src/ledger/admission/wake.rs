@@ -15,7 +15,7 @@ pub(crate) struct WakeList {
 
 impl WakeList {
     /// Schedules the operations that wait at `wait_point`, from `position` on.
-    pub(crate) fn mark(&mut self, wait_point: WaitPoint, position: QueuePosition) {
+    pub(crate) fn schedule(&mut self, wait_point: WaitPoint, position: QueuePosition) {
         match self.cursors.get(&wait_point) {
             Some(earlier) if *earlier <= position => return,
             Some(later) => {

@@ -11,37 +11,41 @@
 
 use std::collections::BTreeMap;
 
-use super::departure::output;
-use crate::ids::{GroupId, MoveId, ShardId, Term};
+use super::departure::mover_output;
+use crate::ids::{GroupId, MoveId, ShardGeneration, ShardId};
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::{PostedRow, with_sides};
-use crate::ledger::history::residents::Stay;
+use crate::ledger::history::row_owners::OwnershipPeriod;
 use crate::ledger::history::transitions::TransitionRow;
 use crate::ledger::history::{balances, outcomes, posted, records, transitions};
-use crate::ledger::moves::{Arrival, Moves, ShardRow, lane, may_arrive};
-use crate::ledger::section::Fault;
+use crate::ledger::moves::{Arrival, Moves, ShardRow, arrival_key, may_arrive};
+use crate::ledger::section::InvalidRow;
 use crate::ledger::shards::copy::ShardCopy;
-use crate::ledger::shards::{moves, tenants};
+use crate::ledger::shards::{moved_accounts, moves};
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::message::command::Capacity;
 use crate::message::moves::{
-    CopyProgress, CopyState, HistoryCursor, HostRefusal, MOVES_LIMIT, MoveEnd, MoveOutput, Offer, Piece, Seal, Skip,
-    StreamId,
+    AccountSkipReason, CopyProgress, CopyState, HistoryCursor, HostRefusal, MOVES_LIMIT, MoveEnd, MoveOffer,
+    MoveOutput, MovePiece, MoveSeal, StreamId,
 };
-use crate::message::output::Output;
-use crate::model::{Fence, Outcome, Reason};
-use crate::placement::guests::GUESTS_LIMIT;
+use crate::message::output::ApplyOutput;
+use crate::model::{Outcome, PeriodFence, Reason};
+use crate::placement::account_locations::MOVED_PER_SHARD_LIMIT;
 use crate::planted::{Bug, planted};
 use crate::time::{Moment, Span};
 use crate::wire::codec::{Decode, Reader};
 
 /// How far the source's date may be ahead of this group's. The target adopts that date, so that a shard's dates never
 /// go backwards. A larger jump would expire the holds of other shards early.
-const DATES_WITHIN: Span = Span::from_millis(1_000);
+const MAX_DATE_SKEW: Span = Span::from_millis(1_000);
 
 /// Handles an offer: begins a copy, continues it with a new stream, or reports its progress again.
-pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, outputs: &mut Vec<Output>) {
+pub(super) fn accept_offer(
+    state: &mut LedgerState,
+    MoveOffer { stream, size }: MoveOffer,
+    outputs: &mut Vec<ApplyOutput>,
+) {
     if state.moves.is_closed {
         return; // The source cancels the move once it knows.
     }
@@ -51,10 +55,10 @@ pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, out
     let Moves { arrivals, cancelled, ended, .. } = &state.moves;
     let is_cancelled = cancelled.get(&id.shard).is_some_and(|cancelled| id <= *cancelled);
     let has_ended = planted!(Bug::EndedMoveForgotten => false, else ended.contains(&id));
-    let before = arrivals.get(&lane(id)).map(|arrival| (arrival.progress, arrival.copy.stay()));
+    let before = arrivals.get(&arrival_key(id)).map(|arrival| (arrival.progress, arrival.copy.period()));
     // Only a faulty source exceeds this number of account moves.
     let is_flood = before.is_none()
-        && arrivals.keys().filter(|other| other.is_of_accounts() && other.source == id.source).count()
+        && arrivals.keys().filter(|other| other.is_account_move() && other.source == id.source).count()
             > 2 * MOVES_LIMIT;
     if !may_arrive(&state.shards, id)
         || is_cancelled
@@ -68,42 +72,43 @@ pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, out
     let target = state.shards.group();
     let history = HistoryCursor::default();
     let fresh = CopyProgress { stream, target, pieces: 0, history, state: CopyState::Partial, refusal: None };
-    if !takes(state, stream) {
-        return outputs.push(output(MoveOutput::Progress(CopyProgress { state: CopyState::LevelsDiffer, ..fresh })));
+    if !has_same_format(state, stream) {
+        return outputs
+            .push(mover_output(MoveOutput::Progress(CopyProgress { state: CopyState::LevelsDiffer, ..fresh })));
     }
 
     let (progress, period) = match before {
         Some((before, _))
             if before.stream == stream || (before.stream.id == id && before.state == CopyState::Differs) =>
         {
-            return outputs.push(output(MoveOutput::Progress(CopyProgress { stream, ..before })));
+            return outputs.push(mover_output(MoveOutput::Progress(CopyProgress { stream, ..before })));
         }
         // The new leader has no image of what was sent, so the tables are copied again. The history is the same.
         Some((before, period)) if before.stream.id == id => (CopyProgress { history: before.history, ..fresh }, period),
         // A later move shows that the one before was cancelled.
-        _ => (fresh, Stay { number: state.moves.stays + 1, since: state.history.end() }),
+        _ => (fresh, OwnershipPeriod { number: state.moves.last_period + 1, since: state.history.end() }),
     };
 
     let is_new = before.is_none_or(|(before, _)| before.stream.id != id);
     state.moves.drop_copy(id);
-    if is_new && !has_room(state, size) {
-        return outputs.push(output(MoveOutput::Progress(CopyProgress { state: CopyState::NoRoom, ..fresh })));
+    if is_new && !has_capacity(state, size) {
+        return outputs.push(mover_output(MoveOutput::Progress(CopyProgress { state: CopyState::NoRoom, ..fresh })));
     }
-    state.moves.stays = state.moves.stays.max(period.number);
+    state.moves.last_period = state.moves.last_period.max(period.number);
     let copy = ShardCopy::new(&state.shards, id.shard, period);
-    state.moves.arrivals.insert(lane(id), Arrival { progress, size, copy, begun: state.clock.date });
-    outputs.push(output(MoveOutput::Progress(progress)));
+    state.moves.arrivals.insert(arrival_key(id), Arrival { progress, size, copy, begun: state.clock.date });
+    outputs.push(mover_output(MoveOutput::Progress(progress)));
 }
 
 /// Whether a stream has this group's format version. Otherwise the group might be unable to read its rows, or compute a
 /// different seal.
-fn takes(state: &LedgerState, stream: StreamId) -> bool {
-    let is_equal = stream.level == state.clock.level();
+fn has_same_format(state: &LedgerState, stream: StreamId) -> bool {
+    let is_equal = stream.format_version == state.clock.format_version();
     planted!(Bug::MoveAcrossLevels => true, else is_equal)
 }
 
 /// Whether the group's capacity allows another shard besides those that are arriving.
-fn has_room(state: &LedgerState, size: Capacity) -> bool {
+fn has_capacity(state: &LedgerState, size: Capacity) -> bool {
     let all = || state.moves.arrivals.values().map(|arrival| arrival.size).chain([size, state.view().used()]);
     all().map(|size| size.accounts).fold(0, u64::saturating_add) <= state.capacity.accounts
         && all().map(|size| size.key_bytes).fold(0, u64::saturating_add) <= state.capacity.key_bytes
@@ -114,14 +119,14 @@ fn has_room(state: &LedgerState, size: Capacity) -> bool {
 
 /// The capacity that a copy needs. A restore ignores the limit on holds, because their money is reserved whatever the
 /// limit is.
-fn needed(id: MoveId, copy: &ShardCopy) -> Capacity {
+fn required_capacity(id: MoveId, copy: &ShardCopy) -> Capacity {
     let size = copy.size();
     Capacity { holds: if id.source == GroupId::NONE { 0 } else { size.holds }, ..size }
 }
 
 /// The first host shard that cannot take its accounts from `copy`. The copy must not be in `arrivals`, or it would
 /// count twice.
-fn refusal(state: &LedgerState, copy: &ShardCopy) -> Option<HostRefusal> {
+fn find_host_refusal(state: &LedgerState, copy: &ShardCopy) -> Option<HostRefusal> {
     let map = state.shards.map();
     let mut incoming = BTreeMap::<ShardId, usize>::new();
     for (account, host) in copy.hosts() {
@@ -130,60 +135,65 @@ fn refusal(state: &LedgerState, copy: &ShardCopy) -> Option<HostRefusal> {
     // A yes vote cannot be withdrawn, so the accounts of complete copies count as present.
     let complete = || state.moves.arrivals.values().filter(|arrival| arrival.progress.state == CopyState::Complete);
     incoming.into_iter().find_map(|(host, new)| {
-        let Some(list) = tenants::guests(&state.shards, host) else {
-            return Some(HostRefusal { host, why: Skip::NoHost, room: 0 });
+        let Some(list) = moved_accounts::moved_into(&state.shards, host) else {
+            return Some(HostRefusal { host, reason: AccountSkipReason::NoHost, capacity: 0 });
         };
         let promised = complete().flat_map(|arrival| arrival.copy.hosts()).filter(|(_, other)| *other == host);
-        let space = GUESTS_LIMIT.saturating_sub(list.accounts.len() + promised.count());
+        let space = MOVED_PER_SHARD_LIMIT.saturating_sub(list.accounts.len() + promised.count());
         if state.moves.is_leaving(host) {
-            Some(HostRefusal { host, why: Skip::HostMoving, room: 0 })
+            Some(HostRefusal { host, reason: AccountSkipReason::HostMoving, capacity: 0 })
         } else {
-            (new > space).then_some(HostRefusal { host, why: Skip::HostFull, room: space as u32 })
+            (new > space).then_some(HostRefusal { host, reason: AccountSkipReason::HostFull, capacity: space as u32 })
         }
     })
 }
 
 /// A piece that is being imported.
 #[derive(Clone)]
-pub(super) struct Importing {
-    piece: Piece,
+pub(super) struct PieceImport {
+    piece: MovePiece,
     /// The offset of the first row that is not decoded.
-    at: usize,
+    offset: usize,
     /// Maps the source's user numbers to this group's.
     users: BTreeMap<UserNumber, UserNumber>,
 }
 
-impl Importing {
+impl PieceImport {
     /// Begins to import a piece if it is the next one; otherwise repeats the progress.
-    pub(super) fn open(state: &LedgerState, piece: Piece, outputs: &mut Vec<Output>) -> Option<Box<Importing>> {
-        let progress = state.moves.arrivals.get(&lane(piece.stream.id))?.progress;
+    pub(super) fn open(
+        state: &LedgerState,
+        piece: MovePiece,
+        outputs: &mut Vec<ApplyOutput>,
+    ) -> Option<Box<PieceImport>> {
+        let progress = state.moves.arrivals.get(&arrival_key(piece.stream.id))?.progress;
         let is_next = planted!(
             Bug::ImportWithoutCursor => true,
             else (piece.stream, piece.number) == (progress.stream, progress.pieces)
         );
         if !is_next || progress.state == CopyState::Differs {
-            outputs.push(output(MoveOutput::Progress(progress)));
+            outputs.push(mover_output(MoveOutput::Progress(progress)));
             return None;
         }
-        if !takes(state, piece.stream) {
-            outputs.push(output(MoveOutput::Progress(CopyProgress { state: CopyState::LevelsDiffer, ..progress })));
+        if !has_same_format(state, piece.stream) {
+            outputs
+                .push(mover_output(MoveOutput::Progress(CopyProgress { state: CopyState::LevelsDiffer, ..progress })));
             return None;
         }
-        Some(Box::new(Importing { piece, at: 0, users: BTreeMap::new() }))
+        Some(Box::new(PieceImport { piece, offset: 0, users: BTreeMap::new() }))
     }
 
     /// Performs the next step; returns `None` after the last.
-    pub(super) fn go_on(
+    pub(super) fn step(
         mut self: Box<Self>,
         state: &mut LedgerState,
-        outputs: &mut Vec<Output>,
-    ) -> Option<Box<Importing>> {
-        if self.at == self.piece.rows.len() {
+        outputs: &mut Vec<ApplyOutput>,
+    ) -> Option<Box<PieceImport>> {
+        if self.offset == self.piece.rows.len() {
             return self.finish(state, true, outputs);
         }
-        let mut reader = Reader::new(&self.piece.rows[self.at..]);
+        let mut reader = Reader::new(&self.piece.rows[self.offset..]);
         let row = ShardRow::decode(&mut reader).map_err(|_| "a malformed row");
-        self.at = self.piece.rows.len() - reader.remaining();
+        self.offset = self.piece.rows.len() - reader.remaining();
         if row.and_then(|row| self.import(state, row)).is_ok() {
             Some(self)
         } else {
@@ -193,38 +203,38 @@ impl Importing {
 
     /// Appends a row without checking for an existing one, which would cost a page read per row. An id may therefore
     /// have several rows.
-    fn import(&mut self, state: &mut LedgerState, row: ShardRow) -> Result<(), Fault> {
+    fn import(&mut self, state: &mut LedgerState, row: ShardRow) -> Result<(), InvalidRow> {
         let id = self.piece.stream.id;
         // Rows of an account may have been read before it was skipped.
-        let foreign = if id.is_of_accounts() { Ok(()) } else { Err("a row of another shard") };
-        let copy = &mut state.moves.arrivals.get_mut(&lane(id)).expect("a piece is imported into a copy").copy;
-        let period = copy.stay().number;
+        let foreign = if id.is_account_move() { Ok(()) } else { Err("a row of another shard") };
+        let copy = &mut state.moves.arrivals.get_mut(&arrival_key(id)).expect("a piece is imported into a copy").copy;
+        let period = copy.period().number;
         let is_in = |account| copy.covers(state.shards.map(), account);
         let user = |number| self.users.get(&number).copied().unwrap_or(UserNumber::NONE);
         match row {
             ShardRow::User((number, name)) => drop(self.users.insert(number, state.users.number(Some(&name)))),
             ShardRow::Posted(row) => {
                 let Some(posted) = with_sides(row.posted, is_in) else { return foreign };
-                posted::import(&mut state.history, PostedRow { posted, by: user(row.by), stay: period, ..row });
+                posted::import(&mut state.history, PostedRow { posted, by: user(row.by), period, ..row });
             }
             ShardRow::Outcome((txn, mut row, record))
                 if is_in(txn.first) && row.outcome != Outcome::Rejected(Reason::IdConflict) =>
             {
-                planted!(Bug::AccountOutcomesStay => if id.is_of_accounts() { return Ok(()) }, else {});
+                planted!(Bug::AccountOutcomesStay => if id.is_account_move() { return Ok(()) }, else {});
                 row.by = user(row.by);
-                row.stay = period;
+                row.period = period;
                 outcomes::import(&mut state.history, txn, row);
                 if let Some(record) = record {
                     records::import(&mut state.history, txn, record);
                 }
             }
             ShardRow::Transition(row) => {
-                let Some(transition) = row.transition.among(is_in) else { return foreign };
+                let Some(transition) = row.transition.restricted_to(is_in) else { return foreign };
                 let stamp = Stamp { by: user(row.stamp.by), ..row.stamp };
-                transitions::import(&mut state.history, &TransitionRow { transition, stamp, stay: period });
+                transitions::import(&mut state.history, &TransitionRow { transition, stamp, period });
             }
             ShardRow::Balances(row) if is_in(row.after.account) => {
-                balances::import(&mut state.history, BalanceRow { stay: period, ..row })
+                balances::import(&mut state.history, BalanceRow { period, ..row })
             }
             ShardRow::Replies(row) if is_in(row.txn.first) => state.replies.import(&row),
             ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return foreign,
@@ -243,19 +253,20 @@ impl Importing {
         &self,
         state: &mut LedgerState,
         rows_are_valid: bool,
-        outputs: &mut Vec<Output>,
-    ) -> Option<Box<Importing>> {
-        let Piece { stream, history, seal, .. } = &self.piece;
+        outputs: &mut Vec<ApplyOutput>,
+    ) -> Option<Box<PieceImport>> {
+        let MovePiece { stream, history, seal, .. } = &self.piece;
         let id = stream.id;
-        let is_of_accounts = stream.id.is_of_accounts();
-        let mut arrival = state.moves.arrivals.remove(&lane(id)).expect("a piece is imported into a copy");
+        let is_of_accounts = stream.id.is_account_move();
+        let mut arrival = state.moves.arrivals.remove(&arrival_key(id)).expect("a piece is imported into a copy");
         let Arrival { progress, copy, .. } = &mut arrival;
-        let differs = |seal: &Seal| planted!(Bug::UnequalCopyAccepted => false, else copy.summary() != seal.summary);
-        progress.refusal = if is_of_accounts { refusal(state, copy) } else { None };
+        let differs =
+            |seal: &MoveSeal| planted!(Bug::UnequalCopyAccepted => false, else copy.summary() != seal.summary);
+        progress.refusal = if is_of_accounts { find_host_refusal(state, copy) } else { None };
         // If an account is here already, the move was cancelled long ago.
         let is_possible = |copy: &ShardCopy| {
             if is_of_accounts {
-                tenants::may_admit(&state.shards, copy)
+                moved_accounts::may_attach(&state.shards, copy)
             } else {
                 copy.hosts().iter().all(|(moved_account, _)| state.shards.locate(*moved_account).is_none())
             }
@@ -267,14 +278,17 @@ impl Importing {
             Some(seal) if differs(seal) => CopyState::Differs,
             Some(_) if progress.refusal.is_some() || !is_possible(copy) => CopyState::Partial,
             // The shard and this group may both have grown since the offer.
-            Some(_) if !has_room(state, needed(id, copy)) || !state.shards.has_room_for(copy.ledgers()) => {
+            Some(_)
+                if !has_capacity(state, required_capacity(id, copy))
+                    || !state.shards.has_capacity_for(copy.ledgers()) =>
+            {
                 CopyState::NoRoom
             }
             // A restore must not fail for a limit that each of the old groups has kept.
-            Some(seal) if id.source != GroupId::NONE && !state.admission.fences.has_room_for(&seal.fences) => {
+            Some(seal) if id.source != GroupId::NONE && !state.admission.fences.has_capacity_for(&seal.fences) => {
                 CopyState::NoRoom
             }
-            Some(seal) if seal.date > state.clock.date + DATES_WITHIN => CopyState::DatesDiffer,
+            Some(seal) if seal.date > state.clock.date + MAX_DATE_SKEW => CopyState::DatesDiffer,
             Some(_) => CopyState::Complete,
         };
 
@@ -284,18 +298,18 @@ impl Importing {
                 state.shards.add_ledger(ledger);
             }
             if let Some(seal) = seal {
-                take_fences(state, seal);
+                adopt_fences(state, seal);
             }
         }
 
         progress.pieces += 1;
         progress.history = *history;
         let progress = *progress;
-        state.moves.arrivals.insert(lane(id), arrival);
-        outputs.push(output(MoveOutput::Progress(progress)));
+        state.moves.arrivals.insert(arrival_key(id), arrival);
+        outputs.push(mover_output(MoveOutput::Progress(progress)));
         planted!(
             Bug::ServesUndecided => if progress.state == CopyState::Complete {
-                arrive(state, id, Moment::default(), Term(0))
+                activate_copy(state, id, Moment::default(), ShardGeneration(0))
             },
             else {}
         );
@@ -305,9 +319,9 @@ impl Importing {
 
 /// Adopts the source's fences. This group may have had no shard when they were set, and would otherwise admit transfers
 /// into a closed period. They remain if the move is cancelled, which is harmless because a manager has requested them.
-fn take_fences(state: &mut LedgerState, seal: &Seal) {
+fn adopt_fences(state: &mut LedgerState, seal: &MoveSeal) {
     if planted!(Bug::FencesStay => false, else true) {
-        let fences = seal.fences.iter().map(|fence| Fence { before: fence.before.min(seal.date), ..*fence });
+        let fences = seal.fences.iter().map(|fence| PeriodFence { before: fence.before.min(seal.date), ..*fence });
         for fence in fences {
             state.admission.fences.raise(fence);
         }
@@ -318,24 +332,28 @@ fn take_fences(state: &mut LedgerState, seal: &Seal) {
 /// source would forget a move whose data is missing.
 pub(super) fn end(
     state: &mut LedgerState,
-    MoveEnd { id, committed, term: generation }: MoveEnd,
-    outputs: &mut Vec<Output>,
+    MoveEnd { id, committed, generation }: MoveEnd,
+    outputs: &mut Vec<ApplyOutput>,
 ) {
     let known = state.shards.map().ownership(id.shard);
-    if known.is_none() && !id.is_of_accounts() {
+    if known.is_none() && !id.is_account_move() {
         return;
     }
-    let arrival = state.moves.arrivals.get(&lane(id));
+    let arrival = state.moves.arrivals.get(&arrival_key(id));
     let copy = arrival.map(|arrival| (arrival.progress.stream.id, arrival.progress.state));
-    let is_possible =
-        || !id.is_of_accounts() || arrival.is_some_and(|incoming| tenants::may_admit(&state.shards, &incoming.copy));
+    let is_possible = || {
+        !id.is_account_move()
+            || arrival.is_some_and(|incoming| moved_accounts::may_attach(&state.shards, &incoming.copy))
+    };
     match committed {
-        Some(at) if copy == Some((id, CopyState::Complete)) && is_possible() => arrive(state, id, at, generation),
+        Some(at) if copy == Some((id, CopyState::Complete)) && is_possible() => {
+            activate_copy(state, id, at, generation)
+        }
         // A repeated commit. Only this group's own moves advance a generation in its map, so the shard has arrived
         // before.
-        Some(_) if known.is_some_and(|known| known.term > id.term) || state.moves.ended.contains(&id) => {}
+        Some(_) if known.is_some_and(|known| known.generation > id.generation) || state.moves.ended.contains(&id) => {}
         Some(_) => return,
-        None if id.is_of_accounts() => {
+        None if id.is_account_move() => {
             state.moves.drop_copy(id);
             state.moves.ended.insert(id);
         }
@@ -347,19 +365,19 @@ pub(super) fn end(
             *last = id.max(*last);
         }
     }
-    outputs.push(output(MoveOutput::Ended(id)));
+    outputs.push(mover_output(MoveOutput::Ended(id)));
 }
 
 /// Makes a complete copy serve. For a move of accounts, `source_generation` is the greatest generation of the shards
 /// that they have left.
-fn arrive(state: &mut LedgerState, id: MoveId, at: Moment, source_generation: Term) {
-    let arrival = state.moves.arrivals.remove(&lane(id)).expect("only a copy becomes a shard");
+fn activate_copy(state: &mut LedgerState, id: MoveId, at: Moment, source_generation: ShardGeneration) {
+    let arrival = state.moves.arrivals.remove(&arrival_key(id)).expect("only a copy becomes a shard");
     assert_eq!(arrival.progress.state, CopyState::Complete, "only a complete copy becomes a shard");
-    if id.is_of_accounts() {
-        tenants::admit(&mut state.shards, id, &arrival.copy, source_generation, state.clock.applied);
+    if id.is_account_move() {
+        moved_accounts::attach(&mut state.shards, id, &arrival.copy, source_generation, state.clock.applied);
         state.moves.ended.insert(id);
     } else {
-        moves::put(&mut state.shards, arrival.copy, Term(id.term.0 + 1));
+        moves::attach(&mut state.shards, arrival.copy, ShardGeneration(id.generation.0 + 1));
         state.moves.cancelled.remove(&id.shard);
     }
 
@@ -370,6 +388,6 @@ fn arrive(state: &mut LedgerState, id: MoveId, at: Moment, source_generation: Te
         else at.timestamp
     );
     // Changes after the arrival must sort after the move, and so after all changes at the source.
-    state.clock.raise(timestamp);
+    state.clock.observe(timestamp);
     state.clock.moved = state.clock.last;
 }

@@ -4,9 +4,9 @@
 //! account are ordered so that each of them obeys its rule: money arrives before it leaves.
 
 use crate::ids::{TransferId, TxnId};
-use crate::ledger::history::balances::{AccountTotals, BalanceChange, BalanceRow, Cause};
-use crate::ledger::shards::post::Posting;
-use crate::ledger::shards::scope::Scope;
+use crate::ledger::history::balances::{AccountTotals, BalanceCause, BalanceChange, BalanceRow};
+use crate::ledger::shards::post::LocalPosting;
+use crate::ledger::shards::scope::ShardScope;
 use crate::ledger::shards::{AccountRef, Shards};
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
@@ -14,7 +14,7 @@ use crate::model::{Account, BalancesAt, Flags, PendingRef, Transfer};
 
 /// The changes of one operation or transaction to accounts that store their balances.
 #[derive(Default)]
-pub(super) struct Legs {
+pub(super) struct BalanceLegs {
     legs: Vec<Leg>,
     /// `None` for a separate transfer.
     transaction: Option<TxnId>,
@@ -24,20 +24,20 @@ struct Leg {
     place: AccountRef,
     transfer: TransferId,
     change: BalanceChange,
-    cause: Cause,
+    cause: BalanceCause,
     /// Whether the account's rule limits this side. Without a rule, debits count as limited.
     is_limited: bool,
 }
 
-impl Legs {
+impl BalanceLegs {
     /// An empty list for the changes of a transaction.
-    pub(super) fn within(transaction: TxnId) -> Legs {
-        Legs { legs: Vec::new(), transaction: Some(transaction) }
+    pub(super) fn for_transaction(transaction: TxnId) -> BalanceLegs {
+        BalanceLegs { legs: Vec::new(), transaction: Some(transaction) }
     }
 
     /// Adds a change of both sides of a transfer, as far as they are in the scope.
-    fn add(&mut self, scope: Scope<'_>, transfer: &Transfer, amounts: [u128; 3]) {
-        self.add_at(scope.shards, scope.places(transfer.debit, transfer.credit), transfer, amounts);
+    fn add(&mut self, scope: ShardScope<'_>, transfer: &Transfer, amounts: [u128; 3]) {
+        self.add_at(scope.shards, scope.account_refs(transfer.debit, transfer.credit), transfer, amounts);
     }
 
     fn add_at(
@@ -51,23 +51,23 @@ impl Legs {
             let Some(place) = place.filter(|place| shards.row(*place).flags.has(Flags::HISTORY)) else { continue };
             let is_limited = is_debit != shards.row(place).flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
             let change = BalanceChange { is_debit, reserved, released, posted };
-            let cause = Cause::of(transfer, is_debit, self.transaction);
+            let cause = BalanceCause::of(transfer, is_debit, self.transaction);
             self.legs.push(Leg { place, transfer: transfer.id, change, cause, is_limited });
         }
     }
 
     /// Adds a transfer that is posted at once.
-    pub(super) fn posting(&mut self, shards: &Shards, Posting { transfer, debit, credit, .. }: &Posting) {
+    pub(super) fn posting(&mut self, shards: &Shards, LocalPosting { transfer, debit, credit, .. }: &LocalPosting) {
         self.add_at(shards, (*debit, *credit), transfer, [0, 0, transfer.amount]);
     }
 
     /// Adds a reservation.
-    pub(super) fn reserve(&mut self, scope: Scope<'_>, transfer: &Transfer) {
+    pub(super) fn reserve(&mut self, scope: ShardScope<'_>, transfer: &Transfer) {
         self.add(scope, transfer, [transfer.amount, 0, 0]);
     }
 
     /// Adds the end of a pending transfer, with the transfer that is posted instead, if any.
-    pub(super) fn end(&mut self, scope: Scope<'_>, named: PendingRef, posted: Option<&Transfer>) {
+    pub(super) fn end(&mut self, scope: ShardScope<'_>, named: PendingRef, posted: Option<&Transfer>) {
         let Some(row) = scope.pending(named) else { return };
         let reserved = &row.pending.transfer;
         self.add(scope, posted.unwrap_or(reserved), [0, reserved.amount, posted.map_or(0, |posted| posted.amount)]);
@@ -92,7 +92,7 @@ impl Legs {
             for Leg { transfer, change, cause, .. } in legs {
                 totals = totals.with(change);
                 let after = totals.in_row(BalancesAt { transfer: *transfer, ..last });
-                state.history.push_balances(BalanceRow { after, change: *change, cause: *cause, stay: 0, lead });
+                state.history.push_balances(BalanceRow { after, change: *change, cause: *cause, period: 0, lead });
             }
             assert_eq!(totals, AccountTotals::of(&last), "an account's rows add up to its totals");
         }

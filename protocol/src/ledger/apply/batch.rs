@@ -2,22 +2,22 @@
 
 use bytes::Bytes;
 
-use super::decoded::{Decoded, Position};
-use super::room;
-use super::transfer::{AHEAD, Submitted};
+use super::capacity;
+use super::decoded::{CommandEnd, DecodedTransaction};
+use super::transfer::{LOOKAHEAD, SubmitResult};
 use super::{execute, prefetch};
 use crate::ids::{CommandRef, Session, TransferId, TxnId};
-use crate::ledger::access::Access;
+use crate::ledger::access::AccessCheck;
 use crate::ledger::admission::budget::STEPS_PER_USER;
 use crate::ledger::admission::queue::Requester;
-use crate::ledger::apply::entry::client;
-use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::moves::Closing;
+use crate::ledger::apply::entry::client_output;
+use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::shards::moves::MoveRestriction;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Author;
-use crate::message::client::{TransactionDone, TransactionItem, Why};
+use crate::message::client::{RefusalReason, TransactionDone, TransactionItem};
 use crate::message::command::{ClientCommand, CommandKind};
-use crate::message::output::{CommandResult, Output};
+use crate::message::output::{ApplyOutput, CommandResult};
 use crate::model::{
     BATCH_LIMIT, CreateResult, ItemResult, NewAccount, Operation, Outcome, Reply, Transfer, TransferResult,
 };
@@ -29,9 +29,9 @@ const DECODE_STEP: usize = 4;
 
 /// Buffers that each batch of transfers passes on to the next.
 #[derive(Clone, Default)]
-pub(crate) struct Buffers {
+pub(crate) struct BatchBuffers {
     items: Vec<(Transfer, u128)>,
-    places: Vec<[Lookup; 2]>,
+    places: Vec<[AccountLookup; 2]>,
 }
 
 /// The transfers of one command.
@@ -44,13 +44,13 @@ pub(crate) struct TransferBatch {
     deadline: LogTime,
     /// Whether results are streamed to the client, which then has to know which transfers are waiting.
     at_once: bool,
-    body: Body<(Transfer, u128)>,
+    body: BatchBody<(Transfer, u128)>,
     next: usize,
     /// The number of transfers looked up so far.
     looked_up: usize,
-    /// The accounts of the next transfers, up to [`AHEAD`]. Valid during the whole batch, because no account is created
-    /// meanwhile.
-    places: Vec<[Lookup; 2]>,
+    /// The accounts of the next transfers, up to [`LOOKAHEAD`]. Valid during the whole batch, because no account is
+    /// created meanwhile.
+    places: Vec<[AccountLookup; 2]>,
     items: Vec<ItemResult>,
     waiting: u32,
 }
@@ -62,9 +62,9 @@ impl TransferBatch {
         command: &ClientCommand,
         by: Author,
         deadline: LogTime,
-        scratch: Buffers,
+        scratch: BatchBuffers,
     ) -> Option<Box<TransferBatch>> {
-        let Buffers { mut items, places } = scratch;
+        let BatchBuffers { mut items, places } = scratch;
         items.clear();
         Some(Box::new(TransferBatch {
             command: place,
@@ -73,7 +73,7 @@ impl TransferBatch {
             sequence: command.sequence,
             deadline,
             at_once: command.kind == CommandKind::TransfersAtOnce,
-            body: Body::open(command, items)?,
+            body: BatchBody::open(command, items)?,
             next: 0,
             looked_up: 0,
             places,
@@ -85,7 +85,7 @@ impl TransferBatch {
 
 /// The size of a batch's replies beyond which its remaining transactions must be retried. It leaves space in the
 /// response for one more transaction's replies of any size.
-const YIELDS: usize = 512 * 1024;
+const REPLY_BYTES_LIMIT: usize = 512 * 1024;
 
 /// The transactions of one command.
 #[derive(Clone)]
@@ -95,11 +95,11 @@ pub(crate) struct TransactionBatch {
     session: Option<Session>,
     sequence: u64,
     deadline: LogTime,
-    body: Body<Decoded>,
-    end: Position,
+    body: BatchBody<DecodedTransaction>,
+    end: CommandEnd,
     next: usize,
     /// The number of transactions whose pages of the history were prefetched.
-    foreseen: usize,
+    prefetched: usize,
     /// The steps of the operations that are decoded.
     steps: usize,
     items: Vec<TransactionItem>,
@@ -110,7 +110,7 @@ pub(crate) struct TransactionBatch {
 impl TransactionBatch {
     /// Reads the head of the body; returns `None` if it is malformed.
     pub(super) fn open(
-        (place, end): (CommandRef, Position),
+        (place, end): (CommandRef, CommandEnd),
         command: &ClientCommand,
         by: Author,
         deadline: LogTime,
@@ -121,10 +121,10 @@ impl TransactionBatch {
             session: command.session,
             sequence: command.sequence,
             deadline,
-            body: Body::open(command, Vec::new())?,
+            body: BatchBody::open(command, Vec::new())?,
             end,
             next: 0,
-            foreseen: 0,
+            prefetched: 0,
             steps: 0,
             items: Vec::new(),
             bytes: 0,
@@ -132,7 +132,7 @@ impl TransactionBatch {
     }
 
     /// Records the result of the next transaction. A plain commit is the default, and is left out of the response.
-    fn ended(&mut self, result: TransactionDone) {
+    fn push_result(&mut self, result: TransactionDone) {
         let plain = |reply: &Reply| matches!(reply, Reply::Done(_));
         let replies = result.replies.as_deref().unwrap_or_default();
         let committed = result.result == TransferResult::Done(Outcome::Committed);
@@ -151,7 +151,7 @@ pub(crate) struct AccountBatch {
     by: Author,
     session: Session,
     sequence: u64,
-    body: Body<NewAccount>,
+    body: BatchBody<NewAccount>,
     next: usize,
     results: Vec<CreateResult>,
 }
@@ -169,7 +169,7 @@ impl AccountBatch {
             by,
             session,
             sequence: command.sequence,
-            body: Body::open(command, Vec::new())?,
+            body: BatchBody::open(command, Vec::new())?,
             next: 0,
             results: Vec::new(),
         }))
@@ -178,16 +178,16 @@ impl AccountBatch {
 
 /// The body of a batch. It is decoded in steps, completely before any of it is applied.
 #[derive(Clone)]
-struct Body<T> {
+struct BatchBody<T> {
     bytes: Bytes,
-    at: usize,
-    left: usize,
+    offset: usize,
+    remaining: usize,
     items: Vec<T>,
 }
 
-impl<T> Body<T> {
+impl<T> BatchBody<T> {
     /// Checks that the number of items matches the envelope and is within the limit.
-    fn open(command: &ClientCommand, mut items: Vec<T>) -> Option<Body<T>> {
+    fn open(command: &ClientCommand, mut items: Vec<T>) -> Option<BatchBody<T>> {
         let mut reader = Reader::new(&command.body);
         let count = reader.array_len().ok()?;
         let left = count as usize;
@@ -196,27 +196,32 @@ impl<T> Body<T> {
             return None;
         }
         items.reserve(left);
-        Some(Body { bytes: command.body.clone(), at: command.body.len() - reader.remaining(), left, items })
+        Some(BatchBody {
+            bytes: command.body.clone(),
+            offset: command.body.len() - reader.remaining(),
+            remaining: left,
+            items,
+        })
     }
 
     /// Decodes some items; returns whether all are decoded.
     fn step(&mut self, item: impl Fn(&mut Reader<'_>, &[u8]) -> Result<T, DecodeError>) -> Result<bool, DecodeError> {
-        let rest = &self.bytes[self.at..];
+        let rest = &self.bytes[self.offset..];
         let mut reader = Reader::new(rest);
-        for _ in 0..self.left.min(DECODE_STEP) {
+        for _ in 0..self.remaining.min(DECODE_STEP) {
             let from = &rest[rest.len() - reader.remaining()..];
             self.items.push(item(&mut reader, from)?);
-            self.left -= 1;
+            self.remaining -= 1;
         }
-        self.at = self.bytes.len() - reader.remaining();
-        if self.left > 0 {
+        self.offset = self.bytes.len() - reader.remaining();
+        if self.remaining > 0 {
             return Ok(false);
         }
         reader.finish().map(|()| true)
     }
 
-    fn is_open(&self) -> bool {
-        self.left > 0 || self.at < self.bytes.len()
+    fn has_undecoded(&self) -> bool {
+        self.remaining > 0 || self.offset < self.bytes.len()
     }
 }
 
@@ -232,17 +237,17 @@ fn account_item(reader: &mut Reader<'_>, _from: &[u8]) -> Result<NewAccount, Dec
 
 impl LedgerState {
     /// Performs the next step of a batch of transfers; returns `None` after the last.
-    pub(crate) fn go_on_transfers(
+    pub(crate) fn step_transfers(
         &mut self,
         mut batch: Box<TransferBatch>,
-        buffers: &mut Buffers,
-        outputs: &mut Vec<Output>,
+        buffers: &mut BatchBuffers,
+        outputs: &mut Vec<ApplyOutput>,
     ) -> Option<Box<TransferBatch>> {
         // Decode the whole body first, so that a malformed batch has no effect.
-        if batch.body.is_open() {
+        if batch.body.has_undecoded() {
             match batch.body.step(transfer_item) {
                 Err(_) => {
-                    outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
+                    outputs.push(client_output(batch.command, CommandResult::Refused(RefusalReason::Malformed)));
                     return None;
                 }
                 Ok(false) => return Some(batch),
@@ -254,10 +259,10 @@ impl LedgerState {
 
         // Look up the next few transfers together, and pause if that needs pages from disk.
         if batch.next == batch.looked_up {
-            self.history.forget_pages();
+            self.history.unpin_pages();
             let ahead = &batch.body.items[batch.next..];
             batch.places.clear();
-            self.look_up(&ahead[..ahead.len().min(AHEAD)], &mut batch.places);
+            self.look_up(&ahead[..ahead.len().min(LOOKAHEAD)], &mut batch.places);
             batch.looked_up += batch.places.len();
             if self.history.lacks_pages() {
                 return Some(batch);
@@ -267,17 +272,17 @@ impl LedgerState {
         // Apply one transfer. A commit is the default result, and is left out of the response.
         if let Some((transfer, checksum)) = batch.body.items.get(batch.next) {
             let index = batch.next as u32;
-            let places = batch.places[batch.next % AHEAD];
-            let requester = Requester { command: batch.command, index, alone: false, session: batch.session };
-            match self.submit(transfer, *checksum, places, requester, &batch.by, batch.deadline) {
-                Submitted::Committed => {}
-                Submitted::Waits => {
+            let places = batch.places[batch.next % LOOKAHEAD];
+            let requester = Requester { command: batch.command, index, is_unbatched: false, session: batch.session };
+            match self.submit_transfer(transfer, *checksum, places, requester, &batch.by, batch.deadline) {
+                SubmitResult::Committed => {}
+                SubmitResult::Waiting => {
                     batch.waiting += 1;
                     if batch.at_once {
                         batch.items.push(ItemResult { index, result: TransferResult::Waiting, replayed: false });
                     }
                 }
-                Submitted::Known { result, replayed } => batch.items.push(ItemResult { index, result, replayed }),
+                SubmitResult::Finished { result, replayed } => batch.items.push(ItemResult { index, result, replayed }),
             }
             batch.next += 1;
         }
@@ -288,47 +293,47 @@ impl LedgerState {
         if let Some(session) = batch.session {
             self.sessions.touch(session, batch.sequence, self.clock.time);
         }
-        *buffers = Buffers { items: batch.body.items, places: batch.places };
+        *buffers = BatchBuffers { items: batch.body.items, places: batch.places };
         let result = CommandResult::Transfers { items: batch.items, waiting: batch.waiting };
-        outputs.push(client(batch.command, result));
+        outputs.push(client_output(batch.command, result));
         None
     }
 
     /// Performs the next step of a batch of transactions; returns `None` after the last.
-    pub(crate) fn go_on_transactions(
+    pub(crate) fn step_transactions(
         &mut self,
         mut batch: Box<TransactionBatch>,
-        outputs: &mut Vec<Output>,
+        outputs: &mut Vec<ApplyOutput>,
     ) -> Option<Box<TransactionBatch>> {
         // Decode first, but stop at the user's budget: the rest could not run in this entry anyway.
-        if batch.body.is_open() && (batch.steps < STEPS_PER_USER || batch.body.left == 0) {
+        if batch.body.has_undecoded() && (batch.steps < STEPS_PER_USER || batch.body.remaining == 0) {
             let decoded = batch.body.items.len();
             let end = &batch.end;
             if batch.body.step(|reader, from| end.transaction(reader, from)).is_err() {
-                outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
+                outputs.push(client_output(batch.command, CommandResult::Refused(RefusalReason::Malformed)));
                 return None;
             }
             let steps = batch.body.items[decoded..].iter().map(|item| item.transaction.steps()).sum();
             batch.steps += steps;
-            self.admission.budget.owe(steps);
+            self.admission.budget.add_debt(steps);
             return Some(batch);
         }
 
         // Prefetch for the next few transactions, and pause if that needs pages from disk.
-        if batch.next == batch.foreseen {
-            self.history.forget_pages();
+        if batch.next == batch.prefetched {
+            self.history.unpin_pages();
             let mut operations = 0;
-            while let Some(upcoming) = batch.body.items.get(batch.foreseen).filter(|_| operations < AHEAD) {
+            while let Some(upcoming) = batch.body.items.get(batch.prefetched).filter(|_| operations < LOOKAHEAD) {
                 operations += upcoming.transaction.operations.len().max(1);
-                batch.foreseen += 1;
+                batch.prefetched += 1;
             }
-            let next = batch.body.items.get(batch.next..batch.foreseen).unwrap_or_default();
+            let next = batch.body.items.get(batch.next..batch.prefetched).unwrap_or_default();
             if next.len() > 2 {
-                let mut ahead = prefetch::Ahead::default();
+                let mut ahead = prefetch::CacheWarmer::default();
                 for upcoming in next.iter() {
                     ahead.add(upcoming.transaction.txn(self.shards.map()), Some(&upcoming.transaction));
                 }
-                ahead.fetch(self);
+                ahead.warm(self);
             }
             for upcoming in next.iter() {
                 prefetch::transaction(&mut self.history, &self.shards, &upcoming.transaction);
@@ -340,37 +345,41 @@ impl LedgerState {
 
         // Apply one transaction. Those that were not decoded must be retried.
         if let Some(decoded) = batch.body.items.get(batch.next) {
-            let requester =
-                Requester { command: batch.command, index: batch.next as u32, alone: false, session: batch.session };
+            let requester = Requester {
+                command: batch.command,
+                index: batch.next as u32,
+                is_unbatched: false,
+                session: batch.session,
+            };
             let result = match batch.bytes {
-                0..=YIELDS => self.transact(decoded, requester, &batch.by, batch.deadline),
+                0..=REPLY_BYTES_LIMIT => self.submit_transaction(decoded, requester, &batch.by, batch.deadline),
                 _ => Some(TransferResult::Retry.into()),
             };
-            batch.ended(result.unwrap_or(TransferResult::Waiting.into()));
-        } else if batch.body.left > 0 {
-            batch.ended(TransferResult::Retry.into());
+            batch.push_result(result.unwrap_or(TransferResult::Waiting.into()));
+        } else if batch.body.remaining > 0 {
+            batch.push_result(TransferResult::Retry.into());
         }
-        if batch.next < batch.body.items.len() + batch.body.left {
+        if batch.next < batch.body.items.len() + batch.body.remaining {
             return Some(batch);
         }
 
         if let Some(session) = batch.session {
             self.sessions.touch(session, batch.sequence, self.clock.time);
         }
-        outputs.push(client(batch.command, CommandResult::Transactions(batch.items)));
+        outputs.push(client_output(batch.command, CommandResult::Transactions(batch.items)));
         None
     }
 
     /// Performs the next step of a batch of new accounts; returns `None` after the last.
-    pub(crate) fn go_on_accounts(
+    pub(crate) fn step_accounts(
         &mut self,
         mut batch: Box<AccountBatch>,
-        outputs: &mut Vec<Output>,
+        outputs: &mut Vec<ApplyOutput>,
     ) -> Option<Box<AccountBatch>> {
-        if batch.body.is_open() {
+        if batch.body.has_undecoded() {
             return match batch.body.step(account_item) {
                 Err(_) => {
-                    outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
+                    outputs.push(client_output(batch.command, CommandResult::Refused(RefusalReason::Malformed)));
                     None
                 }
                 Ok(_) => Some(batch),
@@ -378,12 +387,12 @@ impl LedgerState {
         }
 
         let must_wait = |new: &NewAccount| {
-            self.is_being_created(new.id) || self.shards.closing_at([new.id]) == Some(Closing::Frozen)
+            self.is_being_created(new.id) || self.shards.account_restriction([new.id]) == Some(MoveRestriction::Frozen)
         };
         if batch.next == 0 && batch.body.items.iter().any(must_wait) {
             // A transaction in doubt creates the account, or its shard is frozen. Both end soon, so the client should
             // retry.
-            outputs.push(client(batch.command, CommandResult::Refused(Why::Overloaded)));
+            outputs.push(client_output(batch.command, CommandResult::Refused(RefusalReason::Overloaded)));
             return None;
         }
 
@@ -397,30 +406,30 @@ impl LedgerState {
 
         // Keep the results, so that a retry gets `Created` again instead of `Exists`.
         self.sessions.touch(batch.session, batch.sequence, self.clock.time);
-        self.sessions.answer(batch.session, batch.sequence, batch.results.clone());
-        outputs.push(client(batch.command, CommandResult::Created(batch.results)));
+        self.sessions.store_response(batch.session, batch.sequence, batch.results.clone());
+        outputs.push(client_output(batch.command, CommandResult::Created(batch.results)));
         None
     }
 
     fn create(&mut self, new: NewAccount, by: &Author) -> CreateResult {
-        if Access::part(self, &by.grant).operations(&[Operation::Create(new)]).is_err() {
+        if AccessCheck::cross_group(self, &by.grant).operations(&[Operation::Create(new)]).is_err() {
             return CreateResult::Denied;
         }
         if self.shards.is_reserved(new.id) || new.id.needs_label() {
             return CreateResult::Moved;
         }
         match self.shards.lookup(new.id) {
-            Lookup::Remote | Lookup::Unowned => CreateResult::Moved,
-            Lookup::NotFound if room::check_accounts(self, &[new.ledger], Some(&by.grant)).is_err() => {
+            AccountLookup::Remote | AccountLookup::Unowned => CreateResult::Moved,
+            AccountLookup::NotFound if capacity::check_accounts(self, &[new.ledger], Some(&by.grant)).is_err() => {
                 CreateResult::Limit
             }
-            Lookup::NotFound => {
+            AccountLookup::NotFound => {
                 let stamp = self.clock.stamp(by.number, TxnId { id: TransferId(0), first: new.id });
                 execute::create(self, new, None, stamp);
                 CreateResult::Created
             }
-            Lookup::Local(place) => {
-                let same = new.is(&self.shards.scope(None).account(place));
+            AccountLookup::Local(place) => {
+                let same = new.matches(&self.shards.scope(None).account(place));
                 if same { CreateResult::Exists } else { CreateResult::ExistsDifferent }
             }
         }

@@ -21,51 +21,53 @@
 use std::sync::Arc;
 
 use crate::ids::{Attempt, TxnId};
-use crate::ledger::access::{Access, Barred};
-use crate::ledger::admission::Fit;
+use crate::ledger::access::{AccessCheck, AccessError};
+use crate::ledger::admission::Admissibility;
 use crate::ledger::admission::lock_set::LockSet;
-use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
+use crate::ledger::admission::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
 use crate::ledger::admission::queue::QueuedKind;
 use crate::ledger::apply::needs::LockSetBuilder;
-use crate::ledger::apply::transfer::{OperationError, alone, stop_waiting};
-use crate::ledger::apply::{names, room};
-use crate::ledger::commit::table::{self, BeginRow, CancelRow, DecideRow, HeldAttempt, PrepareRow, Record, ResolveRow};
-use crate::ledger::commit::{Claim, CoordinatorRecord, Participation};
-use crate::ledger::history::footprint::Footprint;
-use crate::ledger::history::outcomes::Known;
-use crate::ledger::shards::Shards;
-use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::evaluate::{
-    Evaluation, evaluate_new, evaluate_prepared, has_values_for, key_growth, replies_of, replies_to, swapped_of,
+use crate::ledger::apply::transfer::{OperationError, standalone_posting, stop_waiting};
+use crate::ledger::apply::{capacity, names};
+use crate::ledger::commit::table::{
+    self, BeginRow, CancelRow, DecideRow, HeldAttempt, PrepareRow, RecordState, ResolveRow,
 };
-use crate::ledger::shards::moves::{self, Closing};
+use crate::ledger::commit::{CapacityClaim, CoordinatorRecord, Participation};
+use crate::ledger::history::footprint::Footprint;
+use crate::ledger::history::outcomes::PriorOutcome;
+use crate::ledger::shards::Shards;
+use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::shards::evaluate::{
+    Evaluation, evaluate_new, evaluate_prepared, has_values_for, key_growth, merge_replies, swap_replies, vote_replies,
+};
+use crate::ledger::shards::moves::{self, MoveRestriction};
 use crate::ledger::shards::reserve::check_action;
 use crate::ledger::shards::scope::has_share;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Stamp, UserNumber};
-use crate::message::client::{TransactionDone, Why};
+use crate::message::client::{RefusalReason, TransactionDone};
 use crate::message::command::{Begin, Cancel, Decide, Prepare, Resolve, Verdict};
-use crate::message::output::{CommandResult, Coordinated, Output, TxnOutput};
+use crate::message::output::{ApplyOutput, CommandResult, CoordinatedTxn, TxnOutput};
 use crate::message::txn::VoteKind;
 use crate::model::{
     Action, ContentDigest, Grant, NewAccount, OperationReply, Outcome, Reason, Reply, Transaction, TransferResult,
     UserRole,
 };
-use crate::placement::guests::Hosts;
+use crate::placement::account_locations::AccountLocator;
 use crate::planted::{Bug, planted};
 use crate::time::{LogTime, Moment};
 
 /// The vote on a transaction whose needs here could not be determined.
-fn refusal(error: &OperationError) -> VoteKind {
+fn vote_for_error(error: &OperationError) -> VoteKind {
     match error {
-        OperationError::Never(rejection) => VoteKind::No(*rejection),
+        OperationError::Rejected(rejection) => VoteKind::No(*rejection),
         OperationError::Moved => VoteKind::Moved,
         OperationError::Busy => VoteKind::Expired,
     }
 }
 
 /// Whether this group may coordinate a `Begin`. Shards and accounts may have moved since it was proposed.
-fn is_sound(shards: &Shards, Begin { txn, attempt, participants, .. }: &Begin, action: &Action) -> bool {
+fn may_coordinate(shards: &Shards, Begin { txn, attempt, participants, .. }: &Begin, action: &Action) -> bool {
     let map = shards.map();
     let home = shards.group();
     let named = participants.share(home).relocated.shard_of(map, txn.first);
@@ -73,88 +75,88 @@ fn is_sound(shards: &Shards, Begin { txn, attempt, participants, .. }: &Begin, a
     attempt.home == home
             // The first account is still here, at the attempt's generation. Attempts from different homes are ordered
             // by generation, because their ballots cannot be compared.
-            && named.filter(|_| named == shards.locate(txn.first)).and_then(|shard| moves::term(shards, shard))
-                == Some(attempt.term)
+            && named.filter(|_| named == shards.locate(txn.first)).and_then(|shard| moves::generation_of(shards, shard))
+                == Some(attempt.generation)
             && action.txn(map) == *txn
             // Every shard that the action uses has a participant, or some of its data would not be locked.
             && participants.are_complete(home, action, map)
             // New transactions must not keep a shard from draining.
-            && moves::closing_for(shards, participants.share(home), action).is_none()
+            && moves::attempt_restriction(shards, participants.share(home), action).is_none()
 }
 
 /// Whether an operation that this group decides is in progress under the id. No correct peer can be deciding the id at
 /// the same time.
-fn decides_now(state: &LedgerState, txn: TxnId) -> bool {
-    state.commits.is_live(txn) || state.admission.queue().named(txn).is_some()
+fn is_deciding(state: &LedgerState, txn: TxnId) -> bool {
+    state.commits.is_undecided(txn) || state.admission.queue().position_of(txn).is_some()
 }
 
 impl LedgerState {
     /// Outputs a vote of this group. If it is the coordinator, also stores the vote in its record, because a new leader
     /// has no other source for it.
-    fn voted(&mut self, txn: TxnId, attempt: Attempt, vote: VoteKind) -> Output {
+    fn cast_vote(&mut self, txn: TxnId, attempt: Attempt, vote: VoteKind) -> ApplyOutput {
         if attempt.home == self.shards.group() {
             self.commits.keep_own_vote(txn, vote);
         }
         let prepared = self.commits.held(txn).filter(|_| vote == VoteKind::Yes);
-        let values = prepared.map(|held| replies_to(held.scope(&self.shards), &held.action)).unwrap_or_default();
+        let values = prepared.map(|held| vote_replies(held.scope(&self.shards), &held.action)).unwrap_or_default();
         // A repeated yes reports its original moment, which is the one that holds back the watermark.
-        let at = prepared.map_or_else(|| self.clock.fresh(), |held| held.since);
-        Output::Txn(TxnOutput::Voted { txn, attempt, vote, counter: self.clock.ages, at, values })
+        let at = prepared.map_or_else(|| self.clock.tick(), |held| held.since);
+        ApplyOutput::Txn(TxnOutput::Voted { txn, attempt, vote, counter: self.clock.ages, at, values })
     }
 
     /// Coordinator: begins a transaction. `action` is `None` if it is malformed.
-    pub(crate) fn begin_transaction(&mut self, begin: Begin, action: Option<Action>, outputs: &mut Vec<Output>) {
+    pub(crate) fn begin_transaction(&mut self, begin: Begin, action: Option<Action>, outputs: &mut Vec<ApplyOutput>) {
         let Begin { txn, attempt, .. } = begin;
-        let Some(action) = action else { return outputs.push(Output::Txn(TxnOutput::Void { txn, attempt })) };
-        self.clock.raise_ages(begin.age.counter);
+        let Some(action) = action else { return outputs.push(ApplyOutput::Txn(TxnOutput::Void { txn, attempt })) };
+        self.clock.observe_age(begin.age.counter);
 
         // Summarise the state of the id, and look it up in the decision table.
         let digest = begin.action.digest();
-        let known = self.view().known(txn, digest);
+        let known = self.view().prior_outcome(txn, digest);
         let record = self.commits.compare_record(txn, attempt);
-        let live = matches!(record, Record::Live | Record::LiveOther);
+        let live = matches!(record, RecordState::Live | RecordState::LiveOther);
         let other = self.commits.held(txn).is_some() || self.commits.is_nested(txn);
-        let bundled = planted!(Bug::BundlesNotSeen => false, else self.commits.bundles.is_under_way(txn));
-        let rival = self.admission.queue().named(txn).is_some() || bundled || (!live && other);
-        let row = if is_sound(&self.shards, &begin, &action) {
+        let bundled = planted!(Bug::BundlesNotSeen => false, else self.commits.bundles.is_in_progress(txn));
+        let rival = self.admission.queue().position_of(txn).is_some() || bundled || (!live && other);
+        let row = if may_coordinate(&self.shards, &begin, &action) {
             table::begin(attempt.ballot == self.clock.leader, known, record, rival)
         } else {
             BeginRow::Stale
         };
-        self.commits.count(row.row());
+        self.commits.count_row(row.row());
 
         // Check the user's rights before revealing a stored outcome or its replies.
-        let replies = if known == Known::Committed { self.replies.of(txn) } else { None };
-        let access = Access::part(self, &begin.by);
+        let replies = if known == PriorOutcome::Committed { self.replies.get(txn) } else { None };
+        let access = AccessCheck::cross_group(self, &begin.by);
         let allowed = access.action(txn, &action).and(access.replies(replies.as_deref().unwrap_or_default()));
         let output = match row {
             BeginRow::Stale | BeginRow::UnderWay | BeginRow::Ended => TxnOutput::Void { txn, attempt },
             BeginRow::Repeated => return,
-            _ if allowed == Err(Barred::Denied) => TxnOutput::Denied { txn, attempt },
+            _ if allowed == Err(AccessError::Denied) => TxnOutput::Denied { txn, attempt },
             _ if allowed.is_err() => TxnOutput::Void { txn, attempt },
             BeginRow::Known => {
                 let (outcome, replayed) = known.answer().expect("this row has an outcome");
-                let decision = names::repeated(self, txn, outcome);
+                let decision = names::stored_decision(self, txn, outcome);
                 TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision }
             }
             BeginRow::Fresh | BeginRow::Again
-                if self.commits.are_unacknowledged(&begin.participants, self.limits.in_doubt_per_group) =>
+                if self.commits.has_too_many_unacknowledged(&begin.participants, self.limits.in_doubt_per_group) =>
             {
                 TxnOutput::Void { txn, attempt }
             }
-            BeginRow::Fresh | BeginRow::Again => return self.begin_now(begin, action, digest, outputs),
+            BeginRow::Fresh | BeginRow::Again => return self.begin_attempt(begin, action, digest, outputs),
         };
-        outputs.push(Output::Txn(output));
+        outputs.push(ApplyOutput::Txn(output));
     }
 
     /// Creates the coordinator's record for a new attempt, and votes on this group's own part.
-    fn begin_now(&mut self, begin: Begin, action: Action, digest: ContentDigest, outputs: &mut Vec<Output>) {
+    fn begin_attempt(&mut self, begin: Begin, action: Action, digest: ContentDigest, outputs: &mut Vec<ApplyOutput>) {
         let Begin { txn, attempt, age, participants, action: _, deadline, by } = begin;
         let number = self.users.number(by.user());
         // The deadline travels as a duration, because the log times of different groups cannot be compared.
         let deadline = self.clock.time + deadline;
 
-        let record = Coordinated {
+        let record = CoordinatedTxn {
             txn,
             attempt,
             age,
@@ -169,7 +171,7 @@ impl LedgerState {
             by: by.clone(),
         };
         self.commits.insert_record(CoordinatorRecord { record, digest, requesters: Vec::new() }, self.shards.group());
-        outputs.push(Output::Txn(TxnOutput::Begun { txn, attempt }));
+        outputs.push(ApplyOutput::Txn(TxnOutput::Begun { txn, attempt }));
 
         let held = Participation {
             txn,
@@ -179,21 +181,21 @@ impl LedgerState {
             action,
             digest,
             needs: LockSet::default(),
-            since: self.clock.next(),
+            since: self.clock.peek(),
             waiting: None,
             by: number,
-            claim: Claim::default(),
+            claim: CapacityClaim::default(),
         };
         outputs.push(match self.evaluate_prepare(held, &by, deadline) {
-            Some(vote) => self.voted(txn, attempt, vote),
-            None => Output::Txn(TxnOutput::Queued { txn, attempt }),
+            Some(vote) => self.cast_vote(txn, attempt, vote),
+            None => ApplyOutput::Txn(TxnOutput::Queued { txn, attempt }),
         });
     }
 
     /// Participant: prepares a transaction.
-    pub(crate) fn prepare_transaction(&mut self, prepare: Prepare, action: Action, outputs: &mut Vec<Output>) {
+    pub(crate) fn prepare_transaction(&mut self, prepare: Prepare, action: Action, outputs: &mut Vec<ApplyOutput>) {
         let Prepare { txn, attempt, age, participants, action: encoded, deadline, by: grant } = prepare;
-        self.clock.raise_ages(age.counter);
+        self.clock.observe_age(age.counter);
         if attempt.home == self.shards.group() {
             return; // This group decides it, and prepares its own part with the `Begin`.
         }
@@ -202,11 +204,12 @@ impl LedgerState {
         let vote = if action.txn(self.shards.map()) != txn {
             Some(VoteKind::No(Reason::IdConflict.into()))
         } else {
-            let own = decides_now(self, txn);
+            let own = is_deciding(self, txn);
             let held = if own { HeldAttempt::Own } else { self.commits.compare_held(txn, attempt) };
-            let known = planted!(Bug::CreditUnchecked => Known::Open, else self.view().known(txn, digest));
+            let known =
+                planted!(Bug::CreditUnchecked => PriorOutcome::Open, else self.view().prior_outcome(txn, digest));
             let row = table::prepare(known, held);
-            self.commits.count(row.row());
+            self.commits.count_row(row.row());
 
             let new = Participation {
                 txn,
@@ -216,19 +219,19 @@ impl LedgerState {
                 action,
                 digest,
                 needs: LockSet::default(),
-                since: self.clock.next(),
+                since: self.clock.peek(),
                 waiting: None,
                 by: self.users.number(grant.user()),
-                claim: Claim::default(),
+                claim: CapacityClaim::default(),
             };
             let vote = self.vote_on(row, new, &grant, self.clock.time + deadline);
             if vote.is_none() && matches!(row, PrepareRow::Fresh | PrepareRow::Replace) {
-                outputs.push(Output::Txn(TxnOutput::Queued { txn, attempt }));
+                outputs.push(ApplyOutput::Txn(TxnOutput::Queued { txn, attempt }));
             }
             vote
         };
         if let Some(vote) = vote {
-            outputs.push(self.voted(txn, attempt, vote));
+            outputs.push(self.cast_vote(txn, attempt, vote));
         }
     }
 
@@ -243,13 +246,13 @@ impl LedgerState {
             PrepareRow::Quiet | PrepareRow::Stale => None,
             PrepareRow::Fresh | PrepareRow::Replace => {
                 if row == PrepareRow::Replace {
-                    self.let_go(new.txn);
+                    self.release_attempt(new.txn);
                 }
                 // Only this group knows the ledgers of its accounts, so the coordinator cannot have checked the rights
                 // to them.
                 let allowed = planted!(
                     Bug::ParticipantTrusts => Ok(()),
-                    else Access::part(self, by).action(new.txn, &new.action)
+                    else AccessCheck::cross_group(self, by).action(new.txn, &new.action)
                 );
                 match allowed {
                     Ok(()) => self.evaluate_prepare(new, by, deadline),
@@ -266,7 +269,7 @@ impl LedgerState {
             // Some of the data assigned to this group has moved. No other group would lock or apply it.
             return Some(VoteKind::Moved);
         }
-        if moves::closing_for(&self.shards, listed, &held.action).is_some() {
+        if moves::attempt_restriction(&self.shards, listed, &held.action).is_some() {
             // Refuse instead of waiting for the move. Otherwise two shards that move towards each other could each wait
             // for the other to drain.
             return Some(VoteKind::Expired);
@@ -274,29 +277,31 @@ impl LedgerState {
 
         let scope = self.shards.scope(Some(listed)).seen_by(Some(by));
         let needs = match LockSetBuilder::of_action(self, &held.action, scope) {
-            Ok(needs) if self.admission.affords(held.by, &needs) => needs,
+            Ok(needs) if self.admission.try_charge_locks(held.by, &needs) => needs,
             Ok(_) => return Some(VoteKind::Expired),
-            Err(error) => return Some(refusal(&error)),
+            Err(error) => return Some(vote_for_error(&error)),
         };
         held.needs = needs;
 
         let txn_age = held.txn_age;
         let needs = &held.needs;
-        match self.admission.judge(&self.shards, needs, Ahead::Older(txn_age)) {
-            Fit::Never(reason) => Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason))),
+        match self.admission.decide(&self.shards, needs, WaitersAhead::Older(txn_age)) {
+            Admissibility::Never(reason) => {
+                Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason)))
+            }
             // Yield to an older read, which needs a moment with nothing in doubt.
             _ if self.admission.read_is_ahead(&self.shards, needs, txn_age) => Some(VoteKind::Die),
-            Fit::Now => Some(self.vote_now(held)),
+            Admissibility::Now => Some(self.vote_admitted(held)),
             // Wait-die: waiting for an older transaction could close a cycle across groups.
-            Fit::Later if !self.admission.may_wait(&self.shards, needs, txn_age) => Some(VoteKind::Die),
-            Fit::Later if self.admission.queue().is_full() || !self.admission.may_queue(needs) => {
+            Admissibility::Later if !self.admission.may_wait(&self.shards, needs, txn_age) => Some(VoteKind::Die),
+            Admissibility::Later if self.admission.queue().is_full() || !self.admission.may_queue(needs) => {
                 Some(VoteKind::Expired)
             }
-            Fit::Later => {
+            Admissibility::Later => {
                 let kind = QueuedKind::Prepare(held.txn);
                 let position = self.enqueue(PriorityClass::Prepare, (kind, txn_age, Vec::new()), deadline, needs);
                 held.waiting = Some(position);
-                self.commits.wait(held);
+                self.commits.insert_waiting(held);
                 None
             }
         }
@@ -304,10 +309,10 @@ impl LedgerState {
 
     /// Votes on an attempt whose accounts have headroom and whose locks are free. A yes vote reserves everything that
     /// it needs.
-    fn vote_now(&mut self, mut held: Participation) -> VoteKind {
+    fn vote_admitted(&mut self, mut held: Participation) -> VoteKind {
         let scope = held.scope(&self.shards);
         let transaction = held.action.transaction();
-        if transaction.is_some_and(|transaction| !self.admission.budget.admits(held.by, transaction)) {
+        if transaction.is_some_and(|transaction| !self.admission.budget.try_admit(held.by, transaction)) {
             return VoteKind::Expired;
         }
 
@@ -315,7 +320,7 @@ impl LedgerState {
         let mut evaluation = Evaluation::default();
         let checked = transaction.map_or(Ok(()), |transaction| {
             evaluate_new(scope, transaction, &mut evaluation)?;
-            room::check(self, scope, transaction, &evaluation, held.by)
+            capacity::check(self, scope, transaction, &evaluation, held.by)
         });
         self.admission.budget.charge_bytes(held.by, evaluation.bytes);
         if let Err(rejection) = check_action(scope, &self.history, &held.action, self.clock.date).and(checked) {
@@ -326,28 +331,28 @@ impl LedgerState {
         }
 
         // Reserve capacity now, because a yes vote cannot be withdrawn if the group fills up later.
-        let here = |new: &&NewAccount| scope.lookup(new.id) == Lookup::NotFound;
+        let here = |new: &&NewAccount| scope.lookup(new.id) == AccountLookup::NotFound;
         let created = transaction.into_iter().flat_map(Transaction::creations).filter(here);
         let ledgers: Vec<u32> = created.map(|new| new.ledger).collect();
         let growth = transaction.map_or(0, |transaction| key_growth(scope, transaction, &evaluation));
         for ledger in &ledgers {
             self.shards.add_ledger(*ledger);
         }
-        held.claim = Claim { key_bytes: u32::try_from(growth).unwrap_or(u32::MAX), accounts: ledgers };
+        held.claim = CapacityClaim { key_bytes: u32::try_from(growth).unwrap_or(u32::MAX), accounts: ledgers };
         planted!(Bug::WrittenAtPrepare => super::planted::write_prepared(self, &held), else {});
 
         // The locks keep everything that was checked unchanged until the decision. The timestamp is taken now, not on
         // arrival: the commit must sort after the changes that it has waited for, and above any watermark reported
         // meanwhile.
         self.admission.hold(&mut self.shards, &held.needs, held.txn_age, self.clock.applied);
-        held.since = planted!(Bug::VoteStampedOnArrival => held.since, else self.clock.fresh());
-        self.commits.hold(held, &self.shards);
+        held.since = planted!(Bug::VoteStampedOnArrival => held.since, else self.clock.tick());
+        self.commits.insert_prepared(held, &self.shards);
         VoteKind::Yes
     }
 
     /// Removes the attempt held under an id without applying it, and wakes the operations that waited for it.
-    pub(crate) fn let_go(&mut self, txn: TxnId) -> Option<Arc<Participation>> {
-        let held = self.commits.end(txn, &self.shards)?;
+    pub(crate) fn release_attempt(&mut self, txn: TxnId) -> Option<Arc<Participation>> {
+        let held = self.commits.remove_held(txn, &self.shards)?;
         match held.waiting {
             Some(position) => {
                 self.admission.dequeue(&mut self.shards, position);
@@ -358,15 +363,15 @@ impl LedgerState {
     }
 
     /// Ends a waiting prepare with a vote other than yes.
-    pub(crate) fn end_prepare(&mut self, txn: TxnId, vote: VoteKind, outputs: &mut Vec<Output>) {
-        let held = self.commits.end(txn, &self.shards).expect("a waiting prepare is held");
+    pub(crate) fn end_prepare(&mut self, txn: TxnId, vote: VoteKind, outputs: &mut Vec<ApplyOutput>) {
+        let held = self.commits.remove_held(txn, &self.shards).expect("a waiting prepare is held");
         assert!(held.waiting.is_some(), "a yes vote is never withdrawn");
         assert_ne!(vote, VoteKind::Yes, "an attempt that holds nothing does not vote yes");
-        outputs.push(self.voted(txn, held.attempt, vote));
+        outputs.push(self.cast_vote(txn, held.attempt, vote));
     }
 
     /// Reconsiders a waiting prepare after a change.
-    pub(crate) fn reconsider_prepare(&mut self, txn: TxnId, position: QueuePosition, outputs: &mut Vec<Output>) {
+    pub(crate) fn reconsider_prepare(&mut self, txn: TxnId, position: QueuePosition, outputs: &mut Vec<ApplyOutput>) {
         let held = self.commits.held(txn).expect("a waiting prepare is held");
         let txn_age = held.txn_age;
         let attempt = held.attempt;
@@ -379,36 +384,38 @@ impl LedgerState {
             Ok(needs) => needs,
             Err(error) => {
                 self.admission.dequeue(&mut self.shards, position);
-                return self.end_prepare(txn, refusal(&error), outputs);
+                return self.end_prepare(txn, vote_for_error(&error), outputs);
             }
         };
-        if !self.admission.affords(by, &needs) {
+        if !self.admission.try_charge_locks(by, &needs) {
             return stop_waiting(self, position, outputs);
         }
 
         // Wait-die applies again, because an older transaction may have been prepared since.
-        let refused = match self.admission.judge(&self.shards, &needs, Ahead::Before(position)) {
-            Fit::Later if self.admission.may_go_on_waiting(&self.shards, &needs, txn_age) => {
+        let refused = match self.admission.decide(&self.shards, &needs, WaitersAhead::Before(position)) {
+            Admissibility::Later if self.admission.may_keep_waiting(&self.shards, &needs, txn_age) => {
                 return self.admission.keep_waiting(&mut self.shards, position, &needs);
             }
-            Fit::Later => Some(VoteKind::Die),
-            Fit::Never(reason) => Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason))),
-            Fit::Now => None,
+            Admissibility::Later => Some(VoteKind::Die),
+            Admissibility::Never(reason) => {
+                Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason)))
+            }
+            Admissibility::Now => None,
         };
 
         self.admission.dequeue(&mut self.shards, position);
         if let Some(vote) = refused {
             return self.end_prepare(txn, vote, outputs);
         }
-        let held = self.commits.end(txn, &self.shards).expect("the prepare was just looked up");
+        let held = self.commits.remove_held(txn, &self.shards).expect("the prepare was just looked up");
         // Its needs may have grown while it waited: by an account that exists now, or by the amount of a pending
         // transfer.
-        let vote = self.vote_now(Participation { needs, waiting: None, ..Arc::unwrap_or_clone(held) });
-        outputs.push(self.voted(txn, attempt, vote));
+        let vote = self.vote_admitted(Participation { needs, waiting: None, ..Arc::unwrap_or_clone(held) });
+        outputs.push(self.cast_vote(txn, attempt, vote));
     }
 
     /// Coordinator: decides a transaction.
-    pub(crate) fn decide_transaction(&mut self, decide: Decide, outputs: &mut Vec<Output>) {
+    pub(crate) fn decide_transaction(&mut self, decide: Decide, outputs: &mut Vec<ApplyOutput>) {
         let Decide { txn, attempt, verdict, at, mut replies } = decide;
         let record = self.commits.compare_record(txn, attempt);
         let held = self.commits.held(txn);
@@ -417,48 +424,48 @@ impl LedgerState {
             && verdict == Verdict::Commit
             && replies.is_empty()
         {
-            replies = replies_of(transaction, Vec::new());
+            replies = merge_replies(transaction, Vec::new());
         }
 
         // The coordinator role has collected the other groups' votes. This group's own is checked against the state,
         // because the attempt may have been cancelled since the decision was proposed.
         let prepared = held.is_some_and(|held| {
             let own = attempt.home == self.shards.group() && held.attempt == attempt && held.waiting.is_none();
-            own && held.action.transaction().is_none_or(|transaction| transaction.takes(&replies))
+            own && held.action.transaction().is_none_or(|transaction| transaction.matches_replies(&replies))
         });
         let row = table::decide(record, prepared, verdict);
-        self.commits.count(row.row());
+        self.commits.count_row(row.row());
         match row {
             DecideRow::NoBegin | DecideRow::OtherAttempt | DecideRow::Second | DecideRow::Unprepared => {}
             DecideRow::Commit | DecideRow::Abort | DecideRow::Reject(_) => {
                 let by = self.users.number(self.commits.record(txn).and_then(|record| record.by.user()));
-                self.conclude(txn, verdict, (at, replies), by, outputs);
+                self.apply_decision(txn, verdict, (at, replies), by, outputs);
             }
         }
     }
 
     /// Decides an undecided record, and applies or releases this group's part. This is the transaction's commit point.
     ///
-    /// `voted` is the latest moment among the votes, and `replies` are those of a commit. `by` is the user who sent or
-    /// cancelled the transaction.
-    fn conclude(
+    /// `cast_vote` is the latest moment among the votes, and `replies` are those of a commit. `by` is the user who sent
+    /// or cancelled the transaction.
+    fn apply_decision(
         &mut self,
         txn: TxnId,
         verdict: Verdict,
         (voted, replies): (Moment, Vec<Reply>),
         by: UserNumber,
-        outputs: &mut Vec<Output>,
+        outputs: &mut Vec<ApplyOutput>,
     ) {
         // A decision must not sort before any of its votes: each group may have reported a watermark up to its vote.
-        let at = self.clock.fresh().latest(voted);
-        let swapped = swapped_of(&replies);
+        let at = self.clock.tick().latest(voted);
+        let swapped = swap_replies(&replies);
         let record = self.commits.record(txn).expect("only a live record can be decided");
         let action = record.action.clone();
         let keeps_replies = action.transaction().is_some_and(|transaction| transaction.keeps_id(&record.by));
         let (attempt, digest, requesters) = self.commits.decide(txn, verdict, at, swapped.clone());
 
         // Releasing before applying is safe: the woken operations run only after this step.
-        let held = self.let_go(txn);
+        let held = self.release_attempt(txn);
         if let Some(held) = &held {
             assert!(held.since.timestamp <= at.timestamp, "a decision does not sort before this group's vote");
         }
@@ -469,30 +476,36 @@ impl LedgerState {
             let mut footprint = None;
             if verdict == Verdict::Commit {
                 footprint =
-                    self.take_effect(&held.expect("a commit requires this group's own yes vote"), &swapped, stamp);
+                    self.apply_prepared(&held.expect("a commit requires this group's own yes vote"), &swapped, stamp);
                 if keeps_replies {
-                    self.replies.keep(txn, &replies, self.clock.date);
+                    self.replies.insert(txn, &replies, self.clock.date);
                 }
                 done.replies = (!requesters.is_empty()).then(|| replies.clone());
             }
-            done.decision =
-                names::settle(self, (digest, action.transaction()), verdict.rejection(), None, footprint, stamp);
+            done.decision = names::record_decision(
+                self,
+                (digest, action.transaction()),
+                verdict.rejection(),
+                None,
+                footprint,
+                stamp,
+            );
         }
 
         // The record remains until all participants have acknowledged, so that a new leader can resend the decision.
         planted!(Bug::ForgottenOnDecision => self.commits.forget(txn, attempt, self.shards.group()), else {});
         let leader = self.clock.leader;
-        outputs.push(Output::Txn(TxnOutput::Decided { txn, attempt, verdict, leader, at, replies }));
+        outputs.push(ApplyOutput::Txn(TxnOutput::Decided { txn, attempt, verdict, leader, at, replies }));
         // The coordinator has already responded to the clients that began it.
-        self.tell(&requesters, true, &done, outputs);
+        self.notify_requesters(&requesters, true, &done, outputs);
     }
 
     /// Applies a prepared transaction. `swapped` contains the previous values of its swaps' keys.
-    fn take_effect(&mut self, held: &Participation, swapped: &[OperationReply], stamp: Stamp) -> Option<Footprint> {
+    fn apply_prepared(&mut self, held: &Participation, swapped: &[OperationReply], stamp: Stamp) -> Option<Footprint> {
         assert!(held.waiting.is_none(), "only attempts with a yes vote are applied");
         match &held.action {
             Action::Transfer(transfer) => {
-                self.post_all(&[alone(transfer, transfer.checksum(), &held.needs.effects)], stamp, None);
+                self.post_all(&[standalone_posting(transfer, transfer.checksum(), &held.needs.effects)], stamp, None);
                 None
             }
             Action::Expire(expire) => {
@@ -507,7 +520,7 @@ impl LedgerState {
                 let (writes, swapped) = planted!(
                     Bug::SwapValuesIgnored => {
                         let is_own = held.attempt.home == self.shards.group();
-                        (evaluation.writes, if is_own { swapped } else { &evaluation.answers })
+                        (evaluation.writes, if is_own { swapped } else { &evaluation.replies })
                     },
                     Bug::WrittenAtPrepare => (Default::default(), swapped),
                     else (evaluation.writes, swapped)
@@ -518,18 +531,18 @@ impl LedgerState {
     }
 
     /// Participant: applies the coordinator's decision.
-    pub(crate) fn resolve_transaction(&mut self, resolve: Resolve, outputs: &mut Vec<Output>) {
+    pub(crate) fn resolve_transaction(&mut self, resolve: Resolve, outputs: &mut Vec<ApplyOutput>) {
         let Resolve { txn, attempt, verdict, at, values } = resolve;
         if attempt.home == self.shards.group() {
             return; // This group decides it.
         }
 
-        let own = decides_now(self, txn);
+        let own = is_deciding(self, txn);
         let held = if own { HeldAttempt::Own } else { self.commits.compare_held(txn, attempt) };
         let known = match self.view().outcome(txn) {
-            None => Known::Open,
-            Some(Outcome::Committed) => Known::Committed,
-            Some(Outcome::Rejected(reason)) => Known::Rejected(reason),
+            None => PriorOutcome::Open,
+            Some(Outcome::Committed) => PriorOutcome::Committed,
+            Some(Outcome::Rejected(reason)) => PriorOutcome::Rejected(reason),
         };
         let row = table::resolve(known, held, verdict);
         let here = self.commits.held(txn);
@@ -540,19 +553,19 @@ impl LedgerState {
             return;
         }
 
-        self.commits.count(row.row());
+        self.commits.count_row(row.row());
         match row {
             // No acknowledgement, so the coordinator keeps its record.
             ResolveRow::Premature | ResolveRow::Unknown | ResolveRow::OtherCommit | ResolveRow::Contradiction => return,
             ResolveRow::Applied => planted!(Bug::ResolvedTwice => super::planted::post_again(self, txn), else {}),
             ResolveRow::Acknowledge | ResolveRow::Other => {}
             ResolveRow::Apply => {
-                let held = self.let_go(txn).expect("the attempt was just compared");
+                let held = self.release_attempt(txn).expect("the attempt was just compared");
                 let stamp = planted!(
                     Bug::ReadNotRaised => super::planted::raise_for_writes(self, &held, at),
                     else self.clock.stamp_decided(at, held.by, txn)
                 );
-                let footprint = self.take_effect(&held, &values, stamp);
+                let footprint = self.apply_prepared(&held, &values, stamp);
                 // A duplicate prepare or decision can arrive at any time. The pinned outcome stays here even if the
                 // shard leaves, and keeps it from being applied again.
                 planted!(
@@ -561,7 +574,7 @@ impl LedgerState {
                 );
             }
             ResolveRow::Release | ResolveRow::TakeOut | ResolveRow::ReleaseOlder | ResolveRow::Record => {
-                let (digest, by) = self.let_go(txn).map(|held| (held.digest, held.by)).unzip();
+                let (digest, by) = self.release_attempt(txn).map(|held| (held.digest, held.by)).unzip();
                 // If the id's shard later moves here, this row will answer clients. So store a rejection only with the
                 // content that was rejected, which is known only if this very attempt was held. A cancellation applies
                 // to any content.
@@ -574,16 +587,16 @@ impl LedgerState {
                 }
             }
         }
-        outputs.push(Output::Txn(TxnOutput::Resolved { txn, attempt }));
+        outputs.push(ApplyOutput::Txn(TxnOutput::Resolved { txn, attempt }));
     }
 
     /// Returns the outcome of an id or name, and cancels it if it has none. The answer is final: a request that arrives
     /// later finds the cancellation. Only the id's own group accepts this.
-    pub(crate) fn cancel(&mut self, Cancel { txn, by, name }: Cancel, outputs: &mut Vec<Output>) -> CommandResult {
-        if self.shards.lookup(txn.first) == Lookup::Remote {
-            return CommandResult::Refused(Why::Moved);
+    pub(crate) fn cancel(&mut self, Cancel { txn, by, name }: Cancel, outputs: &mut Vec<ApplyOutput>) -> CommandResult {
+        if self.shards.lookup(txn.first) == AccountLookup::Remote {
+            return CommandResult::Refused(RefusalReason::Moved);
         }
-        let allowed = Access::whole(self, &by).id(UserRole::Poster, txn, name.as_ref());
+        let allowed = AccessCheck::single_group(self, &by).id(UserRole::Poster, txn, name.as_ref());
         if let Err(barred) = planted!(Bug::CancelUnchecked => Ok(()), else allowed) {
             return CommandResult::Refused(barred.into());
         }
@@ -598,18 +611,19 @@ impl LedgerState {
         // This group alone cannot stop a bundled transfer, which commits by its votes, or a transfer inside another
         // prepared transaction. And a frozen shard takes no new outcome. All of these end soon, so the client should
         // retry.
-        let is_frozen = settled.is_none() && self.shards.closing_at([txn.first]) == Some(Closing::Frozen);
-        if self.commits.is_nested(txn) || self.commits.bundles.is_under_way(txn) || is_frozen {
-            return CommandResult::Refused(Why::Overloaded);
+        let is_frozen =
+            settled.is_none() && self.shards.account_restriction([txn.first]) == Some(MoveRestriction::Frozen);
+        if self.commits.is_nested(txn) || self.commits.bundles.is_in_progress(txn) || is_frozen {
+            return CommandResult::Refused(RefusalReason::Overloaded);
         }
 
-        let waiting = self.admission.queue().named(txn);
+        let waiting = self.admission.queue().position_of(txn);
         let cancelled = Outcome::Rejected(Reason::Cancelled);
-        let row = table::cancel(settled.is_some(), self.commits.is_live(txn), waiting.is_some());
-        self.commits.count(row.row());
+        let row = table::cancel(settled.is_some(), self.commits.is_undecided(txn), waiting.is_some());
+        self.commits.count_row(row.row());
         match row {
             CancelRow::Settled => return CommandResult::Outcome(settled.expect("this row has an outcome")),
-            CancelRow::Decide => self.conclude(
+            CancelRow::Decide => self.apply_decision(
                 txn,
                 Verdict::Reject(Reason::Cancelled.into()),
                 (Moment::default(), Vec::new()),
@@ -620,7 +634,7 @@ impl LedgerState {
                 let waiter = self.admission.dequeue(&mut self.shards, waiting.expect("this row has a waiter"));
                 let stamp = self.clock.stamp(by, txn);
                 let done = names::cancel(self, name, stamp);
-                self.tell(&waiter.requesters, false, &done, outputs);
+                self.notify_requesters(&waiter.requesters, false, &done, outputs);
             }
             CancelRow::Record => {
                 let stamp = self.clock.stamp(by, txn);

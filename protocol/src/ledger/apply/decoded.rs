@@ -22,16 +22,16 @@ use crate::wal::entry;
 use crate::wire::codec::{Decode, DecodeError, Reader};
 
 /// The maximum number of entries that are decoded and not applied.
-const ENTRIES: usize = 16;
+const MAX_ENTRIES: usize = 16;
 /// The total size of these entries at which decoding pauses. It also caps the size from which one entry's memory budget
 /// is computed.
-const BYTES: usize = 1024 * 1024;
+const MAX_BYTES: usize = 1024 * 1024;
 /// An entry's decoded transactions take at most about this many times its size. Payments need half of that.
 const EXPANSION: usize = 16;
 /// The memory of a decoded transaction, condition, operation or label in bytes, apart from its texts and values.
 const PART_MEMORY: usize = 256;
 /// The transactions that begin within this many bytes are published together.
-const PIECE: usize = 2048;
+const PIECE_BYTES: usize = 2048;
 /// How many commands at the start of an entry are searched for transactions. Searching all of them would slow down raw
 /// transfers.
 const FIRST_COMMANDS: usize = 8;
@@ -40,7 +40,7 @@ const COMMANDS_TAG: u64 = 2;
 
 /// A client's transaction, with the values derived from its bytes.
 #[derive(Clone)]
-pub(crate) struct Decoded {
+pub(crate) struct DecodedTransaction {
     pub(super) transaction: Arc<Transaction>,
     /// The digest of its content.
     pub(super) digest: ContentDigest,
@@ -48,97 +48,97 @@ pub(crate) struct Decoded {
     pub(crate) record: Option<Arc<EncodedRecord>>,
 }
 
-impl Decoded {
+impl DecodedTransaction {
     /// Reads a transaction. `from` has the bytes that the reader has left.
-    fn read(reader: &mut Reader<'_>, from: &[u8]) -> Result<Decoded, DecodeError> {
+    fn read(reader: &mut Reader<'_>, from: &[u8]) -> Result<DecodedTransaction, DecodeError> {
         let transaction = Decode::decode(reader)?;
         let digest = ContentDigest::of_encoded(&from[..from.len() - reader.remaining()]);
-        Ok(Decoded { transaction, digest, record: None })
+        Ok(DecodedTransaction { transaction, digest, record: None })
     }
 }
 
 /// A transaction that was decoded ahead.
-struct Found {
+struct CachedTransaction {
     /// The end offset of its command, minus the bytes from this transaction to the end of the body. Keys are unique and
     /// ascending.
     key: usize,
     /// Its size in the entry.
     len: usize,
-    decoded: Decoded,
+    decoded: DecodedTransaction,
 }
 
 /// An entry, and the transactions that are decoded so far.
 pub(crate) struct DecodedEntry {
     entry: Bytes,
-    /// The transactions, by their keys in units of [`PIECE`].
-    pieces: Box<[OnceLock<Vec<Found>>]>,
+    /// The transactions, by their keys in units of [`PIECE_BYTES`].
+    pieces: Box<[OnceLock<Vec<CachedTransaction>>]>,
     /// Commands that end at this offset or before are no longer wanted.
-    taken: AtomicUsize,
+    skip_until: AtomicUsize,
 }
 
 impl DecodedEntry {
     fn new(entry: &Bytes) -> DecodedEntry {
-        let pieces = (0..=entry.len() / PIECE).map(|_| OnceLock::new()).collect();
-        DecodedEntry { entry: entry.clone(), pieces, taken: AtomicUsize::new(0) }
+        let pieces = (0..=entry.len() / PIECE_BYTES).map(|_| OnceLock::new()).collect();
+        DecodedEntry { entry: entry.clone(), pieces, skip_until: AtomicUsize::new(0) }
     }
 
     /// Fills the cache until the memory budget is used up. Runs on the background thread.
     fn fill(&self) {
-        let mut piece = Vec::<Found>::new();
-        let mut budget = self.entry.len().min(BYTES) * EXPANSION;
-        let wanted = commands(&self.entry).take_while(|_| self.taken.load(Relaxed) < self.entry.len());
+        let mut piece = Vec::<CachedTransaction>::new();
+        let mut budget = self.entry.len().min(MAX_BYTES) * EXPANSION;
+        let wanted = commands(&self.entry).take_while(|_| self.skip_until.load(Relaxed) < self.entry.len());
         for found in wanted.filter_map(|(command, end)| self.transactions(&command, end)).flatten() {
             let Some(left) = budget.checked_sub(memory(&found)) else { break };
-            if piece.last().is_some_and(|last| last.key / PIECE != found.key / PIECE) {
-                self.hand_over(std::mem::take(&mut piece));
+            if piece.last().is_some_and(|last| last.key / PIECE_BYTES != found.key / PIECE_BYTES) {
+                self.publish(std::mem::take(&mut piece));
             }
             piece.push(found);
             budget = left;
         }
-        self.hand_over(piece);
+        self.publish(piece);
     }
 
     /// Decodes the transactions of a command that ends at `end`, until one is malformed or applying takes over.
-    fn transactions(&self, command: &Command, end: usize) -> Option<impl Iterator<Item = Found> + use<'_>> {
+    fn transactions(&self, command: &Command, end: usize) -> Option<impl Iterator<Item = CachedTransaction> + use<'_>> {
         let ClientCommand { kind, body, .. } = with_transactions(command)?.clone();
         let decision = Decision::of(None, Entry::date(&self.entry)?);
         let mut reader = Reader::new(&body);
         let count = if kind == CommandKind::Transaction { 1 } else { reader.array_len().ok()? };
         let mut left = reader.remaining();
-        Some((0..count).take_while(move |_| self.taken.load(Relaxed) < end).map_while(move |_| {
+        Some((0..count).take_while(move |_| self.skip_until.load(Relaxed) < end).map_while(move |_| {
             let key = end - left;
             let from = &body[body.len() - left..];
             let mut reader = Reader::new(from);
-            let mut decoded = Decoded::read(&mut reader, from).ok()?;
+            let mut decoded = DecodedTransaction::read(&mut reader, from).ok()?;
             let record = Record::of(&decoded.transaction, decision);
             decoded.record = record.map(|record| Arc::new(EncodedRecord::of(&record)));
             left = reader.remaining();
-            Some(Found { key, len: from.len() - left, decoded })
+            Some(CachedTransaction { key, len: from.len() - left, decoded })
         }))
     }
 
-    fn hand_over(&self, piece: Vec<Found>) {
-        if let Some(number) = piece.first().map(|first| first.key / PIECE) {
+    fn publish(&self, piece: Vec<CachedTransaction>) {
+        if let Some(number) = piece.first().map(|first| first.key / PIECE_BYTES) {
             self.pieces[number].get_or_init(|| piece);
         }
     }
 
     /// The cached transaction that starts `left` bytes before `end`. On a miss, the background thread skips the rest of
     /// that command.
-    fn find(&self, end: usize, left: usize) -> Option<&Found> {
+    fn find(&self, end: usize, left: usize) -> Option<&CachedTransaction> {
         let key = end - left;
-        let piece = self.pieces[key / PIECE].get().map_or(&[][..], Vec::as_slice);
+        let piece = self.pieces[key / PIECE_BYTES].get().map_or(&[][..], Vec::as_slice);
         let found = piece.binary_search_by_key(&key, |found| found.key).ok().map(|at| &piece[at]);
         // Write at most once per command, to avoid contention with the thread that polls this.
-        if found.is_none() && self.taken.load(Relaxed) < end {
-            self.taken.store(end, Relaxed);
+        if found.is_none() && self.skip_until.load(Relaxed) < end {
+            self.skip_until.store(end, Relaxed);
         }
         found
     }
 }
 
 /// An estimate in bytes. The transaction and its record each have a copy of the texts.
-fn memory(Found { len, decoded, .. }: &Found) -> usize {
+fn memory(CachedTransaction { len, decoded, .. }: &CachedTransaction) -> usize {
     let Transaction { conditions, operations, labels, .. } = &*decoded.transaction;
     4 * len + PART_MEMORY * (1 + conditions.len() + operations.len() + labels.len())
 }
@@ -146,7 +146,7 @@ fn memory(Found { len, decoded, .. }: &Found) -> usize {
 /// The commands of an entry, each with the offset of its end.
 fn commands(entry: &Bytes) -> impl Iterator<Item = (Command, usize)> {
     let mut reader = Reader::sharing(entry, 0);
-    let count = match entry::head(&mut reader) {
+    let count = match entry::decode_header(&mut reader) {
         Ok((_, _, COMMANDS_TAG)) => reader.array_len().unwrap_or(0),
         _ => 0,
     };
@@ -160,23 +160,23 @@ fn with_transactions(command: &Command) -> Option<&ClientCommand> {
 
 /// The end of a command in the entry that is being applied.
 #[derive(Clone)]
-pub(super) struct Position {
+pub(super) struct CommandEnd {
     /// Its offset.
-    pub(super) at: usize,
+    pub(super) offset: usize,
     /// The entry, if another thread decodes it, too.
     pub(super) entry: Option<Arc<DecodedEntry>>,
 }
 
-impl Position {
+impl CommandEnd {
     /// Reads the next transaction of the command. `from` has the bytes that the reader has left, up to the end of the
     /// body.
     ///
     /// # Errors
     /// If it is malformed.
-    pub(super) fn transaction(&self, reader: &mut Reader<'_>, from: &[u8]) -> Result<Decoded, DecodeError> {
-        match self.entry.as_ref().and_then(|entry| entry.find(self.at, from.len())) {
+    pub(super) fn transaction(&self, reader: &mut Reader<'_>, from: &[u8]) -> Result<DecodedTransaction, DecodeError> {
+        match self.entry.as_ref().and_then(|entry| entry.find(self.offset, from.len())) {
             Some(found) => reader.take(found.len).map(|_| found.decoded.clone()),
-            None => Decoded::read(reader, from),
+            None => DecodedTransaction::read(reader, from),
         }
     }
 }
@@ -202,7 +202,7 @@ impl Lookahead {
     /// A task that frees the transactions of an applied entry. That is cheapest on the thread that has allocated them.
     pub(crate) fn free(&mut self, applied: Slot) -> Option<StorageTask> {
         let (_, spent) = self.entries.pop_front_if(|(slot, _)| *slot < applied)?;
-        spent.taken.store(usize::MAX, Relaxed);
+        spent.skip_until.store(usize::MAX, Relaxed);
         // The task only holds the last reference, until its thread drops it.
         Some(StorageTask::decode(move || drop(Arc::clone(&spent))))
     }
@@ -214,8 +214,8 @@ impl Lookahead {
         min_bytes: usize,
         entry_at: impl Fn(Slot) -> Option<&'a Bytes>,
     ) -> Option<StorageTask> {
-        if self.entries.len() >= ENTRIES
-            || self.entries.iter().map(|(_, cached)| cached.entry.len()).sum::<usize>() >= BYTES
+        if self.entries.len() >= MAX_ENTRIES
+            || self.entries.iter().map(|(_, cached)| cached.entry.len()).sum::<usize>() >= MAX_BYTES
         {
             return None;
         }
@@ -234,9 +234,9 @@ impl Lookahead {
 
     /// The cached transactions, and whether there has been a cache miss.
     #[cfg(test)]
-    pub(crate) fn found(&self) -> (Vec<Decoded>, bool) {
+    pub(crate) fn cached(&self) -> (Vec<DecodedTransaction>, bool) {
         let pieces = self.entries.iter().flat_map(|(_, cached)| cached.pieces.iter().filter_map(OnceLock::get));
-        let is_taken = self.entries.iter().any(|(_, cached)| cached.taken.load(Relaxed) > 0);
+        let is_taken = self.entries.iter().any(|(_, cached)| cached.skip_until.load(Relaxed) > 0);
         (pieces.flatten().map(|found| found.decoded.clone()).collect(), is_taken)
     }
 }

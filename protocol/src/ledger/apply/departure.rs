@@ -11,23 +11,23 @@
 //! - A move commits only if its data has stayed frozen since the attempt on which the target voted. So the copy lacks
 //!   no write.
 
-use super::entry::Job;
-use crate::ids::{MoveId, ShardId, Term};
+use super::entry::ApplyJob;
+use crate::ids::{MoveId, ShardGeneration, ShardId};
 use crate::ledger::admission::order::QueuePosition;
 use crate::ledger::admission::queue::{QueuedKind, QueuedOperation};
-use crate::ledger::moves::closing;
-use crate::ledger::moves::orders::Order;
-use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::moves::{self, Cargo};
-use crate::ledger::shards::tenants;
+use crate::ledger::moves::orders::AccountOrderRecord;
+use crate::ledger::moves::restriction_in;
+use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::shards::moved_accounts;
+use crate::ledger::shards::moves::{self, MovePayload};
 use crate::ledger::state::LedgerState;
 use crate::message::command::Capacity;
 use crate::message::moves::{
-    AccountMove, AccountOrder, CancelReason, Departure, DeparturePhase, Destination, Handover, HostRefusal,
-    MOVED_ACCOUNTS_LIMIT, MOVED_HOLDS_LIMIT, MOVES_LIMIT, MoveAction, MoveOrder, MoveOutput, OrderResult, ShardSummary,
-    Skip,
+    ACCOUNTS_PER_MOVE_LIMIT, AccountMove, AccountOrder, AccountSkipReason, CancelReason, Departure, DeparturePhase,
+    Destination, Handover, HostRefusal, MOVED_HOLDS_LIMIT, MOVES_LIMIT, MoveAction, MoveOrder, MoveOutput, OrderResult,
+    ShardSummary,
 };
-use crate::message::output::{Output, TxnOutput};
+use crate::message::output::{ApplyOutput, TxnOutput};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::Nothing;
 
@@ -35,8 +35,8 @@ const COPYING: DeparturePhase = DeparturePhase::Copying(Nothing {});
 const ALL_SKIPPED: DeparturePhase = DeparturePhase::Cancelled(CancelReason::AllSkipped);
 
 /// An output for the mover.
-pub(super) fn output(output: MoveOutput) -> Output {
-    Output::Txn(TxnOutput::Move(output))
+pub(super) fn mover_output(output: MoveOutput) -> ApplyOutput {
+    ApplyOutput::Txn(TxnOutput::Move(output))
 }
 
 fn phase_of(state: &LedgerState, id: MoveId) -> Option<DeparturePhase> {
@@ -44,34 +44,38 @@ fn phase_of(state: &LedgerState, id: MoveId) -> Option<DeparturePhase> {
 }
 
 /// Changes the phase of an undecided move, and closes or opens its shard or accounts accordingly.
-fn enter(state: &mut LedgerState, id: MoveId, phase: DeparturePhase, outputs: &mut Vec<Output>) {
+fn enter_phase(state: &mut LedgerState, id: MoveId, phase: DeparturePhase, outputs: &mut Vec<ApplyOutput>) {
     let departure = state.moves.departures.get_mut(&id).expect("only a move with a record has a phase");
     assert!(!departure.phase.is_decided(), "a move is decided once");
     departure.phase = phase;
-    outputs.push(output(MoveOutput::Changed(*departure)));
+    outputs.push(mover_output(MoveOutput::Changed(*departure)));
     if !matches!(phase, DeparturePhase::Committed(_)) {
-        moves::close(&mut state.shards, state.moves.cargo(id), closing(phase));
+        moves::restrict(&mut state.shards, state.moves.payload(id), restriction_in(phase));
     }
-    if id.is_of_accounts() && phase.is_decided() {
+    if id.is_account_move() && phase.is_decided() {
         state.moves.orders.of(id).accounts = Vec::new();
     }
 }
 
 /// Carries out an operator's order.
-pub(super) fn order(state: &mut LedgerState, order: MoveOrder, outputs: &mut Vec<Output>) -> OrderResult {
-    if moves::term(&state.shards, order.shard) != Some(order.term) {
+pub(super) fn order(state: &mut LedgerState, order: MoveOrder, outputs: &mut Vec<ApplyOutput>) -> OrderResult {
+    if moves::generation_of(&state.shards, order.shard) != Some(order.generation) {
         return OrderResult::Outdated;
     }
     let current = state.moves.undecided().find(|departure| departure.id.shard == order.shard).copied();
     match (order.action, current) {
         (MoveAction::Start(to), _) if to.target == state.shards.group() => OrderResult::SameGroup,
         (MoveAction::Start(to), None) => start(state, order, to, outputs),
-        (action, current) => steer(state, action, current, outputs),
+        (action, current) => control_move(state, action, current, outputs),
     }
 }
 
 /// Carries out an operator's order for accounts.
-pub(super) fn order_accounts(state: &mut LedgerState, order: AccountOrder, outputs: &mut Vec<Output>) -> OrderResult {
+pub(super) fn order_accounts(
+    state: &mut LedgerState,
+    order: AccountOrder,
+    outputs: &mut Vec<ApplyOutput>,
+) -> OrderResult {
     let known = state.moves.orders.get(order.number).map(|known| (known.id, known.target));
     let current = known.and_then(|(id, _)| state.moves.undecided().find(|departure| departure.id == id)).copied();
     match (order.action, known) {
@@ -79,16 +83,16 @@ pub(super) fn order_accounts(state: &mut LedgerState, order: AccountOrder, outpu
         (MoveAction::Start(to), None) => start_accounts(state, order, to, outputs),
         (MoveAction::Start(to), Some((_, target))) if to.target != target => OrderResult::OtherTarget,
         (MoveAction::Start(_), Some(_)) if current.is_none() => OrderResult::Accepted,
-        (action, _) => steer(state, action, current, outputs),
+        (action, _) => control_move(state, action, current, outputs),
     }
 }
 
 /// Resumes, pauses or cancels an undecided move.
-fn steer(
+fn control_move(
     state: &mut LedgerState,
     action: MoveAction,
     current: Option<Departure>,
-    outputs: &mut Vec<Output>,
+    outputs: &mut Vec<ApplyOutput>,
 ) -> OrderResult {
     let (id, phase) = match (action, current) {
         (MoveAction::Start(to), Some(current)) if to.target != current.to.target => return OrderResult::OtherTarget,
@@ -100,14 +104,14 @@ fn steer(
         (MoveAction::Cancel(_), Some(current)) => (current.id, DeparturePhase::Cancelled(CancelReason::Ordered)),
         (_, None) => return OrderResult::NotMoving,
     };
-    enter(state, id, phase, outputs);
+    enter_phase(state, id, phase, outputs);
     OrderResult::Accepted
 }
 
-fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &mut Vec<Output>) -> OrderResult {
+fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &mut Vec<ApplyOutput>) -> OrderResult {
     let id = MoveId {
         shard: order.shard,
-        term: order.term,
+        generation: order.generation,
         source: state.shards.group(),
         slot: state.clock.applied,
         order: 0,
@@ -115,7 +119,7 @@ fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &m
     // A record with the same id was cancelled in this very entry.
     if state.moves.undecided().count() >= MOVES_LIMIT
         || state.moves.departures.contains_key(&id)
-        || state.moves.needs(id.shard)
+        || state.moves.has_account_moves(id.shard)
     {
         return OrderResult::TooMany;
     }
@@ -125,10 +129,10 @@ fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &m
         other.shard == id.shard && old.to.target == to.target && matches!(old.phase, DeparturePhase::Cancelled(_))
     };
     let replaced = state.moves.departures.extract_if(.., is_replaced);
-    outputs.extend(replaced.map(|(id, _)| output(MoveOutput::Forgotten(id))));
+    outputs.extend(replaced.map(|(id, _)| mover_output(MoveOutput::Forgotten(id))));
     let size = state.shards.own().size(id.shard).expect("the shard has its term here").0;
-    state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING, term: Term(0) });
-    enter(state, id, COPYING, outputs);
+    state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING, generation: ShardGeneration(0) });
+    enter_phase(state, id, COPYING, outputs);
     OrderResult::Accepted
 }
 
@@ -136,18 +140,18 @@ fn start_accounts(
     state: &mut LedgerState,
     order: AccountOrder,
     to: Destination,
-    outputs: &mut Vec<Output>,
+    outputs: &mut Vec<ApplyOutput>,
 ) -> OrderResult {
     let AccountOrder { number, mut accounts, .. } = order;
     accounts.sort_unstable_by_key(|moving| moving.account);
-    if !(1..=MOVED_ACCOUNTS_LIMIT).contains(&accounts.len())
+    if !(1..=ACCOUNTS_PER_MOVE_LIMIT).contains(&accounts.len())
         || !accounts.is_sorted_by(|one, next| one.account < next.account)
     {
         return OrderResult::Invalid;
     }
 
     // No later move replaces a cancelled one, so the records that wait for a target that is down have a limit, too.
-    let records = state.moves.departures.keys().filter(|id| id.is_of_accounts()).count();
+    let records = state.moves.departures.keys().filter(|id| id.is_account_move()).count();
     if state.moves.undecided().count() >= MOVES_LIMIT || records >= 2 * MOVES_LIMIT {
         return OrderResult::TooMany;
     }
@@ -155,63 +159,72 @@ fn start_accounts(
     // Skip the accounts that cannot move, and start the move if any remain.
     let source = state.shards.group();
     let slot = state.clock.applied;
-    let id = MoveId { shard: ShardId::NONE, term: Term(0), source, slot, order: number };
-    let mut order = Order { id, target: to.target, accounts, count: 0, skipped: Vec::new(), end: None };
+    let id = MoveId { shard: ShardId::NONE, generation: ShardGeneration(0), source, slot, order: number };
+    let mut order = AccountOrderRecord { id, target: to.target, accounts, count: 0, skipped: Vec::new(), end: None };
     let mut hold_budget = MOVED_HOLDS_LIMIT;
     order.skip(|moving| {
         let is_elsewhere =
-            matches!(state.shards.lookup(moving.account), Lookup::Local(place) if place.shard != moving.from);
-        let obstacle =
-            if is_elsewhere { Some(Skip::NotHere) } else { state.moves.obstacle(&state.shards, moving.account) };
-        let no_host = || state.shards.map().ownership(moving.host).is_none().then_some(Skip::NoHost);
-        obstacle.or_else(no_host).or_else(|| take_holds(state, moving, &mut hold_budget))
+            matches!(state.shards.lookup(moving.account), AccountLookup::Local(place) if place.shard != moving.from);
+        let obstacle = if is_elsewhere {
+            Some(AccountSkipReason::NotHere)
+        } else {
+            state.moves.skip_reason(&state.shards, moving.account)
+        };
+        let no_host = || state.shards.map().ownership(moving.host).is_none().then_some(AccountSkipReason::NoHost);
+        obstacle.or_else(no_host).or_else(|| charge_holds(state, moving, &mut hold_budget))
     });
     let size = Capacity { accounts: order.count, ..Capacity::ZERO };
-    state.moves.orders.push(Order { end: order.accounts.is_empty().then_some(ALL_SKIPPED), ..order });
+    state.moves.orders.push(AccountOrderRecord { end: order.accounts.is_empty().then_some(ALL_SKIPPED), ..order });
     if size.accounts > 0 {
-        state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING, term: Term(0) });
-        enter(state, id, COPYING, outputs);
+        state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING, generation: ShardGeneration(0) });
+        enter_phase(state, id, COPYING, outputs);
     }
     OrderResult::Accepted
 }
 
 /// Deducts an account's holds from the budget of its move, or returns why they do not fit.
-fn take_holds(state: &LedgerState, moving: &AccountMove, hold_budget: &mut usize) -> Option<Skip> {
-    let holds = tenants::holds(&state.shards, moving.account, MOVED_HOLDS_LIMIT + 1).len();
+fn charge_holds(state: &LedgerState, moving: &AccountMove, hold_budget: &mut usize) -> Option<AccountSkipReason> {
+    let holds = moved_accounts::holds(&state.shards, moving.account, MOVED_HOLDS_LIMIT + 1).len();
     match hold_budget.checked_sub(holds) {
         Some(rest) => *hold_budget = rest,
-        None => return Some(if holds > MOVED_HOLDS_LIMIT { Skip::TooManyHolds } else { Skip::OrderFull }),
+        None => {
+            return Some(if holds > MOVED_HOLDS_LIMIT {
+                AccountSkipReason::TooManyHolds
+            } else {
+                AccountSkipReason::OrderFull
+            });
+        }
     }
     None
 }
 
 /// Removes from an undecided move the accounts for which `skip_reason` has a reason, and returns whether there were
 /// any. If so, the move enters `phase`, or is cancelled if no account is left.
-fn skip(
+fn skip_accounts(
     state: &mut LedgerState,
     (id, phase): (MoveId, DeparturePhase),
-    mut skip_reason: impl FnMut(&LedgerState, &AccountMove) -> Option<Skip>,
-    outputs: &mut Vec<Output>,
+    mut skip_reason: impl FnMut(&LedgerState, &AccountMove) -> Option<AccountSkipReason>,
+    outputs: &mut Vec<ApplyOutput>,
 ) -> bool {
     let mut order = state.moves.orders.of(id).clone();
     if !order.skip(|moving| skip_reason(state, moving)) {
         return false;
     }
-    moves::close(&mut state.shards, state.moves.cargo(id), None);
+    moves::restrict(&mut state.shards, state.moves.payload(id), None);
     let count = order.count;
     *state.moves.orders.of(id) = order;
     state.moves.departures.entry(id).and_modify(|departure| departure.size.accounts = count);
-    enter(state, id, if count == 0 { ALL_SKIPPED } else { phase }, outputs);
+    enter_phase(state, id, if count == 0 { ALL_SKIPPED } else { phase }, outputs);
     true
 }
 
 /// Skips the accounts that the target refuses. That ends an attempt, whose seal would name them.
-pub(super) fn skip_refused(state: &mut LedgerState, id: MoveId, refusal: HostRefusal, outputs: &mut Vec<Output>) {
-    let Some(phase) = phase_of(state, id).filter(|phase| id.is_of_accounts() && !phase.is_decided()) else { return };
-    let HostRefusal { host, why, room: mut space } = refusal;
+pub(super) fn skip_refused(state: &mut LedgerState, id: MoveId, refusal: HostRefusal, outputs: &mut Vec<ApplyOutput>) {
+    let Some(phase) = phase_of(state, id).filter(|phase| id.is_account_move() && !phase.is_decided()) else { return };
+    let HostRefusal { host, reason: why, capacity: mut space } = refusal;
     let skip_reason = |state: &LedgerState, moving: &AccountMove| {
         // An account that returns to its birth shard does not count against the limit on moved accounts.
-        let returns = why == Skip::HostFull && state.shards.map().shard_of(moving.account) == Some(host);
+        let returns = why == AccountSkipReason::HostFull && state.shards.map().shard_of(moving.account) == Some(host);
         if moving.host != host || returns {
             return None;
         }
@@ -221,34 +234,34 @@ pub(super) fn skip_refused(state: &mut LedgerState, id: MoveId, refusal: HostRef
         space -= 1;
         None
     };
-    skip(state, (id, if phase.attempt().is_some() { COPYING } else { phase }), skip_reason, outputs);
+    skip_accounts(state, (id, if phase.attempt().is_some() { COPYING } else { phase }), skip_reason, outputs);
 }
 
 /// Begins a handover attempt. Returns the job that evicts the prepares and reads waiting on the moving data.
 pub(super) fn drain(
     state: &mut LedgerState,
     Handover { id, number }: Handover,
-    outputs: &mut Vec<Output>,
-) -> Option<Job> {
+    outputs: &mut Vec<ApplyOutput>,
+) -> Option<ApplyJob> {
     if phase_of(state, id) != Some(COPYING) {
         return None;
     }
-    enter(state, id, DeparturePhase::Draining(number), outputs);
+    enter_phase(state, id, DeparturePhase::Draining(number), outputs);
     let waiting: Vec<QueuePosition> = state.admission.queue().iter().map(|(position, _)| *position).collect();
-    Some(Job::Drain(waiting.into_iter()))
+    Some(ApplyJob::Drain(waiting.into_iter()))
 }
 
 /// Evicts a waiting prepare or read if it uses a shard or an account that is about to leave. Single-group writes stay
 /// in the queue, because they may already have been acknowledged at consistency level `any`.
-pub(super) fn send_away(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<Output>) {
+pub(super) fn evict_waiter(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<ApplyOutput>) {
     let Some(waiter) = state.admission.queue().get(position) else { return };
     let shards = &state.shards;
-    let restriction = match &waiter.what {
+    let restriction = match &waiter.kind {
         QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => None,
-        QueuedKind::Read(account, _) => shards.closing_at([*account]),
+        QueuedKind::Read(account, _) => shards.account_restriction([*account]),
         QueuedKind::Prepare(txn) => {
             let held = state.commits.held(*txn).expect("a waiting prepare is held");
-            moves::closing_for(shards, held.listed(shards), &held.action)
+            moves::attempt_restriction(shards, held.listed(shards), &held.action)
         }
     };
     if restriction.is_some() {
@@ -257,10 +270,10 @@ pub(super) fn send_away(state: &mut LedgerState, position: QueuePosition, output
 }
 
 /// Whether nothing is in doubt in a shard or at some accounts, and no write waits for them.
-fn is_drained(state: &LedgerState, payload: Cargo<'_>) -> bool {
+fn is_drained(state: &LedgerState, payload: MovePayload<'_>) -> bool {
     planted!(Bug::FrozenInDoubt => return true, else {});
     let is_in = |account| payload.has(&state.shards, account);
-    let waits = |(_, waiter): (_, &QueuedOperation)| match &waiter.what {
+    let waits = |(_, waiter): (_, &QueuedOperation)| match &waiter.kind {
         QueuedKind::Transfer(queued) => is_in(queued.transfer.debit) || is_in(queued.transfer.credit),
         QueuedKind::Transaction(queued) => {
             queued.transaction.subjects().any(|subject| payload.has_subject(&state.shards, subject))
@@ -271,12 +284,12 @@ fn is_drained(state: &LedgerState, payload: Cargo<'_>) -> bool {
 }
 
 /// Freezes the shards and accounts that have drained. Called at the end of each entry.
-pub(super) fn freeze_drained(state: &mut LedgerState, outputs: &mut Vec<Output>) {
+pub(super) fn freeze_drained(state: &mut LedgerState, outputs: &mut Vec<ApplyOutput>) {
     if state.moves.departures.is_empty() {
         return;
     }
     let drained = state.moves.departures.values().filter_map(|departure| match departure.phase {
-        DeparturePhase::Draining(number) if is_drained(state, state.moves.cargo(departure.id)) => {
+        DeparturePhase::Draining(number) if is_drained(state, state.moves.payload(departure.id)) => {
             Some((departure.id, number))
         }
         _ => None,
@@ -285,72 +298,82 @@ pub(super) fn freeze_drained(state: &mut LedgerState, outputs: &mut Vec<Output>)
         // The accounts may have gained holds since the order, so check the limit again.
         let frozen = DeparturePhase::Frozen(number);
         let mut hold_budget = MOVED_HOLDS_LIMIT;
-        if !id.is_of_accounts()
-            || !skip(state, (id, frozen), |state, moving| take_holds(state, moving, &mut hold_budget), outputs)
+        if !id.is_account_move()
+            || !skip_accounts(
+                state,
+                (id, frozen),
+                |state, moving| charge_holds(state, moving, &mut hold_budget),
+                outputs,
+            )
         {
-            enter(state, id, frozen, outputs);
+            enter_phase(state, id, frozen, outputs);
         }
     }
 }
 
 /// Ends an attempt without success.
-pub(super) fn reopen(state: &mut LedgerState, Handover { id, number }: Handover, outputs: &mut Vec<Output>) {
+pub(super) fn reopen(state: &mut LedgerState, Handover { id, number }: Handover, outputs: &mut Vec<ApplyOutput>) {
     if phase_of(state, id).and_then(DeparturePhase::attempt) == Some(number) {
-        enter(state, id, COPYING, outputs);
+        enter_phase(state, id, COPYING, outputs);
     }
 }
 
 /// Aborts all handover attempts, after a change of leader or format version. A new leader lacks the images of what was
 /// copied and cannot finish them, so the data would stay frozen forever.
-pub(super) fn reopen_all(state: &mut LedgerState, outputs: &mut Vec<Output>) {
+pub(super) fn reopen_all(state: &mut LedgerState, outputs: &mut Vec<ApplyOutput>) {
     planted!(Bug::FrozenForGood => return, else {});
     let attempts = state.moves.departures.values().filter(|departure| departure.phase.attempt().is_some());
     for id in attempts.map(|departure| departure.id).collect::<Vec<_>>() {
-        enter(state, id, COPYING, outputs);
+        enter_phase(state, id, COPYING, outputs);
     }
 }
 
 /// Hands a shard or accounts over to the target, if they are still frozen in this attempt. A vote on an earlier attempt
 /// does not count, because its copy lacks the writes since then.
-pub(super) fn commit(state: &mut LedgerState, handover: Handover, summary: &ShardSummary, outputs: &mut Vec<Output>) {
+pub(super) fn commit(
+    state: &mut LedgerState,
+    handover: Handover,
+    summary: &ShardSummary,
+    outputs: &mut Vec<ApplyOutput>,
+) {
     let Handover { id, number } = handover;
     if phase_of(state, id) != Some(DeparturePhase::Frozen(number)) {
         return;
     }
     let target = state.moves.departures[&id].to.target;
-    let generation = match state.moves.cargo(id) {
-        Cargo::Accounts(accounts) => tenants::release(&mut state.shards, id, accounts, summary),
-        Cargo::Shard(shard) => moves::take(&mut state.shards, shard, target, summary).map(|garbage| {
+    let generation = match state.moves.payload(id) {
+        MovePayload::Accounts(accounts) => moved_accounts::detach(&mut state.shards, id, accounts, summary),
+        MovePayload::Shard(shard) => moves::detach(&mut state.shards, shard, target, summary).map(|garbage| {
             state.moves.garbage.push(garbage);
-            Term(0)
+            ShardGeneration(0)
         }),
     };
     let Some(generation) = generation else {
-        return enter(state, id, DeparturePhase::Cancelled(CancelReason::CopyDiffers), outputs);
+        return enter_phase(state, id, DeparturePhase::Cancelled(CancelReason::CopyDiffers), outputs);
     };
-    state.moves.departures.entry(id).and_modify(|departure| departure.term = generation);
+    state.moves.departures.entry(id).and_modify(|departure| departure.generation = generation);
 
     // The new timestamp is above every watermark that this group has reported for the data, and the target
     // continues from it.
-    let at = state.clock.fresh();
+    let at = state.clock.tick();
     state.clock.moved = at.timestamp;
-    enter(state, id, DeparturePhase::Committed(at), outputs);
+    enter_phase(state, id, DeparturePhase::Committed(at), outputs);
 }
 
 /// Cancels a move that the target cannot take.
-pub(super) fn give_up(state: &mut LedgerState, id: MoveId, reason: CancelReason, outputs: &mut Vec<Output>) {
+pub(super) fn give_up(state: &mut LedgerState, id: MoveId, reason: CancelReason, outputs: &mut Vec<ApplyOutput>) {
     if phase_of(state, id).is_some_and(|phase| !phase.is_decided()) {
-        enter(state, id, DeparturePhase::Cancelled(reason), outputs);
+        enter_phase(state, id, DeparturePhase::Cancelled(reason), outputs);
     }
 }
 
 /// Deletes the record of a decided move.
-pub(super) fn forget(state: &mut LedgerState, id: MoveId, outputs: &mut Vec<Output>) {
+pub(super) fn forget(state: &mut LedgerState, id: MoveId, outputs: &mut Vec<ApplyOutput>) {
     if let Some(end) = phase_of(state, id).filter(|phase| phase.is_decided()) {
         state.moves.departures.remove(&id);
-        if id.is_of_accounts() {
+        if id.is_account_move() {
             state.moves.orders.end(id, end);
         }
-        outputs.push(output(MoveOutput::Forgotten(id)));
+        outputs.push(mover_output(MoveOutput::Forgotten(id)));
     }
 }

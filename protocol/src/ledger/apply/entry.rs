@@ -8,36 +8,36 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::arrival::{self, Importing};
-use super::batch::{AccountBatch, Buffers, TransactionBatch, TransferBatch};
-use super::bundle::{Ending, Preparing};
-use super::decoded::{Decoded, DecodedEntry, Position};
+use super::arrival::{self, PieceImport};
+use super::batch::{AccountBatch, BatchBuffers, TransactionBatch, TransferBatch};
+use super::bundle::{BundlePreparation, BundleResolution};
+use super::decoded::{CommandEnd, DecodedEntry, DecodedTransaction};
 use super::transfer::stop_waiting;
 use super::{close, departure, prefetch};
 use crate::format::OLDEST;
 use crate::ids::{Attempt, CommandRef, Session, SessionId, Slot, TxnId};
-use crate::ledger::admission::budget::Budget;
+use crate::ledger::admission::budget::EntryBudget;
 use crate::ledger::admission::lock_set::WaitPoint;
 use crate::ledger::admission::order::QueuePosition;
 use crate::ledger::admission::queue::{QueuedKind, Requester};
 use crate::ledger::history;
-use crate::ledger::sessions::Sequence;
+use crate::ledger::sessions::SequenceStatus;
 use crate::ledger::shards::key_changes;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Author, UserNumber};
-use crate::message::bundle::Steps;
-use crate::message::client::Why;
+use crate::message::bundle::BundleSteps;
+use crate::message::client::RefusalReason;
 use crate::message::command::{ClientCommand, Command, CommandKind, LeaderStart, Submission};
 use crate::message::moves::{MoveCommand, MoveOutput};
-use crate::message::output::{ClientOutput, CommandResult, Output};
-use crate::model::{Action, Fence, Members};
+use crate::message::output::{ApplyOutput, ClientOutput, CommandResult};
+use crate::model::{Action, Members, PeriodFence};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, LogTime};
 use crate::wal::entry;
 use crate::wal::lineage::Leadership;
 use crate::wire::codec::{Decode, DecodeError, Reader, from_slice};
 
-const MADE_BY_A_LEADER: &str = "a chosen entry is made by a leader and protected by checksums";
+const ENTRY_IS_VALID: &str = "a chosen entry is made by a leader and protected by checksums";
 
 /// The progress of applying an entry.
 #[derive(Clone)]
@@ -46,27 +46,27 @@ pub(crate) struct EntryCursor {
     now: (LogTime, Date),
     entry: Bytes,
     // The beginning of the next command.
-    position: Position,
+    position: CommandEnd,
     // The number of commands that are not yet decoded.
-    left: u32,
+    remaining: u32,
     // The rest of the last command, if that is a bundle of transactions.
-    steps: Steps,
+    steps: BundleSteps,
     next: CommandRef,
     start: Option<LeaderStart>,
     members: Option<Members>,
     // Whether the first phase, which removes expired operations, is still running.
     expiring: bool,
     // Decoded commands whose pages of the history are being read.
-    ahead: VecDeque<NextCommand>,
-    job: Option<Job>,
-    buffers: Buffers,
+    ahead: VecDeque<DecodedCommand>,
+    job: Option<ApplyJob>,
+    buffers: BatchBuffers,
 }
 
 /// A decoded command.
 #[derive(Clone)]
-struct NextCommand {
+struct DecodedCommand {
     place: CommandRef,
-    end: Position,
+    end: CommandEnd,
     command: Command,
     /// The action of a `Begin` or `Prepare`, unless it is malformed.
     action: Option<Action>,
@@ -74,18 +74,18 @@ struct NextCommand {
 
 /// A command that takes more than one step.
 #[derive(Clone)]
-pub(super) enum Job {
+pub(super) enum ApplyJob {
     Transfers(Box<TransferBatch>),
     Accounts(Box<AccountBatch>),
     Transactions(Box<TransactionBatch>),
     /// May wait for pages of the history.
-    Transaction(Box<LoneTransaction>),
-    Preparing(Box<Preparing>),
-    Ending(Box<Ending>),
+    Transaction(Box<UnbatchedTransaction>),
+    Preparing(Box<BundlePreparation>),
+    Ending(Box<BundleResolution>),
     Forget(std::vec::IntoIter<(TxnId, Attempt)>),
     /// The operations that waited when a shard began to drain.
     Drain(std::vec::IntoIter<QueuePosition>),
-    Importing(Box<Importing>),
+    Importing(Box<PieceImport>),
 }
 
 /// Commands of an entry whose pages of the history are prefetched together.
@@ -95,12 +95,12 @@ const STEPS_AHEAD: usize = 1024;
 
 /// A single-group transaction that is not part of a batch.
 #[derive(Clone)]
-pub(super) struct LoneTransaction {
+pub(super) struct UnbatchedTransaction {
     by: Author,
     requester: Requester,
     sequence: u64,
     deadline: LogTime,
-    decoded: Decoded,
+    decoded: DecodedTransaction,
 }
 
 impl EntryCursor {
@@ -108,13 +108,18 @@ impl EntryCursor {
     ///
     /// # Panics
     /// If the entry is malformed.
-    pub(crate) fn new(slot: Slot, entry: Bytes, decoded: Option<Arc<DecodedEntry>>, buffers: Buffers) -> EntryCursor {
+    pub(crate) fn new(
+        slot: Slot,
+        entry: Bytes,
+        decoded: Option<Arc<DecodedEntry>>,
+        buffers: BatchBuffers,
+    ) -> EntryCursor {
         let mut cursor = EntryCursor {
             now: (LogTime(0), Date(0)),
             entry: Bytes::new(),
-            position: Position { at: 0, entry: decoded },
-            left: 0,
-            steps: Steps::default(),
+            position: CommandEnd { offset: 0, entry: decoded },
+            remaining: 0,
+            steps: BundleSteps::default(),
             next: CommandRef { slot, index: 0 },
             start: None,
             members: None,
@@ -124,27 +129,27 @@ impl EntryCursor {
             buffers,
         };
         let mut reader = Reader::new(&entry);
-        cursor.read_head(&mut reader).expect(MADE_BY_A_LEADER);
-        cursor.position.at = entry.len() - reader.remaining();
+        cursor.read_head(&mut reader).expect(ENTRY_IS_VALID);
+        cursor.position.offset = entry.len() - reader.remaining();
         cursor.entry = entry;
         cursor
     }
 
     fn read_head(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
-        let (time, date, content) = entry::head(reader)?;
+        let (time, date, content) = entry::decode_header(reader)?;
         self.now = (time, date);
         // The tags are those of the entry's content in the wire format.
         match content {
             1 => self.start = Some(LeaderStart::decode(reader)?),
-            2 => self.left = reader.array_len()?,
+            2 => self.remaining = reader.array_len()?,
             3 => self.members = Some(Members::decode(reader)?),
             tag => return Err(DecodeError::Tag(tag)),
         }
-        if self.left == 0 { reader.finish() } else { Ok(()) }
+        if self.remaining == 0 { reader.finish() } else { Ok(()) }
     }
 
     /// The buffers, for the next entry.
-    pub(crate) fn into_buffers(self) -> Buffers {
+    pub(crate) fn into_buffers(self) -> BatchBuffers {
         self.buffers
     }
 
@@ -158,7 +163,7 @@ impl EntryCursor {
         self.now.1
     }
 
-    fn next_command(&mut self) -> Option<NextCommand> {
+    fn next_command(&mut self) -> Option<DecodedCommand> {
         let command = match self.steps.next() {
             Some(step) => step,
             None => self.decode_command()?,
@@ -169,18 +174,18 @@ impl EntryCursor {
             Command::Prepare(prepare) => prepare.action.decode(),
             _ => None,
         };
-        Some(NextCommand { place, end: self.position.clone(), command, action })
+        Some(DecodedCommand { place, end: self.position.clone(), command, action })
     }
 
     /// Decodes the next command of the entry. The steps of a bundle follow it as commands of their own.
     fn decode_command(&mut self) -> Option<Command> {
-        self.left = self.left.checked_sub(1)?;
-        let mut reader = Reader::sharing(&self.entry, self.position.at);
-        let command = Command::decode(&mut reader).expect(MADE_BY_A_LEADER);
-        if self.left == 0 {
-            reader.finish().expect(MADE_BY_A_LEADER);
+        self.remaining = self.remaining.checked_sub(1)?;
+        let mut reader = Reader::sharing(&self.entry, self.position.offset);
+        let command = Command::decode(&mut reader).expect(ENTRY_IS_VALID);
+        if self.remaining == 0 {
+            reader.finish().expect(ENTRY_IS_VALID);
         }
-        self.position.at = self.entry.len() - reader.remaining();
+        self.position.offset = self.entry.len() - reader.remaining();
         self.next.index += 1;
         if let Command::TxnBundle(bundle) = &command {
             self.steps = bundle.clone().steps();
@@ -190,14 +195,14 @@ impl EntryCursor {
 }
 
 /// An output for the client that sent `command`.
-pub(crate) fn client(command: CommandRef, result: CommandResult) -> Output {
-    Output::Client(ClientOutput { command, result })
+pub(crate) fn client_output(command: CommandRef, result: CommandResult) -> ApplyOutput {
+    ApplyOutput::Client(ClientOutput { command, result })
 }
 
 impl LedgerState {
     /// Takes one step of the entry, and returns whether the entry is finished.
-    pub(crate) fn advance(&mut self, cursor: &mut EntryCursor, outputs: &mut Vec<Output>) -> bool {
-        if self.admission.budget.pay() {
+    pub(crate) fn advance(&mut self, cursor: &mut EntryCursor, outputs: &mut Vec<ApplyOutput>) -> bool {
+        if self.admission.budget.pay_debt() {
             // A large transaction runs in one step, and then uses up the following steps to pay for it.
             return false;
         }
@@ -209,15 +214,15 @@ impl LedgerState {
         } else if let Some((position, wait_point)) = self.admission.next_woken() {
             wake(self, (position, wait_point), outputs);
         } else if let Some(start) = cursor.start.take() {
-            self.lead(start, cursor);
+            self.apply_leader_start(start, cursor);
         } else if let Some(members) = cursor.members.take() {
             change_members(self, members, outputs);
         } else if let Some(job) = cursor.job.take() {
-            cursor.job = self.go_on(job, &mut cursor.buffers, outputs);
+            cursor.job = self.step_job(job, &mut cursor.buffers, outputs);
         } else if let Some(next) = cursor.ahead.pop_front() {
-            cursor.job = self.carry_out(next, &mut cursor.buffers, outputs);
+            cursor.job = self.apply_command(next, &mut cursor.buffers, outputs);
         } else {
-            self.history.forget_pages();
+            self.history.unpin_pages();
             match cursor.next_command() {
                 // After the last command, drop data that has outlived its retention, one item per step.
                 None if key_changes::trim(&mut self.shards, self.capacity.key_change_bytes) || erase_one(self) => {}
@@ -226,8 +231,8 @@ impl LedgerState {
                     return true;
                 }
                 // A client's command prefetches its own pages when it is opened.
-                Some(next @ NextCommand { command: Command::Client(_), .. }) => {
-                    cursor.job = self.carry_out(next, &mut cursor.buffers, outputs);
+                Some(next @ DecodedCommand { command: Command::Client(_), .. }) => {
+                    cursor.job = self.apply_command(next, &mut cursor.buffers, outputs);
                 }
                 Some(next) => self.look_ahead(next, cursor),
             }
@@ -237,7 +242,7 @@ impl LedgerState {
 
     /// Decodes several commands from `next` on, and requests their history pages so that the disk reads them together.
     /// Stops at a command that does its own prefetching, or may change which ids this group owns.
-    fn look_ahead(&mut self, next: NextCommand, cursor: &mut EntryCursor) {
+    fn look_ahead(&mut self, next: DecodedCommand, cursor: &mut EntryCursor) {
         let mut next = Some(next);
         let mut steps = 0;
         while let Some(decoded) = next {
@@ -253,11 +258,11 @@ impl LedgerState {
         }
 
         if cursor.ahead.len() > 2 {
-            let mut ahead = prefetch::Ahead::default();
+            let mut ahead = prefetch::CacheWarmer::default();
             for upcoming in cursor.ahead.iter() {
-                ahead.step(&upcoming.command, upcoming.action.as_ref());
+                ahead.add_command(&upcoming.command, upcoming.action.as_ref());
             }
-            ahead.fetch(self);
+            ahead.warm(self);
         }
         for upcoming in cursor.ahead.iter() {
             prefetch::command(&mut self.history, &self.shards, &upcoming.command, upcoming.action.as_ref());
@@ -267,9 +272,9 @@ impl LedgerState {
     /// Completes an entry.
     pub(crate) fn end_entry(&mut self) {
         self.admission.check();
-        self.admission.budget = Budget::default();
+        self.admission.budget = EntryBudget::default();
         self.clock.applied = self.clock.applied.next();
-        self.history.forget_pages();
+        self.history.unpin_pages();
         if cfg!(debug_assertions) {
             self.check();
         }
@@ -277,31 +282,38 @@ impl LedgerState {
 
     /// Applies the first entry of a new leader. From here on, a `Begin` or bundle that an earlier leader proposed has
     /// no effect.
-    fn lead(&mut self, start: LeaderStart, cursor: &EntryCursor) {
+    fn apply_leader_start(&mut self, start: LeaderStart, cursor: &EntryCursor) {
         assert!(start.ballot >= self.clock.leader, "a leader's first entry follows those of lower ballots");
         self.clock.leader = start.ballot;
         self.clock.lineage.push(Leadership { ballot: start.ballot, slot: self.clock.applied, date: cursor.date() });
-        let format_version = entry::level(&cursor.entry).unwrap_or(OLDEST);
+        let format_version = entry::format_version(&cursor.entry).unwrap_or(OLDEST);
         self.capacity = start.capacity;
         departure::reopen_all(self, &mut Vec::new());
-        planted!(Bug::HoldsLostAtFailover => super::planted::lose_holds(self, Date(u64::MAX)), else {});
+        planted!(Bug::HoldsLostAtFailover => super::planted::release_old_prepares(self, Date(u64::MAX)), else {});
         if self.clock.members.is_none() {
-            self.clock.members = start.first_members(format_version);
+            self.clock.members = start.initial_members(format_version);
         }
     }
 
     /// Applies a command. Returns the remaining work if it takes more than one step.
-    fn carry_out(&mut self, next: NextCommand, buffers: &mut Buffers, outputs: &mut Vec<Output>) -> Option<Job> {
-        let NextCommand { place, end, command, action } = next;
-        self.admission.budget.owe(action.as_ref().map_or(0, Action::steps));
+    fn apply_command(
+        &mut self,
+        next: DecodedCommand,
+        buffers: &mut BatchBuffers,
+        outputs: &mut Vec<ApplyOutput>,
+    ) -> Option<ApplyJob> {
+        let DecodedCommand { place, end, command, action } = next;
+        self.admission.budget.add_debt(action.as_ref().map_or(0, Action::steps));
         match command {
             Command::Client(Submission { command, by }) => {
                 let by = self.users.author(by);
-                match self.open((place, end), &command, by, buffers) {
-                    Ok(Opened::Job(job @ Job::Transaction(_))) if self.history.lacks_pages() => return Some(job),
-                    Ok(Opened::Job(job)) => return self.go_on(job, buffers, outputs),
-                    Ok(Opened::Done(result)) => outputs.push(client(place, result)),
-                    Err(why) => outputs.push(client(place, CommandResult::Refused(why))),
+                match self.open_client_command((place, end), &command, by, buffers) {
+                    Ok(OpenedCommand::Job(job @ ApplyJob::Transaction(_))) if self.history.lacks_pages() => {
+                        return Some(job);
+                    }
+                    Ok(OpenedCommand::Job(job)) => return self.step_job(job, buffers, outputs),
+                    Ok(OpenedCommand::Done(result)) => outputs.push(client_output(place, result)),
+                    Err(why) => outputs.push(client_output(place, CommandResult::Refused(why))),
                 }
             }
             Command::Begin(begin) => self.begin_transaction(begin, action, outputs),
@@ -313,126 +325,141 @@ impl LedgerState {
                 for id in forget.bundles {
                     self.commits.bundles.forget(id);
                 }
-                return Some(Job::Forget(forget.ended.into_iter()));
+                return Some(ApplyJob::Forget(forget.ended.into_iter()));
             }
-            Command::Bundle(bundle) => return Preparing::open(self, bundle, outputs).map(Job::Preparing),
-            Command::BundleEnd(end) => return Ending::open(self, end, outputs).map(Job::Ending),
+            Command::Bundle(bundle) => return BundlePreparation::open(self, bundle, outputs).map(ApplyJob::Preparing),
+            Command::BundleEnd(end) => return BundleResolution::open(self, end, outputs).map(ApplyJob::Ending),
             Command::TxnBundle(_) => {} // Its steps follow.
-            Command::Move(command) => return carry_out_move(self, command, outputs),
+            Command::Move(command) => return apply_move_command(self, command, outputs),
             Command::Catalog(numbered) => {
                 let (number, command) = *numbered;
-                outputs.push(Output::Catalog(number, Arc::make_mut(&mut self.catalog).apply(command, self.clock.date)));
+                outputs.push(ApplyOutput::Catalog(
+                    number,
+                    Arc::make_mut(&mut self.catalog).apply(command, self.clock.date),
+                ));
             }
             Command::Fence(fence) => raise_fence(self, fence),
-            Command::Advance(timestamp) => self.clock.raise(timestamp),
-            Command::Read(read) => self.read_in_turn(read, outputs),
+            Command::Advance(timestamp) => self.clock.observe(timestamp),
+            Command::Read(read) => self.read_when_quiescent(read, outputs),
             Command::Cancel(cancel) => {
                 let result = self.cancel(cancel, outputs);
-                outputs.push(client(place, result));
+                outputs.push(client_output(place, result));
             }
         }
         None
     }
 
-    fn carry_out_alone(&mut self, unbatched: LoneTransaction, outputs: &mut Vec<Output>) -> Option<Job> {
-        let LoneTransaction { by, requester, sequence, deadline, decoded } = unbatched;
-        let result = self.transact(&decoded, requester, &by, deadline);
+    fn apply_unbatched(&mut self, unbatched: UnbatchedTransaction, outputs: &mut Vec<ApplyOutput>) -> Option<ApplyJob> {
+        let UnbatchedTransaction { by, requester, sequence, deadline, decoded } = unbatched;
+        let result = self.submit_transaction(&decoded, requester, &by, deadline);
         if let Some(session) = requester.session {
             self.sessions.touch(session, sequence, self.clock.time);
         }
         if let Some(result) = result {
-            outputs.push(client(requester.command, CommandResult::Transaction(result)));
+            outputs.push(client_output(requester.command, CommandResult::Transaction(result)));
         }
         None
     }
 
     /// Checks the envelope of a client's command, and opens its body.
-    fn open(
+    fn open_client_command(
         &mut self,
-        (place, end): (CommandRef, Position),
+        (place, end): (CommandRef, CommandEnd),
         command: &ClientCommand,
         by: Author,
-        buffers: &mut Buffers,
-    ) -> Result<Opened, Why> {
+        buffers: &mut BatchBuffers,
+    ) -> Result<OpenedCommand, RefusalReason> {
         let deadline = self.clock.time + command.deadline;
         match command.kind {
             CommandKind::Register => {
-                let id: SessionId = from_slice(&command.body).map_err(|_| Why::Malformed)?;
+                let id: SessionId = from_slice(&command.body).map_err(|_| RefusalReason::Malformed)?;
                 let session = Session { id, registered: place.slot };
                 let is_registered = self.sessions.register(session, by.number, self.clock.time);
-                if is_registered { Ok(Opened::Done(CommandResult::Registered(session))) } else { Err(Why::Overloaded) }
+                if is_registered {
+                    Ok(OpenedCommand::Done(CommandResult::Registered(session)))
+                } else {
+                    Err(RefusalReason::Overloaded)
+                }
             }
             CommandKind::Transfers | CommandKind::TransfersAtOnce => {
                 self.check_session(command.session, by.number)?;
-                let batch =
-                    TransferBatch::open(place, command, by, deadline, std::mem::take(buffers)).ok_or(Why::Malformed)?;
-                Ok(Opened::Job(Job::Transfers(batch)))
+                let batch = TransferBatch::open(place, command, by, deadline, std::mem::take(buffers))
+                    .ok_or(RefusalReason::Malformed)?;
+                Ok(OpenedCommand::Job(ApplyJob::Transfers(batch)))
             }
             // The coordinator splits these up, so they are never logged as such.
             CommandKind::TransfersAcross
             | CommandKind::TransfersAcrossAtOnce
             | CommandKind::TransactionAcross
-            | CommandKind::TransactionsAcrossAtOnce => Err(Why::Malformed),
+            | CommandKind::TransactionsAcrossAtOnce => Err(RefusalReason::Malformed),
             CommandKind::Transaction => {
                 self.check_session(command.session, by.number)?;
                 let mut reader = Reader::new(&command.body);
                 let decoded = end.transaction(&mut reader, &command.body);
-                let decoded = reader.finish().and(decoded).map_err(|_| Why::Malformed)?;
-                let requester = Requester { command: place, index: 0, alone: true, session: command.session };
+                let decoded = reader.finish().and(decoded).map_err(|_| RefusalReason::Malformed)?;
+                let requester = Requester { command: place, index: 0, is_unbatched: true, session: command.session };
                 prefetch::transaction(&mut self.history, &self.shards, &decoded.transaction);
-                let unbatched = LoneTransaction { by, requester, sequence: command.sequence, deadline, decoded };
-                Ok(Opened::Job(Job::Transaction(Box::new(unbatched))))
+                let unbatched = UnbatchedTransaction { by, requester, sequence: command.sequence, deadline, decoded };
+                Ok(OpenedCommand::Job(ApplyJob::Transaction(Box::new(unbatched))))
             }
             CommandKind::TransactionsAtOnce => {
                 self.check_session(command.session, by.number)?;
-                let batch = TransactionBatch::open((place, end), command, by, deadline).ok_or(Why::Malformed)?;
-                Ok(Opened::Job(Job::Transactions(batch)))
+                let batch =
+                    TransactionBatch::open((place, end), command, by, deadline).ok_or(RefusalReason::Malformed)?;
+                Ok(OpenedCommand::Job(ApplyJob::Transactions(batch)))
             }
             CommandKind::CreateAccounts => {
-                let session = command.session.ok_or(Why::UnknownSession)?;
+                let session = command.session.ok_or(RefusalReason::UnknownSession)?;
                 self.check_session(Some(session), by.number)?;
                 match self.sessions.sequence(session, command.sequence) {
-                    Sequence::Outside => return Err(Why::SessionWindow),
-                    Sequence::Answered(results) => return Ok(Opened::Done(CommandResult::Created(results))),
-                    Sequence::New => {}
+                    SequenceStatus::TooOld => return Err(RefusalReason::SessionWindow),
+                    SequenceStatus::Answered(results) => {
+                        return Ok(OpenedCommand::Done(CommandResult::Created(results)));
+                    }
+                    SequenceStatus::New => {}
                 }
-                let batch = AccountBatch::open(place, command, by, session).ok_or(Why::Malformed)?;
-                Ok(Opened::Job(Job::Accounts(batch)))
+                let batch = AccountBatch::open(place, command, by, session).ok_or(RefusalReason::Malformed)?;
+                Ok(OpenedCommand::Job(ApplyJob::Accounts(batch)))
             }
         }
     }
 
     /// Refuses a session that has expired or belongs to another user. An expired session has lost its stored results,
     /// so reviving it would execute a retry again. Commands without a session pass.
-    fn check_session(&mut self, session: Option<Session>, user: UserNumber) -> Result<(), Why> {
+    fn check_session(&mut self, session: Option<Session>, user: UserNumber) -> Result<(), RefusalReason> {
         let is_known = |session| {
             planted!(
                 Bug::SessionRevived => self.sessions.register(session, user, self.clock.time),
                 else self.sessions.belongs_to(session, user)
             )
         };
-        if session.is_none_or(is_known) { Ok(()) } else { Err(Why::UnknownSession) }
+        if session.is_none_or(is_known) { Ok(()) } else { Err(RefusalReason::UnknownSession) }
     }
 
     /// Takes one step of a job, and returns the job unless it is finished.
-    fn go_on(&mut self, job: Job, buffers: &mut Buffers, outputs: &mut Vec<Output>) -> Option<Job> {
+    fn step_job(
+        &mut self,
+        job: ApplyJob,
+        buffers: &mut BatchBuffers,
+        outputs: &mut Vec<ApplyOutput>,
+    ) -> Option<ApplyJob> {
         match job {
-            Job::Transfers(batch) => self.go_on_transfers(batch, buffers, outputs).map(Job::Transfers),
-            Job::Accounts(batch) => self.go_on_accounts(batch, outputs).map(Job::Accounts),
-            Job::Transactions(batch) => self.go_on_transactions(batch, outputs).map(Job::Transactions),
-            Job::Forget(mut ended) => {
+            ApplyJob::Transfers(batch) => self.step_transfers(batch, buffers, outputs).map(ApplyJob::Transfers),
+            ApplyJob::Accounts(batch) => self.step_accounts(batch, outputs).map(ApplyJob::Accounts),
+            ApplyJob::Transactions(batch) => self.step_transactions(batch, outputs).map(ApplyJob::Transactions),
+            ApplyJob::Forget(mut ended) => {
                 let (txn, attempt) = ended.next()?;
                 self.commits.forget(txn, attempt, self.shards.group());
-                Some(Job::Forget(ended))
+                Some(ApplyJob::Forget(ended))
             }
-            Job::Drain(mut waiting) => {
-                departure::send_away(self, waiting.next()?, outputs);
-                Some(Job::Drain(waiting))
+            ApplyJob::Drain(mut waiting) => {
+                departure::evict_waiter(self, waiting.next()?, outputs);
+                Some(ApplyJob::Drain(waiting))
             }
-            Job::Importing(job) => job.go_on(self, outputs).map(Job::Importing),
-            Job::Preparing(job) => job.go_on(self, outputs).map(Job::Preparing),
-            Job::Ending(job) => job.go_on(self, outputs).map(Job::Ending),
-            Job::Transaction(lone) => self.carry_out_alone(*lone, outputs),
+            ApplyJob::Importing(job) => job.step(self, outputs).map(ApplyJob::Importing),
+            ApplyJob::Preparing(job) => job.step(self, outputs).map(ApplyJob::Preparing),
+            ApplyJob::Ending(job) => job.step(self, outputs).map(ApplyJob::Ending),
+            ApplyJob::Transaction(lone) => self.apply_unbatched(*lone, outputs),
         }
     }
 }
@@ -445,37 +472,41 @@ fn erase_one(state: &mut LedgerState) -> bool {
 
 /// Applies a new membership and its format version. A version that changes the layout of the state must convert it
 /// here.
-fn change_members(state: &mut LedgerState, members: Members, outputs: &mut Vec<Output>) {
-    let before = state.clock.level();
-    let format_version = members.level;
+fn change_members(state: &mut LedgerState, members: Members, outputs: &mut Vec<ApplyOutput>) {
+    let before = state.clock.format_version();
+    let format_version = members.format_version;
     state.clock.members = Some(members);
     if format_version == before {
         return;
     }
     // A seal computed under the previous format version no longer describes the shard.
     departure::reopen_all(state, outputs);
-    outputs.push(departure::output(MoveOutput::Raised(format_version)));
+    outputs.push(departure::mover_output(MoveOutput::Upgraded(format_version)));
 }
 
 /// Raises a fence, unless it lies in the future. No fence is ahead of the group's date, so transfers without an
 /// effective date need no check.
-fn raise_fence(state: &mut LedgerState, fence: Fence) {
+fn raise_fence(state: &mut LedgerState, fence: PeriodFence) {
     let fences = &mut state.admission.fences;
-    if fence.before <= state.clock.date && fences.has_room_for(&[fence]) {
+    if fence.before <= state.clock.date && fences.has_capacity_for(&[fence]) {
         fences.raise(fence);
     }
 }
 
-fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut Vec<Output>) -> Option<Job> {
+fn apply_move_command(
+    state: &mut LedgerState,
+    command: MoveCommand,
+    outputs: &mut Vec<ApplyOutput>,
+) -> Option<ApplyJob> {
     let may_change_owners = matches!(command, MoveCommand::Commit(_) | MoveCommand::Expect(_) | MoveCommand::End(_));
     match command {
         MoveCommand::Order((number, order)) => {
             let result = departure::order(state, order, outputs);
-            outputs.push(departure::output(MoveOutput::Ordered(number, result)));
+            outputs.push(departure::mover_output(MoveOutput::Ordered(number, result)));
         }
         MoveCommand::OrderAccounts((number, order)) => {
             let result = departure::order_accounts(state, order, outputs);
-            outputs.push(departure::output(MoveOutput::AccountsOrdered(number, result)));
+            outputs.push(departure::mover_output(MoveOutput::AccountsOrdered(number, result)));
         }
         MoveCommand::Skip((id, refusal)) => departure::skip_refused(state, id, refusal, outputs),
         MoveCommand::Drain(handover) => return departure::drain(state, handover, outputs),
@@ -483,20 +514,22 @@ fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut V
         MoveCommand::Commit((handover, summary)) => departure::commit(state, handover, &summary, outputs),
         MoveCommand::GiveUp((id, reason)) => departure::give_up(state, id, reason, outputs),
         MoveCommand::Forget(id) => departure::forget(state, id, outputs),
-        MoveCommand::Expect(offer) => arrival::expect(state, offer, outputs),
-        MoveCommand::Import(piece) => return Importing::open(state, piece, outputs).map(Job::Importing),
+        MoveCommand::Expect(offer) => arrival::accept_offer(state, offer, outputs),
+        MoveCommand::Import(piece) => return PieceImport::open(state, piece, outputs).map(ApplyJob::Importing),
         MoveCommand::End(end) => arrival::end(state, end, outputs),
-        MoveCommand::Close(number) => outputs.push(departure::output(MoveOutput::Closed(number, close::close(state)))),
+        MoveCommand::Close(number) => {
+            outputs.push(departure::mover_output(MoveOutput::Closed(number, close::close(state))))
+        }
     }
     if may_change_owners {
-        state.history.set_residents(state.moves.residents(&state.shards), state.clock.applied.next());
+        state.history.set_row_owners(state.moves.row_owners(&state.shards), state.clock.applied.next());
     }
     None
 }
 
 /// Reconsiders a waiting operation, once the pages that it needs are in memory.
-fn wake(state: &mut LedgerState, (position, wait_point): (QueuePosition, WaitPoint), outputs: &mut Vec<Output>) {
-    let before = history::prefetch::mark(&state.history);
+fn wake(state: &mut LedgerState, (position, wait_point): (QueuePosition, WaitPoint), outputs: &mut Vec<ApplyOutput>) {
+    let before = history::prefetch::savepoint(&state.history);
     prefetch::waiter(state, position);
     if state.history.lacks_pages() {
         return state.admission.wake_again(position, wait_point);
@@ -509,20 +542,20 @@ fn wake(state: &mut LedgerState, (position, wait_point): (QueuePosition, WaitPoi
 
 /// Charges for an operation that was reconsidered and still waits, and evicts it if the entry has had too many of
 /// those. Otherwise a batch of credits to one account would recheck every waiter there once per credit.
-fn limit_waiting(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<Output>) {
-    let steps = match state.admission.queue().get(position).map(|waiter| &waiter.what) {
+fn limit_waiting(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<ApplyOutput>) {
+    let steps = match state.admission.queue().get(position).map(|waiter| &waiter.kind) {
         None | Some(QueuedKind::Read(..)) => return, // An account has at most one read.
         Some(QueuedKind::Transfer(_)) => 0,
         Some(QueuedKind::Transaction(waiting)) => waiting.transaction.steps(),
         Some(QueuedKind::Prepare(txn)) => state.commits.held(*txn).map_or(0, |held| held.action.steps()),
     };
-    if !state.admission.budget.tolerates(steps) {
+    if !state.admission.budget.charge_recheck(steps) {
         stop_waiting(state, position, outputs);
     }
 }
 
 /// The result of opening a client's command.
-enum Opened {
+enum OpenedCommand {
     Done(CommandResult),
-    Job(Job),
+    Job(ApplyJob),
 }

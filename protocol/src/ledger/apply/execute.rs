@@ -3,23 +3,23 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use super::balances::Legs;
-use super::terms::Aftermath;
+use super::balances::BalanceLegs;
+use super::controls::PendingUpdates;
 use crate::collections::small_map::SmallMap;
 use crate::ids::{TransferId, TxnId};
 use crate::ledger::history::footprint::{Footprint, LocalEffects, part_hash};
-use crate::ledger::meter::Sample;
-use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::evaluate::{nested, swapped};
-use crate::ledger::shards::post::Posting;
-use crate::ledger::shards::scope::Scope;
+use crate::ledger::meter::LoadSample;
+use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::shards::evaluate::{nested_operations, swapped};
+use crate::ledger::shards::post::LocalPosting;
+use crate::ledger::shards::scope::ShardScope;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::model::{
     Flags, Key, Label, NewAccount, Operation, OperationReply, PendingRef, PendingState, Swap, Transaction, Transfer,
     Transition, Value,
 };
-use crate::placement::Share;
+use crate::placement::ParticipantShare;
 use crate::planted::{Bug, planted};
 
 impl LedgerState {
@@ -29,7 +29,7 @@ impl LedgerState {
         &mut self,
         txn: TxnId,
         transaction: &Transaction,
-        listed: Option<Share<'_>>,
+        listed: Option<ParticipantShare<'_>>,
         mut writes: SmallMap<Key, Option<Value>>,
         values: &[OperationReply],
         stamp: Stamp,
@@ -40,7 +40,7 @@ impl LedgerState {
         // Create accounts first, because the other operations may use them.
         let labels = LazyCell::new(|| transaction.labels_by_account());
         for new in transaction.creations() {
-            if self.shards.scope(listed).lookup(new.id) == Lookup::NotFound {
+            if self.shards.scope(listed).lookup(new.id) == AccountLookup::NotFound {
                 create(self, *new, (*labels).get(&new.id).copied(), stamp);
             }
         }
@@ -53,7 +53,7 @@ impl LedgerState {
             writes.insert(right.clone(), swapped.left.clone());
         }
         let key_bytes_before = self.shards.key_sums().bytes;
-        let empty_appends = appended_nothing(transaction);
+        let empty_appends = keys_with_empty_appends(transaction);
         for (key, value) in writes.into_entries() {
             if !self.shards.scope(listed).owns(&key) {
                 continue;
@@ -61,7 +61,7 @@ impl LedgerState {
             local.keys += 1;
             local.parts.insert(part_hash(&key));
             if !empty_appends.contains(&key) || self.shards.value(&key) != value.as_ref() {
-                self.history.meter.count(|| Sample::Key(self.shards.map().shard_of_key(&key)));
+                self.history.meter.count(|| LoadSample::Key(self.shards.map().shard_of_key(&key)));
                 self.shards.set_key(&key, value, self.clock.applied, stamp);
             }
         }
@@ -73,38 +73,38 @@ impl LedgerState {
         // Move the money. The postings are computed first, because a capture needs the row of the hold that it ends.
         // Controls change last, so the transaction itself is subject to the old ones.
         let (posts, legs) = postings(self.shards.scope(listed), txn, transaction);
-        let updates = Aftermath::of(&mut self.shards, listed, transaction, &posts);
+        let updates = PendingUpdates::of(&mut self.shards, listed, transaction, &posts);
         for operation in &transaction.operations {
-            self.carry_out_on_pending(operation, listed, stamp);
+            self.execute_transition(operation, listed, stamp);
         }
         self.post_all(&posts, stamp, Some(txn));
         legs.write(self, stamp);
         updates.finish(self, stamp);
 
         // Record the operations that have their own ids, so that they cannot run again outside this transaction.
-        for (named, operation) in nested(self.shards.scope(listed), txn, transaction) {
-            self.record(named, Some(operation.digest()), None, stamp);
+        for (named, operation) in nested_operations(self.shards.scope(listed), txn, transaction) {
+            self.record_outcome(named, Some(operation.digest()), None, stamp);
         }
         Footprint::of(txn, transaction, local)
     }
 
     /// Executes an operation on a hold, or one that closes or opens an account.
-    fn carry_out_on_pending(&mut self, operation: &Operation, listed: Option<Share<'_>>, stamp: Stamp) {
+    fn execute_transition(&mut self, operation: &Operation, listed: Option<ParticipantShare<'_>>, stamp: Stamp) {
         let scope = self.shards.scope(listed);
-        let is_here = |named: PendingRef| scope.places(named.txn.first, named.credit) != (None, None);
+        let is_here = |named: PendingRef| scope.account_refs(named.txn.first, named.credit) != (None, None);
         match operation {
-            Operation::Pend(hold) => self.begin_pending(hold, listed, stamp),
-            Operation::Post(post) if is_here(post.named()) => {
+            Operation::Hold(hold) => self.begin_pending(hold, listed, stamp),
+            Operation::Capture(post) if is_here(post.named()) => {
                 let row = scope.pending(post.named()).expect("a pending transfer ends only once");
                 let posted = post.amount.unwrap_or(row.pending.transfer.amount);
                 self.end_pending(post.named(), listed, (PendingState::Posted, posted), stamp);
             }
-            Operation::Void(release) if is_here(release.named()) => {
+            Operation::Release(release) if is_here(release.named()) => {
                 self.end_pending(release.named(), listed, (PendingState::Voided, 0), stamp);
             }
             Operation::Close(account) | Operation::Open(account) => {
-                if let Lookup::Local(place) = self.shards.scope(listed).lookup(*account) {
-                    self.switch_account(place, matches!(operation, Operation::Close(_)), stamp);
+                if let AccountLookup::Local(place) = self.shards.scope(listed).lookup(*account) {
+                    self.set_account_closed(place, matches!(operation, Operation::Close(_)), stamp);
                 }
             }
             _ => {}
@@ -113,9 +113,9 @@ impl LedgerState {
 }
 
 /// The number of creations, closings and openings in a scope that find the account in that state already.
-fn unchanged_accounts(scope: Scope<'_>, transaction: &Transaction) -> u32 {
+fn unchanged_accounts(scope: ShardScope<'_>, transaction: &Transaction) -> u32 {
     let is_closed = |account| match scope.lookup(account) {
-        Lookup::Local(place) => Some(scope.account(place).flags.has(Flags::CLOSED)),
+        AccountLookup::Local(place) => Some(scope.account(place).flags.has(Flags::CLOSED)),
         _ => None,
     };
     let is_unchanged = |operation: &&Operation| match operation {
@@ -129,7 +129,7 @@ fn unchanged_accounts(scope: Scope<'_>, transaction: &Transaction) -> u32 {
 
 /// The keys to which a transaction appends nothing. If that leaves a key as it is, its whole value need not go into the
 /// stream again.
-fn appended_nothing(transaction: &Transaction) -> BTreeSet<&Key> {
+fn keys_with_empty_appends(transaction: &Transaction) -> BTreeSet<&Key> {
     let appends = transaction
         .operations
         .iter()
@@ -144,31 +144,31 @@ pub(super) fn create(state: &mut LedgerState, new: NewAccount, label: Option<&La
 }
 
 /// What a transaction posts in a scope, and all its changes to the accounts there that store their balances.
-fn postings(scope: Scope<'_>, txn: TxnId, transaction: &Transaction) -> (Vec<Posting>, Legs) {
+fn postings(scope: ShardScope<'_>, txn: TxnId, transaction: &Transaction) -> (Vec<LocalPosting>, BalanceLegs) {
     let mut posts = Vec::new();
-    let mut legs = Legs::within(txn);
+    let mut legs = BalanceLegs::for_transaction(txn);
     for (index, operation) in transaction.operations.iter().enumerate() {
         let transfer = match operation {
             Operation::Transfer(transfer) => Some(*transfer),
-            Operation::Post(post) => scope.pending(post.named()).map(|row| post.posted(&row.pending.transfer)),
-            Operation::Pend(hold) => {
+            Operation::Capture(post) => scope.pending(post.named()).map(|row| post.posted(&row.pending.transfer)),
+            Operation::Hold(hold) => {
                 legs.reserve(scope, &hold.transfer);
                 None
             }
-            Operation::Void(release) => {
+            Operation::Release(release) => {
                 legs.end(scope, release.named(), None);
                 None
             }
             _ => None,
         };
         let Some(transfer) = transfer else { continue };
-        let id = if transfer.id == TransferId(0) { txn.posting(index) } else { transfer.id };
+        let id = if transfer.id == TransferId(0) { txn.posting_id(index) } else { transfer.id };
         let transfer = Transfer { id, ..transfer };
-        let places = scope.places(transfer.debit, transfer.credit);
-        let Some(posting) = Posting::new(transfer, transfer.checksum(), places) else { continue };
+        let places = scope.account_refs(transfer.debit, transfer.credit);
+        let Some(posting) = LocalPosting::new(transfer, transfer.checksum(), places) else { continue };
         planted!(Bug::ChainInPart => if !posts.is_empty() { continue }, else {});
         match operation {
-            Operation::Post(post) => legs.end(scope, post.named(), Some(&transfer)),
+            Operation::Capture(post) => legs.end(scope, post.named(), Some(&transfer)),
             _ => legs.posting(scope.shards, &posting),
         }
         posts.push(posting);

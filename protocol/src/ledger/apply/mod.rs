@@ -17,8 +17,10 @@ mod arrival;
 mod balances;
 pub(super) mod batch;
 mod bundle;
+mod capacity;
 mod close;
 mod commit;
+mod controls;
 pub(super) mod decoded;
 mod departure;
 pub(super) mod entry;
@@ -29,7 +31,5 @@ mod pending;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod prefetch;
-mod room;
-mod terms;
 mod transaction;
 mod transfer;

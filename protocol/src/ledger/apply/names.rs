@@ -4,7 +4,7 @@
 //! that moves, pins or looks up outcomes works for names, too. Only the home stores the record, in the same step as the
 //! outcome.
 
-use super::transfer::record_with;
+use super::transfer::store_outcome;
 use crate::ids::TxnId;
 use crate::ledger::history::footprint::Footprint;
 use crate::ledger::history::records::EncodedRecord;
@@ -18,7 +18,7 @@ use crate::planted::{Bug, planted};
 ///
 /// `transaction` is `None` for other kinds of action, and `rejection` is `None` for a commit. `cached` is a record that
 /// was encoded in advance, and is used only if it predicted the decision.
-pub(super) fn settle(
+pub(super) fn record_decision(
     state: &mut LedgerState,
     (digest, transaction): (ContentDigest, Option<&Transaction>),
     rejection: Option<Rejection>,
@@ -31,7 +31,7 @@ pub(super) fn settle(
     let encoded = transaction.filter(|_| cached.is_none()).and_then(|transaction| Record::of(transaction, decision));
     let encoded = encoded.map(|record| EncodedRecord::of(&record));
     let record = cached.or(encoded.as_ref());
-    record_with(state, stamp.txn, Some(digest), rejection, record, footprint, stamp);
+    store_outcome(state, stamp.txn, Some(digest), rejection, record, footprint, stamp);
     record.map(|_| decision)
 }
 
@@ -40,14 +40,14 @@ pub(super) fn cancel(state: &mut LedgerState, name: Option<TxnName>, stamp: Stam
     let record = name.map(|name| Record::cancelled(name, stamp.date));
     let encoded = record.as_ref().map(EncodedRecord::of);
     let encoded = planted!(Bug::CancelWithoutRecord => None, else encoded);
-    record_with(state, stamp.txn, None, Some(Reason::Cancelled.into()), encoded.as_ref(), None, stamp);
+    store_outcome(state, stamp.txn, None, Some(Reason::Cancelled.into()), encoded.as_ref(), None, stamp);
     let result = TransferResult::Done(Outcome::Rejected(Reason::Cancelled));
     TransactionDone { decision: record.map(|record| record.decision), ..result.into() }
 }
 
 /// The original decision, for a retry that has found `outcome`. `None` if the transaction has no name, or the retry has
 /// different content.
-pub(super) fn repeated(state: &LedgerState, txn: TxnId, outcome: Outcome) -> Option<Decision> {
+pub(super) fn stored_decision(state: &LedgerState, txn: TxnId, outcome: Outcome) -> Option<Decision> {
     if !txn.first.is_name_home() || outcome == Outcome::Rejected(Reason::IdConflict) {
         return None;
     }

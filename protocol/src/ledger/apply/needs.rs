@@ -6,27 +6,27 @@ use smallvec::SmallVec;
 
 use crate::collections::small_map::SmallMap;
 use crate::ids::{AccountId, Slot, TxnId};
-use crate::ledger::admission::in_doubt::refusal;
+use crate::ledger::admission::in_doubt::check_new_account;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet};
 use crate::ledger::admission::locks::Lock;
-use crate::ledger::apply::room;
+use crate::ledger::apply::capacity;
 use crate::ledger::apply::transfer::{OperationError, check_content};
 use crate::ledger::history::records;
 use crate::ledger::shards::AccountRef;
-use crate::ledger::shards::accounts::{AccountRow, Lookup, SideChange};
+use crate::ledger::shards::accounts::{AccountLookup, AccountRow, SideChange};
 use crate::ledger::shards::pending::PendingRow;
-use crate::ledger::shards::scope::Scope;
+use crate::ledger::shards::scope::ShardScope;
 use crate::ledger::state::LedgerState;
 use crate::model::{
-    Action, Blame, Condition, Key, NewAccount, Operation, Outcome, PendingRef, Reason, Rejection, Scan, Subject,
-    Transaction, Transfer, TxnName, Update, UserRole,
+    Action, Condition, Key, NewAccount, Operation, Outcome, PendingRef, Reason, Rejection, RejectionCause, Scan,
+    Subject, Transaction, Transfer, TxnName, Update, UserRole,
 };
 use crate::planted::{Bug, planted};
 
 /// Collects the needs of a transaction.
 pub(super) struct LockSetBuilder<'a> {
     state: &'a LedgerState,
-    scope: Scope<'a>,
+    scope: ShardScope<'a>,
     effects: SmallMap<AccountRef, AccountEffect>,
     // One element per use, with whether the use is a write.
     keys: SmallVec<[(Key, bool); 4]>,
@@ -38,21 +38,21 @@ pub(super) struct LockSetBuilder<'a> {
     elsewhere: bool,
 }
 
-const OVERFLOW: OperationError = OperationError::Never(Rejection::new(Reason::Overflow));
+const OVERFLOW: OperationError = OperationError::Rejected(Rejection::new(Reason::Overflow));
 
 /// A rejection that this account causes.
-fn because(reason: Reason, account: AccountId) -> OperationError {
-    OperationError::Never(Rejection::new(reason).or(Blame::Account(account)))
+fn rejected_by(reason: Reason, account: AccountId) -> OperationError {
+    OperationError::Rejected(Rejection::new(reason).or(RejectionCause::Account(account)))
 }
 
-fn change(effect: &mut AccountEffect, debit: SideChange, credit: SideChange) -> Result<(), OperationError> {
-    effect.debit = effect.debit.and(debit).ok_or(OVERFLOW)?;
-    effect.credit = effect.credit.and(credit).ok_or(OVERFLOW)?;
+fn add_to_effect(effect: &mut AccountEffect, debit: SideChange, credit: SideChange) -> Result<(), OperationError> {
+    effect.debit = effect.debit.checked_add(debit).ok_or(OVERFLOW)?;
+    effect.credit = effect.credit.checked_add(credit).ok_or(OVERFLOW)?;
     Ok(())
 }
 
 impl<'a> LockSetBuilder<'a> {
-    fn new(state: &'a LedgerState, scope: Scope<'a>) -> LockSetBuilder<'a> {
+    fn new(state: &'a LedgerState, scope: ShardScope<'a>) -> LockSetBuilder<'a> {
         let effects = SmallMap::default();
         let created = BTreeMap::new();
         LockSetBuilder { state, scope, effects, keys: SmallVec::new(), others: Vec::new(), created, elsewhere: false }
@@ -65,8 +65,8 @@ impl<'a> LockSetBuilder<'a> {
     /// Checks that the new accounts allow the transaction's effects on them.
     fn check_created(&self) -> Result<(), OperationError> {
         self.created.values().try_for_each(|(new, effect)| {
-            match refusal(&AccountRow::new((*new).into(), Slot(0)), effect) {
-                Some(reason) => Err(because(reason, new.id)),
+            match check_new_account(&AccountRow::new((*new).into(), Slot(0)), effect) {
+                Some(reason) => Err(rejected_by(reason, new.id)),
                 None => Ok(()),
             }
         })
@@ -90,20 +90,20 @@ impl<'a> LockSetBuilder<'a> {
     pub(super) fn of_action(
         state: &'a LedgerState,
         action: &Action,
-        scope: Scope<'a>,
+        scope: ShardScope<'a>,
     ) -> Result<LockSet, OperationError> {
         match action {
             Action::Transfer(transfer) => {
-                let effects = effects_in(state, scope, transfer)?;
-                match effects.outside(&state.shards, transfer.ledger) {
-                    Some(account) => Err(because(Reason::LedgerMismatch, account)),
+                let effects = effects_in_scope(state, scope, transfer)?;
+                match effects.first_outside_ledger(&state.shards, transfer.ledger) {
+                    Some(account) => Err(rejected_by(Reason::LedgerMismatch, account)),
                     None => Ok(effects.into()),
                 }
             }
             Action::Transaction(transaction) => LockSetBuilder::of_transaction(state, transaction, scope),
             Action::Expire(expire) => {
                 let mut needs = LockSetBuilder::new(state, scope);
-                needs.end(expire.named(), None)?;
+                needs.end_hold(expire.named(), None)?;
                 let lock_set = needs.into_lock_set();
                 if lock_set.is_empty() { Err(OperationError::Moved) } else { Ok(lock_set) }
             }
@@ -114,14 +114,15 @@ impl<'a> LockSetBuilder<'a> {
     pub(super) fn of_transaction(
         state: &'a LedgerState,
         transaction: &Transaction,
-        scope: Scope<'a>,
+        scope: ShardScope<'a>,
     ) -> Result<LockSet, OperationError> {
         let mut needs = LockSetBuilder::new(state, scope);
-        let has_name = needs.names(transaction)?;
-        if !state.clock.has_test_level()
-            && let Some(rejection) = transaction.misleading(|| transaction.txn(state.shards.map()), state.clock.date)
+        let has_name = needs.check_names(transaction)?;
+        if !state.clock.has_test_version()
+            && let Some(rejection) =
+                transaction.reject_if_misleading(|| transaction.txn(state.shards.map()), state.clock.date)
         {
-            return Err(OperationError::Never(rejection));
+            return Err(OperationError::Rejected(rejection));
         }
 
         // Creations come first, because operations may use the new accounts. Conditions lock what they read, so that
@@ -130,7 +131,7 @@ impl<'a> LockSetBuilder<'a> {
         for (index, condition) in (0..).zip(&transaction.conditions) {
             match condition.subject() {
                 Some(Subject::Account(account)) => needs.read(account).map_err(|error| {
-                    error.map(|rejection| Rejection { blame: Some(Blame::Condition(index)), ..rejection })
+                    error.map(|rejection| Rejection { blame: Some(RejectionCause::Condition(index)), ..rejection })
                 })?,
                 Some(Subject::Key(key)) => planted!(Bug::ConditionUnlocked => {}, else needs.key(key, false)),
                 Some(Subject::Name(_)) | None => {}
@@ -138,13 +139,13 @@ impl<'a> LockSetBuilder<'a> {
         }
         for (index, operation) in (0..).zip(&transaction.operations) {
             let added = needs.operation(operation).and_then(|()| needs.check_id(operation, transaction));
-            added.map_err(|error| error.map(|rejection| rejection.or(Blame::Operation(index))))?;
+            added.map_err(|error| error.map(|rejection| rejection.or(RejectionCause::Operation(index))))?;
         }
 
         needs.check_created()?;
         if !needs.created.is_empty() {
             let ledgers: Vec<u32> = needs.created.values().map(|(new, _)| new.ledger).collect();
-            room::check_accounts(state, &ledgers, scope.viewer)?;
+            capacity::check_accounts(state, &ledgers, scope.viewer)?;
         }
 
         // The request was routed by an outdated map if a single-group transaction has data elsewhere, or a participant
@@ -166,7 +167,7 @@ impl<'a> LockSetBuilder<'a> {
     /// Names need no lock. A commit is final, and a name that is still undecided has not committed: its home, this
     /// group, is the first to know. Only one operation is in progress under the transaction's own name, as under any
     /// id.
-    fn names(&mut self, transaction: &Transaction) -> Result<bool, OperationError> {
+    fn check_names(&mut self, transaction: &Transaction) -> Result<bool, OperationError> {
         let map = self.state.shards.map();
         let here = |name: &TxnName| Some(name.txn(map)).filter(|txn| self.scope.lookup(txn.first).is_own());
         let mut has_name = transaction.name().and_then(here).is_some();
@@ -189,7 +190,7 @@ impl<'a> LockSetBuilder<'a> {
                 }
                 _ => continue,
             };
-            return Err(OperationError::Never(Rejection::new(reason).or(Blame::Condition(index))));
+            return Err(OperationError::Rejected(Rejection::new(reason).or(RejectionCause::Condition(index))));
         }
         self.elsewhere |= elsewhere;
         Ok(has_name)
@@ -208,16 +209,16 @@ impl<'a> LockSetBuilder<'a> {
     fn operation(&mut self, operation: &Operation) -> Result<(), OperationError> {
         match operation {
             Operation::Transfer(transfer) => self.transfer(transfer, SideChange::of(transfer.amount))?,
-            Operation::Pend(hold) => {
+            Operation::Hold(hold) => {
                 let reserved = SideChange { grows: hold.transfer.amount, ..SideChange::default() };
                 self.transfer(&hold.transfer, reserved)?;
                 self.others.push(Lock::Pending(TxnId::from(&hold.transfer)));
             }
-            Operation::Post(post) => self.end(post.named(), Some(post.amount))?,
-            Operation::Void(release) => self.end(release.named(), None)?,
+            Operation::Capture(post) => self.end_hold(post.named(), Some(post.amount))?,
+            Operation::Release(release) => self.end_hold(release.named(), None)?,
             Operation::Close(account) | Operation::Open(account) => {
                 if let Some(place) = self.account(*account)? {
-                    self.effect(place).switched = true;
+                    self.effect(place).reconfigured = true;
                 }
             }
             Operation::Update(update) => self.update(update)?,
@@ -235,7 +236,7 @@ impl<'a> LockSetBuilder<'a> {
             Operation::List(_)
             | Operation::Record(_)
             | Operation::Label(_)
-            | Operation::Hold(_)
+            | Operation::ReadHold(_)
             | Operation::Outcome(_) => self.elsewhere = true,
             Operation::Create(_) => {} // Already added by `of_transaction`.
         }
@@ -269,15 +270,15 @@ impl<'a> LockSetBuilder<'a> {
     /// decided.
     fn creation(&mut self, new: &NewAccount) -> Result<(), OperationError> {
         match self.scope.lookup(new.id) {
-            Lookup::Local(place) if !new.is(&self.state.shards.scope(None).account(place)) => {
-                return Err(because(Reason::ExistsDifferent, new.id));
+            AccountLookup::Local(place) if !new.matches(&self.state.shards.scope(None).account(place)) => {
+                return Err(rejected_by(Reason::ExistsDifferent, new.id));
             }
-            Lookup::Local(_) => {}
-            Lookup::NotFound if !self.state.shards.is_reserved(new.id) => {
+            AccountLookup::Local(_) => {}
+            AccountLookup::NotFound if !self.state.shards.is_reserved(new.id) => {
                 self.created.insert(new.id, (*new, AccountEffect::default()));
             }
-            Lookup::NotFound | Lookup::Unowned => return Err(because(Reason::NoSuchAccount, new.id)),
-            Lookup::Remote => {
+            AccountLookup::NotFound | AccountLookup::Unowned => return Err(rejected_by(Reason::NoSuchAccount, new.id)),
+            AccountLookup::Remote => {
                 self.elsewhere = true;
                 return Ok(());
             }
@@ -289,9 +290,9 @@ impl<'a> LockSetBuilder<'a> {
     /// The position of an account, if it belongs to this group.
     fn account(&mut self, account: AccountId) -> Result<Option<AccountRef>, OperationError> {
         match self.scope.lookup(account) {
-            Lookup::Local(place) => Ok(Some(place)),
-            Lookup::NotFound | Lookup::Unowned => Err(self.state.missing(account)),
-            Lookup::Remote => {
+            AccountLookup::Local(place) => Ok(Some(place)),
+            AccountLookup::NotFound | AccountLookup::Unowned => Err(self.state.missing_account_error(account)),
+            AccountLookup::Remote => {
                 self.elsewhere = true;
                 Ok(None)
             }
@@ -310,9 +311,9 @@ impl<'a> LockSetBuilder<'a> {
                 (self.state.shards.row(place).ledger, self.effect(place))
             };
             if ledger != transfer.ledger {
-                return Err(because(Reason::LedgerMismatch, account));
+                return Err(rejected_by(Reason::LedgerMismatch, account));
             }
-            change(effect, debit, credit)?;
+            add_to_effect(effect, debit, credit)?;
         }
         Ok(())
     }
@@ -329,16 +330,16 @@ impl<'a> LockSetBuilder<'a> {
             (ledger, flags, self.effect(place))
         };
         if ledger != update.ledger {
-            return Err(because(Reason::LedgerMismatch, update.account));
+            return Err(rejected_by(Reason::LedgerMismatch, update.account));
         }
         if update.overdraft_limit.is_some() && !flags.allows_limit() {
-            return Err(because(Reason::NoFloor, update.account));
+            return Err(rejected_by(Reason::NoFloor, update.account));
         }
         // A restore drops the fences of a closing in progress, which must then not be recorded.
         if update.closed_before.is_some_and(|date| date > fence) {
-            return Err(because(Reason::Overflow, update.account));
+            return Err(rejected_by(Reason::Overflow, update.account));
         }
-        effect.switched |= planted!(Bug::UpdateUnlocked => false, else true);
+        effect.reconfigured |= planted!(Bug::UpdateUnlocked => false, else true);
         effect.updated = true;
         effect.forced = update.forced;
         Ok(())
@@ -349,10 +350,10 @@ impl<'a> LockSetBuilder<'a> {
     ///
     /// The effects are unknown while another transaction has locked the hold. The operation then waits for the lock,
     /// and its needs are computed again.
-    fn end(&mut self, named: PendingRef, amount: Option<Option<u128>>) -> Result<(), OperationError> {
-        if self.scope.lookup(named.txn.first) == Lookup::Unowned {
+    fn end_hold(&mut self, named: PendingRef, amount: Option<Option<u128>>) -> Result<(), OperationError> {
+        if self.scope.lookup(named.txn.first) == AccountLookup::Unowned {
             // No group would look for the hold.
-            return Err(because(Reason::NoSuchAccount, named.txn.first));
+            return Err(rejected_by(Reason::NoSuchAccount, named.txn.first));
         }
         let lock = Lock::Pending(named.txn);
         let free = !self.state.admission.is_locked(&lock);
@@ -362,7 +363,7 @@ impl<'a> LockSetBuilder<'a> {
         // A capture inherits the effective date of its hold, whose period may have been closed since.
         if let Some(row) = pending.as_ref().filter(|_| planted!(Bug::HoldPassesFence => false, else amount.is_some())) {
             let checked = self.state.admission.fences.check(&row.pending.transfer);
-            checked.map_err(|reason| OperationError::Never(reason.into()))?;
+            checked.map_err(|reason| OperationError::Rejected(reason.into()))?;
         }
 
         let ending = pending.map(|pending| pending.ending(amount)).unwrap_or_default();
@@ -371,13 +372,13 @@ impl<'a> LockSetBuilder<'a> {
         for (account, debit, credit) in [(named.txn.first, ending, none), (named.credit, none, ending)] {
             match self.scope.lookup(account) {
                 // Nothing is released at an account other than the named one: this will be a rejection.
-                Lookup::Local(place) => {
+                AccountLookup::Local(place) => {
                     here = true;
-                    change(self.effect(place), debit, credit)?;
+                    add_to_effect(self.effect(place), debit, credit)?;
                 }
-                Lookup::NotFound => here = true,
-                Lookup::Remote => self.elsewhere = true,
-                Lookup::Unowned => {} // The debit account's group rejects it.
+                AccountLookup::NotFound => here = true,
+                AccountLookup::Remote => self.elsewhere = true,
+                AccountLookup::Unowned => {} // The debit account's group rejects it.
             }
         }
         if planted!(Bug::PendingUnlocked => false, else here) {
@@ -390,11 +391,11 @@ impl<'a> LockSetBuilder<'a> {
     fn check_id(&mut self, operation: &Operation, transaction: &Transaction) -> Result<(), OperationError> {
         let map = self.state.shards.map();
         let here = |txn: &TxnId| self.scope.lookup(txn.first).is_own();
-        match operation.named().filter(here).filter(|txn| *txn != transaction.txn(map)) {
+        match operation.own_id().filter(here).filter(|txn| *txn != transaction.txn(map)) {
             Some(txn) if self.state.view().outcome(txn).is_some() => {
-                Err(OperationError::Never(Reason::IdConflict.into()))
+                Err(OperationError::Rejected(Reason::IdConflict.into()))
             }
-            Some(txn) if self.state.is_under_way(txn) => Err(OperationError::Busy),
+            Some(txn) if self.state.is_in_progress(txn) => Err(OperationError::Busy),
             _ => Ok(()),
         }
     }
@@ -407,38 +408,38 @@ impl LedgerState {
     }
 
     /// The error for an account that does not exist here.
-    pub(crate) fn missing(&self, account: AccountId) -> OperationError {
-        if self.is_being_created(account) { OperationError::Busy } else { because(Reason::NoSuchAccount, account) }
+    pub(crate) fn missing_account_error(&self, account: AccountId) -> OperationError {
+        if self.is_being_created(account) { OperationError::Busy } else { rejected_by(Reason::NoSuchAccount, account) }
     }
 }
 
 /// The effects of a transfer whose accounts must both belong to this group.
-pub(super) fn effects_within(
+pub(super) fn single_group_effects(
     state: &LedgerState,
     transfer: &Transfer,
-    accounts: [Lookup; 2],
+    accounts: [AccountLookup; 2],
 ) -> Result<AccountEffects, OperationError> {
     check_content(state, transfer)?;
     match accounts {
-        [Lookup::Local(from), Lookup::Local(to)] => {
+        [AccountLookup::Local(from), AccountLookup::Local(to)] => {
             let mut effects = AccountEffects::default();
             effects.push(AccountEffect::debit(from, transfer.amount));
             effects.push(AccountEffect::credit(to, transfer.amount));
-            match effects.outside(&state.shards, transfer.ledger) {
-                Some(account) => Err(because(Reason::LedgerMismatch, account)),
+            match effects.first_outside_ledger(&state.shards, transfer.ledger) {
+                Some(account) => Err(rejected_by(Reason::LedgerMismatch, account)),
                 None => Ok(effects),
             }
         }
-        [Lookup::Local(_), Lookup::Remote] => Err(OperationError::Moved),
-        [Lookup::NotFound, _] => Err(state.missing(transfer.debit)),
-        _ => Err(state.missing(transfer.credit)),
+        [AccountLookup::Local(_), AccountLookup::Remote] => Err(OperationError::Moved),
+        [AccountLookup::NotFound, _] => Err(state.missing_account_error(transfer.debit)),
+        _ => Err(state.missing_account_error(transfer.credit)),
     }
 }
 
 /// The effects of a transfer on the accounts in a scope. Other groups apply the rest.
-pub(super) fn effects_in(
+pub(super) fn effects_in_scope(
     state: &LedgerState,
-    scope: Scope<'_>,
+    scope: ShardScope<'_>,
     transfer: &Transfer,
 ) -> Result<AccountEffects, OperationError> {
     check_content(state, transfer)?;
@@ -447,9 +448,9 @@ pub(super) fn effects_in(
     let both = [(transfer.debit, debit), (transfer.credit, AccountEffect::credit)];
     for (account, effect) in both {
         match scope.lookup(account) {
-            Lookup::Local(place) => effects.push(effect(place, transfer.amount)),
-            Lookup::NotFound | Lookup::Unowned => return Err(state.missing(account)),
-            Lookup::Remote => {}
+            AccountLookup::Local(place) => effects.push(effect(place, transfer.amount)),
+            AccountLookup::NotFound | AccountLookup::Unowned => return Err(state.missing_account_error(account)),
+            AccountLookup::Remote => {}
         }
     }
     if effects.as_slice().is_empty() { Err(OperationError::Moved) } else { Ok(effects) }
@@ -468,13 +469,13 @@ fn is_committed(outcome: Option<Outcome>) -> bool {
 mod tests {
     use super::*;
     use crate::ids::TransferId;
-    use crate::ledger::Limits;
-    use crate::ledger::tests::{G1, G2, World, genesis, move_money};
+    use crate::ledger::LedgerLimits;
+    use crate::ledger::tests::{G1, G2, LedgerFixture, genesis, move_money};
 
     #[test]
     fn a_group_with_all_accounts_but_not_the_name_does_not_run_a_transaction_alone() {
-        let world = World::new(G1);
-        let map = genesis(G1, Limits::default()).map;
+        let world = LedgerFixture::new(G1);
+        let map = genesis(G1, LedgerLimits::default()).map;
         let mut names = (0..100).map(|number| format!("shop:{number}").parse::<TxnName>().unwrap());
         let name = names.find(|name| map.owner_of(name.txn(&map).first) == Some(G2)).unwrap();
         let operations = vec![Operation::Transfer(move_money(0, 1, 2, 1))];

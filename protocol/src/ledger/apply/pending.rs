@@ -1,37 +1,37 @@
 //! Creates, captures, releases and expires holds (pending transfers).
 
-use super::balances::Legs;
+use super::balances::BalanceLegs;
 use crate::ids::TxnId;
-use crate::ledger::admission::Fit;
+use crate::ledger::admission::Admissibility;
 use crate::ledger::admission::lock_set::WaitPoint;
-use crate::ledger::admission::order::Ahead;
+use crate::ledger::admission::order::WaitersAhead;
 use crate::ledger::apply::needs::LockSetBuilder;
-use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::moves::Closing;
-use crate::ledger::shards::reserve::look_again;
+use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::shards::moves::MoveRestriction;
+use crate::ledger::shards::reserve::postpone_expiry;
 use crate::ledger::shards::{AccountRef, reserve};
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Stamp, UserNumber};
-use crate::message::output::{Output, TxnOutput};
-use crate::model::{Action, Expire, Pend, PendingRef, PendingState, PendingTransfer, Transfer, Transition};
-use crate::placement::Share;
+use crate::message::output::{ApplyOutput, TxnOutput};
+use crate::model::{Action, Expire, PendingRef, PendingState, PendingTransfer, PlaceHold, Transfer, Transition};
+use crate::placement::ParticipantShare;
 use crate::planted::{Bug, planted};
 use crate::time::Span;
 
 /// The interval between attempts to expire a hold that is locked or frozen.
-const LOOK_AGAIN: Span = Span::from_millis(20);
+const EXPIRY_RETRY_INTERVAL: Span = Span::from_millis(20);
 /// The bounds of the backoff between reports of an expired cross-group hold to the coordinator.
-const TELL_AGAIN: Span = Span::from_millis(1_000);
-const TELL_AGAIN_AT_LAST: Span = Span::from_millis(10_000);
+const MIN_REPORT_INTERVAL: Span = Span::from_millis(1_000);
+const MAX_REPORT_INTERVAL: Span = Span::from_millis(10_000);
 
 impl LedgerState {
     /// Reserves the amount of a pending transfer that has passed all checks, on the `listed` shards.
-    pub(crate) fn begin_pending(&mut self, hold: &Pend, listed: Option<Share<'_>>, stamp: Stamp) {
-        let places = self.shards.scope(listed).places(hold.transfer.debit, hold.transfer.credit);
+    pub(crate) fn begin_pending(&mut self, hold: &PlaceHold, listed: Option<ParticipantShare<'_>>, stamp: Stamp) {
+        let places = self.shards.scope(listed).account_refs(hold.transfer.debit, hold.transfer.credit);
         if let Some(begun) = self.shards.begin_pending(hold, places, stamp, self.clock.date) {
             self.history.add_transition(Transition::Hold(begun), stamp);
         }
-        self.changed(places);
+        self.mark_changed(places);
     }
 
     /// Releases the amount of a pending transfer on the `listed` shards, and records how and when it ended: its new
@@ -39,39 +39,39 @@ impl LedgerState {
     pub(crate) fn end_pending(
         &mut self,
         named: PendingRef,
-        listed: Option<Share<'_>>,
+        listed: Option<ParticipantShare<'_>>,
         end: (PendingState, u128),
         stamp: Stamp,
     ) {
-        let places = self.shards.scope(listed).places(named.txn.first, named.credit);
+        let places = self.shards.scope(listed).account_refs(named.txn.first, named.credit);
         let ended = self.shards.end_pending(named.txn, places, end, stamp);
         if planted!(Bug::ExpiryWithoutRow => ended.state != PendingState::Expired, else true) {
             self.history.add_transition(Transition::Hold(ended), stamp);
         }
-        self.changed(places);
+        self.mark_changed(places);
     }
 
     /// Releases the amount of an expired pending transfer on the `listed` shards.
-    pub(crate) fn end_expired(&mut self, named: PendingRef, listed: Option<Share<'_>>, stamp: Stamp) {
-        let mut legs = Legs::within(stamp.txn);
+    pub(crate) fn end_expired(&mut self, named: PendingRef, listed: Option<ParticipantShare<'_>>, stamp: Stamp) {
+        let mut legs = BalanceLegs::for_transaction(stamp.txn);
         legs.end(self.shards.scope(listed), named, None);
         self.end_pending(named, listed, (PendingState::Expired, 0), stamp);
         legs.write(self, stamp);
     }
 
     /// Closes or reopens an account of this group.
-    pub(crate) fn switch_account(&mut self, place: AccountRef, close: bool, stamp: Stamp) {
-        if let Some(switch) = self.shards.switch_account(place, close) {
+    pub(crate) fn set_account_closed(&mut self, place: AccountRef, close: bool, stamp: Stamp) {
+        if let Some(switch) = self.shards.set_account_closed(place, close) {
             planted!(
                 Bug::ClosingWithoutRow => {},
                 else self.history.add_transition(Transition::Switched(switch), stamp)
             );
         }
-        self.changed((Some(place), None));
+        self.mark_changed((Some(place), None));
     }
 
     /// Updates the versions of accounts that changed without a posting, and wakes the operations that wait there.
-    pub(super) fn changed(&mut self, (debit, credit): (Option<AccountRef>, Option<AccountRef>)) {
+    pub(super) fn mark_changed(&mut self, (debit, credit): (Option<AccountRef>, Option<AccountRef>)) {
         for place in debit.into_iter().chain(credit) {
             self.shards.touch(place, self.clock.applied);
             self.admission.wake(&self.shards, WaitPoint::Account(place), None);
@@ -79,41 +79,41 @@ impl LedgerState {
     }
 
     /// Handles one expired pending transfer; returns false if there is none.
-    pub(crate) fn expire_pending(&mut self, outputs: &mut Vec<Output>) -> bool {
+    pub(crate) fn expire_pending(&mut self, outputs: &mut Vec<ApplyOutput>) -> bool {
         let now = self.clock.date;
         let Some(due) = reserve::due(&self.shards, now) else { return false };
         let PendingTransfer { transfer, expires_at, .. } = due.pending;
         let Transfer { id: pending, debit, credit, .. } = transfer;
-        let id = TxnId::from(&transfer).expiry(due.date);
+        let id = TxnId::from(&transfer).expiry_id(due.date);
         let expire = Expire { id, pending, debit, credit };
 
         // A cross-group hold must end on both sides or neither, so the coordinator expires it by two-phase commit. The
         // report can be lost with a leader, and is repeated until the hold is gone.
-        if self.shards.lookup(credit) == Lookup::Remote {
+        if self.shards.lookup(credit) == AccountLookup::Remote {
             planted!(Bug::ExpiredOnOneSide => return super::planted::expire_here(self, expire), else {});
             let late = now.since(expires_at.unwrap_or(now)).0;
-            let pause = Span(late.clamp(TELL_AGAIN.0, TELL_AGAIN_AT_LAST.0));
-            look_again(&mut self.shards, &due, now + pause);
-            planted!(Bug::ExpiryNotTold => {}, else outputs.push(Output::Txn(TxnOutput::Due(expire))));
+            let pause = Span(late.clamp(MIN_REPORT_INTERVAL.0, MAX_REPORT_INTERVAL.0));
+            postpone_expiry(&mut self.shards, &due, now + pause);
+            planted!(Bug::ExpiryNotTold => {}, else outputs.push(ApplyOutput::Txn(TxnOutput::Due(expire))));
             return true;
         }
 
         // A prepared capture may still commit, and frozen data must keep matching its seal. In both cases, try again
         // later.
         let free = match LockSetBuilder::of_action(self, &Action::from(expire), self.shards.scope(None)) {
-            Ok(needs) => self.admission.judge(&self.shards, &needs, Ahead::All) == Fit::Now,
+            Ok(needs) => self.admission.decide(&self.shards, &needs, WaitersAhead::All) == Admissibility::Now,
             Err(_) => false,
         };
         let restriction = planted!(
             Bug::ExpiresWhileFrozen => None,
-            Bug::HoldExpiresWhileFrozen => self.shards.closing(self.shards.locate(credit)),
-            else self.shards.closing_at([debit, credit])
+            Bug::HoldExpiresWhileFrozen => self.shards.shard_restriction(self.shards.locate(credit)),
+            else self.shards.account_restriction([debit, credit])
         );
-        if free && restriction != Some(Closing::Frozen) {
+        if free && restriction != Some(MoveRestriction::Frozen) {
             let stamp = self.clock.stamp(UserNumber::NONE, TxnId { id, first: debit });
             self.end_expired(expire.named(), None, stamp);
         } else {
-            look_again(&mut self.shards, &due, now + LOOK_AGAIN);
+            postpone_expiry(&mut self.shards, &due, now + EXPIRY_RETRY_INTERVAL);
         }
         true
     }

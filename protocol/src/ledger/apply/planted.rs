@@ -1,7 +1,7 @@
 //! Functions for planted bugs in this module. Not part of other builds.
 
-use super::needs::effects_in;
-use super::transfer::alone;
+use super::needs::effects_in_scope;
+use super::transfer::standalone_posting;
 use crate::ids::TxnId;
 use crate::ledger::commit::Participation;
 use crate::ledger::shards::evaluate::evaluate_prepared;
@@ -12,12 +12,12 @@ use crate::model::{Expire, Operation, Outcome, Reason, Subject};
 use crate::time::{Date, Moment, Span, Timestamp};
 
 /// Prepared attempts are released after this time.
-const PATIENCE: Span = Span::from_millis(2_000);
+const TIMEOUT: Span = Span::from_millis(2_000);
 
 /// Releases the locks of transactions that were prepared for other groups long before `now`.
-pub(super) fn lose_holds(state: &mut LedgerState, now: Date) {
-    for txn in state.commits.prepared_for_others(state.shards.group(), now, PATIENCE) {
-        state.let_go(txn);
+pub(super) fn release_old_prepares(state: &mut LedgerState, now: Date) {
+    for txn in state.commits.prepared_for_others(state.shards.group(), now, TIMEOUT) {
+        state.release_attempt(txn);
     }
 }
 
@@ -30,10 +30,10 @@ pub(super) fn post_again(state: &mut LedgerState, txn: TxnId) {
         .map(|(_, row)| row.posted.transfer)
         .find(|other| TxnId::from(other) == txn);
     if let Some(transfer) = transfer
-        && let Ok(effects) = effects_in(state, state.shards.scope(None), &transfer)
+        && let Ok(effects) = effects_in_scope(state, state.shards.scope(None), &transfer)
     {
         let stamp = state.clock.stamp(UserNumber::NONE, txn);
-        state.post_all(&[alone(&transfer, transfer.checksum(), &effects)], stamp, None);
+        state.post_all(&[standalone_posting(&transfer, transfer.checksum(), &effects)], stamp, None);
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) fn write_prepared(state: &mut LedgerState, held: &Participation) {
 pub(super) fn cancel_unseen(state: &mut LedgerState, txn: TxnId) -> CommandResult {
     let cancelled = Outcome::Rejected(Reason::Cancelled);
     let stamp = state.clock.stamp(UserNumber::NONE, txn);
-    state.record(txn, None, Some(Reason::Cancelled.into()), stamp);
+    state.record_outcome(txn, None, Some(Reason::Cancelled.into()), stamp);
     CommandResult::Outcome(cancelled)
 }
 
@@ -63,9 +63,9 @@ pub(super) fn expire_here(state: &mut LedgerState, expire: Expire) -> bool {
 
 /// Gives the id of a denied transfer an outcome.
 pub(super) fn record_denial(state: &mut LedgerState, txn: TxnId, by: UserNumber) {
-    if state.view().outcome(txn).is_none() && !state.is_under_way(txn) {
+    if state.view().outcome(txn).is_none() && !state.is_in_progress(txn) {
         let stamp = state.clock.stamp(by, txn);
-        state.record(txn, None, Some(Reason::Cancelled.into()), stamp);
+        state.record_outcome(txn, None, Some(Reason::Cancelled.into()), stamp);
     }
 }
 

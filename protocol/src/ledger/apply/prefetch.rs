@@ -51,8 +51,8 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
 /// Requests the pages for a waiting operation that is about to be reconsidered.
 pub(super) fn waiter(state: &mut LedgerState, position: QueuePosition) {
     let LedgerState { history, shards, admission, commits, .. } = state;
-    match admission.queue().get(position).map(|waiter| &waiter.what) {
-        Some(QueuedKind::Transaction(waiting)) => referenced(history, shards, &waiting.transaction),
+    match admission.queue().get(position).map(|waiter| &waiter.kind) {
+        Some(QueuedKind::Transaction(waiting)) => referenced_ids(history, shards, &waiting.transaction),
         Some(QueuedKind::Prepare(txn)) => {
             if let Some(held) = commits.held(*txn) {
                 of_action(history, shards, &held.action);
@@ -64,8 +64,8 @@ pub(super) fn waiter(state: &mut LedgerState, position: QueuePosition) {
 
 fn of_action(history: &mut History, shards: &Shards, action: &Action) {
     match action {
-        Action::Transaction(transaction) => referenced(history, shards, transaction),
-        Action::Expire(expire) => ended(history, shards, expire.named()),
+        Action::Transaction(transaction) => referenced_ids(history, shards, transaction),
+        Action::Expire(expire) => hold_end(history, shards, expire.named()),
         Action::Transfer(_) => {}
     }
 }
@@ -73,11 +73,11 @@ fn of_action(history: &mut History, shards: &Shards, action: &Action) {
 /// Requests the pages for a single-group transaction.
 pub(super) fn transaction(history: &mut History, shards: &Shards, transaction: &Transaction) {
     history.prefetch(transaction.txn(shards.map()));
-    referenced(history, shards, transaction);
+    referenced_ids(history, shards, transaction);
 }
 
 /// Requests the pages for the ids that a transaction's conditions and operations refer to.
-fn referenced(history: &mut History, shards: &Shards, transaction: &Transaction) {
+fn referenced_ids(history: &mut History, shards: &Shards, transaction: &Transaction) {
     for condition in &transaction.conditions {
         let Condition::Committed(name) = condition else { continue };
         let txn = name.txn(shards.map());
@@ -86,26 +86,26 @@ fn referenced(history: &mut History, shards: &Shards, transaction: &Transaction)
             prefetch::ledgers(history, txn);
         }
     }
-    for txn in transaction.operations.iter().filter_map(Operation::named) {
+    for txn in transaction.operations.iter().filter_map(Operation::own_id) {
         if shards.lookup(txn.first).is_own() {
             history.prefetch(txn);
         }
     }
     for operation in &transaction.operations {
         match operation {
-            Operation::Post(post) => ended(history, shards, post.named()),
-            Operation::Void(release) => ended(history, shards, release.named()),
+            Operation::Capture(post) => hold_end(history, shards, post.named()),
+            Operation::Release(release) => hold_end(history, shards, release.named()),
             _ => {}
         }
     }
 }
 
 /// Requests the pages for ending a hold. The history is needed only if the hold has already ended.
-fn ended(history: &mut History, shards: &Shards, named: PendingRef) {
+fn hold_end(history: &mut History, shards: &Shards, named: PendingRef) {
     let is_here = [named.txn.first, named.credit].into_iter().any(|account| shards.lookup(account).is_own());
     if is_here {
         let is_open = shards.scope(None).pending(named).is_some_and(|row| row.pending.transfer.credit == named.credit);
-        prefetch::end(history, named.txn, is_open);
+        prefetch::hold_end(history, named.txn, is_open);
     }
 }
 
@@ -114,14 +114,14 @@ const OPERATIONS_AHEAD: usize = 4;
 
 /// The data that the next transactions use.
 #[derive(Default)]
-pub(super) struct Ahead {
+pub(super) struct CacheWarmer {
     ids: Vec<TxnId>,
     accounts: Vec<[AccountId; 2]>,
     /// The transactions that are prepared here and about to be decided.
     held: Vec<TxnId>,
 }
 
-impl Ahead {
+impl CacheWarmer {
     /// Adds a transaction that is about to be checked or executed.
     pub(super) fn add(&mut self, txn: TxnId, transaction: Option<&Transaction>) {
         self.ids.push(txn);
@@ -135,7 +135,7 @@ impl Ahead {
     }
 
     /// Adds a command, if it is a step of a transaction across groups.
-    pub(super) fn step(&mut self, command: &Command, action: Option<&Action>) {
+    pub(super) fn add_command(&mut self, command: &Command, action: Option<&Action>) {
         match (command.transaction(), action) {
             (Some(txn), Some(action)) => self.add(txn, action.transaction()),
             (Some(txn), None) => self.held.push(txn),
@@ -144,20 +144,20 @@ impl Ahead {
     }
 
     /// Reads all the collected data, which loads it into the CPU cache.
-    pub(super) fn fetch(mut self, state: &LedgerState) {
+    pub(super) fn warm(mut self, state: &LedgerState) {
         let held: Vec<_> = self.held.iter().filter_map(|txn| state.commits.held(*txn)).collect();
         let records = self.held.iter().filter_map(|txn| state.commits.record(*txn));
         black_box(records.fold(0, |all, record| all | record.deadline.0));
 
         let effects = held.iter().flat_map(|attempt| attempt.needs.effects.as_slice().iter().take(OPERATIONS_AHEAD));
         let places: Vec<_> = effects.map(|effect| effect.place).collect();
-        state.admission.fetch(&state.shards, &places);
+        state.admission.prefetch(&state.shards, &places);
 
         for attempt in held {
             self.add(attempt.txn, attempt.action.transaction());
         }
-        state.history.posted().fetch(&self.ids);
-        state.history.outcomes().fetch(&self.ids);
+        state.history.posted().warm_for_lookup(&self.ids);
+        state.history.outcomes().warm_for_lookup(&self.ids);
         state.shards.lookup_all(&self.accounts, &mut Vec::new());
     }
 }

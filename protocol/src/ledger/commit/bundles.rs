@@ -22,11 +22,11 @@ use crate::collections::table::Table;
 use crate::ids::{BundleId, GroupId, TxnId};
 use crate::ledger::admission::lock_set::AccountEffect;
 use crate::ledger::digest::DigestSum;
-use crate::ledger::section::{Fault, Row};
+use crate::ledger::section::{InvalidRow, SectionRow};
 use crate::ledger::shards::AccountRef;
 use crate::message::command::{BUNDLE_LIMIT, BUNDLES_PER_TARGET, Bundle, BundleEnd};
 use crate::message::output::PreparedBundle;
-use crate::message::txn::{BundleVote, Refusal};
+use crate::message::txn::{BundleRefusal, BundleVote};
 use crate::model::{Outcome, Reason, Transfer};
 use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
@@ -53,9 +53,9 @@ pub(crate) struct OpenBundle {
 
 impl OpenBundle {
     /// Whether an end agrees with the votes here: every transfer that it commits is prepared, or had committed before.
-    pub(crate) fn fits(&self, end: &BundleEnd) -> bool {
+    pub(crate) fn agrees_with(&self, end: &BundleEnd) -> bool {
         let is_refused = |index: u32| end.refused.binary_search_by_key(&index, |(refused, _)| *refused).is_ok();
-        let was_committed = |refusal: Refusal| refusal == Refusal::Known(Outcome::Committed);
+        let was_committed = |refusal: BundleRefusal| refusal == BundleRefusal::Known(Outcome::Committed);
         let ascending = end.refused.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let within = end.refused.last().is_none_or(|(last, _)| (*last as usize) < self.transfers.len());
         let mut refused = self.vote.refused.iter();
@@ -81,21 +81,21 @@ impl Encode for BundleRecord {
     }
 }
 
-impl Row for BundleRecord {
+impl SectionRow for BundleRecord {
     fn digest(&self, sum: &mut DigestSum) {
         let OpenBundle { bundle, vote, transfers: _ } = &*self.0;
         sum.row(b'u', &[bundle, vote]);
     }
 }
 
-impl Row for BundleEnd {
+impl SectionRow for BundleEnd {
     fn digest(&self, sum: &mut DigestSum) {
         sum.row(b'e', &[self]);
     }
 }
 
 /// The last bundle of a home that has ended here.
-impl Row for BundleId {
+impl SectionRow for BundleId {
     fn digest(&self, sum: &mut DigestSum) {
         sum.row(b'l', &[self]);
     }
@@ -117,7 +117,7 @@ pub struct Bundles {
     held: BTreeMap<(GroupId, GroupId), usize>,
 }
 
-fn short(txn: TxnId) -> u64 {
+fn short_hash(txn: TxnId) -> u64 {
     let id = txn.id.0;
     let first = txn.first.0;
     (id as u64 ^ (id >> 64) as u64) ^ (first as u64).rotate_left(32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -151,13 +151,13 @@ impl Bundles {
     }
 
     /// Whether a bundle of another group may already have ended here.
-    pub(crate) fn is_late(&self, id: BundleId) -> bool {
+    pub(crate) fn may_have_ended(&self, id: BundleId) -> bool {
         self.last.get(&id.home).is_some_and(|last| id <= *last)
     }
 
     /// Whether an id of this group is in an open bundle. A hash collision can cause a false positive.
-    pub(crate) fn is_under_way(&self, txn: TxnId) -> bool {
-        !self.ids.is_empty() && self.ids.get(&short(txn)).is_some()
+    pub(crate) fn is_in_progress(&self, txn: TxnId) -> bool {
+        !self.ids.is_empty() && self.ids.get(&short_hash(txn)).is_some()
     }
 
     /// Whether no more bundles of a home may be prepared here.
@@ -168,12 +168,12 @@ impl Bundles {
 
     /// Records that an id of this group is in progress.
     pub(crate) fn begin(&mut self, txn: TxnId) {
-        assert!(self.ids.insert(short(txn), ()).is_none(), "an id is in progress once");
+        assert!(self.ids.insert(short_hash(txn), ()).is_none(), "an id is in progress once");
     }
 
     /// Records that an id of this group is no longer in progress.
     pub(crate) fn end(&mut self, txn: TxnId) {
-        assert!(self.ids.remove(&short(txn)).is_some(), "an id that ends was in progress");
+        assert!(self.ids.remove(&short_hash(txn)).is_some(), "an id that ends was in progress");
     }
 
     /// Adds a bundle with its votes.
@@ -281,12 +281,12 @@ impl Bundles {
     }
 
     /// Loads the last bundle of a home from a snapshot.
-    pub(crate) fn load_last(&mut self, id: BundleId) -> Result<(), Fault> {
+    pub(crate) fn load_last(&mut self, id: BundleId) -> Result<(), InvalidRow> {
         self.last.insert(id.home, id).map_or(Ok(()), |_| Err("the last bundle of a group twice"))
     }
 
     /// Loads the next end of a snapshot.
-    pub(crate) fn load_end(&mut self, end: BundleEnd) -> Result<(), Fault> {
+    pub(crate) fn load_end(&mut self, end: BundleEnd) -> Result<(), InvalidRow> {
         if self.ended.contains_key(&end.id) {
             return Err("the end of a bundle twice");
         }
@@ -302,7 +302,7 @@ impl Bundles {
 }
 
 /// Decodes `count` transfers of a bundle's body into `transfers`, and advances `offset` past them.
-pub(crate) fn decode_some(
+pub(crate) fn decode_transfers(
     body: &[u8],
     offset: &mut usize,
     count: usize,
@@ -322,14 +322,14 @@ pub(crate) fn decode_some(
 
 /// The transfers of a bundle; `None` if it is malformed.
 pub(crate) fn transfers_of(bundle: &Bundle) -> Option<Vec<BundledTransfer>> {
-    let (mut offset, count) = head(bundle)?;
+    let (mut offset, count) = decode_header(bundle)?;
     let mut transfers = Vec::with_capacity(count);
-    decode_some(&bundle.body, &mut offset, count, &mut transfers).ok()?;
+    decode_transfers(&bundle.body, &mut offset, count, &mut transfers).ok()?;
     (offset == bundle.body.len()).then_some(transfers)
 }
 
 /// The offset of the first transfer of a bundle, and their number.
-pub(crate) fn head(Bundle { count, body, .. }: &Bundle) -> Option<(usize, usize)> {
+pub(crate) fn decode_header(Bundle { count, body, .. }: &Bundle) -> Option<(usize, usize)> {
     let mut reader = Reader::new(body);
     let announced = reader.array_len().ok()?;
     let fits = announced == *count && (1..=BUNDLE_LIMIT).contains(&(announced as usize));
@@ -338,8 +338,8 @@ pub(crate) fn head(Bundle { count, body, .. }: &Bundle) -> Option<(usize, usize)
 
 /// Whether the home stores a refusal as the id's outcome when the bundle ends. The id stays in progress until then, so
 /// that all retries get the same response.
-pub(crate) fn is_recorded(refusal: Refusal) -> bool {
-    matches!(refusal, Refusal::No(reason) if ![Reason::IdConflict, Reason::ZeroId].contains(&reason))
+pub(crate) fn is_recorded(refusal: BundleRefusal) -> bool {
+    matches!(refusal, BundleRefusal::No(reason) if ![Reason::IdConflict, Reason::ZeroId].contains(&reason))
 }
 
 /// The effect of a transfer on its account in this group.

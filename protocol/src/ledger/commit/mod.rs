@@ -25,29 +25,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::collections::table::Table;
-use crate::collections::tally::Tally;
+use crate::collections::usage::UsageByUser;
 use crate::ids::{Attempt, GroupId, TransferId, TxnId};
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{QueuePosition, TxnAge};
-use crate::ledger::admission::queue::{Queue, Requester};
+use crate::ledger::admission::queue::{Requester, WaitQueue};
 use crate::ledger::digest::DigestSum;
-use crate::ledger::section::{Fault, Row};
+use crate::ledger::section::{InvalidRow, SectionRow};
 use crate::ledger::shards::Shards;
 use crate::ledger::shards::evaluate::nested_ids;
-use crate::ledger::shards::moves::Cargo;
+use crate::ledger::shards::moves::MovePayload;
 use crate::ledger::shards::reserve::added_sides;
-use crate::ledger::shards::scope::Scope;
+use crate::ledger::shards::scope::ShardScope;
 use crate::ledger::users::UserNumber;
 use crate::message::command::Verdict;
-use crate::message::output::{Coordinated, InDoubt};
+use crate::message::output::{CoordinatedTxn, InDoubt};
 use crate::message::txn::VoteKind;
 use crate::model::{Action, ContentDigest, Operation, OperationReply, REQUESTERS_LIMIT};
-use crate::placement::{Participants, Share};
+use crate::placement::{ParticipantShare, Participants};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment};
 use crate::wire::codec::{Encode, wire_struct};
 use bundles::{BundledTransfer, Bundles};
-use table::{HeldAttempt, Record, RowCounts};
+use table::{HeldAttempt, RecordState, RowCounts};
 
 /// An attempt that is prepared or waits to be prepared.
 #[derive(Clone, Debug)]
@@ -66,31 +66,31 @@ pub(crate) struct Participation {
     /// Its position in the queue; `None` once it has voted yes.
     pub(crate) waiting: Option<QueuePosition>,
     pub(crate) by: UserNumber,
-    pub(crate) claim: Claim,
+    pub(crate) claim: CapacityClaim,
 }
 wire_struct!(Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by; claim });
 
 /// The storage capacity that a yes vote has reserved. It is stored because it depends on the state at the time of the
 /// vote. The capacity for holds can be recomputed from the transaction.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Claim {
+pub(crate) struct CapacityClaim {
     /// The growth of the keys' memory.
     pub(crate) key_bytes: u32,
     /// The ledger of each new account.
     pub(crate) accounts: Vec<u32>,
 }
-wire_struct!(Claim { key_bytes, accounts });
+wire_struct!(CapacityClaim { key_bytes, accounts });
 
 /// The total capacity that the prepared attempts will use here if they commit.
 #[derive(Clone, Default)]
-pub(crate) struct Claims {
-    pub(crate) key_bytes: Tally<UserNumber>,
-    pub(crate) hold_sides: Tally<UserNumber>,
+pub(crate) struct CapacityClaims {
+    pub(crate) key_bytes: UsageByUser<UserNumber>,
+    pub(crate) hold_sides: UsageByUser<UserNumber>,
     /// By ledger.
-    pub(crate) accounts: Tally<u32>,
+    pub(crate) accounts: UsageByUser<u32>,
 }
 
-impl Claims {
+impl CapacityClaims {
     fn add(&mut self, held: &Participation, shards: &Shards) {
         self.key_bytes.add(held.by.owner(), held.claim.key_bytes as usize);
         self.hold_sides.add(held.by.owner(), held.added_sides(shards) as usize);
@@ -115,12 +115,12 @@ impl Claims {
 impl Participation {
     /// The shards that the attempt assigns to this group. The group executes the attempt only on these, even if it has
     /// acquired more since. Otherwise it could post a side that another group also posts.
-    pub(crate) fn listed(&self, shards: &Shards) -> Share<'_> {
+    pub(crate) fn listed(&self, shards: &Shards) -> ParticipantShare<'_> {
         self.participants.share(shards.group())
     }
 
     /// The data on which this group carries out the attempt.
-    pub(crate) fn scope<'a>(&'a self, shards: &'a Shards) -> Scope<'a> {
+    pub(crate) fn scope<'a>(&'a self, shards: &'a Shards) -> ShardScope<'a> {
         shards.scope(Some(self.listed(shards)))
     }
 
@@ -133,7 +133,7 @@ impl Participation {
     /// wait for this group.
     pub(crate) fn withholds(&self, id: TransferId, here: GroupId) -> bool {
         let Action::Transaction(transaction) = &self.action else { return false };
-        let within = |operation: &Operation| operation.named().into_iter().chain(operation.pending());
+        let within = |operation: &Operation| operation.own_id().into_iter().chain(operation.pending());
         let mut ids = transaction.operations.iter().flat_map(within).chain([self.txn]);
         self.attempt.home != here && ids.any(|txn| txn.id == id)
     }
@@ -142,7 +142,7 @@ impl Participation {
 /// A transaction that this group coordinates.
 #[derive(Clone)]
 pub(crate) struct CoordinatorRecord {
-    pub(crate) record: Coordinated,
+    pub(crate) record: CoordinatedTxn,
     pub(crate) digest: ContentDigest,
     /// Clients that sent the same transfer as one within this group, and get the result of the decision.
     pub(crate) requesters: Vec<Requester>,
@@ -165,16 +165,16 @@ pub(crate) struct CommitRecords {
     unacknowledged: BTreeMap<GroupId, usize>,
     /// The ids of transfers inside prepared transactions, as far as this group is responsible for them.
     nested: Table<TxnId, ()>,
-    pub(crate) claims: Claims,
+    pub(crate) claims: CapacityClaims,
     /// The total number of requesters in `coordinated`.
     attached: usize,
-    rows: RowCounts,
+    row_counts: RowCounts,
 }
 
 /// Parts of each table. Only thousands of transactions are in progress at a time.
 const PARTS: usize = 16;
 
-fn count(counts: &mut BTreeMap<GroupId, usize>, group: GroupId, increment: bool) {
+fn adjust_count(counts: &mut BTreeMap<GroupId, usize>, group: GroupId, increment: bool) {
     let entry = counts.entry(group).or_default();
     if increment {
         *entry += 1;
@@ -196,14 +196,14 @@ impl CommitRecords {
             prepared: BTreeMap::new(),
             unacknowledged: BTreeMap::new(),
             nested: Table::new(seed, PARTS),
-            claims: Claims::default(),
+            claims: CapacityClaims::default(),
             attached: 0,
-            rows: RowCounts::default(),
+            row_counts: RowCounts::default(),
         }
     }
 
     /// All transactions that this group coordinates.
-    pub(crate) fn all_coordinated(&self) -> impl Iterator<Item = &Coordinated> {
+    pub(crate) fn all_coordinated(&self) -> impl Iterator<Item = &CoordinatedTxn> {
         self.coordinated.sorted().map(|coordination| &coordination.record)
     }
 
@@ -219,7 +219,7 @@ impl CommitRecords {
             attempt: held.attempt,
             since: held.since,
             waiting: held.waiting.is_some(),
-            yields: held.action.transaction().is_some(),
+            has_values: held.action.transaction().is_some(),
         })
     }
 
@@ -252,7 +252,7 @@ impl CommitRecords {
     pub(crate) fn in_progress_at<'a>(
         &'a self,
         shards: &'a Shards,
-        payload: Cargo<'a>,
+        payload: MovePayload<'a>,
     ) -> impl Iterator<Item = (Date, GroupId)> + use<'a> {
         let here = shards.group();
         let is_in = move |txn: TxnId| payload.has(shards, txn.first);
@@ -294,20 +294,20 @@ impl CommitRecords {
     }
 
     /// The record of a coordinated transaction.
-    pub(crate) fn record(&self, txn: TxnId) -> Option<&Coordinated> {
+    pub(crate) fn record(&self, txn: TxnId) -> Option<&CoordinatedTxn> {
         self.coordinated.get(&txn).map(|coordination| &coordination.record)
     }
 
     /// Whether this group coordinates an undecided attempt.
-    pub(crate) fn is_live(&self, txn: TxnId) -> bool {
+    pub(crate) fn is_undecided(&self, txn: TxnId) -> bool {
         self.record(txn).is_some_and(|record| record.verdict.is_none())
     }
 
     /// Whether any operation under an id is prepared, waiting or undecided.
-    pub(crate) fn is_under_way(&self, txn: TxnId) -> bool {
-        self.bundles.is_under_way(txn)
+    pub(crate) fn is_in_progress(&self, txn: TxnId) -> bool {
+        self.bundles.is_in_progress(txn)
             || self.participations.get(&txn).is_some()
-            || self.is_live(txn)
+            || self.is_undecided(txn)
             || self.is_nested(txn)
     }
 
@@ -317,14 +317,14 @@ impl CommitRecords {
     }
 
     /// Compares the record of a transaction with an attempt.
-    pub(crate) fn compare_record(&self, txn: TxnId, attempt: Attempt) -> Record {
-        let Some(record) = self.record(txn) else { return Record::Nothing };
+    pub(crate) fn compare_record(&self, txn: TxnId, attempt: Attempt) -> RecordState {
+        let Some(record) = self.record(txn) else { return RecordState::Nothing };
         match (record.verdict, record.attempt.cmp(&attempt)) {
-            (None, Ordering::Equal) => Record::Live,
-            (None, _) => Record::LiveOther,
-            (Some(_), Ordering::Equal) => Record::Ended,
-            (Some(_), Ordering::Less) => Record::EndedOlder,
-            (Some(_), Ordering::Greater) => Record::EndedNewer,
+            (None, Ordering::Equal) => RecordState::Live,
+            (None, _) => RecordState::LiveOther,
+            (Some(_), Ordering::Equal) => RecordState::Ended,
+            (Some(_), Ordering::Less) => RecordState::EndedOlder,
+            (Some(_), Ordering::Greater) => RecordState::EndedNewer,
         }
     }
 
@@ -355,13 +355,13 @@ impl CommitRecords {
     }
 
     /// How often this replica has used each row of the decision tables. Not part of the replicated state.
-    pub(crate) fn rows(&self) -> &RowCounts {
-        &self.rows
+    pub(crate) fn row_counts(&self) -> &RowCounts {
+        &self.row_counts
     }
 
     /// Counts one use of a row of the decision tables.
-    pub(crate) fn count(&mut self, row: table::Row) {
-        self.rows.add(row);
+    pub(crate) fn count_row(&mut self, row: table::Row) {
+        self.row_counts.add(row);
     }
 
     /// The attempt that is prepared or waits to be prepared under an id.
@@ -375,23 +375,23 @@ impl CommitRecords {
     }
 
     /// Whether a participating group has too many unacknowledged decisions.
-    pub(crate) fn are_unacknowledged(&self, participants: &Participants, limit: usize) -> bool {
+    pub(crate) fn has_too_many_unacknowledged(&self, participants: &Participants, limit: usize) -> bool {
         participants.groups().any(|peer| self.unacknowledged.get(&peer).copied().unwrap_or(0) >= limit)
     }
 
     /// Adds a prepare that waits.
-    pub(crate) fn wait(&mut self, held: Participation) {
+    pub(crate) fn insert_waiting(&mut self, held: Participation) {
         assert!(held.waiting.is_some(), "a waiting prepare has a position in the queue");
         self.insert_held(held);
     }
 
     /// Adds an attempt that votes yes: from now on only the coordinator's group decides.
-    pub(crate) fn hold(&mut self, held: Participation, shards: &Shards) {
+    pub(crate) fn insert_prepared(&mut self, held: Participation, shards: &Shards) {
         assert!(held.waiting.is_none(), "a prepared attempt does not wait");
         for nested in nested_ids(held.scope(shards), held.txn, &held.action) {
             assert!(self.nested.insert(nested, ()).is_none(), "only one attempt is prepared under an id");
         }
-        count(&mut self.prepared, held.attempt.home, true);
+        adjust_count(&mut self.prepared, held.attempt.home, true);
         self.claims.add(&held, shards);
         self.insert_held(held);
     }
@@ -402,13 +402,13 @@ impl CommitRecords {
     }
 
     /// Removes the attempt held under an id. The caller must remove it from the queue, or release its effects.
-    pub(crate) fn end(&mut self, txn: TxnId, shards: &Shards) -> Option<Arc<Participation>> {
+    pub(crate) fn remove_held(&mut self, txn: TxnId, shards: &Shards) -> Option<Arc<Participation>> {
         let held = self.participations.remove(&txn)?;
         if held.waiting.is_none() {
             for nested in nested_ids(held.scope(shards), held.txn, &held.action) {
                 assert!(self.nested.remove(&nested).is_some(), "a prepared attempt holds the ids of its transfers");
             }
-            count(&mut self.prepared, held.attempt.home, false);
+            adjust_count(&mut self.prepared, held.attempt.home, false);
             self.claims.remove(&held, shards);
         }
         Some(held)
@@ -454,25 +454,25 @@ impl CommitRecords {
     /// Adds the record of a transaction that this group coordinates.
     pub(crate) fn insert_record(&mut self, coordination: CoordinatorRecord, group: GroupId) {
         for peer in coordination.record.participants.groups().filter(|peer| *peer != group) {
-            count(&mut self.unacknowledged, peer, true);
+            adjust_count(&mut self.unacknowledged, peer, true);
         }
         if let Some(before) = self.coordinated.insert(coordination.record.txn, Arc::new(coordination)) {
-            self.unaccount(&before, group);
+            self.uncount_record(&before, group);
         }
     }
 
-    fn unaccount(&mut self, gone: &CoordinatorRecord, group: GroupId) {
+    fn uncount_record(&mut self, gone: &CoordinatorRecord, group: GroupId) {
         assert!(gone.record.verdict.is_some() && gone.requesters.is_empty(), "only decided records are replaced");
         for peer in gone.record.participants.groups().filter(|peer| *peer != group) {
-            count(&mut self.unacknowledged, peer, false);
+            adjust_count(&mut self.unacknowledged, peer, false);
         }
     }
 
     /// Removes a decided record, after every participant has acknowledged it. Ignores all others.
     pub(crate) fn forget(&mut self, txn: TxnId, attempt: Attempt, group: GroupId) {
-        if self.compare_record(txn, attempt) == Record::Ended {
+        if self.compare_record(txn, attempt) == RecordState::Ended {
             let gone = self.coordinated.remove(&txn).expect("the record was just compared");
-            self.unaccount(&gone, group);
+            self.uncount_record(&gone, group);
         }
     }
 
@@ -506,7 +506,7 @@ impl CommitRecords {
     }
 }
 
-impl Row for Participation {
+impl SectionRow for Participation {
     fn digest(&self, sum: &mut DigestSum) {
         // The action has its own digest, and the needs are derived from it.
         let Participation {
@@ -529,11 +529,11 @@ impl Row for Participation {
     }
 }
 
-impl Row for CoordinatorRecord {
+impl SectionRow for CoordinatorRecord {
     fn digest(&self, sum: &mut DigestSum) {
         let CoordinatorRecord { record, digest, requesters } = self;
         // The action has its own digest, and the values are computed on request.
-        let Coordinated {
+        let CoordinatedTxn {
             txn,
             attempt,
             age,
@@ -567,13 +567,13 @@ impl CommitRecords {
             nested: _,
             claims: _,
             attached: _,
-            rows: _,
+            row_counts: _,
         } = self;
         (coordinated.sorted().cloned().collect(), participations.sorted().cloned().collect())
     }
 
     /// Loads the next coordinator's record of a snapshot.
-    pub(crate) fn load_record(&mut self, coordination: CoordinatorRecord, group: GroupId) -> Result<(), Fault> {
+    pub(crate) fn load_record(&mut self, coordination: CoordinatorRecord, group: GroupId) -> Result<(), InvalidRow> {
         let CoordinatorRecord { record, digest: _, requesters } = &coordination;
         let decided = record.verdict.is_some();
         if self.coordinated.get(&record.txn).is_some() || (decided && !requesters.is_empty()) {
@@ -590,14 +590,14 @@ impl CommitRecords {
     }
 
     /// Loads the next held attempt of a snapshot. Its effects are already in place, unless it waits.
-    pub(crate) fn load_held(&mut self, held: Participation, shards: &Shards) -> Result<(), Fault> {
+    pub(crate) fn load_held(&mut self, held: Participation, shards: &Shards) -> Result<(), InvalidRow> {
         if held.waiting.is_none() {
             for nested in nested_ids(held.scope(shards), held.txn, &held.action) {
                 if self.nested.insert(nested, ()).is_some() {
                     return Err("an id prepared twice");
                 }
             }
-            count(&mut self.prepared, held.attempt.home, true);
+            adjust_count(&mut self.prepared, held.attempt.home, true);
             self.claims.add(&held, shards);
         }
         self.insert_held(held);
@@ -605,7 +605,7 @@ impl CommitRecords {
     }
 
     /// Whether the waiting prepares are exactly those in the queue, at the same positions.
-    pub(crate) fn wait_where_they_say(&self, queue: &Queue) -> bool {
+    pub(crate) fn agrees_with_queue(&self, queue: &WaitQueue) -> bool {
         let waiting = self.participations.unsorted().filter(|held| held.waiting.is_some()).count();
         let queued: Vec<(QueuePosition, TxnId)> = queue.prepares().collect();
         queued.len() == waiting && queued.iter().all(|(position, txn)| self.waits_at(*txn, *position))

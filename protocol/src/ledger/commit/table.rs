@@ -6,9 +6,9 @@
 //! Messages between groups can be lost, duplicated and reordered, so every combination that an input can cause has a
 //! row. The others are asserted. A row is named after its table and its number there, such as `begin-4`.
 
-use crate::ledger::Known;
+use crate::ledger::PriorOutcome;
 use crate::message::command::Verdict;
-use crate::message::txn::Refusal;
+use crate::message::txn::BundleRefusal;
 use crate::model::{Outcome, Reason};
 use crate::planted::{Bug, planted};
 
@@ -35,7 +35,7 @@ pub enum HeldAttempt {
 
 /// The coordinator's record, compared with a given attempt.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Record {
+pub enum RecordState {
     /// Nothing.
     Nothing,
     /// The same attempt, undecided.
@@ -192,15 +192,15 @@ pub enum TransferRow {
 
 impl TransferRow {
     /// The refusal, unless the vote is yes.
-    pub fn refusal(self) -> Option<Refusal> {
+    pub fn refusal(self) -> Option<BundleRefusal> {
         Some(match self {
-            TransferRow::Known(outcome) => Refusal::Known(outcome),
-            TransferRow::Conflict => Refusal::No(Reason::IdConflict),
-            TransferRow::Busy => Refusal::Busy,
-            TransferRow::Moved => Refusal::Moved,
-            TransferRow::No(reason) => Refusal::No(reason),
-            TransferRow::Later => Refusal::Later,
-            TransferRow::Denied => Refusal::Denied,
+            TransferRow::Known(outcome) => BundleRefusal::Known(outcome),
+            TransferRow::Conflict => BundleRefusal::No(Reason::IdConflict),
+            TransferRow::Busy => BundleRefusal::Busy,
+            TransferRow::Moved => BundleRefusal::Moved,
+            TransferRow::No(reason) => BundleRefusal::No(reason),
+            TransferRow::Later => BundleRefusal::Later,
+            TransferRow::Denied => BundleRefusal::Denied,
             TransferRow::Yes => return None,
         })
     }
@@ -333,18 +333,18 @@ impl RowCounts {
 ///
 /// A held attempt takes precedence over a stored outcome. The outcome may have arrived with the shard of the id's first
 /// account, while this group has yet to apply its own part of the transaction.
-pub fn prepare(known: Known, held: HeldAttempt) -> PrepareRow {
+pub fn prepare(known: PriorOutcome, held: HeldAttempt) -> PrepareRow {
     match (held, known) {
         (HeldAttempt::Own, _) => PrepareRow::Busy,
         (HeldAttempt::This { waiting: false }, _) => PrepareRow::Repeat,
         (HeldAttempt::This { waiting: true }, _) => PrepareRow::Quiet,
         (HeldAttempt::Older { waiting: false }, _) => PrepareRow::Unresolved,
         (HeldAttempt::Newer, _) => PrepareRow::Stale,
-        (_, Known::Committed) => PrepareRow::Committed,
-        (_, Known::Rejected(reason)) => PrepareRow::Rejected(reason),
-        (_, Known::Conflict) => PrepareRow::Conflict,
-        (HeldAttempt::Nothing, Known::Open) => PrepareRow::Fresh,
-        (HeldAttempt::Older { waiting: true }, Known::Open) => PrepareRow::Replace,
+        (_, PriorOutcome::Committed) => PrepareRow::Committed,
+        (_, PriorOutcome::Rejected(reason)) => PrepareRow::Rejected(reason),
+        (_, PriorOutcome::Conflict) => PrepareRow::Conflict,
+        (HeldAttempt::Nothing, PriorOutcome::Open) => PrepareRow::Fresh,
+        (HeldAttempt::Older { waiting: true }, PriorOutcome::Open) => PrepareRow::Replace,
     }
 }
 
@@ -356,19 +356,21 @@ pub fn prepare(known: Known, held: HeldAttempt) -> PrepareRow {
 ///
 /// # Panics
 /// If a record is live under an id that has an outcome. An outcome ends the record.
-pub fn begin(current: bool, known: Known, record: Record, rival: bool) -> BeginRow {
-    let live = matches!(record, Record::Live | Record::LiveOther);
-    assert!(known == Known::Open || !live, "an outcome ends the record of its id");
+pub fn begin(current: bool, known: PriorOutcome, record: RecordState, rival: bool) -> BeginRow {
+    let live = matches!(record, RecordState::Live | RecordState::LiveOther);
+    assert!(known == PriorOutcome::Open || !live, "an outcome ends the record of its id");
     match (current, known, record) {
         (false, ..) => BeginRow::Stale,
-        (true, _, Record::Live) => BeginRow::Repeated,
-        (true, _, Record::LiveOther) => BeginRow::UnderWay,
-        (true, Known::Committed | Known::Rejected(_) | Known::Conflict, _) if rival => BeginRow::UnderWay,
-        (true, Known::Committed | Known::Rejected(_) | Known::Conflict, _) => BeginRow::Known,
-        (true, Known::Open, Record::Ended | Record::EndedNewer) => BeginRow::Ended,
-        (true, Known::Open, Record::Nothing | Record::EndedOlder) if rival => BeginRow::UnderWay,
-        (true, Known::Open, Record::Nothing) => BeginRow::Fresh,
-        (true, Known::Open, Record::EndedOlder) => BeginRow::Again,
+        (true, _, RecordState::Live) => BeginRow::Repeated,
+        (true, _, RecordState::LiveOther) => BeginRow::UnderWay,
+        (true, PriorOutcome::Committed | PriorOutcome::Rejected(_) | PriorOutcome::Conflict, _) if rival => {
+            BeginRow::UnderWay
+        }
+        (true, PriorOutcome::Committed | PriorOutcome::Rejected(_) | PriorOutcome::Conflict, _) => BeginRow::Known,
+        (true, PriorOutcome::Open, RecordState::Ended | RecordState::EndedNewer) => BeginRow::Ended,
+        (true, PriorOutcome::Open, RecordState::Nothing | RecordState::EndedOlder) if rival => BeginRow::UnderWay,
+        (true, PriorOutcome::Open, RecordState::Nothing) => BeginRow::Fresh,
+        (true, PriorOutcome::Open, RecordState::EndedOlder) => BeginRow::Again,
     }
 }
 
@@ -376,18 +378,18 @@ pub fn begin(current: bool, known: Known, record: Record, rival: bool) -> BeginR
 ///
 /// # Panics
 /// If this group is prepared for an attempt that is not live. A decision releases whatever is held.
-pub fn decide(record: Record, prepared: bool, verdict: Verdict) -> DecideRow {
-    assert!(!prepared || record == Record::Live, "a coordinator is only prepared for live attempts");
+pub fn decide(record: RecordState, prepared: bool, verdict: Verdict) -> DecideRow {
+    assert!(!prepared || record == RecordState::Live, "a coordinator is only prepared for live attempts");
     match (record, verdict) {
-        (Record::Nothing, _) => DecideRow::NoBegin,
-        (Record::LiveOther | Record::EndedOlder | Record::EndedNewer, _) => DecideRow::OtherAttempt,
-        (Record::Ended, _) => {
-            planted!(Bug::SecondDecision => decide(Record::Live, true, verdict), else DecideRow::Second)
+        (RecordState::Nothing, _) => DecideRow::NoBegin,
+        (RecordState::LiveOther | RecordState::EndedOlder | RecordState::EndedNewer, _) => DecideRow::OtherAttempt,
+        (RecordState::Ended, _) => {
+            planted!(Bug::SecondDecision => decide(RecordState::Live, true, verdict), else DecideRow::Second)
         }
-        (Record::Live, Verdict::Commit) if !prepared => DecideRow::Unprepared,
-        (Record::Live, Verdict::Commit) => DecideRow::Commit,
-        (Record::Live, Verdict::Abort) => DecideRow::Abort,
-        (Record::Live, Verdict::Reject(rejection)) => DecideRow::Reject(rejection.reason),
+        (RecordState::Live, Verdict::Commit) if !prepared => DecideRow::Unprepared,
+        (RecordState::Live, Verdict::Commit) => DecideRow::Commit,
+        (RecordState::Live, Verdict::Abort) => DecideRow::Abort,
+        (RecordState::Live, Verdict::Reject(rejection)) => DecideRow::Reject(rejection.reason),
     }
 }
 
@@ -395,8 +397,8 @@ pub fn decide(record: Record, prepared: bool, verdict: Verdict) -> DecideRow {
 ///
 /// # Panics
 /// If `known` is a conflict.
-pub fn resolve(known: Known, held: HeldAttempt, verdict: Verdict) -> ResolveRow {
-    assert!(known != Known::Conflict, "a resolve has no content that could conflict");
+pub fn resolve(known: PriorOutcome, held: HeldAttempt, verdict: Verdict) -> ResolveRow {
+    assert!(known != PriorOutcome::Conflict, "a resolve has no content that could conflict");
     let commit = verdict == Verdict::Commit;
     match (held, known, verdict) {
         (HeldAttempt::Own, ..) => ResolveRow::Contradiction,
@@ -409,13 +411,15 @@ pub fn resolve(known: Known, held: HeldAttempt, verdict: Verdict) -> ResolveRow 
         (HeldAttempt::Older { .. }, _, Verdict::Reject(_)) if verdict.is_final() => ResolveRow::ReleaseOlder,
         (HeldAttempt::Older { .. }, ..) => ResolveRow::Other,
         (HeldAttempt::Newer, ..) => planted!(Bug::OlderAbortReleases => ResolveRow::Release, else ResolveRow::Other),
-        (HeldAttempt::Nothing, Known::Committed, Verdict::Commit) => ResolveRow::Applied,
+        (HeldAttempt::Nothing, PriorOutcome::Committed, Verdict::Commit) => ResolveRow::Applied,
         // Other content has committed since, and its outcome has come with the shard of the id.
-        (HeldAttempt::Nothing, Known::Committed, Verdict::Reject(_)) if !verdict.is_final() => ResolveRow::Acknowledge,
-        (HeldAttempt::Nothing, Known::Committed, Verdict::Reject(_)) => ResolveRow::Contradiction,
-        (HeldAttempt::Nothing, Known::Rejected(_), Verdict::Commit) => ResolveRow::Contradiction,
+        (HeldAttempt::Nothing, PriorOutcome::Committed, Verdict::Reject(_)) if !verdict.is_final() => {
+            ResolveRow::Acknowledge
+        }
+        (HeldAttempt::Nothing, PriorOutcome::Committed, Verdict::Reject(_)) => ResolveRow::Contradiction,
+        (HeldAttempt::Nothing, PriorOutcome::Rejected(_), Verdict::Commit) => ResolveRow::Contradiction,
         (HeldAttempt::Nothing, _, Verdict::Commit) => ResolveRow::Unknown,
-        (HeldAttempt::Nothing, Known::Open, Verdict::Reject(_)) => ResolveRow::Record,
+        (HeldAttempt::Nothing, PriorOutcome::Open, Verdict::Reject(_)) => ResolveRow::Record,
         (HeldAttempt::Nothing, _, Verdict::Abort | Verdict::Reject(_)) => ResolveRow::Acknowledge,
     }
 }
@@ -444,13 +448,13 @@ pub fn cancel(settled: bool, live: bool, waiting: bool) -> CancelRow {
 /// `rival` says that an operation is in progress under the id or, at the target, that an attempt is unresolved. It
 /// takes precedence over a stored outcome, as in [`prepare`]. `account` checks the account, and reserves the amount if
 /// the vote is yes.
-pub fn transfer(known: Known, rival: bool, account: impl FnOnce() -> TransferRow) -> TransferRow {
+pub fn transfer(known: PriorOutcome, rival: bool, account: impl FnOnce() -> TransferRow) -> TransferRow {
     match (rival, known) {
         (true, _) => TransferRow::Busy,
-        (_, Known::Committed) => TransferRow::Known(Outcome::Committed),
-        (_, Known::Rejected(reason)) => TransferRow::Known(Outcome::Rejected(reason)),
-        (_, Known::Conflict) => TransferRow::Conflict,
-        (_, Known::Open) => account(),
+        (_, PriorOutcome::Committed) => TransferRow::Known(Outcome::Committed),
+        (_, PriorOutcome::Rejected(reason)) => TransferRow::Known(Outcome::Rejected(reason)),
+        (_, PriorOutcome::Conflict) => TransferRow::Conflict,
+        (_, PriorOutcome::Open) => account(),
     }
 }
 
@@ -486,7 +490,7 @@ mod tests {
     const OLDER: HeldAttempt = HeldAttempt::Older { waiting: false };
     const WAITS: HeldAttempt = HeldAttempt::This { waiting: true };
 
-    fn unasked() -> TransferRow {
+    fn never_called() -> TransferRow {
         unreachable!("the id decides")
     }
 
@@ -502,104 +506,104 @@ mod tests {
     }
 
     rows! {
-        prepare_1_committed_before: prepare(Known::Committed, HeldAttempt::Nothing)
+        prepare_1_committed_before: prepare(PriorOutcome::Committed, HeldAttempt::Nothing)
             => PrepareRow::Committed, "prepare-1";
-        prepare_2_rejected_before: prepare(Known::Rejected(REASON), HeldAttempt::Nothing)
+        prepare_2_rejected_before: prepare(PriorOutcome::Rejected(REASON), HeldAttempt::Nothing)
             => PrepareRow::Rejected(REASON), "prepare-2";
-        prepare_3_other_content: prepare(Known::Conflict, HeldAttempt::Nothing) => PrepareRow::Conflict, "prepare-3";
-        prepare_4_own_operation_under_way: prepare(Known::Open, HeldAttempt::Own) => PrepareRow::Busy, "prepare-4";
-        prepare_5_first_heard: prepare(Known::Open, HeldAttempt::Nothing) => PrepareRow::Fresh, "prepare-5";
-        prepare_6_prepared_before: prepare(Known::Open, YES) => PrepareRow::Repeat, "prepare-6";
-        prepare_7_still_waits: prepare(Known::Open, WAITS) => PrepareRow::Quiet, "prepare-7";
-        prepare_8_newer_attempt: prepare(Known::Open, HeldAttempt::Older { waiting: true })
+        prepare_3_other_content: prepare(PriorOutcome::Conflict, HeldAttempt::Nothing) => PrepareRow::Conflict, "prepare-3";
+        prepare_4_own_operation_under_way: prepare(PriorOutcome::Open, HeldAttempt::Own) => PrepareRow::Busy, "prepare-4";
+        prepare_5_first_heard: prepare(PriorOutcome::Open, HeldAttempt::Nothing) => PrepareRow::Fresh, "prepare-5";
+        prepare_6_prepared_before: prepare(PriorOutcome::Open, YES) => PrepareRow::Repeat, "prepare-6";
+        prepare_7_still_waits: prepare(PriorOutcome::Open, WAITS) => PrepareRow::Quiet, "prepare-7";
+        prepare_8_newer_attempt: prepare(PriorOutcome::Open, HeldAttempt::Older { waiting: true })
             => PrepareRow::Replace, "prepare-8";
-        prepare_10_newer_attempt_of_a_yes: prepare(Known::Open, OLDER) => PrepareRow::Unresolved, "prepare-10";
-        prepare_9_older_attempt: prepare(Known::Open, HeldAttempt::Newer) => PrepareRow::Stale, "prepare-9";
-        begin_1_older_ballot: begin(false, Known::Open, Record::Nothing, false) => BeginRow::Stale, "begin-1";
-        begin_2_outcome: begin(true, Known::Committed, Record::Nothing, false) => BeginRow::Known, "begin-2";
-        begin_2_outcome_of_an_ended_record: begin(true, Known::Conflict, Record::Ended, false)
+        prepare_10_newer_attempt_of_a_yes: prepare(PriorOutcome::Open, OLDER) => PrepareRow::Unresolved, "prepare-10";
+        prepare_9_older_attempt: prepare(PriorOutcome::Open, HeldAttempt::Newer) => PrepareRow::Stale, "prepare-9";
+        begin_1_older_ballot: begin(false, PriorOutcome::Open, RecordState::Nothing, false) => BeginRow::Stale, "begin-1";
+        begin_2_outcome: begin(true, PriorOutcome::Committed, RecordState::Nothing, false) => BeginRow::Known, "begin-2";
+        begin_2_outcome_of_an_ended_record: begin(true, PriorOutcome::Conflict, RecordState::Ended, false)
             => BeginRow::Known, "begin-2";
-        begin_3_second_copy: begin(true, Known::Open, Record::Live, false) => BeginRow::Repeated, "begin-3";
-        begin_4_other_attempt_live: begin(true, Known::Open, Record::LiveOther, false) => BeginRow::UnderWay, "begin-4";
-        begin_4_one_group_operation: begin(true, Known::Open, Record::Nothing, true) => BeginRow::UnderWay, "begin-4";
-        begin_4_one_group_operation_after_an_end: begin(true, Known::Open, Record::EndedOlder, true)
+        begin_3_second_copy: begin(true, PriorOutcome::Open, RecordState::Live, false) => BeginRow::Repeated, "begin-3";
+        begin_4_other_attempt_live: begin(true, PriorOutcome::Open, RecordState::LiveOther, false) => BeginRow::UnderWay, "begin-4";
+        begin_4_one_group_operation: begin(true, PriorOutcome::Open, RecordState::Nothing, true) => BeginRow::UnderWay, "begin-4";
+        begin_4_one_group_operation_after_an_end: begin(true, PriorOutcome::Open, RecordState::EndedOlder, true)
             => BeginRow::UnderWay, "begin-4";
-        begin_5_ended: begin(true, Known::Open, Record::Ended, false) => BeginRow::Ended, "begin-5";
-        begin_5_a_newer_one_ended: begin(true, Known::Open, Record::EndedNewer, false) => BeginRow::Ended, "begin-5";
-        begin_6_fresh: begin(true, Known::Open, Record::Nothing, false) => BeginRow::Fresh, "begin-6";
-        begin_7_after_an_older_one_ended: begin(true, Known::Open, Record::EndedOlder, false)
+        begin_5_ended: begin(true, PriorOutcome::Open, RecordState::Ended, false) => BeginRow::Ended, "begin-5";
+        begin_5_a_newer_one_ended: begin(true, PriorOutcome::Open, RecordState::EndedNewer, false) => BeginRow::Ended, "begin-5";
+        begin_6_fresh: begin(true, PriorOutcome::Open, RecordState::Nothing, false) => BeginRow::Fresh, "begin-6";
+        begin_7_after_an_older_one_ended: begin(true, PriorOutcome::Open, RecordState::EndedOlder, false)
             => BeginRow::Again, "begin-7";
-        decide_1_no_begin: decide(Record::Nothing, false, Verdict::Commit) => DecideRow::NoBegin, "decide-1";
-        decide_2_other_attempt_live: decide(Record::LiveOther, false, Verdict::Abort)
+        decide_1_no_begin: decide(RecordState::Nothing, false, Verdict::Commit) => DecideRow::NoBegin, "decide-1";
+        decide_2_other_attempt_live: decide(RecordState::LiveOther, false, Verdict::Abort)
             => DecideRow::OtherAttempt, "decide-2";
-        decide_2_other_attempt_ended: decide(Record::EndedNewer, false, Verdict::Commit)
+        decide_2_other_attempt_ended: decide(RecordState::EndedNewer, false, Verdict::Commit)
             => DecideRow::OtherAttempt, "decide-2";
-        decide_3_second: decide(Record::Ended, false, Verdict::Commit) => DecideRow::Second, "decide-3";
-        decide_4_not_prepared: decide(Record::Live, false, Verdict::Commit) => DecideRow::Unprepared, "decide-4";
-        decide_5_commit: decide(Record::Live, true, Verdict::Commit) => DecideRow::Commit, "decide-5";
-        decide_6_abort: decide(Record::Live, true, Verdict::Abort) => DecideRow::Abort, "decide-6";
-        decide_6_abort_unprepared: decide(Record::Live, false, Verdict::Abort) => DecideRow::Abort, "decide-6";
-        decide_7_reject: decide(Record::Live, false, Verdict::Reject(REASON.into()))
+        decide_3_second: decide(RecordState::Ended, false, Verdict::Commit) => DecideRow::Second, "decide-3";
+        decide_4_not_prepared: decide(RecordState::Live, false, Verdict::Commit) => DecideRow::Unprepared, "decide-4";
+        decide_5_commit: decide(RecordState::Live, true, Verdict::Commit) => DecideRow::Commit, "decide-5";
+        decide_6_abort: decide(RecordState::Live, true, Verdict::Abort) => DecideRow::Abort, "decide-6";
+        decide_6_abort_unprepared: decide(RecordState::Live, false, Verdict::Abort) => DecideRow::Abort, "decide-6";
+        decide_7_reject: decide(RecordState::Live, false, Verdict::Reject(REASON.into()))
             => DecideRow::Reject(REASON), "decide-7";
-        resolve_1_commit: resolve(Known::Open, YES, Verdict::Commit) => ResolveRow::Apply, "resolve-1";
-        resolve_2_abort: resolve(Known::Open, YES, Verdict::Abort) => ResolveRow::Release, "resolve-2";
-        resolve_2_reject: resolve(Known::Open, YES, Verdict::Reject(REASON.into())) => ResolveRow::Release, "resolve-2";
-        resolve_3_abort_of_a_waiter: resolve(Known::Open, WAITS, Verdict::Abort) => ResolveRow::TakeOut, "resolve-3";
-        resolve_4_commit_of_a_waiter: resolve(Known::Open, WAITS, Verdict::Commit)
+        resolve_1_commit: resolve(PriorOutcome::Open, YES, Verdict::Commit) => ResolveRow::Apply, "resolve-1";
+        resolve_2_abort: resolve(PriorOutcome::Open, YES, Verdict::Abort) => ResolveRow::Release, "resolve-2";
+        resolve_2_reject: resolve(PriorOutcome::Open, YES, Verdict::Reject(REASON.into())) => ResolveRow::Release, "resolve-2";
+        resolve_3_abort_of_a_waiter: resolve(PriorOutcome::Open, WAITS, Verdict::Abort) => ResolveRow::TakeOut, "resolve-3";
+        resolve_4_commit_of_a_waiter: resolve(PriorOutcome::Open, WAITS, Verdict::Commit)
             => ResolveRow::Premature, "resolve-4";
-        resolve_5_unknown_abort: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Abort)
+        resolve_5_unknown_abort: resolve(PriorOutcome::Open, HeldAttempt::Nothing, Verdict::Abort)
             => ResolveRow::Acknowledge, "resolve-5";
-        resolve_5_late_abort: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Abort)
+        resolve_5_late_abort: resolve(PriorOutcome::Committed, HeldAttempt::Nothing, Verdict::Abort)
             => ResolveRow::Acknowledge, "resolve-5";
         resolve_5_repeated_reject:
-            resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
+            resolve(PriorOutcome::Rejected(REASON), HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
             => ResolveRow::Acknowledge, "resolve-5";
-        resolve_6_unknown_reject: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
+        resolve_6_unknown_reject: resolve(PriorOutcome::Open, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
             => ResolveRow::Record, "resolve-6";
-        resolve_7_repeated_commit: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Commit)
+        resolve_7_repeated_commit: resolve(PriorOutcome::Committed, HeldAttempt::Nothing, Verdict::Commit)
             => ResolveRow::Applied, "resolve-7";
-        resolve_8_unknown_commit: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Commit)
+        resolve_8_unknown_commit: resolve(PriorOutcome::Open, HeldAttempt::Nothing, Verdict::Commit)
             => ResolveRow::Unknown, "resolve-8";
-        resolve_9_end_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Abort)
+        resolve_9_end_of_an_older_attempt: resolve(PriorOutcome::Open, HeldAttempt::Newer, Verdict::Abort)
             => ResolveRow::Other, "resolve-9";
         resolve_9_rejection_of_an_older_attempt:
-            resolve(Known::Open, HeldAttempt::Newer, Verdict::Reject(REASON.into()))
+            resolve(PriorOutcome::Open, HeldAttempt::Newer, Verdict::Reject(REASON.into()))
             => ResolveRow::Other, "resolve-9";
-        resolve_9_abort_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Abort)
+        resolve_9_abort_of_a_newer_attempt: resolve(PriorOutcome::Open, OLDER, Verdict::Abort)
             => ResolveRow::Other, "resolve-9";
-        resolve_9_conflict_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Reject(Reason::IdConflict.into()))
+        resolve_9_conflict_of_a_newer_attempt: resolve(PriorOutcome::Open, OLDER, Verdict::Reject(Reason::IdConflict.into()))
             => ResolveRow::Other, "resolve-9";
-        resolve_10_rejection_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Reject(REASON.into()))
+        resolve_10_rejection_of_a_newer_attempt: resolve(PriorOutcome::Open, OLDER, Verdict::Reject(REASON.into()))
             => ResolveRow::ReleaseOlder, "resolve-10";
-        resolve_11_commit_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Commit)
+        resolve_11_commit_of_an_older_attempt: resolve(PriorOutcome::Open, HeldAttempt::Newer, Verdict::Commit)
             => ResolveRow::OtherCommit, "resolve-11";
-        resolve_11_commit_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Commit)
+        resolve_11_commit_of_a_newer_attempt: resolve(PriorOutcome::Open, OLDER, Verdict::Commit)
             => ResolveRow::OtherCommit, "resolve-11";
-        resolve_12_commit_of_a_rejection: resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Commit)
+        resolve_12_commit_of_a_rejection: resolve(PriorOutcome::Rejected(REASON), HeldAttempt::Nothing, Verdict::Commit)
             => ResolveRow::Contradiction, "resolve-12";
         resolve_12_rejection_of_a_commit:
-            resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
+            resolve(PriorOutcome::Committed, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
             => ResolveRow::Contradiction, "resolve-12";
-        resolve_12_own: resolve(Known::Open, HeldAttempt::Own, Verdict::Abort)
+        resolve_12_own: resolve(PriorOutcome::Open, HeldAttempt::Own, Verdict::Abort)
             => ResolveRow::Contradiction, "resolve-12";
         cancel_1_settled: cancel(true, false, false) => CancelRow::Settled, "cancel-1";
         cancel_2_live: cancel(false, true, false) => CancelRow::Decide, "cancel-2";
         cancel_3_waiting: cancel(false, false, true) => CancelRow::TakeOut, "cancel-3";
         cancel_4_unknown: cancel(false, false, false) => CancelRow::Record, "cancel-4";
-        transfer_1_committed: transfer(Known::Committed, false, unasked)
+        transfer_1_committed: transfer(PriorOutcome::Committed, false, never_called)
             => TransferRow::Known(Outcome::Committed), "transfer-1";
-        transfer_1_rejected: transfer(Known::Rejected(REASON), false, unasked)
+        transfer_1_rejected: transfer(PriorOutcome::Rejected(REASON), false, never_called)
             => TransferRow::Known(Outcome::Rejected(REASON)), "transfer-1";
-        transfer_2_other_content: transfer(Known::Conflict, false, unasked) => TransferRow::Conflict, "transfer-2";
-        transfer_3_under_way: transfer(Known::Open, true, unasked) => TransferRow::Busy, "transfer-3";
-        transfer_3_known_and_held: transfer(Known::Committed, true, unasked) => TransferRow::Busy, "transfer-3";
-        transfer_4_account_elsewhere: transfer(Known::Open, false, || TransferRow::Moved)
+        transfer_2_other_content: transfer(PriorOutcome::Conflict, false, never_called) => TransferRow::Conflict, "transfer-2";
+        transfer_3_under_way: transfer(PriorOutcome::Open, true, never_called) => TransferRow::Busy, "transfer-3";
+        transfer_3_known_and_held: transfer(PriorOutcome::Committed, true, never_called) => TransferRow::Busy, "transfer-3";
+        transfer_4_account_elsewhere: transfer(PriorOutcome::Open, false, || TransferRow::Moved)
             => TransferRow::Moved, "transfer-4";
-        transfer_5_no_room: transfer(Known::Open, false, || TransferRow::No(REASON))
+        transfer_5_no_room: transfer(PriorOutcome::Open, false, || TransferRow::No(REASON))
             => TransferRow::No(REASON), "transfer-5";
-        transfer_6_may_have_room_later: transfer(Known::Open, false, || TransferRow::Later)
+        transfer_6_may_have_room_later: transfer(PriorOutcome::Open, false, || TransferRow::Later)
             => TransferRow::Later, "transfer-6";
-        transfer_7_room: transfer(Known::Open, false, || TransferRow::Yes) => TransferRow::Yes, "transfer-7";
+        transfer_7_room: transfer(PriorOutcome::Open, false, || TransferRow::Yes) => TransferRow::Yes, "transfer-7";
         bundle_1_older_ballot: bundle(true, false, false) => BundleRow::Stale, "bundle-1";
         bundle_2_first_copy: bundle(false, false, false) => BundleRow::Fresh, "bundle-2";
         bundle_3_second_copy: bundle(false, true, false) => BundleRow::Repeated, "bundle-3";
@@ -615,13 +619,13 @@ mod tests {
 
     #[test]
     fn what_is_held_comes_before_what_is_known() {
-        for known in [Known::Committed, Known::Rejected(REASON), Known::Conflict] {
+        for known in [PriorOutcome::Committed, PriorOutcome::Rejected(REASON), PriorOutcome::Conflict] {
             assert_eq!(prepare(known, YES), PrepareRow::Repeat);
             assert_eq!(prepare(known, OLDER), PrepareRow::Unresolved);
             assert_eq!(prepare(known, HeldAttempt::Newer), PrepareRow::Stale);
-            assert_eq!(begin(true, known, Record::Nothing, true), BeginRow::UnderWay);
+            assert_eq!(begin(true, known, RecordState::Nothing, true), BeginRow::UnderWay);
         }
-        for known in [Known::Committed, Known::Rejected(REASON)] {
+        for known in [PriorOutcome::Committed, PriorOutcome::Rejected(REASON)] {
             assert_eq!(resolve(known, YES, Verdict::Commit), ResolveRow::Apply);
             assert_eq!(resolve(known, YES, Verdict::Abort), ResolveRow::Release);
         }
@@ -630,12 +634,12 @@ mod tests {
     #[test]
     #[should_panic(expected = "an outcome ends the record of its id")]
     fn an_outcome_ends_a_record() {
-        begin(true, Known::Committed, Record::Live, false);
+        begin(true, PriorOutcome::Committed, RecordState::Live, false);
     }
 
     #[test]
     #[should_panic(expected = "only prepared for live attempts")]
     fn a_decision_ends_what_the_coordinator_holds() {
-        decide(Record::Ended, true, Verdict::Commit);
+        decide(RecordState::Ended, true, Verdict::Commit);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::ids::AccountId;
 use crate::lsm::attribute_index::Indexed;
-use crate::model::{PendingTransfer, Posted, Sides, Tag, Transfer};
+use crate::model::{PendingTransfer, PostedTransfer, Sides, Tag, Transfer};
 use crate::time::Date;
 
 /// An attribute of rows.
@@ -32,7 +32,7 @@ pub(crate) enum Attribute {
     Updates(AccountId),
 }
 
-impl Indexed for Posted {
+impl Indexed for PostedTransfer {
     type Attribute = Attribute;
 
     fn attributes(&self) -> impl Iterator<Item = Attribute> {

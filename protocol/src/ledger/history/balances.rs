@@ -1,8 +1,8 @@
 //! Account balance histories: one row per change, in posting order.
 
 use super::attribute::{Attribute, effective};
-use super::linked::Log;
-use super::residents::Origin;
+use super::linked::HistoryLog;
+use super::row_owners::RowOrigin;
 use super::{History, count_row_of};
 use crate::ids::{AccountId, TxnId};
 use crate::lsm::attribute_index::Indexed;
@@ -35,7 +35,7 @@ wire_struct!(BalanceChange { is_debit, reserved, released, posted });
 
 /// The transfer behind a change, as far as a statement shows it.
 #[derive(Clone, Copy)]
-pub(crate) struct Cause {
+pub(crate) struct BalanceCause {
     /// The transfer's other account.
     pub(crate) other: AccountId,
     pub(crate) code: u16,
@@ -43,13 +43,13 @@ pub(crate) struct Cause {
     pub(crate) transaction: Option<TxnId>,
     pub(crate) effective_at: Date,
 }
-wire_struct!(Cause { other, code; transaction, effective_at });
+wire_struct!(BalanceCause { other, code; transaction, effective_at });
 
-impl Cause {
+impl BalanceCause {
     /// For the debit or the credit account of a transfer.
-    pub(crate) fn of(transfer: &Transfer, is_debit: bool, transaction: Option<TxnId>) -> Cause {
+    pub(crate) fn of(transfer: &Transfer, is_debit: bool, transaction: Option<TxnId>) -> BalanceCause {
         let other = if is_debit { transfer.credit } else { transfer.debit };
-        Cause { other, code: transfer.code, transaction, effective_at: transfer.effective_at }
+        BalanceCause { other, code: transfer.code, transaction, effective_at: transfer.effective_at }
     }
 }
 
@@ -58,18 +58,18 @@ impl Cause {
 pub(crate) struct BalanceRow {
     pub(crate) after: BalancesAt,
     pub(crate) change: BalanceChange,
-    pub(crate) cause: Cause,
+    pub(crate) cause: BalanceCause,
     /// The number of the [ownership period](super::row_owners::OwnershipPeriod) that imported it; 0 if it was written
     /// here.
-    pub(crate) stay: u64,
+    pub(crate) period: u64,
     /// Its timestamp, as the [distance](crate::time::Moment::lead) from its date.
     pub(crate) lead: u64,
 }
-wire_struct!(BalanceRow { after, change, cause, stay, lead });
+wire_struct!(BalanceRow { after, change, cause, period, lead });
 
 impl BalanceRow {
-    pub(crate) fn origin(&self, position: u64) -> Origin {
-        Origin { log: Log::Balances, position, stay: self.stay }
+    pub(crate) fn origin(&self, position: u64) -> RowOrigin {
+        RowOrigin { log: HistoryLog::Balances, position, period: self.period }
     }
 
     pub(super) fn digest(&self, position: u64) -> u128 {
@@ -182,7 +182,8 @@ mod tests {
             credits_posted: 4,
         };
         let change = BalanceChange { is_debit: true, reserved: 0, released: 0, posted: 2 };
-        let row = BalanceRow { after, change, cause: Cause::of(&Transfer::default(), true, None), stay: 0, lead: 5 };
+        let row =
+            BalanceRow { after, change, cause: BalanceCause::of(&Transfer::default(), true, None), period: 0, lead: 5 };
         for position in [0, 127, 128, 1 << 40] {
             let digest = xxhash_rust::xxh3::xxh3_128(&[to_vec(&(position, &row)), vec![b'b']].concat());
             assert_eq!(row.hashed(position, &mut Vec::new()), (digest, &to_vec(&row)[..]));

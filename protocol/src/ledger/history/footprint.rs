@@ -54,8 +54,8 @@ impl Footprint {
         for operation in &transaction.operations {
             if operation.is_recorded() {
                 // A capture ends its hold, and posts a transfer.
-                footprint.rows += if matches!(operation, Operation::Post(_)) { 2 } else { 1 };
-                footprint.rows += u32::from(operation.named().is_some_and(|id| id != txn));
+                footprint.rows += if matches!(operation, Operation::Capture(_)) { 2 } else { 1 };
+                footprint.rows += u32::from(operation.own_id().is_some_and(|id| id != txn));
             } else if operation.writes() {
                 footprint.reads_keys |= !matches!(operation, Operation::Put(_) | Operation::Delete(_));
                 for subject in operation.subjects() {

@@ -4,18 +4,18 @@
 
 use bytes::Bytes;
 
-use super::linked::{Loaded, Log, RowAt};
+use super::linked::{HistoryLog, HistoryPosition, LoadableRow};
 use super::{History, ROW_DISK_BYTES};
 use crate::ids::Slot;
-use crate::lsm::repair::{Patch, Patching};
-use crate::lsm::row_log::{RowLog, Stored, Sums};
-use crate::lsm::{FileLayout, Finding, Part, Scanned, StorageTask};
+use crate::lsm::repair::{FileRepair, PendingFileRepair};
+use crate::lsm::row_log::{RowLog, RowOrGap, RowSums};
+use crate::lsm::{FileContent, FileLayout, RowFileDamage, ScanResult, StorageTask};
 
 /// Read access to the files of a history.
 #[derive(Clone, Copy)]
-pub struct Files<'a>(pub(crate) &'a History);
+pub struct HistoryFileSet<'a>(pub(crate) &'a History);
 
-impl Files<'_> {
+impl HistoryFileSet<'_> {
     /// The rows in all logs, with gaps and with those that are still in memory.
     pub fn rows(self) -> u64 {
         self.0.len()
@@ -33,15 +33,15 @@ impl Files<'_> {
     }
 
     /// The known damage, whether found by reads or [reported](HistoryRepairs::note_damage).
-    pub fn holes(self) -> Vec<(Log, Finding)> {
+    pub fn holes(self) -> Vec<(HistoryLog, RowFileDamage)> {
         let of = |log| in_log!(self.0, log, rows => rows.findings()).into_iter().map(move |finding| (log, finding));
-        Log::ALL.into_iter().flat_map(of).collect()
+        HistoryLog::ALL.into_iter().flat_map(of).collect()
     }
 
     /// All files, with their pages.
-    pub fn layout(self) -> Vec<(Log, FileLayout)> {
+    pub fn layout(self) -> Vec<(HistoryLog, FileLayout)> {
         let of = |log| in_log!(self.0, log, rows => rows.layout()).into_iter().map(move |file| (log, file));
-        Log::ALL.into_iter().flat_map(of).collect()
+        HistoryLog::ALL.into_iter().flat_map(of).collect()
     }
 
     /// The number of the damaged file that the current entry waits for.
@@ -50,50 +50,50 @@ impl Files<'_> {
     }
 
     /// Reads all rows, and returns whether they add up to the sums that the state's digest covers.
-    pub fn add_up(self) -> bool {
-        Log::ALL.into_iter().all(|log| in_log!(self.0, log, rows => adds_up(rows)))
+    pub fn verify_sums(self) -> bool {
+        HistoryLog::ALL.into_iter().all(|log| in_log!(self.0, log, rows => adds_up(rows)))
     }
 
     /// Whether a snapshot would have to read a hole.
     pub(crate) fn has_unlinked_holes(self) -> bool {
-        Log::ALL.into_iter().any(|log| in_log!(self.0, log, rows => rows.has_unlinked_holes()))
+        HistoryLog::ALL.into_iter().any(|log| in_log!(self.0, log, rows => rows.has_unlinked_holes()))
     }
 
     /// The number of a part's file, and whether a repair has written it.
-    pub(crate) fn origin_of(self, log: Log, part: Part) -> Option<(u64, bool)> {
+    pub(crate) fn origin_of(self, log: HistoryLog, part: FileContent) -> Option<(u64, bool)> {
         in_log!(self.0, log, rows => rows.origin_of(part))
     }
 
     /// An applied length by which all garbage-collected rows were obsolete. A replica must have reached it before it
     /// uses this one's gaps.
-    pub(crate) fn swept(self, applied: Slot) -> Slot {
-        self.0.residents_since.min(applied)
+    pub(crate) fn gc_horizon(self, applied: Slot) -> Slot {
+        self.0.row_owners_since.min(applied)
     }
 
     /// A task that reads the chunk at a position for another replica.
-    pub(crate) fn lend(self, at: RowAt) -> (StorageTask, Scanned<Vec<Bytes>>) {
-        self.0.stored()[at.log as usize].lend(at.position)
+    pub(crate) fn read_for_peer(self, at: HistoryPosition) -> (StorageTask, ScanResult<Vec<Bytes>>) {
+        self.0.stored()[at.log as usize].read_for_peer(at.position)
     }
 
     /// A task that finds out whether a row is in a hole; `None` if its file is known to be damaged.
-    pub(crate) fn probe(self, at: RowAt) -> Option<StorageTask> {
+    pub(crate) fn probe(self, at: HistoryPosition) -> Option<StorageTask> {
         self.0.stored()[at.log as usize].probe(at.position)
     }
 
     /// A task that reads what is left of a batch's rows.
-    pub(crate) fn begin_repair(self, log: Log, batch: usize) -> (StorageTask, Scanned<Patch>) {
+    pub(crate) fn begin_repair(self, log: HistoryLog, batch: usize) -> (StorageTask, ScanResult<FileRepair>) {
         in_log!(self.0, log, rows => rows.begin_repair(batch))
     }
 }
 
-fn adds_up<T: Loaded>(log: &RowLog<T>) -> bool {
-    let mut all = Sums::default();
+fn adds_up<T: LoadableRow>(log: &RowLog<T>) -> bool {
+    let mut all = RowSums::default();
     for position in 0..log.len() {
         all.add(match log.stored_at(position) {
-            Some(Stored::Row(row)) => {
-                Sums { digest: row.checked(position).unwrap_or_default(), named: row.id().is_some().into() }
+            Some(RowOrGap::Row(row)) => {
+                RowSums { digest: row.checked_digest(position).unwrap_or_default(), named: row.id().is_some().into() }
             }
-            Some(Stored::Gap(sums)) => sums.unwrap_or_default(),
+            Some(RowOrGap::Gap(sums)) => sums.unwrap_or_default(),
             None => return false,
         });
     }
@@ -101,18 +101,18 @@ fn adds_up<T: Loaded>(log: &RowLog<T>) -> bool {
 }
 
 /// Changes the files of a history.
-pub struct Repairs<'a>(pub(crate) &'a mut History);
+pub struct HistoryRepairs<'a>(pub(crate) &'a mut History);
 
-impl Repairs<'_> {
+impl HistoryRepairs<'_> {
     /// Marks the file with this number for repair. Returns false if the history has no such file.
     pub fn note_damage(self, number: u64) -> bool {
-        Log::ALL.into_iter().any(|log| in_log!(&*self.0, log, rows => rows.note_damage(number)))
+        HistoryLog::ALL.into_iter().any(|log| in_log!(&*self.0, log, rows => rows.note_damage(number)))
     }
 
     /// The damaged files, in ascending order. Cheap if there are none.
-    pub(crate) fn damaged(self) -> Vec<(Log, Part)> {
+    pub(crate) fn damaged(self) -> Vec<(HistoryLog, FileContent)> {
         let mut all = Vec::new();
-        for log in Log::ALL {
+        for log in HistoryLog::ALL {
             all.extend(in_log!(&mut *self.0, log, rows => rows.damaged()).iter().map(|part| (log, *part)));
         }
         all.sort_unstable();
@@ -121,11 +121,11 @@ impl Repairs<'_> {
 
     /// The next task that writes a damaged index again.
     pub(crate) fn next_rebuild(self) -> Option<StorageTask> {
-        Log::ALL.into_iter().find_map(|log| in_log!(&mut *self.0, log, rows => rows.next_rebuild()))
+        HistoryLog::ALL.into_iter().find_map(|log| in_log!(&mut *self.0, log, rows => rows.next_rebuild()))
     }
 
     /// Uses a repaired file of rows.
-    pub(crate) fn end_repair(self, log: Log, patching: Patching) {
+    pub(crate) fn end_repair(self, log: HistoryLog, patching: PendingFileRepair) {
         in_log!(&mut *self.0, log, rows => rows.end_repair(patching));
         self.0.prefetch.on_files_changed();
     }

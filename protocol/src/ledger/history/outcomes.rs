@@ -12,26 +12,28 @@
 use bytes::Bytes;
 
 use super::footprint::Footprint;
-use super::linked::Log;
+use super::linked::HistoryLog;
 use super::posted::PostedRow;
-use super::prefetch::Lookup;
+use super::prefetch::HistoryLookup;
 use super::records::EncodedRecord;
-use super::residents::{Origin, Residents};
+use super::row_owners::{RowOrigin, RowOwners};
 use super::{History, count_row_of};
 use crate::ids::TxnId;
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::lsm::attribute_index::Indexed;
-use crate::lsm::readable;
-use crate::model::{Blame, ContentDigest, Decided, Decision, Outcome, Reason, Rejection, Transfer, checksum};
+use crate::lsm::catch_holes;
+use crate::model::{
+    ContentDigest, Decision, Outcome, OutcomeChange, Reason, Rejection, RejectionCause, Transfer, checksum,
+};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::{Decode, Reader, to_vec, wire_struct};
 
 /// The recorded outcome of an id, compared with the content of a transaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Known {
+pub enum PriorOutcome {
     /// The id has no outcome.
     Open,
     /// This content has committed here.
@@ -42,14 +44,14 @@ pub enum Known {
     Conflict,
 }
 
-impl Known {
+impl PriorOutcome {
     /// The answer to a request with this content, if there is one, and whether it is replayed.
     pub(crate) fn answer(self) -> Option<(Outcome, bool)> {
         match self {
-            Known::Open => None,
-            Known::Committed => Some((Outcome::Committed, true)),
-            Known::Rejected(reason) => Some((Outcome::Rejected(reason), true)),
-            Known::Conflict => Some((Outcome::Rejected(Reason::IdConflict), false)),
+            PriorOutcome::Open => None,
+            PriorOutcome::Committed => Some((Outcome::Committed, true)),
+            PriorOutcome::Rejected(reason) => Some((Outcome::Rejected(reason), true)),
+            PriorOutcome::Conflict => Some((Outcome::Rejected(Reason::IdConflict), false)),
         }
     }
 }
@@ -60,7 +62,7 @@ pub(crate) struct OutcomeRow {
     /// The digest of the content.
     pub(crate) digest: ContentDigest,
     /// Whether the outcome applies to any content, because the content is unknown or irrelevant.
-    pub(crate) any: bool,
+    pub(crate) matches_any: bool,
     pub(crate) outcome: Outcome,
     /// When it was decided.
     pub(crate) at: Moment,
@@ -76,34 +78,40 @@ pub(crate) struct OutcomeRow {
     pub(crate) is_pinned: bool,
     /// The number of the [ownership period](super::row_owners::OwnershipPeriod) that imported it; 0 if it was written
     /// here.
-    pub(crate) stay: u64,
+    pub(crate) period: u64,
     /// For a rejection: its cause.
-    pub(crate) blame: Option<Blame>,
+    pub(crate) blame: Option<RejectionCause>,
     /// For the commit of a transaction with operations, unless it comes from a backup.
     pub(crate) footprint: Option<Footprint>,
 }
-wire_struct!(OutcomeRow { digest, any, outcome, at, within, posted, records, by, is_pinned, stay; blame, footprint });
+wire_struct!(OutcomeRow { digest, matches_any, outcome, at, within, posted, records, by, is_pinned, period; blame, footprint });
 
 impl OutcomeRow {
-    pub(crate) fn origin(&self, position: u64) -> Origin {
-        Origin { log: Log::Ids, position, stay: self.stay }
+    pub(crate) fn origin(&self, position: u64) -> RowOrigin {
+        RowOrigin { log: HistoryLog::Ids, position, period: self.period }
     }
 
     /// The row as the change stream has it.
-    pub(crate) fn decided(&self, id: TxnId, record: Option<Bytes>) -> Decided {
-        Decided { id, outcome: self.outcome, digest: (!self.any).then_some(self.digest), blame: self.blame, record }
+    pub(crate) fn decided(&self, id: TxnId, record: Option<Bytes>) -> OutcomeChange {
+        OutcomeChange {
+            id,
+            outcome: self.outcome,
+            digest: (!self.matches_any).then_some(self.digest),
+            blame: self.blame,
+            record,
+        }
     }
 
     /// Whether a lookup of the id may use this row.
-    pub(crate) fn is_record(&self, txn: TxnId, position: u64, row_owners: &Residents) -> bool {
+    pub(crate) fn answers_lookups(&self, txn: TxnId, position: u64, row_owners: &RowOwners) -> bool {
         self.is_pinned || row_owners.needs(txn.first, self.origin(position))
     }
 }
 
 /// An id with its outcome.
-pub(crate) type Named = (TxnId, OutcomeRow);
+pub(crate) type OutcomeWithId = (TxnId, OutcomeRow);
 
-impl Indexed for Named {
+impl Indexed for OutcomeWithId {
     type Attribute = Attribute;
 
     const BEFORE_ID: usize = 2;
@@ -132,15 +140,15 @@ impl Indexed for Named {
 }
 
 /// The row that holds an id's outcome.
-pub(crate) enum Record {
+pub(crate) enum StoredOutcome {
     Row(OutcomeRow),
     Posted(PostedRow),
 }
 
 impl History {
     /// Finds the row that holds an id's outcome.
-    pub(crate) fn find(&self, txn: TxnId) -> Option<Record> {
-        self.prefetch.check(Lookup::Outcome(txn));
+    pub(crate) fn find(&self, txn: TxnId) -> Option<StoredOutcome> {
+        self.prefetch.check(HistoryLookup::Outcome(txn));
         find(self, txn)
     }
 
@@ -152,27 +160,27 @@ impl History {
     /// The outcome of an id, and its user.
     pub(crate) fn outcome_by(&self, txn: TxnId) -> Option<(Outcome, UserNumber)> {
         Some(match self.find(txn)? {
-            Record::Row(row) => (row.outcome, row.by),
-            Record::Posted(row) => (Outcome::Committed, row.by),
+            StoredOutcome::Row(row) => (row.outcome, row.by),
+            StoredOutcome::Posted(row) => (Outcome::Committed, row.by),
         })
     }
 
     /// The outcome of an id with its cause and date. A pinned row has the same as that of the home.
     pub(crate) fn decision(&self, txn: TxnId) -> Option<Decision> {
         Some(match self.find(txn)? {
-            Record::Row(row) => Decision { outcome: row.outcome, blame: row.blame, at: row.at.date },
-            Record::Posted(row) => Decision::of(None, row.posted.posted_at),
+            StoredOutcome::Row(row) => Decision { outcome: row.outcome, blame: row.blame, at: row.at.date },
+            StoredOutcome::Posted(row) => Decision::of(None, row.posted.posted_at),
         })
     }
 
     /// The outcome of an id, compared with this content.
-    pub(crate) fn known(&self, txn: TxnId, digest: ContentDigest) -> Known {
+    pub(crate) fn prior_outcome(&self, txn: TxnId, digest: ContentDigest) -> PriorOutcome {
         compare(self, txn, |posted| posted.digest() == digest, || digest)
     }
 
     /// The same for a plain transfer. It is compared with its posted row field by field, so only the retry of a
     /// rejected transfer, or of one with a separate outcome, pays for a digest.
-    pub(crate) fn known_transfer(&self, transfer: &Transfer) -> Known {
+    pub(crate) fn prior_transfer_outcome(&self, transfer: &Transfer) -> PriorOutcome {
         compare(self, TxnId::from(transfer), |posted| posted == transfer, || transfer.digest())
     }
 
@@ -213,16 +221,16 @@ impl History {
     }
 }
 
-fn find(history: &History, txn: TxnId) -> Option<Record> {
-    let History { posted, outcomes, residents: row_owners, .. } = history;
-    let other = || outcomes.find(txn, |position, (_, row)| row.is_record(txn, position, row_owners));
-    let posted = posted.find(txn, |position, row| row.is_record(position, row_owners));
-    posted.map(Record::Posted).or_else(|| other().map(|(_, row)| Record::Row(row)))
+fn find(history: &History, txn: TxnId) -> Option<StoredOutcome> {
+    let History { posted, outcomes, row_owners, .. } = history;
+    let other = || outcomes.find(txn, |position, (_, row)| row.answers_lookups(txn, position, row_owners));
+    let posted = posted.find(txn, |position, row| row.answers_lookups(position, row_owners));
+    posted.map(StoredOutcome::Posted).or_else(|| other().map(|(_, row)| StoredOutcome::Row(row)))
 }
 
 /// Asserts that an id has no outcome. No result depends on that, so it needs no prefetch, and passes at a hole.
 pub(crate) fn assert_open(history: &History, txn: TxnId) {
-    assert!(readable(|| find(history, txn).is_none()) != Ok(false), "an outcome is final");
+    assert!(catch_holes(|| find(history, txn).is_none()) != Ok(false), "an outcome is final");
 }
 
 fn compare(
@@ -230,14 +238,16 @@ fn compare(
     txn: TxnId,
     is_same: impl Fn(&Transfer) -> bool,
     digest: impl Fn() -> ContentDigest,
-) -> Known {
+) -> PriorOutcome {
     match history.find(txn) {
-        None => Known::Open,
-        Some(Record::Posted(row)) if !is_same(&row.posted.transfer) => Known::Conflict,
-        Some(Record::Posted(_)) => Known::Committed,
-        Some(Record::Row(row)) if !row.any && row.digest != digest() => Known::Conflict,
-        Some(Record::Row(OutcomeRow { outcome: Outcome::Committed, .. })) => Known::Committed,
-        Some(Record::Row(OutcomeRow { outcome: Outcome::Rejected(reason), .. })) => Known::Rejected(reason),
+        None => PriorOutcome::Open,
+        Some(StoredOutcome::Posted(row)) if !is_same(&row.posted.transfer) => PriorOutcome::Conflict,
+        Some(StoredOutcome::Posted(_)) => PriorOutcome::Committed,
+        Some(StoredOutcome::Row(row)) if !row.matches_any && row.digest != digest() => PriorOutcome::Conflict,
+        Some(StoredOutcome::Row(OutcomeRow { outcome: Outcome::Committed, .. })) => PriorOutcome::Committed,
+        Some(StoredOutcome::Row(OutcomeRow { outcome: Outcome::Rejected(reason), .. })) => {
+            PriorOutcome::Rejected(reason)
+        }
     }
 }
 
@@ -265,7 +275,7 @@ fn new_row(
     let within = planted!(Bug::NestedOutcomeAlone => None, else Some(stamp.txn).filter(|whole| *whole != txn));
     OutcomeRow {
         digest,
-        any,
+        matches_any: any,
         outcome,
         at: stamp.moment(),
         within,
@@ -273,13 +283,13 @@ fn new_row(
         records: history.records.len(),
         by: stamp.by,
         is_pinned: false,
-        stay: 0,
+        period: 0,
         blame,
         footprint: None,
     }
 }
 
-fn push(history: &mut History, named: &Named) {
+fn push(history: &mut History, named: &OutcomeWithId) {
     let (txn, row) = named;
     count_row_of(history, txn.first, row.origin(history.outcomes.len()));
     history.outcomes.push(named, hash(*txn, row));
@@ -296,8 +306,10 @@ pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
     RowHasher::new(b'i')
         .put(&txn.id.0.to_be_bytes())
         .put(&txn.first.0.to_be_bytes())
-        .put(&(row.digest.checksum() ^ details ^ (u128::from(row.records) << 64 | u128::from(row.stay))).to_be_bytes())
-        .put(&[tag, u8::from(row.any) | u8::from(row.is_pinned) << 1])
+        .put(
+            &(row.digest.checksum() ^ details ^ (u128::from(row.records) << 64 | u128::from(row.period))).to_be_bytes(),
+        )
+        .put(&[tag, u8::from(row.matches_any) | u8::from(row.is_pinned) << 1])
         .put(&row.at.date.0.to_be_bytes())
         .put(&row.at.timestamp.0.to_be_bytes())
         .put(&row.posted.to_be_bytes())

@@ -3,8 +3,8 @@
 //! If a transfer was posted on its own, the row is also the outcome of its id, and there is no other record
 //! ([`outcomes`](super::outcomes)).
 
-use super::linked::Log;
-use super::residents::{Origin, Residents};
+use super::linked::HistoryLog;
+use super::row_owners::{RowOrigin, RowOwners};
 use super::{History, count_row_of};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::digest::RowHasher;
@@ -12,7 +12,7 @@ use crate::ledger::history::attribute::Attribute;
 
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
-use crate::model::{Posted, Sides};
+use crate::model::{PostedTransfer, Sides};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::{from_slice, to_vec, wire_struct};
@@ -20,24 +20,24 @@ use crate::wire::codec::{from_slice, to_vec, wire_struct};
 /// A posted transfer.
 #[derive(Clone, Copy)]
 pub(crate) struct PostedRow {
-    pub(crate) posted: Posted,
+    pub(crate) posted: PostedTransfer,
     /// Whether the row is also the outcome of the transfer's id.
-    pub(crate) named: bool,
+    pub(crate) is_outcome: bool,
     /// The user who asked for it.
     pub(crate) by: UserNumber,
     /// The number of the [ownership period](super::row_owners::OwnershipPeriod) that imported it; 0 if it was written
     /// here.
-    pub(crate) stay: u64,
+    pub(crate) period: u64,
     /// Its timestamp, as the [distance](Moment::lead) from its date.
     pub(crate) lead: u64,
 }
-wire_struct!(PostedRow { posted, named, by, stay, lead });
+wire_struct!(PostedRow { posted, is_outcome, by, period, lead });
 
 impl Indexed for PostedRow {
     type Attribute = Attribute;
 
     const BEFORE_ID: usize = 3;
-    const IS_PACKED: bool = false;
+    const IS_COMPRESSED: bool = false;
 
     fn attributes(&self) -> impl Iterator<Item = Attribute> {
         self.posted.attributes()
@@ -60,11 +60,11 @@ impl Indexed for PostedRow {
     }
 
     fn id(&self) -> Option<TxnId> {
-        self.named.then(|| TxnId::from(&self.posted.transfer))
+        self.is_outcome.then(|| TxnId::from(&self.posted.transfer))
     }
 
     /// A transaction costs so much more than a raw transfer that packing its postings adds little.
-    fn is_worth_packing(row: &[u8]) -> bool {
+    fn is_worth_compressing(row: &[u8]) -> bool {
         from_slice::<PostedRow>(row).is_ok_and(|row| row.posted.transaction.is_some())
     }
 }
@@ -74,13 +74,13 @@ impl PostedRow {
         Moment::with_lead(self.posted.posted_at, self.lead)
     }
 
-    pub(crate) fn origin(&self, position: u64) -> Origin {
-        Origin { log: Log::Posted, position, stay: self.stay }
+    pub(crate) fn origin(&self, position: u64) -> RowOrigin {
+        RowOrigin { log: HistoryLog::Posted, position, period: self.period }
     }
 
     /// The transfer with only the sides that count. Rows left by an earlier ownership period or a cancelled move have
     /// none, or they would be listed twice.
-    pub(crate) fn counted(&self, position: u64, row_owners: &Residents) -> Option<Posted> {
+    pub(crate) fn counted(&self, position: u64, row_owners: &RowOwners) -> Option<PostedTransfer> {
         planted!(Bug::DepartedRowsCount => return Some(self.posted), else {});
         with_sides(self.posted, |account| row_owners.shard_of(account, self.origin(position)).is_some())
     }
@@ -88,12 +88,12 @@ impl PostedRow {
     /// Whether it is the outcome of a transfer that another group has coordinated. Such a row is never removed, so that
     /// a late duplicate is not posted again.
     pub(super) fn is_pinned(&self) -> bool {
-        self.named && self.posted.sides == Sides::Credit
+        self.is_outcome && self.posted.sides == Sides::Credit
     }
 
     /// Whether a lookup of the transfer's id may use this row.
-    pub(crate) fn is_record(&self, position: u64, row_owners: &Residents) -> bool {
-        self.is_pinned() || self.named && row_owners.needs(self.posted.transfer.debit, self.origin(position))
+    pub(crate) fn answers_lookups(&self, position: u64, row_owners: &RowOwners) -> bool {
+        self.is_pinned() || self.is_outcome && row_owners.needs(self.posted.transfer.debit, self.origin(position))
     }
 
     /// The row's part of the state digest. `checksum` is that of the transfer.
@@ -109,10 +109,10 @@ impl PostedRow {
         RowHasher::new(b'p')
             .put(&position.to_be_bytes())
             .put(&checksum.to_be_bytes())
-            .put(&[sides | u8::from(self.named) << 2])
+            .put(&[sides | u8::from(self.is_outcome) << 2])
             .put(&self.posted.posted_at.0.to_be_bytes())
             .put(&self.by.0.to_be_bytes())
-            .put(&self.stay.to_be_bytes())
+            .put(&self.period.to_be_bytes())
             .put(&self.lead.to_be_bytes())
             .hash()
     }
@@ -130,11 +130,11 @@ pub(crate) fn import(history: &mut History, row: PostedRow) {
     let transfer = row.posted.transfer;
     let is_credit = row.posted.sides == Sides::Credit;
     count_row_of(history, if is_credit { transfer.credit } else { transfer.debit }, row.origin(history.posted.len()));
-    history.push_posted(&PostedRow { named: row.named && !is_credit, ..row }, transfer.checksum());
-    history.posted.pack();
+    history.push_posted(&PostedRow { is_outcome: row.is_outcome && !is_credit, ..row }, transfer.checksum());
+    history.posted.compress_on_flush();
 }
 
 /// A posted transfer with only those of its sides whose accounts satisfy `counts`; `None` if there are none.
-pub(crate) fn with_sides(posted: Posted, counts: impl Fn(AccountId) -> bool) -> Option<Posted> {
-    Some(Posted { sides: posted.sides.among(&posted.transfer, counts)?, ..posted })
+pub(crate) fn with_sides(posted: PostedTransfer, counts: impl Fn(AccountId) -> bool) -> Option<PostedTransfer> {
+    Some(PostedTransfer { sides: posted.sides.restricted_to(&posted.transfer, counts)?, ..posted })
 }

@@ -11,15 +11,15 @@ use std::sync::Arc;
 use super::History;
 use super::records::head_positions;
 use crate::ids::TxnId;
-use crate::lsm::{Job, PageRef, Pins, Reading, StorageTask};
+use crate::lsm::{Job, PageReads, PageRef, PinnedPages, StorageTask};
 use crate::planted::{Bug, planted};
 
 /// Maximum number of pages read together.
-const AT_ONCE: usize = 64;
+const PAGES_PER_READ: usize = 64;
 
 /// What an entry is about to look up.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Lookup {
+pub(super) enum HistoryLookup {
     Outcome(TxnId),
     /// The ledgers in the record of a name.
     Ledgers(TxnId),
@@ -33,12 +33,12 @@ pub(super) enum Lookup {
 /// The lookups of the next operations, and their pages.
 #[derive(Clone, Default)]
 pub(super) struct Prefetch {
-    lookups: Vec<Lookup>,
-    pins: Pins,
+    lookups: Vec<HistoryLookup>,
+    pins: PinnedPages,
     /// Lookups, each with a page that it requires.
-    wanted: Vec<(Lookup, PageRef)>,
+    wanted: Vec<(HistoryLookup, PageRef)>,
     /// The pages being read, and the lookups that require them.
-    reading: Option<(Arc<Job<Reading>>, Vec<Lookup>)>,
+    reading: Option<(Arc<Job<PageReads>>, Vec<HistoryLookup>)>,
     /// Whether the task of reading them has not been handed out yet.
     is_new: bool,
     /// The number of a file in which a required page is damaged.
@@ -80,9 +80,9 @@ impl Prefetch {
     /// Asserts that operations only make lookups that were prepared. Builds for tests do that whether a page is read or
     /// not.
     #[inline]
-    pub(super) fn check(&self, lookup: Lookup) {
+    pub(super) fn check(&self, lookup: HistoryLookup) {
         if cfg!(any(feature = "planted", debug_assertions)) && self.is_applying {
-            let open = if let Lookup::End(txn) = lookup { Lookup::Open(txn) } else { lookup };
+            let open = if let HistoryLookup::End(txn) = lookup { HistoryLookup::Open(txn) } else { lookup };
             assert!(
                 self.lookups.iter().any(|prepared| *prepared == lookup || *prepared == open),
                 "{lookup:?} was not prefetched"
@@ -90,7 +90,7 @@ impl Prefetch {
         }
     }
 
-    fn want(&mut self, lookup: Lookup, page: Option<PageRef>) {
+    fn want(&mut self, lookup: HistoryLookup, page: Option<PageRef>) {
         let Some(page) = page else { return };
         match page.hole() {
             Some(file) => self.hole = planted!(Bug::HoleIsGap => None, else Some(file)),
@@ -101,9 +101,9 @@ impl Prefetch {
 
 impl History {
     /// Warms the CPU cache for looking up these ids, and collects the pages that must be read first.
-    pub(crate) fn fetch(&mut self, txns: &[TxnId]) {
-        self.posted.fetch(txns);
-        self.outcomes.fetch(txns);
+    pub(crate) fn prefetch_all(&mut self, txns: &[TxnId]) {
+        self.posted.warm_for_lookup(txns);
+        self.outcomes.warm_for_lookup(txns);
         for txn in txns.iter() {
             self.prefetch(*txn);
         }
@@ -120,37 +120,39 @@ impl History {
     }
 
     /// Releases the pages of the operations that have run.
-    pub(crate) fn forget_pages(&mut self) {
+    pub(crate) fn unpin_pages(&mut self) {
         release(self, (0, 0));
     }
 
     /// Collects the pages that must be read before looking up an id.
     pub(crate) fn prefetch(&mut self, txn: TxnId) {
-        self.prefetch.lookups.push(Lookup::Outcome(txn));
-        prepare(self, Lookup::Outcome(txn));
+        self.prefetch.lookups.push(HistoryLookup::Outcome(txn));
+        prepare(self, HistoryLookup::Outcome(txn));
     }
 
     /// Whether the entry has to wait for collected pages, or for a repair. [`next_task`](History::next_task) reads the
     /// pages.
     #[inline]
     pub(crate) fn awaits_pages(&mut self) -> bool {
-        (self.prefetch.lacks_pages() || self.prefetch.is_stale) && (self.prefetch.is_reading() || go_on(self))
+        (self.prefetch.lacks_pages() || self.prefetch.is_stale) && (self.prefetch.is_reading() || resume(self))
     }
 }
 
 #[inline]
-fn prepare(history: &mut History, lookup: Lookup) {
+fn prepare(history: &mut History, lookup: HistoryLookup) {
     let History { posted, outcomes, transitions, records, prefetch, .. } = history;
     let pages = match lookup {
-        Lookup::Outcome(txn) => [posted.prefetch(txn, &mut prefetch.pins), outcomes.prefetch(txn, &mut prefetch.pins)],
-        Lookup::Ledgers(txn) => {
+        HistoryLookup::Outcome(txn) => {
+            [posted.prefetch(txn, &mut prefetch.pins), outcomes.prefetch(txn, &mut prefetch.pins)]
+        }
+        HistoryLookup::Ledgers(txn) => {
             let pins = &mut prefetch.pins;
             let page = outcomes.prefetch(txn, pins).or_else(|| {
                 head_positions(outcomes, txn).into_iter().find_map(|position| records.pin_row(position, pins))
             });
             [page, None]
         }
-        Lookup::End(txn) | Lookup::Open(txn) => [transitions.prefetch(txn, &mut prefetch.pins), None],
+        HistoryLookup::End(txn) | HistoryLookup::Open(txn) => [transitions.prefetch(txn, &mut prefetch.pins), None],
     };
     for page in pages {
         prefetch.want(lookup, page);
@@ -158,7 +160,7 @@ fn prepare(history: &mut History, lookup: Lookup) {
 }
 
 /// Continues after pages were read, or files have changed. Returns whether the entry has to wait again.
-fn go_on(history: &mut History) -> bool {
+fn resume(history: &mut History) -> bool {
     let prefetch = &mut history.prefetch;
     // The job and the old pins keep their pages in memory until the lookups have pinned them again.
     let (_job, mut lookups) = prefetch.reading.take().map_or((None, Vec::new()), |(job, lookups)| (Some(job), lookups));
@@ -176,10 +178,10 @@ fn go_on(history: &mut History) -> bool {
     let prefetch = &mut history.prefetch;
     if prefetch.hole.is_none() && !prefetch.wanted.is_empty() {
         // Read the others later, so that a waiting replica sees progress.
-        let first = prefetch.wanted.len().min(AT_ONCE);
-        let (mut lookups, pages): (Vec<Lookup>, _) = prefetch.wanted.drain(..first).unzip();
+        let first = prefetch.wanted.len().min(PAGES_PER_READ);
+        let (mut lookups, pages): (Vec<HistoryLookup>, _) = prefetch.wanted.drain(..first).unzip();
         lookups.dedup(); // Both logs may require a page for the same id.
-        prefetch.reading = Some((Job::new(Reading::new(pages)), lookups));
+        prefetch.reading = Some((Job::new(PageReads::new(pages)), lookups));
         prefetch.is_new = true;
     }
     prefetch.lacks_pages()
@@ -187,25 +189,25 @@ fn go_on(history: &mut History) -> bool {
 
 /// Collects the pages that must be read before looking up how a pending transfer has ended. One that `is_open` needs
 /// none yet.
-pub(crate) fn end(history: &mut History, txn: TxnId, is_open: bool) {
-    history.prefetch.lookups.push(if is_open { Lookup::Open(txn) } else { Lookup::End(txn) });
+pub(crate) fn hold_end(history: &mut History, txn: TxnId, is_open: bool) {
+    history.prefetch.lookups.push(if is_open { HistoryLookup::Open(txn) } else { HistoryLookup::End(txn) });
     if !is_open {
-        prepare(history, Lookup::End(txn));
+        prepare(history, HistoryLookup::End(txn));
     }
 }
 
 /// Collects the pages that must be read before looking up the ledgers of a name.
 pub(crate) fn ledgers(history: &mut History, txn: TxnId) {
-    history.prefetch.lookups.push(Lookup::Ledgers(txn));
-    prepare(history, Lookup::Ledgers(txn));
+    history.prefetch.lookups.push(HistoryLookup::Ledgers(txn));
+    prepare(history, HistoryLookup::Ledgers(txn));
 }
 
 /// The number of lookups and pinned pages so far.
-pub(crate) fn mark(history: &History) -> (usize, usize) {
+pub(crate) fn savepoint(history: &History) -> (usize, usize) {
     (history.prefetch.lookups.len(), history.prefetch.pins.len())
 }
 
-/// Releases the lookups and pinned pages since a [`mark`].
+/// Releases the lookups and pinned pages since a [`savepoint`].
 #[inline]
 pub(crate) fn release(history: &mut History, (lookups, pins): (usize, usize)) {
     history.prefetch.lookups.truncate(lookups);

@@ -7,7 +7,7 @@
 //! A record is stored in *fragments* of a few hundred bytes, one row each. So all limits on rows also limit bytes:
 //! those of a page, of the rows that wait to be flushed, and of a move's slice.
 //!
-//! Each fragment has a [`Tagging`], by which lists find the record. Each replica derives it, also for a record
+//! Each fragment has a [`FragmentTags`], by which lists find the record. Each replica derives it, also for a record
 //! that a move or a restore brings. Only a record that cannot be decoded has none.
 
 use std::cell::RefCell;
@@ -15,23 +15,23 @@ use std::cell::RefCell;
 use bytes::Bytes;
 
 use super::attribute::Attribute;
-use super::linked::Log;
-use super::outcomes::{Named, OutcomeRow};
-use super::prefetch::Lookup;
-use super::residents::Origin;
+use super::linked::HistoryLog;
+use super::outcomes::{OutcomeRow, OutcomeWithId};
+use super::prefetch::HistoryLookup;
+use super::row_owners::RowOrigin;
 use super::{History, ROW_DISK_BYTES, count_row_of};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
 use crate::lsm::row_log::RowLog;
-use crate::model::{Decision, Facets, Record, Tag, TxnName, checksum};
+use crate::model::{Decision, Record, RecordIndexKeys, Tag, TxnName, checksum};
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::{Decode, Encode, Reader, encode_array_len, from_slice, wire_struct};
 
 /// The maximum number of a record's bytes in a row. That of a payment with a fee fits one.
-const FRAGMENT: usize = 512;
+const FRAGMENT_BYTES: usize = 512;
 /// The maximum number of a record's tags in a row, which must stay below 1 KiB.
-const TAGS: usize = 64;
+const TAGS_PER_FRAGMENT: usize = 64;
 /// The number of rows that hold the longest name, a decision, and as many ledgers as a user can be limited to.
 const HEAD_ROWS: u64 = 2;
 
@@ -45,13 +45,13 @@ pub(crate) struct Fragment {
     /// Empty in a row that only has tags.
     bytes: Bytes,
     is_last: bool,
-    tagging: Option<Tagging>,
+    tagging: Option<FragmentTags>,
 }
 wire_struct!(Fragment { home, outcome, bytes, is_last; tagging });
 
 /// The indexed fields of a fragment.
 #[derive(Clone, PartialEq)]
-pub(crate) struct Tagging {
+pub(crate) struct FragmentTags {
     /// When the name was decided.
     pub(crate) at: Moment,
     pub(crate) effective_at: Option<Date>,
@@ -63,7 +63,7 @@ pub(crate) struct Tagging {
     /// Whether the record's tags take several rows.
     is_spread: bool,
 }
-wire_struct!(Tagging { at, effective_at, ledger, tags, is_first, is_spread });
+wire_struct!(FragmentTags { at, effective_at, ledger, tags, is_first, is_spread });
 
 impl Indexed for Fragment {
     type Attribute = Attribute;
@@ -102,12 +102,12 @@ impl Indexed for Fragment {
 
 impl Fragment {
     /// The origin of its outcome's row, which decides whether the fragment counts.
-    pub(super) fn origin(&self) -> Origin {
-        Origin { log: Log::Ids, position: self.outcome.0, stay: self.outcome.1 }
+    pub(super) fn origin(&self) -> RowOrigin {
+        RowOrigin { log: HistoryLog::Ids, position: self.outcome.0, period: self.outcome.1 }
     }
 
     pub(super) fn digest(&self, position: u64) -> u128 {
-        self.hashed(position, &mut Vec::with_capacity(2 * FRAGMENT)).0
+        self.hashed(position, &mut Vec::with_capacity(2 * FRAGMENT_BYTES)).0
     }
 
     /// Its digest, and its encoding within `out`, which must be empty.
@@ -122,11 +122,12 @@ impl Fragment {
 
     /// Whether it exceeds the limits of a row, and so cannot come from a correct replica.
     pub(super) fn is_too_large(&self) -> bool {
-        self.bytes.len() > FRAGMENT || self.tagging.as_ref().is_some_and(|tagging| tagging.tags.len() > TAGS)
+        self.bytes.len() > FRAGMENT_BYTES
+            || self.tagging.as_ref().is_some_and(|tagging| tagging.tags.len() > TAGS_PER_FRAGMENT)
     }
 
     /// The position of its outcome, and its tagging, if it has one.
-    pub(crate) fn into_tagging(self) -> Option<(u64, Tagging)> {
+    pub(crate) fn into_tagging(self) -> Option<(u64, FragmentTags)> {
         Some((self.outcome.0, self.tagging?))
     }
 }
@@ -136,14 +137,14 @@ pub(crate) struct EncodedRecord {
     decision: Decision,
     bytes: Bytes,
     /// Its first ledger, or 0, and its facets.
-    facets: (u32, Facets),
+    facets: (u32, RecordIndexKeys),
     checksum: u128,
 }
 
 impl EncodedRecord {
     pub(crate) fn of(record: &Record) -> EncodedRecord {
         // The record of a payment fits without growing the buffer.
-        let mut bytes = Vec::with_capacity(record.note.len() + FRAGMENT / 2);
+        let mut bytes = Vec::with_capacity(record.note.len() + FRAGMENT_BYTES / 2);
         record.encode(&mut bytes);
         let checksum = checksum::of_record(&bytes);
         EncodedRecord { decision: record.decision, bytes: bytes.into(), facets: facets(record), checksum }
@@ -161,12 +162,12 @@ impl EncodedRecord {
     }
 }
 
-fn facets(record: &Record) -> (u32, Facets) {
-    (record.ledgers.first().copied().unwrap_or(0), Facets::of(record))
+fn facets(record: &Record) -> (u32, RecordIndexKeys) {
+    (record.ledgers.first().copied().unwrap_or(0), RecordIndexKeys::of(record))
 }
 
 /// The encoded record of the outcome at a position, if it has one. `at` returns a fragment of a log with `len` rows.
-pub(crate) fn gather(
+pub(crate) fn reassemble(
     (position, outcome): (u64, &OutcomeRow),
     len: u64,
     mut at: impl FnMut(u64) -> Option<Fragment>,
@@ -192,7 +193,7 @@ impl History {
 
 fn outcome_at_home(history: &History, txn: TxnId) -> Option<(u64, OutcomeRow)> {
     history.outcomes.find_map(txn, |position, (_, row)| {
-        let counts = history.residents.shard_of(txn.first, row.origin(position)).is_some();
+        let counts = history.row_owners.shard_of(txn.first, row.origin(position)).is_some();
         (counts && !row.is_pinned).then(|| (position, row.clone()))
     })
 }
@@ -200,7 +201,7 @@ fn outcome_at_home(history: &History, txn: TxnId) -> Option<(u64, OutcomeRow)> {
 /// The ledgers of a name whose home is here. Only the head of its record is read, so this is also `None` if they are
 /// too many for any user with a list of ledgers.
 pub(crate) fn ledgers_of(history: &History, txn: TxnId) -> Option<Vec<u32>> {
-    history.prefetch.check(Lookup::Ledgers(txn));
+    history.prefetch.check(HistoryLookup::Ledgers(txn));
     let (position, row) = outcome_at_home(history, txn)?;
     let mut head = Vec::new();
     for next in row.records..history.records.len().min(row.records.saturating_add(HEAD_ROWS)) {
@@ -218,7 +219,7 @@ pub(crate) fn ledgers_of(history: &History, txn: TxnId) -> Option<Vec<u32>> {
 }
 
 /// The rows that [`ledgers_of`] may read. A move may change which outcome counts, so this covers all of them.
-pub(super) fn head_positions(outcomes: &RowLog<Named>, txn: TxnId) -> Vec<u64> {
+pub(super) fn head_positions(outcomes: &RowLog<OutcomeWithId>, txn: TxnId) -> Vec<u64> {
     let positions = RefCell::new(Vec::new());
     outcomes.find_map(txn, |_, (_, row)| {
         if !row.is_pinned {
@@ -231,7 +232,7 @@ pub(super) fn head_positions(outcomes: &RowLog<Named>, txn: TxnId) -> Vec<u64> {
 
 /// The encoded record of the outcome at a position, if it has one.
 pub(crate) fn encoded(history: &History, position: u64, outcome: &OutcomeRow) -> Option<Vec<u8>> {
-    gather((position, outcome), history.records.len(), |at| history.records.at(at))
+    reassemble((position, outcome), history.records.len(), |at| history.records.at(at))
 }
 
 /// Adds the encoded record of the outcome that has just arrived.
@@ -246,21 +247,27 @@ pub(crate) fn import(history: &mut History, txn: TxnId, bytes: Bytes) {
 }
 
 /// Adds the rows of an encoded record. `outcome` is the last row of its log.
-fn push(history: &mut History, txn: TxnId, outcome: &OutcomeRow, record: &Bytes, facets: Option<&(u32, Facets)>) {
+fn push(
+    history: &mut History,
+    txn: TxnId,
+    outcome: &OutcomeRow,
+    record: &Bytes,
+    facets: Option<&(u32, RecordIndexKeys)>,
+) {
     assert_eq!(outcome.records, history.records.len(), "a record begins where its outcome says");
     let position = history.outcomes.len() - 1;
     let len = record.len();
     let tags = facets.map_or(&[][..], |(_, facets)| &facets.tags[..]);
-    let is_spread = tags.len() > TAGS;
-    let rows = len.div_ceil(FRAGMENT).max(tags.len().div_ceil(TAGS));
-    let mut shares = tags.rchunks(TAGS);
+    let is_spread = tags.len() > TAGS_PER_FRAGMENT;
+    let rows = len.div_ceil(FRAGMENT_BYTES).max(tags.len().div_ceil(TAGS_PER_FRAGMENT));
+    let mut shares = tags.rchunks(TAGS_PER_FRAGMENT);
     for number in 0..rows {
-        let bytes = record.slice(len.min(number * FRAGMENT)..len.min((number + 1) * FRAGMENT));
+        let bytes = record.slice(len.min(number * FRAGMENT_BYTES)..len.min((number + 1) * FRAGMENT_BYTES));
         let tags = shares.next().unwrap_or_default().to_vec();
         let at = outcome.at;
         let is_first = number == 0;
         let is_last = number + 1 == rows;
-        let tagging = facets.map(|&(ledger, Facets { effective_at, .. })| Tagging {
+        let tagging = facets.map(|&(ledger, RecordIndexKeys { effective_at, .. })| FragmentTags {
             at,
             effective_at,
             ledger,
@@ -268,7 +275,7 @@ fn push(history: &mut History, txn: TxnId, outcome: &OutcomeRow, record: &Bytes,
             is_first,
             is_spread,
         });
-        let row = Fragment { home: txn.first, outcome: (position, outcome.stay), bytes, is_last, tagging };
+        let row = Fragment { home: txn.first, outcome: (position, outcome.period), bytes, is_last, tagging };
         // The count is for estimates of disk space.
         for _ in 0..(row.bytes.len() as u64).div_ceil(ROW_DISK_BYTES) {
             count_row_of(history, txn.first, row.origin());

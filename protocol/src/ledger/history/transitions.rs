@@ -7,9 +7,9 @@
 //! identity of its pending transfer.
 
 use super::attribute::Attribute;
-use super::linked::Log;
-use super::prefetch::Lookup;
-use super::residents::{Origin, Residents};
+use super::linked::HistoryLog;
+use super::prefetch::HistoryLookup;
+use super::row_owners::{RowOrigin, RowOwners};
 use super::{History, shard_for};
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::ledger::users::Stamp;
@@ -25,9 +25,9 @@ pub(crate) struct TransitionRow {
     pub(crate) stamp: Stamp,
     /// The number of the [ownership period](super::row_owners::OwnershipPeriod) that imported it; 0 if it was written
     /// here.
-    pub(crate) stay: u64,
+    pub(crate) period: u64,
 }
-wire_struct!(TransitionRow { transition, stamp, stay });
+wire_struct!(TransitionRow { transition, stamp, period });
 
 fn creation_of(account: AccountId) -> TxnId {
     TxnId { id: TransferId(0), first: account }
@@ -79,13 +79,13 @@ impl Indexed for TransitionRow {
 }
 
 impl TransitionRow {
-    pub(crate) fn origin(&self, position: u64) -> Origin {
-        Origin { log: Log::Transitions, position, stay: self.stay }
+    pub(crate) fn origin(&self, position: u64) -> RowOrigin {
+        RowOrigin { log: HistoryLog::Transitions, position, period: self.period }
     }
 
     /// The transition with only the sides that count.
-    pub(crate) fn counted(&self, position: u64, row_owners: &Residents) -> Option<Transition> {
-        self.transition.among(|account| row_owners.shard_of(account, self.origin(position)).is_some())
+    pub(crate) fn counted(&self, position: u64, row_owners: &RowOwners) -> Option<Transition> {
+        self.transition.restricted_to(|account| row_owners.shard_of(account, self.origin(position)).is_some())
     }
 
     pub(super) fn digest(&self, position: u64) -> u128 {
@@ -96,23 +96,27 @@ impl TransitionRow {
 impl History {
     /// Appends a transition that takes effect here.
     pub(crate) fn add_transition(&mut self, transition: Transition, stamp: Stamp) {
-        push(self, &TransitionRow { transition, stamp, stay: 0 });
+        push(self, &TransitionRow { transition, stamp, period: 0 });
     }
 }
 
 /// How a pending transfer has ended at an account of this group that satisfies `is_wanted`. It has the row's sides that
 /// count.
-pub(crate) fn ended(history: &History, txn: TxnId, is_wanted: impl Fn(AccountId) -> bool) -> Option<PendingTransfer> {
-    history.prefetch.check(Lookup::End(txn));
-    history.transitions.find_map(txn, |position, row| match row.counted(position, &history.residents)? {
-        Transition::Hold(hold) => hold.sides.among(&hold.transfer, &is_wanted).map(|_| hold),
+pub(crate) fn ended_hold(
+    history: &History,
+    txn: TxnId,
+    is_wanted: impl Fn(AccountId) -> bool,
+) -> Option<PendingTransfer> {
+    history.prefetch.check(HistoryLookup::End(txn));
+    history.transitions.find_map(txn, |position, row| match row.counted(position, &history.row_owners)? {
+        Transition::Hold(hold) => hold.sides.restricted_to(&hold.transfer, &is_wanted).map(|_| hold),
         _ => None,
     })
 }
 
 /// The label with which an account of this group was created.
 pub(crate) fn label(history: &History, account: AccountId) -> Option<Label> {
-    let counts = |position, row: &TransitionRow| row.counted(position, &history.residents);
+    let counts = |position, row: &TransitionRow| row.counted(position, &history.row_owners);
     match history.transitions.find_map(creation_of(account), counts)? {
         Transition::Created((_, label)) => label,
         _ => None,
@@ -128,7 +132,7 @@ fn push(history: &mut History, row: &TransitionRow) {
     let position = history.transitions.len();
     let [one, other] = row.transition.accounts();
     let mut shards = [one, other].map(|account| {
-        let has = row.transition.among(|side| side == account).is_some();
+        let has = row.transition.restricted_to(|side| side == account).is_some();
         shard_for(history, account, row.origin(position)).filter(|_| has)
     });
     shards[1] = shards[1].filter(|shard| shards[0] != Some(*shard));

@@ -6,27 +6,27 @@
 use std::collections::VecDeque;
 
 use crate::ids::{AccountId, GroupId, MoveId, ShardId};
-use crate::message::moves::{AccountMove, DeparturePhase, REMEMBERED_ORDERS, Skip};
+use crate::message::moves::{AccountMove, AccountSkipReason, DeparturePhase, REMEMBERED_ORDERS};
 use crate::wire::codec::wire_struct;
 
 /// An order for accounts.
 #[derive(Clone)]
-pub(crate) struct Order {
+pub(crate) struct AccountOrderRecord {
     pub(crate) id: MoveId,
     pub(crate) target: GroupId,
     /// The accounts that move, sorted. Empty once the move is decided.
     pub(crate) accounts: Vec<AccountMove>,
     /// The number of these accounts, which is kept after the decision.
     pub(crate) count: u64,
-    pub(crate) skipped: Vec<(AccountId, Skip)>,
+    pub(crate) skipped: Vec<(AccountId, AccountSkipReason)>,
     /// The decision, once the target has acknowledged it. Until then the move has a departure.
     pub(crate) end: Option<DeparturePhase>,
 }
-wire_struct!(Order { id, target, accounts, count, skipped, end });
+wire_struct!(AccountOrderRecord { id, target, accounts, count, skipped, end });
 
-impl Order {
+impl AccountOrderRecord {
     /// Removes the accounts for which `skip_reason` returns a reason. Returns whether there were any.
-    pub(crate) fn skip(&mut self, mut skip_reason: impl FnMut(&AccountMove) -> Option<Skip>) -> bool {
+    pub(crate) fn skip(&mut self, mut skip_reason: impl FnMut(&AccountMove) -> Option<AccountSkipReason>) -> bool {
         let before = self.skipped.len();
         self.accounts.retain(|moving| {
             let Some(reason) = skip_reason(moving) else { return true };
@@ -40,20 +40,20 @@ impl Order {
 
 /// The orders in progress, and the last [`REMEMBERED_ORDERS`] that have ended, in the order of their ends.
 #[derive(Clone, Default)]
-pub(crate) struct Orders(VecDeque<Order>);
+pub(crate) struct AccountOrderRecords(VecDeque<AccountOrderRecord>);
 
-impl Orders {
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Order> {
+impl AccountOrderRecords {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &AccountOrderRecord> {
         self.0.iter()
     }
 
     /// The order with this number.
-    pub(crate) fn get(&self, number: u64) -> Option<&Order> {
+    pub(crate) fn get(&self, number: u64) -> Option<&AccountOrderRecord> {
         self.0.iter().rfind(|order| order.id.order == number)
     }
 
     /// The order of a move of accounts that has a departure.
-    pub(crate) fn of(&mut self, id: MoveId) -> &mut Order {
+    pub(crate) fn of(&mut self, id: MoveId) -> &mut AccountOrderRecord {
         self.0.iter_mut().rfind(|order| order.id == id).expect("a move of accounts has its order")
     }
 
@@ -68,7 +68,7 @@ impl Orders {
     }
 
     /// Adds an order, and forgets the oldest one that has ended if there are too many.
-    pub(crate) fn push(&mut self, order: Order) {
+    pub(crate) fn push(&mut self, order: AccountOrderRecord) {
         self.0.push_back(order);
         let mut ended = (0..self.0.len()).filter(|at| self.0[*at].end.is_some());
         if let Some(oldest) = ended.next().filter(|_| ended.count() >= REMEMBERED_ORDERS) {
@@ -79,6 +79,6 @@ impl Orders {
     /// Records the end of a move.
     pub(crate) fn end(&mut self, id: MoveId, end: DeparturePhase) {
         let order = self.0.iter().position(|order| order.id == id).and_then(|at| self.0.remove(at));
-        self.push(Order { end: Some(end), ..order.expect("a move of accounts has its order") });
+        self.push(AccountOrderRecord { end: Some(end), ..order.expect("a move of accounts has its order") });
     }
 }

@@ -9,12 +9,12 @@ use std::ops::Range;
 
 use crate::format::STREAM;
 use crate::ids::{Epoch, ShardId, TxnId};
-use crate::ledger::access::Access;
+use crate::ledger::access::AccessCheck;
 use crate::ledger::history::outcomes::OutcomeRow;
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::history::records;
 use crate::ledger::history::transitions::TransitionRow;
-use crate::ledger::query::cursor::cursor;
+use crate::ledger::query::cursor::encode_cursor;
 use crate::ledger::shards::key_changes::{self, KeyChange};
 use crate::ledger::shards::keys;
 use crate::ledger::state::LedgerState;
@@ -22,16 +22,16 @@ use crate::ledger::users::UserNumber;
 use crate::ledger::{Genesis, Ledger};
 use crate::lsm::attribute_index::Indexed;
 use crate::lsm::effort;
-use crate::lsm::row_log::{RowLog, Scan};
+use crate::lsm::row_log::{RowLog, RowScanner};
 use crate::message::changes::{
-    ChangesAnswer, ChangesCall, KeysQuestion, PAGE_BYTES, ReplicaMark, RowsPage, RowsQuestion, ShardKeys, StreamOrigin,
-    holdings,
+    ChangesAnswer, ChangesCall, KeysRequest, PAGE_BYTES, ReplicaWatermark, RowsPage, RowsRequest, ShardKeys,
+    StreamOrigin, ownership_checksum,
 };
-use crate::message::client::Why;
+use crate::message::client::RefusalReason;
 use crate::message::moves::HistoryCursor;
 use crate::model::{
-    Change, ChangeFilter, Changed, Grant, Key, KeyParts, OPENING, Outcome, Posted, Posting, PostingKind, ROW_BYTES,
-    Transition, UserRole,
+    Change, ChangeContent, ChangeFilter, Grant, Key, KeyParts, OPENING, Outcome, PostedTransfer, Posting, PostingKind,
+    ROW_BYTES, Transition, UserRole,
 };
 use crate::planted::{Bug, planted};
 use crate::time::{Moment, Timestamp};
@@ -42,7 +42,7 @@ const RUNS_PER_ROW: usize = 16;
 
 /// A scan of the history's logs for the rows in a range of timestamps.
 #[derive(Clone)]
-pub(super) struct Reading {
+pub(super) struct ChangeScan {
     /// The timestamps of the rows that are wanted.
     pub(super) wanted: Range<Timestamp>,
     /// Every row before this position has a timestamp below `wanted`.
@@ -52,17 +52,17 @@ pub(super) struct Reading {
 }
 
 /// The work that a page may still do, and how far its work has got.
-pub(super) struct Budget {
+pub(super) struct ScanBudget {
     steps: usize,
     bytes: usize,
     /// The greatest timestamp of all examined rows, and of those that are in the stream.
     examined: (Timestamp, Timestamp),
 }
 
-impl Budget {
+impl ScanBudget {
     /// Enough to examine this many rows.
-    pub(super) fn of(rows: usize) -> Budget {
-        Budget { steps: rows.saturating_mul(RUNS_PER_ROW), bytes: PAGE_BYTES, examined: Default::default() }
+    pub(super) fn of(rows: usize) -> ScanBudget {
+        ScanBudget { steps: rows.saturating_mul(RUNS_PER_ROW), bytes: PAGE_BYTES, examined: Default::default() }
     }
 
     fn is_spent(&self) -> bool {
@@ -76,55 +76,59 @@ impl Budget {
     }
 }
 
-fn change(state: &LedgerState, (at, txn, by): (Moment, TxnId, UserNumber), what: Changed) -> Change {
+fn change(state: &LedgerState, (at, txn, by): (Moment, TxnId, UserNumber), what: ChangeContent) -> Change {
     Change { at, txn, by: state.users.name(by).cloned(), what }
 }
 
 /// A change of a key as a row of the stream.
-pub(in crate::ledger) fn of_key(state: &LedgerState, KeyChange { stamp, key, value }: &KeyChange) -> Change {
-    change(state, (stamp.moment(), stamp.txn, stamp.by), Changed::Key((key.clone(), value.clone())))
+pub(in crate::ledger) fn change_of_key(state: &LedgerState, KeyChange { stamp, key, value }: &KeyChange) -> Change {
+    change(state, (stamp.moment(), stamp.txn, stamp.by), ChangeContent::Key((key.clone(), value.clone())))
 }
 
 /// A posting as a row of the stream, with the sides of `posted`.
-pub(in crate::ledger) fn of_posted(state: &LedgerState, row: &PostedRow, posted: Posted) -> Change {
-    let alone = if row.named { PostingKind::Alone } else { PostingKind::Recorded };
+pub(in crate::ledger) fn change_of_posting(state: &LedgerState, row: &PostedRow, posted: PostedTransfer) -> Change {
+    let alone = if row.is_outcome { PostingKind::Alone } else { PostingKind::Recorded };
     let kind = if posted.transaction.is_some() { PostingKind::Within } else { alone };
     let stamp = (row.moment(), posted.transaction.unwrap_or(TxnId::from(&posted.transfer)), row.by);
-    change(state, stamp, Changed::Posted(Posting { transfer: posted.transfer, sides: posted.sides, kind }))
+    change(state, stamp, ChangeContent::Posted(Posting { transfer: posted.transfer, sides: posted.sides, kind }))
 }
 
 /// The same for a transition.
-pub(in crate::ledger) fn of_transition(state: &LedgerState, row: &TransitionRow, transition: Transition) -> Change {
-    change(state, (row.stamp.moment(), row.stamp.txn, row.stamp.by), Changed::Transition(Box::new(transition)))
+pub(in crate::ledger) fn change_of_transition(
+    state: &LedgerState,
+    row: &TransitionRow,
+    transition: Transition,
+) -> Change {
+    change(state, (row.stamp.moment(), row.stamp.txn, row.stamp.by), ChangeContent::Transition(Box::new(transition)))
 }
 
 /// The same for an outcome at a position.
-pub(in crate::ledger) fn of_outcome(state: &LedgerState, position: u64, id: TxnId, row: &OutcomeRow) -> Change {
+pub(in crate::ledger) fn change_of_outcome(state: &LedgerState, position: u64, id: TxnId, row: &OutcomeRow) -> Change {
     let record = id.first.is_name_home().then(|| records::encoded(&state.history, position, row)).flatten();
-    let what = Changed::Outcome(Box::new(row.decided(id, record.map(Into::into))));
+    let what = ChangeContent::Outcome(Box::new(row.decided(id, record.map(Into::into))));
     change(state, (row.at, row.within.unwrap_or(id), row.by), what)
 }
 
-impl Reading {
+impl ChangeScan {
     /// Appends the next wanted rows that count for this group. Returns whether it has reached the end.
-    pub(super) fn go_on(&mut self, state: &LedgerState, budget: &mut Budget, rows: &mut Vec<Change>) -> bool {
-        let Reading { wanted, bookmark, next, end } = self;
+    pub(super) fn step(&mut self, state: &LedgerState, budget: &mut ScanBudget, rows: &mut Vec<Change>) -> bool {
+        let ChangeScan { wanted, bookmark, next, end } = self;
         let history = &state.history;
-        let row_owners = history.residents();
+        let row_owners = history.row_owners();
         let at = (&mut bookmark.posted, &mut next.posted, end.posted);
-        read(history.posted(), at, wanted, budget, rows, |position, row| {
-            Some(of_posted(state, &row, row.counted(position, row_owners)?))
+        scan_log(history.posted(), at, wanted, budget, rows, |position, row| {
+            Some(change_of_posting(state, &row, row.counted(position, row_owners)?))
         });
         let at = (&mut bookmark.transitions, &mut next.transitions, end.transitions);
-        read(history.transitions(), at, wanted, budget, rows, |position, row| {
-            Some(of_transition(state, &row, row.counted(position, row_owners)?))
+        scan_log(history.transitions(), at, wanted, budget, rows, |position, row| {
+            Some(change_of_transition(state, &row, row.counted(position, row_owners)?))
         });
         let at = (&mut bookmark.outcomes, &mut next.outcomes, end.outcomes);
-        read(history.outcomes(), at, wanted, budget, rows, |position, (id, row)| {
+        scan_log(history.outcomes(), at, wanted, budget, rows, |position, (id, row)| {
             // A pinned row is only a participant's copy. The id's own group reports the outcome.
             let shard = row_owners.shard_of(id.first, row.origin(position));
             planted!(Bug::DepartedRowsRead => Some(ShardId(0)), else shard).filter(|_| !row.is_pinned)?;
-            Some(of_outcome(state, position, id, &row))
+            Some(change_of_outcome(state, position, id, &row))
         });
         next.posted >= end.posted && next.transitions >= end.transitions && next.outcomes >= end.outcomes
     }
@@ -132,15 +136,15 @@ impl Reading {
 
 /// Scans one log from `next` to `end`, as far as the budget allows. The bookmark follows for as long as all rows are
 /// below `wanted`.
-fn read<T: Clone + Decode + Encode + Indexed>(
+fn scan_log<T: Clone + Decode + Encode + Indexed>(
     log: &RowLog<T>,
     (bookmark, next, end): (&mut u64, &mut u64, u64),
     wanted: &Range<Timestamp>,
-    budget: &mut Budget,
+    budget: &mut ScanBudget,
     rows: &mut Vec<Change>,
     convert: impl Fn(u64, T) -> Option<Change>,
 ) {
-    let mut scan = Scan::<T>::new(log.stored());
+    let mut scan = RowScanner::<T>::new(log.stored());
     while *next < end && !budget.is_spent() {
         let (run_end, spans) = log.index().timestamps(*next);
         let run_end = run_end.min(end);
@@ -195,7 +199,7 @@ impl Ledger {
         by: &Grant,
         genesis: &Genesis,
         rows: usize,
-    ) -> Result<ChangesAnswer, Why> {
+    ) -> Result<ChangesAnswer, RefusalReason> {
         assert!(!self.is_busy(), "a watermark is only valid between two entries");
         let map = self.state.shards.map();
         let timeline = self.timeline();
@@ -208,65 +212,73 @@ impl Ledger {
                 let ancestors = genesis.ancestors.clone();
                 ChangesAnswer::Origin(StreamOrigin { layout, accounts, initial_balance, ancestors })
             }
-            ChangesCall::Mark(_) => ChangesAnswer::Mark(ReplicaMark {
-                level: self.level().min(STREAM),
+            ChangesCall::Watermark(_) => ChangesAnswer::Watermark(ReplicaWatermark {
+                format_version: self.format_version().min(STREAM),
                 epoch: map.epoch,
-                holdings: holdings(timeline.shards()),
-                mark: timeline.mark(),
+                ownership_checksum: ownership_checksum(timeline.shards()),
+                watermark: timeline.watermark(),
                 last: timeline.last(),
             }),
             ChangesCall::Rows(question) if question.needs_all_rights && !by.reads_everything() => {
-                return Err(Why::Denied);
+                return Err(RefusalReason::Denied);
             }
             ChangesCall::Rows(question) => {
                 check_reached(self, question.epoch, question.until)?;
-                ChangesAnswer::Rows(page(&self.state, question, by, Budget::of(rows))?)
+                ChangesAnswer::Rows(page(&self.state, question, by, ScanBudget::of(rows))?)
             }
             ChangesCall::Records(question) => {
                 check_reached(self, question.epoch, question.until)?;
                 ChangesAnswer::Records(super::records::page(&self.state.history, question, by, rows)?)
             }
-            ChangesCall::Keys(_) if !by.reads_everything() => return Err(Why::Denied),
-            ChangesCall::Keys(question) if !self.state.shards.own().has(question.shard) => return Err(Why::Moved),
+            ChangesCall::Keys(_) if !by.reads_everything() => return Err(RefusalReason::Denied),
+            ChangesCall::Keys(question) if !self.state.shards.own().has(question.shard) => {
+                return Err(RefusalReason::Moved);
+            }
             ChangesCall::Keys(question) => {
-                if planted!(Bug::StaleScan => false, else question.mark > timeline.mark().timestamp) {
-                    return Err(Why::Lagging);
+                if planted!(Bug::StaleScan => false, else question.watermark > timeline.watermark().timestamp) {
+                    return Err(RefusalReason::Lagging);
                 }
-                ChangesAnswer::Keys(shard_keys(&self.state, question, Budget::of(rows)))
+                ChangesAnswer::Keys(shard_keys(&self.state, question, ScanBudget::of(rows)))
             }
         })
     }
 }
 
 /// Checks that a replica is in an epoch, and has all rows below a timestamp.
-fn check_reached(ledger: &Ledger, wanted: Epoch, until: Timestamp) -> Result<(), Why> {
+fn check_reached(ledger: &Ledger, wanted: Epoch, until: Timestamp) -> Result<(), RefusalReason> {
     let epoch = planted!(Bug::RowsOfAnyEpoch => wanted, else ledger.state.shards.map().epoch);
-    let watermark = planted!(Bug::RowsBeyondMark => until, else ledger.timeline().mark().timestamp);
+    let watermark = planted!(Bug::RowsBeyondMark => until, else ledger.timeline().watermark().timestamp);
     if wanted < epoch {
-        Err(Why::Moved)
+        Err(RefusalReason::Moved)
     } else if wanted > epoch || until > watermark {
-        Err(Why::Lagging)
+        Err(RefusalReason::Lagging)
     } else {
         Ok(())
     }
 }
 
 /// The next page of the stream: first the rows of the history, then the changes of keys, queue by queue.
-fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Budget) -> Result<RowsPage, Why> {
+fn page(
+    state: &LedgerState,
+    question: &RowsRequest,
+    by: &Grant,
+    mut budget: ScanBudget,
+) -> Result<RowsPage, RefusalReason> {
     let position = question.position.as_ref().map(|encoded| from_slice::<Position>(encoded.as_bytes()));
-    let Position { bookmark, next, queue } = position.transpose().map_err(|_| Why::Malformed)?.unwrap_or_default();
+    let Position { bookmark, next, queue } =
+        position.transpose().map_err(|_| RefusalReason::Malformed)?.unwrap_or_default();
     let (next, shard, mut number) = next.unwrap_or((bookmark, ShardId(0), 0));
     let wanted = question.since..question.until;
     let filter = &question.filter;
     let mut place = (shard, UserNumber(queue));
-    let mut reading = Reading { wanted: wanted.clone(), bookmark, next, end: state.history.end() };
+    let mut reading = ChangeScan { wanted: wanted.clone(), bookmark, next, end: state.history.end() };
 
     // Rows are large, so growing the page would cost as much as encoding it.
     let most = (budget.steps / RUNS_PER_ROW).min(PAGE_BYTES.div_ceil(size_of::<Change>()));
     let mut rows = Vec::with_capacity(most);
     let mut trimmed = None;
     let mut lost = None::<KeyParts>;
-    let mut is_last = reading.go_on(state, &mut budget, &mut rows);
+    let mut is_last = reading.step(state, &mut budget, &mut rows);
 
     // Once the history is exhausted, continue with the key changes, and note any that were dropped.
     let shards = key_changes::all(&state.shards).take_while(|_| filter.keys.is_some());
@@ -275,7 +287,9 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
             continue;
         }
         let has_gap = changes.dropped() >= wanted.start && changes.dropped() > Timestamp(0);
-        if has_gap && filter.keys.as_ref().is_some_and(|prefix| misses(state, (at.0, changes.lost()), prefix, by)) {
+        if has_gap
+            && filter.keys.as_ref().is_some_and(|prefix| may_miss_changes(state, (at.0, changes.lost()), prefix, by))
+        {
             trimmed = trimmed.max(Some(changes.dropped()));
             lost.get_or_insert_with(|| changes.lost().clone()).add(changes.lost(), KeyParts::LIMIT);
         }
@@ -283,7 +297,7 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
         number = changes.first_from(wanted.start).max(resume_at);
         place = at;
         while let Some(found) = changes.get(number).filter(|_| !budget.is_spent()) {
-            let found = wanted.contains(&found.stamp.timestamp).then(|| of_key(state, found));
+            let found = wanted.contains(&found.stamp.timestamp).then(|| change_of_key(state, found));
             budget.spend(found.as_ref().map_or(1, |_| RUNS_PER_ROW), found.as_ref().map_or(0, Change::bytes));
             rows.extend(found);
             number += 1;
@@ -293,7 +307,8 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
 
     // Apply the filter and the user's rights. Commits pass the filter, because they may belong to a selected row in
     // another group.
-    let is_commit = |row: &Changed| matches!(row, Changed::Outcome(decided) if decided.outcome == Outcome::Committed);
+    let is_commit =
+        |row: &ChangeContent| matches!(row, ChangeContent::Outcome(decided) if decided.outcome == Outcome::Committed);
     rows.retain(|row| filter.selects(&row.what) || is_commit(&row.what));
     if !by.reads_everything() {
         rows.retain(|row| may_read(state, by, &row.what));
@@ -305,7 +320,7 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
     }
 
     let (next, queue) = if is_last { (None, 0) } else { (Some((reading.next, place.0, number)), place.1.0) };
-    let position = cursor(&Position { bookmark: reading.bookmark, next, queue });
+    let position = encode_cursor(&Position { bookmark: reading.bookmark, next, queue });
     let trimmed = planted!(Bug::TrimNotPassedOn => None, else trimmed);
     // A reader anchors its cursor at this timestamp, so the row must survive moves and restores. But an old cursor may
     // be anchored at any row, such as a rejection outside all ranges, and the request that verifies it must find that
@@ -316,7 +331,7 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
 }
 
 /// Whether a reader of the keys with a prefix may miss changes that a queue of a shard has dropped.
-fn misses(state: &LedgerState, (shard, lost): (ShardId, &KeyParts), prefix: &[u8], by: &Grant) -> bool {
+fn may_miss_changes(state: &LedgerState, (shard, lost): (ShardId, &KeyParts), prefix: &[u8], by: &Grant) -> bool {
     let is_here = |part: &Key| state.shards.map().shard_of_key(part) == shard && lost.has(part);
     let is_wanted = |part: &Key| is_here(part) && KeyParts::of(part).has_prefix(prefix);
     // The readers of a ledger read its keys, whatever their parts are.
@@ -335,21 +350,21 @@ fn misses(state: &LedgerState, (shard, lost): (ShardId, &KeyParts), prefix: &[u8
 }
 
 /// Whether a user may see a row. The stream reveals no more than lists and lookups would.
-fn may_read(state: &LedgerState, by: &Grant, row: &Changed) -> bool {
+fn may_read(state: &LedgerState, by: &Grant, row: &ChangeContent) -> bool {
     let reads = |ledger| by.has_in_ledger(UserRole::Reader, ledger);
     match row {
-        Changed::Posted(posting) => reads(posting.transfer.ledger),
-        Changed::Transition(transition) => reads(transition.ledger()),
-        Changed::Key((key, _)) => by.has_for_key(UserRole::Reader, key),
-        Changed::Outcome(_) if planted!(Bug::OutcomesUnfiltered => true, else false) => true,
-        Changed::Outcome(decided) => match decided.decoded() {
+        ChangeContent::Posted(posting) => reads(posting.transfer.ledger),
+        ChangeContent::Transition(transition) => reads(transition.ledger()),
+        ChangeContent::Key((key, _)) => by.has_for_key(UserRole::Reader, key),
+        ChangeContent::Outcome(_) if planted!(Bug::OutcomesUnfiltered => true, else false) => true,
+        ChangeContent::Outcome(decided) => match decided.decode_record() {
             Some(record) => by.may_see(&record.name) && record.ledgers.into_iter().all(reads),
-            None => Access::whole(state, by).id(UserRole::Reader, decided.id, None).is_ok(),
+            None => AccessCheck::single_group(state, by).id(UserRole::Reader, decided.id, None).is_ok(),
         },
     }
 }
 
-fn shard_keys(state: &LedgerState, question: &KeysQuestion, mut budget: Budget) -> ShardKeys {
+fn shard_keys(state: &LedgerState, question: &KeysRequest, mut budget: ScanBudget) -> ShardKeys {
     let mut page = ShardKeys { rows: Vec::new(), next: None, last: state.clock.last };
     let all = keys::from(&state.shards, question.shard, question.from.as_ref());
     for (_, key, value) in all.take_while(|(shard, ..)| *shard == question.shard) {

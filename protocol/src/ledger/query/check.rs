@@ -1,10 +1,10 @@
-//! Computes a group's part of a [`Check`]: the digests of its current state, minus the rows at or above the cut. It
-//! works in slices on frozen tables, like the [sums](super::sums) of a trial balance.
+//! Computes a group's part of a [`StateCheck`]: the digests of its current state, minus the rows at or above the cut.
+//! It works in slices on frozen tables, like the [sums](super::sums) of a trial balance.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::changes::{Budget, Reading};
+use super::changes::{ChangeScan, ScanBudget};
 use crate::ids::Epoch;
 use crate::ledger::Ledger;
 use crate::ledger::shards::accounts::Residence;
@@ -12,36 +12,41 @@ use crate::ledger::shards::frozen::AccountsSnapshot;
 use crate::ledger::shards::pending::PendingSnapshot;
 use crate::ledger::shards::{Shards, key_changes};
 use crate::ledger::state::LedgerState;
-use crate::message::client::Why;
-use crate::message::cut::{CHANGED_KEYS_BYTES, Check, KeysCheck};
+use crate::message::client::RefusalReason;
+use crate::message::cut::{CHANGED_KEYS_BYTES, KeysCheck, StateCheck};
 use crate::message::moves::HistoryCursor;
 use crate::model::{Checksums, ROW_BYTES, checksum};
 use crate::time::Timestamp;
 
 /// A check that is being computed.
 #[derive(Clone)]
-pub(crate) struct Checking {
-    check: Check,
+pub(crate) struct ChecksumScan {
+    check: StateCheck,
     epoch: Epoch,
     /// The part of the history that has yet to be subtracted.
-    reading: Option<Reading>,
+    reading: Option<ChangeScan>,
     accounts: AccountsSnapshot,
     holds: PendingSnapshot,
 }
 
-impl Checking {
+impl ChecksumScan {
     /// Freezes the tables. The group's watermark must have reached the cut, and all rows before `from` must be below
     /// it.
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub(crate) fn begin(ledger: &mut Ledger, cut: Timestamp, from: HistoryCursor) -> Checking {
-        let LedgerState { shards, history, .. } = ledger.whole();
+    pub(crate) fn begin(ledger: &mut Ledger, cut: Timestamp, from: HistoryCursor) -> ChecksumScan {
+        let LedgerState { shards, history, .. } = ledger.between_entries();
         let outcomes = shards.own().outcome_sums().fold(0, |all: u128, (_, sum)| all.wrapping_add(sum));
-        Checking {
-            check: Check { cut, sums: Checksums { outcomes, ..Checksums::default() }, keys: keys_at(shards, cut) },
+        ChecksumScan {
+            check: StateCheck { cut, sums: Checksums { outcomes, ..Checksums::default() }, keys: keys_at(shards, cut) },
             epoch: shards.map().epoch,
-            reading: Some(Reading { wanted: cut..Timestamp(u64::MAX), bookmark: from, next: from, end: history.end() }),
+            reading: Some(ChangeScan {
+                wanted: cut..Timestamp(u64::MAX),
+                bookmark: from,
+                next: from,
+                end: history.end(),
+            }),
             accounts: shards.accounts_snapshot(),
             holds: PendingSnapshot::of(shards),
         }
@@ -51,18 +56,18 @@ impl Checking {
     ///
     /// # Errors
     /// If something moves before the history is read, because other rows count then.
-    pub(crate) fn go_on(&mut self, state: &LedgerState, mut rows: usize) -> Result<Option<Check>, Why> {
+    pub(crate) fn step(&mut self, state: &LedgerState, mut rows: usize) -> Result<Option<StateCheck>, RefusalReason> {
         let sums = &mut self.check.sums;
         if let Some(reading) = &mut self.reading {
             if state.shards.map().epoch != self.epoch {
-                return Err(Why::Moved);
+                return Err(RefusalReason::Moved);
             }
             let mut beyond = Vec::new();
-            if reading.go_on(state, &mut Budget::of(rows), &mut beyond) {
+            if reading.step(state, &mut ScanBudget::of(rows), &mut beyond) {
                 self.reading = None;
             }
             for row in beyond.iter() {
-                sums.take_back(row);
+                sums.undo(row);
             }
             return Ok(None);
         }
@@ -107,7 +112,7 @@ fn keys_at(shards: &Shards, cut: Timestamp) -> Option<KeysCheck> {
     Some(KeysCheck { digest, changed: changed.into_iter().collect() })
 }
 
-impl fmt::Debug for Checking {
+impl fmt::Debug for ChecksumScan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Checking").field("cut", &self.check.cut).finish_non_exhaustive()
     }

@@ -8,22 +8,22 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::ids::{AccountId, Term};
+use crate::ids::{AccountId, ShardGeneration};
 use crate::ledger::history::attribute::Attribute;
-use crate::ledger::history::residents::Stay;
+use crate::ledger::history::row_owners::OwnershipPeriod;
 use crate::ledger::users::UserNumber;
-use crate::lsm::attribute_index::{AttributeIndex, Indexed, Wanted};
-use crate::model::{Cursor, Grant, LIST_LIMIT, List, ListedRows, UserRole};
+use crate::lsm::attribute_index::{AttributeIndex, Indexed, RowQuery};
+use crate::model::{Grant, LIST_LIMIT, List, ListCursor, ListedRows, UserRole};
 use crate::time::Date;
 use crate::wire::codec::{Decode, Encode, from_slice, to_vec, wire_struct};
 
 /// A row with its position.
-pub(super) struct At<T> {
+pub(super) struct Positioned<T> {
     pub(super) position: u64,
     pub(super) row: T,
 }
 
-impl<T: Indexed> Indexed for At<T> {
+impl<T: Indexed> Indexed for Positioned<T> {
     type Attribute = T::Attribute;
 
     fn attributes(&self) -> impl Iterator<Item = T::Attribute> {
@@ -44,25 +44,25 @@ impl<T: Indexed> Indexed for At<T> {
 }
 
 /// The rows of a page, the cursor of the next one, and the user of each row if the list has users.
-pub(super) type Page = (ListedRows, Option<Cursor>, Vec<UserNumber>);
+pub(super) type PageWithUsers = (ListedRows, Option<ListCursor>, Vec<UserNumber>);
 
 /// An account of this group whose rows are listed.
 #[derive(Clone, Copy)]
-pub(super) struct Owner {
+pub(super) struct ListedAccount {
     pub(super) account: AccountId,
     /// The generation of its shard.
-    pub(super) term: Term,
-    pub(super) stay: Stay,
+    pub(super) generation: ShardGeneration,
+    pub(super) period: OwnershipPeriod,
 }
 
 /// The ledgers whose rows a user may list; `None` for all.
-pub(super) fn readable(by: &Grant) -> Option<Vec<u32>> {
+pub(super) fn readable_ledgers(by: &Grant) -> Option<Vec<u32>> {
     let own = || by.ledgers().filter(|_| by.has(UserRole::Reader)).unwrap_or_default().to_vec();
     (!by.has_in_all_ledgers(UserRole::Reader)).then(own)
 }
 
 /// The content of a list's cursor; `None` for the first page, and `Err` if it is not one of this kind of list.
-pub(super) fn content<C: Decode>(list: &List) -> Result<Option<C>, ForeignCursor> {
+pub(super) fn decode_cursor<C: Decode>(list: &List) -> Result<Option<C>, ForeignCursor> {
     list.from.as_ref().map(|cursor| from_slice(cursor.as_bytes()).map_err(|_| ForeignCursor)).transpose()
 }
 
@@ -70,22 +70,22 @@ pub(super) fn content<C: Decode>(list: &List) -> Result<Option<C>, ForeignCursor
 pub(super) struct ForeignCursor;
 
 /// The cursor with this content.
-pub(super) fn cursor(content: &impl Encode) -> Cursor {
-    Cursor::new(&to_vec(content)).expect("the largest cursor, a statement's, has 113 bytes")
+pub(super) fn encode_cursor(content: &impl Encode) -> ListCursor {
+    ListCursor::new(&to_vec(content)).expect("the largest cursor, a statement's, has 113 bytes")
 }
 
 /// A place in the rows of an account.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct AccountCursor {
     /// The shard's generation, in which the position is valid.
-    pub(super) term: Term,
+    pub(super) generation: ShardGeneration,
     pub(super) position: u64,
     /// Whether the search for the last row continues at the position.
     pub(super) is_seeking: bool,
     /// The fingerprint of the last row; 0 before the first.
     pub(super) last: u64,
 }
-wire_struct!(Place { term, position, is_seeking, last });
+wire_struct!(AccountCursor { generation, position, is_seeking, last });
 
 /// The fingerprint of a row's content: 48 bits, never 0.
 pub(super) fn fingerprint(content: &impl Encode) -> u64 {
@@ -93,7 +93,7 @@ pub(super) fn fingerprint(content: &impl Encode) -> u64 {
 }
 
 /// The search for a page among the rows at `all` positions, which begins at `from`.
-pub(super) fn wanted(list: &List, of: Attribute, all: Range<u64>, from: Option<u64>) -> Wanted<Attribute> {
+pub(super) fn index_query(list: &List, of: Attribute, all: Range<u64>, from: Option<u64>) -> RowQuery<Attribute> {
     let positions = match from {
         Some(from) if list.newest => all.start..all.end.min(from.saturating_add(1)),
         Some(from) => all.start.max(from)..all.end,
@@ -102,9 +102,9 @@ pub(super) fn wanted(list: &List, of: Attribute, all: Range<u64>, from: Option<u
     let until = list.until.map_or(Some(Date(u64::MAX)), |until| until.0.checked_sub(1).map(Date));
     let positions = if until.is_some() { positions } else { 0..0 };
     let dates = list.since.unwrap_or_default()..=until.unwrap_or_default();
-    let dated = list.of.dated();
+    let dated = list.of.date_basis();
     let limit = list.limit.min(LIST_LIMIT) as usize;
-    Wanted { of, ledgers: None, positions, dates, dated, newest: list.newest, limit }
+    RowQuery { attribute: of, ledgers: None, positions, dates, dated, newest_first: list.newest, limit }
 }
 
 /// The rows of an account in a log.
@@ -116,33 +116,33 @@ pub(super) struct AccountRows<'a, T> {
     pub(super) row: &'a dyn Fn(u64) -> Option<T>,
     pub(super) of: Attribute,
     /// The generation of the account's shard. It grows with each move of the account.
-    pub(super) term: Term,
+    pub(super) generation: ShardGeneration,
     pub(super) fingerprint: fn(&T) -> u64,
 }
 
 impl<T: Indexed<Attribute = Attribute>> AccountRows<'_, T> {
-    pub(super) fn at(&self, position: u64) -> Option<At<T>> {
-        Some(At { position, row: (self.row)(position)? })
+    pub(super) fn at(&self, position: u64) -> Option<Positioned<T>> {
+        Some(Positioned { position, row: (self.row)(position)? })
     }
 
     /// A page of the rows that satisfy `is_wanted`, and the place of the next one.
     pub(super) fn page(
         &self,
         list: &List,
-        from: Option<Place>,
+        from: Option<AccountCursor>,
         is_wanted: impl Fn(&T) -> bool,
         row_budget: &mut usize,
-    ) -> (Vec<T>, Option<Place>) {
-        let AccountRows { index, of, term: generation, fingerprint, .. } = *self;
-        let own = from.filter(|from| from.term == generation);
+    ) -> (Vec<T>, Option<AccountCursor>) {
+        let AccountRows { index, of, generation, fingerprint, .. } = *self;
+        let own = from.filter(|from| from.generation == generation);
         let last = from.map_or(0, |from| from.last);
-        let mut search = wanted(list, of, self.all.clone(), own.map(|own| own.position));
+        let mut search = index_query(list, of, self.all.clone(), own.map(|own| own.position));
         let row = |position| self.at(position);
-        let next = |position, is_seeking, last| Place { term: generation, position, is_seeking, last };
+        let next = |position, is_seeking, last| AccountCursor { generation, position, is_seeking, last };
 
         // After a move the position is meaningless, so find the last returned row first.
         if last != 0 && own.is_none_or(|own| own.is_seeking) {
-            let found = index.find(Wanted { limit: LIST_LIMIT as usize, ..search.clone() }, row_budget, row);
+            let found = index.find(RowQuery { limit: LIST_LIMIT as usize, ..search.clone() }, row_budget, row);
             match found.rows.iter().find(|at| fingerprint(&at.row) == last) {
                 Some(last) if list.newest => search.positions.end = last.position,
                 Some(last) => search.positions.start = last.position + 1,

@@ -3,27 +3,27 @@
 //! The index leads to the rows of one ledger, so a page neither pays for the accounts of other ledgers nor reveals
 //! anything about them.
 
-use super::cursor::{ForeignCursor, Page, content, cursor, readable, wanted};
+use super::cursor::{ForeignCursor, PageWithUsers, decode_cursor, encode_cursor, index_query, readable_ledgers};
 use crate::ids::AccountId;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::transitions::TransitionRow;
-use crate::ledger::shards::accounts::{self, Lookup};
+use crate::ledger::shards::accounts::{self, AccountLookup};
 use crate::ledger::state::LedgerState;
-use crate::lsm::attribute_index::{Found, Wanted, look};
+use crate::lsm::attribute_index::{RowMatches, RowQuery, within_budget};
 use crate::model::{Account, Grant, LIST_LIMIT, Label, List, ListedRows, NewAccount, OPENING, Transition};
 use crate::wire::codec::wire_enum;
 
 /// Where a list of accounts continues.
-enum Next {
+enum DirectoryCursor {
     /// At the opening account with this id. They come first, and have no rows.
     Opening(u64),
     /// At this position of the log.
     Row(u64),
 }
-wire_enum!(Next { 1 => Opening, 2 => Row });
+wire_enum!(DirectoryCursor { 1 => Opening, 2 => Row });
 
 fn live(state: &LedgerState, account: AccountId) -> Option<Account> {
-    let Lookup::Local(place) = state.shards.lookup(account) else { return None };
+    let AccountLookup::Local(place) = state.shards.lookup(account) else { return None };
     Some(state.shards.scope(None).account(place))
 }
 
@@ -33,16 +33,16 @@ fn creations(
     (of, ledgers): (Attribute, Option<Vec<u32>>),
     (list, from): (&List, Option<u64>),
     row_budget: &mut usize,
-) -> Found<(NewAccount, Option<Label>)> {
+) -> RowMatches<(NewAccount, Option<Label>)> {
     let log = state.history.transitions();
-    let row_owners = state.history.residents();
+    let row_owners = state.history.row_owners();
     let list = List { newest: false, since: None, until: None, from: None, ..*list };
-    let search = Wanted { ledgers, ..wanted(&list, of, 0..log.len(), from) };
+    let search = RowQuery { ledgers, ..index_query(&list, of, 0..log.len(), from) };
     let row = |position| log.at(position).filter(|row: &TransitionRow| row.counted(position, row_owners).is_some());
-    let Found { rows, next } = log.index().find(search, row_budget, row);
+    let RowMatches { rows, next } = log.index().find(search, row_budget, row);
     let created =
         |row: TransitionRow| if let Transition::Created(creation) = row.transition { Some(creation) } else { None };
-    Found { rows: rows.into_iter().filter_map(created).collect(), next }
+    RowMatches { rows: rows.into_iter().filter_map(created).collect(), next }
 }
 
 /// A page of the group's accounts in a ledger. The user's rights must be checked before.
@@ -51,29 +51,39 @@ pub(super) fn accounts(
     list: &List,
     (ledger, code): (u32, Option<u16>),
     row_budget: &mut usize,
-) -> Result<Page, ForeignCursor> {
+) -> Result<PageWithUsers, ForeignCursor> {
     let limit = list.limit.min(LIST_LIMIT);
     let mut rows = Vec::new();
-    let from = match content(list)?.unwrap_or(Next::Opening(1)) {
-        Next::Opening(first) if (ledger, code.unwrap_or(OPENING.1)) == OPENING => {
+    let from = match decode_cursor(list)?.unwrap_or(DirectoryCursor::Opening(1)) {
+        DirectoryCursor::Opening(first) if (ledger, code.unwrap_or(OPENING.1)) == OPENING => {
             // Account 0 may be of any ledger, and a cursor may be forged.
             for id in first.max(1)..=accounts::opening(&state.shards) {
-                let found = look(row_budget, || live(state, AccountId(id.into())));
+                let found = within_budget(row_budget, || live(state, AccountId(id.into())));
                 match found.filter(|found| found.is_none() || rows.len() < limit as usize) {
                     Some(found) => rows.extend(found.map(|account| (account, None))),
-                    None => return Ok((ListedRows::Accounts(rows), Some(cursor(&Next::Opening(id))), Vec::new())),
+                    None => {
+                        return Ok((
+                            ListedRows::Accounts(rows),
+                            Some(encode_cursor(&DirectoryCursor::Opening(id))),
+                            Vec::new(),
+                        ));
+                    }
                 }
             }
             None
         }
-        Next::Opening(_) => None,
-        Next::Row(position) => Some(position),
+        DirectoryCursor::Opening(_) => None,
+        DirectoryCursor::Row(position) => Some(position),
     };
     let rest = List { limit: limit - rows.len() as u32, from: None, ..*list };
     let of = code.map_or(Attribute::Creation, Attribute::Code);
     let found = creations(state, (of, Some(vec![ledger])), (&rest, from), row_budget);
     rows.extend(found.rows.into_iter().filter_map(|(new, label)| Some((live(state, new.id)?, label))));
-    Ok((ListedRows::Accounts(rows), found.next.map(|position| cursor(&Next::Row(position))), Vec::new()))
+    Ok((
+        ListedRows::Accounts(rows),
+        found.next.map(|position| encode_cursor(&DirectoryCursor::Row(position))),
+        Vec::new(),
+    ))
 }
 
 /// A page of the ledgers that the user may read, and whose definitions by number are in this group.
@@ -82,9 +92,10 @@ pub(super) fn ledgers(
     list: &List,
     by: &Grant,
     row_budget: &mut usize,
-) -> Result<Page, ForeignCursor> {
-    let found = creations(state, (Attribute::Definition, readable(by)), (list, content(list)?), row_budget);
+) -> Result<PageWithUsers, ForeignCursor> {
+    let found =
+        creations(state, (Attribute::Definition, readable_ledgers(by)), (list, decode_cursor(list)?), row_budget);
     let defined = |(_, label)| if let Some(Label::Ledger(definition)) = label { Some(definition) } else { None };
     let rows = found.rows.into_iter().filter_map(defined).collect();
-    Ok((ListedRows::Ledgers(rows), found.next.as_ref().map(cursor), Vec::new()))
+    Ok((ListedRows::Ledgers(rows), found.next.as_ref().map(encode_cursor), Vec::new()))
 }

@@ -7,16 +7,18 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::pass::{Backlog, Selection};
+use super::shared_scan::{ExportBacklog, RowSelection};
 use crate::collections::table::PARTS;
 use crate::ids::{AccountId, GroupId};
 use crate::ledger::moves::ShardRow;
-use crate::ledger::shards::copy::Changes;
-use crate::ledger::shards::moves::Cargo;
-use crate::ledger::shards::tenants;
+use crate::ledger::shards::copy::ShardDiff;
+use crate::ledger::shards::moved_accounts;
+use crate::ledger::shards::moves::MovePayload;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::UserNumber;
-use crate::message::moves::{DeparturePhase, HistoryCursor, Piece, Pull, Pulled, Seal, StreamId};
+use crate::message::moves::{
+    DeparturePhase, HistoryCursor, MovePiece, MoveSeal, PieceRequest, PieceResponse, StreamId,
+};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Span};
 use crate::wire::codec::Encode;
@@ -36,16 +38,16 @@ const LONG_IN_DOUBT: Span = Span::from_millis(1_000);
 
 /// Makes the pieces of one stream.
 #[derive(Clone)]
-pub struct Export {
+pub struct MoveExport {
     stream: StreamId,
     /// The number of the next piece.
     number: u64,
     piece_bytes: usize,
     /// How far the history is in pieces.
     history: HistoryCursor,
-    backlog: Backlog,
+    backlog: ExportBacklog,
     replies: u64,
-    changes: Changes,
+    changes: ShardDiff,
     round: Option<Round>,
     /// The rows of the next piece, the users that they have named, and the rows examined for it.
     rows: Vec<u8>,
@@ -55,7 +57,7 @@ pub struct Export {
 
 /// Why a piece is not complete yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Unfinished {
+pub(crate) enum PieceNotReady {
     /// It needs more steps.
     Steps,
     /// It waits for rows from the shared scan.
@@ -73,18 +75,18 @@ struct Round {
     waits_for: Option<GroupId>,
 }
 
-impl Export {
+impl MoveExport {
     /// An export for the first pull of a stream. `parts` is that of the ledger's tables.
-    pub fn new(Pull { stream, history }: Pull, parts: usize) -> Export {
+    pub fn new(PieceRequest { stream, history }: PieceRequest, parts: usize) -> MoveExport {
         let piece_bytes = (PIECE_BYTES * parts / PARTS).max(SMALLEST_PIECE);
-        Export {
+        MoveExport {
             stream,
             number: 0,
             piece_bytes,
             history,
-            backlog: Backlog::new(stream, Selection::Shard(stream.id.shard), piece_bytes, parts),
+            backlog: ExportBacklog::new(stream, RowSelection::Shard(stream.id.shard), piece_bytes, parts),
             replies: 0,
-            changes: Changes::default(),
+            changes: ShardDiff::default(),
             round: None,
             rows: Vec::new(),
             users: BTreeSet::new(),
@@ -98,7 +100,7 @@ impl Export {
     }
 
     /// Its unsent history rows, which the shared scan fills.
-    pub(crate) fn backlog(&mut self) -> &mut Backlog {
+    pub(crate) fn backlog(&mut self) -> &mut ExportBacklog {
         &mut self.backlog
     }
 
@@ -114,11 +116,11 @@ impl Export {
 
     pub(crate) fn begin_round(&mut self, state: &mut LedgerState) {
         assert!(self.round.is_none() && self.is_wanted(state), "a round follows the last one, while the shard is here");
-        let payload = state.moves.cargo(self.stream.id);
-        if let Cargo::Accounts(all) = payload {
+        let payload = state.moves.payload(self.stream.id);
+        if let MovePayload::Accounts(all) = payload {
             self.backlog.select(all.iter().map(|moving| moving.account));
         }
-        self.history = self.history.latest(tenants::since(&state.shards, payload));
+        self.history = self.history.latest(moved_accounts::history_start(&state.shards, payload));
 
         let frozen = match state.moves.departures[&self.stream.id].phase {
             DeparturePhase::Frozen(attempt) => Some(attempt),
@@ -141,18 +143,18 @@ impl Export {
     ///
     /// # Panics
     /// If no round has begun.
-    pub fn go_on(&mut self, state: &LedgerState, rows: usize) -> Option<Pulled> {
+    pub fn advance(&mut self, state: &LedgerState, rows: usize) -> Option<PieceResponse> {
         self.backlog.read_alone(&state.history, rows as u64);
         self.next_piece(state, rows).ok()
     }
 
     /// Takes at most `steps` steps towards the next piece, and returns it once it is complete. May be called within an
     /// entry.
-    pub(crate) fn next_piece(&mut self, state: &LedgerState, mut steps: usize) -> Result<Pulled, Unfinished> {
+    pub(crate) fn next_piece(&mut self, state: &LedgerState, mut steps: usize) -> Result<PieceResponse, PieceNotReady> {
         let round = self.round.expect("pieces belong to a round");
         let mut is_done = false;
         while !is_done && self.rows.len() < self.piece_bytes && self.examined < EXAMINED_LIMIT {
-            steps = steps.checked_sub(1).ok_or(Unfinished::Steps)?;
+            steps = steps.checked_sub(1).ok_or(PieceNotReady::Steps)?;
             if self.history.rows_until(round.history) > 0 {
                 self.next_segment(state)?;
             } else {
@@ -163,26 +165,35 @@ impl Export {
         // Only the last piece of a round that began frozen has a seal, because only then is the copy final.
         let seal = round.frozen.filter(|_| is_done);
         let fences = || state.admission.fences.all();
-        let seal =
-            seal.map(|attempt| Seal { attempt, date: round.date, summary: self.changes.summary(), fences: fences() });
+        let seal = seal.map(|attempt| MoveSeal {
+            attempt,
+            date: round.date,
+            summary: self.changes.summary(),
+            fences: fences(),
+        });
         let rows = std::mem::take(&mut self.rows).into();
-        let piece =
-            Piece { stream: self.stream, number: self.number, rows, history: self.history, seal: seal.map(Box::new) };
+        let piece = MovePiece {
+            stream: self.stream,
+            number: self.number,
+            rows,
+            history: self.history,
+            seal: seal.map(Box::new),
+        };
 
         self.number += 1;
         self.examined = 0;
         self.round = Some(round).filter(|_| !is_done);
         self.users.clear();
         let rows_left = (self.history.rows_until(round.history) + self.changes.rows_left()).max(u64::from(!is_done));
-        Ok(Pulled { piece, rows_left, waits_for: round.waits_for })
+        Ok(PieceResponse { piece, rows_left, waits_for: round.waits_for })
     }
 
     /// Adds the next rows of the history. They may be newer than the round, which does no harm: a frozen shard has
     /// none.
-    fn next_segment(&mut self, state: &LedgerState) -> Result<(), Unfinished> {
-        let segment = self.backlog.pop().ok_or(Unfinished::Rows)?;
+    fn next_segment(&mut self, state: &LedgerState) -> Result<(), PieceNotReady> {
+        let segment = self.backlog.pop().ok_or(PieceNotReady::Rows)?;
         for user in segment.users {
-            self.name(state, user);
+            self.add_user(state, user);
         }
         self.rows.extend_from_slice(&segment.rows);
         self.examined += self.history.rows_until(segment.end);
@@ -202,7 +213,7 @@ impl Export {
             return false;
         } else if let Some(mut row) = self.changes.step() {
             if let Some(by) = row.user_mut() {
-                self.name(state, *by);
+                self.add_user(state, *by);
             }
             ShardRow::Table(row).encode(&mut self.rows);
         }
@@ -210,12 +221,12 @@ impl Export {
     }
 
     fn has(&self, state: &LedgerState, account: AccountId) -> bool {
-        planted!(Bug::AccountRepliesStay => if self.stream.id.is_of_accounts() { return false }, else {});
-        state.moves.cargo(self.stream.id).has(&state.shards, account)
+        planted!(Bug::AccountRepliesStay => if self.stream.id.is_account_move() { return false }, else {});
+        state.moves.payload(self.stream.id).has(&state.shards, account)
     }
 
     /// Adds the name of a user to the piece, unless it has it.
-    fn name(&mut self, state: &LedgerState, user: UserNumber) {
+    fn add_user(&mut self, state: &LedgerState, user: UserNumber) {
         if let Some(name) = state.users.name(user).filter(|_| self.users.insert(user)) {
             ShardRow::User((user, name.clone())).encode(&mut self.rows);
         }
@@ -223,7 +234,7 @@ impl Export {
 }
 
 /// Shows what distinguishes two exports of the same ledger.
-impl fmt::Debug for Export {
+impl fmt::Debug for MoveExport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = f.debug_struct("Export");
         text.field("stream", &self.stream).field("number", &self.number).field("history", &self.history);

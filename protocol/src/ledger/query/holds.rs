@@ -1,19 +1,22 @@
 //! Reads and lists pending transfers. The open ones are in memory; the history has the beginning and the end of each.
 
-use super::cursor::{AccountRows, At, ForeignCursor, Owner, Page, content, cursor, fingerprint, readable, wanted};
+use super::cursor::{
+    AccountRows, ForeignCursor, ListedAccount, PageWithUsers, Positioned, decode_cursor, encode_cursor, fingerprint,
+    index_query, readable_ledgers,
+};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::transitions::{self, TransitionRow};
-use crate::ledger::shards::pending::{ALL_RANKS, Rank};
+use crate::ledger::shards::pending::{ALL_RANKS, HoldRank};
 use crate::ledger::shards::reserve::at_account;
-use crate::ledger::state::{LedgerState, View};
+use crate::ledger::state::{LedgerState, LedgerView};
 use crate::ledger::users::UserNumber;
-use crate::lsm::attribute_index::{Indexed, Wanted};
-use crate::model::{Cursor, Grant, LIST_LIMIT, List, ListedRows, PendingState, PendingTransfer, Sides, Transition};
+use crate::lsm::attribute_index::{Indexed, RowQuery};
+use crate::model::{Grant, LIST_LIMIT, List, ListCursor, ListedRows, PendingState, PendingTransfer, Sides, Transition};
 use crate::time::Date;
 
 /// A pending transfer as clients see it: with all its sides in this group, and its expiry if the debit account is here.
-fn shown(state: &LedgerState, own: PendingTransfer) -> PendingTransfer {
+fn with_local_sides(state: &LedgerState, own: PendingTransfer) -> PendingTransfer {
     let other = match own.sides {
         Sides::Debit => own.transfer.credit,
         Sides::Credit => own.transfer.debit,
@@ -30,13 +33,13 @@ fn shown(state: &LedgerState, own: PendingTransfer) -> PendingTransfer {
 
 /// The present state of a pending transfer at one of its accounts.
 pub(super) fn current(state: &LedgerState, txn: TxnId, account: AccountId) -> Option<PendingTransfer> {
-    at_account(state.shards.scope(None), &state.history, txn, account).map(|own| shown(state, own))
+    at_account(state.shards.scope(None), &state.history, txn, account).map(|own| with_local_sides(state, own))
 }
 
 /// The present state of a pending transfer, and the user who began it.
-struct Shown(PendingTransfer, UserNumber);
+struct ListedHold(PendingTransfer, UserNumber);
 
-impl Indexed for Shown {
+impl Indexed for ListedHold {
     type Attribute = Attribute;
 
     fn attributes(&self) -> impl Iterator<Item = Attribute> {
@@ -53,20 +56,20 @@ impl Indexed for Shown {
 }
 
 /// The hold that the row at a position creates, if it involves a local account that satisfies `is_wanted`.
-fn begun(state: &LedgerState, position: u64, is_wanted: impl Fn(AccountId) -> bool) -> Option<Shown> {
+fn hold_created_at(state: &LedgerState, position: u64, is_wanted: impl Fn(AccountId) -> bool) -> Option<ListedHold> {
     let row: TransitionRow = state.history.transitions().at(position)?;
-    let Transition::Hold(hold) = row.counted(position, state.history.residents())?.among(&is_wanted)? else {
+    let Transition::Hold(hold) = row.counted(position, state.history.row_owners())?.restricted_to(&is_wanted)? else {
         return None;
     };
     let account = if hold.sides == Sides::Credit { hold.transfer.credit } else { hold.transfer.debit };
     let now = (hold.state == PendingState::Open).then(|| current(state, TxnId::from(&hold.transfer), account))??;
     // After a move, each side has a row of its own. If both are here and wanted, the debit's stands for both.
     let is_second = hold.sides == Sides::Credit && now.sides == Sides::Both && is_wanted(hold.transfer.debit);
-    (!is_second).then_some(Shown(now, row.stamp.by))
+    (!is_second).then_some(ListedHold(now, row.stamp.by))
 }
 
-fn page(rows: impl Iterator<Item = Shown>, next: Option<Cursor>) -> Page {
-    let (rows, users) = rows.map(|Shown(hold, by)| (hold, by)).unzip();
+fn page(rows: impl Iterator<Item = ListedHold>, next: Option<ListCursor>) -> PageWithUsers {
+    let (rows, users) = rows.map(|ListedHold(hold, by)| (hold, by)).unzip();
     (ListedRows::Pending(rows), next, users)
 }
 
@@ -74,25 +77,25 @@ fn page(rows: impl Iterator<Item = Shown>, next: Option<Cursor>) -> Page {
 pub(super) fn all(
     state: &LedgerState,
     list: &List,
-    owner: Owner,
+    owner: ListedAccount,
     row_budget: &mut usize,
-) -> Result<Page, ForeignCursor> {
+) -> Result<PageWithUsers, ForeignCursor> {
     let log = state.history.transitions();
     let all = AccountRows {
         index: log.index(),
-        all: owner.stay.since.transitions..log.len(),
-        row: &|position| begun(state, position, |account| account == owner.account),
+        all: owner.period.since.transitions..log.len(),
+        row: &|position| hold_created_at(state, position, |account| account == owner.account),
         of: Attribute::Account(owner.account),
-        term: owner.term,
-        fingerprint: |row: &Shown| fingerprint(&TxnId::from(&row.0.transfer)),
+        generation: owner.generation,
+        fingerprint: |row: &ListedHold| fingerprint(&TxnId::from(&row.0.transfer)),
     };
-    let (rows, next) = all.page(list, content(list)?, |_| true, row_budget);
-    Ok(page(rows.into_iter(), next.as_ref().map(cursor)))
+    let (rows, next) = all.page(list, decode_cursor(list)?, |_| true, row_budget);
+    Ok(page(rows.into_iter(), next.as_ref().map(encode_cursor)))
 }
 
 /// A page of the open pending transfers of an account. Its cursor is the rank of the next one, which a move does not
 /// change.
-pub(super) fn open(state: &LedgerState, list: &List, account: AccountId) -> Result<Page, ForeignCursor> {
+pub(super) fn open(state: &LedgerState, list: &List, account: AccountId) -> Result<PageWithUsers, ForeignCursor> {
     let (mut first, mut last) = ALL_RANKS.into_inner();
     first.0 = list.since.unwrap_or_default();
     match list.until {
@@ -100,7 +103,7 @@ pub(super) fn open(state: &LedgerState, list: &List, account: AccountId) -> Resu
         Some(Date(until)) => last.0 = Date(until - 1),
         None => {}
     }
-    match content::<Rank>(list)? {
+    match decode_cursor::<HoldRank>(list)? {
         Some(from) if list.newest => last = last.min(from),
         Some(from) => first = first.max(from),
         None => {}
@@ -109,8 +112,8 @@ pub(super) fn open(state: &LedgerState, list: &List, account: AccountId) -> Resu
     let mut all = all.into_iter().flat_map(|rows| rows.of_account(account, first..=last));
     let mut rows = std::iter::from_fn(|| if list.newest { all.next_back() } else { all.next() });
     let listed = rows.by_ref().take(list.limit.min(LIST_LIMIT) as usize);
-    let listed: Vec<Shown> = listed.map(|row| Shown(shown(state, row.pending), row.by)).collect();
-    Ok(page(listed.into_iter(), rows.next().map(|row| cursor(&row.rank()))))
+    let listed: Vec<ListedHold> = listed.map(|row| ListedHold(with_local_sides(state, row.pending), row.by)).collect();
+    Ok(page(listed.into_iter(), rows.next().map(|row| encode_cursor(&row.rank()))))
 }
 
 /// A page of the group's pending transfers with some user data that the user may see.
@@ -119,16 +122,19 @@ pub(super) fn with_data(
     (list, data): (&List, u128),
     by: &Grant,
     row_budget: &mut usize,
-) -> Result<Page, ForeignCursor> {
+) -> Result<PageWithUsers, ForeignCursor> {
     let log = state.history.transitions();
-    let search =
-        Wanted { ledgers: readable(by), ..wanted(list, Attribute::Data128(data), 0..log.len(), content(list)?) };
-    let found =
-        log.index().find(search, row_budget, |position| Some(At { position, row: begun(state, position, |_| true)? }));
-    Ok(page(found.rows.into_iter().map(|at| at.row), found.next.as_ref().map(cursor)))
+    let search = RowQuery {
+        ledgers: readable_ledgers(by),
+        ..index_query(list, Attribute::Data128(data), 0..log.len(), decode_cursor(list)?)
+    };
+    let found = log.index().find(search, row_budget, |position| {
+        Some(Positioned { position, row: hold_created_at(state, position, |_| true)? })
+    });
+    Ok(page(found.rows.into_iter().map(|at| at.row), found.next.as_ref().map(encode_cursor)))
 }
 
-impl View<'_> {
+impl LedgerView<'_> {
     /// A pending transfer by its identity, open or ended.
     pub fn pending(self, txn: TxnId) -> Option<PendingTransfer> {
         let LedgerState { shards, history, .. } = self.state;
@@ -136,7 +142,7 @@ impl View<'_> {
             return current(self.state, txn, txn.first);
         }
         let open = shards.own().pending().find_map(|rows| rows.any(txn));
-        open.map(|row| row.pending).or_else(|| transitions::ended(history, txn, |_| true))
+        open.map(|row| row.pending).or_else(|| transitions::ended_hold(history, txn, |_| true))
     }
 
     /// All pending transfers, open or ended, by date and id. For tests and checkers.
@@ -147,7 +153,8 @@ impl View<'_> {
             _ => None,
         });
         let once = |own: PendingTransfer| {
-            Some(shown(self.state, own)).filter(|shown| own.sides != Sides::Credit || shown.sides == Sides::Credit)
+            Some(with_local_sides(self.state, own))
+                .filter(|shown| own.sides != Sides::Credit || shown.sides == Sides::Credit)
         };
         let mut all: Vec<PendingTransfer> = open.chain(ended).filter_map(once).collect();
         all.sort_by_key(|hold| (hold.made_at, TxnId::from(&hold.transfer)));
@@ -158,6 +165,9 @@ impl View<'_> {
     /// checkers.
     pub fn transitions(self) -> impl Iterator<Item = Transition> {
         let history = &self.state.history;
-        history.transitions().rows(0..u64::MAX).filter_map(|(position, row)| row.counted(position, history.residents()))
+        history
+            .transitions()
+            .rows(0..u64::MAX)
+            .filter_map(|(position, row)| row.counted(position, history.row_owners()))
     }
 }

@@ -1,23 +1,27 @@
 //! Lists: pages of rows, found by [`crate::lsm::attribute_index`]. This file has those of postings, and decides when a
 //! list waits.
 
-use super::cursor::{AccountRows, At, ForeignCursor, Owner, Page, content, cursor, fingerprint, readable, wanted};
+use super::cursor::{
+    AccountRows, ForeignCursor, ListedAccount, PageWithUsers, Positioned, decode_cursor, encode_cursor, fingerprint,
+    index_query, readable_ledgers,
+};
 use super::{directory, holds, statement, updates};
 use crate::ids::TransferId;
 use crate::ledger::commit::Participation;
 use crate::ledger::commit::bundles::BundledTransfer;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::posted::PostedRow;
-use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::{moves, tenants};
-use crate::ledger::state::{LedgerState, View};
+use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::shards::{moved_accounts, moves};
+use crate::ledger::state::{LedgerState, LedgerView};
 use crate::ledger::users::UserNumber;
-use crate::lsm::attribute_index::{Indexed, Wanted};
+use crate::lsm::attribute_index::{Indexed, RowQuery};
 use crate::model::{
-    Action, Filter, Grant, List, ListOf, Listed, ListedRows, NewAccount, Operation, Posted, Sides, Transfer, UserRole,
+    Action, Grant, List, ListFilter, ListOf, ListPage, ListedRows, NewAccount, Operation, PostedTransfer, Sides,
+    Transfer, UserRole,
 };
 use crate::planted::{Bug, planted};
-use crate::time::{Date, Dated};
+use crate::time::{Date, DateBasis};
 
 /// The attribute by which the rows of a list without an account are found.
 fn attribute(of: ListOf) -> Attribute {
@@ -28,10 +32,10 @@ fn attribute(of: ListOf) -> Attribute {
         ListOf::Code(code) => Attribute::Code(code),
         // By the condition that usually has the fewest rows.
         ListOf::Matching(filter) | ListOf::Effective(filter) => match filter {
-            Filter { user_data_128: data @ 1.., .. } => Attribute::Data128(data),
-            Filter { user_data_64: data @ 1.., .. } => Attribute::Data64(data),
-            Filter { user_data_32: data @ 1.., .. } => Attribute::Data32(data),
-            Filter { code, .. } => Attribute::Code(code.unwrap_or_default()),
+            ListFilter { user_data_128: data @ 1.., .. } => Attribute::Data128(data),
+            ListFilter { user_data_64: data @ 1.., .. } => Attribute::Data64(data),
+            ListFilter { user_data_32: data @ 1.., .. } => Attribute::Data32(data),
+            ListFilter { code, .. } => Attribute::Code(code.unwrap_or_default()),
         },
         _ => unreachable!("the other lists have an account, or their own search"),
     }
@@ -43,41 +47,52 @@ fn belongs(list: &List, transfer: &Transfer) -> bool {
 }
 
 /// A page of the postings of an account.
-fn of_account(state: &LedgerState, list: &List, owner: Owner, row_budget: &mut usize) -> Result<Page, ForeignCursor> {
+fn of_account(
+    state: &LedgerState,
+    list: &List,
+    owner: ListedAccount,
+    row_budget: &mut usize,
+) -> Result<PageWithUsers, ForeignCursor> {
     // Not the sides, which a move changes.
     let fingerprint =
         |row: &PostedRow| fingerprint(&(row.posted.transfer, row.posted.posted_at, row.posted.transaction));
     let log = state.history.posted();
-    let period = planted!(Bug::DepartedRowsCount => None, else Some(owner.stay));
+    let period = planted!(Bug::DepartedRowsCount => None, else Some(owner.period));
     let row = &|at| log.at(at).filter(|row| period.is_none_or(|period| period.has(row.origin(at))));
     let all = period.map_or(0, |period| period.since.posted)..log.len();
     let of = Attribute::Account(owner.account);
-    let all = AccountRows { index: log.index(), all, row, of, term: owner.term, fingerprint };
-    let (rows, next) = all.page(list, content(list)?, |row| belongs(list, &row.posted.transfer), row_budget);
+    let all = AccountRows { index: log.index(), all, row, of, generation: owner.generation, fingerprint };
+    let (rows, next) = all.page(list, decode_cursor(list)?, |row| belongs(list, &row.posted.transfer), row_budget);
     let (rows, users) = rows.iter().map(|row| (row.posted, row.by)).unzip();
-    Ok((ListedRows::Posted(rows), next.as_ref().map(cursor), users))
+    Ok((ListedRows::Posted(rows), next.as_ref().map(encode_cursor), users))
 }
 
 /// A page of the transfers with an attribute that are posted in the shards of this group, and that the user may see.
-fn of_group(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) -> Result<Page, ForeignCursor> {
+fn of_group(
+    state: &LedgerState,
+    list: &List,
+    by: &Grant,
+    row_budget: &mut usize,
+) -> Result<PageWithUsers, ForeignCursor> {
     let log = state.history.posted();
     let ledgers = match list.of {
-        ListOf::Matching(Filter { ledger: Some(ledger), .. })
-        | ListOf::Effective(Filter { ledger: Some(ledger), .. }) => {
+        ListOf::Matching(ListFilter { ledger: Some(ledger), .. })
+        | ListOf::Effective(ListFilter { ledger: Some(ledger), .. }) => {
             Some(by.has_in_ledger(UserRole::Reader, ledger).then_some(ledger).into_iter().collect::<Vec<_>>())
         }
-        _ => readable(by),
+        _ => readable_ledgers(by),
     };
-    let search = Wanted { ledgers, ..wanted(list, attribute(list.of), 0..log.len(), content(list)?) };
-    let row = |position| Some(At { position, row: log.at(position)? });
+    let search = RowQuery { ledgers, ..index_query(list, attribute(list.of), 0..log.len(), decode_cursor(list)?) };
+    let row = |position| Some(Positioned { position, row: log.at(position)? });
     let found = log.index().find_where(search, row_budget, row, |at| belongs(list, &at.row.posted.transfer));
-    let counted = |at: &At<PostedRow>| Some((at.row.counted(at.position, state.history.residents())?, at.row.by));
+    let counted =
+        |at: &Positioned<PostedRow>| Some((at.row.counted(at.position, state.history.row_owners())?, at.row.by));
     let (rows, users) = found.rows.iter().filter_map(counted).unzip();
-    Ok((ListedRows::Posted(rows), found.next.as_ref().map(cursor), users))
+    Ok((ListedRows::Posted(rows), found.next.as_ref().map(encode_cursor), users))
 }
 
 /// A page of any list but that of an id.
-fn page(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) -> Result<Page, ForeignCursor> {
+fn page(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) -> Result<PageWithUsers, ForeignCursor> {
     let Some(account) = list.of.account() else {
         return match list.of {
             ListOf::PendingWith(data) => holds::with_data(state, (list, data), by, row_budget),
@@ -86,8 +101,10 @@ fn page(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) ->
             _ => of_group(state, list, by, row_budget),
         };
     };
-    let here = |(shard, period)| Some(Owner { account, term: moves::term(&state.shards, shard)?, stay: period });
-    let Some(owner) = tenants::stay_of(&state.shards, account).and_then(here) else {
+    let here = |(shard, period)| {
+        Some(ListedAccount { account, generation: moves::generation_of(&state.shards, shard)?, period })
+    };
+    let Some(owner) = moved_accounts::period_of(&state.shards, account).and_then(here) else {
         return Ok((list.of.no_rows(), None, Vec::new()));
     };
     match list.of {
@@ -131,36 +148,36 @@ fn awaits_ledger(state: &LedgerState, ledger: u32, requested_at: Date) -> bool {
 fn changes(state: &LedgerState, list: &List, operation: &Operation, has: impl Fn(&Transfer) -> bool) -> bool {
     let reserved = |named| state.shards.scope(None).pending(named).map(|row| row.pending.transfer);
     let transfer = match (list.of, operation) {
-        (ListOf::PendingWith(_), Operation::Pend(hold)) => Some(hold.transfer),
-        (ListOf::PendingWith(_), Operation::Post(post)) => reserved(post.named()),
-        (ListOf::PendingWith(_), Operation::Void(release)) => reserved(release.named()),
+        (ListOf::PendingWith(_), Operation::Hold(hold)) => Some(hold.transfer),
+        (ListOf::PendingWith(_), Operation::Capture(post)) => reserved(post.named()),
+        (ListOf::PendingWith(_), Operation::Release(release)) => reserved(release.named()),
         (ListOf::PendingWith(_), _) => None,
         (_, Operation::Transfer(transfer)) => Some(*transfer),
-        (_, Operation::Post(post)) => reserved(post.named()).map(|reserved| post.posted(&reserved)),
+        (_, Operation::Capture(post)) => reserved(post.named()).map(|reserved| post.posted(&reserved)),
         _ => None,
     };
     transfer.is_some_and(|transfer| has(&transfer))
 }
 
-impl View<'_> {
+impl LedgerView<'_> {
     /// A page of a list. Transactions in doubt are not included. `row_budget` limits the rows examined, and is shared
     /// with subsequent lists. The transfers of ledgers that the user may not read affect neither the rows nor the
     /// cursor. Returns `None` if the cursor is not one of this kind of list.
-    pub(crate) fn list(self, list: &List, by: &Grant, row_budget: &mut usize) -> Option<Listed> {
+    pub(crate) fn list(self, list: &List, by: &Grant, row_budget: &mut usize) -> Option<ListPage> {
         if let ListOf::Id(id) = list.of {
-            return Some(super::recorded::all(self, id, list.limit, content(list).ok()?, by, row_budget));
+            return Some(super::recorded::all(self, id, list.limit, decode_cursor(list).ok()?, by, row_budget));
         }
         let (rows, next, users) = page(self.state, list, by, row_budget).ok()?;
         let is_shown = by.has(UserRole::Operator) && users.iter().any(|user| *user != UserNumber::NONE);
         let names = users.into_iter().map(|user| self.state.users.name(user).cloned());
-        Some(Listed { rows, next, by: if is_shown { names.collect() } else { Vec::new() } })
+        Some(ListPage { rows, next, by: if is_shown { names.collect() } else { Vec::new() } })
     }
 
     /// Whether one of these lists has to wait: see [`Ledger::query_as_of`](crate::ledger::Ledger::query_as_of).
-    pub fn lacks(self, operations: &[Operation], by: &Grant, requested_at: Date) -> bool {
+    pub fn must_wait(self, operations: &[Operation], by: &Grant, requested_at: Date) -> bool {
         operations
             .iter()
-            .any(|operation| matches!(operation, Operation::List(list) if awaits(self.state, list, by, requested_at)))
+            .any(|operation| matches!(operation, Operation::List(list) if awaits_decision(self.state, list, by, requested_at)))
     }
 }
 
@@ -168,13 +185,13 @@ impl View<'_> {
 ///
 /// Later votes are ignored, so the wait ends under any load. No transaction is dated before its vote, so a list up to a
 /// past date is complete. Transfers that the user may not read are ignored, because waiting would reveal them.
-pub(super) fn awaits(state: &LedgerState, list: &List, by: &Grant, requested_at: Date) -> bool {
+pub(super) fn awaits_decision(state: &LedgerState, list: &List, by: &Grant, requested_at: Date) -> bool {
     let commits = &state.commits;
     // An effective date may be long before the vote.
-    let until = list.until.filter(|_| list.of.dated() == Dated::Posted);
+    let until = list.until.filter(|_| list.of.date_basis() == DateBasis::Posted);
     if let Some(account) = list.of.account() {
         return match super::read::lookup(state, by, account) {
-            Lookup::Local(place) => {
+            AccountLookup::Local(place) => {
                 let touches =
                     |held: &Participation| held.needs.effects.as_slice().iter().any(|effect| effect.place == place);
                 let bundled = |bundled: &BundledTransfer| bundled.place == Some(place);
@@ -182,7 +199,7 @@ pub(super) fn awaits(state: &LedgerState, list: &List, by: &Grant, requested_at:
                     && (commits.is_any_held(until, requested_at, touches)
                         || commits.bundles.is_any_held(until, requested_at, bundled))
             }
-            Lookup::NotFound => state.is_being_created(account),
+            AccountLookup::NotFound => state.is_being_created(account),
             _ => false,
         };
     }
@@ -202,7 +219,8 @@ pub(super) fn awaits(state: &LedgerState, list: &List, by: &Grant, requested_at:
     };
 
     let has = |transfer: &Transfer| {
-        let posted = Posted { transfer: *transfer, sides: Sides::Both, posted_at: requested_at, transaction: None };
+        let posted =
+            PostedTransfer { transfer: *transfer, sides: Sides::Both, posted_at: requested_at, transaction: None };
         sees(transfer.ledger) && belongs(list, transfer) && posted.attributes().any(|indexed| indexed == of)
     };
     let changes = |operation: &Operation| changes(state, list, operation, has);

@@ -1,17 +1,16 @@
 //! Read-only queries, which bypass the log.
 
+pub(super) mod account_locations;
 pub(super) mod changes;
 pub(super) mod check;
 mod cursor;
 mod directory;
 pub(super) mod export;
-pub(super) mod guests;
 mod holds;
 mod lists;
 mod load;
 pub(super) mod names;
 mod pages;
-pub(super) mod pass;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 pub(super) mod read;
@@ -20,6 +19,7 @@ mod records;
 pub(super) mod report;
 pub(super) mod retention;
 mod rows;
+pub(super) mod shared_scan;
 mod statement;
 pub(super) mod sums;
 pub(super) mod timeline;
@@ -29,18 +29,18 @@ mod updates;
 use crate::ids::Ballot;
 use crate::ledger::commit::table::RowCounts;
 use crate::ledger::shards::{key_changes, keys, reserve};
-use crate::ledger::state::View;
+use crate::ledger::state::LedgerView;
 use crate::message::command::Capacity;
-use crate::message::memory::{HoldsStatus, is_near};
+use crate::message::memory::{HoldsStatus, is_near_limit};
 use crate::message::moves::{CopyProgress, Departure};
 use crate::model::Members;
 use crate::placement::map::ShardMap;
 use crate::time::{Date, LogTime};
 
-impl<'a> View<'a> {
+impl<'a> LedgerView<'a> {
     /// How often this replica has taken each transition of two-phase commit. Not part of the replicated state.
-    pub fn rows(self) -> &'a RowCounts {
-        self.state.commits.rows()
+    pub fn row_counts(self) -> &'a RowCounts {
+        self.state.commits.row_counts()
     }
 
     /// The log time at which the first waiting operation expires.
@@ -57,7 +57,7 @@ impl<'a> View<'a> {
     pub fn used(self) -> Capacity {
         let shards = &self.state.shards;
         Capacity {
-            accounts: shards.opened(),
+            accounts: shards.client_accounts(),
             key_bytes: keys::memory(shards).total() as u64,
             key_change_bytes: key_changes::bytes(shards),
             holds: reserve::open_sides(shards).div_ceil(2),
@@ -102,15 +102,15 @@ impl<'a> View<'a> {
     }
 
     /// The Lamport clock that assigns ages to transactions.
-    pub fn counter(self) -> u64 {
+    pub fn age_counter(self) -> u64 {
         self.state.clock.ages
     }
 }
 
 /// A group's open holds, for operators.
-pub(crate) fn holds_status(View { state }: View<'_>) -> HoldsStatus {
+pub(crate) fn holds_status(LedgerView { state }: LedgerView<'_>) -> HoldsStatus {
     let open = reserve::open_sides(&state.shards).div_ceil(2);
     let limit = state.capacity.holds;
-    let ledger = (limit > 0 && is_near(open, limit)).then(|| reserve::busiest_ledger(&state.shards)).flatten();
+    let ledger = (limit > 0 && is_near_limit(open, limit)).then(|| reserve::busiest_ledger(&state.shards)).flatten();
     HoldsStatus { open, limit, ledger }
 }

@@ -6,26 +6,26 @@
 
 use std::fmt;
 
-use super::cursor::At;
-use crate::collections::index::Index;
+use super::cursor::Positioned;
+use crate::collections::index::HashIndex;
 use crate::ids::AccountId;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::state::LedgerState;
-use crate::lsm::attribute_index::Wanted;
-use crate::lsm::readable;
-use crate::message::client::Why;
-use crate::model::{LONGEST_NAME, Label, Transition};
-use crate::time::{Date, Dated};
+use crate::lsm::attribute_index::RowQuery;
+use crate::lsm::catch_holes;
+use crate::message::client::RefusalReason;
+use crate::model::{Label, MAX_NAME_LENGTH, Transition};
+use crate::time::{Date, DateBasis};
 
 /// The names in a chunk.
 const CHUNK: usize = 256;
-const _: () = assert!(CHUNK * LONGEST_NAME <= u16::MAX as usize);
+const _: () = assert!(CHUNK * MAX_NAME_LENGTH <= u16::MAX as usize);
 /// The parts of the index. Each grows on its own, so no single step takes long.
 const PARTS: usize = 256;
 /// The bytes that a name takes besides its text: its entry, and two words of the index.
 const OVERHEAD: usize = size_of::<(Hash, u16)>() + 2 * size_of::<u64>();
 /// With a smaller budget, a search could end before its first row.
-const LEAST_LOOKS: usize = 128;
+const MIN_ROW_BUDGET: usize = 128;
 
 /// The lower 96 bits of a named account. The others are the same for all.
 type Hash = [u8; 12];
@@ -37,7 +37,7 @@ fn hash(account: AccountId) -> Hash {
 
 /// Consecutive names.
 #[derive(Clone)]
-pub(super) struct Chunk {
+pub(super) struct NameChunk {
     /// The position of the first one's row.
     pub(super) first: u64,
     text: String,
@@ -45,7 +45,7 @@ pub(super) struct Chunk {
     entries: Vec<(Hash, u16)>,
 }
 
-impl Chunk {
+impl NameChunk {
     fn name(&self, at: usize) -> &str {
         let start = at.checked_sub(1).map_or(0, |before| self.entries[before].1);
         &self.text[usize::from(start)..usize::from(self.entries[at].1)]
@@ -60,19 +60,19 @@ impl Chunk {
 
 /// The names of one ledger.
 #[derive(Clone)]
-pub(crate) struct Names {
+pub(crate) struct AccountNameCache {
     ledger: u32,
-    index: Index<32>,
-    chunks: Vec<Chunk>,
+    index: HashIndex<32>,
+    chunks: Vec<NameChunk>,
     bytes: usize,
     /// The position of the first transition that is not read yet.
     next: u64,
 }
 
-impl Names {
+impl AccountNameCache {
     /// An empty table. `seed` is for its index.
-    pub(crate) fn new(ledger: u32, seed: u64) -> Names {
-        Names { ledger, index: Index::new(seed, PARTS), chunks: Vec::new(), bytes: 0, next: 0 }
+    pub(crate) fn new(ledger: u32, seed: u64) -> AccountNameCache {
+        AccountNameCache { ledger, index: HashIndex::new(seed, PARTS), chunks: Vec::new(), bytes: 0, next: 0 }
     }
 
     /// About how much memory its names take.
@@ -85,20 +85,21 @@ impl Names {
     /// # Errors
     /// `Lagging` at a hole. The table is then unchanged: skipping a name would put its money on the wrong line of a
     /// report.
-    pub(crate) fn load(&mut self, state: &LedgerState, rows: usize) -> Result<bool, Why> {
+    pub(crate) fn load(&mut self, state: &LedgerState, rows: usize) -> Result<bool, RefusalReason> {
         let log = state.history.transitions();
-        let wanted = Wanted {
-            of: Attribute::Creation,
+        let wanted = RowQuery {
+            attribute: Attribute::Creation,
             ledgers: Some(vec![self.ledger]),
             positions: self.next..log.len(),
             dates: Date(0)..=Date(u64::MAX),
-            dated: Dated::Posted,
-            newest: false,
+            dated: DateBasis::Posted,
+            newest_first: false,
             limit: usize::MAX,
         };
-        let row = |position| Some(At { position, row: log.at(position)? });
-        let found = readable(|| log.index().find(wanted, &mut rows.max(LEAST_LOOKS), row)).map_err(|_| Why::Lagging)?;
-        for At { position, row } in found.rows {
+        let row = |position| Some(Positioned { position, row: log.at(position)? });
+        let found = catch_holes(|| log.index().find(wanted, &mut rows.max(MIN_ROW_BUDGET), row))
+            .map_err(|_| RefusalReason::Lagging)?;
+        for Positioned { position, row } in found.rows {
             if let Transition::Created((new, label)) = &row.transition
                 && new.id.is_named()
             {
@@ -112,7 +113,7 @@ impl Names {
 
     fn push(&mut self, position: u64, hash: Hash, name: &str) {
         if self.chunks.last().is_none_or(|last| last.entries.len() == CHUNK) {
-            self.chunks.push(Chunk { first: position, text: String::new(), entries: Vec::new() });
+            self.chunks.push(NameChunk { first: position, text: String::new(), entries: Vec::new() });
         }
         let last = self.chunks.len() - 1;
         let chunk = &mut self.chunks[last];
@@ -140,12 +141,12 @@ impl Names {
 
     /// The chunks with the names of all rows from a position on. Positions are the same on all replicas, but chunks are
     /// not, because garbage collection may have removed rows before they were loaded.
-    pub(super) fn from(&self, position: u64) -> &[Chunk] {
+    pub(super) fn from(&self, position: u64) -> &[NameChunk] {
         &self.chunks[self.chunks.partition_point(|chunk| chunk.first <= position).saturating_sub(1)..]
     }
 }
 
-impl fmt::Debug for Names {
+impl fmt::Debug for AccountNameCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Names").field("ledger", &self.ledger).field("next", &self.next).finish_non_exhaustive()
     }

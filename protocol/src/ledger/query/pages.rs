@@ -6,17 +6,17 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::ids::{ShardId, TxnId};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::{History, ROW_DISK_BYTES};
-use crate::ledger::section::Row;
+use crate::ledger::section::SectionRow;
 use crate::ledger::shards::accounts::Residence;
 use crate::ledger::shards::{AccountRef, keys, moves};
-use crate::ledger::state::View;
+use crate::ledger::state::LedgerView;
 use crate::ledger::users::UserNumber;
 use crate::message::command::Capacity;
 use crate::message::operator::{
     AccountsCall, AccountsPage, IN_DOUBT_BYTES, InDoubtPage, InDoubtRow, KeysCall, KeysPage, OutcomesPage, PageCall,
     PostedDigest, PostedPage, ShardStatus, ShardsPage,
 };
-use crate::model::{Action, BATCH_LIMIT, Posted, REPLIES_LIMIT, ROW_BYTES};
+use crate::model::{Action, BATCH_LIMIT, PostedTransfer, REPLIES_LIMIT, ROW_BYTES};
 use crate::wire::codec::Encode;
 
 /// Maximum number of rows in a response, so that it fits a frame and takes a limited time.
@@ -36,14 +36,14 @@ const SHARD_SHIFT: u32 = 32;
 
 /// The postings that count among those at a page's positions, each with its position and user; and the next page's
 /// position.
-fn postings(history: &History, call: &PageCall) -> (impl Iterator<Item = (u64, Posted, UserNumber)>, u64) {
+fn postings(history: &History, call: &PageCall) -> (impl Iterator<Item = (u64, PostedTransfer, UserNumber)>, u64) {
     let log = history.posted();
     let next = call.from.saturating_add(u64::from(call.limit).min(PAGE_LIMIT as u64)).min(log.len()).max(call.from);
     let rows = log.rows(call.from..next);
-    (rows.filter_map(|(at, row)| Some((at, row.counted(at, history.residents())?, row.by))), next)
+    (rows.filter_map(|(at, row)| Some((at, row.counted(at, history.row_owners())?, row.by))), next)
 }
 
-impl View<'_> {
+impl LedgerView<'_> {
     /// A page of accounts, shard by shard, in the order of creation. Positions contain the shard in their upper 32
     /// bits, so always continue at `next`. A page may be shorter than the limit, or even empty, and still have a next
     /// one.
@@ -80,13 +80,13 @@ impl View<'_> {
         let shards = &self.state.shards;
         let map = self.map().clone();
         let status = |shard: ShardId| {
-            let generation = moves::term(shards, shard)?;
+            let generation = moves::generation_of(shards, shard)?;
             let (size, keys) = shards.own().size(shard)?;
             let rows = self.state.history.rows_of(shard);
             let Capacity { accounts, key_bytes, .. } = size;
             let disk_bytes = size.disk_bytes().saturating_add(rows.saturating_mul(ROW_DISK_BYTES));
             let key_bytes = key_bytes - keys * keys::KEY_OVERHEAD as u64;
-            Some(ShardStatus { shard, term: generation, accounts, keys, key_bytes, rows, disk_bytes })
+            Some(ShardStatus { shard, generation, accounts, keys, key_bytes, rows, disk_bytes })
         };
         let shards = map.shards_of(shards.group()).into_iter().filter_map(status).collect();
         ShardsPage { map, shards, applied: self.state.clock.applied }
@@ -139,7 +139,7 @@ impl View<'_> {
     }
 
     /// Transactions that are in doubt or wait to be prepared: at most 1,000, the oldest first.
-    pub fn pending_page(self) -> InDoubtPage {
+    pub fn in_doubt_page(self) -> InDoubtPage {
         let mut held: Vec<_> = self.state.commits.participations().collect();
         held.sort_by_key(|held| held.since.date);
         let held = held.into_iter().take(PENDING_LIMIT).map(|held| InDoubtRow {
@@ -183,7 +183,7 @@ impl View<'_> {
     }
 
     /// A short summary of what is in progress.
-    pub fn shown(self) -> Vec<(&'static str, String)> {
+    pub fn summary(self) -> Vec<(&'static str, String)> {
         vec![
             ("applied", self.state.clock.applied.to_string()),
             ("date", format!("{} us since 1970", self.state.clock.date.0)),
@@ -200,7 +200,7 @@ impl View<'_> {
         sum.add(self.state.history.sum());
         sum.add(self.state.replies.sum());
         sum.add(self.state.moves.sum());
-        sum.add(self.state.catalog.sum());
+        sum.add(self.state.catalog.digest());
         self.state.users.digest(sum);
         self.state.sessions.digest(sum);
         self.state.commits.digest(sum);
@@ -208,7 +208,7 @@ impl View<'_> {
             waiter.digest(*position, sum);
         }
         for fence in self.state.admission.fences.all().iter() {
-            Row::digest(fence, sum);
+            SectionRow::digest(fence, sum);
         }
         let arrivals = self.state.admission.queue().arrivals();
         self.state.clock.digest(arrivals, self.state.capacity, self.map().epoch, sum);

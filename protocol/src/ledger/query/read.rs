@@ -4,16 +4,16 @@ use super::{lists, rows};
 use crate::ids::{AccountId, Attempt, Epoch, Slot, TxnId};
 use crate::ledger::admission::locks::Lock;
 use crate::ledger::commit::bundles::Bundles;
-use crate::ledger::history::outcomes::Known;
-use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::evaluate::replies_to;
-use crate::ledger::shards::scope::seen;
+use crate::ledger::history::outcomes::PriorOutcome;
+use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::shards::evaluate::vote_replies;
+use crate::ledger::shards::scope::visible_to;
 use crate::ledger::shards::{AccountRef, Shards, keys};
-use crate::ledger::state::{LedgerState, View};
-use crate::lsm::attribute_index::LOOKS;
+use crate::ledger::state::{LedgerState, LedgerView};
+use crate::lsm::attribute_index::SEARCH_BUDGET;
 use crate::lsm::effort;
-use crate::message::client::Found;
-use crate::message::output::{Coordinated, InDoubt};
+use crate::message::client::VersionedReply;
+use crate::message::output::{CoordinatedTxn, InDoubt};
 use crate::message::txn::VoteKind;
 use crate::model::{
     Account, ContentDigest, Flags, Grant, List, ListOf, Operation, Outcome, REPLIES_LIMIT, Reply, Scan,
@@ -28,7 +28,7 @@ const COMPARISONS_PER_ROW: usize = 32;
 
 /// The result of reading an account.
 #[derive(Clone, Debug, PartialEq)]
-pub enum ReadState {
+pub enum AccountReadResult {
     /// The account, with nothing in doubt; `None` if it does not exist.
     Ready(Option<Account>),
     /// A transaction there is in doubt: wait, or read through the log.
@@ -39,9 +39,9 @@ pub enum ReadState {
 
 /// The result of several reads.
 #[derive(Clone, Debug, PartialEq)]
-pub enum QueryState {
+pub enum LedgerQueryResult {
     /// The results, with nothing in doubt.
-    Ready(Vec<Found>),
+    Ready(Vec<VersionedReply>),
     /// Some data is in doubt, or the result exceeds the size limit: read through the log.
     InDoubt,
     /// Another group owns some of the data.
@@ -52,17 +52,17 @@ pub enum QueryState {
     BadCursor,
 }
 
-impl View<'_> {
+impl LedgerView<'_> {
     /// Reads an account.
-    pub fn read(self, account: AccountId) -> ReadState {
+    pub fn read(self, account: AccountId) -> AccountReadResult {
         match self.state.shards.lookup(account) {
-            Lookup::Local(place) if self.state.is_in_doubt(place) => {
-                planted!(Bug::ReadInDoubt => ReadState::Ready(self.posted_account(account)), else ReadState::InDoubt)
+            AccountLookup::Local(place) if self.state.is_in_doubt(place) => {
+                planted!(Bug::ReadInDoubt => AccountReadResult::Ready(self.posted_account(account)), else AccountReadResult::InDoubt)
             }
-            Lookup::Local(place) => ReadState::Ready(Some(self.state.shards.scope(None).account(place))),
-            Lookup::NotFound if self.state.is_being_created(account) => ReadState::InDoubt,
-            Lookup::NotFound | Lookup::Unowned => ReadState::Ready(None),
-            Lookup::Remote => ReadState::Moved,
+            AccountLookup::Local(place) => AccountReadResult::Ready(Some(self.state.shards.scope(None).account(place))),
+            AccountLookup::NotFound if self.state.is_being_created(account) => AccountReadResult::InDoubt,
+            AccountLookup::NotFound | AccountLookup::Unowned => AccountReadResult::Ready(None),
+            AccountLookup::Remote => AccountReadResult::Moved,
         }
     }
 
@@ -70,34 +70,50 @@ impl View<'_> {
     ///
     /// Without `requested_at`, in-doubt transactions are ignored. With it, the query is refused if one affects the
     /// result. For lists, only those count that were prepared by then.
-    pub(crate) fn look(self, operations: &[Operation], by: &Grant, requested_at: Option<Date>) -> QueryState {
+    pub(crate) fn run_query(
+        self,
+        operations: &[Operation],
+        by: &Grant,
+        requested_at: Option<Date>,
+    ) -> LedgerQueryResult {
         let settled = requested_at.is_some();
         let mut compared = 0;
         let mut is_locked = |lock: Lock| settled && is_locked(self.state, &lock, &mut compared);
         let mut found = Vec::with_capacity(operations.len());
         let mut bytes = 0;
-        let mut row_budget = LOOKS;
+        let mut row_budget = SEARCH_BUDGET;
         for operation in operations {
             let one = match operation {
-                Operation::Get(key) if self.state.shards.owns(key) && !is_locked(Lock::Shared(key.clone())) => Found {
-                    reply: Reply::Value(self.state.shards.value(key).cloned()),
-                    version: self.state.shards.versions().of_key(key),
-                },
+                Operation::Get(key) if self.state.shards.owns(key) && !is_locked(Lock::Shared(key.clone())) => {
+                    VersionedReply {
+                        reply: Reply::Value(self.state.shards.value(key).cloned()),
+                        version: self.state.shards.versions().of_key(key),
+                    }
+                }
                 Operation::Scan(scan)
                     if self.state.shards.owns(&scan.from) && !is_locked(Lock::Range(scan.clone())) =>
                 {
                     let rows = keys::scan(&self.state.shards, scan);
-                    Found { reply: Reply::Rows(rows), version: self.state.shards.versions().of_part(&scan.from) }
+                    VersionedReply {
+                        reply: Reply::Rows(rows),
+                        version: self.state.shards.versions().of_part(&scan.from),
+                    }
                 }
                 Operation::Read(account) => match lookup(self.state, by, *account) {
-                    Lookup::Local(place) if settled && self.state.is_in_doubt(place) => return QueryState::InDoubt,
-                    Lookup::Local(place) => {
-                        let reply = Reply::Account(self.state.shards.scope(None).account(place));
-                        Found { reply, version: self.state.shards.row(place).version }
+                    AccountLookup::Local(place) if settled && self.state.is_in_doubt(place) => {
+                        return LedgerQueryResult::InDoubt;
                     }
-                    Lookup::NotFound if settled && self.state.is_being_created(*account) => return QueryState::InDoubt,
-                    Lookup::NotFound | Lookup::Unowned => Found { reply: Reply::Done(Nothing {}), version: Slot(0) },
-                    Lookup::Remote => return QueryState::Moved,
+                    AccountLookup::Local(place) => {
+                        let reply = Reply::Account(self.state.shards.scope(None).account(place));
+                        VersionedReply { reply, version: self.state.shards.row(place).version }
+                    }
+                    AccountLookup::NotFound if settled && self.state.is_being_created(*account) => {
+                        return LedgerQueryResult::InDoubt;
+                    }
+                    AccountLookup::NotFound | AccountLookup::Unowned => {
+                        VersionedReply { reply: Reply::Done(Nothing {}), version: Slot(0) }
+                    }
+                    AccountLookup::Remote => return LedgerQueryResult::Moved,
                 },
                 Operation::List(list) => match page(self, list, (by, requested_at), &mut row_budget) {
                     Ok(found) => found,
@@ -106,25 +122,25 @@ impl View<'_> {
                 // Rows never change, and a pending transfer never returns to a state, so the reply is its own version.
                 _ if operation.is_query_only() => {
                     match rows::read(self, operation, (by, settled), (&mut row_budget, bytes)) {
-                        Ok(reply) => Found { reply, version: Slot(0) },
+                        Ok(reply) => VersionedReply { reply, version: Slot(0) },
                         Err(state) => return state,
                     }
                 }
                 Operation::Get(key) | Operation::Scan(Scan { from: key, .. }) if self.state.shards.owns(key) => {
-                    return QueryState::InDoubt;
+                    return LedgerQueryResult::InDoubt;
                 }
-                _ => return QueryState::Moved,
+                _ => return LedgerQueryResult::Moved,
             };
 
             let size = one.reply.bytes();
             effort::spend(effort::ROW + size);
             bytes += size;
             if bytes > REPLIES_LIMIT {
-                return QueryState::InDoubt;
+                return LedgerQueryResult::InDoubt;
             }
-            found.push(in_term(one, operation, &self.state.shards));
+            found.push(with_generation(one, operation, &self.state.shards));
         }
-        QueryState::Ready(found)
+        LedgerQueryResult::Ready(found)
     }
 
     /// The outcome of an id, according to the applied entries.
@@ -133,23 +149,23 @@ impl View<'_> {
     }
 
     /// Whether an id is known, with this content or another one.
-    pub(crate) fn known(self, txn: TxnId, digest: ContentDigest) -> Known {
-        self.state.history.known(txn, digest)
+    pub(crate) fn prior_outcome(self, txn: TxnId, digest: ContentDigest) -> PriorOutcome {
+        self.state.history.prior_outcome(txn, digest)
     }
 
     /// All transactions coordinated by this group, in a fixed order.
-    pub fn coordinated(self) -> Vec<Coordinated> {
-        let values = |record: &Coordinated| match (record.vote, record.verdict) {
+    pub fn coordinated(self) -> Vec<CoordinatedTxn> {
+        let values = |record: &CoordinatedTxn| match (record.vote, record.verdict) {
             (Some(VoteKind::Yes), None) => {
                 let listed = record.participants.share(self.state.shards.group());
-                replies_to(self.state.shards.scope(Some(listed)), &record.action)
+                vote_replies(self.state.shards.scope(Some(listed)), &record.action)
             }
             _ => Vec::new(),
         };
         self.state
             .commits
             .all_coordinated()
-            .map(|record| Coordinated { values: values(record), ..record.clone() })
+            .map(|record| CoordinatedTxn { values: values(record), ..record.clone() })
             .collect()
     }
 
@@ -159,7 +175,7 @@ impl View<'_> {
     }
 
     /// One attempt that this group coordinates.
-    pub fn coordinated_one(self, txn: TxnId, attempt: Attempt) -> Option<Coordinated> {
+    pub fn coordinated_one(self, txn: TxnId, attempt: Attempt) -> Option<CoordinatedTxn> {
         self.state.commits.record(txn).filter(|record| record.attempt == attempt).cloned()
     }
 }
@@ -176,49 +192,51 @@ impl LedgerState {
     }
 
     /// Whether an operation under this id is in doubt or waits.
-    pub fn is_under_way(&self, txn: TxnId) -> bool {
-        self.admission.queue().named(txn).is_some() || self.commits.is_under_way(txn)
+    pub fn is_in_progress(&self, txn: TxnId) -> bool {
+        self.admission.queue().position_of(txn).is_some() || self.commits.is_in_progress(txn)
     }
 }
 
 /// Looks up an account for a user.
-pub(super) fn lookup(state: &LedgerState, by: &Grant, account: AccountId) -> Lookup {
-    seen(&state.shards, Some(by), account, state.shards.lookup(account))
+pub(super) fn lookup(state: &LedgerState, by: &Grant, account: AccountId) -> AccountLookup {
+    visible_to(&state.shards, Some(by), account, state.shards.lookup(account))
 }
 
-/// Reads a page of a list, as [`View::look`] does.
+/// Reads a page of a list, as [`LedgerView::run_query`] does.
 fn page(
-    view: View<'_>,
+    view: LedgerView<'_>,
     list: &List,
     (by, requested_at): (&Grant, Option<Date>),
     row_budget: &mut usize,
-) -> Result<Found, QueryState> {
+) -> Result<VersionedReply, LedgerQueryResult> {
     let state = view.state;
     match list.of.account().map(|account| (account, lookup(state, by, account))) {
-        Some((_, Lookup::Remote)) => Err(QueryState::Moved),
-        Some((account, Lookup::NotFound)) if requested_at.is_some() && state.is_being_created(account) => {
-            Err(QueryState::InDoubt)
+        Some((_, AccountLookup::Remote)) => Err(LedgerQueryResult::Moved),
+        Some((account, AccountLookup::NotFound)) if requested_at.is_some() && state.is_being_created(account) => {
+            Err(LedgerQueryResult::InDoubt)
         }
         // Return `Done`, because an empty page would mean that the account exists.
-        Some((_, Lookup::NotFound | Lookup::Unowned)) => Ok(Found { reply: Reply::Done(Nothing {}), version: Slot(0) }),
-        // Return the account itself, because an empty page would mean that it stores its balances.
-        Some((_, Lookup::Local(place))) if lacks_history(state, list, place) => {
-            let reply = Reply::Account(state.shards.scope(None).account(place));
-            Ok(Found { reply, version: state.shards.row(place).version })
+        Some((_, AccountLookup::NotFound | AccountLookup::Unowned)) => {
+            Ok(VersionedReply { reply: Reply::Done(Nothing {}), version: Slot(0) })
         }
-        _ if requested_at.is_some_and(|requested_at| lists::awaits(view.state, list, by, requested_at)) => {
-            Err(QueryState::InDoubt)
+        // Return the account itself, because an empty page would mean that it stores its balances.
+        Some((_, AccountLookup::Local(place))) if lacks_history(state, list, place) => {
+            let reply = Reply::Account(state.shards.scope(None).account(place));
+            Ok(VersionedReply { reply, version: state.shards.row(place).version })
+        }
+        _ if requested_at.is_some_and(|requested_at| lists::awaits_decision(view.state, list, by, requested_at)) => {
+            Err(LedgerQueryResult::InDoubt)
         }
         _ => {
-            let page = view.list(list, by, row_budget).ok_or(QueryState::BadCursor)?;
-            Ok(Found { reply: Reply::Listed(page), version: state.applied() })
+            let page = view.list(list, by, row_budget).ok_or(LedgerQueryResult::BadCursor)?;
+            Ok(VersionedReply { reply: Reply::Listed(page), version: state.applied() })
         }
     }
 }
 
 /// Puts the shard's generation into the upper 16 bits of a version. Otherwise a value that has moved and changed could
 /// have the same slot, and so the same version, in its new group.
-fn in_term(found: Found, operation: &Operation, shards: &Shards) -> Found {
+fn with_generation(found: VersionedReply, operation: &Operation, shards: &Shards) -> VersionedReply {
     let map = shards.map();
     if map.epoch == Epoch(1) {
         return found;
@@ -229,8 +247,8 @@ fn in_term(found: Found, operation: &Operation, shards: &Shards) -> Found {
         Operation::List(list) => list.of.account().and_then(|account| shards.locate(account)),
         _ => None,
     };
-    let moves = shard.and_then(|shard| map.ownership(shard)).map_or(0, |ownership| ownership.term.0 - 1);
-    Found { version: Slot(moves << 48 | found.version.0), ..found }
+    let moves = shard.and_then(|shard| map.ownership(shard)).map_or(0, |ownership| ownership.generation.0 - 1);
+    VersionedReply { version: Slot(moves << 48 | found.version.0), ..found }
 }
 
 /// Whether balances are requested of an account that does not store them.
@@ -240,7 +258,7 @@ fn lacks_history(state: &LedgerState, list: &List, place: AccountRef) -> bool {
 
 fn is_locked(state: &LedgerState, lock: &Lock, compared: &mut usize) -> bool {
     let before = *compared;
-    let is_locked = planted!(Bug::QueryInDoubt => false, else state.admission.seems_locked(lock, compared));
+    let is_locked = planted!(Bug::QueryInDoubt => false, else state.admission.may_be_locked(lock, compared));
     effort::spend((*compared - before) * effort::ROW / COMPARISONS_PER_ROW);
     is_locked
 }

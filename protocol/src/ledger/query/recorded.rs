@@ -3,25 +3,27 @@
 //! An id belongs to the group of its account, but a client may only know the id. The search covers both logs that
 //! record outcomes, posted transfers and other outcomes, page by page like any list.
 
-use super::cursor::cursor;
+use super::cursor::encode_cursor;
 use crate::ids::{TransferId, TxnId};
-use crate::ledger::access::Access;
-use crate::ledger::history::outcomes::{OutcomeRow, Record};
-use crate::ledger::state::View;
-use crate::lsm::attribute_index::{Indexed, LOOKS, look};
+use crate::ledger::access::AccessCheck;
+use crate::ledger::history::outcomes::{OutcomeRow, StoredOutcome};
+use crate::ledger::state::LedgerView;
+use crate::lsm::attribute_index::{Indexed, SEARCH_BUDGET, within_budget};
 use crate::lsm::row_log::RowLog;
-use crate::model::{Grant, LIST_LIMIT, Listed, ListedRows, OPERATIONS_LIMIT, Outcome, Posted, Recorded, UserRole};
+use crate::model::{
+    Grant, IdRecord, LIST_LIMIT, ListPage, ListedRows, OPERATIONS_LIMIT, Outcome, PostedTransfer, UserRole,
+};
 use crate::wire::codec::{Decode, Encode};
 
 /// A page being built.
 struct Page<'a> {
     id: TransferId,
     limit: usize,
-    access: Access<'a>,
-    looks: &'a mut usize,
+    access: AccessCheck<'a>,
+    row_budget: &'a mut usize,
     /// A separate budget for the records that the user may not see, so that they do not affect where a page ends.
-    hidden_looks: usize,
-    rows: Vec<Recorded>,
+    hidden_budget: usize,
+    rows: Vec<IdRecord>,
 }
 
 impl Page<'_> {
@@ -31,18 +33,18 @@ impl Page<'_> {
         &mut self,
         log: &RowLog<T>,
         mut from: u64,
-        convert: impl Fn(u64, &T, &mut usize) -> Vec<Recorded>,
+        convert: impl Fn(u64, &T, &mut usize) -> Vec<IdRecord>,
     ) -> Option<u64> {
         loop {
-            let (found, next) = log.with_id(self.id, from, self.looks);
+            let (found, next) = log.with_id(self.id, from, self.row_budget);
             for position in found {
                 // Which budget pays is only known after reading the row.
                 let mut left = usize::MAX;
-                let row = look(&mut left, || log.at(position)).flatten();
+                let row = within_budget(&mut left, || log.at(position)).flatten();
                 let mut records = row.map(|row| convert(position, &row, &mut left)).unwrap_or_default();
                 // An id may have a pinned row, and one that has arrived with its account.
                 records.retain(|record| self.access.sees(record) && !self.rows.contains(record));
-                let budget = if records.is_empty() { &mut self.hidden_looks } else { &mut *self.looks };
+                let budget = if records.is_empty() { &mut self.hidden_budget } else { &mut *self.row_budget };
                 if *budget == 0 || !records.is_empty() && self.rows.len() >= self.limit {
                     return Some(position);
                 }
@@ -58,33 +60,33 @@ impl Page<'_> {
 }
 
 /// The first record of an id whose account is here.
-pub(super) fn one(view: View<'_>, txn: TxnId, row_budget: &mut usize) -> Option<Recorded> {
+pub(super) fn one(view: LedgerView<'_>, txn: TxnId, row_budget: &mut usize) -> Option<IdRecord> {
     match view.state.history.find(txn)? {
-        Record::Posted(row) => Some(recorded(txn, &row.posted)),
-        Record::Row(row) => told_by(view, txn, &row, row_budget).first().copied(),
+        StoredOutcome::Posted(row) => Some(recorded(txn, &row.posted)),
+        StoredOutcome::Row(row) => records_for_outcome(view, txn, &row, row_budget).first().copied(),
     }
 }
 
 /// A page of the records of an id. Positions are even for posted transfers, and odd for other outcomes, which come
 /// second. Both logs only grow, so an outcome from before the first page is always found in one of them.
 pub(super) fn all(
-    view: View<'_>,
+    view: LedgerView<'_>,
     id: TransferId,
     limit: u32,
     from: Option<u64>,
     by: &Grant,
     row_budget: &mut usize,
-) -> Listed {
+) -> ListPage {
     let limit = limit.min(LIST_LIMIT) as usize;
-    let access = Access::whole(view.state, by);
-    let hidden_budget = if *row_budget > 0 { LOOKS } else { 0 };
-    let mut page = Page { id, limit, access, looks: row_budget, hidden_looks: hidden_budget, rows: Vec::new() };
+    let access = AccessCheck::single_group(view.state, by);
+    let hidden_budget = if *row_budget > 0 { SEARCH_BUDGET } else { 0 };
+    let mut page = Page { id, limit, access, row_budget, hidden_budget, rows: Vec::new() };
     let from = from.unwrap_or(0);
-    let row_owners = view.state.history.residents();
+    let row_owners = view.state.history.row_owners();
 
     let posted = if from.is_multiple_of(2) {
         page.add(view.state.history.posted(), from / 2, |at, row, _| {
-            row.is_record(at, row_owners)
+            row.answers_lookups(at, row_owners)
                 .then(|| recorded(TxnId::from(&row.posted.transfer), &row.posted))
                 .into_iter()
                 .collect::<Vec<_>>()
@@ -97,39 +99,43 @@ pub(super) fn all(
         None => {
             let from = if from.is_multiple_of(2) { 0 } else { from / 2 };
             let next = page.add(view.state.history.outcomes(), from, |at, (txn, row), row_budget| {
-                if row.is_record(*txn, at, row_owners) { told_by(view, *txn, row, row_budget) } else { Vec::new() }
+                if row.answers_lookups(*txn, at, row_owners) {
+                    records_for_outcome(view, *txn, row, row_budget)
+                } else {
+                    Vec::new()
+                }
             });
             next.map(|position| position * 2 + 1)
         }
     };
 
     // Charge the main budget, so that the lists of one query cannot each use the hidden budget anew.
-    let spent = if by.has_everywhere(UserRole::Reader) { hidden_budget - page.hidden_looks } else { usize::MAX };
-    *page.looks = page.looks.saturating_sub(spent);
-    Listed { rows: ListedRows::Recorded(page.rows), next: next.as_ref().map(cursor), by: Vec::new() }
+    let spent = if by.has_everywhere(UserRole::Reader) { hidden_budget - page.hidden_budget } else { usize::MAX };
+    *page.row_budget = page.row_budget.saturating_sub(spent);
+    ListPage { rows: ListedRows::Recorded(page.rows), next: next.as_ref().map(encode_cursor), by: Vec::new() }
 }
 
 /// The record for an outcome, with the transfer that was reserved or posted under it.
-fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, row_budget: &mut usize) -> Vec<Recorded> {
+fn records_for_outcome(view: LedgerView<'_>, txn: TxnId, row: &OutcomeRow, row_budget: &mut usize) -> Vec<IdRecord> {
     let outcome = row.outcome;
     let at = row.at.date;
-    let alone = Recorded { txn, outcome, at, transfer: None, state: None, blame: row.blame, transaction: row.within };
+    let alone = IdRecord { txn, outcome, at, transfer: None, state: None, blame: row.blame, transaction: row.within };
     if outcome != Outcome::Committed {
         return vec![alone];
     }
     if let Some(pending) = view.pending(txn) {
         let transfer = Some(pending.transfer);
         let state = Some(pending.state);
-        return vec![Recorded { at: pending.made_at, transfer, state, ..alone }];
+        return vec![IdRecord { at: pending.made_at, transfer, state, ..alone }];
     }
 
     let mut records = Vec::new();
     let mut transaction = None;
     let mut skipped = 0;
     for position in (0..row.posted.min(view.state.history.posted().len())).rev() {
-        let Some(found) = look(row_budget, || view.state.history.posted().at(position)) else { break };
+        let Some(found) = within_budget(row_budget, || view.state.history.posted().at(position)) else { break };
         // A row that no longer counts may have been removed, so it must not matter what it was.
-        let Some(posted) = found.and_then(|row| row.counted(position, view.state.history.residents())) else {
+        let Some(posted) = found.and_then(|row| row.counted(position, view.state.history.row_owners())) else {
             skipped += 1;
             if skipped < OPERATIONS_LIMIT { continue } else { break }
         };
@@ -151,7 +157,7 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, row_budget: &mut usize)
 
     // In rows from an old backup, even its own transaction may have derived that id. The content then identifies
     // the right posting.
-    let has_content = |record: &&Recorded| record.transfer.is_some_and(|transfer| transfer.digest() == row.digest);
+    let has_content = |record: &&IdRecord| record.transfer.is_some_and(|transfer| transfer.digest() == row.digest);
     if row.within.is_some()
         && records.len() > 1
         && let Some(own) = records.iter().find(has_content)
@@ -161,10 +167,10 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, row_budget: &mut usize)
     if records.is_empty() { vec![alone] } else { records }
 }
 
-fn recorded(txn: TxnId, posted: &Posted) -> Recorded {
-    let Posted { transfer, posted_at, transaction, .. } = *posted;
+fn recorded(txn: TxnId, posted: &PostedTransfer) -> IdRecord {
+    let PostedTransfer { transfer, posted_at, transaction, .. } = *posted;
     let transaction = transaction.filter(|whole| *whole != txn);
-    Recorded {
+    IdRecord {
         txn,
         outcome: Outcome::Committed,
         at: posted_at,

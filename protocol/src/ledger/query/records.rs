@@ -6,17 +6,17 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::cursor::cursor;
+use super::cursor::encode_cursor;
 use crate::ids::TxnId;
 use crate::ledger::history::History;
 use crate::ledger::history::attribute::Attribute;
-use crate::ledger::history::outcomes::Named;
-use crate::ledger::history::records::{self, Fragment, Tagging};
-use crate::lsm::attribute_index::{AttributeIndex, look};
+use crate::ledger::history::outcomes::OutcomeWithId;
+use crate::ledger::history::records::{self, Fragment, FragmentTags};
+use crate::lsm::attribute_index::{AttributeIndex, within_budget};
 use crate::lsm::effort;
-use crate::lsm::row_log::Scan;
-use crate::message::changes::{ListedRecord, PAGE_BYTES, RecordsPage, RecordsQuestion};
-use crate::message::client::Why;
+use crate::lsm::row_log::RowScanner;
+use crate::message::changes::{ListedRecord, PAGE_BYTES, RecordsPage, RecordsRequest};
+use crate::message::client::RefusalReason;
 use crate::model::{Grant, Outcome, Record, RecordFilter, Tag, UserRole};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Timestamp};
@@ -48,13 +48,13 @@ struct Window {
 wire_struct!(Window { since, until, runs, tagged });
 
 /// The remaining budget of a page.
-struct Room {
+struct SearchBudget {
     steps: usize,
     bytes: usize,
     rows: usize,
 }
 
-impl Room {
+impl SearchBudget {
     fn is_spent(&self) -> bool {
         self.steps == 0 || self.bytes == 0 || self.rows == 0
     }
@@ -68,7 +68,7 @@ impl Room {
     fn look_up(&mut self, index: &AttributeIndex, first: u64, of: Attribute, ledgers: Option<&[u32]>) -> Vec<u64> {
         // The last step of a page may be a lookup, whose result must count.
         self.steps = self.steps.saturating_add(1);
-        let found = look(&mut self.steps, || index.positions_with(first, &of, ledgers)).unwrap_or_default();
+        let found = within_budget(&mut self.steps, || index.positions_with(first, &of, ledgers)).unwrap_or_default();
         self.spend(1 + ledgers.map_or(1, <[u32]>::len) + found.len() / ENTRIES_PER_STEP);
         found
     }
@@ -85,47 +85,52 @@ struct Search<'a> {
     /// The filter's tags, and that of rejections if it wants only those.
     tags: Vec<Tag>,
     dates: RangeInclusive<Date>,
-    fragments: Scan<'a, Fragment>,
-    outcomes: Scan<'a, Named>,
-    room: Room,
+    fragments: RowScanner<'a, Fragment>,
+    outcomes: RowScanner<'a, OutcomeWithId>,
+    budget: SearchBudget,
     found: Vec<ListedRecord>,
 }
 
 /// Answers after the work of about `rows` rows of the change stream.
-pub(super) fn page(history: &History, question: &RecordsQuestion, by: &Grant, rows: usize) -> Result<RecordsPage, Why> {
-    let RecordsQuestion { since, until, ref filter, limit, ref position, .. } = *question;
+pub(super) fn page(
+    history: &History,
+    question: &RecordsRequest,
+    by: &Grant,
+    rows: usize,
+) -> Result<RecordsPage, RefusalReason> {
+    let RecordsRequest { since, until, ref filter, limit, ref position, .. } = *question;
     let position = position.as_ref().map(|encoded| from_slice::<Window>(encoded.as_bytes()));
-    let position = position.transpose().map_err(|_| Why::Malformed)?;
+    let position = position.transpose().map_err(|_| RefusalReason::Malformed)?;
     if filter.tags.len() > RecordFilter::TAGS_LIMIT {
-        return Err(Why::Malformed);
+        return Err(RefusalReason::Malformed);
     }
 
     let steps = rows.saturating_mul(STEPS_PER_ROW);
-    let budget = Room { steps, bytes: PAGE_BYTES, rows: (limit as usize).max(1) };
+    let budget = SearchBudget { steps, bytes: PAGE_BYTES, rows: (limit as usize).max(1) };
     let mut search = Search::new(history, filter, by, budget);
     let mut window = position.unwrap_or_else(|| search.window(until, FIRST_RUNS));
     window.until = window.until.min(until);
     window.tagged = window.tagged.min(history.records().len());
 
     let mut is_begun_here = position.is_none();
-    while window.until > since && !search.room.is_spent() {
+    while window.until > since && !search.budget.is_spent() {
         let wanted = window.since.max(since)..window.until;
-        search.tagged(&wanted, &mut window.tagged);
+        search.search_window(&wanted, &mut window.tagged);
         if window.tagged == 0 {
             // A reader that stops loses the work on its last window, so none should take much more than a page.
             let runs = if is_begun_here { window.runs.saturating_mul(2) } else { (window.runs / 2).max(1) };
             window = search.window(wanted.start.min(window.until), runs);
             is_begun_here = true;
-            search.room.spend((1 + history.records().index().run_count() / ENTRIES_PER_STEP).min(steps.div_ceil(4)));
+            search.budget.spend((1 + history.records().index().run_count() / ENTRIES_PER_STEP).min(steps.div_ceil(4)));
         }
     }
 
-    let position = (window.until > since).then(|| cursor(&window));
+    let position = (window.until > since).then(|| encode_cursor(&window));
     Ok(RecordsPage { rows: search.found, searched: window.until.max(since).min(until), position })
 }
 
 impl<'a> Search<'a> {
-    fn new(history: &'a History, filter: &'a RecordFilter, by: &'a Grant, budget: Room) -> Search<'a> {
+    fn new(history: &'a History, filter: &'a RecordFilter, by: &'a Grant, budget: SearchBudget) -> Search<'a> {
         let own = by.ledgers().filter(|_| !by.has_in_all_ledgers(UserRole::Reader));
         // Records without a ledger are indexed under 0. A user with limited ledgers gets them only through a name
         // prefix, or it could search everybody's.
@@ -138,9 +143,9 @@ impl<'a> Search<'a> {
             ledgers,
             tags: filter.tags.iter().copied().chain(rejected).collect(),
             dates: filter.since.unwrap_or_default()..=filter.until.unwrap_or(Date(u64::MAX)),
-            fragments: Scan::new(history.records().stored()),
-            outcomes: Scan::new(history.outcomes().stored()),
-            room: budget,
+            fragments: RowScanner::new(history.records().stored()),
+            outcomes: RowScanner::new(history.outcomes().stored()),
+            budget,
             found: Vec::new(),
         }
     }
@@ -149,14 +154,14 @@ impl<'a> Search<'a> {
     fn window(&self, until: Timestamp, runs: u32) -> Window {
         let records = self.history.records();
         let newest = records.index().newest_below(until, records.len(), (&self.dates, self.filter.dated));
-        let since = start(newest, until, runs);
+        let since = window_start(newest, until, runs);
         Window { since, until, runs, tagged: records.len() }
     }
 
     /// Searches the log of records before a position, and lowers that.
-    fn tagged(&mut self, wanted: &Range<Timestamp>, end: &mut u64) {
+    fn search_window(&mut self, wanted: &Range<Timestamp>, end: &mut u64) {
         let index = self.history.records().index();
-        while *end > 0 && !self.room.is_spent() {
+        while *end > 0 && !self.budget.is_spent() {
             let (first, may_have) = index.may_have(*end - 1, wanted, (&self.dates, self.filter.dated));
             let may_have = planted!(Bug::ListByPosition => true, else may_have);
             let mut candidates = if may_have { self.candidates(first) } else { Vec::new() };
@@ -164,8 +169,10 @@ impl<'a> Search<'a> {
             for position in candidates.into_iter().rev() {
                 let before = self.bytes_read();
                 let fragment = self.fragments.once(position);
-                self.room.spend(1 + (self.bytes_read() - before) / BYTES_PER_STEP);
-                if let Some((outcome, Tagging { at, effective_at, .. })) = fragment.and_then(Fragment::into_tagging) {
+                self.budget.spend(1 + (self.bytes_read() - before) / BYTES_PER_STEP);
+                if let Some((outcome, FragmentTags { at, effective_at, .. })) =
+                    fragment.and_then(Fragment::into_tagging)
+                {
                     if planted!(Bug::ListByPosition => at.timestamp < wanted.start, else false) {
                         *end = 0;
                         return;
@@ -174,7 +181,7 @@ impl<'a> Search<'a> {
                         self.examine(outcome);
                     }
                 }
-                if self.room.is_spent() {
+                if self.budget.is_spent() {
                     *end = position;
                     return;
                 }
@@ -187,7 +194,7 @@ impl<'a> Search<'a> {
     fn candidates(&mut self, first: u64) -> Vec<u64> {
         let index = self.history.records().index();
         let ledgers = self.ledgers.as_deref();
-        let budget = &mut self.room;
+        let budget = &mut self.budget;
         let mut rows = match (self.tags.first(), self.filter.ledger) {
             (Some(tag), _) => budget.look_up(index, first, Attribute::Tag(*tag), ledgers),
             (None, None) => budget.look_up(index, first, Attribute::Record, ledgers),
@@ -221,12 +228,12 @@ impl<'a> Search<'a> {
         let found = self.record(position);
         let bytes = self.bytes_read() - before + found.as_ref().map_or(0, |(_, _, record)| record.len());
         let steps = STEPS_PER_RECORD + bytes / BYTES_PER_STEP;
-        self.room.spend(steps);
+        self.budget.spend(steps);
         let Some((timestamp, txn, record)) = found else { return };
         let decoded = from_slice::<Record>(&record);
         if decoded.is_ok_and(|decoded| decoded.is_listed_for(self.by) && self.filter.selects(&decoded)) {
-            self.room.rows -= 1;
-            self.room.bytes = self.room.bytes.saturating_sub(size_of::<ListedRecord>() + record.len());
+            self.budget.rows -= 1;
+            self.budget.bytes = self.budget.bytes.saturating_sub(size_of::<ListedRecord>() + record.len());
             self.found.push(ListedRecord { timestamp, txn, record: record.into() });
         }
     }
@@ -234,19 +241,19 @@ impl<'a> Search<'a> {
     /// The encoded record of the outcome at a position, if it counts in this group.
     fn record(&mut self, position: u64) -> Option<(Timestamp, TxnId, Vec<u8>)> {
         let (txn, row) = (position < self.outcomes.len()).then(|| self.outcomes.once(position)).flatten()?;
-        self.history.residents().shard_of(txn.first, row.origin(position)).filter(|_| !row.is_pinned)?;
+        self.history.row_owners().shard_of(txn.first, row.origin(position)).filter(|_| !row.is_pinned)?;
         if self.filter.is_committed.is_some_and(|wanted| wanted != (row.outcome == Outcome::Committed)) {
             return None;
         }
         let len = self.fragments.len();
         let fragment = |at| self.fragments.once(at);
-        Some((row.at.timestamp, txn, records::gather((position, &row), len, fragment)?))
+        Some((row.at.timestamp, txn, records::reassemble((position, &row), len, fragment)?))
     }
 }
 
 /// Where a window that ends at `until` begins, given the newest timestamp below that of each run. It covers the runs
 /// that reach its end, and the next few.
-fn start(mut newest: Vec<Timestamp>, until: Timestamp, runs: u32) -> Timestamp {
+fn window_start(mut newest: Vec<Timestamp>, until: Timestamp, runs: u32) -> Timestamp {
     newest.retain(|timestamp| timestamp.next() < until);
     match newest.len().checked_sub((runs as usize).saturating_add(1)) {
         Some(index) => newest.select_nth_unstable(index).1.next(),

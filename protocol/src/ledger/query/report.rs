@@ -7,34 +7,34 @@
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
-use super::names::Names;
+use super::names::AccountNameCache;
 use crate::ids::{AccountId, Epoch};
 use crate::ledger::Ledger;
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::shards::AccountRef;
-use crate::ledger::shards::accounts::{Lookup, Residence};
+use crate::ledger::shards::accounts::{AccountLookup, Residence};
 use crate::ledger::state::LedgerState;
 use crate::lsm::attribute_index::Indexed;
 use crate::lsm::effort;
-use crate::lsm::row_log::Scan;
-use crate::message::client::Why;
+use crate::lsm::row_log::RowScanner;
+use crate::message::client::RefusalReason;
 use crate::message::moves::HistoryCursor;
 use crate::message::report::{
-    BeyondPass, LinesPage, PageLine, PostingsPass, ReportAnswer, ReportCall, ReportPass, ReportQuestion, SORTED_LIMIT,
-    SortedPage, SortedPass,
+    BeyondPass, LinesPage, PageLine, PostingsPass, ReportAnswer, ReportCall, ReportPageRequest, ReportPass,
+    SORTED_LIMIT, SortedPage, SortedPass,
 };
-use crate::model::{AccountName, By, Grouping, LineKey, Posted, Sides, Turnover};
+use crate::model::{AccountName, GroupBy, Grouping, LineKey, PostedTransfer, Sides, Turnover};
 use crate::planted::{Bug, planted};
-use crate::time::{Date, Dated, Timestamp};
+use crate::time::{Date, DateBasis, Timestamp};
 use crate::wire::codec::{Nothing, from_slice};
 
 /// The steps of a page, for each row that it may read. A step takes about as long as skipping an account, a name, or a
 /// run of rows.
 const STEPS_PER_ROW: usize = 24;
 /// The steps for decoding a row, for finding an account or its name, and for a new line or account in the answer.
-const DECODE: usize = 12;
-const FIND: usize = 6;
-const ANSWER: usize = 16;
+const DECODE_STEPS: usize = 12;
+const FIND_STEPS: usize = 6;
+const ANSWER_STEPS: usize = 16;
 /// Lines of a chart that can be tried in one step.
 const SELECTORS_PER_STEP: usize = 4;
 
@@ -49,9 +49,9 @@ const SELECTORS_PER_STEP: usize = 4;
 pub(crate) fn answer_report(
     ledger: &Ledger,
     call: &ReportCall,
-    mut names: Option<&mut Names>,
+    mut names: Option<&mut AccountNameCache>,
     rows: usize,
-) -> Result<ReportAnswer, Why> {
+) -> Result<ReportAnswer, RefusalReason> {
     assert!(!ledger.is_busy(), "a watermark is only valid between two entries");
     let state = &ledger.state;
     let question =
@@ -67,7 +67,9 @@ pub(crate) fn answer_report(
     let steps = rows.saturating_mul(STEPS_PER_ROW);
     let page = |grouping| Page::new(state, question, names, grouping, steps);
     let (page, next) = match &question.pass {
-        ReportPass::Sorted(pass) => return Ok(sorted(state, names.ok_or(Why::Malformed)?, pass, question.from, steps)),
+        ReportPass::Sorted(pass) => {
+            return Ok(sorted(state, names.ok_or(RefusalReason::Malformed)?, pass, question.from, steps));
+        }
         ReportPass::Accounts(grouping) => {
             let mut page = page(grouping);
             let next = page.accounts();
@@ -76,7 +78,7 @@ pub(crate) fn answer_report(
         ReportPass::Beyond(pass) => {
             let end = pass.readings.iter().map(|(_, posted)| *posted).max().unwrap_or(0);
             if end > state.history.posted().len() {
-                return Err(Why::Lagging);
+                return Err(RefusalReason::Lagging);
             }
             let mut page = page(&pass.grouping);
             let next = page.beyond(pass, question.from.max(bookmark.posted)..end);
@@ -94,23 +96,28 @@ pub(crate) fn answer_report(
 
 /// Where the history ended at the bookmark, if this replica has the same shards and accounts, and all their rows below
 /// the cut.
-fn end_at(ledger: &Ledger, question: &ReportQuestion) -> Result<HistoryCursor, Why> {
-    let (epoch, end): (Epoch, HistoryCursor) = from_slice(question.bookmark.as_bytes()).map_err(|_| Why::Malformed)?;
+fn end_at(ledger: &Ledger, question: &ReportPageRequest) -> Result<HistoryCursor, RefusalReason> {
+    let (epoch, end): (Epoch, HistoryCursor) =
+        from_slice(question.bookmark.as_bytes()).map_err(|_| RefusalReason::Malformed)?;
     let own = planted!(Bug::ReportOfAnyEpoch => epoch, else ledger.view().map().epoch);
     if own > epoch {
-        return Err(Why::Moved);
+        return Err(RefusalReason::Moved);
     }
-    if own < epoch || ledger.timeline().mark().timestamp < question.cut { Err(Why::Lagging) } else { Ok(end) }
+    if own < epoch || ledger.timeline().watermark().timestamp < question.cut {
+        Err(RefusalReason::Lagging)
+    } else {
+        Ok(end)
+    }
 }
 
 /// Where the next page begins, if there is one; or the account whose line is unknown.
-type Next = Result<Option<u64>, AccountId>;
+type NextPage = Result<Option<u64>, AccountId>;
 
 /// A page of sums that is being computed.
 struct Page<'a> {
     state: &'a LedgerState,
-    question: &'a ReportQuestion,
-    names: Option<&'a Names>,
+    question: &'a ReportPageRequest,
+    names: Option<&'a AccountNameCache>,
     grouping: &'a Grouping,
     needs_codes: bool,
     /// All sums of each line, and those of the period.
@@ -124,18 +131,18 @@ struct Window {
     positions: Range<u64>,
     timestamps: Range<Timestamp>,
     dates: RangeInclusive<Date>,
-    dated: Dated,
+    dated: DateBasis,
 }
 
 impl<'a> Page<'a> {
     fn new(
         state: &'a LedgerState,
-        question: &'a ReportQuestion,
-        names: Option<&'a Names>,
+        question: &'a ReportPageRequest,
+        names: Option<&'a AccountNameCache>,
         grouping: &'a Grouping,
         steps: usize,
     ) -> Page<'a> {
-        let needs_codes = grouping.by == By::Code || grouping.chart.iter().any(|selector| selector.code.is_some());
+        let needs_codes = grouping.by == GroupBy::Code || grouping.chart.iter().any(|selector| selector.code.is_some());
         Page { state, question, names, grouping, needs_codes, lines: BTreeMap::new(), steps }
     }
 
@@ -144,8 +151,8 @@ impl<'a> Page<'a> {
     }
 
     fn place(&mut self, account: AccountId) -> Result<AccountRef, AccountId> {
-        self.spend(FIND);
-        if let Lookup::Local(place) = self.state.shards.lookup(account) { Ok(place) } else { Err(account) }
+        self.spend(FIND_STEPS);
+        if let AccountLookup::Local(place) = self.state.shards.lookup(account) { Ok(place) } else { Err(account) }
     }
 
     /// Adds sums to the line of an account.
@@ -161,14 +168,14 @@ impl<'a> Page<'a> {
             }
         }
         let selecting = 1 + self.grouping.chart.len() / SELECTORS_PER_STEP;
-        self.spend(selecting + name.map_or(0, |_| FIND) + (self.lines.len() - before) * ANSWER);
+        self.spend(selecting + name.map_or(0, |_| FIND_STEPS) + (self.lines.len() - before) * ANSWER_STEPS);
         Ok(())
     }
 
     /// Sums the current posted balances of the ledger's accounts.
-    fn accounts(&mut self) -> Next {
+    fn accounts(&mut self) -> NextPage {
         let state = self.state;
-        for (place, row) in state.shards.accounts_from(AccountRef::of_number(self.question.from)) {
+        for (place, row) in state.shards.accounts_from(AccountRef::from_number(self.question.from)) {
             if self.steps == 0 {
                 return Ok(Some(place.number()));
             }
@@ -184,10 +191,10 @@ impl<'a> Page<'a> {
     }
 
     /// Sums the postings at or above the cut that the pages of accounts have included.
-    fn beyond(&mut self, pass: &BeyondPass, positions: Range<u64>) -> Next {
+    fn beyond(&mut self, pass: &BeyondPass, positions: Range<u64>) -> NextPage {
         let timestamps = self.question.cut..Timestamp(u64::MAX);
         let dates = Date(0)..=Date(u64::MAX);
-        self.read(&Window { positions, timestamps, dates, dated: Dated::Posted }, &|page, position, posted| {
+        self.read(&Window { positions, timestamps, dates, dated: DateBasis::Posted }, &|page, position, posted| {
             for (account, sums) in sides(posted) {
                 let place = page.place(account)?;
                 let earlier = &pass.readings[..pass.readings.partition_point(|(from, _)| *from <= place.number())];
@@ -200,7 +207,7 @@ impl<'a> Page<'a> {
     }
 
     /// Sums the postings below the cut that have the requested dates.
-    fn postings(&mut self, pass: &PostingsPass) -> Next {
+    fn postings(&mut self, pass: &PostingsPass) -> NextPage {
         let last = pass.until.filter(|_| !pass.with_later).map_or(u64::MAX, |until| until.0.saturating_sub(1));
         let window = Window {
             positions: self.question.from..self.state.history.posted().len(),
@@ -220,20 +227,24 @@ impl<'a> Page<'a> {
 
     /// Calls `each` for the ledger's postings in a window, with their positions and the sides that count. It considers
     /// all runs, because any position can have any date.
-    fn read(&mut self, window: &Window, each: &dyn Fn(&mut Self, u64, &Posted) -> Result<(), AccountId>) -> Next {
+    fn read(
+        &mut self,
+        window: &Window,
+        each: &dyn Fn(&mut Self, u64, &PostedTransfer) -> Result<(), AccountId>,
+    ) -> NextPage {
         let state = self.state;
         let Range { start: mut next, end } = window.positions.clone();
         let log = state.history.posted();
-        let row_owners = state.history.residents();
-        let mut scan = Scan::<PostedRow>::new(log.stored());
-        let by = planted!(Bug::RunsByPostingDate => Dated::Posted, else window.dated);
+        let row_owners = state.history.row_owners();
+        let mut scan = RowScanner::<PostedRow>::new(log.stored());
+        let by = planted!(Bug::RunsByPostingDate => DateBasis::Posted, else window.dated);
         while next < end && self.steps > 0 {
             let (run_end, _) = log.index().timestamps(next);
             if !log.index().may_have(next, &window.timestamps, (&window.dates, by)).1 {
                 next = run_end;
             }
             while next < run_end.min(end) && self.steps > 0 {
-                self.spend(DECODE);
+                self.spend(DECODE_STEPS);
                 match scan.once(next) {
                     Some(row) if row.posted.transfer.ledger != self.question.ledger => {}
                     Some(row)
@@ -257,12 +268,14 @@ impl<'a> Page<'a> {
     }
 }
 
-fn date(posted: &Posted, dated: Dated) -> Date {
-    if dated == Dated::Posted { posted.posted_at } else { posted.effective() }
+fn date(posted: &PostedTransfer, dated: DateBasis) -> Date {
+    if dated == DateBasis::Posted { posted.posted_at } else { posted.effective() }
 }
 
 /// The accounts of a posting's sides, and what it adds to each.
-fn sides(Posted { transfer, sides, .. }: &Posted) -> impl Iterator<Item = (AccountId, Turnover)> + use<> {
+fn sides(
+    PostedTransfer { transfer, sides, .. }: &PostedTransfer,
+) -> impl Iterator<Item = (AccountId, Turnover)> + use<> {
     let amount = transfer.amount.into();
     let none = Turnover::default();
     let debit = (*sides != Sides::Credit).then_some((transfer.debit, Turnover { debits: amount, ..none }));
@@ -271,7 +284,7 @@ fn sides(Posted { transfer, sides, .. }: &Posted) -> impl Iterator<Item = (Accou
 }
 
 /// The first accounts by name among the next chunks of names.
-fn sorted(state: &LedgerState, names: &Names, pass: &SortedPass, from: u64, steps: usize) -> ReportAnswer {
+fn sorted(state: &LedgerState, names: &AccountNameCache, pass: &SortedPass, from: u64, steps: usize) -> ReportAnswer {
     let limit = pass.limit.min(SORTED_LIMIT) as usize;
     let selector = &pass.selector;
     let after = pass.after.as_ref().map(AccountName::as_str);
@@ -290,10 +303,10 @@ fn sorted(state: &LedgerState, names: &Names, pass: &SortedPass, from: u64, step
             if !is_between || selector.pattern.as_ref().is_some_and(|pattern| !pattern.matches(name)) {
                 continue;
             }
-            spent += FIND;
-            let Lookup::Local(place) = state.shards.lookup(account) else { continue };
+            spent += FIND_STEPS;
+            let AccountLookup::Local(place) = state.shards.lookup(account) else { continue };
             if selector.code.is_none_or(|code| code == state.shards.row(place).code) {
-                spent += ANSWER;
+                spent += ANSWER_STEPS;
                 found.insert(name, place);
             }
             if found.len() > limit {

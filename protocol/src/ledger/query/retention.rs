@@ -1,23 +1,23 @@
 //! Finds the data in a state that may contain overwritten or deleted values of keys.
 
 use crate::ledger::shards::key_changes;
-use crate::ledger::state::View;
+use crate::ledger::state::LedgerView;
 use crate::time::Date;
 
 /// A quiet group logs at most one entry for erasure in this many microseconds.
-const GRAIN: u64 = 1_000_000;
+const ERASURE_INTERVAL_MICROS: u64 = 1_000_000;
 
 /// The date at which a key change or stored reply expires. An idle group must log an entry then, or it would keep
 /// deleted values forever.
-pub(crate) fn next_erasure(View { state }: View<'_>) -> Option<Date> {
+pub(crate) fn next_erasure(LedgerView { state }: LedgerView<'_>) -> Option<Date> {
     let period = state.capacity.retention()?;
     let oldest = key_changes::oldest(&state.shards).into_iter().chain(state.replies.oldest()).min()?;
-    (oldest + period).0.checked_next_multiple_of(GRAIN).map(Date)
+    (oldest + period).0.checked_next_multiple_of(ERASURE_INTERVAL_MICROS).map(Date)
 }
 
 /// A date before which no value in the state was overwritten or deleted, and the data that has it. `None` if there is
 /// no such data. Examines every transaction in progress.
-pub fn retained_since(View { state }: View<'_>) -> Option<(Date, &'static str)> {
+pub fn retained_since(LedgerView { state }: LedgerView<'_>) -> Option<(Date, &'static str)> {
     let held = state.commits.participations().map(|held| held.since.date);
     // A record has its operations until every participant has acknowledged the decision.
     let decided =

@@ -4,21 +4,21 @@
 //! answered with `Later`.
 
 use super::holds;
-use super::read::{QueryState, lookup};
+use super::read::{LedgerQueryResult, lookup};
 use crate::ids::{AccountId, TxnId};
-use crate::ledger::access::Access;
+use crate::ledger::access::AccessCheck;
 use crate::ledger::admission::locks::Lock;
-use crate::ledger::history::outcomes::Named;
+use crate::ledger::history::outcomes::OutcomeWithId;
 use crate::ledger::history::transitions;
-use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::state::{LedgerState, View};
-use crate::lsm::attribute_index::look;
+use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::state::{LedgerState, LedgerView};
+use crate::lsm::attribute_index::within_budget;
 use crate::model::{Grant, Operation, Outcome, RECORD_LIMIT, REPLIES_LIMIT, Record, RecordReply, Reply, Subject};
 use crate::wire::codec::Nothing;
 
 /// The bytes of a query's replies after which no further row is read. Any row fits the rest.
-const FULL: usize = REPLIES_LIMIT / 2;
-const _: () = assert!(2 * RECORD_LIMIT < FULL);
+const REPLY_BYTES_LIMIT: usize = REPLIES_LIMIT / 2;
+const _: () = assert!(2 * RECORD_LIMIT < REPLY_BYTES_LIMIT);
 
 /// Whether an in-doubt transaction may change the answer. Records of names never wait: this group decides them, so no
 /// client can know more.
@@ -26,27 +26,27 @@ fn is_in_doubt(state: &LedgerState, operation: &Operation) -> bool {
     let is_locked = |txn: &TxnId| state.admission.is_locked(&Lock::Pending(*txn));
     match operation {
         Operation::Label(account) => state.is_being_created(*account),
-        Operation::Hold(txn) => is_locked(txn),
-        Operation::Outcome(txn) => is_locked(txn) || state.commits.is_under_way(*txn),
+        Operation::ReadHold(txn) => is_locked(txn),
+        Operation::Outcome(txn) => is_locked(txn) || state.commits.is_in_progress(*txn),
         _ => false,
     }
 }
 
 /// Reads a row for a query whose replies have `bytes` so far. If it is `settled`, refuses what is in doubt.
 pub(super) fn read(
-    view: View<'_>,
+    view: LedgerView<'_>,
     operation: &Operation,
     (by, settled): (&Grant, bool),
     (row_budget, bytes): (&mut usize, usize),
-) -> Result<Reply, QueryState> {
+) -> Result<Reply, LedgerQueryResult> {
     let state = view.state;
     let account = operation.subjects()[0].and_then(Subject::account).unwrap_or(AccountId(0));
     let found = lookup(state, by, account);
-    if found == Lookup::Remote {
-        return Err(QueryState::Moved);
+    if found == AccountLookup::Remote {
+        return Err(LedgerQueryResult::Moved);
     }
     if settled && is_in_doubt(state, operation) {
-        return Err(QueryState::InDoubt);
+        return Err(LedgerQueryResult::InDoubt);
     }
     // A read that has begun is completed, whatever it costs.
     let mut left = usize::MAX;
@@ -55,26 +55,26 @@ pub(super) fn read(
             Some((record, author)) => record.shown_to(by, state.users.name(author).cloned()),
             None => RecordReply::Absent,
         }),
-        Operation::Hold(txn) => Reply::Hold(holds::current(state, txn, txn.first).map(Box::new)),
+        Operation::ReadHold(txn) => Reply::Hold(holds::current(state, txn, txn.first).map(Box::new)),
         Operation::Outcome(txn) => Reply::Recorded(
             super::recorded::one(view, txn, &mut left)
-                .filter(|record| Access::whole(state, by).sees(record))
+                .filter(|record| AccessCheck::single_group(state, by).sees(record))
                 .map(Box::new),
         ),
-        _ if found == Lookup::NotFound => Reply::Label(None),
+        _ if found == AccountLookup::NotFound => Reply::Label(None),
         _ => Reply::Label(account.needs_label().then(|| transitions::label(&state.history, account)).flatten()),
     };
-    let reply = if bytes < FULL { look(row_budget, read) } else { None };
+    let reply = if bytes < REPLY_BYTES_LIMIT { within_budget(row_budget, read) } else { None };
     *row_budget = row_budget.saturating_sub(usize::MAX - left);
     Ok(reply.unwrap_or(Reply::Later(Nothing {})))
 }
 
-impl View<'_> {
+impl LedgerView<'_> {
     /// The outcomes of all names whose homes are here, each with its record. For tests and checkers.
     pub fn names(self) -> Vec<(TxnId, Outcome, Option<Record>)> {
         let history = &self.state.history;
-        let counts = |(position, (txn, row)): &(u64, Named)| {
-            let is_here = history.residents().shard_of(txn.first, row.origin(*position)).is_some();
+        let counts = |(position, (txn, row)): &(u64, OutcomeWithId)| {
+            let is_here = history.row_owners().shard_of(txn.first, row.origin(*position)).is_some();
             txn.first.is_name_home() && !row.is_pinned && is_here
         };
         let rows = history.outcomes().rows(0..u64::MAX).filter(counts);

@@ -11,22 +11,25 @@
 //! **An account that does not store its balances** has its postings instead. Its balance at a date is the present one,
 //! less the postings of that date or later.
 
-use super::cursor::{AccountRows, ForeignCursor, Owner, Page, Place, content, cursor, fingerprint, wanted};
+use super::cursor::{
+    AccountCursor, AccountRows, ForeignCursor, ListedAccount, PageWithUsers, decode_cursor, encode_cursor, fingerprint,
+    index_query,
+};
 use crate::ids::{AccountId, TransferId};
 use crate::ledger::history::attribute::Attribute;
-use crate::ledger::history::balances::{AccountTotals, BalanceChange, BalanceRow, Cause};
+use crate::ledger::history::balances::{AccountTotals, BalanceCause, BalanceChange, BalanceRow};
 use crate::ledger::history::posted::{PostedRow, with_sides};
-use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::shards::accounts::AccountLookup;
 use crate::ledger::state::LedgerState;
-use crate::lsm::attribute_index::Wanted;
-use crate::model::{BalancesAt, Entry, Flags, List, ListOf, ListedRows, Posted};
+use crate::lsm::attribute_index::RowQuery;
+use crate::model::{BalancesAt, Flags, List, ListOf, ListedRows, PostedTransfer, StatementEntry};
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wire::codec::{wire_struct, wire_tags};
 
 /// What a statement does next.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Step {
+enum StatementPhase {
     /// Searches for the first row of the date or later.
     FindFirst,
     /// Adds the rows after it with earlier dates.
@@ -38,19 +41,19 @@ enum Step {
     /// Without stored balances: subtracts the rows of the date or later, the newest first.
     TakeLater,
 }
-wire_tags!(Step { 1 => FindFirst, 2 => AddLate, 3 => FindLast, 4 => List, 5 => TakeLater });
+wire_tags!(StatementPhase { 1 => FindFirst, 2 => AddLate, 3 => FindLast, 4 => List, 5 => TakeLater });
 
 /// The cursor of a statement.
 #[derive(Clone, Copy)]
-struct Progress {
-    step: Step,
-    place: Place,
+struct StatementCursor {
+    step: StatementPhase,
+    place: AccountCursor,
     /// The sum so far. While listing, the totals between the last row and the next.
     totals: AccountTotals,
     /// The position of the newest row of the log when the statement began.
     newest: u64,
 }
-wire_struct!(Progress { step, place, totals, newest });
+wire_struct!(StatementCursor { step, place, totals, newest });
 
 /// A row of `account` without totals.
 fn blank(account: AccountId, transfer: TransferId, at: Date) -> BalancesAt {
@@ -59,30 +62,43 @@ fn blank(account: AccountId, transfer: TransferId, at: Date) -> BalancesAt {
 
 /// What a posting does to one of its accounts, as a row without totals.
 fn change_by(row: &PostedRow, account: AccountId) -> Option<BalanceRow> {
-    let Posted { transfer, posted_at, transaction, .. } = with_sides(row.posted, |other| other == account)?;
+    let PostedTransfer { transfer, posted_at, transaction, .. } = with_sides(row.posted, |other| other == account)?;
     let is_debit = transfer.debit == account;
     let change = BalanceChange { is_debit, reserved: 0, released: 0, posted: transfer.amount };
     let after = blank(account, transfer.id, posted_at);
-    let cause = Cause::of(&transfer, is_debit, transaction);
-    Some(BalanceRow { after, change, cause, stay: row.stay, lead: row.lead })
+    let cause = BalanceCause::of(&transfer, is_debit, transaction);
+    Some(BalanceRow { after, change, cause, period: row.period, lead: row.lead })
 }
 
-fn entry(BalanceRow { after, change, cause, .. }: &BalanceRow) -> Entry {
+fn entry(BalanceRow { after, change, cause, .. }: &BalanceRow) -> StatementEntry {
     let BalancesAt { at, transfer, debits_posted, credits_posted, .. } = *after;
-    let Cause { other, code, transaction, effective_at } = *cause;
+    let BalanceCause { other, code, transaction, effective_at } = *cause;
     let BalanceChange { is_debit, posted: amount, .. } = *change;
-    Entry { at, effective_at, transfer, transaction, other, is_debit, amount, code, debits_posted, credits_posted }
+    StatementEntry {
+        at,
+        effective_at,
+        transfer,
+        transaction,
+        other,
+        is_debit,
+        amount,
+        code,
+        debits_posted,
+        credits_posted,
+    }
 }
 
 /// A page of an account's balances or entries, or its balance at a date.
 pub(super) fn page(
     state: &LedgerState,
     list: &List,
-    owner: Owner,
+    owner: ListedAccount,
     row_budget: &mut usize,
-) -> Result<Page, ForeignCursor> {
-    let Owner { account, term: generation, stay: period } = owner;
-    let Lookup::Local(place) = state.shards.lookup(account) else { return Ok((list.of.no_rows(), None, Vec::new())) };
+) -> Result<PageWithUsers, ForeignCursor> {
+    let ListedAccount { account, generation, period } = owner;
+    let AccountLookup::Local(place) = state.shards.lookup(account) else {
+        return Ok((list.of.no_rows(), None, Vec::new()));
+    };
 
     // Read the stored balances if the account has them, and otherwise derive rows from its postings.
     let live = state.shards.row(place);
@@ -98,29 +114,43 @@ pub(super) fn page(
     } else {
         (posted.index(), period.since.posted..posted.len(), &derived)
     };
-    let rows = AccountRows { index, all, row, of, term: generation, fingerprint };
+    let rows = AccountRows { index, all, row, of, generation, fingerprint };
 
     // Without a period, the stored balances can be listed as they are.
     if matches!(list.of, ListOf::Balances(_)) && list.since.is_none() && list.until.is_none() {
-        let (rows, next) = rows.page(list, content(list)?, |_| true, row_budget);
+        let (rows, next) = rows.page(list, decode_cursor(list)?, |_| true, row_budget);
         let rows = rows.iter().map(|row| row.after).collect();
-        return Ok((ListedRows::Balances(rows), next.as_ref().map(cursor), Vec::new()));
+        return Ok((ListedRows::Balances(rows), next.as_ref().map(encode_cursor), Vec::new()));
     }
 
     let newest = rows.all.end.saturating_sub(1);
     let (step, position, totals) = if is_stored {
-        (Step::FindFirst, rows.all.start, AccountTotals::default())
+        (StatementPhase::FindFirst, rows.all.start, AccountTotals::default())
     } else {
-        (Step::TakeLater, newest, AccountTotals::posted(live.balances.debits_posted, live.balances.credits_posted))
+        (
+            StatementPhase::TakeLater,
+            newest,
+            AccountTotals::posted(live.balances.debits_posted, live.balances.credits_posted),
+        )
     };
-    let start =
-        Progress { step, place: Place { term: generation, position, is_seeking: false, last: 0 }, totals, newest };
+    let start = StatementCursor {
+        step,
+        place: AccountCursor { generation, position, is_seeking: false, last: 0 },
+        totals,
+        newest,
+    };
     // Before the first row was returned, a move makes the statement begin again.
-    let from = content::<Progress>(list)?.filter(|from| from.place.term == generation || from.place.last != 0);
+    let from = decode_cursor::<StatementCursor>(list)?
+        .filter(|from| from.place.generation == generation || from.place.last != 0);
     let (rows, next) = match list.of {
         ListOf::BalanceAt(_) => {
             let at = blank(account, TransferId(0), list.until.unwrap_or(state.clock.date));
-            match open(&rows, &List { newest: true, from: None, ..*list }, from.unwrap_or(start), row_budget) {
+            match starting_balance(
+                &rows,
+                &List { newest: true, from: None, ..*list },
+                from.unwrap_or(start),
+                row_budget,
+            ) {
                 Ok(found) => {
                     (ListedRows::Balances(vec![found.map_or(at, |progress| progress.totals.in_row(at))]), None)
                 }
@@ -129,17 +159,17 @@ pub(super) fn page(
         }
         _ => listed(&rows, list, from.unwrap_or(start), row_budget),
     };
-    Ok((rows, next.as_ref().map(cursor), Vec::new()))
+    Ok((rows, next.as_ref().map(encode_cursor), Vec::new()))
 }
 
 /// The next rows of the period, each with the totals after it, and where to continue.
 fn listed(
     rows: &AccountRows<'_, BalanceRow>,
     list: &List,
-    from: Progress,
+    from: StatementCursor,
     row_budget: &mut usize,
-) -> (ListedRows, Option<Progress>) {
-    let mut progress = match open(rows, list, from, row_budget) {
+) -> (ListedRows, Option<StatementCursor>) {
+    let mut progress = match starting_balance(rows, list, from, row_budget) {
         Ok(Some(progress)) => progress,
         ended => return (list.of.no_rows(), ended.err()),
     };
@@ -157,18 +187,18 @@ fn listed(
     } else {
         ListedRows::Balances(found.iter().map(|row| row.after).collect())
     };
-    (shown, next.map(|place| Progress { place, ..progress }))
+    (shown, next.map(|place| StatementCursor { place, ..progress }))
 }
 
 /// Computes the balance at the date where the list begins; `None` if there is no row on the listed side of that date.
 /// The error is where to continue after the budget has ended.
-fn open(
+fn starting_balance(
     rows: &AccountRows<'_, BalanceRow>,
     list: &List,
-    mut progress: Progress,
+    mut progress: StatementCursor,
     row_budget: &mut usize,
-) -> Result<Option<Progress>, Progress> {
-    while progress.step != Step::List {
+) -> Result<Option<StatementCursor>, StatementCursor> {
+    while progress.step != StatementPhase::List {
         let Some(next) = search(rows, list, progress, row_budget) else { return Ok(None) };
         if next.step == progress.step {
             return Err(next);
@@ -178,46 +208,55 @@ fn open(
     Ok(Some(progress))
 }
 
-/// Continues a step of [`open`]. Stays at it if the budget ends.
-fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, row_budget: &mut usize) -> Option<Progress> {
+/// Continues a step of [`starting_balance`]. Stays at it if the budget ends.
+fn search(
+    rows: &AccountRows<'_, BalanceRow>,
+    list: &List,
+    from: StatementCursor,
+    row_budget: &mut usize,
+) -> Option<StatementCursor> {
     let all = rows.all.clone();
     let position = from.place.position;
     let date = if list.newest { list.until.unwrap_or(Date(u64::MAX)) } else { list.since.unwrap_or_default() };
     let (since, until, newest) = match from.step {
-        Step::FindFirst => (Some(date), None, false),
-        Step::AddLate => (None, Some(date), false),
-        Step::TakeLater => (Some(date), None, true),
-        Step::FindLast | Step::List => (None, None, true),
+        StatementPhase::FindFirst => (Some(date), None, false),
+        StatementPhase::AddLate => (None, Some(date), false),
+        StatementPhase::TakeLater => (Some(date), None, true),
+        StatementPhase::FindLast | StatementPhase::List => (None, None, true),
     };
     let among = List { since, until, newest, from: None, ..*list };
-    let mut search = Wanted { limit: usize::MAX, ..wanted(&among, rows.of, all.clone(), Some(position)) };
+    let mut search = RowQuery { limit: usize::MAX, ..index_query(&among, rows.of, all.clone(), Some(position)) };
     // No row is after a period without an end, not even one with the greatest effective date.
     if since.is_some() && list.newest && list.until.is_none() {
         search.positions = 0..0;
     }
 
-    let at = |step, position, totals| Some(Progress { step, place: Place { position, ..from.place }, totals, ..from });
-    if let Step::AddLate | Step::TakeLater = from.step {
+    let at = |step, position, totals| {
+        Some(StatementCursor { step, place: AccountCursor { position, ..from.place }, totals, ..from })
+    };
+    if let StatementPhase::AddLate | StatementPhase::TakeLater = from.step {
         let found = rows.index.find(search, row_budget, |position| rows.at(position));
         let totals = found.rows.iter().fold(from.totals, |totals, found| match from.step {
-            Step::AddLate => planted!(Bug::LateEntriesLeftOut => totals, else totals.with(&found.row.change)),
+            StatementPhase::AddLate => planted!(Bug::LateEntriesLeftOut => totals, else totals.with(&found.row.change)),
             _ => totals.without(&found.row.change),
         });
         // Newer rows are not in the sum, so a list of the newest rows must not see them.
-        let newest = if from.step == Step::AddLate { all.end.saturating_sub(1) } else { from.newest };
+        let newest = if from.step == StatementPhase::AddLate { all.end.saturating_sub(1) } else { from.newest };
         return match found.next {
             Some(next) => at(from.step, next, totals),
-            None => at(Step::List, if list.newest { newest } else { all.start }, totals),
+            None => at(StatementPhase::List, if list.newest { newest } else { all.start }, totals),
         };
     }
 
     match (rows.index.first(search, row_budget, |position| rows.at(position)), from.step) {
         (Err(next), step) => at(step, next, from.totals),
-        (Ok(Some(first)), Step::FindFirst) => {
-            at(Step::AddLate, first.position, AccountTotals::of(&first.row.after).without(&first.row.change))
+        (Ok(Some(first)), StatementPhase::FindFirst) => {
+            at(StatementPhase::AddLate, first.position, AccountTotals::of(&first.row.after).without(&first.row.change))
         }
-        (Ok(None), Step::FindFirst) if list.newest => at(Step::FindLast, all.end.checked_sub(1)?, from.totals),
-        (Ok(Some(last)), _) => at(Step::List, last.position, AccountTotals::of(&last.row.after)),
+        (Ok(None), StatementPhase::FindFirst) if list.newest => {
+            at(StatementPhase::FindLast, all.end.checked_sub(1)?, from.totals)
+        }
+        (Ok(Some(last)), _) => at(StatementPhase::List, last.position, AccountTotals::of(&last.row.after)),
         (Ok(None), _) => None,
     }
 }

@@ -10,13 +10,13 @@ use std::fmt;
 
 use crate::ids::{AccountId, Epoch};
 use crate::ledger::Ledger;
-use crate::ledger::shards::accounts::{Lookup, Residence};
+use crate::ledger::shards::accounts::{AccountLookup, Residence};
 use crate::ledger::shards::frozen::AccountsSnapshot;
 use crate::ledger::state::LedgerState;
-use crate::message::client::Why;
-use crate::message::cut::{CodeTotals, SumsQuestion, TrialBalance};
+use crate::message::client::RefusalReason;
+use crate::message::cut::{CodeTotals, TrialBalance, TrialBalanceRequest};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Cursor, Sides, Total, Transition};
+use crate::model::{ListCursor, Sides, Total, Transition};
 use crate::time::Timestamp;
 use crate::wire::codec::from_slice;
 
@@ -32,7 +32,7 @@ struct Sum {
 
 /// Sums that are being computed.
 #[derive(Clone)]
-pub(crate) struct Summing {
+pub(crate) struct TrialBalanceScan {
     ledger: u32,
     cut: Timestamp,
     epoch: Epoch,
@@ -49,26 +49,31 @@ pub(crate) struct Summing {
 /// # Errors
 /// If the bookmark is not one, the group has got or lost data since, or more than `rows` would have to be read. A
 /// client can make up a bookmark, so only this limit bounds the work.
-pub(crate) fn since_bookmark(ledger: &Ledger, bookmark: &Cursor, rows: u64) -> Result<HistoryCursor, Why> {
-    let (epoch, from): (Epoch, HistoryCursor) = from_slice(bookmark.as_bytes()).map_err(|_| Why::Malformed)?;
+pub(crate) fn since_bookmark(
+    ledger: &Ledger,
+    bookmark: &ListCursor,
+    rows: u64,
+) -> Result<HistoryCursor, RefusalReason> {
+    let (epoch, from): (Epoch, HistoryCursor) =
+        from_slice(bookmark.as_bytes()).map_err(|_| RefusalReason::Malformed)?;
     let behind = HistoryCursor { balances: u64::MAX, ..from }.rows_until(ledger.timeline().end());
-    if epoch == ledger.view().map().epoch && behind <= rows { Ok(from) } else { Err(Why::Moved) }
+    if epoch == ledger.view().map().epoch && behind <= rows { Ok(from) } else { Err(RefusalReason::Moved) }
 }
 
-impl Summing {
+impl TrialBalanceScan {
     /// Freezes the accounts. The group's watermark must have reached the cut.
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub(crate) fn begin(ledger: &mut Ledger, question: &SumsQuestion, from: HistoryCursor) -> Summing {
-        let state = ledger.whole();
+    pub(crate) fn begin(ledger: &mut Ledger, question: &TrialBalanceRequest, from: HistoryCursor) -> TrialBalanceScan {
+        let state = ledger.between_entries();
         let epoch = state.shards.map().epoch;
         let end = state.history.end();
         let accounts = state.shards.accounts_snapshot();
         let ledger = question.ledger;
         let cut = question.cut;
         let codes = BTreeMap::new();
-        Summing { ledger, cut, epoch, next: from.earliest(end), end, accounts, codes }
+        TrialBalanceScan { ledger, cut, epoch, next: from.earliest(end), end, accounts, codes }
     }
 
     /// Does about as much as reading `rows` rows of the history. Returns the result once it is complete. May be called
@@ -76,13 +81,13 @@ impl Summing {
     ///
     /// # Errors
     /// If something moves before the history is read, because other rows count then.
-    pub(crate) fn go_on(&mut self, state: &LedgerState, rows: usize) -> Result<Option<TrialBalance>, Why> {
+    pub(crate) fn step(&mut self, state: &LedgerState, rows: usize) -> Result<Option<TrialBalance>, RefusalReason> {
         if self.next.posted < self.end.posted || self.next.transitions < self.end.transitions {
             if state.shards.map().epoch != self.epoch {
-                return Err(Why::Moved);
+                return Err(RefusalReason::Moved);
             }
-            self.take_back_postings(state, rows as u64);
-            self.take_back_creations(state, rows as u64);
+            self.subtract_postings(state, rows as u64);
+            self.subtract_creations(state, rows as u64);
             return Ok(None);
         }
 
@@ -104,17 +109,17 @@ impl Summing {
 
     /// The sum that an account of this group belongs to, if any.
     fn sum_of(&mut self, state: &LedgerState, account: AccountId) -> Option<&mut Sum> {
-        let Lookup::Local(place) = state.shards.lookup(account) else { return None };
+        let AccountLookup::Local(place) = state.shards.lookup(account) else { return None };
         let row = state.shards.row(place);
         (row.ledger == self.ledger && !account.is_definition()).then(|| self.codes.entry(row.code).or_default())
     }
 
-    fn take_back_postings(&mut self, state: &LedgerState, rows: u64) {
+    fn subtract_postings(&mut self, state: &LedgerState, rows: u64) {
         let positions = self.next.posted..self.end.posted.min(self.next.posted + rows);
         self.next.posted = positions.end;
         for (position, row) in state.history.posted().rows(positions) {
             let is_beyond = row.posted.transfer.ledger == self.ledger && row.moment().timestamp >= self.cut;
-            let Some(posted) = is_beyond.then(|| row.counted(position, state.history.residents())).flatten() else {
+            let Some(posted) = is_beyond.then(|| row.counted(position, state.history.row_owners())).flatten() else {
                 continue;
             };
             if let Some(sum) = self.sum_of(state, posted.transfer.debit).filter(|_| posted.sides != Sides::Credit) {
@@ -126,12 +131,12 @@ impl Summing {
         }
     }
 
-    fn take_back_creations(&mut self, state: &LedgerState, rows: u64) {
+    fn subtract_creations(&mut self, state: &LedgerState, rows: u64) {
         let positions = self.next.transitions..self.end.transitions.min(self.next.transitions + rows);
         self.next.transitions = positions.end;
         for (position, row) in state.history.transitions().rows(positions) {
             if row.stamp.timestamp >= self.cut
-                && let Some(Transition::Created((new, _))) = row.counted(position, state.history.residents())
+                && let Some(Transition::Created((new, _))) = row.counted(position, state.history.row_owners())
                 && let Some(sum) = self.sum_of(state, new.id)
             {
                 sum.accounts -= 1;
@@ -153,7 +158,7 @@ impl Summing {
     }
 }
 
-impl fmt::Debug for Summing {
+impl fmt::Debug for TrialBalanceScan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Summing").field("ledger", &self.ledger).field("cut", &self.cut).finish_non_exhaustive()
     }

@@ -3,19 +3,19 @@
 
 use std::ops::Range;
 
-use super::changes::{self, Budget, Reading};
-use super::cursor::cursor;
+use super::changes::{self, ChangeScan, ScanBudget};
+use super::cursor::encode_cursor;
 use crate::ids::{GroupId, ShardId};
 use crate::ledger::Ledger;
-use crate::ledger::access::Access;
+use crate::ledger::access::AccessCheck;
 use crate::ledger::commit::Participation;
-use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::shards::accounts::AccountLookup;
 use crate::ledger::shards::key_changes::{self, ChangeQueue};
 use crate::ledger::state::LedgerState;
-use crate::message::client::Why;
-use crate::message::cut::{CompleteQuestion, GroupNow, Unfenced};
+use crate::message::client::RefusalReason;
+use crate::message::cut::{CompletenessRequest, FenceRefusal, GroupPosition};
 use crate::message::moves::{DeparturePhase, HistoryCursor};
-use crate::model::{Change, Fence, Grant, KeyParts, Subject, UserName, UserRole};
+use crate::model::{Change, Grant, KeyParts, PeriodFence, Subject, UserName, UserRole};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
@@ -41,7 +41,7 @@ impl<'a> Timeline<'a> {
 
     /// The date and timestamp that the next change within the group would get.
     pub fn next(self) -> Moment {
-        self.state.clock.next()
+        self.state.clock.peek()
     }
 
     /// The watermark: the shards and accounts that are here will never get another row with a lower timestamp or an
@@ -50,7 +50,7 @@ impl<'a> Timeline<'a> {
     /// A future row comes either from a new operation, which takes at least the next moment, or from the decision on an
     /// open vote, which is not below that vote. Both bounds follow from applied entries, so the watermark is true on
     /// any replica, however stale. It is only valid between two entries.
-    pub fn mark(self) -> Moment {
+    pub fn watermark(self) -> Moment {
         self.state.commits.earliest_vote().into_iter().fold(self.next(), Moment::earliest)
     }
 
@@ -72,11 +72,11 @@ impl<'a> Timeline<'a> {
     }
 
     /// The group's latest timestamp, its shards, and a bookmark at the end of its history.
-    pub fn now(self) -> GroupNow {
+    pub fn now(self) -> GroupPosition {
         let map = self.state.shards.map();
         let shards = self.shards();
-        let last = planted!(Bug::NowFromMarks => Timestamp(self.mark().timestamp.0 - 1), else self.last());
-        GroupNow { last, shards, bookmark: cursor(&(map.epoch, self.end())) }
+        let last = planted!(Bug::NowFromMarks => Timestamp(self.watermark().timestamp.0 - 1), else self.last());
+        GroupPosition { last, shards, bookmark: encode_cursor(&(map.epoch, self.end())) }
     }
 
     /// Whether an account will never get another row that is dated before `until`. Unlike the watermark, this ignores
@@ -86,17 +86,17 @@ impl<'a> Timeline<'a> {
     /// If the account belongs to another group, or the user may not read it.
     pub(crate) fn is_complete(
         self,
-        CompleteQuestion { account, until }: CompleteQuestion,
+        CompletenessRequest { account, until }: CompletenessRequest,
         by: &Grant,
-    ) -> Result<bool, Why> {
+    ) -> Result<bool, RefusalReason> {
         let state = self.state;
         let found = super::read::lookup(self.state, by, account);
-        if found == Lookup::Remote {
-            return Err(Why::Moved);
+        if found == AccountLookup::Remote {
+            return Err(RefusalReason::Moved);
         }
-        Access::whole(state, by).subject(UserRole::Reader, Subject::Account(account))?;
+        AccessCheck::single_group(state, by).subject(UserRole::Reader, Subject::Account(account))?;
         let is_in_doubt = match found {
-            Lookup::Local(place) => {
+            AccountLookup::Local(place) => {
                 let touches =
                     |held: &Participation| held.needs.effects.as_slice().iter().any(|effect| effect.place == place);
                 state.commits.is_any_held(Some(until), Date(u64::MAX), touches)
@@ -121,10 +121,10 @@ impl<'a> Timeline<'a> {
     ///
     /// # Errors
     /// If the group cannot take the fence.
-    pub fn is_fenced(self, fence: Fence) -> Result<bool, Unfenced> {
+    pub fn is_fenced(self, fence: PeriodFence) -> Result<bool, FenceRefusal> {
         let LedgerState { clock, admission, moves, .. } = self.state;
-        if !admission.fences.has_room_for(&[fence]) {
-            return Err(Unfenced::Full);
+        if !admission.fences.has_capacity_for(&[fence]) {
+            return Err(FenceRefusal::Full);
         }
         let is_sealed = moves.undecided().any(|departure| matches!(departure.phase, DeparturePhase::Frozen(_)));
         Ok(fence.before == Date(0) || (fence.before <= self.fence(fence.ledger).min(clock.date) && !is_sealed))
@@ -133,9 +133,9 @@ impl<'a> Timeline<'a> {
     /// The rows of the history from a position on that count for this group, log by log. For checkers.
     pub fn changes(self, from: HistoryCursor) -> Vec<Change> {
         let mut reading =
-            Reading { wanted: Timestamp(0)..Timestamp(u64::MAX), bookmark: from, next: from, end: self.end() };
+            ChangeScan { wanted: Timestamp(0)..Timestamp(u64::MAX), bookmark: from, next: from, end: self.end() };
         let mut changes = Vec::new();
-        while !reading.go_on(self.state, &mut Budget::of(usize::MAX), &mut changes) {}
+        while !reading.step(self.state, &mut ScanBudget::of(usize::MAX), &mut changes) {}
         changes
     }
 
@@ -168,6 +168,6 @@ impl<'a> KeyQueue<'a> {
 
     /// The changes from a number on; none if that one is dropped.
     pub fn changes(self, from: u64) -> impl Iterator<Item = Change> {
-        (from..).map_while(move |number| Some(changes::of_key(self.state, self.queue.get(number)?)))
+        (from..).map_while(move |number| Some(changes::change_of_key(self.state, self.queue.get(number)?)))
     }
 }

@@ -11,12 +11,12 @@ use crate::ids::{ShardId, Slot};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::{self, AccountRow};
+use crate::ledger::shards::controls;
 use crate::ledger::shards::frozen::AccountsSnapshot;
-use crate::ledger::shards::pending::Held;
-use crate::ledger::shards::terms;
-use crate::ledger::state::{LedgerState, View};
+use crate::ledger::shards::pending::HeldTotals;
+use crate::ledger::state::{LedgerState, LedgerView};
 use crate::message::operator::{LedgerTotals, Totals};
-use crate::model::Terms;
+use crate::model::AccountControls;
 use crate::placement::map::ShardMap;
 use crate::time::Span;
 
@@ -42,11 +42,11 @@ struct RunningTotals {
 
 impl RunningTotals {
     /// The totals of everything but the accounts.
-    fn new(view: View<'_>) -> RunningTotals {
+    fn new(view: LedgerView<'_>) -> RunningTotals {
         let mut sum = DigestSum::default();
         view.digest_all_but_accounts(&mut sum);
         let mut held: BTreeMap<u32, (u128, u128)> = BTreeMap::new();
-        for (ledger, Held { debits, credits, .. }) in
+        for (ledger, HeldTotals { debits, credits, .. }) in
             view.state.shards.own().pending().flat_map(|pending| pending.held())
         {
             let sums = held.entry(*ledger).or_default();
@@ -76,8 +76,8 @@ impl RunningTotals {
         }
     }
 
-    fn add(&mut self, shard: ShardId, position: u32, row: &AccountRow, controls: Terms) {
-        if row.id == ShardMap::reserved(shard) && row.has_moved() {
+    fn add(&mut self, shard: ShardId, position: u32, row: &AccountRow, controls: AccountControls) {
+        if row.id == ShardMap::reserved(shard) && row.has_activity() {
             self.totals.reserved_moved += 1;
         }
         let totals = self.ledgers.entry(row.ledger).or_default();
@@ -85,7 +85,7 @@ impl RunningTotals {
         totals.credits = totals.credits.wrapping_add(row.balances.credits_posted);
         totals.debits_pending = totals.debits_pending.wrapping_add(row.balances.debits_pending);
         totals.credits_pending = totals.credits_pending.wrapping_add(row.balances.credits_pending);
-        accounts::digest(shard, position, &(row.account(controls), row.standing()), &mut self.sum);
+        accounts::digest(shard, position, &(row.account(controls), row.status()), &mut self.sum);
     }
 
     /// Checks and returns the totals after the last account.
@@ -116,7 +116,7 @@ impl TotalsScan {
     ///
     /// # Errors
     /// Returns the remaining scan as long as it is not complete.
-    pub fn go_on(mut self, accounts: usize) -> Result<Totals, Box<TotalsScan>> {
+    pub fn step(mut self, accounts: usize) -> Result<Totals, Box<TotalsScan>> {
         let mut looked_at = 0;
         while looked_at < accounts {
             let Some((shard, first, rows, controls)) = self.accounts.pop() else { return Ok(self.running.end()) };
@@ -135,7 +135,7 @@ impl fmt::Debug for TotalsScan {
     }
 }
 
-impl View<'_> {
+impl LedgerView<'_> {
     /// Whether all replicas compare their states at this position. With more accounts a comparison takes longer, so
     /// there are fewer of these positions, and the cost stays negligible.
     pub fn is_compared(self) -> bool {
@@ -153,7 +153,7 @@ impl View<'_> {
     pub fn totals(self) -> Totals {
         let mut running = RunningTotals::new(self);
         for (place, row) in self.state.shards.accounts_from(AccountRef::default()) {
-            running.add(place.shard, place.position, row, terms::of(&self.state.shards, place, row));
+            running.add(place.shard, place.position, row, controls::of(&self.state.shards, place, row));
         }
         running.end()
     }
@@ -161,7 +161,7 @@ impl View<'_> {
 
 impl LedgerState {
     /// Starts computing the totals of the current state.
-    pub(crate) fn scan(&mut self) -> Box<TotalsScan> {
+    pub(crate) fn scan_totals(&mut self) -> Box<TotalsScan> {
         Box::new(TotalsScan { running: RunningTotals::new(self.view()), accounts: self.shards.accounts_snapshot() })
     }
 

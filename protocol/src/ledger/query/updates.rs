@@ -1,33 +1,39 @@
 //! Lists the updates of an account.
 
-use super::cursor::{AccountRows, ForeignCursor, Owner, Page, content, cursor, fingerprint};
+use super::cursor::{
+    AccountRows, ForeignCursor, ListedAccount, PageWithUsers, decode_cursor, encode_cursor, fingerprint,
+};
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::transitions::TransitionRow;
 use crate::ledger::state::LedgerState;
-use crate::model::{Grant, List, ListedRows, Transition, UpdatedAt};
+use crate::model::{Grant, List, ListedRows, Transition, UpdateRecord};
 
 /// A page of an account's updates, in the order in which they were made.
 pub(super) fn page(
     state: &LedgerState,
-    (list, owner): (&List, Owner),
+    (list, owner): (&List, ListedAccount),
     by: &Grant,
     row_budget: &mut usize,
-) -> Result<Page, ForeignCursor> {
+) -> Result<PageWithUsers, ForeignCursor> {
     let log = state.history.transitions();
-    let row_owners = state.history.residents();
+    let row_owners = state.history.row_owners();
     let all = AccountRows {
         index: log.index(),
-        all: owner.stay.since.transitions..log.len(),
+        all: owner.period.since.transitions..log.len(),
         row: &|position| log.at(position).filter(|row: &TransitionRow| row.counted(position, row_owners).is_some()),
         of: Attribute::Updates(owner.account),
-        term: owner.term,
+        generation: owner.generation,
         fingerprint: |row: &TransitionRow| fingerprint(&row.stamp.txn),
     };
-    let (rows, next) = all.page(list, content(list)?, |_| true, row_budget);
+    let (rows, next) = all.page(list, decode_cursor(list)?, |_| true, row_budget);
     let shown = |TransitionRow { transition, stamp, .. }: TransitionRow| {
         let Transition::Updated(updated) = transition else { return None };
         let by = state.users.name(stamp.by).filter(|_| updated.shows_author_to(by)).cloned();
-        Some(UpdatedAt { updated, at: stamp.date, transaction: stamp.txn, by })
+        Some(UpdateRecord { updated, at: stamp.date, transaction: stamp.txn, by })
     };
-    Ok((ListedRows::Updates(rows.into_iter().filter_map(shown).collect()), next.as_ref().map(cursor), Vec::new()))
+    Ok((
+        ListedRows::Updates(rows.into_iter().filter_map(shown).collect()),
+        next.as_ref().map(encode_cursor),
+        Vec::new(),
+    ))
 }

@@ -5,12 +5,12 @@ use std::hint::black_box;
 use smallvec::SmallVec;
 
 use super::{AccountRef, Shard, Shards};
-use crate::collections::tally::Tally;
+use crate::collections::usage::UsageByUser;
 use crate::ids::{AccountId, ShardId, Slot};
 use crate::ledger::Genesis;
 use crate::ledger::digest::DigestSum;
-use crate::ledger::section::Fault;
-use crate::model::{Account, Flags, OPENING, Terms};
+use crate::ledger::section::InvalidRow;
+use crate::model::{Account, AccountControls, Flags, OPENING};
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
@@ -18,7 +18,7 @@ use crate::wire::codec::{wire_struct, wire_tags};
 
 /// The result of looking up an account id.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Lookup {
+pub(crate) enum AccountLookup {
     /// The account exists in this group.
     Local(AccountRef),
     /// The id belongs to this group, but there is no such account.
@@ -29,10 +29,10 @@ pub(crate) enum Lookup {
     Unowned,
 }
 
-impl Lookup {
+impl AccountLookup {
     /// Whether the id belongs to this group.
     pub(crate) fn is_own(self) -> bool {
-        matches!(self, Lookup::Local(_) | Lookup::NotFound)
+        matches!(self, AccountLookup::Local(_) | AccountLookup::NotFound)
     }
 }
 
@@ -60,7 +60,7 @@ impl SideChange {
     }
 
     /// The sum of both; `None` if it does not fit.
-    pub(crate) fn and(self, other: SideChange) -> Option<SideChange> {
+    pub(crate) fn checked_add(self, other: SideChange) -> Option<SideChange> {
         Some(SideChange {
             grows: self.grows.checked_add(other.grows)?,
             posts: self.posts.checked_add(other.posts)?,
@@ -84,14 +84,14 @@ pub(crate) enum Residence {
     /// The account is in its birth shard.
     Native,
     /// It has moved here from another shard.
-    Guest,
+    MovedIn,
     /// It has left. The row has no balances, and keeps its position in case the account returns.
     Departed,
 }
 
 /// The status that snapshots and copies store with each account.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Standing {
+pub(crate) enum AccountRowStatus {
     /// No transfer was posted to the account.
     Unused,
     /// Some transfer was.
@@ -99,7 +99,7 @@ pub(crate) enum Standing {
     /// The account has left.
     Departed,
 }
-wire_tags!(Standing { 1 => Unused, 2 => Posted, 3 => Departed });
+wire_tags!(AccountRowStatus { 1 => Unused, 2 => Posted, 3 => Departed });
 
 /// The user data of an account, without the padding that would push its row beyond 128 bytes.
 #[derive(Clone, Copy)]
@@ -148,7 +148,7 @@ impl AccountRow {
             flags,
             busy: false,
             has_posted: false,
-            is_updated: account.terms != Terms::default() || account.overdraft() > 0,
+            is_updated: account.controls != AccountControls::default() || account.overdraft() > 0,
             residence: Residence::Native,
             version,
         }
@@ -158,15 +158,15 @@ impl AccountRow {
     pub(super) fn stored(
         map: &ShardMap,
         shard: ShardId,
-        (account, status): (Account, Standing),
+        (account, status): (Account, AccountRowStatus),
         version: Slot,
     ) -> AccountRow {
         let residence = match status {
-            Standing::Departed => Residence::Departed,
+            AccountRowStatus::Departed => Residence::Departed,
             _ if map.shard_of(account.id) == Some(shard) => Residence::Native,
-            _ => Residence::Guest,
+            _ => Residence::MovedIn,
         };
-        AccountRow { has_posted: status == Standing::Posted, residence, ..AccountRow::new(account, version) }
+        AccountRow { has_posted: status == AccountRowStatus::Posted, residence, ..AccountRow::new(account, version) }
     }
 
     /// The row that the account leaves behind.
@@ -175,20 +175,20 @@ impl AccountRow {
         AccountRow { residence: Residence::Departed, ..AccountRow::new(account, self.version) }
     }
 
-    pub(crate) fn standing(&self) -> Standing {
+    pub(crate) fn status(&self) -> AccountRowStatus {
         match self.residence {
-            Residence::Departed => Standing::Departed,
-            _ if self.has_posted => Standing::Posted,
-            _ => Standing::Unused,
+            Residence::Departed => AccountRowStatus::Departed,
+            _ if self.has_posted => AccountRowStatus::Posted,
+            _ => AccountRowStatus::Unused,
         }
     }
 
     /// Validates a row from a snapshot or a copy: only ordinary accounts move, and they leave no balance behind.
-    pub(super) fn is_possible(&self, map: &ShardMap) -> bool {
+    pub(super) fn is_valid(&self, map: &ShardMap) -> bool {
         let can_move = || map.shard_of(self.id).is_some() && !map.layout.is_reserved(self.id);
         match self.residence {
             Residence::Native => true,
-            Residence::Guest => can_move(),
+            Residence::MovedIn => can_move(),
             Residence::Departed => can_move() && self.balances == Balances::default() && !self.is_updated,
         }
     }
@@ -199,7 +199,7 @@ impl AccountRow {
     }
 
     /// The account as clients see it, with these controls.
-    pub(crate) fn account(&self, controls: Terms) -> Account {
+    pub(crate) fn account(&self, controls: AccountControls) -> Account {
         let AccountRow { id, ledger, code, flags, .. } = *self;
         let UserData(user_data_128, user_data_64, user_data_32) = self.user_data;
         let Balances { debits_pending, debits_posted, credits_pending, credits_posted } = self.balances;
@@ -215,7 +215,7 @@ impl AccountRow {
             debits_posted,
             credits_pending,
             credits_posted,
-            terms: controls,
+            controls,
         }
     }
 
@@ -241,7 +241,7 @@ impl AccountRow {
     }
 
     /// The row with these [words](AccountRow::words).
-    pub(super) fn of_words(words: [u128; WORDS]) -> AccountRow {
+    pub(super) fn from_words(words: [u128; WORDS]) -> AccountRow {
         let [id, debits_pending, debits_posted, credits_pending, credits_posted, user_data_128, data, rest] = words;
         AccountRow {
             id: AccountId(id),
@@ -249,23 +249,28 @@ impl AccountRow {
             user_data: UserData(user_data_128, data as u64, (data >> 64) as u32),
             ledger: (rest >> 32) as u32,
             code: (rest >> 16) as u16,
-            flags: Flags::of_bits((rest >> 8) as u8),
+            flags: Flags::from_bits((rest >> 8) as u8),
             busy: false,
             is_updated: false,
             has_posted: rest & 1 == 1,
-            residence: [Residence::Native, Residence::Guest, Residence::Departed][usize::from(rest as u8 >> 1)],
+            residence: [Residence::Native, Residence::MovedIn, Residence::Departed][usize::from(rest as u8 >> 1)],
             version: Slot(0),
         }
     }
 
     /// Whether any money has moved or is pending here since the account was opened. Never true for a reserved account.
-    pub(crate) fn has_moved(&self) -> bool {
+    pub(crate) fn has_activity(&self) -> bool {
         self.has_posted || self.balances.debits_pending > 0 || self.balances.credits_pending > 0
     }
 }
 
 /// Adds the row at a position to a digest, except for derived data.
-pub(crate) fn digest(shard: ShardId, position: u32, (account, status): &(Account, Standing), sum: &mut DigestSum) {
+pub(crate) fn digest(
+    shard: ShardId,
+    position: u32,
+    (account, status): &(Account, AccountRowStatus),
+    sum: &mut DigestSum,
+) {
     sum.row(b'a', &[account, &shard, &position, status]);
 }
 
@@ -282,14 +287,14 @@ impl Shards {
     }
 
     /// Looks up pairs of accounts. It makes several passes over them, so that their cache misses overlap.
-    pub(crate) fn lookup_all(&self, pairs: &[[AccountId; 2]], found: &mut Vec<[Lookup; 2]>) {
+    pub(crate) fn lookup_all(&self, pairs: &[[AccountId; 2]], found: &mut Vec<[AccountLookup; 2]>) {
         let accounts = pairs.as_flattened();
 
         // Load the index buckets, and find the likely row of each account without reading it.
         black_box(accounts.iter().fold(0, |all, account| all | self.index.peek(account)));
         let mut likely: SmallVec<[Option<AccountRef>; 64]> = SmallVec::new();
-        let is_here = |number| self.has(AccountRef::of_number(number));
-        likely.extend(accounts.iter().map(|account| self.index.find(account, is_here).map(AccountRef::of_number)));
+        let is_here = |number| self.has(AccountRef::from_number(number));
+        likely.extend(accounts.iter().map(|account| self.index.find(account, is_here).map(AccountRef::from_number)));
 
         // Load these rows, by reading one field in each of their cache lines.
         let ends = |row: &AccountRow| row.balances.debits_pending as u64 | u64::from(row.busy);
@@ -297,44 +302,44 @@ impl Shards {
 
         // Confirm each guess, or fall back to a full lookup.
         let lookup = |at: usize| match likely[at] {
-            Some(place) if self.row(place).is_live(accounts[at]) => Lookup::Local(place),
+            Some(place) if self.row(place).is_live(accounts[at]) => AccountLookup::Local(place),
             _ => self.lookup(accounts[at]),
         };
         found.extend((0..pairs.len()).map(|pair| [lookup(2 * pair), lookup(2 * pair + 1)]));
     }
 
-    pub(super) fn place(&self, account: AccountId) -> Option<AccountRef> {
+    pub(super) fn find_account(&self, account: AccountId) -> Option<AccountRef> {
         // The index also has departed rows, and the accounts of shards that have left, or are arriving.
         let is_match = |number| {
-            let place = AccountRef::of_number(number);
+            let place = AccountRef::from_number(number);
             self.own.get(place.shard).and_then(|shard| shard.at(place.position)).is_some_and(|row| row.is_live(account))
         };
-        self.index.find(&account, is_match).map(AccountRef::of_number)
+        self.index.find(&account, is_match).map(AccountRef::from_number)
     }
 
     /// Looks up an id. Reserved accounts, such as homes of names, are [`NotFound`](AccountLookup::NotFound) in their
     /// group.
-    pub(crate) fn lookup(&self, account: AccountId) -> Lookup {
+    pub(crate) fn lookup(&self, account: AccountId) -> AccountLookup {
         // Homes of names are never in the index, so avoid the cache miss.
         if !account.is_name_home()
-            && let Some(place) = self.place(account)
+            && let Some(place) = self.find_account(account)
         {
-            return Lookup::Local(place);
+            return AccountLookup::Local(place);
         }
         // The home of an account's names is where that account is, or would be created.
         let anchor = account.anchor();
-        if anchor != account && self.place(anchor).is_some() {
-            return Lookup::NotFound;
+        if anchor != account && self.find_account(anchor).is_some() {
+            return AccountLookup::NotFound;
         }
 
         // An account that has moved away must not look missing, or it could be created a second time.
         let anchor = planted!(Bug::HomeAtBirthShard => account, else anchor);
         let has_left =
-            |shard: &Shard| planted!(Bug::DepartedIsMissing => false, else shard.tenants.away.contains(&anchor));
+            |shard: &Shard| planted!(Bug::DepartedIsMissing => false, else shard.moved.moved_out.contains(&anchor));
         match self.map.shard_of(account).map(|shard| self.own.get(shard)) {
-            Some(Some(shard)) if !has_left(shard) => Lookup::NotFound,
-            Some(_) => Lookup::Remote,
-            None => Lookup::Unowned,
+            Some(Some(shard)) if !has_left(shard) => AccountLookup::NotFound,
+            Some(_) => AccountLookup::Remote,
+            None => AccountLookup::Unowned,
         }
     }
 
@@ -344,7 +349,7 @@ impl Shards {
     }
 
     pub(crate) fn row(&self, place: AccountRef) -> &AccountRow {
-        self.own.get(place.shard).expect(HERE).accounts.at(place.position as usize)
+        self.own.get(place.shard).expect(SHARD_IS_LOCAL).accounts.at(place.position as usize)
     }
 
     pub(crate) fn row_mut(&mut self, place: AccountRef) -> &mut AccountRow {
@@ -362,8 +367,8 @@ impl Shards {
     }
 
     /// The number of accounts that clients can use.
-    pub(crate) fn opened(&self) -> u64 {
-        self.accounts.opened.total() as u64
+    pub(crate) fn client_accounts(&self) -> u64 {
+        self.accounts.by_ledger.total() as u64
     }
 
     /// All rows from `place` on, including departed ones, shard by shard, in the order of creation.
@@ -378,24 +383,24 @@ impl Shards {
 
 fn insert(shards: &mut Shards, id: ShardId, account: Account, version: Slot) {
     assert!(!has_id(shards, id, account.id), "an account is created only once");
-    push(shards, id, AccountRow::new(account, version), account.terms);
+    push(shards, id, AccountRow::new(account, version), account.controls);
 }
 
 /// Appends a row to a shard that has none of its account.
-pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow, controls: Terms) -> AccountRef {
+pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow, controls: AccountControls) -> AccountRef {
     let account = row.id;
     let is_reserved = shards.is_reserved(row.id);
     let shard = shards.own.get_mut(id).expect("accounts are created in the shards of this group");
     let is_live = row.residence != Residence::Departed;
     shards.accounts.all += usize::from(is_live);
     if is_live && !is_reserved {
-        shards.accounts.opened.add(Some(&row.ledger), 1);
+        shards.accounts.by_ledger.add(Some(&row.ledger), 1);
         shard.ledger_accounts.add(Some(&row.ledger), 1);
     }
-    shard.tenants.add(&shards.map, id, &row);
+    shard.moved.add(&shards.map, id, &row);
     let position = u32::try_from(shard.accounts.push(row)).expect("a shard has fewer than 2^32 accounts");
-    shard.terms.set(position as usize, controls);
-    shard.is_opened |= is_reserved;
+    shard.controls.set(position as usize, controls);
+    shard.has_reserved_account |= is_reserved;
     let place = AccountRef { shard: id, position };
     if !is_reserved {
         shards.index.insert(&account, place.number());
@@ -407,21 +412,21 @@ pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow, controls: 
 pub(super) fn row_in(shards: &Shards, id: ShardId, account: AccountId) -> Option<AccountRef> {
     let shard = shards.own.get(id)?;
     let is_match = |number| {
-        let place = AccountRef::of_number(number);
+        let place = AccountRef::from_number(number);
         place.shard == id && shard.has_at(place.position, account)
     };
-    shards.index.find(&account, is_match).map(AccountRef::of_number)
+    shards.index.find(&account, is_match).map(AccountRef::from_number)
 }
 
 impl Shard {
     /// Its accounts, without the reserved one.
-    pub(super) fn opened(&self) -> u64 {
+    pub(super) fn client_accounts(&self) -> u64 {
         self.ledger_accounts.total() as u64
     }
 
     /// Its accounts, with the reserved one.
     pub(super) fn live(&self) -> usize {
-        self.accounts.len() - self.tenants.departed
+        self.accounts.len() - self.moved.departed
     }
 
     fn at(&self, position: u32) -> Option<&AccountRow> {
@@ -434,28 +439,28 @@ impl Shard {
     }
 }
 
-const HERE: &str = "a shard does not leave while anything refers to its accounts";
+const SHARD_IS_LOCAL: &str = "a shard does not leave while anything refers to its accounts";
 
 /// Whether an account exists in a shard.
 fn has_id(shards: &Shards, shard: ShardId, account: AccountId) -> bool {
     if shards.is_reserved(account) {
-        shards.own.get(shard).is_some_and(|shard| shard.is_opened)
+        shards.own.get(shard).is_some_and(|shard| shard.has_reserved_account)
     } else {
-        shards.place(account).is_some()
+        shards.find_account(account).is_some()
     }
 }
 
 pub(super) fn row_mut(shards: &mut [Option<Shard>], place: AccountRef) -> &mut AccountRow {
-    let shard = shards[usize::from(place.shard.0)].as_mut().expect(HERE);
+    let shard = shards[usize::from(place.shard.0)].as_mut().expect(SHARD_IS_LOCAL);
     let position = place.position as usize;
     if shard.accounts.is_shared(position) {
-        shard.sharers.pack(position);
+        shard.frozen_copies.pack(position);
     }
     shard.accounts.at_mut(position)
 }
 
 /// A row of a snapshot: the shard, the account, and its status. Within a shard, rows are in the order of creation.
-pub(crate) type SnapshotRow = (ShardId, Account, Standing);
+pub(crate) type SnapshotRow = (ShardId, Account, AccountRowStatus);
 
 impl Shards {
     /// Whether a reference points to an existing account.
@@ -465,8 +470,8 @@ impl Shards {
 }
 
 /// The number of a group's accounts that clients can use, by ledger.
-pub(crate) fn by_ledger(shards: &Shards) -> &Tally<u32> {
-    &shards.accounts.opened
+pub(crate) fn by_ledger(shards: &Shards) -> &UsageByUser<u32> {
+    &shards.accounts.by_ledger
 }
 
 /// The greatest id of an opening account. They have no creation in the history.
@@ -480,7 +485,7 @@ pub(crate) fn set_opening(shards: &mut Shards, genesis: &Genesis) {
 }
 
 /// Creates the opening accounts.
-pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
+pub(super) fn create_opening_accounts(shards: &mut Shards, genesis: &Genesis) {
     set_opening(shards, genesis);
     let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
     let credits_posted = genesis.initial_balance;
@@ -518,17 +523,17 @@ pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
 }
 
 /// Loads the next row of a snapshot, taken before `slot`, and adds it to a digest.
-pub(crate) fn load(shards: &mut Shards, row: SnapshotRow, slot: Slot, sum: &mut DigestSum) -> Result<(), Fault> {
+pub(crate) fn load(shards: &mut Shards, row: SnapshotRow, slot: Slot, sum: &mut DigestSum) -> Result<(), InvalidRow> {
     let (shard, account, status) = row;
     if !shards.own().has(shard) {
         return Err("an account in a shard of another group");
     }
     let row = AccountRow::stored(&shards.map, shard, (account, status), slot);
-    let is_twice = status != Standing::Departed && has_id(shards, shard, account.id);
-    if !row.is_possible(&shards.map) || is_twice || row_in(shards, shard, account.id).is_some() {
+    let is_twice = status != AccountRowStatus::Departed && has_id(shards, shard, account.id);
+    if !row.is_valid(&shards.map) || is_twice || row_in(shards, shard, account.id).is_some() {
         return Err("an account in a shard that cannot have it, or twice");
     }
-    let place = push(shards, shard, row, account.terms);
+    let place = push(shards, shard, row, account.controls);
     digest(shard, place.position, &(account, status), sum);
     Ok(())
 }

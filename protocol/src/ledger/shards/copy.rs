@@ -1,10 +1,10 @@
 //! Copies a shard's accounts, keys and pending transfers while they keep changing.
 //!
 //! The source copies in rounds, like the memory of a virtual machine that migrates (Clark et al., "Live Migration of
-//! Virtual Machines", 2005). For each round it takes an [`Image`], which shares its chunks with the shard. What has
-//! changed since the round before is in the chunks that the two images do not share. So finding it takes a comparison
-//! of pointers, and requests only pay for copying a chunk at its first change. The last round, during which the shard
-//! is frozen, is short even for a large shard.
+//! Virtual Machines", 2005). For each round it takes an [`ShardImage`], which shares its chunks with the shard. What
+//! has changed since the round before is in the chunks that the two images do not share. So finding it takes a
+//! comparison of pointers, and requests only pay for copying a chunk at its first change. The last round, during which
+//! the shard is frozen, is short even for a large shard.
 //!
 //! The accounts of an account move, with their pending transfers, are few. They are gathered into a shard of their own
 //! once they are frozen, which is then copied in the same way.
@@ -14,45 +14,45 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::accounts::{self, AccountRow, Residence, Standing};
+use super::accounts::{self, AccountRow, AccountRowStatus, Residence};
+use super::controls::ControlsTable;
 use super::key_changes::{KeyChangeRow, KeyChanges};
 use super::keys::{self, KeySums};
-use super::moves::Cargo;
+use super::moved_accounts;
+use super::moves::MovePayload;
 use super::pending::{FrozenRows, PendingRow, frozen_row};
-use super::sorted::{self, Cursor, Piece};
-use super::tenants;
-use super::terms::TermsTable;
+use super::sorted::{self, KeyCursor, Piece};
 use super::{AccountRef, Shard, Shards};
-use crate::collections::arena::Frozen;
+use crate::collections::arena::FrozenArena;
 use crate::ids::{AccountId, ShardId, Slot};
 use crate::ledger::digest::DigestSum;
-use crate::ledger::history::residents::Stay;
-use crate::ledger::section::{Fault, Rows};
+use crate::ledger::history::row_owners::OwnershipPeriod;
+use crate::ledger::section::{InvalidRow, SectionRows};
 use crate::ledger::users::UserNumber;
 use crate::message::command::Capacity;
-use crate::message::moves::{AccountMove, MOVED_ACCOUNTS_LIMIT, MOVED_HOLDS_LIMIT, ShardSummary};
+use crate::message::moves::{ACCOUNTS_PER_MOVE_LIMIT, AccountMove, MOVED_HOLDS_LIMIT, ShardSummary};
 use crate::model::{Account, Key, Sides, Value};
-use crate::placement::guests::{GUESTS_LIMIT, Hosts};
+use crate::placement::account_locations::{AccountLocator, MOVED_PER_SHARD_LIMIT};
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
 use crate::time::Timestamp;
 use crate::wire::codec::{Encode, wire_enum, wire_struct};
 
 /// Shared chunks that are skipped in one step.
-const SKIP: usize = 64;
+const CHUNKS_SKIPPED_PER_STEP: usize = 64;
 
 /// The new state of a row.
 #[derive(Clone)]
 pub(crate) enum TableRow {
     /// The position of an account, the account, and its status.
-    Account((u32, Account, Standing)),
+    Account((u32, Account, AccountRowStatus)),
     /// A key that was written or deleted.
     Key(KeyRow),
     /// A position among the open pending transfers, and its row unless it is vacant.
     Pending((u64, Option<PendingRow>)),
     /// Comes before all other rows, including those of the history. In a move of accounts it may come again, and
     /// empties the tables.
-    Manifest(Manifest),
+    Manifest(MoveManifest),
     /// A recent change of a key, or how many were dropped.
     KeyChange(KeyChangeRow),
     /// The checksum of the shard's outcomes.
@@ -72,39 +72,39 @@ wire_struct!(KeyRow { key, value; by });
 /// The accounts of a move that are not in their birth shards, and so cannot be derived from the layout. It is not sent
 /// for a shard without moved accounts.
 #[derive(Clone, Default, Eq, PartialEq)]
-pub(crate) struct Manifest {
+pub(crate) struct MoveManifest {
     /// The accounts of an account move, or those that have moved into a shard; sorted, each with its shard at the
     /// target.
     hosts: Vec<(AccountId, ShardId)>,
     /// The shard's checksum of the accounts that have moved in and out.
     pub(super) crossings: u64,
 }
-wire_struct!(Manifest { hosts, crossings });
+wire_struct!(MoveManifest { hosts, crossings });
 
-impl Manifest {
-    fn of(shards: &Shards, payload: Cargo<'_>) -> Manifest {
+impl MoveManifest {
+    fn of(shards: &Shards, payload: MovePayload<'_>) -> MoveManifest {
         match payload {
-            Cargo::Shard(id) => {
-                let list = tenants::guests(shards, id).expect("only the group of a shard copies it");
-                Manifest {
+            MovePayload::Shard(id) => {
+                let list = moved_accounts::moved_into(shards, id).expect("only the group of a shard copies it");
+                MoveManifest {
                     hosts: list.accounts.iter().map(|moved_account| (*moved_account, id)).collect(),
-                    crossings: list.of.guests.crossings,
+                    crossings: list.of.moved_accounts.crossings,
                 }
             }
-            Cargo::Accounts(all) => {
-                Manifest { hosts: all.iter().map(|moving| (moving.account, moving.host)).collect(), crossings: 0 }
+            MovePayload::Accounts(all) => {
+                MoveManifest { hosts: all.iter().map(|moving| (moving.account, moving.host)).collect(), crossings: 0 }
             }
         }
     }
 
     /// Whether it is valid for a copy of shard `id`, or of accounts.
-    fn is_possible(&self, map: &ShardMap, id: ShardId) -> bool {
+    fn is_valid(&self, map: &ShardMap, id: ShardId) -> bool {
         let is_of_accounts = id == ShardId::NONE;
         let can_move = |(account, host): &(AccountId, ShardId)| {
             let is_host = |birth| is_of_accounts || (*host == id && birth != id);
             map.shard_of(*account).is_some_and(is_host) && !map.layout.is_reserved(*account)
         };
-        self.hosts.len() <= if is_of_accounts { MOVED_ACCOUNTS_LIMIT } else { GUESTS_LIMIT }
+        self.hosts.len() <= if is_of_accounts { ACCOUNTS_PER_MOVE_LIMIT } else { MOVED_PER_SHARD_LIMIT }
             && self.hosts.is_sorted_by(|one, next| one.0 < next.0)
             && self.hosts.iter().all(can_move)
     }
@@ -125,26 +125,26 @@ impl TableRow {
         TableRow::Key(KeyRow { key: key.clone(), value: value.cloned(), by })
     }
 
-    fn account(position: usize, (account, status): (Account, Standing)) -> TableRow {
+    fn account(position: usize, (account, status): (Account, AccountRowStatus)) -> TableRow {
         TableRow::Account((position as u32, account, status))
     }
 }
 
 /// Sums over accounts and pending transfers, which both groups keep while they copy them.
 #[derive(Clone, Default)]
-struct Sums {
+struct CopySums {
     added: DigestSum,
     removed: DigestSum,
     differences: BTreeMap<u32, u128>,
 }
 
-impl Sums {
+impl CopySums {
     fn replace_account(
         &mut self,
         id: ShardId,
         position: u32,
-        old: Option<&(Account, Standing)>,
-        new: &(Account, Standing),
+        old: Option<&(Account, AccountRowStatus)>,
+        new: &(Account, AccountRowStatus),
     ) {
         let difference = |account: &Account| account.debits_posted.wrapping_sub(account.credits_posted);
         if let Some(old) = old {
@@ -161,14 +161,14 @@ impl Sums {
     fn replace_pending(&mut self, position: u64, old: Option<&PendingRow>, new: Option<&PendingRow>) {
         for (sum, row) in [(&mut self.removed, old), (&mut self.added, new)] {
             if let Some(row) = row {
-                sum.row(b'u', &[&position, &row.pending, &row.look_at]);
+                sum.row(b'u', &[&position, &row.pending, &row.due_at]);
             }
         }
     }
 
     fn summary(
         &self,
-        manifest: &Manifest,
+        manifest: &MoveManifest,
         accounts: usize,
         (keys, changes): (KeySums, &KeyChanges),
         (pending, outcomes): (u64, u128),
@@ -185,9 +185,9 @@ impl Sums {
 
 /// The tables of a shard as of one moment.
 #[derive(Clone, Default)]
-struct Image {
-    accounts: Frozen<AccountRow, { accounts::CHUNK }>,
-    terms: TermsTable,
+struct ShardImage {
+    accounts: FrozenArena<AccountRow, { accounts::CHUNK }>,
+    controls: ControlsTable,
     pending: FrozenRows,
     /// The number of its rows.
     open: u64,
@@ -197,13 +197,13 @@ struct Image {
     outcomes: u128,
 }
 
-impl Image {
-    fn of(shard: &mut Shard) -> Image {
+impl ShardImage {
+    fn of(shard: &mut Shard) -> ShardImage {
         let Shard {
             accounts,
-            terms: controls,
-            sharers: _,
-            is_opened: _,
+            controls,
+            frozen_copies: _,
+            has_reserved_account: _,
             ledger_accounts: _,
             key_memory: _,
             keys,
@@ -211,12 +211,12 @@ impl Image {
             key_changes,
             pending,
             outcomes,
-            tenants: _,
-            stay: _,
+            moved: _,
+            period: _,
         } = shard;
-        Image {
+        ShardImage {
             accounts: accounts.freeze(),
-            terms: controls.clone(),
+            controls: controls.clone(),
             pending: pending.freeze(),
             open: pending.len(),
             keys: keys.freeze().collect(),
@@ -230,40 +230,40 @@ impl Image {
 /// The source's side: finds the rows that differ between the last two images. Each round is sent completely before the
 /// next, so the target has exactly the older image. A row that has changed and changed back need not be sent.
 #[derive(Clone, Default)]
-pub(crate) struct Changes {
+pub(crate) struct ShardDiff {
     id: ShardId,
-    manifest: Manifest,
-    old: Image,
-    new: Image,
+    manifest: MoveManifest,
+    old: ShardImage,
+    new: ShardImage,
     accounts: usize,
     pending: usize,
-    keys: [Cursor; 2],
+    keys: [KeyCursor; 2],
     key_changes: Range<usize>,
-    sums: Sums,
+    sums: CopySums,
 }
 
-impl Changes {
+impl ShardDiff {
     /// Begins a round with an image of a shard, or of accounts if they are frozen. Returns the manifest, if the target
     /// needs it.
     ///
     /// # Panics
     /// If the data belongs to another group, or the last round is unfinished.
-    pub(crate) fn begin(&mut self, shards: &mut Shards, payload: Cargo<'_>, is_frozen: bool) -> Option<TableRow> {
+    pub(crate) fn begin(&mut self, shards: &mut Shards, payload: MovePayload<'_>, is_frozen: bool) -> Option<TableRow> {
         assert_eq!(self.rows_left(), 0, "a round is sent completely before the next one");
-        let manifest = Manifest::of(shards, payload);
+        let manifest = MoveManifest::of(shards, payload);
         let mut is_needed = manifest != self.manifest;
         match payload {
-            Cargo::Shard(id) => {
-                let new = Image::of(shards.own.get_mut(id).expect("only the group of a shard copies it"));
+            MovePayload::Shard(id) => {
+                let new = ShardImage::of(shards.own.get_mut(id).expect("only the group of a shard copies it"));
                 self.id = id;
                 self.old = std::mem::replace(&mut self.new, new);
             }
-            Cargo::Accounts(all) => {
-                self.sums = Sums::default();
+            MovePayload::Accounts(all) => {
+                self.sums = CopySums::default();
                 is_needed = is_needed || is_frozen;
-                let new = is_frozen.then(|| Image::of(&mut ShardCopy::gather(shards, all).shard));
+                let new = is_frozen.then(|| ShardImage::of(&mut ShardCopy::gather(shards, all).shard));
                 self.id = ShardId::NONE;
-                self.old = Image::default();
+                self.old = ShardImage::default();
                 self.new = new.unwrap_or_default();
             }
         }
@@ -318,8 +318,8 @@ impl Changes {
         let old = &self.old.accounts;
         let new = &self.new.accounts;
         let position = advance(old, new, &mut self.accounts)?;
-        let old = (position < old.len()).then(|| self.old.terms.stored(position, old.at(position)));
-        let new = self.new.terms.stored(position, new.at(position));
+        let old = (position < old.len()).then(|| self.old.controls.stored(position, old.at(position)));
+        let new = self.new.controls.stored(position, new.at(position));
         if planted!(Bug::ChangesLeftOut => old.is_some(), else old == Some(new)) {
             return None;
         }
@@ -353,7 +353,7 @@ impl Changes {
 }
 
 /// Shows what has been sent.
-impl fmt::Debug for Changes {
+impl fmt::Debug for ShardDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digest = self.sums.summary(&self.manifest, 0, (self.new.key_sums, &self.new.key_changes), (0, 0)).digest;
         f.debug_struct("Changes").field("rows_left", &self.rows_left()).field("digest", &digest).finish()
@@ -361,10 +361,14 @@ impl fmt::Debug for Changes {
 }
 
 /// Advances `at` past shared chunks and returns `None`, or past one row that may have changed and returns its position.
-fn advance<T, const CHUNK: usize>(old: &Frozen<T, CHUNK>, new: &Frozen<T, CHUNK>, at: &mut usize) -> Option<usize> {
+fn advance<T, const CHUNK: usize>(
+    old: &FrozenArena<T, CHUNK>,
+    new: &FrozenArena<T, CHUNK>,
+    at: &mut usize,
+) -> Option<usize> {
     let position = *at;
     if position < new.len() {
-        *at = new.skip_shared(old, position, SKIP);
+        *at = new.skip_shared(old, position, CHUNKS_SKIPPED_PER_STEP);
     }
     if *at > position {
         return None;
@@ -378,25 +382,25 @@ pub(crate) struct ShardView<'a> {
     /// [`ShardId::NONE`] for a copy of accounts.
     pub(crate) id: ShardId,
     /// Its accounts of other birth shards, sorted; all accounts of such a copy.
-    pub(crate) guests: Vec<AccountId>,
+    pub(crate) moved_in: Vec<AccountId>,
     shard: &'a Shard,
 }
 
 impl<'a> ShardView<'a> {
     /// The shards of this group.
     pub(crate) fn own(shards: &'a Shards) -> impl Iterator<Item = ShardView<'a>> {
-        shards.own.iter().map(|(id, shard)| ShardView { id, guests: shard.tenants.guests.to_vec(), shard })
+        shards.own.iter().map(|(id, shard)| ShardView { id, moved_in: shard.moved.moved_in.to_vec(), shard })
     }
 
     /// The accounts that were born in it and have left, in order.
-    pub(crate) fn away(&self) -> impl Iterator<Item = AccountId> {
-        self.shard.tenants.away.iter().copied()
+    pub(crate) fn moved_out(&self) -> impl Iterator<Item = AccountId> {
+        self.shard.moved.moved_out.iter().copied()
     }
 
     pub(crate) fn accounts(&self) -> impl Iterator<Item = Account> + use<'a> {
         let shard = self.shard;
         let here = shard.accounts.from(0).enumerate().filter(|(_, row)| row.residence != Residence::Departed);
-        here.map(move |(position, row)| row.account(shard.terms.get(position)))
+        here.map(move |(position, row)| row.account(shard.controls.get(position)))
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = (&'a Key, &'a Value)> {
@@ -419,15 +423,20 @@ impl<'a> ShardView<'a> {
 pub(crate) struct ShardCopy {
     /// [`ShardId::NONE`] for accounts.
     pub(super) id: ShardId,
-    pub(super) manifest: Manifest,
+    pub(super) manifest: MoveManifest,
     pub(super) shard: Shard,
-    sums: Sums,
+    sums: CopySums,
 }
 
 impl ShardCopy {
     /// An empty copy, whose history rows belong to this ownership period.
-    pub(crate) fn new(shards: &Shards, id: ShardId, period: Stay) -> ShardCopy {
-        ShardCopy { id, manifest: Manifest::default(), shard: Shard::new(shards.seed, period), sums: Sums::default() }
+    pub(crate) fn new(shards: &Shards, id: ShardId, period: OwnershipPeriod) -> ShardCopy {
+        ShardCopy {
+            id,
+            manifest: MoveManifest::default(),
+            shard: Shard::new(shards.seed, period),
+            sums: CopySums::default(),
+        }
     }
 
     /// The copy that the target gets of some accounts of this group.
@@ -435,16 +444,17 @@ impl ShardCopy {
     /// # Panics
     /// If one of them is not here.
     pub(super) fn gather(shards: &Shards, accounts: &[AccountMove]) -> ShardCopy {
-        let mut copy = ShardCopy::new(shards, ShardId::NONE, Stay::default());
-        copy.manifest = Manifest::of(shards, Cargo::Accounts(accounts));
+        let mut copy = ShardCopy::new(shards, ShardId::NONE, OwnershipPeriod::default());
+        copy.manifest = MoveManifest::of(shards, MovePayload::Accounts(accounts));
         for (position, AccountMove { account, .. }) in (0..).zip(accounts) {
-            let place = shards.place(*account).expect("an account stays until its move is committed");
+            let place = shards.find_account(*account).expect("an account stays until its move is committed");
             let row = shards.row(place);
             let whole = shards.scope(None).account(place);
-            copy.sums.replace_account(ShardId::NONE, position, None, &(whole, row.standing()));
-            copy.shard.terms.set(position as usize, whole.terms);
+            copy.sums.replace_account(ShardId::NONE, position, None, &(whole, row.status()));
+            copy.shard.controls.set(position as usize, whole.controls);
             copy.shard.accounts.push(row.clone());
-            for row in tenants::holds(shards, *account, usize::MAX).into_iter().map(|row| row.taken_by(*account)) {
+            for row in moved_accounts::holds(shards, *account, usize::MAX).into_iter().map(|row| row.taken_by(*account))
+            {
                 copy.sums.replace_pending(copy.shard.pending.len(), None, Some(&row));
                 copy.shard.pending.insert(row);
             }
@@ -456,14 +466,14 @@ impl ShardCopy {
     pub(crate) fn view(&self) -> ShardView<'_> {
         ShardView {
             id: self.id,
-            guests: self.hosts().iter().map(|(account, _)| *account).collect(),
+            moved_in: self.hosts().iter().map(|(account, _)| *account).collect(),
             shard: &self.shard,
         }
     }
 
     /// The ownership period of its rows in this group's history.
-    pub(crate) fn stay(&self) -> Stay {
-        self.shard.stay
+    pub(crate) fn period(&self) -> OwnershipPeriod {
+        self.shard.period
     }
 
     /// The accounts of an account move, or those that have moved into a shard; sorted, each with its shard.
@@ -480,23 +490,23 @@ impl ShardCopy {
     ///
     /// # Errors
     /// If it belongs to another shard, or does not fit the rows before.
-    pub(crate) fn import(&mut self, shards: &mut Shards, row: TableRow, slot: Slot) -> Result<(), Fault> {
+    pub(crate) fn import(&mut self, shards: &mut Shards, row: TableRow, slot: Slot) -> Result<(), InvalidRow> {
         match row {
             TableRow::Manifest(manifest) => {
                 let is_empty = self.shard.accounts.len() == 0
                     && self.shard.key_sums.len == 0
                     && self.shard.pending.positions() == 0;
-                if !manifest.is_possible(&shards.map, self.id) || !(is_empty || self.id == ShardId::NONE) {
+                if !manifest.is_valid(&shards.map, self.id) || !(is_empty || self.id == ShardId::NONE) {
                     return Err("a manifest that is impossible, or late");
                 }
-                *self = ShardCopy { manifest, ..ShardCopy::new(shards, self.id, self.stay()) };
+                *self = ShardCopy { manifest, ..ShardCopy::new(shards, self.id, self.period()) };
                 Ok(())
             }
             TableRow::Account((position, account, status)) => {
                 self.import_account(shards, position, (account, status), slot)
             }
             TableRow::Pending((position, row))
-                if self.id == ShardId::NONE && !self.takes_hold(position, row.as_ref()) =>
+                if self.id == ShardId::NONE && !self.accepts_hold(position, row.as_ref()) =>
             {
                 Err("a pending transfer of another account, or too many")
             }
@@ -520,7 +530,7 @@ impl ShardCopy {
     }
 
     /// Whether a row can be one that an account of this copy takes along.
-    fn takes_hold(&self, position: u64, row: Option<&PendingRow>) -> bool {
+    fn accepts_hold(&self, position: u64, row: Option<&PendingRow>) -> bool {
         let Some(row) = row else { return false };
         let is_own = row.sides().any(|(_, account)| self.hosts().host(account).is_some());
         is_own && row.pending.sides != Sides::Both && position < MOVED_HOLDS_LIMIT as u64
@@ -530,20 +540,20 @@ impl ShardCopy {
         &mut self,
         shards: &mut Shards,
         position: u32,
-        new: (Account, Standing),
+        new: (Account, AccountRowStatus),
         slot: Slot,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), InvalidRow> {
         let row = AccountRow::stored(&shards.map, self.id, new, slot.next());
         let shard = &mut self.shard;
         let id = row.id;
         let hosts = &self.manifest.hosts;
         let is_announced = match self.id {
             ShardId::NONE => {
-                row.residence == Residence::Guest && hosts.get(position as usize).is_some_and(|listed| listed.0 == id)
+                row.residence == Residence::MovedIn && hosts.get(position as usize).is_some_and(|listed| listed.0 == id)
             }
-            _ => (row.residence == Residence::Guest) == hosts.host(id).is_some(),
+            _ => (row.residence == Residence::MovedIn) == hosts.host(id).is_some(),
         };
-        if !is_announced || !row.is_possible(&shards.map) {
+        if !is_announced || !row.is_valid(&shards.map) {
             return Err("an account that does not belong to the copy");
         }
 
@@ -556,8 +566,8 @@ impl ShardCopy {
             if old.ledger != row.ledger {
                 return Err("an account that has changed its ledger");
             }
-            self.sums.replace_account(self.id, position, Some(&shard.terms.stored(position as usize, old)), &new);
-            shard.terms.set(position as usize, new.0.terms);
+            self.sums.replace_account(self.id, position, Some(&shard.controls.stored(position as usize, old)), &new);
+            shard.controls.set(position as usize, new.0.controls);
             *old = row;
             return Ok(());
         }
@@ -565,10 +575,11 @@ impl ShardCopy {
         // Otherwise the row is new, and must be the next one.
         let is_reserved = shards.is_reserved(id);
         let is_copied = |number| {
-            let place = AccountRef::of_number(number);
+            let place = AccountRef::from_number(number);
             place.shard == self.id && shard.has_at(place.position, id)
         };
-        let is_twice = if is_reserved { shard.is_opened } else { shards.index.find(&id, is_copied).is_some() };
+        let is_twice =
+            if is_reserved { shard.has_reserved_account } else { shards.index.find(&id, is_copied).is_some() };
         if is_twice || position as usize != shard.accounts.len() {
             return Err("an account twice, or out of order");
         }
@@ -578,13 +589,13 @@ impl ShardCopy {
         if is_indexed && shards.index.find(&id, |known| known == number).is_none() {
             shards.index.insert(&id, number);
         }
-        shard.is_opened |= is_reserved;
+        shard.has_reserved_account |= is_reserved;
         if !is_reserved && row.residence != Residence::Departed {
             shard.ledger_accounts.add(Some(&row.ledger), 1);
         }
-        shard.tenants.add(&shards.map, self.id, &row);
+        shard.moved.add(&shards.map, self.id, &row);
         self.sums.replace_account(self.id, position, None, &new);
-        shard.terms.set(position as usize, new.0.terms);
+        shard.controls.set(position as usize, new.0.controls);
         shard.accounts.push(row);
         Ok(())
     }
@@ -620,11 +631,11 @@ impl ShardCopy {
 
 /// The copies in a snapshot. Each row is the number of an ownership period and a [`TableRow`].
 #[derive(Default)]
-pub(crate) struct CopiesSnapshot(Vec<(u64, Part)>);
+pub(crate) struct CopiesSnapshot(Vec<(u64, CopyTable)>);
 
-enum Part {
-    Manifest(Manifest),
-    Accounts(Frozen<AccountRow, { accounts::CHUNK }>, TermsTable),
+enum CopyTable {
+    Manifest(MoveManifest),
+    Accounts(FrozenArena<AccountRow, { accounts::CHUNK }>, ControlsTable),
     Pending(FrozenRows),
     Keys(Arc<Piece>),
     KeyChanges(KeyChanges),
@@ -634,45 +645,45 @@ enum Part {
 impl CopiesSnapshot {
     /// Adds the current rows of a copy.
     pub(crate) fn add(&mut self, copy: &mut ShardCopy) {
-        let Image { accounts, terms: controls, pending, open: _, keys, key_sums: _, key_changes, outcomes } =
-            Image::of(&mut copy.shard);
+        let ShardImage { accounts, controls, pending, open: _, keys, key_sums: _, key_changes, outcomes } =
+            ShardImage::of(&mut copy.shard);
         let parts = [
-            Part::Manifest(copy.manifest.clone()),
-            Part::Accounts(accounts, controls),
-            Part::Pending(pending),
-            Part::KeyChanges(key_changes),
+            CopyTable::Manifest(copy.manifest.clone()),
+            CopyTable::Accounts(accounts, controls),
+            CopyTable::Pending(pending),
+            CopyTable::KeyChanges(key_changes),
         ]
         .into_iter()
-        .chain((outcomes != 0).then_some(Part::Outcomes(outcomes)))
-        .chain(keys.into_iter().map(Part::Keys));
-        self.0.extend(parts.map(|part| (copy.stay().number, part)));
+        .chain((outcomes != 0).then_some(CopyTable::Outcomes(outcomes)))
+        .chain(keys.into_iter().map(CopyTable::Keys));
+        self.0.extend(parts.map(|part| (copy.period().number, part)));
     }
 }
 
-impl Rows for CopiesSnapshot {
+impl SectionRows for CopiesSnapshot {
     fn parts(&self) -> usize {
         self.0.len()
     }
 
     fn len(&self, part: usize) -> usize {
         match &self.0[part].1 {
-            Part::Manifest(_) | Part::Outcomes(_) => 1,
-            Part::Accounts(rows, _) => rows.len(),
-            Part::Pending(rows) => rows.len(),
-            Part::Keys(rows) => rows.len(),
-            Part::KeyChanges(rows) => rows.rows_after(&KeyChanges::default()),
+            CopyTable::Manifest(_) | CopyTable::Outcomes(_) => 1,
+            CopyTable::Accounts(rows, _) => rows.len(),
+            CopyTable::Pending(rows) => rows.len(),
+            CopyTable::Keys(rows) => rows.len(),
+            CopyTable::KeyChanges(rows) => rows.rows_after(&KeyChanges::default()),
         }
     }
 
     fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
         let (period, rows) = &self.0[part];
         let row = match rows {
-            Part::Manifest(manifest) => TableRow::Manifest(manifest.clone()),
-            Part::Outcomes(sum) => TableRow::Outcomes(*sum),
-            Part::Accounts(rows, controls) => TableRow::account(row, controls.stored(row, rows.at(row))),
-            Part::Pending(rows) => TableRow::Pending((row as u64, frozen_row(rows, row))),
-            Part::Keys(rows) => TableRow::key(&rows[row].key, Some(&rows[row].value), rows[row].by),
-            Part::KeyChanges(rows) => TableRow::KeyChange(rows.row_after(&KeyChanges::default(), row)),
+            CopyTable::Manifest(manifest) => TableRow::Manifest(manifest.clone()),
+            CopyTable::Outcomes(sum) => TableRow::Outcomes(*sum),
+            CopyTable::Accounts(rows, controls) => TableRow::account(row, controls.stored(row, rows.at(row))),
+            CopyTable::Pending(rows) => TableRow::Pending((row as u64, frozen_row(rows, row))),
+            CopyTable::Keys(rows) => TableRow::key(&rows[row].key, Some(&rows[row].value), rows[row].by),
+            CopyTable::KeyChanges(rows) => TableRow::KeyChange(rows.row_after(&KeyChanges::default(), row)),
         };
         (period, row).encode(out);
     }

@@ -1,14 +1,14 @@
 //! Evaluates a transaction's conditions and operations on keys of this group.
 
-use super::accounts::Lookup;
+use super::accounts::AccountLookup;
 use super::keys;
-use super::scope::Scope;
+use super::scope::ShardScope;
 use crate::collections::small_map::SmallMap;
 use crate::ids::TxnId;
 use crate::ledger::users::UserNumber;
 use crate::model::{
-    Action, Blame, Condition, KEY_LIMIT, Key, Operation, OperationReply, REPLIES_LIMIT, Reason, Rejection, Reply,
-    Subject, Swap, Swapped, Transaction, VALUE_LIMIT, Value,
+    Action, Condition, KEY_LIMIT, Key, Operation, OperationReply, REPLIES_LIMIT, Reason, Rejection, RejectionCause,
+    Reply, Subject, Swap, SwappedValues, Transaction, VALUE_LIMIT, Value,
 };
 use crate::wire::codec::Nothing;
 
@@ -16,7 +16,7 @@ use crate::wire::codec::Nothing;
 #[derive(Default)]
 pub(crate) struct Evaluation {
     /// Replies to the operations on local data, except for those that only return `Done`.
-    pub(crate) answers: Vec<OperationReply>,
+    pub(crate) replies: Vec<OperationReply>,
     /// The new values of keys; `None` for a deletion. Does not include swaps, which may write values of other groups.
     pub(crate) writes: SmallMap<Key, Option<Value>>,
     /// The size of the replies, and of the stored values that appends copy.
@@ -24,7 +24,7 @@ pub(crate) struct Evaluation {
 }
 
 /// Computes the replies and writes of a prepared transaction, whose conditions hold while its locks are held.
-pub(crate) fn evaluate_prepared(scope: Scope<'_>, transaction: &Transaction) -> Evaluation {
+pub(crate) fn evaluate_prepared(scope: ShardScope<'_>, transaction: &Transaction) -> Evaluation {
     debug_assert_eq!(failing_condition(scope, transaction), None, "what a prepared transaction depends on is locked");
     let mut evaluation = Evaluation::default();
     evaluate_operations(scope, transaction, &mut evaluation)
@@ -32,23 +32,23 @@ pub(crate) fn evaluate_prepared(scope: Scope<'_>, transaction: &Transaction) -> 
     evaluation
 }
 
-fn failing_condition(scope: Scope<'_>, transaction: &Transaction) -> Option<usize> {
-    transaction.conditions.iter().position(|condition| !holds(scope, condition))
+fn failing_condition(scope: ShardScope<'_>, transaction: &Transaction) -> Option<usize> {
+    transaction.conditions.iter().position(|condition| !condition_holds(scope, condition))
 }
 
 fn evaluate_operations(
-    scope: Scope<'_>,
+    scope: ShardScope<'_>,
     transaction: &Transaction,
     evaluation: &mut Evaluation,
 ) -> Result<(), Rejection> {
     for (index, operation) in transaction.operations.iter().enumerate() {
-        let blamed = |reason| Rejection::new(reason).or(Blame::Operation(index as u32));
+        let blamed = |reason| Rejection::new(reason).or(RejectionCause::Operation(index as u32));
         let Some(reply) = evaluate_operation(scope, operation, evaluation).map_err(blamed)? else { continue };
         evaluation.bytes += reply.bytes();
         if evaluation.bytes > REPLIES_LIMIT {
             return Err(Reason::TooLarge.into());
         }
-        evaluation.answers.push(OperationReply { operation: index as u32, reply });
+        evaluation.replies.push(OperationReply { operation: index as u32, reply });
     }
     Ok(())
 }
@@ -56,18 +56,18 @@ fn evaluate_operations(
 /// Evaluates a transaction whose locks are free: checks its conditions, and computes its replies and writes.
 /// After an error, `evaluation` still has the work done so far, so that it can be charged.
 pub(crate) fn evaluate_new(
-    scope: Scope<'_>,
+    scope: ShardScope<'_>,
     transaction: &Transaction,
     evaluation: &mut Evaluation,
 ) -> Result<(), Rejection> {
     if let Some(index) = failing_condition(scope, transaction) {
-        return Err(Rejection::new(Reason::Condition).or(Blame::Condition(index as u32)));
+        return Err(Rejection::new(Reason::Condition).or(RejectionCause::Condition(index as u32)));
     }
     evaluate_operations(scope, transaction, evaluation)
 }
 
 /// The memory that an evaluated transaction adds to the keys in a scope.
-pub(crate) fn key_growth(scope: Scope<'_>, transaction: &Transaction, evaluation: &Evaluation) -> usize {
+pub(crate) fn key_growth(scope: ShardScope<'_>, transaction: &Transaction, evaluation: &Evaluation) -> usize {
     let bytes = |key: &Key, value: Option<&Value>| value.map_or(0, |value| keys::cost(key, value));
     let mut before = 0;
     let mut after = 0;
@@ -88,12 +88,12 @@ pub(crate) fn key_growth(scope: Scope<'_>, transaction: &Transaction, evaluation
 }
 
 /// Whether a condition holds. One on another group's data passes here, because that group checks it.
-fn holds(scope: Scope<'_>, condition: &Condition) -> bool {
+fn condition_holds(scope: ShardScope<'_>, condition: &Condition) -> bool {
     match condition {
         Condition::Is(is) => !scope.owns(&is.key) || scope.value(&is.key) == is.value.as_ref(),
         Condition::IsNot(is) => !scope.owns(&is.key) || scope.value(&is.key) != is.value.as_ref(),
         _ => match condition.subject().and_then(Subject::account).map(|account| scope.lookup(account)) {
-            Some(Lookup::Local(place)) => condition.holds_for(&scope.account(place)),
+            Some(AccountLookup::Local(place)) => condition.holds_for(&scope.account(place)),
             _ => true,
         },
     }
@@ -101,7 +101,7 @@ fn holds(scope: Scope<'_>, condition: &Condition) -> bool {
 
 /// Evaluates one operation. Returns its reply, unless that is `Done` or from another group.
 fn evaluate_operation(
-    scope: Scope<'_>,
+    scope: ShardScope<'_>,
     operation: &Operation,
     Evaluation { writes, bytes, .. }: &mut Evaluation,
 ) -> Result<Option<Reply>, Reason> {
@@ -143,12 +143,12 @@ fn evaluate_operation(
             if !scope.owns(left) && !scope.owns(right) {
                 return Ok(None);
             }
-            Reply::Swapped(Swapped { left: side(left), right: side(right) })
+            Reply::Swapped(SwappedValues { left: side(left), right: side(right) })
         }
         Operation::Get(key) if scope.owns(key) => Reply::Value(scope.value(key).cloned()),
         Operation::Scan(scan) if scope.owns(&scan.from) => Reply::Rows(keys::scan(scope.shards, scan)),
         Operation::Read(account) => match scope.lookup(*account) {
-            Lookup::Local(place) => Reply::Account(scope.account(place)),
+            AccountLookup::Local(place) => Reply::Account(scope.account(place)),
             _ => return Ok(None),
         },
         _ => return Ok(None),
@@ -157,14 +157,14 @@ fn evaluate_operation(
 }
 
 /// The replies in a vote. They are computed from locked data, so they are always the same.
-pub(crate) fn replies_to(scope: Scope<'_>, action: &Action) -> Vec<OperationReply> {
+pub(crate) fn vote_replies(scope: ShardScope<'_>, action: &Action) -> Vec<OperationReply> {
     let has_replies = |transaction: &&Transaction| transaction.operations.iter().any(Operation::has_reply);
     let Some(transaction) = action.transaction().filter(has_replies) else { return Vec::new() };
-    evaluate_prepared(scope, transaction).answers
+    evaluate_prepared(scope, transaction).replies
 }
 
 /// Whether `values` contain all values that swaps with keys of other groups write here.
-pub(crate) fn has_values_for(scope: Scope<'_>, action: &Action, values: &[OperationReply]) -> bool {
+pub(crate) fn has_values_for(scope: ShardScope<'_>, action: &Action, values: &[OperationReply]) -> bool {
     let Some(transaction) = action.transaction() else { return true };
     let mut operations = transaction.operations.iter().enumerate();
     operations.all(|(index, operation)| match operation {
@@ -176,24 +176,28 @@ pub(crate) fn has_values_for(scope: Scope<'_>, action: &Action, values: &[Operat
 }
 
 /// The operations of a transaction that have their own ids, if this group owns those ids.
-pub(crate) fn nested<'a>(scope: Scope<'_>, txn: TxnId, transaction: &'a Transaction) -> Vec<(TxnId, &'a Operation)> {
+pub(crate) fn nested_operations<'a>(
+    scope: ShardScope<'_>,
+    txn: TxnId,
+    transaction: &'a Transaction,
+) -> Vec<(TxnId, &'a Operation)> {
     let is_here = |named: &TxnId| *named != txn && scope.lookup(named.first).is_own();
     transaction
         .operations
         .iter()
-        .filter_map(|operation| Some((operation.named().filter(is_here)?, operation)))
+        .filter_map(|operation| Some((operation.own_id().filter(is_here)?, operation)))
         .collect()
 }
 
 /// The ids that the action of a transaction registers here in addition to the transaction's.
-pub(crate) fn nested_ids(scope: Scope<'_>, txn: TxnId, action: &Action) -> impl Iterator<Item = TxnId> {
-    let operations = action.transaction().map(|transaction| nested(scope, txn, transaction));
+pub(crate) fn nested_ids(scope: ShardScope<'_>, txn: TxnId, action: &Action) -> impl Iterator<Item = TxnId> {
+    let operations = action.transaction().map(|transaction| nested_operations(scope, txn, transaction));
     operations.unwrap_or_default().into_iter().map(|(named, _)| named)
 }
 
 /// The memory that moves to a user's share because its transaction overwrites the keys of other users.
-pub(crate) fn taken_over(
-    scope: Scope<'_>,
+pub(crate) fn bytes_taken_over(
+    scope: ShardScope<'_>,
     transaction: &Transaction,
     evaluation: &Evaluation,
     by: UserNumber,
@@ -212,14 +216,14 @@ pub(crate) fn taken_over(
 }
 
 /// An upper limit for [`key_growth`] that reads no stored key.
-pub(crate) fn most_key_growth(transaction: &Transaction, evaluation: &Evaluation) -> usize {
+pub(crate) fn max_key_growth(transaction: &Transaction, evaluation: &Evaluation) -> usize {
     let swaps = transaction.operations.iter().filter(|operation| matches!(operation, Operation::Swap(_))).count();
     let written = evaluation.writes.iter().filter_map(|(key, value)| Some(keys::cost(key, value.as_ref()?)));
     written.sum::<usize>() + swaps * (keys::KEY_OVERHEAD + KEY_LIMIT + VALUE_LIMIT)
 }
 
 /// The previous values of a swap's keys.
-pub(crate) fn swapped(values: &[OperationReply], index: usize) -> Option<&Swapped> {
+pub(crate) fn swapped(values: &[OperationReply], index: usize) -> Option<&SwappedValues> {
     values.iter().find_map(|value| match &value.reply {
         Reply::Swapped(swapped) if value.operation as usize == index => Some(swapped),
         _ => None,
@@ -227,7 +231,7 @@ pub(crate) fn swapped(values: &[OperationReply], index: usize) -> Option<&Swappe
 }
 
 /// Combines the replies of all groups into the replies to all operations.
-pub(crate) fn replies_of(transaction: &Transaction, answers: Vec<OperationReply>) -> Vec<Reply> {
+pub(crate) fn merge_replies(transaction: &Transaction, answers: Vec<OperationReply>) -> Vec<Reply> {
     let mut replies = vec![Reply::Done(Nothing {}); transaction.operations.len()];
     for answered in answers {
         if let Some(reply) = replies.get_mut(answered.operation as usize) {
@@ -238,7 +242,7 @@ pub(crate) fn replies_of(transaction: &Transaction, answers: Vec<OperationReply>
 }
 
 /// Extracts the previous values of the swaps' keys from a transaction's replies.
-pub(crate) fn swapped_of(replies: &[Reply]) -> Vec<OperationReply> {
+pub(crate) fn swap_replies(replies: &[Reply]) -> Vec<OperationReply> {
     let swaps = replies.iter().enumerate().filter(|(_, reply)| matches!(reply, Reply::Swapped(_)));
     swaps.map(|(index, reply)| OperationReply { operation: index as u32, reply: reply.clone() }).collect()
 }

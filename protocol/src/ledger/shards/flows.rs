@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Shards;
 use crate::ledger::digest::DigestSum;
-use crate::ledger::section::{Fault, Row};
+use crate::ledger::section::{InvalidRow, SectionRow};
 use crate::message::operator::LedgerTotals;
 use crate::model::LEDGERS_LIMIT;
 use crate::wire::codec::wire_struct;
@@ -28,7 +28,7 @@ impl Flow {
     }
 }
 
-impl Row for (u32, Flow) {
+impl SectionRow for (u32, Flow) {
     fn digest(&self, sum: &mut DigestSum) {
         let (ledger, Flow { sent, received, difference }) = self;
         sum.row(b'f', &[ledger, sent, received, difference]);
@@ -37,7 +37,7 @@ impl Row for (u32, Flow) {
 
 impl Shards {
     /// Whether these ledgers can be added without exceeding the limit on ledgers.
-    pub(crate) fn has_room_for(&self, ledgers: impl IntoIterator<Item = u32>) -> bool {
+    pub(crate) fn has_capacity_for(&self, ledgers: impl IntoIterator<Item = u32>) -> bool {
         let new: BTreeSet<u32> = ledgers.into_iter().filter(|ledger| !self.flows.contains_key(ledger)).collect();
         new.is_empty() || self.flows.len() + new.len() <= LEDGERS_LIMIT
     }
@@ -60,7 +60,7 @@ impl Shards {
 }
 
 /// Loads the next row of a snapshot.
-pub(crate) fn load(shards: &mut Shards, (ledger, flow): (u32, Flow)) -> Result<(), Fault> {
+pub(crate) fn load(shards: &mut Shards, (ledger, flow): (u32, Flow)) -> Result<(), InvalidRow> {
     match shards.flows.insert(ledger, flow) {
         None => Ok(()),
         Some(_) => Err("the flow of a ledger twice"),

@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::Shard;
 use super::accounts::{self, AccountRow, CHUNK, WORDS};
-use super::terms::TermsTable;
+use super::controls::ControlsTable;
 use crate::ids::ShardId;
 use crate::ledger::digest::DigestSum;
-use crate::ledger::section::Rows;
+use crate::ledger::section::SectionRows;
 use crate::wire::codec::Encode;
 
 /// The bytes of a word.
@@ -22,15 +22,15 @@ const WORD: usize = size_of::<u128>();
 
 /// A chunk of a frozen copy.
 #[derive(Clone)]
-enum Form {
+enum FrozenChunk {
     Shared(Arc<Vec<AccountRow>>),
     /// For each row: a byte with a bit for each word that differs from the row before; then, for each of those, the
     /// length and the lower bytes of the XOR.
     Packed(Arc<[u8]>),
 }
 
-impl Form {
-    fn packed(rows: &[AccountRow]) -> Form {
+impl FrozenChunk {
+    fn packed(rows: &[AccountRow]) -> FrozenChunk {
         let mut bytes = [0; CHUNK * (1 + WORDS * (1 + WORD))];
         let mut end = 0;
         let mut before = [0; WORDS];
@@ -48,13 +48,13 @@ impl Form {
             }
             before = words;
         }
-        Form::Packed(bytes[..end].into())
+        FrozenChunk::Packed(bytes[..end].into())
     }
 
     fn into_rows(self) -> Arc<Vec<AccountRow>> {
         let bytes = match self {
-            Form::Shared(rows) => return rows,
-            Form::Packed(bytes) => bytes,
+            FrozenChunk::Shared(rows) => return rows,
+            FrozenChunk::Packed(bytes) => bytes,
         };
         let mut rows = Vec::with_capacity(CHUNK);
         let mut words = [0; WORDS];
@@ -67,24 +67,24 @@ impl Form {
                 words[at] ^= change;
                 end += 1 + len;
             }
-            rows.push(AccountRow::of_words(words));
+            rows.push(AccountRow::from_words(words));
         }
         Arc::new(rows)
     }
 }
 
 /// The chunks of a shard's frozen copy.
-type Chunks = Mutex<Vec<Form>>;
+type Chunks = Mutex<Vec<FrozenChunk>>;
 
-fn lock(chunks: &Chunks) -> MutexGuard<'_, Vec<Form>> {
+fn lock(chunks: &Chunks) -> MutexGuard<'_, Vec<FrozenChunk>> {
     chunks.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The frozen copies that may share a shard's chunks.
 #[derive(Clone, Default)]
-pub(super) struct Sharers(Vec<Weak<Chunks>>);
+pub(super) struct FrozenCopies(Vec<Weak<Chunks>>);
 
-impl Sharers {
+impl FrozenCopies {
     /// Packs the chunk with the row at `position` in all copies, so that the shard can change its own in place.
     #[cold]
     pub(super) fn pack(&self, position: usize) {
@@ -92,8 +92,8 @@ impl Sharers {
             // Never wait for the snapshot thread, which has a low priority. The shard then copies this one chunk.
             let Ok(mut chunks) = chunks.try_lock() else { continue };
             let Some(form) = chunks.get_mut(position / CHUNK) else { continue };
-            if let Form::Shared(rows) = form {
-                *form = Form::packed(rows);
+            if let FrozenChunk::Shared(rows) = form {
+                *form = FrozenChunk::packed(rows);
             }
         }
     }
@@ -101,21 +101,21 @@ impl Sharers {
 
 /// The frozen copy of a shard's accounts. Clones share the chunks, so each counts those that it has not removed.
 #[derive(Clone)]
-struct Part {
+struct FrozenShard {
     shard: ShardId,
     chunks: Arc<Chunks>,
     len: usize,
-    terms: TermsTable,
+    controls: ControlsTable,
 }
 
-impl Part {
-    fn of(id: ShardId, shard: &mut Shard) -> Part {
-        let forms: Vec<Form> = shard.accounts.freeze().into_chunks().map(Form::Shared).collect();
+impl FrozenShard {
+    fn of(id: ShardId, shard: &mut Shard) -> FrozenShard {
+        let forms: Vec<FrozenChunk> = shard.accounts.freeze().into_chunks().map(FrozenChunk::Shared).collect();
         let len = forms.len();
         let chunks = Arc::new(Mutex::new(forms));
-        shard.sharers.0.retain(|copy| copy.strong_count() > 0);
-        shard.sharers.0.push(Arc::downgrade(&chunks));
-        Part { shard: id, chunks, len, terms: shard.terms.clone() }
+        shard.frozen_copies.0.retain(|copy| copy.strong_count() > 0);
+        shard.frozen_copies.0.push(Arc::downgrade(&chunks));
+        FrozenShard { shard: id, chunks, len, controls: shard.controls.clone() }
     }
 
     fn rows(&self, chunk: usize) -> Arc<Vec<AccountRow>> {
@@ -128,18 +128,19 @@ impl Part {
 /// The accounts in a snapshot. Only the replicated fields of its rows are valid: not `busy`, `is_updated` and
 /// `version`.
 #[derive(Clone)]
-pub(crate) struct AccountsSnapshot(Vec<Part>);
+pub(crate) struct AccountsSnapshot(Vec<FrozenShard>);
 
 impl AccountsSnapshot {
     /// Captures the current accounts.
     pub(super) fn new(shards: &mut [Option<Shard>]) -> AccountsSnapshot {
-        let parts = shards.iter_mut().zip(0..).filter_map(|(shard, id)| Some(Part::of(ShardId(id), shard.as_mut()?)));
+        let parts =
+            shards.iter_mut().zip(0..).filter_map(|(shard, id)| Some(FrozenShard::of(ShardId(id), shard.as_mut()?)));
         AccountsSnapshot(parts.collect())
     }
 
     /// Removes and returns the last chunk of accounts: their shard, the position of the first, the rows, and the
     /// shard's controls.
-    pub(crate) fn pop(&mut self) -> Option<(ShardId, usize, Arc<Vec<AccountRow>>, TermsTable)> {
+    pub(crate) fn pop(&mut self) -> Option<(ShardId, usize, Arc<Vec<AccountRow>>, ControlsTable)> {
         while self.0.pop_if(|part| part.len == 0).is_some() {}
         let part = self.0.last_mut()?;
         part.len -= 1;
@@ -147,13 +148,13 @@ impl AccountsSnapshot {
         if Arc::strong_count(&part.chunks) == 1 {
             lock(&part.chunks).truncate(part.len);
         }
-        Some((part.shard, part.len * CHUNK, rows, part.terms.clone()))
+        Some((part.shard, part.len * CHUNK, rows, part.controls.clone()))
     }
 }
 
 /// An item is a whole chunk, because packed rows can only be read in order. It is encoded as its
 /// [rows](super::accounts::SnapshotRow), one after the other.
-impl Rows for AccountsSnapshot {
+impl SectionRows for AccountsSnapshot {
     fn parts(&self) -> usize {
         self.0.len()
     }
@@ -165,7 +166,7 @@ impl Rows for AccountsSnapshot {
     fn encode(&self, part: usize, chunk: usize, out: &mut Vec<u8>) {
         let part = &self.0[part];
         for (row, position) in part.rows(chunk).iter().zip(chunk * CHUNK..) {
-            let (account, status) = part.terms.stored(position, row);
+            let (account, status) = part.controls.stored(position, row);
             (part.shard, account, status).encode(out);
         }
     }
@@ -173,7 +174,7 @@ impl Rows for AccountsSnapshot {
     fn digest(&self, part: usize, chunk: usize, sum: &mut DigestSum) {
         let part = &self.0[part];
         for (row, position) in part.rows(chunk).iter().zip(chunk * CHUNK..) {
-            accounts::digest(part.shard, position as u32, &part.terms.stored(position, row), sum);
+            accounts::digest(part.shard, position as u32, &part.controls.stored(position, row), sum);
         }
     }
 }
@@ -184,8 +185,8 @@ mod tests {
     use super::super::accounts::{Residence, row_mut};
     use super::*;
     use crate::ids::{AccountId, Slot};
-    use crate::ledger::history::residents::Stay;
-    use crate::model::{Account, Flags, Terms};
+    use crate::ledger::history::row_owners::OwnershipPeriod;
+    use crate::model::{Account, AccountControls, Flags};
     use crate::rng::Rng;
 
     /// Three chunks, the last one not full.
@@ -194,7 +195,7 @@ mod tests {
     type Content = (Account, bool, Residence);
 
     fn content(row: &AccountRow) -> Content {
-        (row.account(Terms::default()), row.has_posted, row.residence)
+        (row.account(AccountControls::default()), row.has_posted, row.residence)
     }
 
     /// A row whose numbers have any length.
@@ -207,7 +208,7 @@ mod tests {
             id: AccountId(number()),
             ledger: number() as u32,
             code: number() as u16,
-            flags: Flags::of_bits(number() as u8 % 16),
+            flags: Flags::from_bits(number() as u8 % 16),
             user_data_128: number(),
             user_data_64: number() as u64,
             user_data_32: number() as u32,
@@ -215,16 +216,16 @@ mod tests {
             debits_posted: number(),
             credits_pending: number(),
             credits_posted: number(),
-            terms: Terms::default(),
+            controls: AccountControls::default(),
         };
         let mut row = AccountRow::new(account, Slot(0));
         row.has_posted = rng.chance(50);
-        row.residence = [Residence::Native, Residence::Guest, Residence::Departed][rng.below(3) as usize];
+        row.residence = [Residence::Native, Residence::MovedIn, Residence::Departed][rng.below(3) as usize];
         row
     }
 
     fn shards(rng: &mut Rng) -> [Option<Shard>; 1] {
-        let mut shard = Shard::new(1, Stay::default());
+        let mut shard = Shard::new(1, OwnershipPeriod::default());
         for position in 0..ROWS {
             assert_eq!(shard.accounts.push(random(rng)), position);
         }
@@ -276,16 +277,16 @@ mod tests {
         let reader = lock(&copy.0[0].chunks);
         change(&mut shards, CHUNK).has_posted ^= true;
         assert!(!std::ptr::eq(change(&mut shards, CHUNK), addresses[1]));
-        assert!(matches!(reader[..], [Form::Packed(_), Form::Shared(_), Form::Shared(_)]));
+        assert!(matches!(reader[..], [FrozenChunk::Packed(_), FrozenChunk::Shared(_), FrozenChunk::Shared(_)]));
         drop(reader);
         assert_eq!(drain(copy), expected);
     }
 
     #[test]
     fn similar_rows_take_a_few_bytes_and_opposite_ones_fit() {
-        let size = |rows: &[AccountRow]| match Form::packed(rows) {
-            Form::Packed(bytes) => bytes.len() / CHUNK,
-            Form::Shared(_) => usize::MAX,
+        let size = |rows: &[AccountRow]| match FrozenChunk::packed(rows) {
+            FrozenChunk::Packed(bytes) => bytes.len() / CHUNK,
+            FrozenChunk::Shared(_) => usize::MAX,
         };
         let similar = |at: u128| {
             let id = AccountId(5_000_000 + 61 * at);
@@ -297,7 +298,7 @@ mod tests {
         let opposite = |at: usize| {
             let mut words = [if at.is_multiple_of(2) { u128::MAX } else { 0 }; WORDS];
             words[WORDS - 1] = 0;
-            AccountRow::of_words(words)
+            AccountRow::from_words(words)
         };
         assert!(size(&(0..CHUNK).map(opposite).collect::<Vec<_>>()) < size_of::<AccountRow>());
     }

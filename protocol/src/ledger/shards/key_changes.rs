@@ -20,7 +20,7 @@ use super::{Shard, Shards};
 use crate::collections::fifo::Fifo;
 use crate::ids::ShardId;
 use crate::ledger::digest::{DigestSum, RowHasher};
-use crate::ledger::section::{Fault, Rows};
+use crate::ledger::section::{InvalidRow, SectionRows};
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::model::{Key, KeyParts, Value};
 use crate::placement::map::ShardMap;
@@ -205,7 +205,7 @@ impl ChangeQueue {
     }
 
     /// Loads a row of a snapshot or a copy of the shard `id`.
-    fn load(&mut self, map: &ShardMap, id: ShardId, row: KeyChangeRow) -> Result<(), Fault> {
+    fn load(&mut self, map: &ShardMap, id: ShardId, row: KeyChangeRow) -> Result<(), InvalidRow> {
         let user = row.queue();
         let ((count, dropped), lost) = match row {
             KeyChangeRow::Dropped(dropped) => (dropped, KeyParts::default()),
@@ -308,7 +308,7 @@ impl KeyChanges {
     }
 
     /// Loads a row of a snapshot or a copy of the shard `id`.
-    pub(super) fn load(&mut self, map: &ShardMap, id: ShardId, row: KeyChangeRow) -> Result<(), Fault> {
+    pub(super) fn load(&mut self, map: &ShardMap, id: ShardId, row: KeyChangeRow) -> Result<(), InvalidRow> {
         self.0.entry(row.queue()).or_default().load(map, id, row)
     }
 }
@@ -438,7 +438,7 @@ impl KeyChangesSnapshot {
     }
 }
 
-impl Rows for KeyChangesSnapshot {
+impl SectionRows for KeyChangesSnapshot {
     fn parts(&self) -> usize {
         self.0.len()
     }
@@ -454,7 +454,7 @@ impl Rows for KeyChangesSnapshot {
 }
 
 /// Loads the next row of a snapshot.
-pub(crate) fn load(shards: &mut Shards, (id, row): (ShardId, KeyChangeRow)) -> Result<(), Fault> {
+pub(crate) fn load(shards: &mut Shards, (id, row): (ShardId, KeyChangeRow)) -> Result<(), InvalidRow> {
     if !shards.own.has(id) {
         return Err("changes of keys in a shard of another group");
     }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use super::key_changes::{self, KeyChange, Retention};
-use super::sorted::{Piece, Row, Sorted};
+use super::sorted::{Piece, Row, SortedKeys};
 use super::{Shard, Shards};
-use crate::collections::tally::Tally;
+use crate::collections::usage::UsageByUser;
 use crate::ids::{ShardId, Slot};
 use crate::ledger::digest::DigestSum;
-use crate::ledger::section::{Fault, Rows as ImageRows};
+use crate::ledger::section::{InvalidRow, SectionRows as ImageRows};
 use crate::ledger::users::{Stamp, UserNumber};
-use crate::model::{Key, REPLIES_LIMIT, ROW_BYTES, Rows, SCAN_LIMIT, Scan, Value, checksum};
+use crate::model::{Key, REPLIES_LIMIT, ROW_BYTES, SCAN_LIMIT, Scan, ScanRows, Value, checksum};
 use crate::wire::codec::Encode;
 
 /// The memory of a key beyond its bytes and those of its value: a row in a piece that may be half empty, and the
@@ -25,19 +25,19 @@ pub(crate) fn cost(key: &Key, value: &Value) -> usize {
 
 /// The cost of a key if it counts for another user than this one, and otherwise 0.
 pub(crate) fn cost_to_others(shards: &Shards, key: &Key, user: UserNumber) -> usize {
-    let row = keys_beside(shards, key).and_then(|rows| rows.row(key));
+    let row = shard_keys(shards, key).and_then(|rows| rows.row(key));
     row.filter(|row| row.by != user && row.by != UserNumber::NONE).map_or(0, |row| cost(key, &row.value))
 }
 
 /// Adds the memory of each user's keys to a digest. It decides outcomes, so replicas must agree on it.
-pub(super) fn digest_memory(memory: &Tally<UserNumber>, sum: &mut DigestSum) {
+pub(super) fn digest_memory(memory: &UsageByUser<UserNumber>, sum: &mut DigestSum) {
     for (user, bytes) in memory.owners() {
         sum.row(b'k', &[user, &(bytes as u64)]);
     }
 }
 
 /// The [cost] of a group's keys, by the user who wrote each last.
-pub(crate) fn memory(shards: &Shards) -> &Tally<UserNumber> {
+pub(crate) fn memory(shards: &Shards) -> &UsageByUser<UserNumber> {
     &shards.keys.memory
 }
 
@@ -74,7 +74,7 @@ impl KeySums {
 #[derive(Clone, Default)]
 pub(super) struct GroupKeys {
     pub(super) sums: KeySums,
-    memory: Tally<UserNumber>,
+    memory: UsageByUser<UserNumber>,
     pub(super) retention: Retention,
 }
 
@@ -118,7 +118,7 @@ impl Shards {
 
     /// The value of a key that this group owns.
     pub(crate) fn value(&self, key: &Key) -> Option<&Value> {
-        keys_beside(self, key)?.get(key)
+        shard_keys(self, key)?.get(key)
     }
 
     /// Sets or removes a key, in the entry at `slot`, and records the change.
@@ -156,17 +156,17 @@ impl Shards {
 }
 
 /// The keys in the same shard as `key`, if this group owns it.
-fn keys_beside<'a>(shards: &'a Shards, key: &Key) -> Option<&'a Sorted> {
+fn shard_keys<'a>(shards: &'a Shards, key: &Key) -> Option<&'a SortedKeys> {
     shards.own.get(shards.map.shard_of_key(key)).map(|shard| &shard.keys)
 }
 
 /// The rows of a range, up to its limit, up to [`SCAN_LIMIT`] rows, and up to [`REPLIES_LIMIT`] bytes.
-pub(crate) fn scan(shards: &Shards, scan: &Scan) -> Rows {
-    let mut found = Rows::default();
-    let Some(rows) = keys_beside(shards, &scan.from) else { return found };
+pub(crate) fn scan(shards: &Shards, scan: &Scan) -> ScanRows {
+    let mut found = ScanRows::default();
+    let Some(rows) = shard_keys(shards, &scan.from) else { return found };
     let limit = scan.limit.min(SCAN_LIMIT) as usize;
     // The part itself is a key, too. Other parts with the same hash may be between it and the keys below it.
-    let below = Key::new(scan.from.below_part());
+    let below = Key::new(scan.from.part_prefix());
     let is_part = scan.from.as_bytes() == scan.from.part();
     let itself = rows.get(&scan.from).filter(|_| is_part).map(|value| (&scan.from, value));
     let start = match &below {
@@ -237,8 +237,8 @@ impl KeysSnapshot {
 }
 
 /// Loads the next row of a snapshot.
-pub(crate) fn load(shards: &mut Shards, (shard, key, (value, by)): SnapshotRow) -> Result<(), Fault> {
-    if shards.map.shard_of_key(&key) != shard || !keys_beside(shards, &key).is_some_and(|rows| rows.ends_before(&key)) {
+pub(crate) fn load(shards: &mut Shards, (shard, key, (value, by)): SnapshotRow) -> Result<(), InvalidRow> {
+    if shards.map.shard_of_key(&key) != shard || !shard_keys(shards, &key).is_some_and(|rows| rows.ends_before(&key)) {
         return Err("a key in another shard than its own, or out of order");
     }
     shards.put_key(shard, &key, Some(value.detached()), by);

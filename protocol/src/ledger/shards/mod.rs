@@ -7,12 +7,14 @@
 //! [`Shards::end_pending`].
 
 pub(crate) mod accounts;
+pub(crate) mod controls;
 pub(crate) mod copy;
 pub(crate) mod evaluate;
 pub(crate) mod flows;
 pub(crate) mod frozen;
 pub(crate) mod key_changes;
 pub(crate) mod keys;
+pub(crate) mod moved_accounts;
 pub(crate) mod moves;
 pub(crate) mod own;
 pub(crate) mod pending;
@@ -20,20 +22,18 @@ pub(crate) mod post;
 pub(crate) mod reserve;
 pub(crate) mod scope;
 mod sorted;
-pub(crate) mod tenants;
-pub(crate) mod terms;
 pub(crate) mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections::arena::Arena;
-use crate::collections::index::Index;
-use crate::collections::tally::Tally;
+use crate::collections::index::HashIndex;
+use crate::collections::usage::UsageByUser;
 use crate::ids::{GroupId, ShardId, Slot};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::genesis::Genesis;
-use crate::ledger::history::residents::Stay;
-use crate::ledger::section::Row;
+use crate::ledger::history::row_owners::OwnershipPeriod;
+use crate::ledger::section::SectionRow;
 use crate::ledger::users::UserNumber;
 use crate::message::command::Capacity;
 use crate::placement::layout::SHARDS_LIMIT;
@@ -41,16 +41,16 @@ use crate::placement::map::ShardMap;
 use crate::time::Date;
 use crate::wire::codec::wire_struct;
 use accounts::{AccountRow, CHUNK};
+use controls::ControlsTable;
 use flows::Flow;
-use frozen::{AccountsSnapshot, Sharers};
+use frozen::{AccountsSnapshot, FrozenCopies};
 use key_changes::{KeyChanges, KeyChangesSnapshot};
 use keys::{GroupKeys, KeySums, KeysSnapshot};
-use moves::{Closing, Leaving};
+use moved_accounts::{AccountPeriods, MovedAccounts, PeriodRow};
+use moves::{DepartingItem, MoveRestriction};
 use own::{OutcomeSum, OwnShards};
 use pending::{PendingSnapshot, PendingTransfers};
-use sorted::Sorted;
-use tenants::{StayRow, Stays, Tenants};
-use terms::TermsTable;
+use sorted::SortedKeys;
 use versions::Versions;
 
 /// A reference to an account of this group.
@@ -72,7 +72,7 @@ impl AccountRef {
         u64::from(self.shard.0) << u32::BITS | u64::from(self.position)
     }
 
-    pub(crate) fn of_number(number: u64) -> AccountRef {
+    pub(crate) fn from_number(number: u64) -> AccountRef {
         AccountRef { shard: ShardId((number >> u32::BITS) as u16), position: number as u32 }
     }
 }
@@ -81,51 +81,51 @@ impl AccountRef {
 #[derive(Clone)]
 struct Shard {
     accounts: Arena<AccountRow, CHUNK>,
-    terms: TermsTable,
-    sharers: Sharers,
+    controls: ControlsTable,
+    frozen_copies: FrozenCopies,
     /// Whether it has its reserved account.
-    is_opened: bool,
+    has_reserved_account: bool,
     /// The number of accounts that clients can use, by ledger.
-    ledger_accounts: Tally<u32>,
-    keys: Sorted,
+    ledger_accounts: UsageByUser<u32>,
+    keys: SortedKeys,
     key_sums: KeySums,
     /// The cost of its keys, by the user who wrote each last.
-    key_memory: Tally<UserNumber>,
+    key_memory: UsageByUser<UserNumber>,
     key_changes: KeyChanges,
     pending: PendingTransfers,
     /// The checksum of the outcomes that were recorded here. It stays when an account leaves: only the sum of all
     /// shards counts.
     outcomes: u128,
     /// Derived from the accounts.
-    tenants: Tenants,
+    moved: MovedAccounts,
     /// Identifies its rows in this group's history, as opposed to those left by an earlier period or a cancelled move.
-    stay: Stay,
+    period: OwnershipPeriod,
 }
 
 impl Shard {
     /// An empty shard. `seed` is for the hash tables.
-    fn new(seed: u64, period: Stay) -> Shard {
+    fn new(seed: u64, period: OwnershipPeriod) -> Shard {
         Shard {
             accounts: Arena::new(),
-            terms: TermsTable::default(),
-            sharers: Sharers::default(),
-            is_opened: false,
-            ledger_accounts: Tally::default(),
-            keys: Sorted::default(),
+            controls: ControlsTable::default(),
+            frozen_copies: FrozenCopies::default(),
+            has_reserved_account: false,
+            ledger_accounts: UsageByUser::default(),
+            keys: SortedKeys::default(),
             key_sums: KeySums::default(),
-            key_memory: Tally::default(),
+            key_memory: UsageByUser::default(),
             key_changes: KeyChanges::default(),
             pending: PendingTransfers::new(seed),
             outcomes: 0,
-            tenants: Tenants::default(),
-            stay: period,
+            moved: MovedAccounts::default(),
+            period,
         }
     }
 
     /// The part of a group's capacity that it takes.
     fn size(&self) -> Capacity {
         Capacity {
-            accounts: self.opened(),
+            accounts: self.client_accounts(),
             key_bytes: self.key_memory.total() as u64,
             key_change_bytes: self.key_changes.bytes(),
             holds: self.pending.sides().div_ceil(2),
@@ -146,10 +146,10 @@ pub(crate) struct Shards {
     own: OwnShards,
     accounts: AccountCounts,
     /// The shards and accounts that are about to leave.
-    closing: BTreeMap<Leaving, Closing>,
-    stays: Stays,
+    restrictions: BTreeMap<DepartingItem, MoveRestriction>,
+    periods: AccountPeriods,
     /// Maps account ids to [`AccountRef`]s.
-    index: Index<{ AccountRef::BITS }>,
+    index: HashIndex<{ AccountRef::BITS }>,
     keys: GroupKeys,
     /// The date of the next hold expiry in each shard that is not frozen.
     due: BTreeSet<(Date, ShardId)>,
@@ -166,7 +166,7 @@ struct AccountCounts {
     /// Including the reserved ones.
     all: usize,
     /// Those that clients can use, by ledger.
-    opened: Tally<u32>,
+    by_ledger: UsageByUser<u32>,
     /// The accounts with ids from 1 to this number were created at bootstrap, across all groups.
     opening: u64,
     /// The sides of open pending transfers at all accounts.
@@ -176,7 +176,7 @@ struct AccountCounts {
 /// The data of a group in a snapshot.
 pub(crate) struct ShardsSnapshot {
     pub(crate) accounts: AccountsSnapshot,
-    pub(crate) stays: Vec<StayRow>,
+    pub(crate) periods: Vec<PeriodRow>,
     pub(crate) keys: KeysSnapshot,
     pub(crate) key_changes: KeyChangesSnapshot,
     pub(crate) pendings: PendingSnapshot,
@@ -191,9 +191,9 @@ impl Shards {
     /// # Panics
     /// If the opening balances of a shard do not fit 128 bits; configuration loading rules that out.
     pub(crate) fn new(seed: u64, genesis: &Genesis, parts: usize) -> Shards {
-        let genesis = &Genesis { map: genesis.first_map(), ..genesis.clone() };
+        let genesis = &Genesis { map: genesis.initial_map(), ..genesis.clone() };
         let mut shards = Shards::empty(seed, genesis.group, genesis.map.clone(), &[], Slot(0), parts);
-        accounts::open(&mut shards, genesis);
+        accounts::create_opening_accounts(&mut shards, genesis);
         shards
     }
 
@@ -203,25 +203,25 @@ impl Shards {
         seed: u64,
         group: GroupId,
         map: ShardMap,
-        arrived: &[(ShardId, Stay)],
+        arrived: &[(ShardId, OwnershipPeriod)],
         since: Slot,
         parts: usize,
     ) -> Shards {
-        let shard = |owner: &GroupId| (*owner == group).then(|| Shard::new(seed, Stay::default()));
+        let shard = |owner: &GroupId| (*owner == group).then(|| Shard::new(seed, OwnershipPeriod::default()));
         let mut own = OwnShards(map.owners.iter().map(shard).collect());
         for (id, period) in arrived {
             if let Some(shard) = own.get_mut(*id) {
-                shard.stay = *period;
+                shard.period = *period;
             }
         }
         Shards {
             group,
             own,
             accounts: AccountCounts::default(),
-            closing: BTreeMap::new(),
-            stays: Stays::default(),
+            restrictions: BTreeMap::new(),
+            periods: AccountPeriods::default(),
             map,
-            index: Index::new(seed, parts),
+            index: HashIndex::new(seed, parts),
             keys: GroupKeys::default(),
             due: BTreeSet::new(),
             flows: BTreeMap::new(),
@@ -257,7 +257,7 @@ impl Shards {
         for (_, shard) in self.own.iter() {
             shard.key_changes.digest(&mut sum);
         }
-        sum.add(self.stays.sum);
+        sum.add(self.periods.sum);
         for row in self.own.outcome_sums() {
             sum.row(b'O', &[&row]);
         }
@@ -285,8 +285,8 @@ impl Shards {
             map: _,
             own: OwnShards(own),
             accounts: _,
-            closing: _,
-            stays: periods,
+            restrictions: _,
+            periods,
             index: _,
             keys: _,
             due: _,
@@ -296,7 +296,7 @@ impl Shards {
         } = self;
         ShardsSnapshot {
             accounts: AccountsSnapshot::new(own),
-            stays: periods.snapshot(),
+            periods: periods.snapshot(),
             keys: KeysSnapshot::new(own),
             key_changes: KeyChangesSnapshot::new(own),
             pendings: PendingSnapshot::new(own),
@@ -312,16 +312,16 @@ impl Shards {
 
     /// Asserts the invariants that hold between two entries.
     pub(crate) fn check(&self) {
-        assert!(self.accounts.opened.total() <= self.accounts.all, "reserved accounts count, too");
+        assert!(self.accounts.by_ledger.total() <= self.accounts.all, "reserved accounts count, too");
         assert_eq!(self.accounts.hold_sides, self.own.pending().map(PendingTransfers::sides).sum::<u64>());
         for flow in self.flows.values() {
             flow.check();
         }
         assert!(self.due.len() <= self.own.0.len(), "each shard has at most one next date");
-        let is_here = |leaving: &Leaving| match *leaving {
-            Leaving::Shard(shard) => self.own.has(shard),
-            Leaving::Account(account) => self.place(account).is_some(),
+        let is_here = |leaving: &DepartingItem| match *leaving {
+            DepartingItem::Shard(shard) => self.own.has(shard),
+            DepartingItem::Account(account) => self.find_account(account).is_some(),
         };
-        assert!(self.closing.keys().all(is_here), "only what is here can leave");
+        assert!(self.restrictions.keys().all(is_here), "only what is here can leave");
     }
 }

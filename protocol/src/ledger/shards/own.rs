@@ -4,8 +4,8 @@ use super::pending::PendingTransfers;
 use super::{Shard, Shards};
 use crate::ids::{ShardId, TxnId};
 use crate::ledger::digest::DigestSum;
-use crate::ledger::history::residents::Stay;
-use crate::ledger::section::{Fault, Row};
+use crate::ledger::history::row_owners::OwnershipPeriod;
+use crate::ledger::section::{InvalidRow, SectionRow};
 use crate::message::command::Capacity;
 
 /// The shards by id; `None` for those of other groups.
@@ -24,14 +24,14 @@ impl OwnShards {
     }
 
     /// The ownership period of a shard, if it is in this group.
-    pub(crate) fn stay(&self, shard: ShardId) -> Option<Stay> {
-        self.get(shard).map(|shard| shard.stay)
+    pub(crate) fn period(&self, shard: ShardId) -> Option<OwnershipPeriod> {
+        self.get(shard).map(|shard| shard.period)
     }
 
     /// The shards that have arrived by a move, with their ownership periods.
-    pub(crate) fn arrived(&self) -> Vec<(ShardId, Stay)> {
-        let all = self.iter().map(|(id, shard)| (id, shard.stay));
-        all.filter(|(_, period)| *period != Stay::default()).collect()
+    pub(crate) fn arrived(&self) -> Vec<(ShardId, OwnershipPeriod)> {
+        let all = self.iter().map(|(id, shard)| (id, shard.period));
+        all.filter(|(_, period)| *period != OwnershipPeriod::default()).collect()
     }
 
     /// The part of the group's capacity that one of its shards takes, and the number of its keys.
@@ -68,7 +68,7 @@ impl OwnShards {
 pub(crate) type OutcomeSum = (ShardId, u128);
 
 /// [`Shards::sum`] has it.
-impl Row for OutcomeSum {
+impl SectionRow for OutcomeSum {
     fn digest(&self, _: &mut DigestSum) {}
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn count_outcome(shards: &mut Shards, txn: TxnId, checksum: u128) {
 }
 
 /// Loads the next row of a snapshot.
-pub(crate) fn load(shards: &mut Shards, (id, sum): OutcomeSum) -> Result<(), Fault> {
+pub(crate) fn load(shards: &mut Shards, (id, sum): OutcomeSum) -> Result<(), InvalidRow> {
     shards.own.get_mut(id).ok_or("outcomes in a shard of another group")?.outcomes = sum;
     Ok(())
 }

@@ -25,11 +25,11 @@ use foldhash::quality::FixedState;
 
 use super::accounts::SideChange;
 use super::{Shard, Shards};
-use crate::collections::arena::{Arena, Frozen};
-use crate::collections::ordered::Ordered;
-use crate::collections::tally::Tally;
+use crate::collections::arena::{Arena, FrozenArena};
+use crate::collections::ordered::SortedIndex;
+use crate::collections::usage::UsageByUser;
 use crate::ids::{AccountId, ShardId, TransferId, TxnId};
-use crate::ledger::section::{Fault, Rows};
+use crate::ledger::section::{InvalidRow, SectionRows};
 use crate::ledger::users::UserNumber;
 use crate::model::{PendingState, PendingTransfer, Sides, Transfer};
 use crate::time::{Date, Span};
@@ -40,7 +40,7 @@ pub(super) const CHUNK: usize = 64;
 
 /// One of the two accounts of a pending transfer.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(crate) enum Side {
+pub(crate) enum HoldSide {
     Debit,
     Credit,
 }
@@ -51,23 +51,23 @@ pub(crate) struct PendingRow {
     /// The pending transfer, with its sides in this shard.
     pub(crate) pending: PendingTransfer,
     /// The date at which its expiry has to be handled; `None` if it never has to be.
-    pub(crate) look_at: Option<Date>,
+    pub(crate) due_at: Option<Date>,
     /// The user who reserved the amount.
     pub(crate) by: UserNumber,
 }
-wire_struct!(PendingRow { pending, look_at, by });
+wire_struct!(PendingRow { pending, due_at, by });
 
 /// The sort key of an account's holds: oldest first, and the same in every group.
-pub(crate) type Rank = (Date, TxnId);
+pub(crate) type HoldRank = (Date, TxnId);
 
 /// Every rank.
-pub(crate) const ALL_RANKS: RangeInclusive<Rank> = (Date(0), TxnId { id: TransferId(0), first: AccountId(0) })
+pub(crate) const ALL_RANKS: RangeInclusive<HoldRank> = (Date(0), TxnId { id: TransferId(0), first: AccountId(0) })
     ..=(Date(u64::MAX), TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) });
 
-impl Side {
+impl HoldSide {
     /// The side that an account has in the pending transfer with this identity.
-    pub(crate) fn of(txn: TxnId, account: AccountId) -> Side {
-        if account == txn.first { Side::Debit } else { Side::Credit }
+    pub(crate) fn of(txn: TxnId, account: AccountId) -> HoldSide {
+        if account == txn.first { HoldSide::Debit } else { HoldSide::Credit }
     }
 }
 
@@ -76,30 +76,30 @@ impl PendingRow {
         TxnId::from(&self.pending.transfer)
     }
 
-    pub(crate) fn rank(&self) -> Rank {
+    pub(crate) fn rank(&self) -> HoldRank {
         (self.pending.made_at, self.txn())
     }
 
     /// Its sides in this shard, each with its account.
-    pub(crate) fn sides(&self) -> impl Iterator<Item = (Side, AccountId)> + use<> {
+    pub(crate) fn sides(&self) -> impl Iterator<Item = (HoldSide, AccountId)> + use<> {
         let PendingTransfer { transfer, sides, .. } = self.pending;
-        let debit = (sides != Sides::Credit).then_some((Side::Debit, transfer.debit));
-        debit.into_iter().chain((sides != Sides::Debit).then_some((Side::Credit, transfer.credit)))
+        let debit = (sides != Sides::Credit).then_some((HoldSide::Debit, transfer.debit));
+        debit.into_iter().chain((sides != Sides::Debit).then_some((HoldSide::Credit, transfer.credit)))
     }
 
     /// The row with only one of its sides. The debit side alone expires.
-    fn only(&self, side: Side) -> PendingRow {
+    fn only(&self, side: HoldSide) -> PendingRow {
         match side {
-            Side::Debit => PendingRow { pending: self.pending.with_sides(Sides::Debit), ..*self },
-            Side::Credit => PendingRow { pending: self.pending.with_sides(Sides::Credit), look_at: None, ..*self },
+            HoldSide::Debit => PendingRow { pending: self.pending.with_sides(Sides::Debit), ..*self },
+            HoldSide::Credit => PendingRow { pending: self.pending.with_sides(Sides::Credit), due_at: None, ..*self },
         }
     }
 
     /// The row that an account takes along. It does not change while the account is frozen, although its expiry is
     /// postponed.
     pub(super) fn taken_by(&self, account: AccountId) -> PendingRow {
-        let row = self.only(Side::of(self.txn(), account));
-        PendingRow { look_at: row.look_at.and(row.pending.expires_at), ..row }
+        let row = self.only(HoldSide::of(self.txn(), account));
+        PendingRow { due_at: row.due_at.and(row.pending.expires_at), ..row }
     }
 
     /// How ending it changes each side. `amount` is `None` for a release, otherwise the amount to post, or `Some(None)`
@@ -126,17 +126,17 @@ pub(crate) struct StoredRow {
     /// The expiry and `due_at`, which only the debit side has; 0 for each that it lacks.
     expiry: [u64; 2],
     /// A bit each for having a timeout, an expiry and `due_at`.
-    has: u8,
+    present: u8,
     sides: Sides,
-    terms: Arc<Terms>,
+    shared: Arc<SharedHoldFields>,
 }
 // With the counts of an `Arc`, both are sizes of the allocator's blocks.
-const _: () = assert!(size_of::<Option<StoredRow>>() <= 80 && size_of::<Terms>() <= 112);
+const _: () = assert!(size_of::<Option<StoredRow>>() <= 80 && size_of::<SharedHoldFields>() <= 112);
 
 /// The fields that are the same in the rows of both sides, and usually in all legs that a transaction holds from one
 /// account. Rows share them where they can; no result depends on that.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(super) struct Terms {
+pub(super) struct SharedHoldFields {
     debit: AccountId,
     user_data: UserData,
     begun_by: TxnId,
@@ -153,7 +153,7 @@ struct UserData(u128, u64, u32);
 
 impl StoredRow {
     /// Packs a row. Reuses the shared fields in `last` if they are equal, and otherwise replaces them.
-    fn of(PendingRow { pending, look_at: due_at, by }: &PendingRow, last: &mut Option<Arc<Terms>>) -> StoredRow {
+    fn of(PendingRow { pending, due_at, by }: &PendingRow, last: &mut Option<Arc<SharedHoldFields>>) -> StoredRow {
         let PendingTransfer { transfer, sides, made_at, timeout, expires_at, begun_by, .. } = *pending;
         let Transfer {
             id,
@@ -171,19 +171,19 @@ impl StoredRow {
         let has = (0..3).map(|index| u8::from(optional[index].is_some()) << index).sum();
         let [timeout, expiry @ ..] = optional.map(Option::unwrap_or_default);
         let user_data = UserData(user_data_128, user_data_64, user_data_32);
-        let own = Terms { debit, user_data, begun_by, effective_at, made_at, timeout, by: *by };
+        let own = SharedHoldFields { debit, user_data, begun_by, effective_at, made_at, timeout, by: *by };
         let shared = last.take().filter(|last| **last == own).unwrap_or_else(|| Arc::new(own));
         *last = Some(Arc::clone(&shared));
-        StoredRow { id, credit, amount, ledger, code, expiry, has, sides, terms: shared }
+        StoredRow { id, credit, amount, ledger, code, expiry, present: has, sides, shared }
     }
 
     fn txn(&self) -> TxnId {
-        TxnId { id: self.id, first: self.terms.debit }
+        TxnId { id: self.id, first: self.shared.debit }
     }
 
     pub(crate) fn row(&self) -> PendingRow {
-        let StoredRow { id, credit, amount, ledger, code, expiry, has, sides, terms: ref shared } = *self;
-        let Terms { debit, user_data, begun_by, effective_at, made_at, timeout, by } = **shared;
+        let StoredRow { id, credit, amount, ledger, code, expiry, present: has, sides, ref shared } = *self;
+        let SharedHoldFields { debit, user_data, begun_by, effective_at, made_at, timeout, by } = **shared;
         let UserData(user_data_128, user_data_64, user_data_32) = user_data;
         let optional = [timeout, expiry[0], expiry[1]];
         let [timeout, expires_at, due_at] = [0, 1, 2].map(|index| (has >> index & 1 == 1).then_some(optional[index]));
@@ -211,14 +211,14 @@ impl StoredRow {
             begun_by,
             ended_by: None,
         };
-        PendingRow { pending, look_at: due_at.map(Date), by }
+        PendingRow { pending, due_at: due_at.map(Date), by }
     }
 }
 
 type StoredRows = Arena<Option<StoredRow>, CHUNK>;
 
 /// The rows of a shard by position, as of one moment; `None` at a vacant one.
-pub(super) type FrozenRows = Frozen<Option<StoredRow>, CHUNK>;
+pub(super) type FrozenRows = FrozenArena<Option<StoredRow>, CHUNK>;
 
 /// The row at a position of a frozen table, unless that is vacant or beyond its end.
 pub(super) fn frozen_row(rows: &FrozenRows, position: usize) -> Option<PendingRow> {
@@ -230,14 +230,14 @@ fn stored(rows: &StoredRows, position: u32) -> &StoredRow {
 }
 
 /// An entry of the indexes: one side of the row at a position.
-fn entry(position: u32, side: Side) -> u32 {
+fn entry(position: u32, side: HoldSide) -> u32 {
     position * 2 + side as u32
 }
 
 /// The sort key of an entry in the index by account.
-fn account_key(rows: &StoredRows, entry: u32) -> (AccountId, Rank) {
+fn account_key(rows: &StoredRows, entry: u32) -> (AccountId, HoldRank) {
     let row = stored(rows, entry / 2);
-    (if entry % 2 == Side::Debit as u32 { row.terms.debit } else { row.credit }, (row.terms.made_at, row.txn()))
+    (if entry % 2 == HoldSide::Debit as u32 { row.shared.debit } else { row.credit }, (row.shared.made_at, row.txn()))
 }
 
 /// The sort key of a row in the index of expiries.
@@ -247,7 +247,7 @@ fn due_key(rows: &StoredRows, position: u32) -> (Date, u32) {
 
 /// The amounts on hold in a ledger.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Held {
+pub(crate) struct HeldTotals {
     /// The amounts of the debit sides, modulo 2^128.
     pub(crate) debits: u128,
     /// Those of the credit sides.
@@ -271,7 +271,7 @@ struct Vacancies {
 const _: () = assert!(CHUNK == u64::BITS as usize);
 
 impl Vacancies {
-    fn place(position: u32) -> (u32, u64) {
+    fn chunk_and_bit(position: u32) -> (u32, u64) {
         (position / u64::BITS, 1 << (position % u64::BITS))
     }
 
@@ -281,7 +281,7 @@ impl Vacancies {
 
     /// Adds a position that is vacant in `rows`, and frees an empty chunk of them.
     fn insert(&mut self, position: u32, rows: &mut StoredRows) {
-        let (chunk, bit) = Vacancies::place(position);
+        let (chunk, bit) = Vacancies::chunk_and_bit(position);
         let mask = self.masks.entry(chunk).or_default();
         self.len += usize::from(*mask & bit == 0);
         *mask |= bit;
@@ -296,7 +296,7 @@ impl Vacancies {
 
     /// Returns whether the position was vacant.
     fn remove(&mut self, position: u32) -> bool {
-        let (chunk, bit) = Vacancies::place(position);
+        let (chunk, bit) = Vacancies::chunk_and_bit(position);
         let Some(mask) = self.masks.get_mut(&chunk).filter(|mask| **mask & bit != 0) else { return false };
         *mask &= !bit;
         if *mask == 0 {
@@ -318,14 +318,14 @@ pub(crate) struct PendingTransfers {
     /// Each [`entry`], after a hash of its id.
     by_id: BTreeSet<(u32, u32)>,
     /// Each entry, by [`account_key`].
-    by_account: Ordered,
+    by_account: SortedIndex,
     /// The position of each row that expires, by [`due_key`].
-    due: Ordered,
-    held: BTreeMap<u32, Held>,
-    user_sides: Tally<UserNumber>,
+    due: SortedIndex,
+    held: BTreeMap<u32, HeldTotals>,
+    user_sides: UsageByUser<UserNumber>,
     sum: u128,
     /// The fields that the next row will share if they equal its own: those of the previous row, or of its other side.
-    pub(super) next_terms: Option<Arc<Terms>>,
+    pub(super) next_shared: Option<Arc<SharedHoldFields>>,
 }
 
 impl PendingTransfers {
@@ -341,28 +341,28 @@ impl PendingTransfers {
             by_account,
             due,
             held,
-            user_sides: Tally::default(),
+            user_sides: UsageByUser::default(),
             sum: 0,
-            next_terms: None,
+            next_shared: None,
         }
     }
 
     /// The row with one side of the pending transfer with this identity.
-    pub(crate) fn get(&self, txn: TxnId, side: Side) -> Option<PendingRow> {
+    pub(crate) fn get(&self, txn: TxnId, side: HoldSide) -> Option<PendingRow> {
         self.position(txn, side).map(|position| self.at(position))
     }
 
     /// A row of the pending transfer with this identity, that of the debit side first.
     pub(crate) fn any(&self, txn: TxnId) -> Option<PendingRow> {
-        self.get(txn, Side::Debit).or_else(|| self.get(txn, Side::Credit))
+        self.get(txn, HoldSide::Debit).or_else(|| self.get(txn, HoldSide::Credit))
     }
 
     /// The shared fields of the row with one side of a hold.
-    pub(super) fn terms(&self, txn: TxnId, side: Side) -> Option<Arc<Terms>> {
-        self.position(txn, side).map(|position| Arc::clone(&stored(&self.rows, position).terms))
+    pub(super) fn shared_fields(&self, txn: TxnId, side: HoldSide) -> Option<Arc<SharedHoldFields>> {
+        self.position(txn, side).map(|position| Arc::clone(&stored(&self.rows, position).shared))
     }
 
-    fn position(&self, txn: TxnId, side: Side) -> Option<u32> {
+    fn position(&self, txn: TxnId, side: HoldSide) -> Option<u32> {
         let hash = self.hasher.hash_one(txn) as u32;
         let mut entries = self.by_id.range((hash, 0)..=(hash, u32::MAX)).map(|(_, entry)| *entry);
         entries
@@ -374,7 +374,7 @@ impl PendingTransfers {
     pub(crate) fn of_account(
         &self,
         account: AccountId,
-        ranks: RangeInclusive<Rank>,
+        ranks: RangeInclusive<HoldRank>,
     ) -> impl DoubleEndedIterator<Item = PendingRow> {
         let keys = ((account, *ranks.start()), (account, *ranks.end()));
         self.by_account.between(keys, |entry| account_key(&self.rows, entry)).map(|entry| self.at(entry / 2))
@@ -383,7 +383,7 @@ impl PendingTransfers {
     /// Takes the side of an account that leaves out of all its rows.
     pub(super) fn remove_account(&mut self, account: AccountId) {
         for txn in self.of_account(account, ALL_RANKS).map(|row| row.txn()).collect::<Vec<_>>() {
-            let side = Side::of(txn, account);
+            let side = HoldSide::of(txn, account);
             let position = self.position(txn, side).expect("the row was just listed");
             let row = self.at(position);
             let rest = row.sides().find(|(other, _)| *other != side).map(|(other, _)| row.only(other));
@@ -421,7 +421,7 @@ impl PendingTransfers {
     }
 
     /// What is reserved, by ledger.
-    pub(crate) fn held(&self) -> &BTreeMap<u32, Held> {
+    pub(crate) fn held(&self) -> &BTreeMap<u32, HeldTotals> {
         &self.held
     }
 
@@ -446,7 +446,7 @@ impl PendingTransfers {
     }
 
     /// Removes and returns the row with this side.
-    pub(super) fn remove(&mut self, txn: TxnId, side: Side) -> PendingRow {
+    pub(super) fn remove(&mut self, txn: TxnId, side: HoldSide) -> PendingRow {
         let position = self.position(txn, side).expect("a pending transfer ends only once");
         let row = self.set(position, None).expect("the indexes only have the positions of rows");
         // A chunk at a time, so that the last of a million rows does not free them all in one step.
@@ -459,8 +459,8 @@ impl PendingTransfers {
         row
     }
 
-    pub(super) fn look_at(&mut self, position: u32, date: Date) {
-        self.set(position, Some(PendingRow { look_at: Some(date), ..self.at(position) }));
+    pub(super) fn set_due_at(&mut self, position: u32, date: Date) {
+        self.set(position, Some(PendingRow { due_at: Some(date), ..self.at(position) }));
     }
 
     /// Replaces what is at a position, which may be the one after the last, and returns it.
@@ -470,11 +470,11 @@ impl PendingTransfers {
         }
         let old = self.rows.at(position as usize).as_ref().map(StoredRow::row);
         if let Some(row) = &old {
-            self.count(position, row, false);
+            self.update_indexes(position, row, false);
         }
-        *self.rows.at_mut(position as usize) = new.as_ref().map(|row| StoredRow::of(row, &mut self.next_terms));
+        *self.rows.at_mut(position as usize) = new.as_ref().map(|row| StoredRow::of(row, &mut self.next_shared));
         if let Some(row) = &new {
-            self.count(position, row, true);
+            self.update_indexes(position, row, true);
         }
         if new.is_some() {
             self.vacant.remove(position);
@@ -485,7 +485,7 @@ impl PendingTransfers {
     }
 
     /// Adds the row at a position to the sums and indexes, or removes it.
-    fn count(&mut self, position: u32, row: &PendingRow, is_added: bool) {
+    fn update_indexes(&mut self, position: u32, row: &PendingRow, is_added: bool) {
         const ONCE: &str = "a pending transfer begins once, and ends once";
         let change = |sum: &mut u128, by: u128| *sum = sum.wrapping_add(if is_added { by } else { by.wrapping_neg() });
         let Transfer { ledger, amount, .. } = row.pending.transfer;
@@ -495,7 +495,7 @@ impl PendingTransfers {
             assert!(!is_added || self.position(row.txn(), side).is_none(), "{ONCE}");
             let held = self.held.entry(ledger).or_default();
             let entry = entry(position, side);
-            change(if side == Side::Debit { &mut held.debits } else { &mut held.credits }, amount);
+            change(if side == HoldSide::Debit { &mut held.debits } else { &mut held.credits }, amount);
             let key = |entry| account_key(&self.rows, entry);
             if is_added {
                 held.sides += 1;
@@ -509,7 +509,7 @@ impl PendingTransfers {
                 self.by_account.remove(entry, key);
             }
         }
-        if row.look_at.is_some() {
+        if row.due_at.is_some() {
             let key = |position| due_key(&self.rows, position);
             if is_added { self.due.insert(position, key) } else { self.due.remove(position, key) }
         }
@@ -517,10 +517,10 @@ impl PendingTransfers {
 
     /// Puts a row or a vacancy of a snapshot or of another group at its position: after the others, or in the place of
     /// an earlier one, which it returns.
-    pub(super) fn load(&mut self, position: u64, row: Option<PendingRow>) -> Result<Option<PendingRow>, Fault> {
+    pub(super) fn load(&mut self, position: u64, row: Option<PendingRow>) -> Result<Option<PendingRow>, InvalidRow> {
         let position = u32::try_from(position).ok().filter(|position| *position <= self.positions());
         let position = position.ok_or("a pending transfer out of order")?;
-        if let Some(row @ PendingRow { pending, look_at: due_at, .. }) = &row {
+        if let Some(row @ PendingRow { pending, due_at, .. }) = &row {
             if due_at.is_some() != pending.expires_at.is_some() {
                 return Err("a pending transfer that is to be looked at and does not end by itself, or the reverse");
             }
@@ -548,7 +548,7 @@ impl PendingTransfers {
             held: _,
             user_sides: _,
             sum: _,
-            next_terms: _,
+            next_shared: _,
         } = self;
         rows.freeze()
     }
@@ -584,7 +584,7 @@ impl PendingSnapshot {
     }
 }
 
-impl Rows for PendingSnapshot {
+impl SectionRows for PendingSnapshot {
     fn parts(&self) -> usize {
         self.0.len()
     }
@@ -619,7 +619,7 @@ mod tests {
             begun_by: TxnId::from(&transfer),
             ended_by: None,
         };
-        PendingRow { pending, look_at: None, by: UserNumber::NONE }
+        PendingRow { pending, due_at: None, by: UserNumber::NONE }
     }
 
     fn allocated_chunks(table: &mut PendingTransfers) -> usize {
@@ -628,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_share_equal_terms_and_stay_as_they_were() {
+    fn rows_share_equal_fields_and_stay_as_they_were() {
         let mut table = PendingTransfers::new(1);
         let mut rows = [1, 2, 3].map(hold);
         rows[1].pending.transfer.credit = AccountId(7);
@@ -638,14 +638,14 @@ mod tests {
             row.pending.begun_by = hold(1).txn();
             row.pending.timeout = Some(Span(5));
             row.pending.expires_at = Some(date);
-            row.look_at = Some(date);
+            row.due_at = Some(date);
             table.insert(row.clone());
         }
-        let shared = rows.each_ref().map(|row| table.terms(row.txn(), Side::Debit).unwrap());
+        let shared = rows.each_ref().map(|row| table.shared_fields(row.txn(), HoldSide::Debit).unwrap());
         assert!(Arc::ptr_eq(&shared[0], &shared[1]) && !Arc::ptr_eq(&shared[1], &shared[2]));
         assert!(table.iter().eq(rows));
         assert_eq!(table.next_due(), Some(Date(10)));
-        table.look_at(1, Date(40));
+        table.set_due_at(1, Date(40));
         assert_eq!(table.due(Date(50)).map(|(date, position, _)| (date, position)), Some((Date(20), 2)));
     }
 
@@ -661,7 +661,7 @@ mod tests {
             let before = table.freeze();
             let sum = table.sum();
             for id in ended {
-                assert!(table.remove(hold(id).txn(), Side::Debit) == hold(id));
+                assert!(table.remove(hold(id).txn(), HoldSide::Debit) == hold(id));
             }
             let after = table.freeze();
             for position in 0..after.len() {

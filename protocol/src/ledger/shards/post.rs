@@ -6,11 +6,11 @@ use super::accounts::{AccountRow, Balances, row_mut};
 use crate::ids::{ShardId, TxnId};
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::users::Stamp;
-use crate::model::{Flags, Posted, Sides, Transfer};
+use crate::model::{Flags, PostedTransfer, Sides, Transfer};
 use crate::planted::{Bug, planted};
 
 /// A transfer to be posted, with references to this group's accounts.
-pub(crate) struct Posting {
+pub(crate) struct LocalPosting {
     pub(crate) transfer: Transfer,
     /// The transfer's checksum.
     pub(crate) checksum: u128,
@@ -18,24 +18,24 @@ pub(crate) struct Posting {
     pub(crate) credit: Option<AccountRef>,
     sides: Sides,
     /// Whether the row in the history is also the outcome of the transfer's id.
-    named: bool,
+    is_outcome: bool,
 }
 
-impl Posting {
+impl LocalPosting {
     /// Returns `None` if neither account belongs to this group.
     pub(crate) fn new(
         transfer: Transfer,
         checksum: u128,
         places: (Option<AccountRef>, Option<AccountRef>),
-    ) -> Option<Posting> {
+    ) -> Option<LocalPosting> {
         let (debit, credit) = places;
         let sides = Sides::of(debit.is_some(), credit.is_some())?;
-        Some(Posting { transfer, checksum, debit, credit, sides, named: false })
+        Some(LocalPosting { transfer, checksum, debit, credit, sides, is_outcome: false })
     }
 
     /// Makes the posted row the only record of the transfer's id.
-    pub(crate) fn named(self) -> Posting {
-        Posting { named: true, ..self }
+    pub(crate) fn with_outcome(self) -> LocalPosting {
+        LocalPosting { is_outcome: true, ..self }
     }
 
     /// The shards of its accounts in this group, each once.
@@ -56,9 +56,9 @@ impl Shards {
     ///
     /// # Panics
     /// If a total does not fit 128 bits.
-    pub(crate) fn post(&mut self, post: &Posting, stamp: Stamp, transaction: Option<TxnId>) -> PostedRow {
+    pub(crate) fn post(&mut self, post: &LocalPosting, stamp: Stamp, transaction: Option<TxnId>) -> PostedRow {
         const FITS: &str = "what was granted can be applied";
-        let Posting { transfer, sides, named, .. } = post;
+        let LocalPosting { transfer, sides, is_outcome: named, .. } = post;
         let amount = transfer.amount;
         let Shards { own, flows, .. } = self;
         let flow = flows.entry(transfer.ledger).or_default();
@@ -81,8 +81,8 @@ impl Shards {
             }
             Sides::Both => {}
         }
-        let posted = Posted { transfer: *transfer, sides: *sides, posted_at: stamp.date, transaction };
-        PostedRow { posted, named: *named, by: stamp.by, stay: 0, lead: stamp.moment().lead() }
+        let posted = PostedTransfer { transfer: *transfer, sides: *sides, posted_at: stamp.date, transaction };
+        PostedRow { posted, is_outcome: *named, by: stamp.by, period: 0, lead: stamp.moment().lead() }
     }
 }
 
@@ -106,7 +106,7 @@ impl AccountRow {
 
 /// Asserts the invariants that hold after a transfer and everything that belongs to it was posted: no money is
 /// created or lost, and the accounts obey their rules. `is_alone` if it is not part of a transaction.
-pub(crate) fn check(shards: &Shards, post: &Posting, is_alone: bool) {
+pub(crate) fn check(shards: &Shards, post: &LocalPosting, is_alone: bool) {
     shards.flows.get(&post.transfer.ledger).expect("every posted ledger has a flow").check();
     for place in post.places() {
         let row = shards.row(place);
@@ -114,7 +114,7 @@ pub(crate) fn check(shards: &Shards, post: &Posting, is_alone: bool) {
         if row.is_updated && is_alone && post.debit == Some(place) {
             let account = shards.scope(None).account(place);
             assert!(
-                account.overdraft() <= account.terms.overdraft_limit,
+                account.overdraft() <= account.controls.overdraft_limit,
                 "a transfer takes an account below its floor"
             );
         }

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::accounts::{Lookup, Residence};
-use super::pending::{PendingRow, PendingTransfers, Side, SnapshotRow, Terms};
-use super::scope::Scope;
-use super::terms::check_closing;
+use super::accounts::{AccountLookup, Residence};
+use super::controls::check_closing;
+use super::pending::{HoldSide, PendingRow, PendingTransfers, SharedHoldFields, SnapshotRow};
+use super::scope::ShardScope;
 use super::{AccountRef, Shards};
 use crate::ids::{AccountId, ShardId, TxnId};
 use crate::ledger::history::{History, transitions};
-use crate::ledger::section::Fault;
+use crate::ledger::section::InvalidRow;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::model::{
-    Action, Blame, Flags, Operation, Pend, PendingRef, PendingState, PendingTransfer, Reason, Rejection, Sides, Switch,
-    Transaction, Transfer,
+    AccountClosure, Action, Flags, Operation, PendingRef, PendingState, PendingTransfer, PlaceHold, Reason, Rejection,
+    RejectionCause, Sides, Transaction, Transfer,
 };
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -27,13 +27,13 @@ impl Shards {
     /// If a total does not fit 128 bits, or the pending transfer already exists.
     pub(crate) fn begin_pending(
         &mut self,
-        hold: &Pend,
+        hold: &PlaceHold,
         (debit, credit): (Option<AccountRef>, Option<AccountRef>),
         Stamp { date: made_at, by, txn: begun_by, .. }: Stamp,
         today: Date,
     ) -> Option<PendingTransfer> {
         const FITS: &str = "what was granted can be applied";
-        let Pend { transfer, timeout } = *hold;
+        let PlaceHold { transfer, timeout } = *hold;
         if let Some(place) = debit {
             let account = self.row_mut(place);
             account.balances.debits_pending = account.balances.debits_pending.checked_add(transfer.amount).expect(FITS);
@@ -59,13 +59,13 @@ impl Shards {
         };
 
         // Insert a row into each shard involved. The second row shares the common fields of the first.
-        let mut shared: Option<Arc<Terms>> = None;
+        let mut shared: Option<Arc<SharedHoldFields>> = None;
         for (shard, sides) in rows(debit, credit) {
             let pending = whole.with_sides(sides);
             change(self, shard, |rows| {
-                rows.next_terms = shared.take().or_else(|| rows.next_terms.take());
-                rows.insert(PendingRow { pending, look_at: pending.expires_at, by });
-                shared.clone_from(&rows.next_terms);
+                rows.next_shared = shared.take().or_else(|| rows.next_shared.take());
+                rows.insert(PendingRow { pending, due_at: pending.expires_at, by });
+                shared.clone_from(&rows.next_shared);
             });
         }
         Some(whole.with_sides(Sides::of(debit.is_some(), credit.is_some())?))
@@ -89,9 +89,9 @@ impl Shards {
 
         let mut remove =
             |place: Option<AccountRef>, side| Some(change(self, place?.shard, |rows| rows.remove(txn, side)));
-        let at_debit = remove(debit, Side::Debit);
+        let at_debit = remove(debit, HoldSide::Debit);
         let is_shared = at_debit.as_ref().is_some_and(|row| row.pending.sides == Sides::Both);
-        let at_credit = remove(credit.filter(|_| !is_shared), Side::Credit);
+        let at_credit = remove(credit.filter(|_| !is_shared), HoldSide::Credit);
         let open = at_debit.or(at_credit).expect("a pending transfer ends at an account of this group").pending;
         assert!(posted <= open.transfer.amount, "at most the reserved amount is posted");
 
@@ -113,11 +113,11 @@ impl Shards {
     }
 
     /// Closes or reopens an account. Returns the change, unless the account was so already.
-    pub(crate) fn switch_account(&mut self, place: AccountRef, is_closed: bool) -> Option<Switch> {
+    pub(crate) fn set_account_closed(&mut self, place: AccountRef, is_closed: bool) -> Option<AccountClosure> {
         let row = self.row_mut(place);
         let was_closed = row.flags.has(Flags::CLOSED);
         row.flags = if is_closed { row.flags.with(Flags::CLOSED) } else { row.flags.without(Flags::CLOSED) };
-        (was_closed != is_closed).then_some(Switch { account: row.id, ledger: row.ledger, is_closed })
+        (was_closed != is_closed).then_some(AccountClosure { account: row.id, ledger: row.ledger, is_closed })
     }
 }
 
@@ -157,12 +157,12 @@ pub(crate) fn open_sides_of(shards: &Shards, user: UserNumber) -> usize {
 }
 
 /// How many more sides of holds a transaction begins in a scope than it ends there.
-pub(crate) fn added_sides(scope: Scope<'_>, transaction: &Transaction) -> u64 {
-    let sides = |debit, credit| i64::from(scope.carries(debit)) + i64::from(scope.carries(credit));
+pub(crate) fn added_sides(scope: ShardScope<'_>, transaction: &Transaction) -> u64 {
+    let sides = |debit, credit| i64::from(scope.applies_side_of(debit)) + i64::from(scope.applies_side_of(credit));
     let change = |operation: &Operation| match operation {
-        Operation::Pend(Pend { transfer, .. }) => sides(transfer.debit, transfer.credit),
-        Operation::Post(post) => -sides(post.debit, post.credit),
-        Operation::Void(release) => -sides(release.debit, release.credit),
+        Operation::Hold(PlaceHold { transfer, .. }) => sides(transfer.debit, transfer.credit),
+        Operation::Capture(post) => -sides(post.debit, post.credit),
+        Operation::Release(release) => -sides(release.debit, release.credit),
         _ => 0,
     };
     transaction.operations.iter().map(change).sum::<i64>().max(0) as u64
@@ -178,7 +178,7 @@ pub(crate) fn busiest_ledger(shards: &Shards) -> Option<u32> {
 }
 
 /// A pending transfer whose expiry has to be handled.
-pub(crate) struct Due {
+pub(crate) struct DueHold {
     /// The date at which it became due.
     pub(crate) date: Date,
     /// Its row in the shard of the debit account.
@@ -192,33 +192,33 @@ pub(crate) fn next_due(shards: &Shards) -> Option<Date> {
     first_due(shards).map(|(date, _)| date)
 }
 
-/// The date and shard of the next expiry. The last date means never: dates saturate, so [`look_again`] could not
+/// The date and shard of the next expiry. The last date means never: dates saturate, so [`postpone_expiry`] could not
 /// postpone it.
 fn first_due(shards: &Shards) -> Option<(Date, ShardId)> {
     shards.due.first().copied().filter(|(date, _)| date.0 < u64::MAX)
 }
 
 /// A pending transfer whose expiry has to be handled by now.
-pub(crate) fn due(shards: &Shards, now: Date) -> Option<Due> {
+pub(crate) fn due(shards: &Shards, now: Date) -> Option<DueHold> {
     let (_, shard) = first_due(shards)?;
     let (date, position, pending) = shards.own.get(shard).expect("a shard that is due is here").pending.due(now)?;
-    Some(Due { date, pending, shard, position })
+    Some(DueHold { date, pending, shard, position })
 }
 
 /// Postpones handling the expiry of a pending transfer that could not end yet.
-pub(crate) fn look_again(shards: &mut Shards, due: &Due, date: Date) {
-    change(shards, due.shard, |rows| rows.look_at(due.position, date));
+pub(crate) fn postpone_expiry(shards: &mut Shards, due: &DueHold, date: Date) {
+    change(shards, due.shard, |rows| rows.set_due_at(due.position, date));
 }
 
 /// A pending transfer at one of its accounts in a scope, open or ended.
 pub(crate) fn at_account(
-    scope: Scope<'_>,
+    scope: ShardScope<'_>,
     history: &History,
     txn: TxnId,
     account: AccountId,
 ) -> Option<PendingTransfer> {
-    let open = scope.pending_at(account)?.get(txn, Side::of(txn, account)).map(|row| row.pending);
-    open.or_else(|| transitions::ended(history, txn, |other| other == account))
+    let open = scope.pending_at(account)?.get(txn, HoldSide::of(txn, account)).map(|row| row.pending);
+    open.or_else(|| transitions::ended_hold(history, txn, |other| other == account))
 }
 
 /// Checks that a transaction can create and end its holds here, and close its periods.
@@ -226,18 +226,18 @@ pub(crate) fn at_account(
 /// This runs when the transaction votes or executes, with its locks free. It must not be repeated after a yes vote,
 /// because a hold may have expired since.
 pub(crate) fn check_pending_transfers(
-    scope: Scope<'_>,
+    scope: ShardScope<'_>,
     history: &History,
     transaction: &Transaction,
     today: Date,
 ) -> Result<(), Rejection> {
     let check = |operation: &Operation| match operation {
-        Operation::Post(post) => check_ending(scope, history, post.named(), post.amount, Some(today)),
-        Operation::Void(release) => check_ending(scope, history, release.named(), None, Some(today)),
+        Operation::Capture(post) => check_ending(scope, history, post.named(), post.amount, Some(today)),
+        Operation::Release(release) => check_ending(scope, history, release.named(), None, Some(today)),
         // The debit account's group detects a reused id by its outcome. This check only keeps a shard from having two
         // rows under one id. A row of another ledger at the credit account is ignored, so as not to reveal it. The
         // debit account is then in that ledger, too, so its group votes no.
-        Operation::Pend(Pend { transfer, .. }) => {
+        Operation::Hold(PlaceHold { transfer, .. }) => {
             let row = |account| scope.pending_at(account)?.any(TxnId::from(transfer));
             let at_credit = row(transfer.credit).filter(|row| row.pending.transfer.ledger == transfer.ledger);
             if row(transfer.debit).or(at_credit).is_some() { Err(Reason::IdConflict) } else { Ok(()) }
@@ -246,12 +246,17 @@ pub(crate) fn check_pending_transfers(
         _ => Ok(()),
     };
     (0..).zip(&transaction.operations).try_for_each(|(index, operation)| {
-        check(operation).map_err(|reason| Rejection::new(reason).or(Blame::Operation(index)))
+        check(operation).map_err(|reason| Rejection::new(reason).or(RejectionCause::Operation(index)))
     })
 }
 
 /// Like [`check_pending_transfers`], for any action.
-pub(crate) fn check_action(scope: Scope<'_>, history: &History, action: &Action, today: Date) -> Result<(), Rejection> {
+pub(crate) fn check_action(
+    scope: ShardScope<'_>,
+    history: &History,
+    action: &Action,
+    today: Date,
+) -> Result<(), Rejection> {
     match action {
         Action::Transfer(_) => Ok(()),
         Action::Transaction(transaction) => check_pending_transfers(scope, history, transaction, today),
@@ -262,7 +267,7 @@ pub(crate) fn check_action(scope: Scope<'_>, history: &History, action: &Action,
 
 /// Checks that a hold can be ended. If `now` is given, the hold must not have expired by then.
 fn check_ending(
-    scope: Scope<'_>,
+    scope: ShardScope<'_>,
     history: &History,
     named: PendingRef,
     amount: Option<u128>,
@@ -303,35 +308,35 @@ fn check_ending(
 }
 
 /// Loads the next row of a snapshot.
-pub(crate) fn load(shards: &mut Shards, (shard, row): SnapshotRow) -> Result<(), Fault> {
+pub(crate) fn load(shards: &mut Shards, (shard, row): SnapshotRow) -> Result<(), InvalidRow> {
     let fits = |row: &PendingRow| {
         let is_its =
             |place: AccountRef| place.shard == shard && shards.row(place).ledger == row.pending.transfer.ledger;
-        row.sides().all(|(_, account)| matches!(shards.lookup(account), Lookup::Local(place) if is_its(place)))
+        row.sides().all(|(_, account)| matches!(shards.lookup(account), AccountLookup::Local(place) if is_its(place)))
     };
     if !shards.own.has(shard) || !row.iter().all(fits) {
         return Err("a pending transfer of accounts that are not here, or of another ledger");
     }
-    let shared = row.as_ref().and_then(|row| terms_of_other_side(shards, row));
+    let shared = row.as_ref().and_then(|row| shared_fields_of_other_side(shards, row));
     change(shards, shard, |rows| {
-        rows.next_terms = shared.or_else(|| rows.next_terms.take());
+        rows.next_shared = shared.or_else(|| rows.next_shared.take());
         rows.load(rows.positions().into(), row).map(drop)
     })
 }
 
 /// The shared fields of the same hold's row in another shard of this group.
-fn terms_of_other_side(shards: &Shards, row: &PendingRow) -> Option<Arc<Terms>> {
+fn shared_fields_of_other_side(shards: &Shards, row: &PendingRow) -> Option<Arc<SharedHoldFields>> {
     let (side, account) = match row.pending.sides {
-        Sides::Debit => (Side::Credit, row.pending.transfer.credit),
-        Sides::Credit => (Side::Debit, row.pending.transfer.debit),
+        Sides::Debit => (HoldSide::Credit, row.pending.transfer.credit),
+        Sides::Credit => (HoldSide::Debit, row.pending.transfer.debit),
         Sides::Both => return None,
     };
-    let Lookup::Local(place) = shards.lookup(account) else { return None };
-    shards.own.get(place.shard)?.pending.terms(row.txn(), side)
+    let AccountLookup::Local(place) = shards.lookup(account) else { return None };
+    shards.own.get(place.shard)?.pending.shared_fields(row.txn(), side)
 }
 
 /// Whether each account's pending balances equal the amounts of its open pending transfers.
-pub(crate) fn is_pending_what_is_held(shards: &Shards) -> bool {
+pub(crate) fn pending_balances_match_holds(shards: &Shards) -> bool {
     let mut held: BTreeMap<AccountId, (u128, u128)> = BTreeMap::new();
     for row in shards.own.pending().flat_map(PendingTransfers::iter) {
         let PendingTransfer { transfer, sides, .. } = row.pending;

@@ -1,12 +1,12 @@
 //! The data that an operation uses in this group.
 
-use super::accounts::{AccountRow, Lookup, Residence};
-use super::pending::{PendingRow, PendingTransfers, Side};
-use super::{AccountRef, Shards, terms};
+use super::accounts::{AccountLookup, AccountRow, Residence};
+use super::pending::{HoldSide, PendingRow, PendingTransfers};
+use super::{AccountRef, Shards, controls};
 use crate::ids::{AccountId, ShardId};
 use crate::model::{Account, Action, Grant, Key, PendingRef, Subject, Value};
-use crate::placement::Share;
-use crate::placement::guests::Hosts;
+use crate::placement::ParticipantShare;
+use crate::placement::account_locations::AccountLocator;
 use crate::planted::{Bug, planted};
 
 /// The shards of this group on which an operation executes: all of them, or those that an attempt assigns to this
@@ -16,33 +16,40 @@ use crate::planted::{Bug, planted};
 /// not be applied twice. So an account is in the scope of an attempt only if it is in the shard that the attempt names
 /// for it.
 #[derive(Clone, Copy)]
-pub(crate) struct Scope<'a> {
+pub(crate) struct ShardScope<'a> {
     pub(crate) shards: &'a Shards,
-    listed: Option<Share<'a>>,
+    listed: Option<ParticipantShare<'a>>,
     pub(crate) viewer: Option<&'a Grant>,
 }
 
 impl Shards {
     /// The data of the `listed` shards, or of all.
-    pub(crate) fn scope<'a>(&'a self, listed: Option<Share<'a>>) -> Scope<'a> {
-        Scope { shards: self, listed, viewer: None }
+    pub(crate) fn scope<'a>(&'a self, listed: Option<ParticipantShare<'a>>) -> ShardScope<'a> {
+        ShardScope { shards: self, listed, viewer: None }
     }
 }
 
 /// Filters a lookup for a user: a named account of another ledger appears to be missing. Without a `viewer`, nothing is
 /// hidden.
 #[inline]
-pub(crate) fn seen(shards: &Shards, viewer: Option<&Grant>, account: AccountId, found: Lookup) -> Lookup {
+pub(crate) fn visible_to(
+    shards: &Shards,
+    viewer: Option<&Grant>,
+    account: AccountId,
+    found: AccountLookup,
+) -> AccountLookup {
     match (viewer.filter(|_| account.is_from_name()), found) {
-        (Some(by), Lookup::Local(place)) if by.is_blind_to(account, shards.row(place).ledger) => Lookup::NotFound,
+        (Some(by), AccountLookup::Local(place)) if by.hides_account(account, shards.row(place).ledger) => {
+            AccountLookup::NotFound
+        }
         _ => found,
     }
 }
 
 /// Whether this group owns the shards of its share, and they contain exactly those accounts of the action that the
 /// attempt expects there. Otherwise an account's part might be applied by no group.
-pub(crate) fn has_share(shards: &Shards, share: Share<'_>, action: &Action) -> bool {
-    let is_plain = |shard: &ShardId| shards.own.get(*shard).is_some_and(|shard| shard.tenants.is_plain());
+pub(crate) fn has_share(shards: &Shards, share: ParticipantShare<'_>, action: &Action) -> bool {
+    let is_plain = |shard: &ShardId| shards.own.get(*shard).is_some_and(|shard| shard.moved.is_plain());
     if share.relocated.is_empty() && share.shards.iter().all(is_plain) {
         return !share.shards.is_empty();
     }
@@ -54,10 +61,10 @@ pub(crate) fn has_share(shards: &Shards, share: Share<'_>, action: &Action) -> b
         && planted!(Bug::RelocatedUnchecked => true, else accounts.all(is_placed))
 }
 
-impl<'a> Scope<'a> {
-    /// The same scope, in which accounts are looked up as they are [`seen`].
-    pub(crate) fn seen_by(self, viewer: Option<&'a Grant>) -> Scope<'a> {
-        Scope { viewer, ..self }
+impl<'a> ShardScope<'a> {
+    /// The same scope, in which accounts are looked up as they are [`visible_to`].
+    pub(crate) fn seen_by(self, viewer: Option<&'a Grant>) -> ShardScope<'a> {
+        ShardScope { viewer, ..self }
     }
 
     /// The user from whom other ledgers are hidden, if any.
@@ -82,7 +89,7 @@ impl<'a> Scope<'a> {
 
     /// Whether an account's side of a transfer is carried out here. For an attempt, only its share decides, so the
     /// answer never changes.
-    pub(super) fn carries(self, account: AccountId) -> bool {
+    pub(super) fn applies_side_of(self, account: AccountId) -> bool {
         match self.listed {
             Some(listed) => listed.relocated.shard_of(&self.shards.map, account).is_some_and(|shard| self.has(shard)),
             None => self.shards.locate(account).is_some(),
@@ -90,25 +97,25 @@ impl<'a> Scope<'a> {
     }
 
     /// Looks up an id. Accounts in other shards are [`Remote`](AccountLookup::Remote).
-    pub(crate) fn lookup(self, account: AccountId) -> Lookup {
-        let found = seen(self.shards, self.viewer, account, self.shards.lookup(account));
+    pub(crate) fn lookup(self, account: AccountId) -> AccountLookup {
+        let found = visible_to(self.shards, self.viewer, account, self.shards.lookup(account));
         let Some(listed) = self.listed else { return found };
         let is_in = match found {
-            Lookup::Local(place) => {
+            AccountLookup::Local(place) => {
                 let is_native = || self.row(place).residence == Residence::Native;
                 self.has(place.shard)
                     && listed.relocated.host(account).map_or_else(is_native, |host| host == place.shard)
             }
-            Lookup::NotFound => self.shard_of(account).is_some(),
-            Lookup::Remote | Lookup::Unowned => true,
+            AccountLookup::NotFound => self.shard_of(account).is_some(),
+            AccountLookup::Remote | AccountLookup::Unowned => true,
         };
-        if is_in { found } else { Lookup::Remote }
+        if is_in { found } else { AccountLookup::Remote }
     }
 
     /// References to the accounts of a transfer, as far as they are here.
-    pub(crate) fn places(self, debit: AccountId, credit: AccountId) -> (Option<AccountRef>, Option<AccountRef>) {
+    pub(crate) fn account_refs(self, debit: AccountId, credit: AccountId) -> (Option<AccountRef>, Option<AccountRef>) {
         let place = |account| match self.lookup(account) {
-            Lookup::Local(place) => Some(place),
+            AccountLookup::Local(place) => Some(place),
             _ => None,
         };
         (place(debit), place(credit))
@@ -121,7 +128,7 @@ impl<'a> Scope<'a> {
     /// An account, as clients see it.
     pub(crate) fn account(self, place: AccountRef) -> Account {
         let row = self.row(place);
-        row.account(terms::of(self.shards, place, row))
+        row.account(controls::of(self.shards, place, row))
     }
 
     /// The open pending transfers in the shard of an account, if that is here.
@@ -133,8 +140,8 @@ impl<'a> Scope<'a> {
     /// credit account.
     pub(crate) fn pending(self, named: PendingRef) -> Option<PendingRow> {
         match self.pending_at(named.txn.first) {
-            Some(rows) => rows.get(named.txn, Side::Debit),
-            None => self.pending_at(named.credit)?.get(named.txn, Side::Credit),
+            Some(rows) => rows.get(named.txn, HoldSide::Debit),
+            None => self.pending_at(named.credit)?.get(named.txn, HoldSide::Credit),
         }
     }
 

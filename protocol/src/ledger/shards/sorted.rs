@@ -36,19 +36,19 @@ pub(crate) struct Row {
 pub(crate) type Piece = Vec<Row>;
 
 /// A value that can be ordered among the keys.
-trait Place {
+trait SortKey {
     /// The hash of a key's part, and the key.
-    fn place(&self) -> (u64, &[u8]);
+    fn sort_key(&self) -> (u64, &[u8]);
 }
 
-impl Place for Row {
-    fn place(&self) -> (u64, &[u8]) {
+impl SortKey for Row {
+    fn sort_key(&self) -> (u64, &[u8]) {
         (self.hash, self.key.as_bytes())
     }
 }
 
-impl Place for (u64, &Key) {
-    fn place(&self) -> (u64, &[u8]) {
+impl SortKey for (u64, &Key) {
+    fn sort_key(&self) -> (u64, &[u8]) {
         (self.0, self.1.as_bytes())
     }
 }
@@ -60,20 +60,20 @@ struct LowerBound {
     key: Bytes,
 }
 
-impl Place for LowerBound {
-    fn place(&self) -> (u64, &[u8]) {
+impl SortKey for LowerBound {
+    fn sort_key(&self) -> (u64, &[u8]) {
         (self.hash, &self.key)
     }
 }
 
-impl<'a> Borrow<dyn Place + 'a> for LowerBound {
-    fn borrow(&self) -> &(dyn Place + 'a) {
+impl<'a> Borrow<dyn SortKey + 'a> for LowerBound {
+    fn borrow(&self) -> &(dyn SortKey + 'a) {
         self
     }
 }
 
-fn compare(left: &(impl Place + ?Sized), right: &(impl Place + ?Sized)) -> Ordering {
-    left.place().cmp(&right.place())
+fn compare(left: &(impl SortKey + ?Sized), right: &(impl SortKey + ?Sized)) -> Ordering {
+    left.sort_key().cmp(&right.sort_key())
 }
 
 macro_rules! ordered {
@@ -99,16 +99,16 @@ macro_rules! ordered {
         impl Eq for $place {}
     )+};
 }
-ordered!(dyn Place + '_, LowerBound);
+ordered!(dyn SortKey + '_, LowerBound);
 
 /// The keys of a shard.
 #[derive(Clone, Default)]
-pub(crate) struct Sorted {
+pub(crate) struct SortedKeys {
     // Indexed by the lower bound of each piece's keys. The first piece has an empty bound.
     pieces: BTreeMap<LowerBound, Chunk<Row>>,
 }
 
-impl Sorted {
+impl SortedKeys {
     /// The value of a key.
     pub(crate) fn get(&self, key: &Key) -> Option<&Value> {
         self.row(key).map(|row| &row.value)
@@ -124,10 +124,10 @@ impl Sorted {
     pub(crate) fn insert(&mut self, key: &Key, value: Value, by: UserNumber) -> Option<(Value, UserNumber)> {
         let hash = key.part_hash();
         let Some((_, piece)) = self.piece_mut((hash, key)) else {
-            self.pieces.insert(LowerBound::default(), Chunk::Own(vec![Row { hash, key: key.detached(), value, by }]));
+            self.pieces.insert(LowerBound::default(), Chunk::Owned(vec![Row { hash, key: key.detached(), value, by }]));
             return None;
         };
-        let rows = piece.own();
+        let rows = piece.make_mut();
         let index = match find(rows, (hash, key)) {
             Ok(index) => {
                 let row = &mut rows[index];
@@ -140,7 +140,7 @@ impl Sorted {
             rows.insert(index, row);
         } else if index == rows.len() {
             // Start a new piece, so that keys inserted in ascending order leave full pieces.
-            self.pieces.insert(bound_of(&row), Chunk::Own(vec![row]));
+            self.pieces.insert(bound_of(&row), Chunk::Owned(vec![row]));
         } else {
             let mut upper = rows.split_off(PIECE / 2);
             if index <= rows.len() {
@@ -148,7 +148,7 @@ impl Sorted {
             } else {
                 upper.insert(index - PIECE / 2, row)
             }
-            self.pieces.insert(bound_of(&upper[0]), Chunk::Own(upper));
+            self.pieces.insert(bound_of(&upper[0]), Chunk::Owned(upper));
         }
         None
     }
@@ -158,7 +158,7 @@ impl Sorted {
         let hash = key.part_hash();
         let (bound, piece) = self.piece_mut((hash, key))?;
         let index = find(piece.rows(), (hash, key)).ok()?;
-        let rows = piece.own();
+        let rows = piece.make_mut();
         let row = rows.remove(index);
         if rows.len() * 2 < rows.capacity() {
             rows.shrink_to(rows.len() * 3 / 2);
@@ -196,25 +196,25 @@ impl Sorted {
 
     /// The piece that contains a key, or would, with its bound.
     fn piece_of(&self, place: (u64, &Key)) -> Option<(&LowerBound, &Chunk<Row>)> {
-        let place: &dyn Place = &place;
-        self.pieces.range::<dyn Place, _>((Bound::Unbounded, Bound::Included(place))).next_back()
+        let place: &dyn SortKey = &place;
+        self.pieces.range::<dyn SortKey, _>((Bound::Unbounded, Bound::Included(place))).next_back()
     }
 
-    /// As [`Sorted::piece_of`], for changing it.
+    /// As [`SortedKeys::piece_of`], for changing it.
     fn piece_mut(&mut self, place: (u64, &Key)) -> Option<(&LowerBound, &mut Chunk<Row>)> {
-        let place: &dyn Place = &place;
-        self.pieces.range_mut::<dyn Place, _>((Bound::Unbounded, Bound::Included(place))).next_back()
+        let place: &dyn SortKey = &place;
+        self.pieces.range_mut::<dyn SortKey, _>((Bound::Unbounded, Bound::Included(place))).next_back()
     }
 }
 
 /// A position in the pieces of a frozen copy.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Cursor {
+pub(crate) struct KeyCursor {
     pub(crate) piece: usize,
     row: usize,
 }
 
-impl Cursor {
+impl KeyCursor {
     fn row<'a>(&self, pieces: &'a [Arc<Piece>]) -> Option<&'a Row> {
         pieces.get(self.piece).map(|piece| &piece[self.row])
     }
@@ -222,7 +222,7 @@ impl Cursor {
     fn advance(&mut self, pieces: &[Arc<Piece>]) {
         self.row += 1;
         if self.row == pieces[self.piece].len() {
-            *self = Cursor { piece: self.piece + 1, row: 0 };
+            *self = KeyCursor { piece: self.piece + 1, row: 0 };
         }
     }
 }
@@ -230,16 +230,16 @@ impl Cursor {
 /// Passes the next key of two frozen copies, or a piece that they share. Returns the key's rows in the old and the new
 /// copy; `None` after the last key.
 pub(crate) fn next_pair<'a>(
-    (old, at_old): (&'a [Arc<Piece>], &mut Cursor),
-    (new, at_new): (&'a [Arc<Piece>], &mut Cursor),
+    (old, at_old): (&'a [Arc<Piece>], &mut KeyCursor),
+    (new, at_new): (&'a [Arc<Piece>], &mut KeyCursor),
 ) -> Option<[Option<&'a Row>; 2]> {
     let before = at_old.row(old);
     let after = at_new.row(new);
     let order = match (before, after) {
         (None, None) => return None,
         (Some(before), Some(after)) if std::ptr::eq(before, after) => {
-            *at_old = Cursor { piece: at_old.piece + 1, row: 0 };
-            *at_new = Cursor { piece: at_new.piece + 1, row: 0 };
+            *at_old = KeyCursor { piece: at_old.piece + 1, row: 0 };
+            *at_new = KeyCursor { piece: at_new.piece + 1, row: 0 };
             return Some([None; 2]);
         }
         (Some(before), Some(after)) => compare(before, after),
@@ -294,7 +294,7 @@ fn find(rows: &[Row], place: (u64, &Key)) -> Result<usize, usize> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{PIECE, Sorted, UserNumber};
+    use super::{PIECE, SortedKeys, UserNumber};
     use crate::model::{Key, Value};
     use crate::rng::Rng;
 
@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn deleted_keys_leave_no_memory_behind() {
-        let mut sorted = Sorted::default();
+        let mut sorted = SortedKeys::default();
         for number in 0..4_000 {
             sorted.insert(&key(number), Value::default(), UserNumber::NONE);
         }
@@ -319,7 +319,7 @@ mod tests {
             sorted.remove(&key(number));
         }
         for (bound, piece) in &mut sorted.pieces {
-            let rows = piece.own();
+            let rows = piece.make_mut();
             assert!(rows.capacity() <= 2 * rows.len());
             assert!(bound.key.is_empty() || bound.key == rows[0].key.as_bytes());
         }
@@ -329,7 +329,7 @@ mod tests {
     fn it_does_what_a_map_does_and_pictures_stay_as_they_were() {
         for seed in 0..30 {
             let mut rng = Rng::new(seed);
-            let (mut sorted, mut map): (Sorted, BTreeMap<Key, Value>) = Default::default();
+            let (mut sorted, mut map): (SortedKeys, BTreeMap<Key, Value>) = Default::default();
             let mut snapshots = Vec::new();
             // Some seeds insert in order, others at random; all delete at the end.
             for step in 0..4000u64 {

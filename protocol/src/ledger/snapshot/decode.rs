@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::encode::{Chunk, is_forgotten};
+use super::encode::{SnapshotChunk, is_forgotten};
 use super::{CHUNK_BYTES, CHUNK_LIMIT, Counts, End, Head, ROW_LIMIT, Section};
 use crate::collections::table::PARTS;
 use crate::format::FORMAT;
@@ -11,14 +11,14 @@ use crate::ids::{GroupId, TxnId};
 use crate::ledger::commit::Participation;
 use crate::ledger::commit::bundles::{OpenBundle, effect, is_recorded, transfers_of};
 use crate::ledger::digest::DigestSum;
-use crate::ledger::history::linked::{Linked, Log, RowAt};
+use crate::ledger::history::linked::{HistoryLog, HistoryPosition, LinkedHistory};
 use crate::ledger::history::{self, History};
-use crate::ledger::section::Fault;
-use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::reserve::is_pending_what_is_held;
-use crate::ledger::shards::{Shards, accounts, flows, key_changes, keys, own, reserve, tenants};
-use crate::ledger::state::{LedgerState, View};
-use crate::ledger::{Files, Genesis, Ledger};
+use crate::ledger::section::InvalidRow;
+use crate::ledger::shards::accounts::AccountLookup;
+use crate::ledger::shards::reserve::pending_balances_match_holds;
+use crate::ledger::shards::{Shards, accounts, flows, key_changes, keys, moved_accounts, own, reserve};
+use crate::ledger::state::{LedgerState, LedgerView};
+use crate::ledger::{Genesis, HistoryFileSet, Ledger};
 use crate::lsm::row_log::OtherVersion;
 use crate::lsm::{RowFile, StorageTask};
 use crate::message::command::Bundle;
@@ -48,10 +48,10 @@ pub enum SnapshotDecodeError {
     Row(DecodeError),
     /// The rows contradict each other.
     #[error("the rows of the snapshot contradict each other: {0}")]
-    Fault(&'static str),
+    Inconsistent(&'static str),
     /// The snapshot has a format version that the node does not support.
     #[error("written by a newer version, at format level {0}")]
-    Level(u8),
+    NewerFormat(u8),
     /// The snapshot belongs to another group.
     #[error("a snapshot of group {found}, expected {expected}")]
     Group {
@@ -62,7 +62,7 @@ pub enum SnapshotDecodeError {
     },
     /// The snapshot is from a cluster with a different configuration.
     #[error("a snapshot from a cluster with other {0}")]
-    Shape(&'static str),
+    ConfigMismatch(&'static str),
     /// The last chunk is missing.
     #[error("the snapshot is not complete")]
     Incomplete,
@@ -110,28 +110,28 @@ impl KnownRows {
     }
 
     /// Read access to their files.
-    pub(crate) fn files(&self) -> Files<'_> {
-        Files(&self.0)
+    pub(crate) fn files(&self) -> HistoryFileSet<'_> {
+        HistoryFileSet(&self.0)
     }
 }
 
-impl View<'_> {
+impl LedgerView<'_> {
     /// The rows of its history. Fast, because files and full chunks are shared. Only the hash table of the newest ids
     /// is copied, up to 9 MB.
     pub fn known_rows(self) -> KnownRows {
-        KnownRows(history::into_known(self.state.history.clone()))
+        KnownRows(history::into_reusable(self.state.history.clone()))
     }
 }
 
 /// The rows in the linked files of a snapshot, for sending them to another replica.
 #[derive(Clone, Debug)]
-pub struct LinkedRows(Linked);
+pub struct LinkedRows(LinkedHistory);
 
 impl LinkedRows {
     /// Collects the description of the linked files from a chunk of a snapshot. Returns false if the chunk is after
     /// that part. Chunks must come in order.
     pub fn gather(chunk: &[u8], description: &mut Vec<u8>) -> bool {
-        let Ok(Chunk { section, rows, .. }) = Chunk::from_bytes(chunk) else { return false };
+        let Ok(SnapshotChunk { section, rows, .. }) = SnapshotChunk::from_bytes(chunk) else { return false };
         if section == Section::Linked {
             description.extend_from_slice(rows);
         }
@@ -148,11 +148,11 @@ impl LinkedRows {
 
     /// The numbers of all files.
     pub fn numbers(&self) -> impl Iterator<Item = u64> {
-        Log::ALL.into_iter().flat_map(|log| self.0.of(log).numbers())
+        HistoryLog::ALL.into_iter().flat_map(|log| self.0.of(log).numbers())
     }
 
     /// Some rows from a position on; none after the last, or in a hole. `open` finds a file by its number.
-    pub fn read(&self, at: RowAt, open: &mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>) -> Vec<u8> {
+    pub fn read(&self, at: HistoryPosition, open: &mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>) -> Vec<u8> {
         let links = self.0.of(at.log);
         let mut rows = Vec::with_capacity(CHUNK_BYTES + 4096);
         links.read(at.position, CHUNK_BYTES - 4096, open, &mut rows);
@@ -169,10 +169,10 @@ struct Chain {
 
 /// The node's parameters for a new ledger: those of its hash tables, and the highest supported format version.
 #[derive(Clone, Copy)]
-struct Tables {
+struct LoadOptions {
     seed: u64,
     parts: usize,
-    known_level: u8,
+    supported_format: u8,
 }
 
 /// Builds a ledger from the chunks of a snapshot, in their order.
@@ -181,7 +181,7 @@ struct Tables {
 /// After any other error the decoder is unusable.
 #[derive(Clone)]
 pub struct SnapshotDecoder {
-    tables: Tables,
+    options: LoadOptions,
     genesis: Genesis,
     chain: Chain,
     section: Section,
@@ -190,7 +190,7 @@ pub struct SnapshotDecoder {
     // History rows that this replica has, until the first chunk arrives.
     known: Option<KnownRows>,
     loading: Option<(LedgerState, Counts)>,
-    linked: Option<Linked>,
+    linked: Option<LinkedHistory>,
     // The number of following rows that the history has already.
     known_rows: u64,
     // The digest of the accounts loaded so far.
@@ -211,7 +211,7 @@ impl SnapshotDecoder {
     /// When the first chunk arrives, if `parts` is not a power of two.
     pub fn with_parts(seed: u64, genesis: &Genesis, parts: usize) -> SnapshotDecoder {
         SnapshotDecoder {
-            tables: Tables { seed, parts, known_level: FORMAT },
+            options: LoadOptions { seed, parts, supported_format: FORMAT },
             genesis: genesis.clone(),
             chain: Chain { next: 0, checksum: 0 },
             section: Section::Head,
@@ -227,8 +227,8 @@ impl SnapshotDecoder {
     }
 
     /// Accepts snapshots up to this format version, instead of [`FORMAT`].
-    pub fn knowing(mut self, version: u8) -> SnapshotDecoder {
-        self.tables.known_level = version;
+    pub fn with_supported_format(mut self, version: u8) -> SnapshotDecoder {
+        self.options.supported_format = version;
         self
     }
 
@@ -248,14 +248,14 @@ impl SnapshotDecoder {
         if chunk.len() > CHUNK_LIMIT {
             return Err(SnapshotDecodeError::Chunk(DecodeError::TooMany(CHUNK_LIMIT)));
         }
-        let chunk = Chunk::from_bytes(chunk).map_err(SnapshotDecodeError::Chunk)?;
+        let chunk = SnapshotChunk::from_bytes(chunk).map_err(SnapshotDecodeError::Chunk)?;
         if chunk.number != self.chain.next {
             return Err(SnapshotDecodeError::Order { expected: self.chain.next, found: chunk.number });
         }
         if !chunk.follows(self.chain.checksum) {
             return Err(SnapshotDecodeError::Checksum(chunk.number));
         }
-        let result = self.take(&chunk);
+        let result = self.load_chunk(&chunk);
         self.refused = result.is_err();
         result
     }
@@ -278,28 +278,28 @@ impl SnapshotDecoder {
     }
 
     /// Provides the first rows of the history. Must be called before the first chunk.
-    pub fn know(&mut self, rows: KnownRows) {
+    pub fn reuse_rows(&mut self, rows: KnownRows) {
         self.known = Some(rows);
     }
 
     /// The files of the history loaded so far.
-    pub(crate) fn files(&self) -> Option<Files<'_>> {
+    pub(crate) fn files(&self) -> Option<HistoryFileSet<'_>> {
         let Some((ledger, _)) = &self.loading else { return self.known.as_ref().map(KnownRows::files) };
-        Some(Files(&ledger.history))
+        Some(HistoryFileSet(&ledger.history))
     }
 
     /// Returns the history loaded so far, when the snapshot is abandoned.
     pub fn into_known(self) -> Option<KnownRows> {
         let Some((mut ledger, _)) = self.loading else { return self.known };
         update_history(&mut ledger, self.linked.as_ref());
-        Some(KnownRows(history::into_known(ledger.history)))
+        Some(KnownRows(history::into_reusable(ledger.history)))
     }
 
     /// The next row that is needed before the next chunk, because the snapshot only links its file.
-    pub fn lacks(&self) -> Option<RowAt> {
+    pub fn next_missing_row(&self) -> Option<HistoryPosition> {
         let (ledger, _) = self.loading.as_ref()?;
         let linked = self.linked.as_ref()?;
-        linked.lacks(&ledger.history)
+        linked.first_missing(&ledger.history)
     }
 
     /// Loads the rows from there on, as returned by [`LinkedRows::read`].
@@ -309,8 +309,8 @@ impl SnapshotDecoder {
     pub fn push_rows(&mut self, rows: &[u8]) -> Result<(), SnapshotDecodeError> {
         let mut reader = Reader::new(rows);
         while reader.remaining() > 0 {
-            let Some(RowAt { log, .. }) = self.lacks() else {
-                return Err(SnapshotDecodeError::Fault("more rows than linked"));
+            let Some(HistoryPosition { log, .. }) = self.next_missing_row() else {
+                return Err(SnapshotDecodeError::Inconsistent("more rows than linked"));
             };
             let Some((ledger, _)) = &mut self.loading else { return Err(SnapshotDecodeError::Incomplete) };
             load_row(log, &mut ledger.history, &mut reader)?;
@@ -326,14 +326,14 @@ impl SnapshotDecoder {
         &mut self,
         open: &mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>,
     ) -> Result<(), SnapshotDecodeError> {
-        if self.lacks().is_none() {
+        if self.next_missing_row().is_none() {
             return Ok(());
         }
         let (Some((ledger, _)), Some(linked)) = (&mut self.loading, &self.linked) else { return Ok(()) };
         if !linked.fits(&ledger.history) {
-            return Err(SnapshotDecodeError::Shape("tables"));
+            return Err(SnapshotDecodeError::ConfigMismatch("tables"));
         }
-        let opened = linked.open(&mut ledger.history, self.tables.parts, open);
+        let opened = linked.open(&mut ledger.history, self.options.parts, open);
         opened.map_err(|OtherVersion(file, found)| SnapshotDecodeError::HistoryVersion { file, found })
     }
 
@@ -355,33 +355,35 @@ impl SnapshotDecoder {
 
         // Check the invariants that span sections, and then the digest.
         if Counts::of(&ledger) != counts {
-            return Err(SnapshotDecodeError::Fault("other numbers of rows than the head says"));
+            return Err(SnapshotDecodeError::Inconsistent("other numbers of rows than the head says"));
         }
-        if !ledger.commits.wait_where_they_say(ledger.admission.queue()) {
-            return Err(SnapshotDecodeError::Fault("a prepare that waits and is not in the queue, or the reverse"));
+        if !ledger.commits.agrees_with_queue(ledger.admission.queue()) {
+            return Err(SnapshotDecodeError::Inconsistent(
+                "a prepare that waits and is not in the queue, or the reverse",
+            ));
         }
-        if !is_pending_what_is_held(&ledger.shards) {
-            return Err(SnapshotDecodeError::Fault(
+        if !pending_balances_match_holds(&ledger.shards) {
+            return Err(SnapshotDecodeError::Inconsistent(
                 "accounts with other pending amounts than the pending transfers hold",
             ));
         }
-        if !tenants::are_guests_listed(&ledger.shards) {
-            return Err(SnapshotDecodeError::Fault("other guests than the map and the stays say"));
+        if !moved_accounts::is_consistent(&ledger.shards) {
+            return Err(SnapshotDecodeError::Inconsistent("other guests than the map and the stays say"));
         }
         ledger.view().digest_all_but_accounts(&mut self.sum);
         let found = self.sum.total();
         if found == expected { Ok(ledger.into()) } else { Err(SnapshotDecodeError::Digest { expected, found }) }
     }
 
-    fn take(&mut self, chunk: &Chunk<'_>) -> Result<(), SnapshotDecodeError> {
+    fn load_chunk(&mut self, chunk: &SnapshotChunk<'_>) -> Result<(), SnapshotDecodeError> {
         if chunk.section != self.section && !self.buffer.is_empty() {
             return Err(SnapshotDecodeError::Row(DecodeError::Truncated));
         }
         if chunk.section < self.section || self.digest.is_some() {
-            return Err(SnapshotDecodeError::Fault("sections out of order"));
+            return Err(SnapshotDecodeError::Inconsistent("sections out of order"));
         }
-        if chunk.section > Section::Linked && self.lacks().is_some() {
-            return Err(SnapshotDecodeError::Fault("rows before those that they follow"));
+        if chunk.section > Section::Linked && self.next_missing_row().is_some() {
+            return Err(SnapshotDecodeError::Inconsistent("rows before those that they follow"));
         }
 
         if chunk.section != self.section {
@@ -397,7 +399,7 @@ impl SnapshotDecoder {
         let mut reader = Reader::stored(&buffer);
         let mut left = reader.remaining();
         while left > 0 {
-            match self.take_row(&mut reader) {
+            match self.load_next_row(&mut reader) {
                 Ok(()) => left = reader.remaining(),
                 // The rest of the row is in the next chunk.
                 Err(SnapshotDecodeError::Row(DecodeError::Truncated)) => break,
@@ -417,23 +419,24 @@ impl SnapshotDecoder {
         log_of(section).map_or(0, |log| linked.known_after(&ledger.history, log))
     }
 
-    fn take_row(&mut self, reader: &mut Reader<'_>) -> Result<(), SnapshotDecodeError> {
+    fn load_next_row(&mut self, reader: &mut Reader<'_>) -> Result<(), SnapshotDecodeError> {
         if self.section == Section::Head {
-            let head = Head::decode(reader, self.tables.known_level)?;
+            let head = Head::decode(reader, self.options.supported_format)?;
             return self.begin(head);
         }
-        let (ledger, counts) = self.loading.as_mut().ok_or(SnapshotDecodeError::Fault("rows before the head"))?;
+        let (ledger, counts) =
+            self.loading.as_mut().ok_or(SnapshotDecodeError::Inconsistent("rows before the head"))?;
         if let Some(log) = log_of(self.section).filter(|_| self.known_rows > 0) {
-            log.pass(&ledger.history, reader).map_err(SnapshotDecodeError::Row)?;
+            log.skip_row(&ledger.history, reader).map_err(SnapshotDecodeError::Row)?;
             self.known_rows -= 1;
             return Ok(());
         }
         match self.section {
             Section::Head => Ok(()),
             Section::Linked => {
-                let linked: Linked = decode(reader)?;
+                let linked: LinkedHistory = decode(reader)?;
                 let most = [counts.posted, counts.ids, counts.balances, counts.transitions, counts.records];
-                if Log::ALL.into_iter().zip(most).any(|(log, most)| linked.of(log).rows() > most) {
+                if HistoryLog::ALL.into_iter().zip(most).any(|(log, most)| linked.of(log).rows() > most) {
                     Err("more rows in files than there are")
                 } else if self.linked.replace(linked).is_some() {
                     Err("the files of the history twice")
@@ -445,14 +448,14 @@ impl SnapshotDecoder {
             Section::Accounts => {
                 accounts::load(&mut ledger.shards, decode(reader)?, ledger.clock.applied, &mut self.sum)
             }
-            Section::Stays => tenants::load(&mut ledger.shards, decode(reader)?),
+            Section::Periods => moved_accounts::load(&mut ledger.shards, decode(reader)?),
             Section::Keys => keys::load(&mut ledger.shards, decode(reader)?),
             Section::KeyChanges => key_changes::load(&mut ledger.shards, decode(reader)?),
             Section::OutcomeSums => own::load(&mut ledger.shards, decode(reader)?),
             Section::Ids | Section::Posted | Section::Balances | Section::Transitions | Section::NameRecords => {
                 let log = log_of(self.section).expect("these sections have logs");
                 load_row(log, &mut ledger.history, reader)?;
-                if log == Log::Balances { check_last_balances(ledger) } else { Ok(()) }
+                if log == HistoryLog::Balances { check_last_balances(ledger) } else { Ok(()) }
             }
             Section::Pendings => reserve::load(&mut ledger.shards, decode(reader)?),
             Section::Flows => flows::load(&mut ledger.shards, decode(reader)?),
@@ -473,7 +476,7 @@ impl SnapshotDecoder {
                 self.digest.replace(digest).map_or(Ok(()), |_| Err("two ends"))
             }
         }
-        .map_err(SnapshotDecodeError::Fault)
+        .map_err(SnapshotDecodeError::Inconsistent)
     }
 
     fn begin(&mut self, head: Head) -> Result<(), SnapshotDecodeError> {
@@ -482,26 +485,26 @@ impl SnapshotDecoder {
             return Err(SnapshotDecodeError::Group { expected: genesis.group, found: head.group });
         }
         if head.limits != genesis.limits {
-            return Err(SnapshotDecodeError::Shape("limits"));
+            return Err(SnapshotDecodeError::ConfigMismatch("limits"));
         }
         let map = &head.map;
         // The layout never changes, and a shard changes its group only with its generation.
-        let mut expected = genesis.first_map();
+        let mut expected = genesis.initial_map();
         if map.check().is_ok() {
             expected.learn(map.moved());
         }
         if *map != expected {
-            return Err(SnapshotDecodeError::Shape("shards"));
+            return Err(SnapshotDecodeError::ConfigMismatch("shards"));
         }
         if self.loading.is_some() {
-            return Err(SnapshotDecodeError::Fault("two heads"));
+            return Err(SnapshotDecodeError::Inconsistent("two heads"));
         }
 
-        let mut ledger = state_of(self.tables, &head);
+        let mut ledger = state_of(self.options, &head);
         accounts::set_opening(&mut ledger.shards, genesis);
         match self.known.take() {
             Some(KnownRows(history)) => ledger.history = history,
-            None => history::clear_residents(&mut ledger.history),
+            None => history::clear_row_owners(&mut ledger.history),
         }
         self.loading = Some((ledger, head.counts));
         Ok(())
@@ -509,21 +512,21 @@ impl SnapshotDecoder {
 }
 
 /// Sets which of the loaded rows count, and whether garbage collection is due.
-fn update_history(state: &mut LedgerState, linked: Option<&Linked>) {
+fn update_history(state: &mut LedgerState, linked: Option<&LinkedHistory>) {
     if let Some(linked) = linked {
-        linked.restore_notes(&mut state.history);
+        linked.restore_local_state(&mut state.history);
     }
-    state.history.set_residents(state.moves.residents(&state.shards), state.clock.applied);
+    state.history.set_row_owners(state.moves.row_owners(&state.shards), state.clock.applied);
 }
 
 /// The log that a section belongs to.
-fn log_of(section: Section) -> Option<Log> {
+fn log_of(section: Section) -> Option<HistoryLog> {
     match section {
-        Section::Posted => Some(Log::Posted),
-        Section::Ids => Some(Log::Ids),
-        Section::Balances => Some(Log::Balances),
-        Section::Transitions => Some(Log::Transitions),
-        Section::NameRecords => Some(Log::Records),
+        Section::Posted => Some(HistoryLog::Posted),
+        Section::Ids => Some(HistoryLog::Ids),
+        Section::Balances => Some(HistoryLog::Balances),
+        Section::Transitions => Some(HistoryLog::Transitions),
+        Section::NameRecords => Some(HistoryLog::Records),
         _ => None,
     }
 }
@@ -533,7 +536,7 @@ fn decode<T: Decode>(reader: &mut Reader<'_>) -> Result<T, SnapshotDecodeError> 
 }
 
 /// A state with the clocks and limits of a head, but without rows.
-fn state_of(Tables { seed, parts, .. }: Tables, head: &Head) -> LedgerState {
+fn state_of(LoadOptions { seed, parts, .. }: LoadOptions, head: &Head) -> LedgerState {
     let Head { group, limits, capacity, clock, arrivals, map, shards, counts: _ } = head;
     let shards = Shards::empty(seed, *group, map.clone(), shards, clock.applied, parts);
     let mut state = LedgerState::new(seed, *limits, shards, parts);
@@ -544,24 +547,24 @@ fn state_of(Tables { seed, parts, .. }: Tables, head: &Head) -> LedgerState {
 }
 
 /// Adds the next row of a log.
-fn load_row(log: Log, history: &mut History, reader: &mut Reader<'_>) -> Result<(), SnapshotDecodeError> {
-    log.load(history, reader).map_err(SnapshotDecodeError::Row)?.map_err(SnapshotDecodeError::Fault)
+fn load_row(log: HistoryLog, history: &mut History, reader: &mut Reader<'_>) -> Result<(), SnapshotDecodeError> {
+    log.load(history, reader).map_err(SnapshotDecodeError::Row)?.map_err(SnapshotDecodeError::Inconsistent)
 }
 
 /// Checks the row of the balance history that was just loaded.
-fn check_last_balances(state: &LedgerState) -> Result<(), Fault> {
+fn check_last_balances(state: &LedgerState) -> Result<(), InvalidRow> {
     let log = state.history.balances();
     let Some(row) = log.at(log.len() - 1) else { return Ok(()) };
     match state.shards.lookup(row.after.account) {
-        Lookup::Local(place) if state.shards.row(place).flags.has(Flags::HISTORY) => Ok(()),
-        Lookup::Remote => Ok(()), // Its shard has left, or is arriving.
+        AccountLookup::Local(place) if state.shards.row(place).flags.has(Flags::HISTORY) => Ok(()),
+        AccountLookup::Remote => Ok(()), // Its shard has left, or is arriving.
         _ => Err("balances of an account that keeps no history"),
     }
 }
 
 /// Adds the next bundle, and holds again what it needs.
-fn load_bundle(state: &mut LedgerState, (bundle, vote): (Bundle, BundleVote)) -> Result<(), Fault> {
-    const WRONG: Fault = "a bundle twice, or with votes that do not belong to it";
+fn load_bundle(state: &mut LedgerState, (bundle, vote): (Bundle, BundleVote)) -> Result<(), InvalidRow> {
+    const WRONG: InvalidRow = "a bundle twice, or with votes that do not belong to it";
     let id = bundle.id;
     let is_home = bundle.id.home == state.shards.group();
     let mut transfers = transfers_of(&bundle).ok_or("a bundle without its transfers")?;
@@ -577,7 +580,7 @@ fn load_bundle(state: &mut LedgerState, (bundle, vote): (Bundle, BundleVote)) ->
         let txn = TxnId::from(&bundled.transfer);
         bundled.in_progress = is_home && refusal.is_none_or(is_recorded);
         if bundled.in_progress {
-            if state.commits.bundles.is_under_way(txn) {
+            if state.commits.bundles.is_in_progress(txn) {
                 return Err(WRONG);
             }
             state.commits.bundles.begin(txn);
@@ -586,10 +589,10 @@ fn load_bundle(state: &mut LedgerState, (bundle, vote): (Bundle, BundleVote)) ->
             continue;
         }
         let account = if is_home { bundled.transfer.debit } else { bundled.transfer.credit };
-        let Lookup::Local(place) = state.shards.lookup(account) else {
+        let AccountLookup::Local(place) = state.shards.lookup(account) else {
             return Err("a transfer of a bundle at an account that is not here");
         };
-        state.admission.load_alone(&mut state.shards, &effect(id, is_home, &bundled.transfer, place))?;
+        state.admission.load_bundled(&mut state.shards, &effect(id, is_home, &bundled.transfer, place))?;
         bundled.place = Some(place);
     }
     state.commits.bundles.insert(OpenBundle { bundle, vote, transfers });
@@ -597,7 +600,7 @@ fn load_bundle(state: &mut LedgerState, (bundle, vote): (Bundle, BundleVote)) ->
 }
 
 /// Adds the next prepared transaction, and takes its locks again.
-fn load_held(state: &mut LedgerState, held: Participation) -> Result<(), Fault> {
+fn load_held(state: &mut LedgerState, held: Participation) -> Result<(), InvalidRow> {
     if state.commits.held(held.txn).is_some() {
         return Err("a transaction held twice");
     }

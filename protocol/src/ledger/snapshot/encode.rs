@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{CHUNK_BYTES, End, Parts, Section};
+use super::{CHUNK_BYTES, End, Section, SnapshotParts};
 use crate::ledger::digest::DigestSum;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, encode_bin, to_vec};
 
 /// Encodes a snapshot in chunks, each in bounded time.
 pub struct SnapshotEncoder {
-    parts: Arc<Parts>,
+    parts: Arc<SnapshotParts>,
     section: Section,
     part: usize,
     row: usize,
@@ -24,9 +24,9 @@ pub struct SnapshotEncoder {
 }
 
 impl SnapshotEncoder {
-    pub(super) fn new(parts: Arc<Parts>) -> SnapshotEncoder {
+    pub(super) fn new(parts: Arc<SnapshotParts>) -> SnapshotEncoder {
         let mut sum = DigestSum::default();
-        sum.add(parts.kept);
+        sum.add(parts.maintained_digest);
         SnapshotEncoder {
             parts,
             section: Section::Head,
@@ -51,7 +51,7 @@ impl SnapshotEncoder {
             if !self.buffer.is_empty() {
                 let rest = self.buffer.split_off(self.buffer.len().min(CHUNK_BYTES));
                 let rows = std::mem::replace(&mut self.buffer, rest);
-                let chunk = Chunk::new(self.number, section, self.checksum, &rows);
+                let chunk = SnapshotChunk::new(self.number, section, self.checksum, &rows);
                 self.number += 1;
                 self.checksum = chunk.checksum;
                 return Some(chunk.to_bytes());
@@ -119,7 +119,7 @@ pub(super) fn is_forgotten(section: Section) -> bool {
 }
 
 /// A chunk of a snapshot.
-pub(super) struct Chunk<'a> {
+pub(super) struct SnapshotChunk<'a> {
     /// Its number, from 0.
     pub(super) number: u32,
     /// The section of its rows.
@@ -130,10 +130,10 @@ pub(super) struct Chunk<'a> {
     pub(super) rows: &'a [u8],
 }
 
-impl<'a> Chunk<'a> {
+impl<'a> SnapshotChunk<'a> {
     /// `before` is the checksum of the previous chunk, 0 for the first.
-    pub(super) fn new(number: u32, section: Section, before: u64, rows: &'a [u8]) -> Chunk<'a> {
-        Chunk { number, section, checksum: checksum(number, section, before, rows), rows }
+    pub(super) fn new(number: u32, section: Section, before: u64, rows: &'a [u8]) -> SnapshotChunk<'a> {
+        SnapshotChunk { number, section, checksum: checksum(number, section, before, rows), rows }
     }
 
     pub(super) fn to_bytes(&self) -> Vec<u8> {
@@ -146,13 +146,13 @@ impl<'a> Chunk<'a> {
         out
     }
 
-    /// Decodes a chunk without verifying it: see [`Chunk::follows`].
-    pub(super) fn from_bytes(bytes: &'a [u8]) -> Result<Chunk<'a>, DecodeError> {
+    /// Decodes a chunk without verifying it: see [`SnapshotChunk::follows`].
+    pub(super) fn from_bytes(bytes: &'a [u8]) -> Result<SnapshotChunk<'a>, DecodeError> {
         let mut reader = Reader::new(bytes);
         reader.array_of(4)?;
         let number = u32::decode(&mut reader)?;
         let section = Section::decode(&mut reader)?;
-        let chunk = Chunk { number, section, checksum: reader.uint()?, rows: reader.bin()? };
+        let chunk = SnapshotChunk { number, section, checksum: reader.uint()?, rows: reader.bin()? };
         reader.finish()?;
         Ok(chunk)
     }

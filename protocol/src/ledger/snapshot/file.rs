@@ -31,13 +31,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::twins::{self, Header, Side, Source};
+use super::mirror::{self, Header, SnapshotCopy, SnapshotSource};
 use crate::ids::{ClusterId, GroupId, Slot};
 use crate::ledger::snapshot::{
-    CHUNK_LIMIT, KnownRows, LinkedRows, Log, RowAt, Snapshot, SnapshotDecodeError, SnapshotDecoder, SnapshotEncoder,
+    CHUNK_LIMIT, HistoryLog, HistoryPosition, KnownRows, LinkedRows, Snapshot, SnapshotDecodeError, SnapshotDecoder,
+    SnapshotEncoder,
 };
-use crate::ledger::{Files, Genesis, Ledger};
-use crate::lsm::{RowDevice, RowFile, StorageTask, readable};
+use crate::ledger::{Genesis, HistoryFileSet, Ledger};
+use crate::lsm::{RowDevice, RowFile, StorageTask, catch_holes};
 use crate::wire;
 
 /// Storage for snapshots, used at another pace than the log. Errors are final, as for
@@ -86,7 +87,7 @@ pub trait SnapshotDevice {
     /// If reading fails for another reason than damage.
     fn read_snapshot(
         &mut self,
-        file: (GroupId, Slot, Side),
+        file: (GroupId, Slot, SnapshotCopy),
         offset: u64,
         into: &mut [u8],
     ) -> Result<usize, Self::Error>;
@@ -96,30 +97,33 @@ pub trait SnapshotDevice {
 }
 
 /// The size of the header in bytes.
-pub const HEADER: u64 = 64;
+pub const HEADER_BYTES: u64 = 64;
 /// The size of a chunk's head in bytes.
-pub const HEAD: usize = 24;
+pub const CHUNK_HEAD_BYTES: usize = 24;
 
 /// Offsets from here on refer to rows of the history.
-const ROWS: u64 = 1 << 63;
+const FIRST_ROW_OFFSET: u64 = 1 << 63;
 /// An upper limit for the size of a snapshot, because offsets come from other nodes.
-const MOST: u64 = 1 << 60;
+const MAX_FILE_OFFSET: u64 = 1 << 60;
 /// The position of the bits that select the log.
-const LOG: u32 = 60;
+const LOG_SHIFT: u32 = 60;
 
-fn offset_of(RowAt { log, position }: RowAt) -> u64 {
-    ROWS | (log as u64) << LOG | position
+fn offset_of(HistoryPosition { log, position }: HistoryPosition) -> u64 {
+    FIRST_ROW_OFFSET | (log as u64) << LOG_SHIFT | position
 }
 
 /// The row of the history that an offset refers to, if any.
-pub(crate) fn row_at(offset: u64) -> Option<RowAt> {
-    let log = Log::ALL.get(((offset & !ROWS) >> LOG) as usize).copied().unwrap_or(Log::Records);
-    (offset >= ROWS).then_some(RowAt { log, position: offset & ((1 << LOG) - 1) })
+pub(crate) fn row_at(offset: u64) -> Option<HistoryPosition> {
+    let log = HistoryLog::ALL
+        .get(((offset & !FIRST_ROW_OFFSET) >> LOG_SHIFT) as usize)
+        .copied()
+        .unwrap_or(HistoryLog::Records);
+    (offset >= FIRST_ROW_OFFSET).then_some(HistoryPosition { log, position: offset & ((1 << LOG_SHIFT) - 1) })
 }
 
 /// Whether an offset refers to the snapshot's own bytes, and not to rows of the history.
 pub fn is_in_file(offset: u64) -> bool {
-    offset < MOST
+    offset < MAX_FILE_OFFSET
 }
 
 /// Identifies a snapshot.
@@ -166,7 +170,7 @@ impl SnapshotWriter {
 
     /// A writer for the first snapshot of its slot.
     pub fn new(cluster: ClusterId, group: GroupId, snapshot: Snapshot) -> SnapshotWriter {
-        SnapshotWriter::after(0, (cluster, group), snapshot)
+        SnapshotWriter::replacing(0, (cluster, group), snapshot)
     }
 
     /// Begins a snapshot on a device, and returns its writer.
@@ -179,12 +183,12 @@ impl SnapshotWriter {
         snapshot: Snapshot,
     ) -> Result<SnapshotWriter, D::Error> {
         let replaced = sources(device, Some(cluster), group, snapshot.slot())?.map_or(0, |all| all[0].header.edition);
-        let writer = SnapshotWriter::after(replaced, (cluster, group), snapshot);
+        let writer = SnapshotWriter::replacing(replaced, (cluster, group), snapshot);
         device.begin_snapshot(group)?;
         Ok(writer)
     }
 
-    fn after(replaced: u32, (cluster, group): (ClusterId, GroupId), snapshot: Snapshot) -> SnapshotWriter {
+    fn replacing(replaced: u32, (cluster, group): (ClusterId, GroupId), snapshot: Snapshot) -> SnapshotWriter {
         let edition = replaced.saturating_add(1);
         let header = Header { name: SnapshotName { cluster, group, slot: snapshot.slot() }, edition };
         let files = snapshot.files().cloned().collect::<Vec<_>>().into_iter();
@@ -193,7 +197,7 @@ impl SnapshotWriter {
             header: Some(header.encode()),
             stamp: header.stamp(),
             snapshot: Some(snapshot.encoder()),
-            offset: HEADER,
+            offset: HEADER_BYTES,
             is_abandoned: false,
         }
     }
@@ -216,16 +220,16 @@ impl SnapshotWriter {
         }
         let encoder = self.snapshot.as_mut()?;
         let stamp = self.stamp;
-        let Ok(chunk) = readable(|| encoder.next_chunk()) else {
+        let Ok(chunk) = catch_holes(|| encoder.next_chunk()) else {
             self.snapshot = None;
             self.is_abandoned = true;
             return None;
         };
         let piece = match chunk {
-            Some(chunk) => chunk_of(self.offset, stamp, &lz4_flex::block::compress(&chunk), chunk.len()),
+            Some(chunk) => encode_chunk(self.offset, stamp, &lz4_flex::block::compress(&chunk), chunk.len()),
             None => {
                 self.snapshot = None;
-                chunk_of(self.offset, stamp, &[], 0)
+                encode_chunk(self.offset, stamp, &[], 0)
             }
         };
         self.offset += piece.len() as u64;
@@ -261,7 +265,7 @@ pub fn write<D: SnapshotDevice>(
     Ok(Some(bytes))
 }
 
-fn chunk_of(offset: u64, stamp: u32, compressed: &[u8], length: usize) -> Vec<u8> {
+fn encode_chunk(offset: u64, stamp: u32, compressed: &[u8], length: usize) -> Vec<u8> {
     assert!(length <= CHUNK_LIMIT, "a chunk of {length} bytes is too large");
     let mut out = vec![0; 4];
     out.extend_from_slice(&(compressed.len() as u32).to_be_bytes());
@@ -276,7 +280,7 @@ fn chunk_of(offset: u64, stamp: u32, compressed: &[u8], length: usize) -> Vec<u8
 
 /// The content of a chunk.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Chunk {
+pub enum ChunkContent {
     /// A decompressed chunk of the snapshot.
     Snapshot(Vec<u8>),
     /// The end of the snapshot.
@@ -284,37 +288,39 @@ pub enum Chunk {
 }
 
 /// The length in the chunk's head, including the head.
-pub(super) fn claimed(head: &[u8]) -> Option<usize> {
+pub(super) fn declared_length(head: &[u8]) -> Option<usize> {
     let length = u32::from_be_bytes(*head.get(4..8)?.first_chunk()?) as usize;
-    (length <= lz4_flex::block::get_maximum_output_size(CHUNK_LIMIT)).then_some(HEAD + length)
+    (length <= lz4_flex::block::get_maximum_output_size(CHUNK_LIMIT)).then_some(CHUNK_HEAD_BYTES + length)
 }
 
 /// The four bytes at a position, as a number.
-pub(super) fn field(bytes: &[u8], at: usize) -> Option<u32> {
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     bytes.get(at..)?.first_chunk().copied().map(u32::from_be_bytes)
 }
 
 /// Whether the bytes are an intact chunk that belongs at `offset`.
-pub(super) fn is_whole(offset: u64, bytes: &[u8]) -> bool {
+pub(super) fn is_intact_chunk(offset: u64, bytes: &[u8]) -> bool {
     let place = bytes.get(16..24).and_then(|field| field.first_chunk()).copied().map(u64::from_be_bytes);
-    claimed(bytes) == Some(bytes.len()) && place == Some(offset) && field(bytes, 0) == Some(wire::checksum(&bytes[4..]))
+    declared_length(bytes) == Some(bytes.len())
+        && place == Some(offset)
+        && u32_at(bytes, 0) == Some(wire::checksum(&bytes[4..]))
 }
 
 /// Decodes the chunk at `offset`.
 ///
 /// # Errors
 /// If the bytes, which may come from a disk or another node, are not valid.
-pub fn decode(offset: u64, bytes: &[u8]) -> Result<Chunk, SnapshotError> {
+pub fn decode(offset: u64, bytes: &[u8]) -> Result<ChunkContent, SnapshotError> {
     let bad = || SnapshotError::Chunk(offset);
-    let length = field(bytes, 8).ok_or_else(bad)? as usize;
-    if length > CHUNK_LIMIT || !is_whole(offset, bytes) {
+    let length = u32_at(bytes, 8).ok_or_else(bad)? as usize;
+    if length > CHUNK_LIMIT || !is_intact_chunk(offset, bytes) {
         return Err(bad());
     }
     if length == 0 {
-        return Ok(Chunk::End);
+        return Ok(ChunkContent::End);
     }
-    let chunk = lz4_flex::block::decompress(&bytes[HEAD..], length).map_err(|_| bad())?;
-    if chunk.len() == length { Ok(Chunk::Snapshot(chunk)) } else { Err(bad()) }
+    let chunk = lz4_flex::block::decompress(&bytes[CHUNK_HEAD_BYTES..], length).map_err(|_| bad())?;
+    if chunk.len() == length { Ok(ChunkContent::Snapshot(chunk)) } else { Err(bad()) }
 }
 
 /// Reads the chunk at `offset` of a complete snapshot, including its head; `None` if there is none or it is damaged.
@@ -339,12 +345,12 @@ fn read_rows<D: SnapshotDevice>(
     device: &mut D,
     group: GroupId,
     slot: Slot,
-    at: RowAt,
+    at: HistoryPosition,
 ) -> Result<Option<Bytes>, D::Error> {
-    let mut offset = HEADER;
+    let mut offset = HEADER_BYTES;
     let mut description = Vec::new();
     while let Some(bytes) = read_chunk(device, group, slot, offset)? {
-        let Ok(Chunk::Snapshot(chunk)) = decode(offset, &bytes) else { break };
+        let Ok(ChunkContent::Snapshot(chunk)) = decode(offset, &bytes) else { break };
         if !LinkedRows::gather(&chunk, &mut description) {
             break;
         }
@@ -354,7 +360,7 @@ fn read_rows<D: SnapshotDevice>(
     let mut opened = Ok(());
     let rows = linked.read(at, &mut |number| open_linked(device, group, slot, number, &mut opened));
     opened?;
-    Ok((!rows.is_empty()).then(|| chunk_of(offset_of(at), 0, &lz4_flex::block::compress(&rows), rows.len()).into()))
+    Ok((!rows.is_empty()).then(|| encode_chunk(offset_of(at), 0, &lz4_flex::block::compress(&rows), rows.len()).into()))
 }
 
 /// Opens a file, unless it is missing. Sets `opened` if the device fails.
@@ -388,8 +394,8 @@ fn sources<D: SnapshotDevice>(
     cluster: Option<ClusterId>,
     group: GroupId,
     slot: Slot,
-) -> Result<Result<Vec<Source>, SnapshotError>, D::Error> {
-    twins::sources(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), cluster, (group, slot))
+) -> Result<Result<Vec<SnapshotSource>, SnapshotError>, D::Error> {
+    mirror::sources(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), cluster, (group, slot))
 }
 
 /// The reason why a snapshot cannot be loaded.
@@ -429,12 +435,12 @@ pub fn load<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
 fn load_from<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
     device: &mut D,
     history: &mut H,
-    source: Source,
+    source: SnapshotSource,
     (seed, genesis, parts): (u64, &Genesis, usize),
     supported_version: u8,
 ) -> Result<Ledger, LoadError<D::Error>> {
     let name = source.header.name;
-    let mut loader = SnapshotReader::new(name.slot, seed, genesis, parts).knowing(supported_version);
+    let mut loader = SnapshotReader::new(name.slot, seed, genesis, parts).with_supported_format(supported_version);
     loop {
         let chunk = read_at(device, source, loader.offset())?;
         if let Some(ledger) = loader.push(&chunk)? {
@@ -444,16 +450,20 @@ fn load_from<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
         let linked = loader.open_linked(&mut |number| open_linked(device, name.group, name.slot, number, &mut opened));
         opened.map_err(LoadError::Device)?;
         linked?;
-        while history.has_room()
+        while history.has_space()
             && let Some(task) = loader.next_task()
         {
-            task.carry_out(history).map_err(|error| LoadError::Device(error.into()))?;
+            task.execute(history).map_err(|error| LoadError::Device(error.into()))?;
             loader.collect_finished();
         }
     }
 }
 
-fn read_at<D: SnapshotDevice>(device: &mut D, source: Source, offset: u64) -> Result<Bytes, LoadError<D::Error>> {
+fn read_at<D: SnapshotDevice>(
+    device: &mut D,
+    source: SnapshotSource,
+    offset: u64,
+) -> Result<Bytes, LoadError<D::Error>> {
     let SnapshotName { group, slot, .. } = source.header.name;
     let chunk = source.chunk(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into), offset);
     Ok(chunk.map_err(LoadError::Device)?.ok_or(SnapshotError::Chunk(offset))?.0)
@@ -470,19 +480,19 @@ pub struct SnapshotReader {
 impl SnapshotReader {
     /// A reader for the snapshot at `slot`. `seed` and `parts` are for the hash tables, as in [`Ledger::with_parts`].
     pub fn new(slot: Slot, seed: u64, genesis: &Genesis, parts: usize) -> SnapshotReader {
-        SnapshotReader { slot, offset: HEADER, loader: Some(SnapshotDecoder::with_parts(seed, genesis, parts)) }
+        SnapshotReader { slot, offset: HEADER_BYTES, loader: Some(SnapshotDecoder::with_parts(seed, genesis, parts)) }
     }
 
     /// Provides the first rows of the history, so that only the others are requested. Must be called before the first
     /// chunk.
-    pub fn know(&mut self, rows: KnownRows) {
+    pub fn reuse_rows(&mut self, rows: KnownRows) {
         if let Some(loader) = &mut self.loader {
-            loader.know(rows);
+            loader.reuse_rows(rows);
         }
     }
 
     /// The files of the history loaded so far.
-    pub(crate) fn files(&self) -> Option<Files<'_>> {
+    pub(crate) fn files(&self) -> Option<HistoryFileSet<'_>> {
         self.loader.as_ref()?.files()
     }
 
@@ -493,16 +503,16 @@ impl SnapshotReader {
 
     /// The offset of the next chunk. Rows that the snapshot links come first.
     pub fn offset(&self) -> u64 {
-        self.lacks().map_or(self.offset, offset_of)
+        self.next_missing_row().map_or(self.offset, offset_of)
     }
 
     /// Whether the next chunk contains rows of the history.
     pub fn lacks_rows(&self) -> bool {
-        self.lacks().is_some()
+        self.next_missing_row().is_some()
     }
 
-    fn lacks(&self) -> Option<RowAt> {
-        self.loader.as_ref()?.lacks()
+    fn next_missing_row(&self) -> Option<HistoryPosition> {
+        self.loader.as_ref()?.next_missing_row()
     }
 
     /// Opens the files that the snapshot links, if they are available locally, instead of loading their rows.
@@ -518,9 +528,9 @@ impl SnapshotReader {
         self.slot
     }
 
-    /// See [`SnapshotDecoder::knowing`].
-    pub fn knowing(mut self, version: u8) -> SnapshotReader {
-        self.loader = self.loader.map(|loader| loader.knowing(version));
+    /// See [`SnapshotDecoder::with_supported_format`].
+    pub fn with_supported_format(mut self, version: u8) -> SnapshotReader {
+        self.loader = self.loader.map(|loader| loader.with_supported_format(version));
         self
     }
 
@@ -551,12 +561,12 @@ impl SnapshotReader {
         let chunk = decode(offset, bytes)?;
         let loader = self.loader.as_mut().ok_or(SnapshotError::Chunk(offset))?;
         match chunk {
-            Chunk::Snapshot(rows) if lacks_rows => {
+            ChunkContent::Snapshot(rows) if lacks_rows => {
                 loader.push_rows(&rows)?;
                 return Ok(None);
             }
-            Chunk::Snapshot(chunk) => loader.push(&chunk)?,
-            Chunk::End => {
+            ChunkContent::Snapshot(chunk) => loader.push(&chunk)?,
+            ChunkContent::End => {
                 let ledger = self.loader.take().ok_or(SnapshotError::Chunk(self.offset))?.finish()?;
                 if ledger.applied() != self.slot {
                     return Err(SnapshotError::Header);

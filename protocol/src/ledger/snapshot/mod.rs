@@ -25,9 +25,9 @@
 mod decode;
 mod encode;
 pub mod file;
+pub mod mirror;
 #[cfg(test)]
 pub(crate) mod tests;
-pub mod twins;
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,25 +39,25 @@ use super::commit::{CoordinatorRecord, Participation};
 use super::digest::DigestSum;
 use super::history::linked::HistorySnapshot;
 use super::replies::RepliesSnapshot;
-use super::section::Rows;
+use super::section::SectionRows;
 use super::sessions::SessionsSnapshot;
 use crate::ids::{Ballot, BundleId, GroupId, ShardId, Slot};
-use crate::ledger::genesis::Limits;
-use crate::ledger::history::residents::Stay;
+use crate::ledger::genesis::LedgerLimits;
+use crate::ledger::history::row_owners::OwnershipPeriod;
 use crate::ledger::moves::MoveRecord;
 use crate::ledger::shards::ShardsSnapshot;
 use crate::ledger::shards::copy::CopiesSnapshot;
-use crate::ledger::state::{Clock, LedgerState};
+use crate::ledger::state::{LedgerClock, LedgerState};
 use crate::ledger::users::UserNumber;
 use crate::lsm::RowFile;
 use crate::message::command::{BundleEnd, Capacity};
-use crate::model::{Fence, Members, UserName};
+use crate::model::{Members, PeriodFence, UserName};
 use crate::placement::catalog::CatalogRow;
 use crate::placement::map::ShardMap;
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, wire_struct, wire_tags};
 
-pub use super::history::linked::{Log, RowAt};
+pub use super::history::linked::{HistoryLog, HistoryPosition};
 pub use decode::{KnownRows, LinkedRows, SnapshotDecodeError, SnapshotDecoder};
 pub use encode::SnapshotEncoder;
 
@@ -78,7 +78,7 @@ enum Section {
     Linked,
     Users,
     Accounts,
-    Stays,
+    Periods,
     Keys,
     KeyChanges,
     OutcomeSums,
@@ -104,7 +104,7 @@ enum Section {
     End,
 }
 wire_tags!(Section {
-    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys, 40 => KeyChanges, 44 => OutcomeSums,
+    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Periods, 3 => Keys, 40 => KeyChanges, 44 => OutcomeSums,
     4 => Ids, 5 => Posted, 13 => Pendings, 14 => Balances, 41 => Transitions, 42 => NameRecords,
     6 => Flows, 50 => Fences, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds,
     43 => LastBundles, 10 => Queue, 11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
@@ -114,13 +114,13 @@ wire_tags!(Section {
 #[derive(Clone, Debug)]
 struct Head {
     group: GroupId,
-    limits: Limits,
+    limits: LedgerLimits,
     capacity: Capacity,
-    clock: Clock,
+    clock: LedgerClock,
     arrivals: u64,
     map: ShardMap,
     /// The group's shards that have arrived by a move, with their ownership periods.
-    shards: Vec<(ShardId, Stay)>,
+    shards: Vec<(ShardId, OwnershipPeriod)>,
     counts: Counts,
 }
 
@@ -130,8 +130,8 @@ const HEAD_FIELDS: u32 = 17;
 impl Encode for Head {
     fn encode(&self, out: &mut Vec<u8>) {
         let Head { group, limits, capacity, clock, arrivals, map, shards, counts } = self;
-        let Clock { applied, time, date, last, leader, lineage, members, ages, moved } = clock;
-        let version = clock.level();
+        let LedgerClock { applied, time, date, last, leader, lineage, members, ages, moved } = clock;
+        let version = clock.format_version();
         encode_array_len(out, HEAD_FIELDS as usize);
         let first: [&dyn Encode; 4] = [&version, group, limits, capacity];
         let clock: [&dyn Encode; 9] = [applied, time, date, last, leader, lineage, members, ages, moved];
@@ -148,16 +148,16 @@ impl Head {
         let found = reader.array_len().map_err(SnapshotDecodeError::Row)?;
         let version = u8::decode(reader).map_err(SnapshotDecodeError::Row)?;
         if version > supported {
-            return Err(SnapshotDecodeError::Level(version));
+            return Err(SnapshotDecodeError::NewerFormat(version));
         }
         if found != HEAD_FIELDS {
             return Err(SnapshotDecodeError::Row(DecodeError::Length { expected: HEAD_FIELDS, found }));
         }
         let head = Head::decode_fields(reader).map_err(SnapshotDecodeError::Row)?;
-        if head.clock.level() == version {
+        if head.clock.format_version() == version {
             Ok(head)
         } else {
-            Err(SnapshotDecodeError::Fault("members at another level"))
+            Err(SnapshotDecodeError::Inconsistent("members at another level"))
         }
     }
 
@@ -166,7 +166,7 @@ impl Head {
             group: Decode::decode(reader)?,
             limits: Decode::decode(reader)?,
             capacity: Decode::decode(reader)?,
-            clock: Clock {
+            clock: LedgerClock {
                 applied: Decode::decode(reader)?,
                 time: Decode::decode(reader)?,
                 date: Decode::decode(reader)?,
@@ -216,7 +216,7 @@ impl Counts {
             pendings: state.shards.own().pending().map(|pending| pending.len()).sum(),
             balances: state.history.balances().len(),
             transitions: state.history.transitions().len(),
-            records: Log::Records.len_in(&state.history),
+            records: HistoryLog::Records.len_in(&state.history),
         }
     }
 }
@@ -241,7 +241,7 @@ impl Head {
     }
 }
 
-impl Rows for Head {
+impl SectionRows for Head {
     fn len(&self, _part: usize) -> usize {
         1
     }
@@ -257,9 +257,9 @@ impl Rows for Head {
 
 /// The whole state of a [`Ledger`](crate::ledger::Ledger) between two entries. Clones share it.
 #[derive(Clone)]
-pub struct Snapshot(Arc<Parts>);
+pub struct Snapshot(Arc<SnapshotParts>);
 
-struct Parts {
+struct SnapshotParts {
     head: Head,
     users: Vec<(UserNumber, UserName)>,
     shards: ShardsSnapshot,
@@ -270,33 +270,33 @@ struct Parts {
     /// The open bundles, the ends, and the last bundle of each other group.
     bundles: (Vec<BundleRecord>, Vec<Arc<BundleEnd>>, Vec<BundleId>),
     /// The waiting operations, and the fences.
-    admission: (Vec<(QueuePosition, Arc<QueuedOperation>)>, Vec<Fence>),
+    admission: (Vec<(QueuePosition, Arc<QueuedOperation>)>, Vec<PeriodFence>),
     replies: RepliesSnapshot,
     /// The records of moves, and the rows of the copies.
     moves: (Vec<MoveRecord>, CopiesSnapshot),
     catalog: Vec<CatalogRow>,
     /// The sum of the digests that the tables maintain.
-    kept: u128,
+    maintained_digest: u128,
 }
 
-impl Parts {
+impl SnapshotParts {
     /// The rows of a section; `None` for the end.
-    fn rows(&self, section: Section) -> Option<&dyn Rows> {
+    fn rows(&self, section: Section) -> Option<&dyn SectionRows> {
         Some(match section {
             Section::Head => &self.head,
             Section::Linked => &self.history.linked,
             Section::Users => &self.users,
             Section::Accounts => &self.shards.accounts,
-            Section::Stays => &self.shards.stays,
+            Section::Periods => &self.shards.periods,
             Section::Keys => &self.shards.keys,
             Section::KeyChanges => &self.shards.key_changes,
             Section::OutcomeSums => &self.shards.outcomes,
-            Section::Ids => self.history.rows(Log::Ids),
-            Section::Posted => self.history.rows(Log::Posted),
+            Section::Ids => self.history.rows(HistoryLog::Ids),
+            Section::Posted => self.history.rows(HistoryLog::Posted),
             Section::Pendings => &self.shards.pendings,
-            Section::Balances => self.history.rows(Log::Balances),
-            Section::Transitions => self.history.rows(Log::Transitions),
-            Section::NameRecords => self.history.rows(Log::Records),
+            Section::Balances => self.history.rows(HistoryLog::Balances),
+            Section::Transitions => self.history.rows(HistoryLog::Transitions),
+            Section::NameRecords => self.history.rows(HistoryLog::Records),
             Section::Flows => &self.shards.flows,
             Section::Fences => &self.admission.1,
             Section::Sessions => &self.sessions,
@@ -322,8 +322,8 @@ impl Snapshot {
     }
 
     /// The group's [format version](crate::format).
-    pub fn level(&self) -> u8 {
-        self.0.head.clock.level()
+    pub fn format_version(&self) -> u8 {
+        self.0.head.clock.format_version()
     }
 
     /// The replicated log time.
@@ -350,7 +350,7 @@ impl Snapshot {
     /// that applies entries must not call it. [`SnapshotEncoder::digest`] returns it at no extra cost.
     pub fn digest(&self) -> u128 {
         let mut sum = DigestSum::default();
-        sum.add(self.0.kept);
+        sum.add(self.0.maintained_digest);
         for rows in Section::ALL.iter().filter_map(|(section, _)| self.0.rows(*section)) {
             for part in 0..rows.parts() {
                 for row in 0..rows.len(part) {
@@ -392,9 +392,9 @@ impl LedgerState {
             moves,
             catalog,
         } = self;
-        let sums = [history.sum(), shards.sum(), sessions.sum(), replies.sum(), moves.sum(), catalog.sum()];
+        let sums = [history.sum(), shards.sum(), sessions.sum(), replies.sum(), moves.sum(), catalog.digest()];
 
-        Snapshot(Arc::new(Parts {
+        Snapshot(Arc::new(SnapshotParts {
             head,
             users: users.snapshot(),
             shards: shards.snapshot(),
@@ -406,7 +406,7 @@ impl LedgerState {
             replies: replies.snapshot(),
             moves: moves.snapshot(),
             catalog: catalog.rows(),
-            kept: sums.into_iter().fold(0, u128::wrapping_add),
+            maintained_digest: sums.into_iter().fold(0, u128::wrapping_add),
         }))
     }
 }

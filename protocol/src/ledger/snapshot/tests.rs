@@ -4,22 +4,22 @@ mod story;
 
 use std::collections::BTreeMap;
 
-use story::Story;
+use story::RandomHistory;
 
-use super::encode::Chunk;
+use super::encode::SnapshotChunk;
 use super::{CHUNK_BYTES, CHUNK_LIMIT, LinkedRows, Snapshot, SnapshotDecodeError, SnapshotDecoder};
 use crate::ids::{AccountId, Epoch, GroupId, Slot, TxnId};
-use crate::ledger::tests::keys::{Over, command, of};
-use crate::ledger::tests::{G1, G2, World, genesis, move_money, transfers};
-use crate::ledger::{Ledger, Limits};
-use crate::lsm::attribute_index::LOOKS;
+use crate::ledger::tests::keys::{CrossGroupTxn, command, of};
+use crate::ledger::tests::{G1, G2, LedgerFixture, genesis, move_money, transfers};
+use crate::ledger::{Ledger, LedgerLimits};
+use crate::lsm::attribute_index::SEARCH_BUDGET;
 use crate::lsm::file::reads;
-use crate::lsm::{MemoryDevice, Priority};
-use crate::message::command::{Cancel, Command, Content, Entry, FORMAT};
+use crate::lsm::{MemoryDevice, TaskPriority};
+use crate::message::command::{Cancel, Command, Entry, EntryContent, FORMAT};
 use crate::message::operator::{AccountsCall, KeysCall, PageCall};
-use crate::message::output::Output;
+use crate::message::output::ApplyOutput;
 use crate::model::{Grant, Key, LIST_LIMIT, List, ListOf, Operation, Put, Transaction, Transfer, VALUE_LIMIT, Value};
-use crate::rng::{Rng, rounds};
+use crate::rng::{Rng, test_rounds};
 use crate::time::{Date, LogTime};
 use crate::wire::codec::to_vec;
 
@@ -28,7 +28,7 @@ fn chunks(snapshot: Snapshot) -> Vec<Vec<u8>> {
     std::iter::from_fn(|| encoder.next_chunk()).collect()
 }
 
-fn load(limits: Limits, seed: u64, chunks: &[Vec<u8>]) -> Result<Ledger, SnapshotDecodeError> {
+fn load(limits: LedgerLimits, seed: u64, chunks: &[Vec<u8>]) -> Result<Ledger, SnapshotDecodeError> {
     let mut loader = SnapshotDecoder::with_parts(seed, &genesis(G1, limits), 8);
     chunks.iter().try_for_each(|chunk| loader.push(chunk))?;
     loader.finish()
@@ -37,7 +37,7 @@ fn load(limits: Limits, seed: u64, chunks: &[Vec<u8>]) -> Result<Ledger, Snapsho
 /// Compares all queryable data of two ledgers, except for versions, which are not replicated.
 fn assert_alike(one: &Ledger, two: &Ledger, what: &str) {
     assert_eq!(one.view().totals(), two.view().totals(), "{what}");
-    assert_eq!(one.view().pending_page(), two.view().pending_page(), "{what}");
+    assert_eq!(one.view().in_doubt_page(), two.view().in_doubt_page(), "{what}");
     assert_eq!(
         (one.view().coordinated(), one.view().in_doubt()),
         (two.view().coordinated(), two.view().in_doubt()),
@@ -53,7 +53,7 @@ fn assert_alike(one: &Ledger, two: &Ledger, what: &str) {
     for of in lists() {
         for newest in [false, true] {
             let list = List { of, newest, since: None, until: None, from: None, limit: LIST_LIMIT };
-            let page = |ledger: &Ledger| ledger.view().list(&list, &Grant::UNRESTRICTED, &mut LOOKS.clone());
+            let page = |ledger: &Ledger| ledger.view().list(&list, &Grant::UNRESTRICTED, &mut SEARCH_BUDGET.clone());
             assert_eq!(page(one), page(two), "{what}: {of:?}");
         }
     }
@@ -63,8 +63,8 @@ fn assert_alike(one: &Ledger, two: &Ledger, what: &str) {
         "{what}"
     );
     assert_eq!(
-        (one.view().counter(), one.view().map().epoch, one.view().next_expiry()),
-        (two.view().counter(), two.view().map().epoch, two.view().next_expiry())
+        (one.view().age_counter(), one.view().map().epoch, one.view().next_expiry()),
+        (two.view().age_counter(), two.view().map().epoch, two.view().next_expiry())
     );
 }
 
@@ -77,7 +77,7 @@ fn lists() -> Vec<ListOf> {
     of_accounts.chain(others).collect()
 }
 
-fn apply(ledger: &mut Ledger, entry: &[u8], budget: usize) -> Vec<Output> {
+fn apply(ledger: &mut Ledger, entry: &[u8], budget: usize) -> Vec<ApplyOutput> {
     let mut outputs = Vec::new();
     ledger.begin(ledger.applied(), entry.to_vec());
     while !ledger.apply(budget, &mut outputs) {}
@@ -87,10 +87,10 @@ fn apply(ledger: &mut Ledger, entry: &[u8], budget: usize) -> Vec<Output> {
 /// A snapshot must leave nothing out.
 #[test]
 fn a_ledger_that_was_loaded_goes_on_like_the_one_that_was_not() {
-    let limits = Limits { waiting: 20, sessions: 5, in_doubt_per_group: 12, ..Limits::default() };
-    let mut seen = story::Seen::default();
-    for seed in 0..rounds(150) {
-        let mut story = Story::new(seed, limits);
+    let limits = LedgerLimits { waiting: 20, sessions: 5, in_doubt_per_group: 12, ..LedgerLimits::default() };
+    let mut seen = story::Coverage::default();
+    for seed in 0..test_rounds(150) {
+        let mut story = RandomHistory::new(seed, limits);
         let mut rng = Rng::new(seed ^ 0xabcd);
         let mut copies: Vec<Ledger> = Vec::new();
         for step in 0..120 {
@@ -123,15 +123,15 @@ fn a_ledger_that_was_loaded_goes_on_like_the_one_that_was_not() {
 #[test]
 fn a_totals_scan_shows_the_moment_when_it_began() {
     for seed in 0..20 {
-        let mut story = Story::new(seed, Limits::default());
+        let mut story = RandomHistory::new(seed, LedgerLimits::default());
         for _ in 0..30 {
             drop(story.step());
         }
         for _ in 0..20 {
             let totals = story.world.ledger.view().totals();
-            let mut scan = story.world.ledger.scan();
+            let mut scan = story.world.ledger.scan_totals();
             let told = loop {
-                match scan.go_on(3) {
+                match scan.step(3) {
                     Ok(told) => break told,
                     Err(rest) => scan = rest,
                 }
@@ -147,23 +147,23 @@ fn a_totals_scan_shows_the_moment_when_it_began() {
 pub(crate) fn flushed_and_next() -> (Ledger, Vec<u8>) {
     let (world, ids) = settled();
     let again: Vec<Transfer> = ids.iter().map(|txn| move_money(txn.id.0, 1, 2, 1)).collect();
-    let content = Content::Commands(vec![transfers(&again)]);
+    let content = EntryContent::Commands(vec![transfers(&again)]);
     (world.ledger, to_vec(&Entry { format: FORMAT, time: LogTime(world.time), date: Date(world.time), content }))
 }
 
 /// A world with single-part tables and most of its rows in files, and the ids of its transfers.
-fn settled() -> (World, Vec<TxnId>) {
-    let mut world = World::new(G1);
-    world.ledger = Ledger::with_parts(3, &genesis(G1, Limits::default()), 1);
+fn settled() -> (LedgerFixture, Vec<TxnId>) {
+    let mut world = LedgerFixture::new(G1);
+    world.ledger = Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1);
     // Every third transfer is rejected, and so has a separate outcome.
     let transfer = |n: u128| move_money(n * 77 % 1009, 1, 2, u128::from(!n.is_multiple_of(3)));
     let all: Vec<Transfer> = (1..=400).map(transfer).collect();
     for some in all.chunks(100) {
-        drop(world.one(transfers(some)));
+        drop(world.run_one(transfers(some)));
     }
     let mut device = MemoryDevice::default();
     while let Some(task) = world.ledger.next_task() {
-        let Ok(()) = task.carry_out(&mut device);
+        let Ok(()) = task.execute(&mut device);
         world.ledger.collect_finished();
     }
     (world, all.iter().map(TxnId::from).collect())
@@ -179,7 +179,7 @@ fn what_lies_in_files_is_linked_and_opened_again_or_taken_over_row_by_row() {
     let chunks = chunks(snapshot);
     assert!(files.len() > 8, "{} files", files.len());
     for (seed, by_rows) in [(5, false), (6, true)] {
-        let mut loader = SnapshotDecoder::with_parts(seed, &genesis(G1, Limits::default()), 1);
+        let mut loader = SnapshotDecoder::with_parts(seed, &genesis(G1, LedgerLimits::default()), 1);
         let mut told = Vec::new();
         for chunk in &chunks {
             LinkedRows::gather(chunk, &mut told);
@@ -187,7 +187,7 @@ fn what_lies_in_files_is_linked_and_opened_again_or_taken_over_row_by_row() {
             if !by_rows {
                 loader.open_linked(&mut |number| files.get(&number).cloned()).unwrap();
             }
-            while let Some(at) = loader.lacks() {
+            while let Some(at) = loader.next_missing_row() {
                 assert!(by_rows && loader.clone().push(&chunks[2]).is_err(), "the next chunk has to wait");
                 let rows = LinkedRows::new(&told).unwrap().read(at, &mut |number| files.get(&number).cloned());
                 loader.push_rows(&rows).unwrap();
@@ -208,8 +208,8 @@ fn what_lies_in_files_is_linked_and_opened_again_or_taken_over_row_by_row() {
 
 /// Applies an entry with these commands, and returns how often it waited for pages. Applying must not read any page
 /// itself.
-fn apply_and_wait(world: &mut World, commands: Vec<Command>) -> usize {
-    let content = Content::Commands(commands);
+fn apply_and_wait(world: &mut LedgerFixture, commands: Vec<Command>) -> usize {
+    let content = EntryContent::Commands(commands);
     let entry = to_vec(&Entry { format: FORMAT, time: LogTime(world.time), date: Date(world.time), content });
     let ledger = &mut world.ledger;
     let mut outputs = Vec::new();
@@ -220,8 +220,8 @@ fn apply_and_wait(world: &mut World, commands: Vec<Command>) -> usize {
         if ledger.is_reading() {
             assert!(!ledger.apply(64, &mut outputs), "nothing continues before the pages are read");
             let task = ledger.next_task().expect("there is a task for reading them");
-            assert_eq!(task.priority(), Priority::Urgent);
-            let Ok(()) = task.carry_out(&mut MemoryDevice::default());
+            assert_eq!(task.priority(), TaskPriority::Urgent);
+            let Ok(()) = task.execute(&mut MemoryDevice::default());
             waits += 1;
         }
     }
@@ -260,7 +260,7 @@ fn transactions_wait_for_the_pages_of_their_own_ids_and_of_those_within() {
     let (mut world, ids) = settled();
     let over = |txn: &TxnId| {
         let operations = [move_money(txn.id.0, 1, 2, 1), move_money(0, 1, 11, 1)].map(Operation::Transfer);
-        Over::new(of(20_000 + txn.id.0, &operations), 1).begin()
+        CrossGroupTxn::new(of(20_000 + txn.id.0, &operations), 1).begin()
     };
     let waits = apply_and_wait(&mut world, ids.iter().map(over).collect());
     assert!(waits > 0, "over groups");
@@ -280,7 +280,7 @@ fn commands_of_one_entry_wait_for_their_pages_together() {
 #[test]
 fn whoever_knows_the_first_rows_takes_over_the_rest() {
     let (world, ids) = settled();
-    let limits = Limits::default();
+    let limits = LedgerLimits::default();
     let mut ledger = world.ledger;
     let files: BTreeMap<u64, _> = ledger.snapshot().files().map(|file| (file.number(), file.clone())).collect();
     let chunks = chunks(ledger.snapshot());
@@ -292,13 +292,13 @@ fn whoever_knows_the_first_rows_takes_over_the_rest() {
             drop(apply(&mut known, entry, 512));
         }
         let mut loader = SnapshotDecoder::with_parts(9, &genesis(G1, limits), 1);
-        loader.know(known.view().known_rows());
+        loader.reuse_rows(known.view().known_rows());
         let mut told = Vec::new();
         let mut rows = 0;
         for chunk in &chunks {
             LinkedRows::gather(chunk, &mut told);
             loader.push(chunk).unwrap();
-            while let Some(at) = loader.lacks() {
+            while let Some(at) = loader.next_missing_row() {
                 let more = LinkedRows::new(&told).unwrap().read(at, &mut |number| files.get(&number).cloned());
                 loader.push_rows(&more).unwrap();
                 rows += more.len();
@@ -316,7 +316,7 @@ fn whoever_knows_the_first_rows_takes_over_the_rest() {
 #[test]
 fn a_snapshot_does_not_change_after_it_was_taken() {
     for seed in 0..40 {
-        let mut story = Story::new(seed, Limits::default());
+        let mut story = RandomHistory::new(seed, LedgerLimits::default());
         for _ in 0..60 {
             drop(story.step());
         }
@@ -338,12 +338,12 @@ fn a_snapshot_does_not_change_after_it_was_taken() {
 }
 
 /// A story's snapshot in many small chunks of all its sections.
-fn sample() -> (Limits, Vec<Vec<u8>>) {
-    let mut story = Story::new(4, Limits::default());
+fn sample() -> (LedgerLimits, Vec<Vec<u8>>) {
+    let mut story = RandomHistory::new(4, LedgerLimits::default());
     for _ in 0..150 {
         drop(story.step());
     }
-    (Limits::default(), chunks(story.world.ledger.snapshot()))
+    (LedgerLimits::default(), chunks(story.world.ledger.snapshot()))
 }
 
 #[test]
@@ -372,7 +372,7 @@ fn a_chunk_left_out_doubled_or_out_of_place_is_refused() {
     let (limits, chunks) = sample();
     let of_another = {
         let snapshot = |seed| {
-            let mut story = Story::new(seed, limits);
+            let mut story = RandomHistory::new(seed, limits);
             for _ in 0..150 {
                 drop(story.step());
             }
@@ -405,13 +405,13 @@ fn rows_that_were_changed_under_right_checksums_never_become_another_state() {
     let digest = load(limits, 1, &chunks).expect("it is whole").view().totals().digest;
     let mut rng = Rng::new(12);
     let mut loaded = 0;
-    let all = rounds(6000);
+    let all = test_rounds(6000);
     for _ in 0..all {
         let target = rng.below(chunks.len() as u64) as usize;
         let mut before = 0;
         let mut forged = Vec::new();
         for (number, chunk) in chunks.iter().enumerate() {
-            let chunk = Chunk::from_bytes(chunk).expect("the bytes are a chunk");
+            let chunk = SnapshotChunk::from_bytes(chunk).expect("the bytes are a chunk");
             let mut rows = chunk.rows.to_vec();
             if number == target {
                 let at = rng.below(rows.len() as u64) as usize;
@@ -425,7 +425,7 @@ fn rows_that_were_changed_under_right_checksums_never_become_another_state() {
                     }
                 }
             }
-            let chunk = Chunk::new(chunk.number, chunk.section, before, &rows);
+            let chunk = SnapshotChunk::new(chunk.number, chunk.section, before, &rows);
             before = chunk.checksum;
             forged.push(chunk.to_bytes());
         }
@@ -444,14 +444,14 @@ fn images_of_others_are_refused() {
     let refused = |genesis: &crate::ledger::Genesis| SnapshotDecoder::new(1, genesis).push(&chunks[0]);
     assert_eq!(refused(&genesis(G1, limits)), Ok(()));
     assert_eq!(refused(&genesis(G2, limits)), Err(SnapshotDecodeError::Group { expected: G2, found: G1 }));
-    let other = Limits { sessions: 7, ..limits };
-    assert_eq!(refused(&genesis(G1, other)), Err(SnapshotDecodeError::Shape("limits")));
+    let other = LedgerLimits { sessions: 7, ..limits };
+    assert_eq!(refused(&genesis(G1, other)), Err(SnapshotDecodeError::ConfigMismatch("limits")));
     let mut other = genesis(G1, limits);
     other.map.owners[2] = GroupId(9);
-    assert_eq!(refused(&other), Err(SnapshotDecodeError::Shape("shards")));
+    assert_eq!(refused(&other), Err(SnapshotDecodeError::ConfigMismatch("shards")));
     let mut other = genesis(G1, limits);
     other.map.epoch = Epoch(2);
-    assert_eq!(refused(&other), Err(SnapshotDecodeError::Shape("shards")));
+    assert_eq!(refused(&other), Err(SnapshotDecodeError::ConfigMismatch("shards")));
     let mut loader = SnapshotDecoder::new(1, &genesis(G1, limits));
     assert_eq!(loader.push(&chunks[1]), Err(SnapshotDecodeError::Order { expected: 0, found: 1 }));
     assert_eq!(loader.finish().err(), Some(SnapshotDecodeError::Incomplete));
@@ -459,8 +459,8 @@ fn images_of_others_are_refused() {
 
 #[test]
 fn chunks_have_their_limit_whatever_the_rows_have() {
-    let mut world = World::new(G1);
-    let map = genesis(G1, Limits::default()).map;
+    let mut world = LedgerFixture::new(G1);
+    let map = genesis(G1, LedgerLimits::default()).map;
     let keys = (0..).filter_map(|n: u32| Key::new(format!("k{n}"))).filter(|key| map.owner_of_key(key) == G1);
     // Large values, small ones, and a waiting transaction of 3 MiB.
     let put = |key: Key, bytes: usize| Operation::Put(Put { key, value: Value::new(vec![7; bytes]).expect("it fits") });
@@ -469,9 +469,9 @@ fn chunks_have_their_limit_whatever_the_rows_have() {
         |id, operations: &[Operation]| Transaction::new(crate::ids::TransferId(id), Vec::new(), operations.to_vec());
     story::run_transaction(&mut world, &transaction(1, &operations));
     let batch: Vec<_> = (0..8190).map(|id| move_money(10 + id, 1 + id % 2, 2 - id % 2, 1)).collect();
-    world.one(transfers(&batch));
-    let lock = story::over(2, vec![operations[0].clone(), story::put_elsewhere(&map)]);
-    world.one(lock);
+    world.run_one(transfers(&batch));
+    let lock = story::begin_cross_group(2, vec![operations[0].clone(), story::put_elsewhere(&map)]);
+    world.run_one(lock);
     story::run_transaction(&mut world, &transaction(3, &operations));
     assert_eq!((world.ledger.view().totals().in_doubt, world.ledger.view().totals().waiting), (1, 1));
     let chunks = chunks(world.ledger.snapshot());
@@ -479,9 +479,9 @@ fn chunks_have_their_limit_whatever_the_rows_have() {
     assert!(sizes.iter().all(|size| *size <= CHUNK_LIMIT), "{sizes:?}");
     let full = sizes.iter().filter(|size| **size > CHUNK_BYTES).count();
     assert!(full >= 24, "{full} chunks are full: {sizes:?}");
-    let loaded = load(Limits::default(), 5, &chunks).expect("it is whole");
+    let loaded = load(LedgerLimits::default(), 5, &chunks).expect("it is whole");
     assert_eq!(loaded.view().totals(), world.ledger.view().totals());
     assert_eq!((loaded.applied(), Slot(sizes.len() as u64).0 > 24), (world.ledger.applied(), true));
-    let mut loader = SnapshotDecoder::new(1, &genesis(G1, Limits::default()));
+    let mut loader = SnapshotDecoder::new(1, &genesis(G1, LedgerLimits::default()));
     assert!(matches!(loader.push(&vec![0x94; CHUNK_LIMIT + 1]), Err(SnapshotDecodeError::Chunk(_))));
 }

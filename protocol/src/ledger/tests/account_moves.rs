@@ -1,22 +1,23 @@
 //! Tests account moves: their orders, and their races with transactions and other moves.
 
-use super::keys::{Over, of, pay};
+use super::keys::{CrossGroupTxn, of, pay};
 use super::lists::{ALL, ids, listed};
-use super::moving::{Moving, S0, move_shard, moves, progress, reloaded};
-use super::phases::{pend, post, void};
+use super::moving::{MoveDriver, S0, move_shard, moves, progress, reloaded};
+use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
 use crate::ids::ShardId;
-use crate::ledger::QueryState;
-use crate::ledger::shards::tenants;
-use crate::message::client::Why;
+use crate::ledger::LedgerQueryResult;
+use crate::ledger::shards::moved_accounts;
+use crate::message::client::RefusalReason;
 use crate::message::moves::{
-    AccountMove, AccountOrder, CancelReason, CopyState, DeparturePhase, Destination, HostRefusal, MOVED_ACCOUNTS_LIMIT,
-    MOVED_HOLDS_LIMIT, MoveAction, MoveCommand, MoveEnd, MoveOutput, OrderResult, REMEMBERED_ORDERS, Skip,
+    ACCOUNTS_PER_MOVE_LIMIT, AccountMove, AccountOrder, AccountSkipReason, CancelReason, CopyState, DeparturePhase,
+    Destination, HostRefusal, MOVED_HOLDS_LIMIT, MoveAction, MoveCommand, MoveEnd, MoveOutput, OrderResult,
+    REMEMBERED_ORDERS,
 };
-use crate::message::operator::{AccountOrderCall, AccountOrderStatus, GuestsCall, MovePhase, PageCall};
-use crate::message::txn::Refusal;
-use crate::model::{Cursor, Flags, List, ListOf, ListedRows, Operation, PendingState, Sides};
-use crate::placement::guests::{CLUSTER_GUESTS_LIMIT, GUESTS_LIMIT};
+use crate::message::operator::{AccountOrderCall, AccountOrderStatus, MovePhase, MovedAccountsCall, PageCall};
+use crate::message::txn::BundleRefusal;
+use crate::model::{Flags, List, ListCursor, ListOf, ListedRows, Operation, PendingState, Sides};
+use crate::placement::account_locations::{MOVED_PER_CLUSTER_LIMIT, MOVED_PER_SHARD_LIMIT};
 use crate::wire::codec::Nothing;
 
 const G3: GroupId = GroupId(3);
@@ -30,18 +31,18 @@ fn to(group: GroupId) -> MoveAction {
     MoveAction::Start(Destination::new(group))
 }
 
-fn pair() -> (World, World) {
-    (World::new(G1), World::new(G2))
+fn pair() -> (LedgerFixture, LedgerFixture) {
+    (LedgerFixture::new(G1), LedgerFixture::new(G2))
 }
 
 fn account(id: u128, flags: Flags) -> NewAccount {
     NewAccount { id: AccountId(id), ledger: 1, code: 1, flags, ..NewAccount::default() }
 }
 
-impl World {
+impl LedgerFixture {
     /// Gives an order for accounts, each from the shard in which this group has it.
     fn order_accounts(&mut self, number: u64, action: MoveAction, accounts: &[u128], host: ShardId) -> OrderResult {
-        let from = |account| self.ledger.tenancy().shard_of(account).unwrap_or(S0);
+        let from = |account| self.ledger.locations().shard_of(account).unwrap_or(S0);
         let accounts = accounts.iter().map(|id| AccountId(*id));
         let accounts = accounts.map(|account| AccountMove { account, from: from(account), host }).collect();
         match moves(self.step(MoveCommand::OrderAccounts((1, AccountOrder { number, action, accounts })))).pop() {
@@ -51,15 +52,15 @@ impl World {
     }
 
     fn status(&self, number: u64) -> Option<AccountOrderStatus> {
-        self.ledger.tenancy().account_order(AccountOrderCall { number }).order
+        self.ledger.locations().account_order(AccountOrderCall { number }).order
     }
 
-    fn skipped(&self, number: u64) -> Vec<(u128, Skip)> {
+    fn skipped(&self, number: u64) -> Vec<(u128, AccountSkipReason)> {
         self.status(number).expect("an order").skipped.iter().map(|(account, why)| (account.0, *why)).collect()
     }
 
-    fn term(&self, shard: ShardId) -> u64 {
-        self.ledger.view().map().terms[usize::from(shard.0)].0
+    fn generation(&self, shard: ShardId) -> u64 {
+        self.ledger.view().map().generations[usize::from(shard.0)].0
     }
 
     fn postings(&self, account: u128) -> Vec<u128> {
@@ -73,28 +74,38 @@ impl World {
 }
 
 /// Orders a move, and offers its first stream.
-pub(super) fn start(accounts: &[u128], host: ShardId, from: &mut World, target: &mut World) -> Moving {
+pub(super) fn start(
+    accounts: &[u128],
+    host: ShardId,
+    from: &mut LedgerFixture,
+    target: &mut LedgerFixture,
+) -> MoveDriver {
     let number = from.ledger.applied().0;
     let action = to(target.ledger.shards.group());
     assert_eq!(from.order_accounts(number, action, accounts, host), OrderResult::Accepted);
-    Moving::resume(ShardId::NONE, from, target)
+    MoveDriver::resume(ShardId::NONE, from, target)
 }
 
-pub(super) fn move_accounts(accounts: &[u128], host: ShardId, from: &mut World, to: &mut World) -> MoveEnd {
+pub(super) fn move_accounts(
+    accounts: &[u128],
+    host: ShardId,
+    from: &mut LedgerFixture,
+    to: &mut LedgerFixture,
+) -> MoveEnd {
     let mut moving = start(accounts, host, from, to);
     assert_eq!(moving.round(from, to), CopyState::Partial);
     moving.finish(from, to)
 }
 
 /// The participants of a transfer for a coordinator that believes these accounts to have moved.
-fn with_guests(transfer: Transfer, guests: &[(u128, ShardId)]) -> Participants {
+fn with_moved(transfer: Transfer, guests: &[(u128, ShardId)]) -> Participants {
     let hosts: std::collections::BTreeMap<_, _> = guests.iter().map(|(id, host)| (AccountId(*id), *host)).collect();
-    Action::from(transfer).participants_with(&genesis(G1, Limits::default()).map, &hosts)
+    Action::from(transfer).participants_with(&genesis(G1, LedgerLimits::default()).map, &hosts)
 }
 
 fn prepare_with(transfer: Transfer, guests: &[(u128, ShardId)]) -> Command {
     let Command::Prepare(command) = prepare(transfer, 1, 1) else { panic!("a prepare") };
-    Command::Prepare(Prepare { participants: with_guests(transfer, guests), ..command })
+    Command::Prepare(Prepare { participants: with_moved(transfer, guests), ..command })
 }
 
 #[test]
@@ -112,7 +123,7 @@ fn an_account_takes_along_its_money_history_outcomes_and_replies() {
     assert_eq!((g2.balance(1), g2.balance(101), g2.postings(1).len()), (7, 4, 2));
     assert_eq!(listed(&g2, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows.len(), 1);
     assert_eq!((g1.sides().len(), g1.sides()[0].1, g2.sides()[0]), (1, Sides::Debit, (1, Sides::Both)));
-    let flow = |world: &World| {
+    let flow = |world: &LedgerFixture| {
         let ledger = world.ledger.view().totals().ledgers[0];
         assert_eq!(ledger.sent.wrapping_sub(ledger.received), ledger.debits.wrapping_sub(ledger.credits));
         ledger.debits.wrapping_sub(ledger.credits)
@@ -124,13 +135,13 @@ fn an_account_takes_along_its_money_history_outcomes_and_replies() {
 }
 
 #[test]
-fn a_restart_does_not_repeat_the_sweep_after_an_account_has_left() {
+fn a_restart_does_not_repeat_garbage_collection_after_an_account_has_left() {
     let (mut g1, mut g2) = pair();
     move_accounts(&[1], S1, &mut g1, &mut g2);
-    assert!(reloaded(&mut g1).needs_sweep());
-    g1.ledger.begin_sweep();
-    assert!(g1.ledger.sweep(u64::MAX).is_none(), "the history is empty");
-    assert!(!reloaded(&mut g1).needs_sweep());
+    assert!(reloaded(&mut g1).needs_gc());
+    g1.ledger.begin_gc();
+    assert!(g1.ledger.gc_step(u64::MAX).is_none(), "the history is empty");
+    assert!(!reloaded(&mut g1).needs_gc());
 }
 
 #[test]
@@ -138,22 +149,22 @@ fn an_account_that_has_left_is_never_taken_for_missing() {
     let (mut g1, mut g2) = pair();
     let session = g1.register(5);
     move_accounts(&[1], S1, &mut g1, &mut g2);
-    let mut g3 = World::new(G3);
+    let mut g3 = LedgerFixture::new(G3);
     move_shard(S0, &mut g1.clone(), &mut g3);
     for home in [&mut g1, &mut g3] {
         home.ledger = reloaded(home);
         assert_eq!([home.transfer(move_money(1, 1, 2, 1)), home.transfer(move_money(2, 2, 1, 1))], [MOVED; 2]);
-        assert_eq!(home.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED), QueryState::Moved);
+        assert_eq!(home.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED), LedgerQueryResult::Moved);
         assert_eq!(
             home.ledger.outcome_for(TxnId::from(&move_money(1, 1, 2, 1)), None, &Grant::UNRESTRICTED),
-            Err(Why::Moved)
+            Err(RefusalReason::Moved)
         );
     }
-    let outputs = g1.one(create(session, 1, &[account(1, Flags::default())]));
+    let outputs = g1.run_one(create(session, 1, &[account(1, Flags::default())]));
     let moved = CommandResult::Created(vec![crate::model::CreateResult::Moved]);
-    assert!(matches!(&outputs[..], [Output::Client(it)] if it.result == moved), "{outputs:?}");
-    let votes = bundles::refusals(&g1.one(bundles::bundle(bundles::id(1, 1), &[move_money(1, 1, 11, 0)])));
-    assert_eq!(votes, Some(vec![(0, Refusal::Moved)]));
+    assert!(matches!(&outputs[..], [ApplyOutput::Client(it)] if it.result == moved), "{outputs:?}");
+    let votes = bundles::refusals(&g1.run_one(bundles::bundle(bundles::id(1, 1), &[move_money(1, 1, 11, 0)])));
+    assert_eq!(votes, Some(vec![(0, BundleRefusal::Moved)]));
 }
 
 #[test]
@@ -161,7 +172,7 @@ fn a_group_votes_moved_unless_each_account_is_in_the_shard_that_the_attempt_name
     let (mut g1, mut g2) = pair();
     move_accounts(&[12], S2, &mut g2, &mut g1);
     move_accounts(&[2], S1, &mut g1, &mut g2);
-    let vote = |transfer, guests| votes(&g2.clone().one(prepare_with(transfer, guests)));
+    let vote = |transfer, guests| votes(&g2.clone().run_one(prepare_with(transfer, guests)));
     assert_eq!(vote(move_money(1, 1, 12, 4), &[]), [VoteKind::Moved], "nobody would post the credit");
     assert_eq!(vote(move_money(1, 1, 3, 4), &[(3, S1)]), [VoteKind::Moved], "no guest");
     assert_eq!(vote(move_money(1, 1, 2, 4), &[(2, S1)]), [VoteKind::Yes]);
@@ -172,10 +183,10 @@ fn a_group_votes_moved_unless_each_account_is_in_the_shard_that_the_attempt_name
 #[test]
 fn a_group_votes_moved_although_it_has_the_other_accounts_of_a_transaction() {
     let (mut g1, mut g2) = pair();
-    let stale = Over::new(of(1, &[pay(1, 12, 4), Operation::Read(AccountId(11))]), 1);
-    assert_eq!(votes(&g2.clone().one(stale.prepare())), [VoteKind::Yes]);
+    let stale = CrossGroupTxn::new(of(1, &[pay(1, 12, 4), Operation::Read(AccountId(11))]), 1);
+    assert_eq!(votes(&g2.clone().run_one(stale.prepare())), [VoteKind::Yes]);
     move_accounts(&[12], S2, &mut g2, &mut g1);
-    assert_eq!(votes(&g2.one(stale.prepare())), [VoteKind::Moved]);
+    assert_eq!(votes(&g2.run_one(stale.prepare())), [VoteKind::Moved]);
 }
 
 #[test]
@@ -193,23 +204,24 @@ fn an_account_that_arrives_after_the_vote_is_not_posted_again() {
 }
 
 #[test]
-fn the_term_of_an_account_grows_with_each_move() {
+fn the_generation_of_an_account_grows_with_each_move() {
     let (mut g1, mut g2) = pair();
     for _ in 0..2 {
         move_shard(S0, &mut g1, &mut g2);
         move_shard(S0, &mut g2, &mut g1);
     }
-    let version = |world: &World| match world.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED) {
-        QueryState::Ready(found) => found[0].version,
-        other => panic!("{other:?}"),
-    };
+    let version =
+        |world: &LedgerFixture| match world.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED) {
+            LedgerQueryResult::Ready(found) => found[0].version,
+            other => panic!("{other:?}"),
+        };
     let before = version(&g1);
     move_accounts(&[1], S1, &mut g1, &mut g2);
-    assert_eq!((g1.term(S0), g2.term(S1)), (6, 7));
+    assert_eq!((g1.generation(S0), g2.generation(S1)), (6, 7));
     move_accounts(&[1], S0, &mut g2, &mut g1);
-    assert_eq!((g1.term(S0), g2.term(S1)), (9, 8));
+    assert_eq!((g1.generation(S0), g2.generation(S1)), (9, 8));
     assert_ne!(version(&g1), before);
-    assert!(matches!(g1.one(begin(move_money(1, 1, 11, 4), 1, 1))[..], [Output::Txn(TxnOutput::Void { .. })]));
+    assert!(matches!(g1.run_one(begin(move_money(1, 1, 11, 4), 1, 1))[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
 }
 
 #[test]
@@ -251,7 +263,11 @@ fn rows_of_a_cancelled_copy_and_of_an_earlier_stay_do_not_count() {
     g2.transfer(move_money(2, 1, 11, 1));
     move_accounts(&[1], S0, &mut g2, &mut g1);
     assert_eq!((g1.postings(1), g1.postings(2), g2.sides()), (vec![1, 2], vec![1], vec![(2, Sides::Credit)]));
-    assert_eq!(g1.ledger.tenancy().guests_page(GuestsCall { from: S0 }).lists, [], "it is no guest in its birth shard");
+    assert_eq!(
+        g1.ledger.locations().moved_accounts_page(MovedAccountsCall { from: S0 }).lists,
+        [],
+        "it is no guest in its birth shard"
+    );
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!((g2.postings(1), g2.balance(1)), (vec![1, 2], 8));
 }
@@ -278,26 +294,32 @@ fn a_shard_stays_while_accounts_move_to_or_from_it() {
     assert_eq!([g1.order(S0, to(G3)), g2.order(S1, to(G3))], [OrderResult::TooMany; 2]);
     g1.transfer(move_money(1, 1, 2, 4));
     moving.finish(&mut g1, &mut g2);
-    let mut g3 = World::new(G3);
-    let leaving = Moving::start(S1, &mut g2, &mut g3);
+    let mut g3 = LedgerFixture::new(G3);
+    let leaving = MoveDriver::start(S1, &mut g2, &mut g3);
     g2.order_accounts(7, to(G1), &[1], S0);
-    assert_eq!(g2.skipped(7), [(1, Skip::Moving)]);
+    assert_eq!(g2.skipped(7), [(1, AccountSkipReason::Moving)]);
     let mut refused = start(&[2], S1, &mut g1, &mut g2);
     refused.freeze(&mut g1, 1);
     assert_eq!(refused.round(&mut g1, &mut g2), CopyState::Partial);
-    assert_eq!(g2.ledger.view().arrivals()[0].refusal, Some(HostRefusal { host: S1, why: Skip::HostMoving, room: 0 }));
+    assert_eq!(
+        g2.ledger.view().arrivals()[0].refusal,
+        Some(HostRefusal { host: S1, reason: AccountSkipReason::HostMoving, capacity: 0 })
+    );
     leaving.finish(&mut g2, &mut g3);
     assert_eq!(
         (g3.balance(1), g3.postings(1), g3.transfer(move_money(1, 1, 11, 1))),
         (6, vec![1], Some(rejected(Reason::IdConflict)))
     );
-    assert_eq!(*g3.ledger.tenancy().guests_page(GuestsCall { from: S0 }).lists[0].accounts, [AccountId(1)]);
+    assert_eq!(
+        *g3.ledger.locations().moved_accounts_page(MovedAccountsCall { from: S0 }).lists[0].accounts,
+        [AccountId(1)]
+    );
 }
 
 #[test]
 fn crossings_cancel_only_if_both_ends_of_each_move_are_seen() {
     let (mut g1, mut g2) = pair();
-    let seen = |one: &World, two: &World| {
+    let seen = |one: &LedgerFixture, two: &LedgerFixture| {
         let mut map = one.ledger.view().map().clone();
         map.learn(two.ledger.view().map().moved());
         map.has_each_account_once()
@@ -318,11 +340,11 @@ fn crossings_cancel_only_if_both_ends_of_each_move_are_seen() {
 fn holds_part_and_meet_with_their_accounts() {
     let (mut g1, mut g2) = pair();
     for id in 1..=3 {
-        g1.committed(&pend(id, 1, 2, 2, (id == 3).then_some(Span(500))));
+        g1.committed(&create_hold(id, 1, 2, 2, (id == 3).then_some(Span(500))));
     }
-    g1.committed(&void(4, (2, 1, 2)));
+    g1.committed(&release_hold(4, (2, 1, 2)));
     move_accounts(&[2], S1, &mut g1, &mut g2);
-    let state = |world: &World, id| {
+    let state = |world: &LedgerFixture, id| {
         world.ledger.view().pending(TxnId::from(&move_money(id, 1, 2, 2))).map(|hold| (hold.sides, hold.state))
     };
     assert_eq!(
@@ -332,13 +354,13 @@ fn holds_part_and_meet_with_their_accounts() {
     move_accounts(&[1], S1, &mut g1, &mut g2);
     assert_eq!((state(&g1, 1), g1.ledger.view().pending_transfers()), (None, vec![]));
     g2.time = 600;
-    g2.committed(&post(5, (1, 1, 2), Some(1)));
+    g2.committed(&capture_hold(5, (1, 1, 2), Some(1)));
     assert_eq!(
         [2, 3].map(|id| state(&g2, id)),
         [PendingState::Voided, PendingState::Expired].map(|end| Some((Sides::Both, end)))
     );
     assert_eq!(
-        g2.transact(&post(6, (2, 1, 2), None)).map(|done| done.result),
+        g2.transact(&capture_hold(6, (2, 1, 2), None)).map(|done| done.result),
         PendingState::Voided.refusal().map(rejected)
     );
     assert_eq!((g2.totals_of(1), g2.totals_of(2)), ([0, 1, 0, 10], [0, 0, 0, 11]));
@@ -349,14 +371,14 @@ fn holds_part_and_meet_with_their_accounts() {
 #[test]
 fn the_side_of_a_hold_arrives_ended_while_the_other_awaits_the_decision() {
     let (mut g1, mut g2) = pair();
-    let begun = Over::new(pend(1, 1, 11, 4, None), 1);
+    let begun = CrossGroupTxn::new(create_hold(1, 1, 11, 4, None), 1);
     let replies = begun.prepare_both(&mut g1, &mut g2);
     begun.commit(&mut g1, &mut g2, replies);
-    let posted = Over::new(post(2, (1, 1, 11), None), 2);
+    let posted = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 2);
     let replies = posted.prepare_both(&mut g1, &mut g2);
-    g1.one(posted.decide(Verdict::Commit, replies));
+    g1.run_one(posted.decide(Verdict::Commit, replies));
     move_accounts(&[1], S1, &mut g1, &mut g2);
-    assert!(is_resolved(&g2.one(posted.resolve(Verdict::Commit, Vec::new()))));
+    assert!(is_resolved(&g2.run_one(posted.resolve(Verdict::Commit, Vec::new()))));
     assert_eq!((g2.totals_of(1), g2.totals_of(11)), ([0, 4, 0, 10], [0, 0, 0, 14]));
     assert_eq!(reloaded(&mut g2).view().totals(), g2.ledger.view().totals());
 }
@@ -364,9 +386,9 @@ fn the_side_of_a_hold_arrives_ended_while_the_other_awaits_the_decision() {
 #[test]
 fn no_hold_expires_while_one_of_its_accounts_is_frozen() {
     let (mut g1, mut g2) = pair();
-    g1.committed(&pend(1, 1, 2, 4, Span(500)));
-    g1.committed(&pend(2, 3, 1, 3, Span(500)));
-    g1.committed(&pend(3, 3, 4, 1, Span(500)));
+    g1.committed(&create_hold(1, 1, 2, 4, Span(500)));
+    g1.committed(&create_hold(2, 3, 1, 3, Span(500)));
+    g1.committed(&create_hold(3, 3, 4, 1, Span(500)));
     let mut moving = start(&[1], S1, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
@@ -375,7 +397,9 @@ fn no_hold_expires_while_one_of_its_accounts_is_frozen() {
     assert_eq!((g1.totals_of(1), g1.totals_of(4)), ([4, 0, 3, 10], [0, 0, 0, 10]));
     let outputs = [g2.step(MoveCommand::End(moving.commit(&mut g1, 1).unwrap())), g2.run([])].concat();
     assert!(
-        outputs.iter().any(|output| matches!(output, Output::Txn(TxnOutput::Due(due)) if due.pending == TransferId(1)))
+        outputs
+            .iter()
+            .any(|output| matches!(output, ApplyOutput::Txn(TxnOutput::Due(due)) if due.pending == TransferId(1)))
     );
 }
 
@@ -383,15 +407,17 @@ fn no_hold_expires_while_one_of_its_accounts_is_frozen() {
 fn cursors_of_postings_balances_and_holds_survive_a_move() {
     let (mut g1, mut g2) = pair();
     g1.create(&[account(101, Flags::HISTORY)]);
-    g2.committed(&pend(9, 11, 12, 1, None));
+    g2.committed(&create_hold(9, 11, 12, 1, None));
     for id in 1..=3 {
         g1.transfer(move_money(id, 1, 101, 1));
-        g1.committed(&pend(10 + id, 2, 101, 1, None));
+        g1.committed(&create_hold(10 + id, 2, 101, 1, None));
     }
-    let page = |world: &World, of, from: Option<Cursor>| listed(world, List { of, from, limit: 2, ..ALL }).unwrap();
+    let page = |world: &LedgerFixture, of, from: Option<ListCursor>| {
+        listed(world, List { of, from, limit: 2, ..ALL }).unwrap()
+    };
     let lists = [ListOf::Account, ListOf::Balances, ListOf::Pending].map(|of| of(AccountId(101)));
     let cursors = lists.map(|of| (of, page(&g1, of, None).next));
-    let rest = |world: &World| {
+    let rest = |world: &LedgerFixture| {
         cursors.clone().map(|(of, from)| match page(world, of, from).rows {
             ListedRows::Posted(rows) => rows.iter().map(|row| row.transfer.id.0).collect::<Vec<_>>(),
             ListedRows::Balances(rows) => rows.iter().map(|row| row.transfer.0).collect(),
@@ -411,18 +437,23 @@ fn accounts_that_cannot_move_are_skipped_by_name_and_the_others_move() {
     let reserved = ShardMap::reserved(S0).0;
     g1.order_accounts(1, to(G2), &[2], S1);
     assert_eq!(g1.order_accounts(2, to(G2), &[1, 2, 11, 101, reserved], S1), OrderResult::Accepted);
-    Moving::resume(ShardId::NONE, &g1, &mut g2).finish(&mut g1, &mut g2);
+    MoveDriver::resume(ShardId::NONE, &g1, &mut g2).finish(&mut g1, &mut g2);
     assert_eq!(
         g1.skipped(2),
-        [(2, Skip::Moving), (11, Skip::NotHere), (101, Skip::Missing), (reserved, Skip::Reserved)]
+        [
+            (2, AccountSkipReason::Moving),
+            (11, AccountSkipReason::NotHere),
+            (101, AccountSkipReason::Missing),
+            (reserved, AccountSkipReason::Reserved)
+        ]
     );
     assert_eq!(g1.status(2).map(|status| (status.phase, status.accounts)), Some((MovePhase::Done, 1)));
     g1.order_accounts(3, to(G2), &[3], ShardId(77));
     assert_eq!(
         (g1.skipped(3), g1.status(3).unwrap().cancelled),
-        (vec![(3, Skip::NoHost)], Some(CancelReason::AllSkipped))
+        (vec![(3, AccountSkipReason::NoHost)], Some(CancelReason::AllSkipped))
     );
-    let many: Vec<u128> = (0..=MOVED_ACCOUNTS_LIMIT as u128).collect();
+    let many: Vec<u128> = (0..=ACCOUNTS_PER_MOVE_LIMIT as u128).collect();
     assert_eq!([&[][..], &[3, 3], &many].map(|all| g1.order_accounts(4, to(G2), all, S1)), [OrderResult::Invalid; 3]);
 }
 
@@ -430,7 +461,7 @@ fn accounts_that_cannot_move_are_skipped_by_name_and_the_others_move() {
 fn orders_can_be_repeated_paused_and_cancelled() {
     let (mut g1, mut g2) = pair();
     let moving = start(&[1], S1, &mut g1, &mut g2);
-    let order = |g1: &mut World, action| {
+    let order = |g1: &mut LedgerFixture, action| {
         (g1.order_accounts(moving.id.order, action, &[1], S1), g1.status(moving.id.order).unwrap().phase)
     };
     moving.freeze(&mut g1, 1);
@@ -445,7 +476,7 @@ fn orders_can_be_repeated_paused_and_cancelled() {
     assert_eq!(order(&mut g1, to(G2)), (OrderResult::Accepted, MovePhase::Cancelled), "a late copy starts nothing");
     for number in 0..REMEMBERED_ORDERS as u64 {
         let accounts = vec![AccountMove { account: AccountId(11), from: S1, host: S1 }];
-        g1.one(Command::Move(MoveCommand::OrderAccounts((
+        g1.run_one(Command::Move(MoveCommand::OrderAccounts((
             1,
             AccountOrder { number: 1000 + number, action: to(G2), accounts },
         ))));
@@ -457,9 +488,9 @@ fn orders_can_be_repeated_paused_and_cancelled() {
 fn the_holds_of_a_move_are_limited_even_if_they_grow_after_the_order() {
     let (mut g1, mut g2) = pair();
     g1.create(&[101, 102, 103, 104].map(|id| account(id, Flags::default())));
-    let hold = |g1: &mut World, first: u128, count: usize, credit| {
+    let hold = |g1: &mut LedgerFixture, first: u128, count: usize, credit| {
         for id in (first..).take(count) {
-            drop(g1.committed(&pend(id, 101, credit, 1, None)));
+            drop(g1.committed(&create_hold(id, 101, credit, 1, None)));
         }
     };
     hold(&mut g1, 1, MOVED_HOLDS_LIMIT / 2, 102);
@@ -467,34 +498,34 @@ fn the_holds_of_a_move_are_limited_even_if_they_grow_after_the_order() {
     hold(&mut g1, 20_000, 1, 104);
     let moving = start(&[101, 102, 103], S1, &mut g1, &mut g2);
     let number = moving.id.order;
-    assert_eq!(g1.skipped(number), [(101, Skip::TooManyHolds)]);
+    assert_eq!(g1.skipped(number), [(101, AccountSkipReason::TooManyHolds)]);
     hold(&mut g1, 30_000, 1, 102);
     moving.freeze(&mut g1, 1);
-    assert_eq!(g1.skipped(number), [(101, Skip::TooManyHolds), (103, Skip::OrderFull)]);
+    assert_eq!(g1.skipped(number), [(101, AccountSkipReason::TooManyHolds), (103, AccountSkipReason::OrderFull)]);
     assert_eq!([103, 102].map(|id| g1.transfer(move_money(id, 1, id, 1))), [Some(COMMITTED), RETRY]);
 }
 
 #[test]
-fn a_full_host_takes_only_as_many_guests_as_fit() {
+fn a_full_host_takes_only_as_many_moved_accounts_as_fit() {
     let large = |group| {
         let map = ShardMap::new(Layout::hash(2), vec![G1, G2]);
-        World {
-            ledger: Ledger::new(7, &Genesis { map, accounts: 9_000, ..genesis(group, Limits::default()) }),
+        LedgerFixture {
+            ledger: Ledger::new(7, &Genesis { map, accounts: 9_000, ..genesis(group, LedgerLimits::default()) }),
             time: 0,
             log: Vec::new(),
         }
     };
     let mut g1 = large(G1);
     let mut g2 = large(G2);
-    let run = |world: &mut World, command| world.one(Command::Move(command));
-    let own = (1..).map(AccountId).filter(|id| g1.ledger.shards.lookup(*id).is_own()).take(GUESTS_LIMIT + 1);
+    let run = |world: &mut LedgerFixture, command| world.run_one(Command::Move(command));
+    let own = (1..).map(AccountId).filter(|id| g1.ledger.shards.lookup(*id).is_own()).take(MOVED_PER_SHARD_LIMIT + 1);
     let all: Vec<_> = own.map(|account| AccountMove { account, from: S0, host: S1 }).collect();
     for (number, accounts) in (0..).zip(all.chunks(500)) {
         run(
             &mut g1,
             MoveCommand::OrderAccounts((1, AccountOrder { number, action: to(G2), accounts: accounts.to_vec() })),
         );
-        let mut moving = Moving::offered(ShardId::NONE, &g1, Default::default());
+        let mut moving = MoveDriver::offered(ShardId::NONE, &g1, Default::default());
         run(&mut g2, MoveCommand::Expect(moving.offer));
         for is_frozen in [false, true] {
             is_frozen.then(|| run(&mut g1, MoveCommand::Drain(moving.attempt(1))));
@@ -506,11 +537,15 @@ fn a_full_host_takes_only_as_many_guests_as_fit() {
         run(&mut g1, MoveCommand::Commit((moving.attempt(1), moving.summary.clone())));
         run(
             &mut g2,
-            MoveCommand::End(MoveEnd { id: moving.id, committed: Some(Date(0).into()), term: Term(g1.term(S0)) }),
+            MoveCommand::End(MoveEnd {
+                id: moving.id,
+                committed: Some(Date(0).into()),
+                generation: ShardGeneration(g1.generation(S0)),
+            }),
         );
     }
-    assert_eq!(tenants::guests(&g2.ledger.shards, S1).unwrap().accounts.len(), GUESTS_LIMIT);
-    assert_eq!(g1.skipped(8), [(all[GUESTS_LIMIT].account.0, Skip::HostFull)]);
+    assert_eq!(moved_accounts::moved_into(&g2.ledger.shards, S1).unwrap().accounts.len(), MOVED_PER_SHARD_LIMIT);
+    assert_eq!(g1.skipped(8), [(all[MOVED_PER_SHARD_LIMIT].account.0, AccountSkipReason::HostFull)]);
 }
 
 #[test]
@@ -522,9 +557,9 @@ fn a_full_target_refuses_accounts() {
 }
 
 #[test]
-fn a_full_cluster_only_takes_orders_that_add_no_guests() {
-    let mut map = genesis(G1, Limits::default()).map;
-    map.guests[1].count = CLUSTER_GUESTS_LIMIT as u32;
+fn a_full_cluster_only_takes_orders_that_add_no_moved_accounts() {
+    let mut map = genesis(G1, LedgerLimits::default()).map;
+    map.moved_accounts[1].count = MOVED_PER_CLUSTER_LIMIT as u32;
     let order = |action, from, host| AccountOrder {
         number: 1,
         action,

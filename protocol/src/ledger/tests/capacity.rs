@@ -1,8 +1,8 @@
 //! Tests the capacity limits for in-memory data, which the leader's configuration sets.
 
-use super::keys::{Over, key_of, of, pair, pay, put, voted};
-use super::moving::{Moving, progress, reloaded};
-use super::phases::{pend, post, void};
+use super::keys::{CrossGroupTxn, key_of, of, pair, pay, put, voted};
+use super::moving::{MoveDriver, progress, reloaded};
+use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
 use crate::format::NEXT;
 use crate::ids::ShardId;
@@ -20,7 +20,7 @@ fn new(id: u128) -> NewAccount {
     NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() }
 }
 
-fn result(world: &mut World, transaction: &Transaction) -> TransferResult {
+fn result(world: &mut LedgerFixture, transaction: &Transaction) -> TransferResult {
     world.transact(transaction).expect("it does not wait").result
 }
 
@@ -30,13 +30,13 @@ fn long(key: &Key, length: usize) -> Operation {
 
 #[test]
 fn accounts_are_created_up_to_the_limit_and_more_when_it_is_raised() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let capacity = |accounts| Capacity { accounts, ..Capacity::default() };
     world.lead_with(2, capacity(12));
     assert_eq!(world.ledger.view().used().accounts, 10, "reserved ones do not count");
     let session = world.register(5);
-    let outputs = world.one(create(session, 1, &[new(101), new(102), new(103), new(101)]));
-    let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
+    let outputs = world.run_one(create(session, 1, &[new(101), new(102), new(103), new(101)]));
+    let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     let expected = [CreateResult::Created, CreateResult::Created, CreateResult::Limit, CreateResult::Exists];
     assert_eq!(output.result, CommandResult::Created(expected.to_vec()));
     assert_eq!(result(&mut world, &of(1, &[Operation::Create(new(103)), pay(1, 2, 1)])), ACCOUNTS_LIMIT);
@@ -49,7 +49,7 @@ fn accounts_are_created_up_to_the_limit_and_more_when_it_is_raised() {
 
 #[test]
 fn keys_grow_up_to_the_limit_and_can_still_be_changed_and_removed() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let [second, first] = [0, 1].map(|number| key_of(G1, number)); // The first key has at least the same length.
     let key_bytes = (KEY_OVERHEAD + first.as_bytes().len()) as u64 + 100;
     world.lead_with(2, Capacity { key_bytes, ..Capacity::default() });
@@ -78,8 +78,8 @@ fn across_groups_each_group_checks_its_own_capacity() {
         (2, vec![put(&key_of(G1, 1), "a"), swap], VoteKind::No(Reason::KeyBytesLimit.into())),
         (3, vec![put(&here, "a"), long(&there, 50)], VoteKind::Yes),
     ] {
-        let over = Over::new(of(counter.into(), &operations), counter);
-        assert_eq!(voted(&g2.one(over.prepare())).0, vote, "{operations:?}");
+        let over = CrossGroupTxn::new(of(counter.into(), &operations), counter);
+        assert_eq!(voted(&g2.run_one(over.prepare())).0, vote, "{operations:?}");
     }
     assert_eq!(g1.ledger.view().capacity(), Capacity::default());
     assert_eq!(result(&mut g1, &of(9, &[long(&here, 200)])), COMMITTED);
@@ -91,58 +91,64 @@ fn with_holds(holds: u64) -> Capacity {
 
 #[test]
 fn a_full_group_rejects_new_holds_and_ends_old_ones() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.lead_with(2, with_holds(3));
-    let results = [1, 2, 3, 4].map(|id| result(&mut world, &pend(id, id, 9, 2, None)));
+    let results = [1, 2, 3, 4].map(|id| result(&mut world, &create_hold(id, id, 9, 2, None)));
     assert_eq!(results, [COMMITTED, COMMITTED, COMMITTED, HOLDS_LIMIT]);
     assert_eq!(holds_status(world.ledger.view()), HoldsStatus { open: 3, limit: 3, ledger: Some(1) });
     world.lead_with(3, with_holds(1));
-    let exchange = [void(6, (1, 1, 9)), pend(7, 1, 9, 1, None)].map(|request| request.operations[0].clone());
-    for passes in [of(5, &exchange), post(8, (2, 2, 9), Some(1)), void(9, (3, 3, 9)), of(10, &[pay(1, 2, 1)])] {
+    let exchange =
+        [release_hold(6, (1, 1, 9)), create_hold(7, 1, 9, 1, None)].map(|request| request.operations[0].clone());
+    for passes in
+        [of(5, &exchange), capture_hold(8, (2, 2, 9), Some(1)), release_hold(9, (3, 3, 9)), of(10, &[pay(1, 2, 1)])]
+    {
         assert_eq!(result(&mut world, &passes), COMMITTED, "{passes:?}");
     }
-    assert_eq!(result(&mut world, &pend(11, 1, 9, 1, None)), HOLDS_LIMIT);
+    assert_eq!(result(&mut world, &create_hold(11, 1, 9, 1, None)), HOLDS_LIMIT);
     world.lead_with(4, with_holds(2));
-    assert_eq!([11, 12].map(|id| result(&mut world, &pend(id, 1, 9, 1, None))), [HOLDS_LIMIT, COMMITTED]);
+    assert_eq!([11, 12].map(|id| result(&mut world, &create_hold(id, 1, 9, 1, None))), [HOLDS_LIMIT, COMMITTED]);
 }
 
 #[test]
 fn a_hold_counts_from_its_vote_on_whatever_memory_a_replica_has() {
     let (_, mut g2) = pair();
     g2.lead_with(2, with_holds(1));
-    let mut other = World { ledger: reloaded(&mut g2), time: 0, log: Vec::new() };
+    let mut other = LedgerFixture { ledger: reloaded(&mut g2), time: 0, log: Vec::new() };
     limit_backlog(&mut other.ledger, Some(0));
-    let holds = [1, 2, 3, 4].map(|id| Over::new(pend(id.into(), 1, 10 + u128::from(id), 1, None), id));
+    let holds = [1, 2, 3, 4].map(|id| CrossGroupTxn::new(create_hold(id.into(), 1, 10 + u128::from(id), 1, None), id));
     let full = VoteKind::No(Reason::HoldsLimit.into());
     for world in [&mut g2, &mut other] {
-        let vote = |world: &mut World, index: usize| voted(&world.one(holds[index].prepare())).0;
+        let vote = |world: &mut LedgerFixture, index: usize| voted(&world.run_one(holds[index].prepare())).0;
         assert_eq!([0, 1].map(|index| vote(world, index)), [VoteKind::Yes; 2], "each counts half");
-        world.one(holds[0].resolve(Verdict::Commit, Vec::new()));
+        world.run_one(holds[0].resolve(Verdict::Commit, Vec::new()));
         world.ledger = reloaded(world);
         assert_eq!(vote(world, 2), full);
-        world.one(holds[1].resolve(Verdict::Abort, Vec::new()));
+        world.run_one(holds[1].resolve(Verdict::Abort, Vec::new()));
         assert_eq!(vote(world, 3), VoteKind::Yes);
     }
 }
 
 #[test]
-fn the_test_level_has_another_reason_for_too_many_holds() {
-    let mut world = World::at_level(NEXT, G1, Limits::default());
+fn the_test_version_has_another_reason_for_too_many_holds() {
+    let mut world = LedgerFixture::at_format(NEXT, G1, LedgerLimits::default());
     world.lead_with(2, with_holds(1));
-    assert_eq!([1, 2].map(|id| result(&mut world, &pend(id, 1, 2, 1, None))), [COMMITTED, rejected(Reason::Other)]);
+    assert_eq!(
+        [1, 2].map(|id| result(&mut world, &create_hold(id, 1, 2, 1, None))),
+        [COMMITTED, rejected(Reason::Other)]
+    );
 }
 
 #[test]
 fn a_shard_takes_its_holds_along_if_the_target_has_room() {
     let (mut g1, mut g2) = pair();
     for id in 1..=2 {
-        drop(g1.committed(&pend(id, 1, 2, 1, None)));
+        drop(g1.committed(&create_hold(id, 1, 2, 1, None)));
     }
     g1.lead_with(2, with_holds(1));
     g2.lead_with(2, with_holds(1));
-    let moving = Moving::start(ShardId(0), &mut g1, &mut g2);
+    let moving = MoveDriver::start(ShardId(0), &mut g1, &mut g2);
     assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|copy| copy.state), Some(CopyState::NoRoom));
     g2.lead_with(3, with_holds(2));
-    Moving::resume(ShardId(0), &g1, &mut g2).finish(&mut g1, &mut g2);
+    MoveDriver::resume(ShardId(0), &g1, &mut g2).finish(&mut g1, &mut g2);
     assert_eq!([&g1, &g2].map(|world| world.ledger.view().used().holds), [0, 2]);
 }

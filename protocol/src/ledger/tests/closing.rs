@@ -1,7 +1,7 @@
 //! Tests groups that start empty, and closing groups.
 
 use super::bundles::{bundle, end, id, refusals};
-use super::moving::{Moving, S0, move_shard, moves, reloaded};
+use super::moving::{MoveDriver, S0, move_shard, moves, reloaded};
 use super::*;
 use crate::ids::ShardId;
 use crate::message::command::Forget;
@@ -14,7 +14,7 @@ const G3: GroupId = GroupId(3);
 /// The only shard of g2, with the accounts 11 to 20.
 const S1: ShardId = ShardId(1);
 
-fn close(world: &mut World) -> CloseResult {
+fn close(world: &mut LedgerFixture) -> CloseResult {
     let [MoveOutput::Closed(1, result)] = moves(world.step(MoveCommand::Close(1)))[..] else { panic!("no result") };
     assert_eq!(world.ledger.is_closed(), result == CloseResult::Closed);
     result
@@ -22,9 +22,9 @@ fn close(world: &mut World) -> CloseResult {
 
 #[test]
 fn a_group_without_shards_takes_some_and_serves_them() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
-    let mut g3 = World::new(G3);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
+    let mut g3 = LedgerFixture::new(G3);
     assert_eq!(g3.transfer(move_money(1, 1, 11, 4)), Some(TransferResult::Moved));
     // s0 has moved before, which the new group does not know.
     move_shard(S0, &mut g1, &mut g2);
@@ -36,20 +36,20 @@ fn a_group_without_shards_takes_some_and_serves_them() {
 
 #[test]
 fn a_group_with_a_shard_or_a_copy_does_not_close() {
-    let mut g2 = World::new(G2);
-    let mut g3 = World::new(G3);
+    let mut g2 = LedgerFixture::new(G2);
+    let mut g3 = LedgerFixture::new(G3);
     assert_eq!(close(&mut g2), CloseResult::HasShards);
-    let moving = Moving::start(S1, &mut g2, &mut g3);
+    let moving = MoveDriver::start(S1, &mut g2, &mut g3);
     assert_eq!(close(&mut g3), CloseResult::HasShards);
-    g3.step(MoveCommand::End(MoveEnd { id: moving.id, committed: None, term: Term(0) }));
+    g3.step(MoveCommand::End(MoveEnd { id: moving.id, committed: None, generation: ShardGeneration(0) }));
     assert_eq!(close(&mut g3), CloseResult::Closed);
 }
 
 #[test]
 fn a_group_keeps_the_record_of_a_move_until_it_is_acknowledged() {
-    let mut g2 = World::new(G2);
-    let mut g3 = World::new(G3);
-    let mut moving = Moving::start(S1, &mut g2, &mut g3);
+    let mut g2 = LedgerFixture::new(G2);
+    let mut g3 = LedgerFixture::new(G3);
+    let mut moving = MoveDriver::start(S1, &mut g2, &mut g3);
     moving.freeze(&mut g2, 1);
     assert_eq!(moving.round(&mut g2, &mut g3), CopyState::Complete);
     moving.commit(&mut g2, 1).expect("it commits");
@@ -60,62 +60,65 @@ fn a_group_keeps_the_record_of_a_move_until_it_is_acknowledged() {
 
 #[test]
 fn a_group_keeps_a_decision_until_it_is_acknowledged() {
-    let mut g2 = World::new(G2);
-    let mut g3 = World::new(G3);
+    let mut g2 = LedgerFixture::new(G2);
+    let mut g3 = LedgerFixture::new(G3);
     let transfer = move_money(1, 11, 1, 4);
     g2.begin(transfer, 1, 1);
     g2.decide(transfer, 1, Verdict::Commit);
     move_shard(S1, &mut g2, &mut g3);
     assert_eq!(close(&mut g2), CloseResult::Busy);
-    g2.one(Command::Forget(Forget { ended: vec![(TxnId::from(&transfer), attempt_at(G2, 1))], bundles: Vec::new() }));
+    g2.run_one(Command::Forget(Forget {
+        ended: vec![(TxnId::from(&transfer), attempt_at(G2, 1))],
+        bundles: Vec::new(),
+    }));
     assert_eq!(close(&mut g2), CloseResult::Closed);
 }
 
 #[test]
 fn a_group_keeps_the_end_of_a_bundle_until_it_is_acknowledged() {
-    let mut g2 = World::new(G2);
-    let mut g3 = World::new(G3);
+    let mut g2 = LedgerFixture::new(G2);
+    let mut g3 = LedgerFixture::new(G3);
     let id = crate::ids::BundleId { home: G2, target: G1, ..id(1, 1) };
     let all = [move_money(1, 11, 1, 4)];
     g2.run([bundle(id, &all), Command::BundleEnd(end(id, &all, &[]))]);
     move_shard(S1, &mut g2, &mut g3);
     assert_eq!(close(&mut g2), CloseResult::Busy);
-    g2.one(Command::Forget(Forget { ended: Vec::new(), bundles: vec![id] }));
+    g2.run_one(Command::Forget(Forget { ended: Vec::new(), bundles: vec![id] }));
     assert_eq!(close(&mut g2), CloseResult::Closed);
 }
 
 #[test]
 fn a_group_keeps_its_votes_on_a_bundle_even_if_it_holds_nothing() {
-    let mut g2 = World::new(G2);
-    let mut g3 = World::new(G3);
+    let mut g2 = LedgerFixture::new(G2);
+    let mut g3 = LedgerFixture::new(G3);
     move_shard(S1, &mut g2, &mut g3);
     let all = [move_money(1, 1, 11, 4)];
-    assert_eq!(refusals(&g2.one(bundle(id(1, 1), &all))).map(|refused| refused.len()), Some(1));
+    assert_eq!(refusals(&g2.run_one(bundle(id(1, 1), &all))).map(|refused| refused.len()), Some(1));
     assert_eq!(close(&mut g2), CloseResult::Busy);
-    g2.one(Command::BundleEnd(end(id(1, 1), &all, &[(0, Verdict::Abort)])));
+    g2.run_one(Command::BundleEnd(end(id(1, 1), &all, &[(0, Verdict::Abort)])));
     assert_eq!(close(&mut g2), CloseResult::Closed);
 }
 
 #[test]
 fn a_closed_group_takes_nothing_on() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     move_shard(S1, &mut g2, &mut g1);
     assert_eq!(close(&mut g2), CloseResult::Closed);
     g2.ledger = reloaded(&mut g2);
     assert_eq!(g1.order(S0, MoveAction::Start(Destination::new(G2))), OrderResult::Accepted);
-    assert_eq!(g2.step(MoveCommand::Expect(Moving::offered(S0, &g1, HistoryCursor::default()).offer)), []);
+    assert_eq!(g2.step(MoveCommand::Expect(MoveDriver::offered(S0, &g1, HistoryCursor::default()).offer)), []);
     assert_eq!(g2.prepare(move_money(1, 1, 11, 4), 1, 1), [VoteKind::Moved]);
-    assert_eq!(g2.one(bundle(id(1, 1), &[move_money(2, 1, 11, 4)])), []);
-    assert!(matches!(g2.one(begin(move_money(3, 11, 1, 4), 1, 1))[..], [Output::Txn(TxnOutput::Void { .. })]));
+    assert_eq!(g2.run_one(bundle(id(1, 1), &[move_money(2, 1, 11, 4)])), []);
+    assert!(matches!(g2.run_one(begin(move_money(3, 11, 1, 4), 1, 1))[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
     assert_eq!(g2.transfer(move_money(4, 11, 12, 4)), Some(TransferResult::Moved));
     assert_eq!(close(&mut g2), CloseResult::Closed, "it still has nothing");
 }
 
 #[test]
 fn the_digest_shows_that_a_group_is_closed() {
-    let mut open = World::new(G3);
-    let mut closed = World::new(G3);
+    let mut open = LedgerFixture::new(G3);
+    let mut closed = LedgerFixture::new(G3);
     open.run([]);
     close(&mut closed);
     assert_ne!(open.ledger.view().totals().digest, closed.ledger.view().totals().digest);

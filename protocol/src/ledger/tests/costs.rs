@@ -1,6 +1,6 @@
 //! Tests that no request makes a response too large, an entry too long, or the state too big.
 
-use super::keys::{Over, all_done, at_once, command, done, key_of, of, put, voted};
+use super::keys::{CrossGroupTxn, all_done, at_once, command, done, key_of, of, put, voted};
 use super::*;
 use crate::format::FORMAT;
 use crate::message::client::{Response, TransactionsDone};
@@ -27,15 +27,15 @@ fn scan(limit: u32) -> Operation {
 }
 
 /// A world in which these keys have values of the maximum size.
-fn with_long_values(keys: std::ops::Range<u32>) -> World {
-    let mut world = World::new(G1);
+fn with_long_values(keys: std::ops::Range<u32>) -> LedgerFixture {
+    let mut world = LedgerFixture::new(G1);
     world.committed(&of(1, &keys.map(|n| Operation::Put(sized(key(n), VALUE_LIMIT))).into_iter().collect::<Vec<_>>()));
     world
 }
 
 /// Applies an entry; returns its outputs, and the number of its steps.
-fn measured(world: &mut World, commands: Vec<Command>) -> (Vec<Output>, usize) {
-    let content = Content::Commands(commands);
+fn measured(world: &mut LedgerFixture, commands: Vec<Command>) -> (Vec<ApplyOutput>, usize) {
+    let content = EntryContent::Commands(commands);
     let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content });
     world.ledger.begin(world.ledger.applied(), entry);
     let mut outputs = Vec::new();
@@ -43,16 +43,16 @@ fn measured(world: &mut World, commands: Vec<Command>) -> (Vec<Output>, usize) {
     (outputs, world.ledger.last_work())
 }
 
-fn result(output: &Output) -> TransferResult {
+fn result(output: &ApplyOutput) -> TransferResult {
     done(std::slice::from_ref(output)).expect("the result of a transaction").result
 }
 
 #[test]
 fn the_keys_at_which_scans_continue_count_towards_the_size_of_a_response() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.committed(&of(1, &[put(&key("x".repeat(1000)), "")]));
     let batch: Vec<_> = (2..10).map(|id| of(id, &vec![scan(0); 1024])).collect();
-    let items = all_done(&world.one(at_once(&batch))).to_vec();
+    let items = all_done(&world.run_one(at_once(&batch))).to_vec();
     assert_eq!((items[0].done.result, items[7].done.result), (COMMITTED, RETRY));
     assert!(to_vec(&Response::Transactions(TransactionsDone { items })).len() < LIMIT_CLIENT);
 }
@@ -71,7 +71,7 @@ fn rejected_and_read_only_transactions_use_up_the_budget_of_their_user_alone() {
         assert!(results[0].is_outcome() && results[8..30].iter().all(|result| *result == RETRY), "{results:?}");
         assert_eq!((results[30], results[31]), (results[0], COMMITTED), "others, and what is cheap, still run");
         assert!((4096..12_000).contains(&steps), "the work counts against the slices: {steps}");
-        assert_eq!(result(&world.one(from("greedy", 39, operations))[0]), results[0], "the next entry has room");
+        assert_eq!(result(&world.run_one(from("greedy", 39, operations))[0]), results[0], "the next entry has room");
     }
 }
 
@@ -86,14 +86,14 @@ fn replayed_replies_use_up_the_budget() {
 #[test]
 fn prepares_use_up_the_budget() {
     let mut world = with_long_values(0..1);
-    let over = |id| Over::new(of(id, &[Operation::Get(key(0)), Operation::Get(key_of(G2, 0))]), id as u64);
+    let over = |id| CrossGroupTxn::new(of(id, &[Operation::Get(key(0)), Operation::Get(key_of(G2, 0))]), id as u64);
     let votes = votes(&world.run((10..30).map(|id| over(id).begin()).collect::<Vec<_>>()));
     assert_eq!((votes[0], votes[19]), (VoteKind::Yes, VoteKind::Expired));
 }
 
 #[test]
 fn a_batch_of_long_transactions_runs_in_part() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let batch: Vec<_> = (1..=100).map(|id| of(id, &vec![Operation::Delete(key(0)); 1024])).collect();
     let (outputs, steps) = measured(&mut world, vec![at_once(&batch)]);
     let retried: Vec<_> = all_done(&outputs).iter().map(|item| (item.index, item.done.result)).collect();
@@ -112,12 +112,12 @@ fn each_value_that_is_appended_to_counts_once_towards_the_size_of_a_transaction(
 
 #[test]
 fn credits_to_an_account_do_not_each_reconsider_all_that_wait_there() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() };
     world.create(&[new(101)]);
     assert_eq!(world.transfer(move_money(1, 101, 1, 1_000_000)), Some(COMMITTED));
     world.begin(move_money(2, 1, 11, 1_000_000), 1, 1);
-    world.one(transfers(&(1000..2000).map(|id| move_money(id, 1, 2, 500_000)).collect::<Vec<_>>()));
+    world.run_one(transfers(&(1000..2000).map(|id| move_money(id, 1, 2, 500_000)).collect::<Vec<_>>()));
     let credits: Vec<_> = (2000..2200).map(|id| move_money(id, 101, 1, 1)).collect();
     let (outputs, steps) = measured(&mut world, vec![transfers(&credits)]);
     assert!(steps < 20_000, "{steps}");
@@ -127,10 +127,10 @@ fn credits_to_an_account_do_not_each_reconsider_all_that_wait_there() {
 
 #[test]
 fn many_keys_are_not_compared_with_many_locked_ranges() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let far = |n| Operation::Scan(Scan { from: key(format!("z{n}")), to: None, limit: 1 });
     let operations: Vec<_> = (0..1000).map(far).chain([Operation::Get(key_of(G2, 0))]).collect();
-    assert_eq!(voted(&world.one(Over::new(of(1, &operations), 1).begin())).0, VoteKind::Yes);
+    assert_eq!(voted(&world.run_one(CrossGroupTxn::new(of(1, &operations), 1).begin())).0, VoteKind::Yes);
     let puts = |id, count| of(id, &(0..count).map(|n| put(&key(n), "")).collect::<Vec<_>>());
     assert_eq!(
         [puts(2, 1000), puts(3, 100)].map(|request| world.transact(&request).unwrap().result),
@@ -139,9 +139,9 @@ fn many_keys_are_not_compared_with_many_locked_ranges() {
 }
 
 /// A world in which a transaction in doubt has locked `key(0)`.
-fn locked() -> World {
-    let mut world = World::new(G1);
-    world.one(Over::new(of(1, &[put(&key(0), ""), put(&key_of(G2, 0), "")]), 1).begin());
+fn locked() -> LedgerFixture {
+    let mut world = LedgerFixture::new(G1);
+    world.run_one(CrossGroupTxn::new(of(1, &[put(&key(0), ""), put(&key_of(G2, 0), "")]), 1).begin());
     world
 }
 
@@ -149,7 +149,7 @@ fn locked() -> World {
 fn waiting_transactions_are_limited_in_bytes_and_a_user_gets_half() {
     let mut world = locked();
     let large = |id| Transaction { id: TransferId(id), ..of(2, &[Operation::Put(sized(key(0), VALUE_LIMIT))]) };
-    let mut waits = |name, id| world.one(sent_by(&user(name), command(&large(id)))).is_empty();
+    let mut waits = |name, id| world.run_one(sent_by(&user(name), command(&large(id)))).is_empty();
     assert_eq!((100..200).take_while(|id| waits("greedy", *id)).count(), 63);
     assert!(waits("modest", 200));
     world.time = LONG.0;
@@ -170,20 +170,24 @@ fn few_requests_wait_for_the_same_transaction() {
 fn a_group_has_no_more_ledgers_than_its_totals_have_room_for() {
     let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
     let map = ShardMap::new(Layout::Range(vec![range(1, 10), range(11, 20), range(101, 100_000)]), vec![G1, G2, G1]);
-    let ledger = Ledger::new(7, &Genesis { map, ..genesis(G1, Limits::default()) });
-    let mut world = World::found(FORMAT, ledger);
+    let ledger = Ledger::new(7, &Genesis { map, ..genesis(G1, LedgerLimits::default()) });
+    let mut world = LedgerFixture::bootstrap(FORMAT, ledger);
     let new = |id: u32, ledger| NewAccount { id: AccountId(id.into()), ledger, code: 1, ..NewAccount::default() };
     let all: Vec<_> = (1..16_384).map(|ledger| new(1000 + ledger, ledger)).collect();
     for accounts in all.chunks(8000) {
         world.create(accounts);
     }
     let last = of(1, &[Operation::Create(new(101, 20_000)), put(&key_of(G2, 0), "")]);
-    assert_eq!(voted(&world.one(Over::new(last, 1).begin())).0, VoteKind::Yes, "in doubt, it counts already");
+    assert_eq!(
+        voted(&world.run_one(CrossGroupTxn::new(last, 1).begin())).0,
+        VoteKind::Yes,
+        "in doubt, it counts already"
+    );
     let beyond = of(2, &[Operation::Create(new(102, 20_001))]);
     assert_eq!(world.transact(&beyond).unwrap().result, rejected(Reason::AccountsLimit));
     let session = world.register(5);
-    let outputs = world.one(create(session, 1, &[new(103, 20_001), new(104, 7)]));
-    let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
+    let outputs = world.run_one(create(session, 1, &[new(103, 20_001), new(104, 7)]));
+    let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     assert_eq!(output.result, CommandResult::Created(vec![CreateResult::Limit, CreateResult::Created]));
     let mut totals = world.ledger.view().totals();
     for row in &mut totals.ledgers {

@@ -1,10 +1,10 @@
 //! Tests accounts that are created inside a transaction.
 
-use super::keys::{Over, at_least, command, done, of, pair, pay, voted, when};
+use super::keys::{CrossGroupTxn, at_least, command, done, of, pair, pay, voted, when};
 use super::*;
-use crate::ledger::ReadState;
-use crate::message::client::Why;
-use crate::model::{Account, CreateResult, Flags, Operation, Pend, Transaction};
+use crate::ledger::AccountReadResult;
+use crate::message::client::RefusalReason;
+use crate::model::{Account, CreateResult, Flags, Operation, PlaceHold, Transaction};
 
 fn new(id: u128, flags: Flags) -> NewAccount {
     NewAccount { id: AccountId(id), ledger: 1, code: 1, flags, ..NewAccount::default() }
@@ -14,22 +14,22 @@ fn creation(id: u128) -> Operation {
     Operation::Create(new(id, Flags::NONE))
 }
 
-fn account(world: &World, id: u128) -> Option<Account> {
+fn account(world: &LedgerFixture, id: u128) -> Option<Account> {
     match world.ledger.view().read(AccountId(id)) {
-        ReadState::Ready(account) => account,
+        AccountReadResult::Ready(account) => account,
         other => panic!("{other:?}"),
     }
 }
 
-fn result(world: &mut World, transaction: &Transaction) -> TransferResult {
+fn result(world: &mut LedgerFixture, transaction: &Transaction) -> TransferResult {
     world.transact(transaction).expect("it does not wait").result
 }
 
 #[test]
 fn transfers_use_the_accounts_that_their_transaction_creates() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let limited = Operation::Create(new(102, Flags::DEBITS_MUST_NOT_EXCEED_CREDITS));
-    let pend = Operation::Pend(Pend { transfer: move_money(5, 102, 2, 1), timeout: None });
+    let pend = Operation::Hold(PlaceHold { transfer: move_money(5, 102, 2, 1), timeout: None });
     // An account can pass on money that it receives in the same transaction, in any order.
     let transaction = of(1, &[pay(102, 1, 3), creation(101), pay(101, 102, 5), limited, pend]);
     assert_eq!(result(&mut world, &transaction), COMMITTED);
@@ -43,7 +43,7 @@ fn transfers_use_the_accounts_that_their_transaction_creates() {
 
 #[test]
 fn an_account_that_exists_alike_stays_and_one_that_differs_is_a_rejection() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     assert_eq!(result(&mut world, &of(1, &[creation(101), pay(101, 1, 3)])), COMMITTED);
     assert_eq!(result(&mut world, &of(2, &[creation(101), pay(101, 1, 3)])), COMMITTED);
     assert_eq!(world.balance(101), -6);
@@ -55,7 +55,7 @@ fn an_account_that_exists_alike_stays_and_one_that_differs_is_a_rejection() {
 
 #[test]
 fn a_new_account_obeys_its_rules_and_a_rejection_creates_nothing() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let with = |flags| Operation::Create(new(101, flags));
     let of_ledger = |ledger| Operation::Create(NewAccount { ledger, ..new(101, Flags::NONE) });
     let most = Operation::Transfer(move_money(0, 101, 102, u128::MAX));
@@ -79,13 +79,13 @@ fn a_new_account_obeys_its_rules_and_a_rejection_creates_nothing() {
     assert_eq!(result(&mut world, &transaction), rejected(Reason::NoSuchAccount), "conditions see the state before");
     let twice = |operation| Transaction { operations: vec![creation(101), operation], ..Transaction::default() };
     for operation in [creation(101), Operation::Close(AccountId(101)), Operation::Open(AccountId(101))] {
-        assert!(twice(operation).fault().is_some());
+        assert!(twice(operation).validation_error().is_some());
     }
 }
 
 #[test]
 fn an_id_that_was_used_before_its_account_existed_is_used() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transfer = move_money(7, 101, 1, 3);
     assert_eq!(world.transfer(transfer), Some(rejected(Reason::NoSuchAccount)));
     let transaction = of(1, &[creation(101), Operation::Transfer(transfer)]);
@@ -96,27 +96,27 @@ fn an_id_that_was_used_before_its_account_existed_is_used() {
 #[test]
 fn over_groups_a_prepared_creation_locks_the_id() {
     let (mut g1, mut g2) = pair();
-    let over = Over::new(of(1, &[pay(11, 101, 4), creation(101), pay(101, 1, 1)]), 1);
+    let over = CrossGroupTxn::new(of(1, &[pay(11, 101, 4), creation(101), pay(101, 1, 1)]), 1);
     let replies = over.prepare_both(&mut g2, &mut g1);
     // It is unknown here whether the account exists, although clients may already know.
-    assert_eq!(g1.ledger.view().read(AccountId(101)), ReadState::InDoubt);
-    assert!(matches!(g1.one(read(101))[..], [Output::ReadExpired(AccountId(101))]));
+    assert_eq!(g1.ledger.view().read(AccountId(101)), AccountReadResult::InDoubt);
+    assert!(matches!(g1.run_one(read(101))[..], [ApplyOutput::ReadExpired(AccountId(101))]));
     assert_eq!(g1.transfer(move_money(2, 1, 101, 1)), Some(TransferResult::Retry));
     assert_eq!(result(&mut g1, &of(3, &[pay(1, 101, 1)])), TransferResult::Retry);
     let session = g1.register(5);
-    let refused = g1.one(create(session, 1, &[new(102, Flags::NONE), new(101, Flags::HISTORY)]));
-    let [Output::Client(output)] = &refused[..] else { panic!("{refused:?}") };
-    assert_eq!(output.result, CommandResult::Refused(Why::Overloaded));
+    let refused = g1.run_one(create(session, 1, &[new(102, Flags::NONE), new(101, Flags::HISTORY)]));
+    let [ApplyOutput::Client(output)] = &refused[..] else { panic!("{refused:?}") };
+    assert_eq!(output.result, CommandResult::Refused(RefusalReason::Overloaded));
     // Another transaction that creates the account waits.
     let rival = of(4, &[Operation::Create(new(101, Flags::HISTORY))]);
-    assert_eq!(done(&g1.one(command(&rival))), None);
-    assert_eq!(decided(&g2.one(over.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
-    let outputs = g1.one(over.resolve(Verdict::Commit, Vec::new()));
+    assert_eq!(done(&g1.run_one(command(&rival))), None);
+    assert_eq!(decided(&g2.run_one(over.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
+    let outputs = g1.run_one(over.resolve(Verdict::Commit, Vec::new()));
     assert!(is_resolved(&outputs));
     assert_eq!(done(&outputs).map(|done| done.result), Some(rejected(Reason::ExistsDifferent)));
     assert_eq!((g1.balance(101), g1.balance(1), g2.balance(11)), (3, 11, 6));
-    let again = g1.one(create(session, 1, &[new(102, Flags::NONE), new(101, Flags::HISTORY)]));
-    let [Output::Client(output)] = &again[..] else { panic!("{again:?}") };
+    let again = g1.run_one(create(session, 1, &[new(102, Flags::NONE), new(101, Flags::HISTORY)]));
+    let [ApplyOutput::Client(output)] = &again[..] else { panic!("{again:?}") };
     let results = vec![CreateResult::Created, CreateResult::ExistsDifferent];
     assert_eq!(output.result, CommandResult::Created(results), "the same command under the same number");
 }
@@ -124,20 +124,20 @@ fn over_groups_a_prepared_creation_locks_the_id() {
 #[test]
 fn an_abort_leaves_no_account_and_the_id_free() {
     let (mut g1, mut g2) = pair();
-    let over = Over::new(of(1, &[pay(11, 101, 4), creation(101)]), 1);
+    let over = CrossGroupTxn::new(of(1, &[pay(11, 101, 4), creation(101)]), 1);
     over.prepare_both(&mut g2, &mut g1);
-    assert!(is_resolved(&g1.one(over.resolve(Verdict::Abort, Vec::new()))));
+    assert!(is_resolved(&g1.run_one(over.resolve(Verdict::Abort, Vec::new()))));
     assert_eq!(account(&g1, 101), None);
     assert_eq!(result(&mut g1, &of(2, &[Operation::Create(new(101, Flags::HISTORY))])), COMMITTED);
     // A later attempt finds the account with different content.
-    let again = Over { number: 2, ..Over::new(of(1, &[pay(11, 101, 4), creation(101)]), 2) };
-    assert_eq!(voted(&g1.one(again.prepare())).0, VoteKind::No(Reason::ExistsDifferent.into()));
+    let again = CrossGroupTxn { number: 2, ..CrossGroupTxn::new(of(1, &[pay(11, 101, 4), creation(101)]), 2) };
+    assert_eq!(voted(&g1.run_one(again.prepare())).0, VoteKind::No(Reason::ExistsDifferent.into()));
 }
 
 #[test]
 fn a_group_that_only_creates_an_account_takes_part() {
     let (mut g1, mut g2) = pair();
-    let over = Over::new(of(1, &[pay(11, 12, 4), creation(101)]), 1);
+    let over = CrossGroupTxn::new(of(1, &[pay(11, 12, 4), creation(101)]), 1);
     let replies = over.prepare_both(&mut g2, &mut g1);
     over.commit(&mut g2, &mut g1, replies);
     assert_eq!(account(&g1, 101), Some(new(101, Flags::NONE).into()));

@@ -6,9 +6,9 @@ use super::*;
 use crate::ledger::admission::budget::STEPS_PER_USER;
 use crate::ledger::decode_ahead;
 use crate::lsm::{MemoryDevice, StorageTask};
-use crate::message::client::Why;
+use crate::message::client::RefusalReason;
 use crate::message::operator::Totals;
-use crate::model::{Condition, HeldIs, Operation, Transaction};
+use crate::model::{Condition, HeldCondition, Operation, Transaction};
 
 fn payment(number: usize, conditions: &[Condition], operations: &[Operation]) -> Transaction {
     named(&format!("payment-{number}@~1").parse().unwrap(), conditions, operations)
@@ -25,13 +25,13 @@ fn with_body(command: Command, change: impl FnOnce(&[u8]) -> Vec<u8>) -> Command
 }
 
 fn encoded(date: u64, commands: Vec<Command>) -> Bytes {
-    to_vec(&Entry { format: FORMAT, time: LogTime(date), date: Date(date), content: Content::Commands(commands) })
+    to_vec(&Entry { format: FORMAT, time: LogTime(date), date: Date(date), content: EntryContent::Commands(commands) })
         .into()
 }
 
 /// Commands that end in every way.
 fn mixed() -> Vec<Command> {
-    let held = Condition::PendingDebitsAtMost(HeldIs { account: AccountId(1), amount: 5 });
+    let held = Condition::PendingDebitsAtMost(HeldCondition { account: AccountId(1), amount: 5 });
     let poor = payment(900, &[], &[pay(3, 4, 99)]);
     let other = payment(0, &[], &[pay(3, 4, 1)]);
     vec![
@@ -56,11 +56,11 @@ fn task_for(ledger: &mut Ledger, entry: &Bytes) -> StorageTask {
 }
 
 fn carry_out(task: &StorageTask) {
-    let Ok(()) = task.carry_out(&mut MemoryDevice::default());
+    let Ok(()) = task.execute(&mut MemoryDevice::default());
 }
 
 /// Applies an entry step by step, and runs a task before the step with its number. Returns all that could differ.
-fn apply(ledger: &mut Ledger, entry: &Bytes, task: Option<(usize, &StorageTask)>) -> (Vec<Output>, Totals, usize) {
+fn apply(ledger: &mut Ledger, entry: &Bytes, task: Option<(usize, &StorageTask)>) -> (Vec<ApplyOutput>, Totals, usize) {
     let mut outputs = Vec::new();
     ledger.begin(ledger.applied(), entry.clone());
     let steps = (0..usize::MAX).position(|step| {
@@ -72,10 +72,10 @@ fn apply(ledger: &mut Ledger, entry: &Bytes, task: Option<(usize, &StorageTask)>
     (outputs, ledger.view().totals(), steps.unwrap())
 }
 
-fn founded() -> Ledger {
-    let mut world = World::found(FORMAT, Ledger::with_parts(3, &genesis(G1, Limits::default()), 1));
+fn bootstrapped() -> Ledger {
+    let mut world = LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1));
     world.time = 50;
-    world.entry_at(FORMAT, Content::Commands(Vec::new()));
+    world.entry_at(FORMAT, EntryContent::Commands(Vec::new()));
     world.ledger
 }
 
@@ -83,11 +83,11 @@ fn founded() -> Ledger {
 fn results_do_not_depend_on_which_thread_decodes_an_entry() {
     // The records that are prepared for an entry with an old date must not be used.
     for date in [60, 40] {
-        let start = founded();
+        let start = bootstrapped();
         let entry = encoded(date, mixed());
         let expected = apply(&mut start.clone(), &entry, None);
-        let is_malformed = |output: &&Output| match output {
-            Output::Client(reply) => reply.result == CommandResult::Refused(Why::Malformed),
+        let is_malformed = |output: &&ApplyOutput| match output {
+            ApplyOutput::Client(reply) => reply.result == CommandResult::Refused(RefusalReason::Malformed),
             _ => false,
         };
         assert_eq!(expected.0.iter().filter(is_malformed).count(), 4);
@@ -111,28 +111,28 @@ fn results_do_not_depend_on_which_thread_decodes_an_entry() {
 #[test]
 fn applying_uses_what_is_decoded_in_time_and_the_task_skips_what_applying_has_taken() {
     let entry = encoded(60, vec![at_once(&payments(0..60)), command(&payments(60..61)[0])]);
-    let mut ledger = founded();
+    let mut ledger = bootstrapped();
     carry_out(&task_for(&mut ledger, &entry));
     let (outputs, ..) = apply(&mut ledger, &entry, None);
-    let (found, is_taken) = ledger.lookahead.found();
+    let (found, is_taken) = ledger.lookahead.cached();
     assert_eq!((found.len(), is_taken), (61, false));
     let decision = all_done(&outputs)[0].done.decision.unwrap();
     assert!(found.iter().all(|decoded| decoded.record.as_ref().is_some_and(|record| record.is_for(decision))));
-    assert!(decode_ahead(&mut ledger, 0, |_| None).is_some() && ledger.lookahead.found().0.is_empty(), "it is freed");
+    assert!(decode_ahead(&mut ledger, 0, |_| None).is_some() && ledger.lookahead.cached().0.is_empty(), "it is freed");
 
-    let mut ledger = founded();
+    let mut ledger = bootstrapped();
     let task = task_for(&mut ledger, &entry);
     apply(&mut ledger, &entry, Some((5, &task)));
-    let (found, is_taken) = ledger.lookahead.found();
+    let (found, is_taken) = ledger.lookahead.cached();
     assert_eq!((found.len(), is_taken), (1, true));
 }
 
 #[test]
 fn what_was_decoded_for_another_entry_of_the_slot_is_not_used() {
     let [accepted, chosen] = [2, 3].map(|amount| encoded(60, vec![command(&payment(0, &[], &[pay(1, 2, amount)]))]));
-    let mut ledger = founded();
+    let mut ledger = bootstrapped();
     carry_out(&task_for(&mut ledger, &accepted));
-    assert_eq!(apply(&mut ledger, &chosen, None), apply(&mut founded(), &chosen, None));
+    assert_eq!(apply(&mut ledger, &chosen, None), apply(&mut bootstrapped(), &chosen, None));
 }
 
 #[test]
@@ -145,20 +145,20 @@ fn decoding_ahead_takes_limited_memory_and_leaves_the_limit_of_steps_alone() {
         let batch: Vec<_> = (1..=count).map(|id| of(id as u128, &vec![operation.clone(); 1024])).collect();
         // Applying never gets to the malformed end.
         let entry = encoded(60, vec![with_body(at_once(&batch), |body| [body, &[0]].concat())]);
-        let mut ledger = founded();
+        let mut ledger = bootstrapped();
         carry_out(&task_for(&mut ledger, &entry));
-        let ahead = ledger.lookahead.found().0.len();
+        let ahead = ledger.lookahead.cached().0.len();
         assert!(ahead > 0 && (ahead == count) == is_all_ahead, "{ahead} of {count}");
         let results = apply(&mut ledger, &entry, None);
         assert_eq!(all_done(&results.0).last().map(|item| item.done.result), Some(TransferResult::Retry));
-        assert_eq!(results, apply(&mut founded(), &entry, None));
+        assert_eq!(results, apply(&mut bootstrapped(), &entry, None));
     }
 }
 
 #[test]
 fn only_a_few_large_entries_with_transactions_are_decoded_ahead() {
     let tasks = |least, entry: Bytes| {
-        let mut ledger = founded();
+        let mut ledger = bootstrapped();
         std::iter::from_fn(|| decode_ahead(&mut ledger, least, |slot| (slot < Slot(100)).then_some(&entry))).count()
     };
     let small = encoded(60, vec![at_once(&payments(0..2))]);

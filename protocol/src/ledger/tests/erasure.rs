@@ -1,7 +1,7 @@
 //! Tests that old values of keys leave the state by their age.
 
-use super::keys::{Over, key_of, of, put};
-use super::moving::{Moving, S0, move_shard, reloaded};
+use super::keys::{CrossGroupTxn, key_of, of, put};
+use super::moving::{MoveDriver, S0, move_shard, reloaded};
 use super::*;
 use crate::ledger::{next_erasure, retained_since};
 use crate::model::{Key, Operation, Transaction};
@@ -11,22 +11,25 @@ const CAPACITY: Capacity =
     Capacity { accounts: 99, key_bytes: 1 << 20, key_change_bytes: 1 << 20, holds: 0, key_change_seconds: 10 };
 
 /// A group that keeps old values for ten seconds, at second 100.
-fn group(id: GroupId) -> World {
-    let mut world =
-        World { ledger: Ledger::new(7, &genesis(id, Limits::default())), time: 100 * SECOND, log: Vec::new() };
+fn group(id: GroupId) -> LedgerFixture {
+    let mut world = LedgerFixture {
+        ledger: Ledger::new(7, &genesis(id, LedgerLimits::default())),
+        time: 100 * SECOND,
+        log: Vec::new(),
+    };
     let ballot = Ballot { round: 1, replica: ReplicaId(1) };
     let members = Some(Vec::new());
-    world.entry(Content::LeaderStart(LeaderStart { ballot, members, capacity: CAPACITY }));
+    world.entry(EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: CAPACITY }));
     world
 }
 
-fn wait_until(world: &mut World, time: u64) {
+fn wait_until(world: &mut LedgerFixture, time: u64) {
     world.time = time;
     world.run(Vec::<Command>::new());
 }
 
 fn moving_key() -> Key {
-    let map = genesis(G1, Limits::default()).map;
+    let map = genesis(G1, LedgerLimits::default()).map;
     (0..).filter_map(|n| Key::new(format!("k{n}"))).find(|key| map.shard_of_key(key) == S0).expect("a key")
 }
 
@@ -36,7 +39,7 @@ fn write(id: u128, key: &Key) -> Transaction {
 }
 
 /// Whether a group keeps a change, and whether a retry gets its replies.
-fn kept(world: &mut World, transaction: &Transaction) -> (bool, bool) {
+fn kept(world: &mut LedgerFixture, transaction: &Transaction) -> (bool, bool) {
     let done = world.transact(transaction).expect("it does not wait");
     assert!(done.replayed && done.result == COMMITTED, "the outcome stays: {done:?}");
     (world.ledger.view().used().key_change_bytes > 0, done.replies.is_some())
@@ -88,21 +91,21 @@ fn a_move_keeps_the_dates_of_replies_and_expires_no_newer_ones() {
 fn unfinished_transactions_and_moves_count_as_retained() {
     let mut g1 = group(G1);
     let mut g2 = group(G2);
-    let over = Over::new(of(1, &[put(&key_of(G1, 0), "a"), put(&key_of(G2, 0), "b")]), 1);
+    let over = CrossGroupTxn::new(of(1, &[put(&key_of(G1, 0), "a"), put(&key_of(G2, 0), "b")]), 1);
     over.prepare_both(&mut g1, &mut g2);
     wait_until(&mut g2, 200 * SECOND);
     assert_eq!(retained_since(g2.ledger.view()), Some((Date(100 * SECOND), "an unfinished transaction")));
 
     let mut g1 = group(G1);
     let mut g2 = group(G2);
-    Moving::start(S0, &mut g1, &mut g2).round(&mut g1, &mut g2);
+    MoveDriver::start(S0, &mut g1, &mut g2).round(&mut g1, &mut g2);
     wait_until(&mut g2, 200 * SECOND);
     assert_eq!(retained_since(reloaded(&mut g2).view()), Some((Date(90 * SECOND), "the copy of an unfinished move")));
 }
 
 #[test]
 fn nothing_is_dropped_by_age_without_the_setting() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transaction = write(1, &key_of(G1, 0));
     world.committed(&transaction);
     wait_until(&mut world, 1_000_000 * SECOND);

@@ -2,21 +2,21 @@
 
 use super::bundles::{bundle, id, refusals};
 use super::keys::of;
-use super::moving::{Moving, move_shard, reloaded};
-use super::phases::{post, void};
+use super::moving::{MoveDriver, move_shard, reloaded};
+use super::phases::{capture_hold, release_hold};
 use super::*;
 use crate::ids::ShardId;
-use crate::message::cut::Unfenced;
+use crate::message::cut::FenceRefusal;
 use crate::message::moves::{CopyState, MoveCommand};
-use crate::message::txn::Refusal;
-use crate::model::{Fence, LEDGERS_LIMIT, Operation, Pend};
+use crate::message::txn::BundleRefusal;
+use crate::model::{LEDGERS_LIMIT, Operation, PeriodFence, PlaceHold};
 
-const OCTOBER: Fence = Fence { ledger: 1, before: Date(50) };
+const OCTOBER: PeriodFence = PeriodFence { ledger: 1, before: Date(50) };
 const CLOSED: TransferResult = rejected(Reason::PeriodClosed);
 
 /// A group whose date has passed the fence.
-fn november(group: GroupId) -> World {
-    let mut world = World::new(group);
+fn november(group: GroupId) -> LedgerFixture {
+    let mut world = LedgerFixture::new(group);
     world.time = 100;
     world.run([]);
     world
@@ -27,10 +27,10 @@ fn late_booking(id: u128, debit: u128, credit: u128, amount: u128) -> Transfer {
     Transfer { effective_at: Date(49), ..move_money(id, debit, credit, amount) }
 }
 
-impl World {
+impl LedgerFixture {
     /// Sets a fence, which the closing of that period needs.
-    pub(super) fn fence(&mut self, fence: Fence) {
-        self.one(Command::Fence(fence));
+    pub(super) fn fence(&mut self, fence: PeriodFence) {
+        self.run_one(Command::Fence(fence));
         assert_eq!(self.ledger.timeline().is_fenced(fence), Ok(true));
     }
 }
@@ -38,7 +38,7 @@ impl World {
 #[test]
 fn a_fence_rejects_only_earlier_effective_dates_of_its_ledger_also_after_a_snapshot() {
     let mut world = november(G1);
-    world.fence(Fence { ledger: 2, before: Date(90) });
+    world.fence(PeriodFence { ledger: 2, before: Date(90) });
     assert_eq!(world.transfer(late_booking(1, 1, 2, 1)), Some(COMMITTED));
     world.fence(OCTOBER);
     world.ledger = reloaded(&mut world);
@@ -52,32 +52,32 @@ fn a_fence_rejects_only_earlier_effective_dates_of_its_ledger_also_after_a_snaps
 #[test]
 fn a_fence_only_rises_and_needs_its_date_and_room() {
     let mut world = november(G1);
-    world.run([50, 40, 101].map(|date| Command::Fence(Fence { ledger: 1, before: Date(date) })));
+    world.run([50, 40, 101].map(|date| Command::Fence(PeriodFence { ledger: 1, before: Date(date) })));
     assert_eq!(world.ledger.timeline().fence(1), Date(50));
 
-    let last = Fence { ledger: LEDGERS_LIMIT as u32 + 1, ..OCTOBER };
-    world.run((2..=last.ledger).map(|ledger| Command::Fence(Fence { ledger, ..OCTOBER })).collect::<Vec<_>>());
-    assert_eq!(world.ledger.timeline().is_fenced(last), Err(Unfenced::Full));
-    world.fence(Fence { ledger: 1, before: Date(100) });
+    let last = PeriodFence { ledger: LEDGERS_LIMIT as u32 + 1, ..OCTOBER };
+    world.run((2..=last.ledger).map(|ledger| Command::Fence(PeriodFence { ledger, ..OCTOBER })).collect::<Vec<_>>());
+    assert_eq!(world.ledger.timeline().is_fenced(last), Err(FenceRefusal::Full));
+    world.fence(PeriodFence { ledger: 1, before: Date(100) });
 
     let mut source = november(G2);
     source.fence(last);
-    let mut moving = Moving::start(ShardId(1), &mut source, &mut world);
+    let mut moving = MoveDriver::start(ShardId(1), &mut source, &mut world);
     moving.freeze(&mut source, 1);
     assert_eq!(moving.round(&mut source, &mut world), CopyState::NoRoom);
 }
 
 #[test]
-fn a_vote_from_before_the_fence_still_commits_and_holds_the_mark_back_until_then() {
+fn a_vote_from_before_the_fence_still_commits_and_holds_the_watermark_back_until_then() {
     let mut g2 = november(G2);
     let import = late_booking(1, 1, 11, 1);
     assert_eq!(g2.prepare(import, 1, 1), [VoteKind::Yes]);
     g2.fence(OCTOBER);
     let cut = g2.ledger.timeline().last().next();
-    assert!(g2.ledger.timeline().mark().timestamp < cut);
+    assert!(g2.ledger.timeline().watermark().timestamp < cut);
     assert_eq!(g2.prepare(import, 1, 1), [VoteKind::Yes], "a yes is never taken back");
     g2.resolve(import, 1, Verdict::Commit);
-    assert_eq!((g2.balance(11), g2.ledger.timeline().mark().timestamp >= cut), (11, true));
+    assert_eq!((g2.balance(11), g2.ledger.timeline().watermark().timestamp >= cut), (11, true));
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_shard_takes_the_fences_of_its_group_along() {
     let mut g1 = november(G1);
     let mut g2 = november(G2);
     g1.fence(OCTOBER);
-    g2.fence(Fence { ledger: 2, before: Date(70) });
+    g2.fence(PeriodFence { ledger: 2, before: Date(70) });
     move_shard(ShardId(0), &mut g1, &mut g2);
     assert_eq!([1, 2].map(|ledger| g2.ledger.timeline().fence(ledger)), [Date(50), Date(70)]);
     assert_eq!(g2.transfer(late_booking(1, 1, 2, 1)), Some(CLOSED));
@@ -95,10 +95,10 @@ fn a_shard_takes_the_fences_of_its_group_along() {
 fn a_group_does_not_confirm_a_fence_while_a_shard_may_leave_without_it() {
     let mut g1 = november(G1);
     let mut g2 = november(G2);
-    let mut moving = Moving::start(ShardId(0), &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(ShardId(0), &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
-    g1.one(Command::Fence(OCTOBER));
+    g1.run_one(Command::Fence(OCTOBER));
     assert_eq!((g1.ledger.timeline().is_fenced(OCTOBER), g2.ledger.timeline().fence(1)), (Ok(false), Date(0)));
 
     let mut left = g1.clone();
@@ -148,16 +148,17 @@ fn votes_and_bundles_are_checked() {
     let mut g2 = november(G2);
     g2.fence(OCTOBER);
     assert_eq!(g2.prepare(late_booking(1, 1, 11, 1), 1, 1), [VoteKind::No(Reason::PeriodClosed.into())]);
-    let outputs = g2.one(bundle(id(1, 1), &[move_money(2, 1, 11, 1), late_booking(3, 1, 11, 1)]));
-    assert_eq!(refusals(&outputs), Some(vec![(1, Refusal::No(Reason::PeriodClosed))]));
+    let outputs = g2.run_one(bundle(id(1, 1), &[move_money(2, 1, 11, 1), late_booking(3, 1, 11, 1)]));
+    assert_eq!(refusals(&outputs), Some(vec![(1, BundleRefusal::No(Reason::PeriodClosed))]));
 }
 
 #[test]
 fn a_hold_with_an_effective_date_in_a_closed_period_can_only_be_released() {
     let mut world = november(G1);
-    let hold = |id| of(id, &[Operation::Pend(Pend { transfer: late_booking(id, 1, 2, 3), timeout: None })]);
+    let hold = |id| of(id, &[Operation::Hold(PlaceHold { transfer: late_booking(id, 1, 2, 3), timeout: None })]);
     world.committed(&hold(1));
     world.fence(OCTOBER);
-    let results = [hold(2), post(3, (1, 1, 2), None), void(4, (1, 1, 2))].map(|request| world.result(&request));
+    let results =
+        [hold(2), capture_hold(3, (1, 1, 2), None), release_hold(4, (1, 1, 2))].map(|request| world.result(&request));
     assert_eq!((results, world.totals_of(1)), ([CLOSED, CLOSED, COMMITTED], [0, 0, 0, 10]));
 }

@@ -1,20 +1,20 @@
 //! Tests the handover of a shard, its failure modes, and move orders.
 
-use super::keys::{Over, of, pay, put};
+use super::keys::{CrossGroupTxn, of, pay, put};
 use super::lists::{ALL, ids, listed};
-use super::moving::{Moving, S0, move_shard, moves, progress, reloaded};
-use super::phases::{pend, post, void};
+use super::moving::{MoveDriver, S0, move_shard, moves, progress, reloaded};
+use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
 use crate::format::FORMAT;
 use crate::ids::ShardId;
-use crate::ledger::QueryState;
-use crate::message::client::{Found, Why};
+use crate::ledger::LedgerQueryResult;
+use crate::message::client::{RefusalReason, VersionedReply};
 use crate::message::moves::{
-    CancelReason, CopyState, DeparturePhase, Destination, MoveAction, MoveCommand, MoveEnd, MoveOrder, MoveOutput,
-    Offer, OrderResult, Piece,
+    CancelReason, CopyState, DeparturePhase, Destination, MoveAction, MoveCommand, MoveEnd, MoveOffer, MoveOrder,
+    MoveOutput, MovePiece, OrderResult,
 };
 use crate::message::operator::PageCall;
-use crate::message::txn::Refusal;
+use crate::message::txn::BundleRefusal;
 use crate::model::{Flags, Key, List, ListOf, ListedRows, Operation, PendingState, Reply, Sides};
 use crate::wire::codec::Nothing;
 
@@ -29,21 +29,21 @@ fn to(group: GroupId) -> MoveAction {
 }
 
 /// g1 with account 101, which is in its other shard, and g2.
-fn pair() -> (World, World) {
-    let mut g1 = World::new(G1);
+fn pair() -> (LedgerFixture, LedgerFixture) {
+    let mut g1 = LedgerFixture::new(G1);
     g1.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, ..NewAccount::default() }]);
-    (g1, World::new(G2))
+    (g1, LedgerFixture::new(G2))
 }
 
 /// Keys of the shard that moves.
 fn keys() -> impl Iterator<Item = Key> {
-    let map = genesis(G1, Limits::default()).map;
+    let map = genesis(G1, LedgerLimits::default()).map;
     (0..).map(|n| Key::new(format!("k{n}")).expect("a key")).filter(move |key| map.shard_of_key(key) == S0)
 }
 
-fn found(world: &World, operation: Operation) -> Found {
+fn found(world: &LedgerFixture, operation: Operation) -> VersionedReply {
     match world.ledger.query(&[operation], &Grant::UNRESTRICTED) {
-        QueryState::Ready(mut found) => found.remove(0),
+        LedgerQueryResult::Ready(mut found) => found.remove(0),
         other => panic!("{other:?}"),
     }
 }
@@ -57,12 +57,15 @@ fn orders_that_do_not_fit_change_nothing() {
     let (mut g1, mut g2) = pair();
     assert_eq!(g1.order(S0, to(G1)), OrderResult::SameGroup);
     assert_eq!(g1.order(S1, to(G3)), OrderResult::Outdated);
-    assert_eq!(g1.order_at(MoveOrder { shard: ShardId(77), term: Term(1), action: to(G2) }), OrderResult::Outdated);
+    assert_eq!(
+        g1.order_at(MoveOrder { shard: ShardId(77), generation: ShardGeneration(1), action: to(G2) }),
+        OrderResult::Outdated
+    );
     assert_eq!(g1.order(S0, CANCEL), OrderResult::NotMoving);
     move_shard(S0, &mut g1, &mut g2);
     move_shard(S0, &mut g2, &mut g1);
     assert_eq!(
-        g1.order_at(MoveOrder { shard: S0, term: Term(1), action: to(G2) }),
+        g1.order_at(MoveOrder { shard: S0, generation: ShardGeneration(1), action: to(G2) }),
         OrderResult::Outdated,
         "the order is for an earlier generation"
     );
@@ -72,7 +75,7 @@ fn orders_that_do_not_fit_change_nothing() {
 #[test]
 fn a_paused_move_opens_its_shard_and_continues_when_it_is_ordered_again() {
     let (mut g1, mut g2) = pair();
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     moving.round(&mut g1, &mut g2);
     assert_eq!(g1.order(S0, MoveAction::Pause(Nothing {})), OrderResult::Accepted);
@@ -87,7 +90,7 @@ fn a_paused_move_opens_its_shard_and_continues_when_it_is_ordered_again() {
 fn a_full_target_takes_no_copy() {
     let (mut g1, mut g2) = pair();
     g2.lead_with(2, Capacity { accounts: 19, ..Capacity::default() });
-    let moving = Moving::start(S0, &mut g1, &mut g2);
+    let moving = MoveDriver::start(S0, &mut g1, &mut g2);
     assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|copy| copy.state), Some(CopyState::NoRoom));
     assert_eq!(g2.ledger.view().arrivals(), []);
     g1.step(MoveCommand::GiveUp((moving.id, CancelReason::TargetFull)));
@@ -97,7 +100,7 @@ fn a_full_target_takes_no_copy() {
 #[test]
 fn a_target_that_has_lost_its_room_meanwhile_confirms_no_copy() {
     let (mut g1, mut g2) = pair();
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     g2.lead_with(2, Capacity { accounts: 19, ..Capacity::default() });
     moving.freeze(&mut g1, 1);
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::NoRoom);
@@ -109,14 +112,14 @@ fn shards_that_move_towards_each_other_drain_because_decisions_pass() {
     let east = move_money(1, 1, 11, 4);
     let west = move_money(2, 12, 2, 3);
     assert_eq!([g1.begin(east, 1, 1), g2.prepare(east, 1, 1), g2.begin(west, 1, 2)], [[VoteKind::Yes]; 3]);
-    let out = Moving::start(S0, &mut g1, &mut g2);
-    let back = Moving::start(S1, &mut g2, &mut g1);
+    let out = MoveDriver::start(S0, &mut g1, &mut g2);
+    let back = MoveDriver::start(S1, &mut g2, &mut g1);
     g1.step(MoveCommand::Drain(out.attempt(1)));
     g2.step(MoveCommand::Drain(back.attempt(1)));
     assert_eq!(g1.prepare(west, 1, 2), [VoteKind::Expired], "a new prepare does not wait");
-    assert!(matches!(g1.one(begin(move_money(3, 3, 13, 1), 1, 3))[..], [Output::Txn(TxnOutput::Void { .. })]));
-    let votes = bundles::refusals(&g2.one(bundles::bundle(bundles::id(1, 1), &[move_money(4, 3, 13, 1)])));
-    assert_eq!(votes, Some(vec![(0, Refusal::Later)]));
+    assert!(matches!(g1.run_one(begin(move_money(3, 3, 13, 1), 1, 3))[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
+    let votes = bundles::refusals(&g2.run_one(bundles::bundle(bundles::id(1, 1), &[move_money(4, 3, 13, 1)])));
+    assert_eq!(votes, Some(vec![(0, BundleRefusal::Later)]));
     assert_eq!(g1.transfer(move_money(5, 3, 4, 1)), Some(COMMITTED), "what needs no other group passes");
     assert_eq!([out.phase(&g1), back.phase(&g2)], [DeparturePhase::Draining(1); 2]);
     g1.decide(east, 1, Verdict::Commit);
@@ -131,7 +134,7 @@ fn prepares_that_wait_in_a_draining_shard_are_told_to_come_again() {
     let (mut g1, mut g2) = pair();
     g1.begin(move_money(1, 1, 11, 10), 1, 5);
     assert_eq!(g1.begin(move_money(3, 1, 12, 1), 1, 1), []);
-    let moving = Moving::start(S0, &mut g1, &mut g2);
+    let moving = MoveDriver::start(S0, &mut g1, &mut g2);
     let outputs = g1.step(MoveCommand::Drain(moving.attempt(1)));
     assert_eq!(votes(&outputs), [VoteKind::Expired]);
     assert_eq!((g1.transfer(move_money(2, 1, 101, 1)), g1.ledger.view().totals().waiting), (RETRY, 0));
@@ -150,7 +153,7 @@ fn a_write_that_waits_keeps_its_place_and_the_shard_open() {
     g1.begin(held, 1, 1);
     assert_eq!(g1.transfer(waiting), None);
     let shard = g1.ledger.view().map().shard_of(waiting.credit).unwrap();
-    let moving = Moving::start(shard, &mut g1, &mut g2);
+    let moving = MoveDriver::start(shard, &mut g1, &mut g2);
     assert_eq!(late(&g1.step(MoveCommand::Drain(moving.attempt(1)))), []);
     assert_eq!(moving.phase(&g1), DeparturePhase::Draining(1));
     g1.decide(held, 1, Verdict::Abort);
@@ -160,13 +163,13 @@ fn a_write_that_waits_keeps_its_place_and_the_shard_open() {
 #[test]
 fn a_copy_serves_nothing_until_the_source_has_decided() {
     let (mut g1, mut g2) = pair();
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     let transfer = move_money(1, 1, 2, 4);
     assert_eq!(g2.transfer(transfer), Some(TransferResult::Moved), "not `no_such_account`");
     moving.freeze(&mut g1, 1);
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
     assert_eq!((g2.transfer(transfer), g2.ledger.view().totals().accounts), (Some(TransferResult::Moved), 11));
-    assert_eq!(g2.ledger.outcome_for(txn(1, 1), None, &Grant::UNRESTRICTED), Err(Why::Moved));
+    assert_eq!(g2.ledger.outcome_for(txn(1, 1), None, &Grant::UNRESTRICTED), Err(RefusalReason::Moved));
     let end = moving.commit(&mut g1, 1).unwrap();
     g2.step(MoveCommand::End(end));
     assert_eq!((g1.transfer(transfer), g2.transfer(transfer)), (Some(TransferResult::Moved), Some(COMMITTED)));
@@ -176,19 +179,19 @@ fn a_copy_serves_nothing_until_the_source_has_decided() {
 fn a_new_leader_opens_a_frozen_shard_and_continues_the_history() {
     let (mut g1, mut g2) = pair();
     g1.transfer(move_money(1, 1, 2, 4));
-    let mut first = Moving::start(S0, &mut g1, &mut g2);
+    let mut first = MoveDriver::start(S0, &mut g1, &mut g2);
     first.freeze(&mut g1, 1);
     first.round(&mut g1, &mut g2);
     g1.lead(2);
     assert_eq!((first.commit(&mut g1, 1), g1.transfer(move_money(2, 1, 2, 1))), (None, Some(COMMITTED)));
-    Moving::resume(S0, &g1, &mut g2).finish(&mut g1, &mut g2);
+    MoveDriver::resume(S0, &g1, &mut g2).finish(&mut g1, &mut g2);
     assert_eq!((g2.balance(2), g2.ledger.view().totals().posted), (15, 2));
 }
 
 #[test]
 fn the_commit_of_an_earlier_attempt_has_no_effect() {
     let (mut g1, mut g2) = pair();
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
     g1.step(MoveCommand::Reopen(moving.attempt(1)));
@@ -201,23 +204,26 @@ fn the_commit_of_an_earlier_attempt_has_no_effect() {
 #[test]
 fn a_shard_has_one_target_and_a_cancelled_move_never_commits() {
     let (mut g1, mut g2) = pair();
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     assert_eq!(g1.order(S0, to(G3)), OrderResult::OtherTarget);
     moving.freeze(&mut g1, 1);
     moving.round(&mut g1, &mut g2);
     assert_eq!((g1.order(S0, CANCEL), moving.commit(&mut g1, 1)), (OrderResult::Accepted, None));
-    g2.step(MoveCommand::End(MoveEnd { id: moving.id, committed: None, term: Term(0) }));
+    g2.step(MoveCommand::End(MoveEnd { id: moving.id, committed: None, generation: ShardGeneration(0) }));
     assert_eq!((moves(g2.step(MoveCommand::Expect(moving.offer))), g2.ledger.view().arrivals()), (vec![], vec![]));
-    let end = MoveEnd { id: moving.id, committed: Some(Date(0).into()), term: Term(0) };
+    let end = MoveEnd { id: moving.id, committed: Some(Date(0).into()), generation: ShardGeneration(0) };
     assert_eq!(moves(g2.step(MoveCommand::End(end))), [], "no commit is acknowledged without its copy");
     move_shard(S0, &mut g1, &mut g2);
-    assert_eq!(g1.order_at(MoveOrder { shard: S0, term: Term(1), action: CANCEL }), OrderResult::Outdated);
+    assert_eq!(
+        g1.order_at(MoveOrder { shard: S0, generation: ShardGeneration(1), action: CANCEL }),
+        OrderResult::Outdated
+    );
 }
 
 #[test]
 fn late_messages_of_a_move_do_not_bring_a_shard_that_has_left_again() {
     let (mut g1, mut g2) = pair();
-    let moving = Moving::start(S0, &mut g1, &mut g2);
+    let moving = MoveDriver::start(S0, &mut g1, &mut g2);
     let offer = moving.offer;
     let end = moving.finish(&mut g1, &mut g2);
     move_shard(S0, &mut g2, &mut g1);
@@ -229,17 +235,17 @@ fn late_messages_of_a_move_do_not_bring_a_shard_that_has_left_again() {
 #[test]
 fn the_source_serves_reads_until_the_commit_and_none_after_it() {
     let (mut g1, mut g2) = pair();
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     moving.round(&mut g1, &mut g2);
-    let read = |world: &World| world.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED);
-    assert!(matches!(read(&g1), QueryState::Ready(_)));
+    let read = |world: &LedgerFixture| world.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED);
+    assert!(matches!(read(&g1), LedgerQueryResult::Ready(_)));
     moving.commit(&mut g1, 1).unwrap();
-    assert_eq!([read(&g1), read(&g2)], [QueryState::Moved, QueryState::Moved]);
+    assert_eq!([read(&g1), read(&g2)], [LedgerQueryResult::Moved, LedgerQueryResult::Moved]);
 }
 
 #[test]
-fn versions_of_two_terms_differ() {
+fn versions_of_two_generations_differ() {
     let (mut g1, mut g2) = pair();
     let key = keys().next().unwrap();
     g1.committed(&of(1, &[put(&key, "old")]));
@@ -258,7 +264,7 @@ fn nothing_that_is_applied_behind_the_freeze_changes_the_shard() {
     let done = move_money(9, 1, 2, 1);
     g1.transfer(done);
     let session = g1.register(5);
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     let before = g1.ledger.view().totals();
     let key = keys().next().unwrap();
@@ -269,8 +275,10 @@ fn nothing_that_is_applied_behind_the_freeze_changes_the_shard() {
     assert_eq!(g1.transact(&of(5, &[put(&key, "v")])).map(|done| done.result), RETRY);
     let new = NewAccount { id: AccountId(1), ledger: 1, code: 1, ..NewAccount::default() };
     for command in [cancel(move_money(6, 1, 2, 1)), create(session, 1, &[new])] {
-        let outputs = g1.one(command);
-        assert!(matches!(&outputs[..], [Output::Client(it)] if it.result == CommandResult::Refused(Why::Overloaded)));
+        let outputs = g1.run_one(command);
+        assert!(
+            matches!(&outputs[..], [ApplyOutput::Client(it)] if it.result == CommandResult::Refused(RefusalReason::Overloaded))
+        );
     }
     assert_eq!(g1.transfer(done), Some(COMMITTED), "a retry is answered");
     let after = g1.ledger.view().totals();
@@ -284,12 +292,13 @@ fn a_piece_applies_once_in_its_order_and_only_for_the_newest_stream() {
     for id in 1..=160 {
         g1.transfer(move_money(id, 1 + id % 2, 2 - id % 2, 1));
     }
-    let mut old = Moving::start(S0, &mut g1, &mut g2);
+    let mut old = MoveDriver::start(S0, &mut g1, &mut g2);
     let pieces = old.pieces(&mut g1);
-    let import = |to: &mut World, at: usize| progress(to.step(MoveCommand::Import(pieces[at].clone()))).unwrap().pieces;
+    let import =
+        |to: &mut LedgerFixture, at: usize| progress(to.step(MoveCommand::Import(pieces[at].clone()))).unwrap().pieces;
     assert_eq!([1, 0, 0, 2].map(|at| import(&mut g2, at)), [0, 1, 1, 1]);
     g1.lead(2);
-    let new = Moving::resume(S0, &g1, &mut g2);
+    let new = MoveDriver::resume(S0, &g1, &mut g2);
     assert_eq!((import(&mut g2, 0), moves(g2.step(MoveCommand::Expect(old.offer)))), (0, vec![]));
     new.finish(&mut g1, &mut g2);
     assert_eq!(ids(&g2, ALL).0, (1..=160).collect::<Vec<_>>());
@@ -299,7 +308,7 @@ fn a_piece_applies_once_in_its_order_and_only_for_the_newest_stream() {
 fn values_that_come_back_and_deleted_keys_reach_the_copy() {
     let (mut g1, mut g2) = pair();
     let keys: Vec<Key> = keys().take(300).collect();
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     let mut rng = crate::rng::Rng::new(3);
     for id in 1..=12 {
         let change = |key: &Key| match rng.below(if id % 3 == 0 { 300 } else { 6 }) {
@@ -312,8 +321,9 @@ fn values_that_come_back_and_deleted_keys_reach_the_copy() {
         g1.committed(&of(id, &operations));
         moving.round(&mut g1, &mut g2);
     }
-    let values =
-        |world: &World| keys.iter().map(|key| found(world, Operation::Get(key.clone())).reply).collect::<Vec<_>>();
+    let values = |world: &LedgerFixture| {
+        keys.iter().map(|key| found(world, Operation::Get(key.clone())).reply).collect::<Vec<_>>()
+    };
     let before = values(&g1);
     moving.finish(&mut g1, &mut g2);
     assert_eq!((values(&g2), g2.balance(1), g1.ledger.view().totals().keys), (before, 10, 0));
@@ -323,15 +333,15 @@ fn values_that_come_back_and_deleted_keys_reach_the_copy() {
 fn a_copy_that_differs_from_its_seal_is_never_complete() {
     for is_malformed in [false, true] {
         let (mut g1, mut g2) = pair();
-        let mut moving = Moving::start(S0, &mut g1, &mut g2);
+        let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
         moving.round(&mut g1, &mut g2);
         g1.transfer(move_money(1, 1, 2, 4));
         moving.freeze(&mut g1, 1);
         let rows = if is_malformed { Bytes::from_static(b"\xc1") } else { Bytes::new() };
-        let piece = Piece { rows, ..moving.pieces(&mut g1).remove(0) };
+        let piece = MovePiece { rows, ..moving.pieces(&mut g1).remove(0) };
         assert_eq!(progress(g2.step(MoveCommand::Import(piece))).unwrap().state, CopyState::Differs);
         let again =
-            Offer { stream: crate::message::moves::StreamId { number: 2, ..moving.offer.stream }, ..moving.offer };
+            MoveOffer { stream: crate::message::moves::StreamId { number: 2, ..moving.offer.stream }, ..moving.offer };
         assert_eq!(progress(g2.step(MoveCommand::Expect(again))).unwrap().state, CopyState::Differs);
     }
 }
@@ -340,12 +350,15 @@ fn a_copy_that_differs_from_its_seal_is_never_complete() {
 fn a_round_only_examines_the_chunks_that_have_changed() {
     let large = |group| {
         let map = ShardMap::new(Layout::hash(2), vec![G1, G2]);
-        let genesis = Genesis { map, accounts: 100_000, ..genesis(group, Limits::default()) };
-        World::found(FORMAT, Ledger::new(7, &genesis))
+        let genesis = Genesis { map, accounts: 100_000, ..genesis(group, LedgerLimits::default()) };
+        LedgerFixture::bootstrap(FORMAT, Ledger::new(7, &genesis))
     };
     let mut g1 = large(G1);
-    g1.one(Command::Move(MoveCommand::Order((1, MoveOrder { shard: S0, term: Term(1), action: to(G2) }))));
-    let mut moving = Moving::offered(S0, &g1, Default::default());
+    g1.run_one(Command::Move(MoveCommand::Order((
+        1,
+        MoveOrder { shard: S0, generation: ShardGeneration(1), action: to(G2) },
+    ))));
+    let mut moving = MoveDriver::offered(S0, &g1, Default::default());
     assert!(moving.slices(&mut g1) > 45_000);
     moving.pieces(&mut g1);
     let own: Vec<u128> = (1..).filter(|id| g1.ledger.shards.lookup(AccountId(*id)).is_own()).take(2).collect();
@@ -356,9 +369,9 @@ fn a_round_only_examines_the_chunks_that_have_changed() {
 #[test]
 fn nothing_expires_while_frozen_and_dates_do_not_go_back() {
     let (mut g1, mut g2) = pair();
-    g1.committed(&pend(1, 1, 101, 4, Span(1_500_000)));
-    g1.committed(&pend(2, 101, 2, 3, Span(1_500_000)));
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    g1.committed(&create_hold(1, 1, 101, 4, Span(1_500_000)));
+    g1.committed(&create_hold(2, 101, 2, 3, Span(1_500_000)));
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     g1.time = 2_000_000;
     g1.run([]);
@@ -369,7 +382,7 @@ fn nothing_expires_while_frozen_and_dates_do_not_go_back() {
     let end = moving.commit(&mut g1, 1).unwrap();
     g2.step(MoveCommand::End(end));
     assert_eq!(g2.ledger.date(), Date(2_000_000));
-    assert!(matches!(g2.run([])[..], [Output::Txn(TxnOutput::Due(expire))] if expire.pending == TransferId(1)));
+    assert!(matches!(g2.run([])[..], [ApplyOutput::Txn(TxnOutput::Due(expire))] if expire.pending == TransferId(1)));
 }
 
 #[test]
@@ -379,13 +392,13 @@ fn rows_that_stay_behind_do_not_count() {
     g1.create(&[NewAccount { id: AccountId(102), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
     g1.transfer(move_money(1, 102, 101, 1));
     g1.transfer(move_money(2, 1, 102, 1));
-    let sides = |world: &World| {
+    let sides = |world: &LedgerFixture| {
         let page = world.ledger.view().posted_page(&PageCall { from: 0, limit: 100 });
         assert_eq!(ids(world, ALL).0.len(), page.rows.len());
         page.rows.iter().map(|row| (row.transfer.id.0, row.sides)).collect::<Vec<_>>()
     };
     let moved = ShardId(2);
-    let mut cancelled = Moving::start(ShardId(2), &mut g1, &mut g2);
+    let mut cancelled = MoveDriver::start(ShardId(2), &mut g1, &mut g2);
     cancelled.round(&mut g1, &mut g2);
     assert_eq!((sides(&g2), g1.order(moved, CANCEL)), (vec![], OrderResult::Accepted));
     move_shard(moved, &mut g1, &mut g2);
@@ -400,18 +413,18 @@ fn rows_that_stay_behind_do_not_count() {
 #[test]
 fn a_pending_transfer_whose_accounts_part_and_meet_ends_on_both_sides() {
     let (mut g1, mut g2) = pair();
-    g1.committed(&pend(1, 1, 101, 4, Span(500)));
-    g1.committed(&pend(2, 1, 101, 3, None));
+    g1.committed(&create_hold(1, 1, 101, 4, Span(500)));
+    g1.committed(&create_hold(2, 1, 101, 3, None));
     move_shard(S0, &mut g1, &mut g2);
-    let sides = |world: &World| world.ledger.view().pending(txn(1, 1)).map(|hold| (hold.sides, hold.state));
+    let sides = |world: &LedgerFixture| world.ledger.view().pending(txn(1, 1)).map(|hold| (hold.sides, hold.state));
     assert_eq!([sides(&g1), sides(&g2)], [Sides::Credit, Sides::Debit].map(|side| Some((side, PendingState::Open))));
     g1.time = 600;
     g2.time = 600;
     assert_eq!(g1.run([]), [], "the debit account's group decides");
-    assert!(matches!(g2.run([])[..], [Output::Txn(TxnOutput::Due(_))]));
+    assert!(matches!(g2.run([])[..], [ApplyOutput::Txn(TxnOutput::Due(_))]));
     move_shard(ShardId(2), &mut g1, &mut g2);
     g2.time = 2_000_000;
-    g2.committed(&post(3, (2, 1, 101), Some(2)));
+    g2.committed(&capture_hold(3, (2, 1, 101), Some(2)));
     assert_eq!((sides(&g2), sides(&g1)), (Some((Sides::Both, PendingState::Expired)), None));
     assert_eq!((g2.totals_of(1), g2.totals_of(101)), ([0, 2, 0, 10], [0, 0, 0, 2]));
 }
@@ -419,15 +432,15 @@ fn a_pending_transfer_whose_accounts_part_and_meet_ends_on_both_sides() {
 #[test]
 fn one_row_arrives_ended_while_the_other_awaits_the_decision() {
     let (mut g1, mut g2) = pair();
-    let begun = Over::new(pend(1, 1, 11, 4, None), 1);
+    let begun = CrossGroupTxn::new(create_hold(1, 1, 11, 4, None), 1);
     let replies = begun.prepare_both(&mut g1, &mut g2);
     begun.commit(&mut g1, &mut g2, replies);
-    let posted = Over::new(post(2, (1, 1, 11), None), 2);
+    let posted = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 2);
     let replies = posted.prepare_both(&mut g1, &mut g2);
-    g1.one(posted.decide(Verdict::Commit, replies));
+    g1.run_one(posted.decide(Verdict::Commit, replies));
     move_shard(S0, &mut g1, &mut g2);
-    assert_eq!(g2.transact(&void(3, (1, 1, 11))), None, "it waits for the lock");
-    assert!(is_resolved(&g2.one(posted.resolve(Verdict::Commit, Vec::new()))));
+    assert_eq!(g2.transact(&release_hold(3, (1, 1, 11))), None, "it waits for the lock");
+    assert!(is_resolved(&g2.run_one(posted.resolve(Verdict::Commit, Vec::new()))));
     assert_eq!((g2.totals_of(1), g2.totals_of(11)), ([0, 4, 0, 10], [0, 0, 0, 14]));
     assert_eq!(g2.ledger.view().outcome(txn(3, 1)), Some(Outcome::Rejected(Reason::PendingAlreadyPosted)));
 }
@@ -449,7 +462,7 @@ fn a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
         let (mut g1, mut g2) = pair();
         // More rows than one search examines.
         let batch: Vec<Transfer> = (1..=2_600).map(|id| move_money(id, 1 + id % 2, 2 - id % 2, 1)).collect();
-        g1.one(transfers(&batch));
+        g1.run_one(transfers(&batch));
         g2.transfer(move_money(1, 11, 12, 1));
         let mut all = Vec::new();
         let mut from = None;
@@ -461,9 +474,9 @@ fn a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
                 break;
             }
             if page < 3 {
-                let mut moving = Moving::start(S0, &mut g1, &mut g2);
+                let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
                 for piece in moving.pieces(&mut g1) {
-                    drop(g2.one(Command::Move(MoveCommand::Import(piece))));
+                    drop(g2.run_one(Command::Move(MoveCommand::Import(piece))));
                 }
                 moving.finish(&mut g1, &mut g2);
                 std::mem::swap(&mut g1, &mut g2);
@@ -478,24 +491,24 @@ fn a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
 
 #[test]
 fn importing_reads_no_page() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::found(FORMAT, Ledger::with_parts(7, &genesis(G2, Limits::default()), 1));
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(7, &genesis(G2, LedgerLimits::default()), 1));
     let id = |n: u128| n.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
     let batch =
         |first: u128| (1..=2_000).map(move |n| move_money(id(n + first * 10_000), first + n % 2, first + 1 - n % 2, 1));
-    g1.one(transfers(&batch(1).collect::<Vec<_>>()));
-    g2.one(transfers(&batch(11).collect::<Vec<_>>()));
+    g1.run_one(transfers(&batch(1).collect::<Vec<_>>()));
+    g2.run_one(transfers(&batch(11).collect::<Vec<_>>()));
     g2.run_tasks();
     let reads = crate::lsm::file::reads;
     let before = reads();
     assert!(g2.ledger.view().outcome(txn(id(110_001), 12)).is_some() && reads() > before, "its own ids are on disk");
     g1.order(S0, to(G2));
-    let mut moving = Moving::offered(S0, &g1, Default::default());
-    g2.one(Command::Move(MoveCommand::Expect(moving.offer)));
+    let mut moving = MoveDriver::offered(S0, &g1, Default::default());
+    g2.run_one(Command::Move(MoveCommand::Expect(moving.offer)));
     let pieces = moving.pieces(&mut g1);
     let before = reads();
     for piece in pieces {
-        drop(g2.one(Command::Move(MoveCommand::Import(piece))));
+        drop(g2.run_one(Command::Move(MoveCommand::Import(piece))));
     }
     assert_eq!(g2.ledger.view().totals().posted, 4_000);
     assert_eq!(reads(), before);
@@ -504,7 +517,7 @@ fn importing_reads_no_page() {
 #[test]
 fn the_record_of_a_move_outlives_its_leader() {
     let (mut g1, mut g2) = pair();
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     assert_eq!(moves(g1.step(MoveCommand::Forget(moving.id))), [], "it is undecided");
     moving.freeze(&mut g1, 1);
     moving.round(&mut g1, &mut g2);
@@ -521,8 +534,8 @@ fn replies_and_the_records_of_ids_move_with_their_shard() {
     let key = keys().next().unwrap();
     let transaction = of(7, &[Operation::Read(AccountId(1)), pay(1, 2, 4), pay(2, 3, 1), put(&key, "v")]);
     let replies: Vec<Reply> = g1.committed(&transaction);
-    g1.one(cancel(move_money(8, 1, 2, 1)));
-    let records = |world: &World| listed(world, List { of: ListOf::Id(TransferId(7)), ..ALL }).unwrap().rows;
+    g1.run_one(cancel(move_money(8, 1, 2, 1)));
+    let records = |world: &LedgerFixture| listed(world, List { of: ListOf::Id(TransferId(7)), ..ALL }).unwrap().rows;
     let before = records(&g1);
     assert!(matches!(&before, ListedRows::Recorded(rows) if rows.len() == 2));
     g2.transfer(move_money(1, 11, 12, 1));

@@ -3,17 +3,17 @@
 use super::keys::{of, pay};
 use super::*;
 use crate::ledger::users::UserNumber;
-use crate::message::client::Why;
+use crate::message::client::RefusalReason;
 use crate::model::Flags;
 
 #[test]
 fn a_read_is_evaluated_where_nothing_is_in_doubt() {
     // (b) and (c): a read sees either all or nothing of a transaction that is prepared while it waits, and of a
     // transfer that is posted meanwhile.
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let first = move_money(1, 11, 1, 5);
     world.prepare(first, 1, 1);
-    assert_eq!(world.one(read(1)), []);
+    assert_eq!(world.run_one(read(1)), []);
     assert_eq!(world.transfer(move_money(2, 2, 1, 1)), Some(COMMITTED), "one-group transfers may pass");
     let second = move_money(3, 12, 1, 7);
     assert_eq!(world.prepare(second, 1, 0), [VoteKind::Yes], "older than the read: it may pass");
@@ -23,7 +23,7 @@ fn a_read_is_evaluated_where_nothing_is_in_doubt() {
 
 #[test]
 fn a_credit_decided_elsewhere_is_not_ignored() {
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     world.transfer(move_money(1, 11, 12, 10));
     let decided_in_g1 = move_money(2, 1, 11, 10);
     world.prepare(decided_in_g1, 1, 1);
@@ -33,7 +33,7 @@ fn a_credit_decided_elsewhere_is_not_ignored() {
 
 #[test]
 fn all_debits_in_doubt_count_together() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.begin(move_money(1, 1, 11, 4), 1, 1);
     world.begin(move_money(2, 1, 11, 4), 1, 2);
     assert_eq!(world.transfer(move_money(3, 1, 2, 3)), None);
@@ -46,7 +46,7 @@ fn all_debits_in_doubt_count_together() {
 
 #[test]
 fn a_prepared_effect_is_always_applicable() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, flags: Flags::NONE, ..NewAccount::default() };
     world.create(&[new(101), new(102)]);
     // The account has room for ten more credits.
@@ -66,7 +66,7 @@ fn a_prepared_effect_is_always_applicable() {
 
 #[test]
 fn a_delayed_abort_of_an_older_attempt_does_not_release_the_newer() {
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 5);
     assert_eq!(world.prepare(transfer, 1, 1), [VoteKind::Yes]);
     assert_eq!(
@@ -88,7 +88,7 @@ fn a_delayed_abort_of_an_older_attempt_does_not_release_the_newer() {
 fn a_newer_attempt_does_not_end_one_that_may_be_committed() {
     // Attempt 1 has committed in g1, and its resolve is late. A retry of the client sends a `Prepare` for attempt 2,
     // whose `Begin` outputs `Known`. Cleaning up attempt 2 must not cost attempt 1 its credit.
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 5);
     world.prepare(transfer, 1, 1);
     assert_eq!(world.prepare(transfer, 2, 1), [VoteKind::Die]);
@@ -100,21 +100,21 @@ fn a_newer_attempt_does_not_end_one_that_may_be_committed() {
 
 #[test]
 fn a_begin_after_its_own_abort_is_void() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 11, 5);
     world.begin(transfer, 1, 1);
     world.decide(transfer, 1, Verdict::Abort);
-    let void = |outputs: &[Output]| matches!(outputs, [Output::Txn(TxnOutput::Void { .. })]);
-    assert!(void(&world.one(begin(transfer, 1, 1))));
+    let void = |outputs: &[ApplyOutput]| matches!(outputs, [ApplyOutput::Txn(TxnOutput::Void { .. })]);
+    assert!(void(&world.run_one(begin(transfer, 1, 1))));
     assert_eq!(world.begin(transfer, 2, 1), [VoteKind::Yes], "a newer attempt takes the record over");
-    assert!(void(&world.one(begin(transfer, 3, 1))), "while it is undecided, no other begins");
+    assert!(void(&world.run_one(begin(transfer, 3, 1))), "while it is undecided, no other begins");
     assert_eq!(world.decide(transfer, 1, Verdict::Abort), [], "the old attempt is gone");
     assert_eq!(decided(&world.decide(transfer, 2, Verdict::Commit)), Some(Verdict::Commit));
 }
 
 #[test]
 fn a_prepare_repeated_after_the_end_is_answered_from_the_record() {
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 5);
     world.prepare(transfer, 1, 1);
     assert!(is_resolved(&world.resolve(transfer, 1, Verdict::Commit)));
@@ -130,7 +130,7 @@ fn a_prepare_repeated_after_the_end_is_answered_from_the_record() {
 
 #[test]
 fn a_decision_without_a_begin_is_void_and_the_first_one_stands() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 11, 5);
     assert_eq!(world.decide(transfer, 1, Verdict::Commit), []);
     assert_eq!(world.ledger.view().outcome(TxnId::from(&transfer)), None);
@@ -142,7 +142,7 @@ fn a_decision_without_a_begin_is_void_and_the_first_one_stands() {
 
 #[test]
 fn what_is_prepared_never_expires() {
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 5);
     world.prepare(transfer, 1, 1);
     world.time = u64::MAX / 2;
@@ -155,7 +155,7 @@ fn what_is_prepared_never_expires() {
 
 #[test]
 fn an_unknown_commit_is_never_acknowledged() {
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 5);
     assert_eq!(world.resolve(transfer, 1, Verdict::Commit), []);
     assert!(is_resolved(&world.resolve(transfer, 1, Verdict::Abort)));
@@ -166,7 +166,7 @@ fn an_unknown_commit_is_never_acknowledged() {
 
 #[test]
 fn an_id_belongs_to_its_debit_account_and_rejections_are_final() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     assert_eq!(world.transfer(move_money(7, 1, 2, 1)), Some(COMMITTED));
     assert_eq!(world.transfer(move_money(7, 3, 2, 1)), Some(COMMITTED), "the same id under another account");
     assert_eq!(world.transfer(move_money(8, 1, 2, 12)), Some(rejected(Reason::ExceedsCredits)));
@@ -176,30 +176,30 @@ fn an_id_belongs_to_its_debit_account_and_rejections_are_final() {
 
 #[test]
 fn a_cancel_stops_the_first_copy_that_arrives_late() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transfer = move_money(7, 1, 2, 1);
-    let settled = |outputs: &[Output]| match outputs.last() {
-        Some(Output::Client(output)) => output.result.clone(),
+    let settled = |outputs: &[ApplyOutput]| match outputs.last() {
+        Some(ApplyOutput::Client(output)) => output.result.clone(),
         _ => panic!("{outputs:?}"),
     };
     let cancelled = Outcome::Rejected(Reason::Cancelled);
-    assert_eq!(settled(&world.one(cancel(transfer))), CommandResult::Outcome(cancelled));
+    assert_eq!(settled(&world.run_one(cancel(transfer))), CommandResult::Outcome(cancelled));
     assert_eq!(world.transfer(transfer), Some(rejected(Reason::Cancelled)));
     assert_eq!(world.transfer(Transfer { amount: 2, ..transfer }), Some(rejected(Reason::Cancelled)), "any content");
     let done = move_money(8, 1, 2, 1);
     world.transfer(done);
-    assert_eq!(settled(&world.one(cancel(done))), CommandResult::Outcome(Outcome::Committed));
+    assert_eq!(settled(&world.run_one(cancel(done))), CommandResult::Outcome(Outcome::Committed));
     let elsewhere = move_money(9, 11, 1, 1);
-    assert_eq!(settled(&world.one(cancel(elsewhere))), CommandResult::Refused(Why::Moved));
+    assert_eq!(settled(&world.run_one(cancel(elsewhere))), CommandResult::Refused(RefusalReason::Moved));
 }
 
 #[test]
 fn a_retry_attaches_to_what_waits() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let debit = move_money(1, 1, 11, 10);
     world.begin(debit, 1, 1);
     let waits = move_money(2, 1, 2, 6);
-    let outputs = world.one(transfers(&[move_money(3, 3, 2, 1), waits, waits]));
+    let outputs = world.run_one(transfers(&[move_money(3, 3, 2, 1), waits, waits]));
     assert_eq!(transfers_done(&outputs[0]).map(|(items, waiting)| (items.len(), waiting)), Some((0, 2)));
     assert_eq!(world.transfer(waits), None);
     assert_eq!(world.transfer(Transfer { amount: 7, ..waits }), Some(TransferResult::Retry), "other content");
@@ -210,8 +210,8 @@ fn a_retry_attaches_to_what_waits() {
 
 #[test]
 fn a_second_registration_is_another_session_and_none_is_evicted() {
-    let limits = Limits { sessions: 3, ..Limits::default() };
-    let mut world = World::with(G1, limits);
+    let limits = LedgerLimits { sessions: 3, ..LedgerLimits::default() };
+    let mut world = LedgerFixture::with(G1, limits);
     let first = world.register(5);
     let second = world.register(5);
     assert_ne!(first, second);
@@ -226,10 +226,10 @@ fn a_second_registration_is_another_session_and_none_is_evicted() {
     if let Command::Client(command) = &mut waits {
         command.command.deadline = Span(u64::MAX);
     }
-    world.one(waits);
+    world.run_one(waits);
     world.time = limits.session_lifetime.0 * 2;
     world.run([]);
-    let known = |world: &World, session| world.ledger.sessions.belongs_to(session, UserNumber::NONE);
+    let known = |world: &LedgerFixture, session| world.ledger.sessions.belongs_to(session, UserNumber::NONE);
     assert!(known(&world, first), "an operation of it waits");
     assert!(!known(&world, second) && !known(&world, third));
     world.decide(debit, 1, Verdict::Abort);
@@ -240,7 +240,7 @@ fn a_second_registration_is_another_session_and_none_is_evicted() {
 
 #[test]
 fn log_time_never_goes_back() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.time = 100;
     world.run([]);
     world.time = 90;
@@ -250,16 +250,16 @@ fn log_time_never_goes_back() {
 
 #[test]
 fn a_begin_of_an_older_ballot_is_void_after_a_newer_leaders_first_entry() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.lead(2);
-    let outputs = world.one(begin(move_money(1, 1, 11, 5), 1, 1));
-    assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]));
+    let outputs = world.run_one(begin(move_money(1, 1, 11, 5), 1, 1));
+    assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
     assert_eq!(world.ledger.view().coordinated(), []);
 }
 
 #[test]
 fn a_prepare_does_not_queue_behind_an_older_waiting_one() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.begin(move_money(1, 1, 11, 10), 1, 30);
     assert_eq!(world.begin(move_money(2, 1, 11, 10), 1, 10), [], "older than the holder");
     assert_eq!(world.begin(move_money(3, 1, 11, 10), 1, 20), [VoteKind::Die], "older than the holder, not the waiter");
@@ -267,18 +267,18 @@ fn a_prepare_does_not_queue_behind_an_older_waiting_one() {
 
 #[test]
 fn a_prepare_never_waits_for_a_one_group_operation() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.begin(move_money(1, 2, 11, 4), 1, 1);
     // It also needs account 1 with nothing in doubt.
     assert_eq!(world.transact(&of(2, &[pay(1, 3, 8), pay(2, 3, 8)])), None);
-    let counter = world.ledger.view().counter();
+    let counter = world.ledger.view().age_counter();
     assert_eq!(world.begin(move_money(3, 1, 11, 5), 1, counter + 1), [VoteKind::Die], "it dies for an older one");
     assert_eq!(world.begin(move_money(4, 1, 11, 5), 1, 0), [VoteKind::Yes], "it passes a younger one");
 }
 
 #[test]
 fn a_later_debit_does_not_starve_one_that_waits() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let held = move_money(1, 1, 11, 5);
     world.begin(held, 1, 1);
     assert_eq!(world.transfer(move_money(2, 1, 2, 8)), None);
@@ -292,11 +292,11 @@ fn a_later_debit_does_not_starve_one_that_waits() {
 
 #[test]
 fn later_prepares_die_for_a_read_that_waits() {
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     let first = move_money(1, 1, 11, 5);
     world.prepare(first, 1, 1);
-    world.one(read(11));
-    let counter = world.ledger.view().counter();
+    world.run_one(read(11));
+    let counter = world.ledger.view().age_counter();
     let later = move_money(2, 1, 11, 5);
     assert_eq!(world.prepare(later, 1, counter + 1), [VoteKind::Die], "though there is room for it");
     assert_eq!(reads(&world.resolve(first, 1, Verdict::Commit)), [Some(15)]);
@@ -305,21 +305,21 @@ fn later_prepares_die_for_a_read_that_waits() {
 
 #[test]
 fn a_read_is_evaluated_before_the_next_grant() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let holder = move_money(1, 1, 11, 10);
     world.begin(holder, 1, 50);
     assert_eq!(world.begin(move_money(2, 1, 11, 4), 1, 40), []);
-    world.one(read(1));
+    world.run_one(read(1));
     let outputs = world.decide(holder, 1, Verdict::Abort);
-    let read_at = outputs.iter().position(|output| matches!(output, Output::Read(..)));
-    let vote_at = outputs.iter().position(|output| matches!(output, Output::Txn(TxnOutput::Voted { .. })));
+    let read_at = outputs.iter().position(|output| matches!(output, ApplyOutput::Read(..)));
+    let vote_at = outputs.iter().position(|output| matches!(output, ApplyOutput::Txn(TxnOutput::Voted { .. })));
     assert!(read_at.is_some() && read_at < vote_at, "{outputs:?}");
     assert_eq!((reads(&outputs), votes(&outputs)), (vec![Some(10)], vec![VoteKind::Yes]));
 }
 
 #[test]
 fn deadlines_are_spans_of_this_groups_log_time() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.time = 3_600_000_000;
     world.run([]);
     world.prepare(move_money(1, 11, 1, 5), 1, 50);
@@ -332,16 +332,17 @@ fn deadlines_are_spans_of_this_groups_log_time() {
 
 #[test]
 fn a_group_raises_its_counter_to_what_it_sees() {
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     world.prepare(move_money(1, 1, 11, 5), 1, 700);
-    assert_eq!(world.ledger.view().counter(), 700);
+    assert_eq!(world.ledger.view().age_counter(), 700);
     world.prepare(move_money(2, 1, 12, 5), 1, u64::MAX);
     assert_eq!(world.transfer(move_money(3, 11, 13, 12)), None, "an age counter at its maximum is harmless");
 }
 
 #[test]
 fn what_ends_a_wait_is_never_refused() {
-    let mut world = World::with(G1, Limits { waiting: 0, in_doubt_per_group: 1, ..Limits::default() });
+    let mut world =
+        LedgerFixture::with(G1, LedgerLimits { waiting: 0, in_doubt_per_group: 1, ..LedgerLimits::default() });
     let transfer = move_money(1, 1, 11, 5);
     world.begin(transfer, 1, 1);
     assert_eq!(decided(&world.decide(transfer, 1, Verdict::Commit)), Some(Verdict::Commit));
@@ -349,7 +350,7 @@ fn what_ends_a_wait_is_never_refused() {
 
 #[test]
 fn the_abort_of_a_waiting_prepare_takes_it_out() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let holder = move_money(1, 11, 1, 5);
     world.prepare(holder, 1, 50);
     // g2 coordinates a credit that must wait, on an account with limited credits.
@@ -368,26 +369,26 @@ fn the_abort_of_a_waiting_prepare_takes_it_out() {
 
 #[test]
 fn what_is_in_doubt_for_one_group_is_bounded() {
-    let limits = Limits { in_doubt_per_group: 2, ..Limits::default() };
-    let mut world = World::with(G2, limits);
+    let limits = LedgerLimits { in_doubt_per_group: 2, ..LedgerLimits::default() };
+    let mut world = LedgerFixture::with(G2, limits);
     for id in 1..=2 {
         assert_eq!(world.prepare(move_money(id, 1, 11, 1), 1, 1), [VoteKind::Yes]);
     }
     assert_eq!(world.prepare(move_money(3, 1, 12, 1), 1, 1), [VoteKind::Expired]);
     world.resolve(move_money(1, 1, 11, 1), 1, Verdict::Abort);
     assert_eq!(world.prepare(move_money(3, 1, 12, 1), 2, 1), [VoteKind::Yes]);
-    let mut world = World::with(G1, limits);
+    let mut world = LedgerFixture::with(G1, limits);
     for id in 1..=2 {
         world.begin(move_money(id, 1, 11, 1), 1, 1);
         world.decide(move_money(id, 1, 11, 1), 1, Verdict::Commit);
     }
-    let outputs = world.one(begin(move_money(3, 1, 11, 1), 1, 1));
-    assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]), "g2 has acknowledged nothing");
+    let outputs = world.run_one(begin(move_money(3, 1, 11, 1), 1, 1));
+    assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "g2 has acknowledged nothing");
 }
 
 #[test]
 fn what_is_sent_less_what_is_received_is_the_difference() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.begin(move_money(1, 1, 11, 4), 1, 1);
     world.decide(move_money(1, 1, 11, 4), 1, Verdict::Commit);
     world.prepare(move_money(2, 11, 1, 3), 1, 1);
@@ -399,16 +400,16 @@ fn what_is_sent_less_what_is_received_is_the_difference() {
 
 #[test]
 fn a_batch_is_answered_with_the_number_that_wait() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.begin(move_money(1, 1, 11, 10), 1, 1);
-    let outputs = world.one(transfers(&[move_money(2, 1, 2, 6), move_money(3, 3, 2, 6), move_money(4, 3, 2, 6)]));
+    let outputs = world.run_one(transfers(&[move_money(2, 1, 2, 6), move_money(3, 3, 2, 6), move_money(4, 3, 2, 6)]));
     let (items, waiting) = transfers_done(&outputs[0]).expect("a batch is answered");
     assert_eq!((items.len(), items[0].index, waiting), (1, 2, 1));
 }
 
 #[test]
 fn expiry_comes_before_the_commands_of_an_entry() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let debit = move_money(1, 1, 11, 10);
     world.begin(debit, 1, 1);
     world.transfer(move_money(2, 1, 2, 6));

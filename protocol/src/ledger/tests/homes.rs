@@ -1,13 +1,13 @@
 //! Tests names with an explicit home account, which they follow when it moves.
 
 use super::account_moves::{move_accounts, start};
-use super::keys::{Over, pair, pay};
+use super::keys::{CrossGroupTxn, pair, pay};
 use super::moving::{S0, move_shard, reloaded};
 use super::names::{cancel_of, found, map, name, named, record, result, run, send, user};
 use super::*;
 use crate::ids::ShardId;
-use crate::ledger::QueryState;
-use crate::message::client::Why;
+use crate::ledger::LedgerQueryResult;
+use crate::message::client::RefusalReason;
 use crate::message::moves::{DeparturePhase, MoveCommand};
 use crate::model::UserRole::{Poster, Reader};
 use crate::model::{Condition, Operation, Reply, Transaction, TxnName};
@@ -25,26 +25,26 @@ fn payment(text: &str, debit: u128, credit: u128, amount: u128) -> Transaction {
 }
 
 /// Asserts that a group sends every request about a name elsewhere.
-fn assert_elsewhere(world: &mut World, text: &str) {
+fn assert_elsewhere(world: &mut LedgerFixture, text: &str) {
     let name = parse(text);
     let txn = parse(text).txn(&map());
     assert_eq!(run(world, &named(&name, &[], &[])).result, TransferResult::Moved);
-    assert_eq!(result(world, ANYONE, cancel_of(&name)), CommandResult::Refused(Why::Moved));
-    assert_eq!(world.ledger.outcome_for(txn, Some(&name), ANYONE), Err(Why::Moved));
-    assert_eq!(world.ledger.query(&[Operation::Record(txn)], ANYONE), QueryState::Moved);
+    assert_eq!(result(world, ANYONE, cancel_of(&name)), CommandResult::Refused(RefusalReason::Moved));
+    assert_eq!(world.ledger.outcome_for(txn, Some(&name), ANYONE), Err(RefusalReason::Moved));
+    assert_eq!(world.ledger.query(&[Operation::Record(txn)], ANYONE), LedgerQueryResult::Moved);
 }
 
 #[test]
 fn names_follow_their_home_to_a_host_with_the_host_and_back() {
     let (mut g1, mut g2) = pair();
-    let mut g3 = World::new(GroupId(3));
+    let mut g3 = LedgerFixture::new(GroupId(3));
     let paid = payment("a@~1", 1, 2, 3);
     let failed = payment("b@~1", 3, 2, 99);
     let stays = payment("a@~2", 2, 3, 1);
     let mut decided = Vec::from([paid, failed].map(|payment| (run(&mut g1, &payment).decision, payment)));
-    g1.one(cancel_of(&parse("c@~1")));
+    g1.run_one(cancel_of(&parse("c@~1")));
     assert_eq!(run(&mut g1, &stays).result, COMMITTED);
-    let assert_here = |world: &mut World, decided: &[(_, Transaction)]| {
+    let assert_here = |world: &mut LedgerFixture, decided: &[(_, Transaction)]| {
         world.ledger = reloaded(world);
         for (decision, transaction) in decided {
             let again = run(world, transaction);
@@ -104,16 +104,16 @@ fn one_group_answers_for_a_home_outside_all_ranges() {
 #[test]
 fn a_home_drains_and_freezes_with_its_names_although_it_is_no_leg() {
     let (mut g1, mut g2) = pair();
-    let over = Over::new(payment("a@~1", 11, 12, 1), 1);
-    assert_eq!(votes(&g1.one(over.begin())), [VoteKind::Yes]);
+    let over = CrossGroupTxn::new(payment("a@~1", 11, 12, 1), 1);
+    assert_eq!(votes(&g1.run_one(over.begin())), [VoteKind::Yes]);
     let moving = start(&[1], S1, &mut g1, &mut g2);
     g1.step(MoveCommand::Drain(moving.attempt(1)));
     assert_eq!(moving.phase(&g1), DeparturePhase::Draining(1));
-    assert_eq!(votes(&g1.one(Over::new(payment("b@~1", 11, 12, 1), 2).begin())), [], "nothing new begins");
-    g1.one(over.decide(Verdict::Commit, vec![Reply::Done(Nothing {})]));
+    assert_eq!(votes(&g1.run_one(CrossGroupTxn::new(payment("b@~1", 11, 12, 1), 2).begin())), [], "nothing new begins");
+    g1.run_one(over.decide(Verdict::Commit, vec![Reply::Done(Nothing {})]));
     assert_eq!(moving.phase(&g1), DeparturePhase::Frozen(1));
     assert_eq!(run(&mut g1, &payment("b@~1", 2, 3, 1)).result, TransferResult::Retry);
-    assert_eq!(result(&mut g1, ANYONE, cancel_of(&parse("b@~1"))), CommandResult::Refused(Why::Overloaded));
+    assert_eq!(result(&mut g1, ANYONE, cancel_of(&parse("b@~1"))), CommandResult::Refused(RefusalReason::Overloaded));
     assert_eq!(run(&mut g1, &payment("b@~2", 2, 3, 1)).result, COMMITTED);
 }
 
@@ -122,24 +122,24 @@ fn a_condition_on_a_name_is_only_judged_where_its_home_is() {
     let (mut g1, mut g2) = pair();
     assert_eq!(run(&mut g2, &payment("a@~11", 13, 12, 1)).result, COMMITTED);
     let [paid, unpaid] = ["a@~11", "b@~11"].map(|text| [Condition::Committed(parse(text))]);
-    let stale = Over::new(named(&name(0), &paid, &[pay(1, 12, 1)]), 1);
-    assert_eq!(votes(&g2.clone().one(stale.prepare())), [VoteKind::Yes]);
+    let stale = CrossGroupTxn::new(named(&name(0), &paid, &[pay(1, 12, 1)]), 1);
+    assert_eq!(votes(&g2.clone().run_one(stale.prepare())), [VoteKind::Yes]);
     move_accounts(&[11], S0, &mut g2, &mut g1);
-    assert_eq!(votes(&g2.one(stale.prepare())), [VoteKind::Moved], "no group would judge the condition");
+    assert_eq!(votes(&g2.run_one(stale.prepare())), [VoteKind::Moved], "no group would judge the condition");
     assert_eq!(run(&mut g1, &named(&name(1), &paid, &[pay(1, 2, 1)])).result, COMMITTED);
     assert_eq!(run(&mut g1, &named(&name(2), &unpaid, &[pay(1, 2, 1)])).result, rejected(Reason::Condition));
-    assert!(Transaction::new(TransferId(1), paid.to_vec(), vec![pay(1, 2, 1)]).fault().is_some());
+    assert!(Transaction::new(TransferId(1), paid.to_vec(), vec![pay(1, 2, 1)]).validation_error().is_some());
 }
 
 #[test]
 fn no_raw_call_uses_up_a_name_at_its_home() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let name = parse("a@~1");
     let txn = name.txn(&map());
     assert_eq!(world.transfer(move_money(txn.id.0, txn.first.0, 2, 1)), Some(TransferResult::Denied));
     assert_eq!(world.transfer(move_money(1, 2, txn.first.0, 1)), Some(rejected(Reason::NoSuchAccount)));
     let nameless = Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None });
-    assert_eq!(result(&mut world, ANYONE, nameless), CommandResult::Refused(Why::Denied));
+    assert_eq!(result(&mut world, ANYONE, nameless), CommandResult::Refused(RefusalReason::Denied));
     assert_eq!(world.transfer(move_money(txn.id.0, 1, 2, 1)), Some(COMMITTED), "the account's own ids are others");
     let done = run(&mut world, &payment("a@~1", 1, 2, 1));
     assert_eq!((done.result, done.replayed, world.balance(1)), (COMMITTED, false, 8));
@@ -147,14 +147,14 @@ fn no_raw_call_uses_up_a_name_at_its_home() {
 
 #[test]
 fn only_posters_of_its_ledger_give_an_account_a_name() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let [own, other] = [1, 2].map(|ledger| user(&[Poster], Some(ledger), None));
     let is_here = |name: &TxnName| map().owner_of(name.txn(&map()).first) == Some(G1);
     let at_named = (0..).map(|number| parse(&format!("a@1:seller:{number}"))).find(is_here).unwrap();
     // A raw account that is missing may still get any ledger.
     for (name, by) in [(&parse("a@~1"), &other), (&at_named, &other), (&parse("a@~102"), &own)] {
         assert_eq!(send(&mut world, by, &named(name, &[], &[])).result, TransferResult::Denied, "{name}");
-        assert_eq!(result(&mut world, by, cancel_of(name)), CommandResult::Refused(Why::Denied), "{name}");
+        assert_eq!(result(&mut world, by, cancel_of(name)), CommandResult::Refused(RefusalReason::Denied), "{name}");
     }
     for name in [parse("a@~1"), at_named] {
         assert_eq!(send(&mut world, &own, &named(&name, &[], &[])).result, COMMITTED, "{name}");

@@ -1,12 +1,12 @@
 //! Tests keys, conditions and transactions, within one group and between two.
 
 use super::*;
-use crate::ledger::QueryState;
+use crate::ledger::LedgerQueryResult;
 use crate::message::client::{TransactionDone, TransactionItem};
 use crate::message::output::ClientOutput;
 use crate::model::{
-    Action, Add, Balance, BalanceIs, Condition, Flags, Grant, Key, KeyIs, Operation, OperationReply, Put, Reply, Rows,
-    Scan, Swap, Swapped, Transaction, VALUE_LIMIT, Value,
+    Action, Add, Balance, BalanceCondition, Condition, Flags, Grant, Key, KeyCondition, Operation, OperationReply, Put,
+    Reply, Scan, ScanRows, Swap, SwappedValues, Transaction, VALUE_LIMIT, Value,
 };
 use crate::placement::Participants;
 use crate::rng::Rng;
@@ -15,7 +15,7 @@ use crate::wire::codec::Nothing;
 
 /// The `number`th key of a group, each in a separate part.
 pub(super) fn key_of(group: GroupId, number: usize) -> Key {
-    let map = genesis(group, Limits::default()).map;
+    let map = genesis(group, LedgerLimits::default()).map;
     let keys = (0..).map(|n| Key::new(format!("k{n}")).expect("a key"));
     keys.filter(|key| map.owner_of_key(key) == group).nth(number).expect("there is always another one")
 }
@@ -37,11 +37,14 @@ fn swap(left: &Key, right: &Key) -> Operation {
 }
 
 fn is(key: &Key, text: Option<&str>) -> Condition {
-    Condition::Is(KeyIs { key: key.clone(), value: text.map(value) })
+    Condition::Is(KeyCondition { key: key.clone(), value: text.map(value) })
 }
 
 pub(super) fn at_least(account: u128, magnitude: u128) -> Condition {
-    Condition::AtLeast(BalanceIs { account: AccountId(account), balance: Balance { negative: false, magnitude } })
+    Condition::AtLeast(BalanceCondition {
+        account: AccountId(account),
+        balance: Balance { negative: false, magnitude },
+    })
 }
 
 pub(super) fn pay(debit: u128, credit: u128, amount: u128) -> Operation {
@@ -54,7 +57,7 @@ pub(crate) fn of(id: u128, operations: &[Operation]) -> Transaction {
 
 pub(super) fn when(id: u128, conditions: &[Condition], operations: &[Operation]) -> Transaction {
     let transaction = Transaction::new(TransferId(id), conditions.to_vec(), operations.to_vec());
-    assert_eq!(transaction.fault(), None);
+    assert_eq!(transaction.validation_error(), None);
     transaction
 }
 
@@ -83,17 +86,17 @@ pub(super) fn at_once(batch: &[Transaction]) -> Command {
 }
 
 /// The results of such a command.
-pub(super) fn all_done(outputs: &[Output]) -> &[TransactionItem] {
+pub(super) fn all_done(outputs: &[ApplyOutput]) -> &[TransactionItem] {
     let found = outputs.iter().find_map(|output| match output {
-        Output::Client(ClientOutput { result: CommandResult::Transactions(items), .. }) => Some(&items[..]),
+        ApplyOutput::Client(ClientOutput { result: CommandResult::Transactions(items), .. }) => Some(&items[..]),
         _ => None,
     });
     found.expect("they are answered")
 }
 
-pub(super) fn done(outputs: &[Output]) -> Option<&TransactionDone> {
+pub(super) fn done(outputs: &[ApplyOutput]) -> Option<&TransactionDone> {
     outputs.iter().find_map(|output| match output {
-        Output::Client(output) => match &output.result {
+        ApplyOutput::Client(output) => match &output.result {
             CommandResult::Transaction(result) => Some(result),
             _ => None,
         },
@@ -101,10 +104,10 @@ pub(super) fn done(outputs: &[Output]) -> Option<&TransactionDone> {
     })
 }
 
-impl World {
+impl LedgerFixture {
     /// Executes a transaction within this group; returns `None` if it waits.
     pub(super) fn transact(&mut self, transaction: &Transaction) -> Option<TransactionDone> {
-        done(&self.one(command(transaction))).cloned()
+        done(&self.run_one(command(transaction))).cloned()
     }
 
     pub(super) fn committed(&mut self, transaction: &Transaction) -> Vec<Reply> {
@@ -115,7 +118,7 @@ impl World {
 
     fn value(&self, key: &Key) -> Option<Value> {
         match self.ledger.query(&[get(key)], &Grant::UNRESTRICTED) {
-            QueryState::Ready(found) => match &found[0].reply {
+            LedgerQueryResult::Ready(found) => match &found[0].reply {
                 Reply::Value(value) => value.clone(),
                 other => panic!("{other:?}"),
             },
@@ -129,7 +132,7 @@ impl World {
 }
 
 /// A transaction between the two groups, coordinated by the first.
-pub(crate) struct Over {
+pub(crate) struct CrossGroupTxn {
     pub(super) txn: TxnId,
     pub(super) participants: Participants,
     pub(super) action: Action,
@@ -137,14 +140,20 @@ pub(crate) struct Over {
     pub(super) counter: u64,
 }
 
-impl Over {
-    pub(crate) fn new(transaction: Transaction, counter: u64) -> Over {
-        Over::of(Action::from(transaction), counter)
+impl CrossGroupTxn {
+    pub(crate) fn new(transaction: Transaction, counter: u64) -> CrossGroupTxn {
+        CrossGroupTxn::of(Action::from(transaction), counter)
     }
 
-    pub(super) fn of(action: Action, counter: u64) -> Over {
-        let map = genesis(G1, Limits::default()).map;
-        Over { txn: action.txn(&map), participants: action.participants(&map), action, number: counter, counter }
+    pub(super) fn of(action: Action, counter: u64) -> CrossGroupTxn {
+        let map = genesis(G1, LedgerLimits::default()).map;
+        CrossGroupTxn {
+            txn: action.txn(&map),
+            participants: action.participants(&map),
+            action,
+            number: counter,
+            counter,
+        }
     }
 
     fn attempt(&self) -> Attempt {
@@ -198,39 +207,39 @@ impl Over {
     }
 
     /// Prepares with yes votes of both groups; returns the replies.
-    pub(super) fn prepare_both(&self, first: &mut World, second: &mut World) -> Vec<Reply> {
-        let one = voted(&first.one(self.begin()));
-        let other = voted(&second.one(self.prepare()));
+    pub(super) fn prepare_both(&self, first: &mut LedgerFixture, second: &mut LedgerFixture) -> Vec<Reply> {
+        let one = voted(&first.run_one(self.begin()));
+        let other = voted(&second.run_one(self.prepare()));
         assert_eq!([one.0, other.0], [VoteKind::Yes, VoteKind::Yes]);
-        let map = genesis(G1, Limits::default()).map;
+        let map = genesis(G1, LedgerLimits::default()).map;
         if self.action.transaction().is_none() {
             return Vec::new();
         }
         replies_for_tests(&self.action, &self.participants, [one.1, other.1], &map)
     }
 
-    pub(super) fn commit(&self, first: &mut World, second: &mut World, replies: Vec<Reply>) {
-        let values = crate::ledger::swapped_of(&replies);
-        assert_eq!(decided(&first.one(self.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
-        assert!(is_resolved(&second.one(self.resolve(Verdict::Commit, values))));
+    pub(super) fn commit(&self, first: &mut LedgerFixture, second: &mut LedgerFixture, replies: Vec<Reply>) {
+        let values = crate::ledger::swap_replies(&replies);
+        assert_eq!(decided(&first.run_one(self.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
+        assert!(is_resolved(&second.run_one(self.resolve(Verdict::Commit, values))));
     }
 }
 
-pub(super) fn voted(outputs: &[Output]) -> (VoteKind, Vec<OperationReply>) {
+pub(super) fn voted(outputs: &[ApplyOutput]) -> (VoteKind, Vec<OperationReply>) {
     let found = outputs.iter().find_map(|output| match output {
-        Output::Txn(TxnOutput::Voted { vote, values, .. }) => Some((unblamed(*vote), values.clone())),
+        ApplyOutput::Txn(TxnOutput::Voted { vote, values, .. }) => Some((unblamed(*vote), values.clone())),
         _ => None,
     });
     found.unwrap_or_else(|| panic!("no vote in {outputs:?}"))
 }
 
-pub(super) fn pair() -> (World, World) {
-    (World::new(G1), World::new(G2))
+pub(super) fn pair() -> (LedgerFixture, LedgerFixture) {
+    (LedgerFixture::new(G1), LedgerFixture::new(G2))
 }
 
 #[test]
 fn the_operations_on_keys_yield_what_they_do() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
     let b = key_of(G1, 1);
     let append = |text: &str| Operation::Append(Put { key: a.clone(), value: value(text) });
@@ -244,18 +253,18 @@ fn the_operations_on_keys_yield_what_they_do() {
     assert!(world.holds(&a, Some("xyz!")) && world.holds(&b, Some("-2")));
     let left = Some(value("xyz!"));
     let right = Some(value("-2"));
-    assert_eq!(world.committed(&of(3, &[swap(&a, &b)])), [Reply::Swapped(Swapped { left, right })]);
+    assert_eq!(world.committed(&of(3, &[swap(&a, &b)])), [Reply::Swapped(SwappedValues { left, right })]);
     assert!(world.holds(&a, Some("-2")) && world.holds(&b, Some("xyz!")));
     assert_eq!(world.committed(&of(4, &[Operation::Delete(a.clone()), put(&b, "")])), [done.clone(), done]);
     assert!(world.holds(&a, None) && world.holds(&b, Some("")));
-    let swapped = Reply::Swapped(Swapped { left: None, right: Some(value("")) });
+    let swapped = Reply::Swapped(SwappedValues { left: None, right: Some(value("")) });
     assert_eq!(world.committed(&of(5, &[swap(&a, &b)])), [swapped]);
     assert!(world.holds(&a, Some("")) && world.holds(&b, None), "an absent key is swapped, too");
 }
 
 #[test]
 fn what_a_write_cannot_do_rejects_the_whole_transaction() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
     let b = key_of(G1, 1);
     let long = Value::new(vec![b'x'; VALUE_LIMIT]).expect("at the limit");
@@ -285,7 +294,7 @@ fn what_a_write_cannot_do_rejects_the_whole_transaction() {
 /// A retry must get the results of the first request.
 #[test]
 fn a_transaction_takes_effect_once_and_a_copy_gets_the_same_replies() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
     let add = of(1, &[Operation::Add(Add { key: a.clone(), delta: 1 })]);
     assert_eq!(world.committed(&add), [Reply::Number(1)]);
@@ -300,19 +309,19 @@ fn a_transaction_takes_effect_once_and_a_copy_gets_the_same_replies() {
 
 #[test]
 fn conditions_see_keys_and_balances_as_they_were() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
-    let attempt = |world: &mut World, id, conditions: &[Condition]| {
+    let attempt = |world: &mut LedgerFixture, id, conditions: &[Condition]| {
         let result = world.transact(&when(id, conditions, &[put(&a, "set"), pay(1, 2, 4)]));
         result.expect("it does not wait").result
     };
     assert_eq!(attempt(&mut world, 1, &[is(&a, Some("x"))]), rejected(Reason::Condition));
     assert_eq!(attempt(&mut world, 2, &[is(&a, None), at_least(1, 11)]), rejected(Reason::Condition));
     assert_eq!(attempt(&mut world, 3, &[is(&a, None), at_least(1, 10)]), COMMITTED);
-    let not = |text: Option<&str>| Condition::IsNot(KeyIs { key: a.clone(), value: text.map(value) });
+    let not = |text: Option<&str>| Condition::IsNot(KeyCondition { key: a.clone(), value: text.map(value) });
     assert_eq!(attempt(&mut world, 4, &[not(Some("set"))]), rejected(Reason::Condition));
     let below = Balance { negative: false, magnitude: 5 };
-    let at_most = Condition::AtMost(BalanceIs { account: AccountId(1), balance: below });
+    let at_most = Condition::AtMost(BalanceCondition { account: AccountId(1), balance: below });
     assert_eq!(attempt(&mut world, 5, &[not(None), at_most.clone()]), rejected(Reason::Condition));
     assert_eq!(attempt(&mut world, 6, &[not(None), at_least(1, 6)]), COMMITTED);
     assert_eq!(world.balance(1), 2);
@@ -321,7 +330,7 @@ fn conditions_see_keys_and_balances_as_they_were() {
 
 #[test]
 fn an_account_gives_what_it_gets_in_the_same_transaction() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.create(&[NewAccount {
         id: AccountId(101),
         ledger: 1,
@@ -340,7 +349,7 @@ fn over_groups_an_account_passes_on_what_it_gets() {
     let (mut g1, mut g2) = pair();
     let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
     g1.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
-    let over = Over::new(of(1, &[pay(1, 101, 10), pay(101, 11, 10)]), 1);
+    let over = CrossGroupTxn::new(of(1, &[pay(1, 101, 10), pay(101, 11, 10)]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     let debit = move_money(2, 101, 2, 1);
     assert_eq!(g1.transfer(debit), Some(rejected(Reason::ExceedsCredits)), "it keeps nothing, whatever the decision");
@@ -350,8 +359,8 @@ fn over_groups_an_account_passes_on_what_it_gets() {
 
 #[test]
 fn a_scan_reads_its_part_in_order_and_says_where_to_go_on() {
-    let mut world = World::new(G1);
-    let map = genesis(G1, Limits::default()).map;
+    let mut world = LedgerFixture::new(G1);
+    let map = genesis(G1, LedgerLimits::default()).map;
     let part =
         (0..).map(|n| format!("p{n}")).find(|part| map.owner_of_key(&Key::new(part.clone()).expect("a key")) == G1);
     let part = part.expect("some part is g1's");
@@ -359,8 +368,8 @@ fn a_scan_reads_its_part_in_order_and_says_where_to_go_on() {
     let rows: Vec<Operation> = ["", "/b", "/a", "/c/d"].iter().map(|rest| put(&key(rest), rest)).collect();
     world.committed(&of(1, &rows));
     let scan = |from: &str, to: Option<&str>, limit| Operation::Scan(Scan { from: key(from), to: to.map(key), limit });
-    let found = |world: &mut World, scan: Operation| match world.committed(&of(9, &[scan])).remove(0) {
-        Reply::Rows(Rows { rows, next }) => {
+    let found = |world: &mut LedgerFixture, scan: Operation| match world.committed(&of(9, &[scan])).remove(0) {
+        Reply::Rows(ScanRows { rows, next }) => {
             let texts = rows.iter().map(|(_, value)| String::from_utf8_lossy(value.as_bytes()).into_owned());
             (texts.collect::<Vec<_>>(), next)
         }
@@ -380,7 +389,7 @@ fn a_swap_between_groups_writes_what_was_read_under_its_locks() {
     let x = key_of(G2, 0);
     g1.committed(&of(1, &[put(&a, "of g1")]));
     g2.committed(&of(2, &[put(&x, "of g2")]));
-    let over = Over::new(of(3, &[swap(&a, &x)]), 1);
+    let over = CrossGroupTxn::new(of(3, &[swap(&a, &x)]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transact(&of(4, &[put(&a, "lost")])), None, "the key is locked from prepare to resolve");
     over.commit(&mut g1, &mut g2, replies);
@@ -393,9 +402,9 @@ fn a_decision_without_the_values_to_write_is_not_acknowledged() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    let over = Over::new(of(3, &[swap(&a, &x)]), 1);
+    let over = CrossGroupTxn::new(of(3, &[swap(&a, &x)]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
-    assert!(!is_resolved(&g2.one(over.resolve(Verdict::Commit, Vec::new()))));
+    assert!(!is_resolved(&g2.run_one(over.resolve(Verdict::Commit, Vec::new()))));
     over.commit(&mut g1, &mut g2, replies);
 }
 
@@ -403,14 +412,14 @@ fn a_decision_without_the_values_to_write_is_not_acknowledged() {
 fn a_condition_locks_what_it_has_read_until_the_decision() {
     let (mut g1, mut g2) = pair();
     // Two transactions, each of which would be rejected after the other.
-    let ta = Over::new(when(1, &[at_least(1, 10)], &[pay(11, 12, 10)]), 1);
+    let ta = CrossGroupTxn::new(when(1, &[at_least(1, 10)], &[pay(11, 12, 10)]), 1);
     let replies = ta.prepare_both(&mut g1, &mut g2);
     // A debit from an account that was read must wait, and a younger prepare must die.
     assert_eq!(g1.transfer(move_money(9, 1, 2, 10)), None);
-    let tb = Over::new(when(2, &[at_least(11, 10)], &[pay(1, 2, 10)]), 2);
-    assert_eq!(voted(&g2.one(tb.begin())).0, VoteKind::Die);
+    let tb = CrossGroupTxn::new(when(2, &[at_least(11, 10)], &[pay(1, 2, 10)]), 2);
+    assert_eq!(voted(&g2.run_one(tb.begin())).0, VoteKind::Die);
     // Other transactions may read it meanwhile.
-    let tc = Over::new(when(3, &[at_least(1, 1)], &[pay(13, 14, 1)]), 3);
+    let tc = CrossGroupTxn::new(when(3, &[at_least(1, 1)], &[pay(13, 14, 1)]), 3);
     let more = tc.prepare_both(&mut g1, &mut g2);
     tc.commit(&mut g1, &mut g2, more);
     assert_eq!(g1.balance(1), 10);
@@ -424,10 +433,10 @@ fn a_condition_locks_the_key_that_it_has_read_until_the_decision() {
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
     // Write skew: each may only write if the other has not.
-    let ta = Over::new(when(1, &[is(&a, None)], &[put(&x, "ta")]), 1);
-    let tb = Over::new(when(2, &[is(&x, None)], &[put(&a, "tb")]), 2);
+    let ta = CrossGroupTxn::new(when(1, &[is(&a, None)], &[put(&x, "ta")]), 1);
+    let tb = CrossGroupTxn::new(when(2, &[is(&x, None)], &[put(&a, "tb")]), 2);
     let replies = ta.prepare_both(&mut g1, &mut g2);
-    assert_eq!(voted(&g1.one(tb.prepare())).0, VoteKind::Die);
+    assert_eq!(voted(&g1.run_one(tb.prepare())).0, VoteKind::Die);
     assert_eq!(g1.transact(&of(3, &[put(&a, "late")])), None, "nor does a write of one group go before the decision");
     assert!(g1.holds(&a, None), "it may be read meanwhile");
     ta.commit(&mut g1, &mut g2, replies);
@@ -438,14 +447,14 @@ fn a_condition_locks_the_key_that_it_has_read_until_the_decision() {
 fn a_read_of_accounts_in_two_groups_sees_no_mixture() {
     let (mut g1, mut g2) = pair();
     let read = |account| Operation::Read(AccountId(account));
-    let over = Over::new(of(1, &[read(1), read(11)]), 5);
+    let over = CrossGroupTxn::new(of(1, &[read(1), read(11)]), 5);
     // T is in doubt at g2. The read waits there only if it is older; otherwise it dies.
     assert_eq!(g2.prepare(move_money(7, 2, 11, 3), 7, 1), [VoteKind::Yes]);
-    assert_eq!(voted(&g1.one(over.begin())).0, VoteKind::Yes);
-    assert_eq!(voted(&g2.one(over.prepare())).0, VoteKind::Die);
-    let older = Over::new(of(2, &[read(1), read(11)]), 0);
-    assert_eq!(voted(&g1.one(older.begin())).0, VoteKind::Yes, "two may read it at once");
-    assert!(votes(&g2.one(older.prepare())).is_empty(), "it waits for the younger one");
+    assert_eq!(voted(&g1.run_one(over.begin())).0, VoteKind::Yes);
+    assert_eq!(voted(&g2.run_one(over.prepare())).0, VoteKind::Die);
+    let older = CrossGroupTxn::new(of(2, &[read(1), read(11)]), 0);
+    assert_eq!(voted(&g1.run_one(older.begin())).0, VoteKind::Yes, "two may read it at once");
+    assert!(votes(&g2.run_one(older.prepare())).is_empty(), "it waits for the younger one");
     let outputs = g2.resolve(move_money(7, 2, 11, 3), 7, Verdict::Commit);
     let (vote, values) = voted(&outputs);
     assert_eq!(vote, VoteKind::Yes);
@@ -459,17 +468,17 @@ fn what_is_scanned_does_not_grow_before_the_decision() {
     let x = key_of(G2, 0);
     let below = Key::new([x.as_bytes(), b"/new"].concat()).expect("a key");
     let scan = Operation::Scan(Scan { from: x.clone(), to: None, limit: 10 });
-    let over = Over::new(of(1, &[put(&key_of(G1, 0), "1"), scan.clone()]), 1);
+    let over = CrossGroupTxn::new(of(1, &[put(&key_of(G1, 0), "1"), scan.clone()]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     assert_eq!(g2.transact(&of(2, &[put(&below, "phantom")])), None, "an absent key of the range is locked");
     assert!(g2.transact(&of(3, &[put(&key_of(G2, 1), "elsewhere")])).is_some());
     over.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&below, Some("phantom")));
     // The reverse: a scan waits for a possible insertion.
-    let insert = Over::new(of(4, &[put(&key_of(G1, 0), "2"), Operation::Delete(below.clone())]), 2);
+    let insert = CrossGroupTxn::new(of(4, &[put(&key_of(G1, 0), "2"), Operation::Delete(below.clone())]), 2);
     let replies = insert.prepare_both(&mut g1, &mut g2);
     assert_eq!(g2.transact(&of(5, std::slice::from_ref(&scan))), None);
-    assert_eq!(g2.ledger.query(&[scan], &Grant::UNRESTRICTED), QueryState::InDoubt);
+    assert_eq!(g2.ledger.query(&[scan], &Grant::UNRESTRICTED), LedgerQueryResult::InDoubt);
     insert.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&below, None));
 }
@@ -479,32 +488,32 @@ fn a_prepare_waits_for_younger_ones_only_and_never_for_one_group_operations() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    let over = |id, counter| Over::new(of(id, &[put(&a, "v"), put(&x, "v")]), counter);
+    let over = |id, counter| CrossGroupTxn::new(of(id, &[put(&a, "v"), put(&x, "v")]), counter);
     let holder = over(1, 5);
     let replies = holder.prepare_both(&mut g1, &mut g2);
     let local = of(2, &[put(&x, "local")]);
     assert_eq!(g2.transact(&local), None);
     // Older than the prepared transaction, but a one-group operation that waits is older than this one.
-    let counter = g2.ledger.view().counter();
-    assert_eq!(voted(&g2.one(over(3, counter + 1).prepare())).0, VoteKind::Die);
+    let counter = g2.ledger.view().age_counter();
+    assert_eq!(voted(&g2.run_one(over(3, counter + 1).prepare())).0, VoteKind::Die);
     let elder = over(4, 1);
-    assert!(votes(&g2.one(elder.prepare())).is_empty(), "older than all: it waits");
+    assert!(votes(&g2.run_one(elder.prepare())).is_empty(), "older than all: it waits");
     assert_eq!(
-        voted(&g2.one(over(5, 3).prepare())).0,
+        voted(&g2.run_one(over(5, 3).prepare())).0,
         VoteKind::Die,
         "it is older than the holder, not than who waits"
     );
     holder.commit(&mut g1, &mut g2, replies);
     assert!(!g2.holds_now(&x), "the elder is granted before the one-group operation");
-    let outputs = g2.one(elder.resolve(Verdict::Abort, Vec::new()));
+    let outputs = g2.run_one(elder.resolve(Verdict::Abort, Vec::new()));
     assert!(is_resolved(&outputs));
     assert!(done(&outputs).is_some_and(|done| done.result == COMMITTED), "then it is the waiter's turn");
     assert!(g2.holds(&x, Some("local")));
 }
 
-impl World {
+impl LedgerFixture {
     fn holds_now(&self, key: &Key) -> bool {
-        matches!(self.ledger.query(&[get(key)], &Grant::UNRESTRICTED), QueryState::Ready(_))
+        matches!(self.ledger.query(&[get(key)], &Grant::UNRESTRICTED), LedgerQueryResult::Ready(_))
     }
 }
 
@@ -513,14 +522,14 @@ fn a_waiting_transaction_expires_and_a_copy_attaches_to_it() {
     let (mut g1, mut g2) = pair();
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
-    let over = Over::new(of(1, &[put(&a, "v"), put(&x, "v")]), 1);
+    let over = CrossGroupTxn::new(of(1, &[put(&a, "v"), put(&x, "v")]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     let append = of(2, &[Operation::Append(Put { key: x.clone(), value: value("!") })]);
     assert_eq!(g2.transact(&append), None);
     assert_eq!(g2.transact(&append), None, "s16: a copy waits with it");
     over.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&x, Some("v!")), "once");
-    let over = Over::new(of(3, &[put(&a, "w"), put(&x, "w")]), 3);
+    let over = CrossGroupTxn::new(of(3, &[put(&a, "w"), put(&x, "w")]), 3);
     over.prepare_both(&mut g1, &mut g2);
     let late = of(4, &[put(&x, "late")]);
     assert_eq!(g2.transact(&late), None);
@@ -540,10 +549,10 @@ fn a_transfer_of_a_transaction_has_taken_effect_under_its_own_id_too() {
     let again = g1.transact(&of(2, &[inner])).expect("it does not wait");
     assert_eq!((again.result, g1.balance(1)), (rejected(Reason::IdConflict), 7));
     // While it is in doubt, its id is in progress.
-    let over = Over::new(of(3, &[Operation::Transfer(move_money(78, 1, 11, 2))]), 1);
+    let over = CrossGroupTxn::new(of(3, &[Operation::Transfer(move_money(78, 1, 11, 2))]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transfer(move_money(78, 1, 2, 2)), Some(TransferResult::Retry));
-    let cancelled = g1.one(cancel(move_money(78, 1, 2, 2)));
+    let cancelled = g1.run_one(cancel(move_money(78, 1, 2, 2)));
     assert!(!cancelled.is_empty() && g1.ledger.view().outcome(TxnId::from(&move_money(78, 1, 2, 2))).is_none());
     over.commit(&mut g1, &mut g2, replies);
     assert_eq!(g1.transfer(move_money(78, 1, 2, 2)), Some(rejected(Reason::IdConflict)));
@@ -557,10 +566,10 @@ fn a_vote_is_repeated_with_the_same_values() {
     let x = key_of(G2, 0);
     g2.committed(&of(1, &[put(&x, "before")]));
     let add = Operation::Append(Put { key: x.clone(), value: value("+") });
-    let over = Over::new(of(2, &[put(&a, "v"), get(&x), add]), 1);
-    g1.one(over.begin());
-    let first = voted(&g2.one(over.prepare()));
-    assert_eq!(first, voted(&g2.one(over.prepare())));
+    let over = CrossGroupTxn::new(of(2, &[put(&a, "v"), get(&x), add]), 1);
+    g1.run_one(over.begin());
+    let first = voted(&g2.run_one(over.prepare()));
+    assert_eq!(first, voted(&g2.run_one(over.prepare())));
     assert_eq!(first.1.len(), 2);
 }
 
@@ -571,8 +580,8 @@ fn a_read_of_keys_and_accounts_has_versions_that_every_change_moves() {
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
     let what = [get(&a), Operation::Read(AccountId(1))];
-    let look = |world: &World| match world.ledger.query(&what, &Grant::UNRESTRICTED) {
-        QueryState::Ready(found) => found,
+    let look = |world: &LedgerFixture| match world.ledger.query(&what, &Grant::UNRESTRICTED) {
+        LedgerQueryResult::Ready(found) => found,
         other => panic!("{other:?}"),
     };
     let first = look(&g1);
@@ -583,44 +592,44 @@ fn a_read_of_keys_and_accounts_has_versions_that_every_change_moves() {
     let second = look(&g1);
     assert_eq!(second[0].reply, first[0].reply);
     assert_ne!(second[0].version, first[0].version, "it was another in between");
-    let over = Over::new(of(4, &[put(&a, "w"), put(&x, "w")]), 1);
+    let over = CrossGroupTxn::new(of(4, &[put(&a, "w"), put(&x, "w")]), 1);
     over.prepare_both(&mut g1, &mut g2);
-    assert_eq!(g1.ledger.query(&what, &Grant::UNRESTRICTED), QueryState::InDoubt);
-    g1.one(over.decide(Verdict::Abort, Vec::new()));
+    assert_eq!(g1.ledger.query(&what, &Grant::UNRESTRICTED), LedgerQueryResult::InDoubt);
+    g1.run_one(over.decide(Verdict::Abort, Vec::new()));
     assert_ne!(look(&g1)[0].version, second[0].version, "it was in doubt in between");
-    assert_eq!(g1.ledger.query(&[get(&x)], &Grant::UNRESTRICTED), QueryState::Moved);
+    assert_eq!(g1.ledger.query(&[get(&x)], &Grant::UNRESTRICTED), LedgerQueryResult::Moved);
 }
 
 /// Runs transactions across both groups to completion, with their steps in random order.
 struct Driver {
-    worlds: [World; 2],
+    worlds: [LedgerFixture; 2],
     rng: Rng,
-    open: Vec<Running>,
+    open: Vec<RunningTxn>,
     counter: u64,
     committed: usize,
 }
 
-struct Running {
-    over: Over,
+struct RunningTxn {
+    over: CrossGroupTxn,
     votes: [Option<(VoteKind, Vec<OperationReply>)>; 2],
     sent: [bool; 2],
 }
 
 impl Driver {
-    fn world(&mut self, group: GroupId) -> &mut World {
+    fn world(&mut self, group: GroupId) -> &mut LedgerFixture {
         &mut self.worlds[usize::from(group.0) - 1]
     }
 
     fn start(&mut self, transaction: Transaction) {
         self.counter += 1;
-        let over = Over::new(transaction, self.counter);
+        let over = CrossGroupTxn::new(transaction, self.counter);
         assert_eq!(over.participants.groups().len(), 2);
-        self.open.push(Running { over, votes: [None, None], sent: [false; 2] });
+        self.open.push(RunningTxn { over, votes: [None, None], sent: [false; 2] });
     }
 
-    fn take_votes(&mut self, outputs: &[Output], place_of: impl Fn(&Running) -> usize) {
+    fn take_votes(&mut self, outputs: &[ApplyOutput], place_of: impl Fn(&RunningTxn) -> usize) {
         for output in outputs {
-            let Output::Txn(TxnOutput::Voted { txn, vote, values, .. }) = output else { continue };
+            let ApplyOutput::Txn(TxnOutput::Voted { txn, vote, values, .. }) = output else { continue };
             if let Some(running) = self.open.iter_mut().find(|running| running.over.txn == *txn) {
                 let place = place_of(running);
                 running.votes[place] = Some((*vote, values.clone()));
@@ -637,7 +646,7 @@ impl Driver {
         if !running.sent[place] {
             running.sent[place] = true;
             let command = if place == 0 { running.over.begin() } else { running.over.prepare() };
-            let outputs = self.world(group).one(command);
+            let outputs = self.world(group).run_one(command);
             return self
                 .take_votes(&outputs, |running| usize::from(running.over.participants.coordinator() != Some(group)));
         }
@@ -645,7 +654,7 @@ impl Driver {
             return self.end(index, None);
         }
         let [Some(first), Some(second)] = running.votes.clone() else { return };
-        let map = genesis(G1, Limits::default()).map;
+        let map = genesis(G1, LedgerLimits::default()).map;
         let replies = replies_for_tests(&running.over.action, &running.over.participants, [first.1, second.1], &map);
         self.end(index, Some(replies));
     }
@@ -655,7 +664,7 @@ impl Driver {
         let verdict = if replies.is_some() { Verdict::Commit } else { Verdict::Abort };
         self.committed += usize::from(replies.is_some());
         let replies = replies.unwrap_or_default();
-        let values = crate::ledger::swapped_of(&replies);
+        let values = crate::ledger::swap_replies(&replies);
         let over = running.over;
         for (place, group) in over.participants.groups().enumerate() {
             if !running.sent[place] {
@@ -663,7 +672,7 @@ impl Driver {
             }
             let command =
                 if place == 0 { over.decide(verdict, replies.clone()) } else { over.resolve(verdict, values.clone()) };
-            let outputs = self.world(group).one(command);
+            let outputs = self.world(group).run_one(command);
             self.take_votes(&outputs, |running| usize::from(running.over.participants.coordinator() != Some(group)));
         }
     }
@@ -676,7 +685,7 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
     const LENGTH: usize = 8;
     for seed in 0..40 {
         let keys: Vec<Key> = (0..LENGTH).map(|n| key_of(if n % 2 == 0 { G1 } else { G2 }, n / 2)).collect();
-        let worlds = [World::new(G1), World::new(G2)];
+        let worlds = [LedgerFixture::new(G1), LedgerFixture::new(G2)];
         let mut driver = Driver { worlds, rng: Rng::new(seed), open: Vec::new(), counter: 0, committed: 0 };
         for (n, key) in keys.iter().enumerate() {
             let group = if n % 2 == 0 { G1 } else { G2 };
@@ -685,7 +694,7 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
         }
         let next = |driver: &Driver, n: usize| {
             let found = driver.worlds[n % 2].ledger.query(&[get(&keys[n])], &Grant::UNRESTRICTED);
-            let QueryState::Ready(found) = found else { return None };
+            let LedgerQueryResult::Ready(found) = found else { return None };
             let Reply::Value(Some(value)) = &found[0].reply else { panic!("{found:?}") };
             value.number().map(|number| number as usize)
         };
@@ -705,7 +714,7 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
                     &[link(first, second), link(second, third), link(third, fourth)],
                     &[rewire(first, third), rewire(third, second), rewire(second, fourth)],
                 );
-                let map = genesis(G1, Limits::default()).map;
+                let map = genesis(G1, LedgerLimits::default()).map;
                 if transaction.participants(&map).groups().len() == 2 {
                     driver.start(transaction);
                 }
@@ -733,11 +742,11 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
 
 #[test]
 fn of_transactions_at_once_only_what_says_more_than_that_it_committed_is_listed() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let key = key_of(G1, 0);
     let add = of(2, &[Operation::Add(Add { key: key.clone(), delta: 3 })]);
     let batch = [of(1, &[put(&key, "4")]), add.clone(), when(3, &[is(&key, Some("4"))], &[put(&key, "x")]), add];
-    let outputs = world.one(at_once(&batch));
+    let outputs = world.run_one(at_once(&batch));
     let item = |index, result, replayed, replies| {
         let done = TransactionDone { result, replayed, replies, decision: None };
         TransactionItem { index, done }
@@ -754,12 +763,12 @@ fn of_transactions_at_once_only_what_says_more_than_that_it_committed_is_listed(
 
 #[test]
 fn of_transactions_at_once_no_more_are_carried_out_than_an_answer_has_room_for() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let key = key_of(G1, 0);
     let large = Value::new(vec![b'x'; VALUE_LIMIT]).expect("a value may have so many bytes");
     world.committed(&of(1, &[Operation::Put(Put { key: key.clone(), value: large })]));
     let batch: Vec<Transaction> = (2..14).map(|id| of(id, &[get(&key)])).collect();
-    let outputs = world.one(at_once(&batch));
+    let outputs = world.run_one(at_once(&batch));
     let told = all_done(&outputs);
     let results: Vec<_> = told.iter().map(|item| (item.done.result, item.done.replies.is_some())).collect();
     let expected = [vec![(COMMITTED, true); 2], vec![(TransferResult::Retry, false); 10]].concat();

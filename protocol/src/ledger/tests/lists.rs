@@ -2,37 +2,37 @@
 
 use super::keys::{of, pair};
 use super::*;
-use crate::ledger::QueryState;
+use crate::ledger::LedgerQueryResult;
 use crate::model::{
-    BalancesAt, Cursor, Filter, Flags, Grant, LIST_LIMIT, List, ListOf, Listed, ListedRows, Operation, Pend,
-    PendingState, PostPending, Reply,
+    BalancesAt, CaptureHold, Flags, Grant, LIST_LIMIT, List, ListCursor, ListFilter, ListOf, ListPage, ListedRows,
+    Operation, PendingState, PlaceHold, Reply,
 };
 use crate::wire::codec::Nothing;
 
 pub(super) const ALL: List =
     List { of: ListOf::Code(1), newest: false, since: None, until: None, from: None, limit: LIST_LIMIT };
 
-pub(super) fn listed(world: &World, list: List) -> Option<Listed> {
+pub(super) fn listed(world: &LedgerFixture, list: List) -> Option<ListPage> {
     match world.ledger.query(&[Operation::List(list)], &Grant::UNRESTRICTED) {
-        QueryState::Ready(found) => match &found[0].reply {
+        LedgerQueryResult::Ready(found) => match &found[0].reply {
             Reply::Listed(listed) => Some(listed.clone()),
             other => panic!("{other:?}"),
         },
-        QueryState::InDoubt => None,
+        LedgerQueryResult::InDoubt => None,
         other => panic!("{other:?}"),
     }
 }
 
 /// The ids of a page of postings, and where the next page begins.
-pub(super) fn ids(world: &World, list: List) -> (Vec<u128>, Option<Cursor>) {
+pub(super) fn ids(world: &LedgerFixture, list: List) -> (Vec<u128>, Option<ListCursor>) {
     let listed = listed(world, list).expect("nothing is in doubt");
     let ListedRows::Posted(rows) = listed.rows else { panic!("{:?}", listed.rows) };
     (rows.iter().map(|row| row.transfer.id.0).collect(), listed.next)
 }
 
 /// Nine transfers of 1, at dates 10 to 90, alternately from 1 and from 2, to 3. Every third has user data.
-fn world() -> World {
-    let mut world = World::new(G1);
+fn world() -> LedgerFixture {
+    let mut world = LedgerFixture::new(G1);
     for id in 1..=9u128 {
         world.time = id as u64 * 10;
         let data = u128::from(id % 3 == 0);
@@ -62,7 +62,7 @@ fn an_account_a_code_and_user_data_have_their_lists() {
         assert!(of(none).is_empty(), "{none:?}");
     }
     let elsewhere = Operation::List(List { of: ListOf::Account(AccountId(11)), ..ALL });
-    assert_eq!(world.ledger.query(&[elsewhere], &Grant::UNRESTRICTED), QueryState::Moved);
+    assert_eq!(world.ledger.query(&[elsewhere], &Grant::UNRESTRICTED), LedgerQueryResult::Moved);
 }
 
 #[test]
@@ -97,28 +97,28 @@ fn pages_follow_each_other_in_both_directions_and_within_times() {
     assert_eq!((none, ids(&world, List { from: first, ..all }).0), (vec![], vec![1, 2, 3, 4]));
     // The generation, the position, whether it seeks, and the fingerprint of the last row.
     let forged = |term: u64, last: u64| {
-        Cursor::new(&[&[0x94][..], &to_vec(&(term, u64::MAX, false))[1..], &to_vec(&last)].concat())
+        ListCursor::new(&[&[0x94][..], &to_vec(&(term, u64::MAX, false))[1..], &to_vec(&last)].concat())
     };
     assert_eq!(ids(&world, List { from: forged(1, 0), ..all }), (vec![], None));
     assert_eq!(ids(&world, List { from: forged(1, 0), newest: true, limit: 1, ..all }).0, [9]);
     assert_eq!(ids(&world, List { from: forged(2, 5), ..all }), (vec![], None), "its last row is not found");
     let of_code = Operation::List(List { from: forged(1, 0), ..ALL });
-    assert_eq!(world.ledger.query(&[of_code], &Grant::UNRESTRICTED), QueryState::BadCursor);
+    assert_eq!(world.ledger.query(&[of_code], &Grant::UNRESTRICTED), LedgerQueryResult::BadCursor);
 }
 
 #[test]
 fn conditions_combine_and_pages_are_full() {
     let world = world();
-    let any = Filter::default();
+    let any = ListFilter::default();
     let account = |id| Some(AccountId(id));
     for (filter, expected) in [
-        (Filter { account: account(1), code: Some(2), ..any }, &[6, 8][..]),
-        (Filter { account: account(2), user_data_64: 8, ..any }, &[3, 9]),
-        (Filter { code: Some(2), user_data_128: 7, user_data_32: 9, ..any }, &[6, 9]),
-        (Filter { code: Some(1), ledger: Some(1), ..any }, &[1, 2, 3, 4]),
-        (Filter { code: Some(1), ledger: Some(2), ..any }, &[]),
-        (Filter { account: account(1), ledger: Some(2), ..any }, &[]),
-        (Filter { user_data_64: 8, user_data_32: 1, ..any }, &[]),
+        (ListFilter { account: account(1), code: Some(2), ..any }, &[6, 8][..]),
+        (ListFilter { account: account(2), user_data_64: 8, ..any }, &[3, 9]),
+        (ListFilter { code: Some(2), user_data_128: 7, user_data_32: 9, ..any }, &[6, 9]),
+        (ListFilter { code: Some(1), ledger: Some(1), ..any }, &[1, 2, 3, 4]),
+        (ListFilter { code: Some(1), ledger: Some(2), ..any }, &[]),
+        (ListFilter { account: account(1), ledger: Some(2), ..any }, &[]),
+        (ListFilter { user_data_64: 8, user_data_32: 1, ..any }, &[]),
     ] {
         let mut pages = Vec::new();
         let mut from = None;
@@ -129,7 +129,7 @@ fn conditions_combine_and_pages_are_full() {
         }
         assert_eq!((&pages.concat()[..], pages.len()), (expected, expected.len().max(1)), "{filter:?}");
     }
-    assert!(crate::wire::codec::from_slice::<Filter>(&to_vec(&Filter { ledger: Some(1), ..any })).is_err());
+    assert!(crate::wire::codec::from_slice::<ListFilter>(&to_vec(&ListFilter { ledger: Some(1), ..any })).is_err());
 }
 
 #[test]
@@ -152,9 +152,9 @@ fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else
     g1.time = 100;
     g2.time = 200;
     g2.prepare(transfer(1), 1, 1);
-    let ready = |world: &World, list: List, asked: u64| {
+    let ready = |world: &LedgerFixture, list: List, asked: u64| {
         let operations = [Operation::List(list)];
-        matches!(world.ledger.query_as_of(&operations, &Grant::UNRESTRICTED, Date(asked)), QueryState::Ready(_))
+        matches!(world.ledger.query_as_of(&operations, &Grant::UNRESTRICTED, Date(asked)), LedgerQueryResult::Ready(_))
     };
     let of = |of, until: Option<u64>| List { of, until: until.map(Date), ..ALL };
     for what in [ListOf::Account(AccountId(11)), ListOf::Code(7), ListOf::UserData64(8)] {
@@ -170,9 +170,9 @@ fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else
     let attempt = attempt(1);
     let verdict = Verdict::Commit;
     let decide = Decide { txn, attempt, verdict, at: Date(200).into(), replies: Vec::new() };
-    let outputs = g1.one(Command::Decide(decide));
+    let outputs = g1.run_one(Command::Decide(decide));
     let decided = outputs.iter().find_map(|output| match output {
-        Output::Txn(TxnOutput::Decided { at, .. }) => Some(at.date),
+        ApplyOutput::Txn(TxnOutput::Decided { at, .. }) => Some(at.date),
         _ => None,
     });
     assert_eq!(
@@ -181,7 +181,7 @@ fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else
         "the group's own date is not moved by another's"
     );
     g2.time = 900;
-    g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at: Date(200).into(), values: Vec::new() }));
+    g2.run_one(Command::Resolve(Resolve { txn, attempt, verdict, at: Date(200).into(), values: Vec::new() }));
     for (world, account) in [(&g1, 1), (&g2, 11)] {
         let ListedRows::Posted(rows) = listed(world, of(ListOf::Account(AccountId(account)), None)).unwrap().rows
         else {
@@ -201,7 +201,7 @@ fn dates_that_go_back_and_forth_are_filtered_and_pages_go_on_by_position() {
         let txn = TxnId::from(&transfer);
         let attempt = attempt(1);
         let verdict = Verdict::Commit;
-        g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at: Date(date).into(), values: Vec::new() }));
+        g2.run_one(Command::Resolve(Resolve { txn, attempt, verdict, at: Date(date).into(), values: Vec::new() }));
     }
     let all = List { of: ListOf::Account(AccountId(11)), limit: 1, ..ALL };
     for (since, until, mut expected) in [
@@ -232,7 +232,7 @@ fn dates_that_go_back_and_forth_are_filtered_and_pages_go_on_by_position() {
 
 #[test]
 fn pending_transfers_and_histories_of_balances_are_listed() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.create(&[NewAccount {
         id: AccountId(101),
         ledger: 1,
@@ -246,13 +246,13 @@ fn pending_transfers_and_histories_of_balances_are_listed() {
         world.time = time;
         assert_eq!(world.transact(&of(id, &[operation])).map(|done| done.result), Some(COMMITTED));
     };
-    let pend = |id| Pend { transfer: move_money(id, 1, 101, 5), timeout: Some(Span(100)) };
-    step(10, 1, Operation::Pend(pend(1)));
-    step(20, 2, Operation::Pend(pend(2)));
+    let pend = |id| PlaceHold { transfer: move_money(id, 1, 101, 5), timeout: Some(Span(100)) };
+    step(10, 1, Operation::Hold(pend(1)));
+    step(20, 2, Operation::Hold(pend(2)));
     let id = TransferId(3);
     let pending = TransferId(1);
     let amount = Some(3);
-    step(30, 3, Operation::Post(PostPending { id, pending, debit, credit, amount, ..PostPending::default() }));
+    step(30, 3, Operation::Capture(CaptureHold { id, pending, debit, credit, amount, ..CaptureHold::default() }));
     world.time = 120;
     world.run([]);
     let ListedRows::Pending(rows) = listed(&world, List { of: ListOf::Pending(credit), ..ALL }).expect("quiet").rows
@@ -272,7 +272,7 @@ fn pending_transfers_and_histories_of_balances_are_listed() {
 fn what_cannot_be_listed_is_told_from_what_is_empty() {
     let world = world();
     let reply = |of| match world.ledger.query(&[Operation::List(List { of, ..ALL })], &Grant::UNRESTRICTED) {
-        QueryState::Ready(mut found) => found.remove(0).reply,
+        LedgerQueryResult::Ready(mut found) => found.remove(0).reply,
         other => panic!("{of:?}: {other:?}"),
     };
     for of in [ListOf::Account, ListOf::Pending, ListOf::Balances] {
@@ -286,5 +286,5 @@ fn what_cannot_be_listed_is_told_from_what_is_empty() {
 #[test]
 fn a_transaction_has_no_lists() {
     let transaction = crate::model::Transaction::new(TransferId(1), Vec::new(), vec![Operation::List(ALL)]);
-    assert!(transaction.fault().is_some());
+    assert!(transaction.validation_error().is_some());
 }

@@ -1,58 +1,58 @@
 //! Tests clients that take derived ids, or ask for dates beyond the calendar. The test format version accepts both.
 
 use super::bundles::{bundle, id};
-use super::keys::{Over, of, pay};
+use super::keys::{CrossGroupTxn, of, pay};
 use super::lists::{ALL, listed};
-use super::phases::{pend, post};
+use super::phases::{capture_hold, create_hold};
 use super::*;
 use crate::format::NEXT;
-use crate::message::txn::Refusal;
-use crate::model::{List, ListOf, ListedRows, Members, Operation, Pend, PostPending, Transaction, VoidPending};
-use crate::time::Dated;
+use crate::message::txn::BundleRefusal;
+use crate::model::{CaptureHold, List, ListOf, ListedRows, Members, Operation, PlaceHold, ReleaseHold, Transaction};
+use crate::time::DateBasis;
 
 /// The id of the first posting of a transaction of account 1.
 pub(super) fn derived(id: u128) -> u128 {
-    TxnId { id: TransferId(id), first: AccountId(1) }.posting(0).0
+    TxnId { id: TransferId(id), first: AccountId(1) }.posting_id(0).0
 }
 
 /// A transaction that pays 1 from account 1 under its derived id, and then an amount under the same id.
-pub(super) fn twins(id: u128, credit: u128, (other_credit, amount): (u128, u128)) -> Transaction {
+pub(super) fn with_duplicate_id(id: u128, credit: u128, (other_credit, amount): (u128, u128)) -> Transaction {
     of(id, &[pay(1, credit, 1), Operation::Transfer(move_money(derived(id), 1, other_credit, amount))])
 }
 
 /// Two groups that accept misleading requests.
-pub(super) fn lenient_pair() -> (World, World) {
-    [G1, G2].map(|group| World::at_level(NEXT, group, Limits::default())).into()
+pub(super) fn lenient_pair() -> (LedgerFixture, LedgerFixture) {
+    [G1, G2].map(|group| LedgerFixture::at_format(NEXT, group, LedgerLimits::default())).into()
 }
 
 /// Gives a group the usual rules while it keeps its rows, as the restore of an old backup does.
-fn make_strict(world: &mut World) {
-    world.entry(Content::Members(Members { level: FORMAT, ..Members::default() }));
+fn make_strict(world: &mut LedgerFixture) {
+    world.entry(EntryContent::Members(Members { format_version: FORMAT, ..Members::default() }));
 }
 
 /// The result of a transaction, and whether it is replayed.
-fn result(world: &mut World, transaction: &Transaction) -> (TransferResult, bool) {
+fn result(world: &mut LedgerFixture, transaction: &Transaction) -> (TransferResult, bool) {
     world.transact(transaction).map(|done| (done.result, done.replayed)).expect("it does not wait")
 }
 
 /// The amounts in the records of an id.
-fn amounts(world: &World, id: u128) -> Vec<Option<u128>> {
+fn amounts(world: &LedgerFixture, id: u128) -> Vec<Option<u128>> {
     let page = listed(world, List { of: ListOf::Id(TransferId(id)), ..ALL }).expect("it is a valid list");
     let ListedRows::Recorded(rows) = page.rows else { panic!("{:?}", page.rows) };
     rows.iter().map(|row| row.transfer.map(|transfer| transfer.amount)).collect()
 }
 
-fn void(id: u128, pending: u128) -> Operation {
+fn release(id: u128, pending: u128) -> Operation {
     let id = TransferId(id);
     let pending = TransferId(pending);
-    Operation::Void(VoidPending { id, pending, debit: AccountId(1), credit: AccountId(2) })
+    Operation::Release(ReleaseHold { id, pending, debit: AccountId(1), credit: AccountId(2) })
 }
 
 #[test]
 fn no_operation_has_an_id_that_its_transaction_derives() {
     let (mut g1, mut g2) = lenient_pair();
-    g1.committed(&pend(9, 1, 2, 1, None));
-    let old = twins(1, 2, (3, 2));
+    g1.committed(&create_hold(9, 1, 2, 1, None));
+    let old = with_duplicate_id(1, 2, (3, 2));
     g1.committed(&old);
     assert_eq!(amounts(&g1, derived(1)), [Some(2)], "the id's outcome is that of the operation that has it");
     make_strict(&mut g1);
@@ -63,31 +63,31 @@ fn no_operation_has_an_id_that_its_transaction_derives() {
     let pending = TransferId(9);
     let debit = AccountId(1);
     let credit = AccountId(2);
-    let capture = Operation::Post(PostPending { pending, debit, credit, ..PostPending::default() });
+    let capture = Operation::Capture(CaptureHold { pending, debit, credit, ..CaptureHold::default() });
     for operations in [
         [pay(1, 2, 1), Operation::Transfer(taken)],
-        [pay(1, 2, 1), Operation::Pend(Pend { transfer: taken, timeout: None })],
-        [pay(1, 2, 1), void(derived(2), 9)],
+        [pay(1, 2, 1), Operation::Hold(PlaceHold { transfer: taken, timeout: None })],
+        [pay(1, 2, 1), release(derived(2), 9)],
         [capture, Operation::Transfer(taken)],
     ] {
         assert_eq!(result(&mut g1, &of(2, &operations)), (rejected(Reason::IdConflict), false), "{operations:?}");
     }
-    let over = Over::new(twins(2, 11, (11, 1)), 1);
-    for vote in [votes(&g1.one(over.begin())), votes(&g2.one(over.prepare()))] {
+    let over = CrossGroupTxn::new(with_duplicate_id(2, 11, (11, 1)), 1);
+    for vote in [votes(&g1.run_one(over.begin())), votes(&g2.run_one(over.prepare()))] {
         assert_eq!(vote, [VoteKind::No(Reason::IdConflict.into())]);
     }
 }
 
 #[test]
 fn another_transaction_under_a_derived_id_keeps_no_payment_out() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     assert_eq!(world.transfer(move_money(derived(1), 1, 2, 2)), Some(COMMITTED));
-    world.one(cancel(move_money(derived(2), 1, 2, 1)));
-    world.committed(&pend(derived(3), 1, 2, 1, None));
+    world.run_one(cancel(move_money(derived(2), 1, 2, 1)));
+    world.committed(&create_hold(derived(3), 1, 2, 1, None));
     for id in 1..=4 {
         world.committed(&of(id, &[pay(1, 3, 1)]));
     }
-    world.committed(&of(5, &[void(derived(4), derived(3))]));
+    world.committed(&of(5, &[release(derived(4), derived(3))]));
     assert_eq!(world.balance(3), 14);
     assert_eq!([1, 4].map(|id| amounts(&world, derived(id))), [[Some(2)], [None]], "lookups do not mix them up");
 }
@@ -97,10 +97,10 @@ fn dates_end_with_9998() {
     let (mut g1, mut g2) = lenient_pair();
     let dated = |id, credit, date| Transfer { effective_at: Date(date), ..move_money(id, 1, credit, 1) };
     let late = Date::LAST.0 + 1;
-    let endless = pend(1, 1, 2, 1, Span(u64::MAX));
+    let endless = create_hold(1, 1, 2, 1, Span(u64::MAX));
     g1.committed(&endless);
     assert_eq!(g1.transfer(dated(2, 2, u64::MAX)), Some(COMMITTED));
-    let list = List { of: ListOf::Entries((AccountId(1), Dated::Effective)), newest: true, ..ALL };
+    let list = List { of: ListOf::Entries((AccountId(1), DateBasis::Effective)), newest: true, ..ALL };
     let ListedRows::Entries(entries) = listed(&g1, list).unwrap().rows else { panic!("a statement has entries") };
     assert_eq!(
         entries.iter().map(|entry| entry.debits_posted).collect::<Vec<_>>(),
@@ -112,21 +112,21 @@ fn dates_end_with_9998() {
     make_strict(&mut g2);
     assert_eq!(result(&mut g1, &endless), (COMMITTED, true));
     assert_eq!(g1.transfer(dated(2, 2, u64::MAX)), Some(COMMITTED));
-    g1.committed(&post(3, (1, 1, 2), None));
+    g1.committed(&capture_hold(3, (1, 1, 2), None));
 
     g1.time = 5;
-    g1.committed(&pend(4, 1, 2, 1, Span(Date::LAST.0 - 5)));
+    g1.committed(&create_hold(4, 1, 2, 1, Span(Date::LAST.0 - 5)));
     assert_eq!(g1.transfer(dated(5, 2, Date::LAST.0)), Some(COMMITTED));
     assert_eq!(g1.transfer(dated(6, 2, late)), Some(rejected(Reason::Overflow)));
     for transaction in [
-        pend(7, 1, 2, 1, Span(late - 5)),
+        create_hold(7, 1, 2, 1, Span(late - 5)),
         of(8, &[Operation::Transfer(dated(0, 2, late))]),
-        of(9, &[Operation::Pend(Pend { transfer: dated(9, 2, late), timeout: None })]),
+        of(9, &[Operation::Hold(PlaceHold { transfer: dated(9, 2, late), timeout: None })]),
     ] {
         assert_eq!(result(&mut g1, &transaction), (rejected(Reason::Overflow), false));
     }
     assert_eq!(g2.prepare(dated(10, 11, late), 1, 1), [VoteKind::No(Reason::Overflow.into())]);
-    let outputs = g1.one(bundle(id(1, 1), &[dated(11, 11, late)]));
-    let [Output::Txn(TxnOutput::BundleVoted(vote))] = &outputs[..] else { panic!("{outputs:?}") };
-    assert_eq!(vote.refused[..], [(0, Refusal::No(Reason::Overflow))]);
+    let outputs = g1.run_one(bundle(id(1, 1), &[dated(11, 11, late)]));
+    let [ApplyOutput::Txn(TxnOutput::BundleVoted(vote))] = &outputs[..] else { panic!("{outputs:?}") };
+    assert_eq!(vote.refused[..], [(0, BundleRefusal::No(Reason::Overflow))]);
 }

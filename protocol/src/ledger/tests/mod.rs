@@ -5,26 +5,26 @@ mod batches;
 mod bounds;
 mod bundles;
 mod capacity;
-mod cleanup;
 mod closing;
+mod controls;
 mod costs;
 mod creations;
 mod decoding;
 mod erasure;
 mod fences;
+mod format_versions;
+mod gc;
 mod handover;
 mod hazards;
 mod holes;
 mod homes;
 pub(super) mod keys;
-mod levels;
 mod lists;
 mod misleading;
 mod moves;
 mod moving;
 mod names;
 mod operators;
-mod pass;
 mod phases;
 mod random;
 mod recorded;
@@ -36,27 +36,28 @@ mod restore;
 mod rights;
 mod rows;
 mod rules;
+mod shared_scan;
 mod shares;
 mod statements;
 mod stream;
 mod tenants;
-mod terms;
 mod timeline;
 mod transactions;
 mod waiting;
 
 use bytes::Bytes;
 
-use super::{Genesis, Ledger, Limits};
+use super::{Genesis, Ledger, LedgerLimits};
 use crate::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, ReplicaId, Session, SessionId, Slot, Term, TransferId, TxnId,
+    AccountId, Age, Attempt, Ballot, Epoch, GroupId, ReplicaId, Session, SessionId, ShardGeneration, Slot, TransferId,
+    TxnId,
 };
-use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::shards::accounts::AccountLookup;
 use crate::message::command::{
-    Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Content, Decide, Entry, FORMAT, LeaderStart, Prepare,
-    ReadCommand, Resolve, Submission, Verdict,
+    Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, FORMAT, LeaderStart,
+    Prepare, ReadCommand, Resolve, Submission, Verdict,
 };
-use crate::message::output::{CommandResult, Output, TxnOutput};
+use crate::message::output::{ApplyOutput, CommandResult, TxnOutput};
 use crate::message::txn::VoteKind;
 use crate::model::{Action, Grant, ItemResult, NewAccount, Outcome, Reason, Transfer, TransferResult};
 use crate::placement::Participants;
@@ -71,7 +72,7 @@ pub(super) const LONG: Span = Span(1_000_000);
 
 /// g1 owns accounts 1 to 10, g2 11 to 20, each with 10 at the beginning. g1 also owns the ids 101 to 110, in another
 /// shard, for tests that create accounts.
-pub(super) fn genesis(group: GroupId, limits: Limits) -> Genesis {
+pub(super) fn genesis(group: GroupId, limits: LedgerLimits) -> Genesis {
     let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
     let layout = Layout::Range(vec![range(1, 10), range(11, 20), range(101, 110)]);
     let map = ShardMap::new(layout, vec![G1, G2, G1]);
@@ -80,32 +81,35 @@ pub(super) fn genesis(group: GroupId, limits: Limits) -> Genesis {
 
 /// A ledger, and the log that it has applied.
 #[derive(Clone)]
-pub(super) struct World {
+pub(super) struct LedgerFixture {
     pub(super) ledger: Ledger,
     pub(super) time: u64,
     pub(super) log: Vec<Vec<u8>>,
 }
 
-impl World {
-    pub(super) fn new(group: GroupId) -> World {
-        World::with(group, Limits::default())
+impl LedgerFixture {
+    pub(super) fn new(group: GroupId) -> LedgerFixture {
+        LedgerFixture::with(group, LedgerLimits::default())
     }
 
-    pub(super) fn with(group: GroupId, limits: Limits) -> World {
-        World::at_level(FORMAT, group, limits)
+    pub(super) fn with(group: GroupId, limits: LedgerLimits) -> LedgerFixture {
+        LedgerFixture::at_format(FORMAT, group, limits)
     }
 
     /// A group that was bootstrapped at this format version.
-    pub(super) fn at_level(format: u8, group: GroupId, limits: Limits) -> World {
-        World::found(format, Ledger::new(7, &genesis(group, limits)))
+    pub(super) fn at_format(format: u8, group: GroupId, limits: LedgerLimits) -> LedgerFixture {
+        LedgerFixture::bootstrap(format, Ledger::new(7, &genesis(group, limits)))
     }
 
     /// Applies a group's first entry, which has this format version, to an empty ledger.
-    pub(super) fn found(format: u8, ledger: Ledger) -> World {
-        let mut world = World { ledger, time: 0, log: Vec::new() };
+    pub(super) fn bootstrap(format: u8, ledger: Ledger) -> LedgerFixture {
+        let mut world = LedgerFixture { ledger, time: 0, log: Vec::new() };
         let ballot = Ballot { round: 1, replica: ReplicaId(1) };
         let members = Some(Vec::new());
-        world.entry_at(format, Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
+        world.entry_at(
+            format,
+            EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }),
+        );
         world
     }
 
@@ -117,15 +121,15 @@ impl World {
     /// Applies the first entry of a leader of this round whose node has this capacity.
     pub(super) fn lead_with(&mut self, round: u64, capacity: Capacity) {
         let ballot = Ballot { round, replica: ReplicaId(1) };
-        let outputs = self.entry(Content::LeaderStart(LeaderStart { ballot, members: None, capacity }));
+        let outputs = self.entry(EntryContent::LeaderStart(LeaderStart { ballot, members: None, capacity }));
         assert_eq!(outputs, [], "a leader's first entry yields nothing here");
     }
 
-    pub(super) fn entry(&mut self, content: Content) -> Vec<Output> {
+    pub(super) fn entry(&mut self, content: EntryContent) -> Vec<ApplyOutput> {
         self.entry_at(FORMAT, content)
     }
 
-    fn entry_at(&mut self, format: u8, content: Content) -> Vec<Output> {
+    fn entry_at(&mut self, format: u8, content: EntryContent) -> Vec<ApplyOutput> {
         let entry = to_vec(&Entry { format, time: LogTime(self.time), date: Date(self.time), content });
         let mut outputs = Vec::new();
         self.ledger.begin(self.ledger.applied(), entry.clone());
@@ -141,24 +145,24 @@ impl World {
     /// Flushes the history, and reads the pages that an entry waits for.
     pub(super) fn run_tasks(&mut self) {
         while let Some(task) = self.ledger.next_task() {
-            let Ok(()) = task.carry_out(&mut crate::lsm::MemoryDevice::default());
+            let Ok(()) = task.execute(&mut crate::lsm::MemoryDevice::default());
             self.ledger.collect_finished();
         }
     }
 
     /// Applies one entry with these commands.
-    pub(super) fn run(&mut self, commands: impl Into<Vec<Command>>) -> Vec<Output> {
-        self.entry(Content::Commands(commands.into()))
+    pub(super) fn run(&mut self, commands: impl Into<Vec<Command>>) -> Vec<ApplyOutput> {
+        self.entry(EntryContent::Commands(commands.into()))
     }
 
     /// Applies one entry with one command.
-    pub(super) fn one(&mut self, command: Command) -> Vec<Output> {
+    pub(super) fn run_one(&mut self, command: Command) -> Vec<ApplyOutput> {
         self.run([command])
     }
 
     /// Submits a transfer; returns its result, or `None` if it waits.
     pub(super) fn transfer(&mut self, transfer: Transfer) -> Option<TransferResult> {
-        let outputs = self.one(transfers(&[transfer]));
+        let outputs = self.run_one(transfers(&[transfer]));
         let first = outputs.iter().find_map(transfers_done).expect("a batch is answered");
         match first {
             (items, 0) if items.is_empty() => Some(TransferResult::Done(Outcome::Committed)),
@@ -169,23 +173,26 @@ impl World {
 
     /// Prepares a transfer as participant; returns the votes.
     pub(super) fn prepare(&mut self, transfer: Transfer, number: u64, counter: u64) -> Vec<VoteKind> {
-        let outputs = self.one(prepare(transfer, number, counter));
+        let outputs = self.run_one(prepare(transfer, number, counter));
         votes(&outputs)
     }
 
     /// Begins a transfer as coordinator, and leaves it undecided; returns the votes.
     pub(super) fn begin(&mut self, transfer: Transfer, number: u64, counter: u64) -> Vec<VoteKind> {
-        let outputs = self.one(begin(transfer, number, counter));
-        assert!(outputs.iter().any(|output| matches!(output, Output::Txn(TxnOutput::Begun { .. }))), "{outputs:?}");
+        let outputs = self.run_one(begin(transfer, number, counter));
+        assert!(
+            outputs.iter().any(|output| matches!(output, ApplyOutput::Txn(TxnOutput::Begun { .. }))),
+            "{outputs:?}"
+        );
         votes(&outputs)
     }
 
-    pub(super) fn decide(&mut self, transfer: Transfer, number: u64, verdict: Verdict) -> Vec<Output> {
-        self.one(decide(transfer, number, verdict))
+    pub(super) fn decide(&mut self, transfer: Transfer, number: u64, verdict: Verdict) -> Vec<ApplyOutput> {
+        self.run_one(decide(transfer, number, verdict))
     }
 
-    pub(super) fn resolve(&mut self, transfer: Transfer, number: u64, verdict: Verdict) -> Vec<Output> {
-        self.one(resolve(transfer, number, verdict))
+    pub(super) fn resolve(&mut self, transfer: Transfer, number: u64, verdict: Verdict) -> Vec<ApplyOutput> {
+        self.run_one(resolve(transfer, number, verdict))
     }
 
     /// Credits posted less debits posted.
@@ -197,17 +204,17 @@ impl World {
     /// Creates accounts, and checks that this succeeds.
     pub(super) fn create(&mut self, accounts: &[NewAccount]) {
         let session = self.register(99);
-        let outputs = self.one(create(session, 1, accounts));
-        let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
+        let outputs = self.run_one(create(session, 1, accounts));
+        let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
         let CommandResult::Created(results) = &output.result else { panic!("{outputs:?}") };
         assert!(results.iter().all(|result| *result == crate::model::CreateResult::Created), "{results:?}");
     }
 
     /// Registers a session.
     pub(super) fn register(&mut self, id: u128) -> Session {
-        let outputs = self.one(register(id));
+        let outputs = self.run_one(register(id));
         match &outputs[..] {
-            [Output::Client(output)] => match output.result {
+            [ApplyOutput::Client(output)] => match output.result {
                 CommandResult::Registered(session) => session,
                 _ => panic!("{outputs:?}"),
             },
@@ -216,7 +223,14 @@ impl World {
     }
 
     /// Applies the same log to a second ledger in steps of `budget`, and checks that both end in the same state.
-    pub(super) fn assert_replays(&self, group: GroupId, limits: Limits, outputs: &[Output], budget: usize, seed: u64) {
+    pub(super) fn assert_replays(
+        &self,
+        group: GroupId,
+        limits: LedgerLimits,
+        outputs: &[ApplyOutput],
+        budget: usize,
+        seed: u64,
+    ) {
         let mut other = Ledger::new(seed, &genesis(group, limits));
         let mut again = Vec::new();
         for (slot, entry) in self.log.iter().enumerate() {
@@ -297,16 +311,16 @@ pub(super) fn attempt(number: u64) -> Attempt {
 
 /// The attempt `number` of the leader of round 1 in a group.
 pub(super) fn attempt_at(home: GroupId, number: u64) -> Attempt {
-    Attempt { term: Term(1), home, ballot: Ballot { round: 1, replica: ReplicaId(1) }, number }
+    Attempt { generation: ShardGeneration(1), home, ballot: Ballot { round: 1, replica: ReplicaId(1) }, number }
 }
 
 /// The group that coordinates a transfer.
 fn home(transfer: Transfer) -> GroupId {
-    genesis(G1, Limits::default()).map.owner_of(transfer.debit).unwrap_or(G1)
+    genesis(G1, LedgerLimits::default()).map.owner_of(transfer.debit).unwrap_or(G1)
 }
 
 pub(super) fn participants(transfer: Transfer) -> Participants {
-    Action::from(transfer).participants(&genesis(G1, Limits::default()).map)
+    Action::from(transfer).participants(&genesis(G1, LedgerLimits::default()).map)
 }
 
 fn age(transfer: &Transfer, counter: u64) -> Age {
@@ -327,7 +341,7 @@ pub(super) fn prepare_within(transfer: Transfer, number: u64, counter: u64, dead
 
 /// A ledger with a transfer to account 1 in doubt.
 pub(crate) fn with_credit_in_doubt() -> Ledger {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
     world.ledger
 }
@@ -381,28 +395,28 @@ pub(super) fn unblamed(vote: VoteKind) -> VoteKind {
     if let VoteKind::No(rejection) = vote { VoteKind::No(rejection.reason.into()) } else { vote }
 }
 
-pub(super) fn votes(outputs: &[Output]) -> Vec<VoteKind> {
-    let vote = |output: &Output| match output {
-        Output::Txn(TxnOutput::Voted { vote, .. }) => Some(unblamed(*vote)),
+pub(super) fn votes(outputs: &[ApplyOutput]) -> Vec<VoteKind> {
+    let vote = |output: &ApplyOutput| match output {
+        ApplyOutput::Txn(TxnOutput::Voted { vote, .. }) => Some(unblamed(*vote)),
         _ => None,
     };
     outputs.iter().filter_map(vote).collect()
 }
 
-pub(super) fn is_resolved(outputs: &[Output]) -> bool {
-    outputs.iter().any(|output| matches!(output, Output::Txn(TxnOutput::Resolved { .. })))
+pub(super) fn is_resolved(outputs: &[ApplyOutput]) -> bool {
+    outputs.iter().any(|output| matches!(output, ApplyOutput::Txn(TxnOutput::Resolved { .. })))
 }
 
-pub(super) fn decided(outputs: &[Output]) -> Option<Verdict> {
+pub(super) fn decided(outputs: &[ApplyOutput]) -> Option<Verdict> {
     outputs.iter().find_map(|output| match output {
-        Output::Txn(TxnOutput::Decided { verdict, .. }) => Some(*verdict),
+        ApplyOutput::Txn(TxnOutput::Decided { verdict, .. }) => Some(*verdict),
         _ => None,
     })
 }
 
-pub(super) fn transfers_done(output: &Output) -> Option<(&Vec<ItemResult>, u32)> {
+pub(super) fn transfers_done(output: &ApplyOutput) -> Option<(&Vec<ItemResult>, u32)> {
     match output {
-        Output::Client(output) => match &output.result {
+        ApplyOutput::Client(output) => match &output.result {
             CommandResult::Transfers { items, waiting } => Some((items, *waiting)),
             _ => None,
         },
@@ -411,9 +425,9 @@ pub(super) fn transfers_done(output: &Output) -> Option<(&Vec<ItemResult>, u32)>
 }
 
 /// The late results, by slot and index.
-pub(super) fn late(outputs: &[Output]) -> Vec<(u64, u32, TransferResult)> {
-    let one = |output: &Output| match output {
-        Output::Client(output) => match &output.result {
+pub(super) fn late(outputs: &[ApplyOutput]) -> Vec<(u64, u32, TransferResult)> {
+    let one = |output: &ApplyOutput| match output {
+        ApplyOutput::Client(output) => match &output.result {
             CommandResult::Late(item) => Some((output.command.slot.0, item.index, item.done.result)),
             _ => None,
         },
@@ -423,9 +437,9 @@ pub(super) fn late(outputs: &[Output]) -> Vec<(u64, u32, TransferResult)> {
 }
 
 /// The balances in the results of reads; `None` for an account that does not exist.
-pub(super) fn reads(outputs: &[Output]) -> Vec<Option<i128>> {
-    let one = |output: &Output| match output {
-        Output::Read(_, account) => Some(account.map(|a| a.credits_posted as i128 - a.debits_posted as i128)),
+pub(super) fn reads(outputs: &[ApplyOutput]) -> Vec<Option<i128>> {
+    let one = |output: &ApplyOutput| match output {
+        ApplyOutput::Read(_, account) => Some(account.map(|a| a.credits_posted as i128 - a.debits_posted as i128)),
         _ => None,
     };
     outputs.iter().filter_map(one).collect()

@@ -1,6 +1,6 @@
 //! Tests transactions that race with a shard move.
 
-use super::keys::{Over, of, pay, put};
+use super::keys::{CrossGroupTxn, of, pay, put};
 use super::moving::{S0, move_shard, reloaded};
 use super::*;
 use crate::ids::ShardId;
@@ -9,20 +9,20 @@ use crate::placement::Participant;
 
 #[test]
 fn a_moved_shard_has_its_accounts_and_its_money() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     g1.transfer(move_money(1, 1, 2, 4));
     let before = g1.ledger.view().totals();
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(g1.transfer(move_money(2, 1, 2, 1)), Some(TransferResult::Moved));
     assert_eq!(g2.transfer(move_money(2, 1, 11, 1)), Some(COMMITTED));
     assert_eq!((g2.balance(1), g2.balance(2), g2.balance(11)), (5, 14, 11));
-    let shards = |world: &World| world.ledger.view().shards_page().shards;
-    assert_eq!((shards(&g1).len(), shards(&g2)[0].shard, shards(&g2)[0].term), (1, S0, Term(2)));
+    let shards = |world: &LedgerFixture| world.ledger.view().shards_page().shards;
+    assert_eq!((shards(&g1).len(), shards(&g2)[0].shard, shards(&g2)[0].generation), (1, S0, ShardGeneration(2)));
     assert_eq!(reloaded(&mut g2).view().totals(), g2.ledger.view().totals());
     move_shard(S0, &mut g2, &mut g1);
     assert_eq!((g1.balance(1), g1.ledger.view().totals().accounts), (5, before.accounts));
-    let flow = |world: &World| {
+    let flow = |world: &LedgerFixture| {
         let ledger = world.ledger.view().totals().ledgers[0];
         (ledger.sent.wrapping_sub(ledger.received), ledger.debits.wrapping_sub(ledger.credits))
     };
@@ -31,8 +31,8 @@ fn a_moved_shard_has_its_accounts_and_its_money() {
 
 #[test]
 fn a_decision_is_acknowledged_to_the_home_that_the_attempt_names() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     g1.begin(transfer, 1, 1);
     g2.prepare(transfer, 1, 1);
@@ -40,7 +40,9 @@ fn a_decision_is_acknowledged_to_the_home_that_the_attempt_names() {
     move_shard(S0, &mut g1, &mut g2);
     // By now g2 itself has the account of the id.
     let outputs = g2.resolve(transfer, 1, Verdict::Commit);
-    assert!(outputs.contains(&Output::Txn(TxnOutput::Resolved { txn: TxnId::from(&transfer), attempt: attempt(1) })));
+    assert!(
+        outputs.contains(&ApplyOutput::Txn(TxnOutput::Resolved { txn: TxnId::from(&transfer), attempt: attempt(1) }))
+    );
     assert_eq!((g2.balance(1), g2.balance(11)), (6, 14));
 }
 
@@ -49,8 +51,8 @@ fn a_rejection_has_its_content_in_a_group_that_missed_its_prepare() {
     let rejected = move_money(1, 1, 11, 40);
     let other = move_money(1, 1, 11, 4);
     for holds_other in [false, true] {
-        let mut g1 = World::new(G1);
-        let mut g2 = World::new(G2);
+        let mut g1 = LedgerFixture::new(G1);
+        let mut g2 = LedgerFixture::new(G2);
         if holds_other {
             g2.prepare(other, 1, 1);
         }
@@ -66,32 +68,32 @@ fn a_rejection_has_its_content_in_a_group_that_missed_its_prepare() {
 
 #[test]
 fn an_attempt_after_a_move_is_newer_whatever_its_ballot() {
-    let mut g2 = World::new(G2);
+    let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     assert_eq!(g2.prepare(transfer, 9, 1), [VoteKind::Yes]);
     // The first attempt was aborted, which g2 does not know. The shard moves to g3, whose leader begins the next one
     // under a lower ballot.
-    let next = Attempt { term: Term(2), home: GroupId(3), ballot: Ballot::default(), number: 1 };
+    let next = Attempt { generation: ShardGeneration(2), home: GroupId(3), ballot: Ballot::default(), number: 1 };
     let with = |command: Command| match command {
         Command::Prepare(prepare) => Command::Prepare(Prepare { attempt: next, ..prepare }),
         Command::Resolve(resolve) => Command::Resolve(Resolve { attempt: next, ..resolve }),
         other => panic!("{other:?}"),
     };
-    assert_eq!(votes(&g2.one(with(prepare(transfer, 1, 1)))), [VoteKind::Die], "it is told to come again");
-    assert!(is_resolved(&g2.one(with(resolve(transfer, 1, Verdict::Reject(Reason::Cancelled.into()))))));
+    assert_eq!(votes(&g2.run_one(with(prepare(transfer, 1, 1)))), [VoteKind::Die], "it is told to come again");
+    assert!(is_resolved(&g2.run_one(with(resolve(transfer, 1, Verdict::Reject(Reason::Cancelled.into()))))));
     assert_eq!(g2.ledger.view().totals().in_doubt, 0, "no older attempt can commit any more");
 }
 
 #[test]
-fn a_begin_from_an_earlier_term_of_its_shard_is_void() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+fn a_begin_from_an_earlier_generation_of_its_shard_is_void() {
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     move_shard(S0, &mut g1, &mut g2);
-    let outputs = g1.one(begin(move_money(1, 1, 11, 4), 1, 1));
-    assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]), "its coordinator does not know it yet");
+    let outputs = g1.run_one(begin(move_money(1, 1, 11, 4), 1, 1));
+    assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "its coordinator does not know it yet");
     move_shard(S0, &mut g2, &mut g1);
-    let outputs = g1.one(begin(move_money(2, 1, 11, 4), 1, 1));
-    assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
+    let outputs = g1.run_one(begin(move_money(2, 1, 11, 4), 1, 1));
+    assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
 }
 
 fn participant(group: GroupId, shards: &[u16]) -> Participant {
@@ -99,30 +101,30 @@ fn participant(group: GroupId, shards: &[u16]) -> Participant {
 }
 
 /// A transfer from g1 to g2, with a key in another shard of g2.
-fn over_three_shards() -> Over {
-    let map = genesis(G1, Limits::default()).map;
+fn over_three_shards() -> CrossGroupTxn {
+    let map = genesis(G1, LedgerLimits::default()).map;
     let keys = (0..).map(|n| Key::new(format!("k{n}")).expect("a key"));
     let key = keys.into_iter().find(|key| map.shard_of_key(key) == ShardId(2)).expect("there is one");
     let participants = vec![participant(G1, &[0]), participant(G2, &[1, 2])].into();
-    Over { participants, ..Over::new(of(7, &[pay(1, 11, 4), put(&key, "new")]), 1) }
+    CrossGroupTxn { participants, ..CrossGroupTxn::new(of(7, &[pay(1, 11, 4), put(&key, "new")]), 1) }
 }
 
 #[test]
 fn a_group_that_lacks_a_shard_of_its_list_votes_moved() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
-    let mut g3 = World::new(GroupId(3));
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
+    let mut g3 = LedgerFixture::new(GroupId(3));
     let over = over_three_shards();
     move_shard(ShardId(2), &mut g1, &mut g2);
-    assert_eq!(votes(&g2.clone().one(over.prepare())), [VoteKind::Yes]);
+    assert_eq!(votes(&g2.clone().run_one(over.prepare())), [VoteKind::Yes]);
     move_shard(ShardId(2), &mut g2, &mut g3);
-    assert_eq!(votes(&g2.one(over.prepare())), [VoteKind::Moved], "nobody would lock the key");
-    assert_eq!(votes(&g3.one(over.prepare())), [VoteKind::Moved], "nothing is listed for it");
+    assert_eq!(votes(&g2.run_one(over.prepare())), [VoteKind::Moved], "nobody would lock the key");
+    assert_eq!(votes(&g3.run_one(over.prepare())), [VoteKind::Moved], "nothing is listed for it");
 }
 
 #[test]
 fn a_begin_whose_lists_leave_a_shard_out_is_void() {
-    let mut g1 = World::new(G1);
+    let mut g1 = LedgerFixture::new(G1);
     let over = over_three_shards();
     let lists = [
         vec![participant(G1, &[0]), participant(G2, &[1])],
@@ -131,29 +133,29 @@ fn a_begin_whose_lists_leave_a_shard_out_is_void() {
     ];
     for participants in lists {
         let Command::Begin(begin) = over.begin() else { panic!("a begin") };
-        let outputs = g1.one(Command::Begin(Begin { participants: participants.into(), ..begin }));
-        assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
+        let outputs = g1.run_one(Command::Begin(Begin { participants: participants.into(), ..begin }));
+        assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
     }
-    assert_eq!(votes(&g1.one(over.begin())), [VoteKind::Yes]);
+    assert_eq!(votes(&g1.run_one(over.begin())), [VoteKind::Yes]);
 }
 
 #[test]
 fn a_group_carries_out_what_is_listed_for_it() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     let over = over_three_shards();
     move_shard(ShardId(2), &mut g1, &mut g2);
     let replies = over.prepare_both(&mut g1, &mut g2);
-    assert_eq!(decided(&g1.one(over.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
+    assert_eq!(decided(&g1.run_one(over.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
     move_shard(S0, &mut g1, &mut g2);
-    assert!(is_resolved(&g2.one(over.resolve(Verdict::Commit, Vec::new()))));
+    assert!(is_resolved(&g2.run_one(over.resolve(Verdict::Commit, Vec::new()))));
     assert_eq!((g2.balance(1), g2.balance(11)), (6, 14), "g1 has posted the debit");
 }
 
 #[test]
 fn an_outcome_that_arrives_first_does_not_end_what_is_held() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     g1.begin(transfer, 1, 1);
     g2.prepare(transfer, 1, 1);
@@ -170,8 +172,8 @@ fn an_outcome_that_arrives_first_does_not_end_what_is_held() {
 
 #[test]
 fn an_id_is_known_where_its_first_account_is() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     let new = NewAccount { id: AccountId(101), ledger: 1, code: 1, ..NewAccount::default() };
     g1.create(&[new]);
     // Its first effect is at an account of another shard.
@@ -194,9 +196,9 @@ fn an_id_is_known_where_its_first_account_is() {
 
 #[test]
 fn a_group_remembers_what_it_did_when_the_outcome_has_left() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
-    let mut g3 = World::new(GroupId(3));
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
+    let mut g3 = LedgerFixture::new(GroupId(3));
     let transfer = move_money(1, 1, 11, 4);
     g1.begin(transfer, 1, 1);
     g2.prepare(transfer, 1, 1);
@@ -212,16 +214,16 @@ fn a_group_remembers_what_it_did_when_the_outcome_has_left() {
 
 #[test]
 fn a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     let id = bundles::id(1, 1);
     let all = [move_money(1, 1, 11, 4)];
-    g1.one(bundles::bundle(id, &all));
-    g2.one(bundles::bundle(id, &all));
+    g1.run_one(bundles::bundle(id, &all));
+    g2.run_one(bundles::bundle(id, &all));
     let end = Command::BundleEnd(bundles::end(id, &all, &[]));
-    g1.one(end.clone());
+    g1.run_one(end.clone());
     move_shard(S0, &mut g1, &mut g2);
-    assert!(bundles::is_ended(&g2.one(end)));
+    assert!(bundles::is_ended(&g2.run_one(end)));
     assert_eq!((g2.transfer(all[0]), g2.balance(1), g2.balance(11)), (Some(COMMITTED), 6, 14));
     move_shard(S0, &mut g2, &mut g1);
     let known = reloaded(&mut g2).view().outcome(TxnId::from(&all[0]));
@@ -230,9 +232,13 @@ fn a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
 
 #[test]
 fn a_bundle_records_nothing_under_an_id_that_has_left() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     move_shard(S0, &mut g1, &mut g2);
-    let votes = bundles::refusals(&g1.one(bundles::bundle(bundles::id(1, 1), &[move_money(1, 1, 11, 0)])));
-    assert_eq!(votes, Some(vec![(0, crate::message::txn::Refusal::Moved)]), "not `zero_amount`, which would be final");
+    let votes = bundles::refusals(&g1.run_one(bundles::bundle(bundles::id(1, 1), &[move_money(1, 1, 11, 0)])));
+    assert_eq!(
+        votes,
+        Some(vec![(0, crate::message::txn::BundleRefusal::Moved)]),
+        "not `zero_amount`, which would be final"
+    );
 }

@@ -2,41 +2,41 @@
 
 use super::*;
 use crate::ids::{MoveId, ShardId};
-use crate::ledger::Export;
+use crate::ledger::MoveExport;
 use crate::ledger::snapshot::SnapshotDecoder;
 use crate::message::moves::{
     CopyProgress, CopyState, DeparturePhase, Destination, Handover, HistoryCursor, MoveAction, MoveCommand, MoveEnd,
-    MoveOrder, MoveOutput, Offer, OrderResult, Piece, Pull, ShardSummary, StreamId,
+    MoveOffer, MoveOrder, MoveOutput, MovePiece, OrderResult, PieceRequest, ShardSummary, StreamId,
 };
 
 /// The shard of accounts 1 to 10, which begins in g1.
 pub(super) const S0: ShardId = ShardId(0);
 
 /// The same state from its snapshot.
-pub(super) fn reloaded(world: &mut World) -> Ledger {
+pub(super) fn reloaded(world: &mut LedgerFixture) -> Ledger {
     let genesis = genesis(world.ledger.shards.group(), world.ledger.limits);
     let mut encoder = world.ledger.snapshot().encoder();
-    let mut decoder = SnapshotDecoder::with_parts(5, &genesis, 8).knowing(crate::format::NEXT);
+    let mut decoder = SnapshotDecoder::with_parts(5, &genesis, 8).with_supported_format(crate::format::NEXT);
     while let Some(chunk) = encoder.next_chunk() {
         decoder.push(&chunk).expect("the next chunk");
     }
     decoder.finish().expect("a whole snapshot")
 }
 
-impl World {
+impl LedgerFixture {
     /// Applies a command of a move, here and after loading a snapshot, which must make no difference.
-    pub(super) fn step(&mut self, command: MoveCommand) -> Vec<Output> {
-        let mut twin = World { ledger: reloaded(self), time: self.time, log: Vec::new() };
-        let outputs = self.one(Command::Move(command.clone()));
-        assert_eq!(twin.one(Command::Move(command)), outputs);
+    pub(super) fn step(&mut self, command: MoveCommand) -> Vec<ApplyOutput> {
+        let mut twin = LedgerFixture { ledger: reloaded(self), time: self.time, log: Vec::new() };
+        let outputs = self.run_one(Command::Move(command.clone()));
+        assert_eq!(twin.run_one(Command::Move(command)), outputs);
         assert_eq!(twin.ledger.view().totals(), self.ledger.view().totals());
         outputs
     }
 
     /// Gives an order for the current generation of a shard.
     pub(super) fn order(&mut self, shard: ShardId, action: MoveAction) -> OrderResult {
-        let term = self.ledger.view().map().terms[usize::from(shard.0)];
-        self.order_at(MoveOrder { shard, term, action })
+        let term = self.ledger.view().map().generations[usize::from(shard.0)];
+        self.order_at(MoveOrder { shard, generation: term, action })
     }
 
     pub(super) fn order_at(&mut self, order: MoveOrder) -> OrderResult {
@@ -48,16 +48,16 @@ impl World {
 }
 
 /// The outputs for the mover.
-pub(super) fn moves(outputs: Vec<Output>) -> Vec<MoveOutput> {
+pub(super) fn moves(outputs: Vec<ApplyOutput>) -> Vec<MoveOutput> {
     let of_move = |output| match output {
-        Output::Txn(TxnOutput::Move(output)) => Some(output),
+        ApplyOutput::Txn(TxnOutput::Move(output)) => Some(output),
         _ => None,
     };
     outputs.into_iter().filter_map(of_move).collect()
 }
 
 /// The progress that the target reports.
-pub(super) fn progress(outputs: Vec<Output>) -> Option<CopyProgress> {
+pub(super) fn progress(outputs: Vec<ApplyOutput>) -> Option<CopyProgress> {
     match moves(outputs)[..] {
         [MoveOutput::Progress(progress)] => Some(progress),
         _ => None,
@@ -65,48 +65,52 @@ pub(super) fn progress(outputs: Vec<Output>) -> Option<CopyProgress> {
 }
 
 /// A move in progress.
-pub(super) struct Moving {
+pub(super) struct MoveDriver {
     pub(super) id: MoveId,
-    pub(super) offer: Offer,
-    export: Export,
+    pub(super) offer: MoveOffer,
+    export: MoveExport,
     /// The summary in the last seal.
     pub(super) summary: ShardSummary,
 }
 
-impl Moving {
+impl MoveDriver {
     /// Orders a move, and offers its first stream.
-    pub(super) fn start(shard: ShardId, from: &mut World, to: &mut World) -> Moving {
+    pub(super) fn start(shard: ShardId, from: &mut LedgerFixture, to: &mut LedgerFixture) -> MoveDriver {
         let to_target = MoveAction::Start(Destination::new(to.ledger.shards.group()));
         assert_eq!(from.order(shard, to_target), OrderResult::Accepted);
-        Moving::resume(shard, from, to)
+        MoveDriver::resume(shard, from, to)
     }
 
     /// Offers a stream of the present leader.
-    pub(super) fn resume(shard: ShardId, from: &World, to: &mut World) -> Moving {
-        let offer = Moving::offered(shard, from, HistoryCursor::default()).offer;
+    pub(super) fn resume(shard: ShardId, from: &LedgerFixture, to: &mut LedgerFixture) -> MoveDriver {
+        let offer = MoveDriver::offered(shard, from, HistoryCursor::default()).offer;
         let progress = progress(to.step(MoveCommand::Expect(offer))).expect("an offer is answered");
-        Moving::offered(shard, from, progress.history)
+        MoveDriver::offered(shard, from, progress.history)
     }
 
     /// A stream of the present leader for the latest move of a shard, or of accounts, for a target that has this much
     /// of the history.
-    pub(super) fn offered(shard: ShardId, from: &World, history: HistoryCursor) -> Moving {
+    pub(super) fn offered(shard: ShardId, from: &LedgerFixture, history: HistoryCursor) -> MoveDriver {
         let record =
             from.ledger.moves.undecided().filter(|record| record.id.shard == shard).max_by_key(|record| record.id.slot);
         let record = *record.expect("a move");
-        let stream =
-            StreamId { id: record.id, ballot: from.ledger.view().leader(), number: 1, level: from.ledger.level() };
-        let offer = Offer { stream, size: record.size };
-        let export = Export::new(Pull { stream, history }, 1);
-        Moving { id: record.id, offer, export, summary: ShardSummary::default() }
+        let stream = StreamId {
+            id: record.id,
+            ballot: from.ledger.view().leader(),
+            number: 1,
+            format_version: from.ledger.format_version(),
+        };
+        let offer = MoveOffer { stream, size: record.size };
+        let export = MoveExport::new(PieceRequest { stream, history }, 1);
+        MoveDriver { id: record.id, offer, export, summary: ShardSummary::default() }
     }
 
     /// The pieces of the next round.
-    pub(super) fn pieces(&mut self, from: &mut World) -> Vec<Piece> {
+    pub(super) fn pieces(&mut self, from: &mut LedgerFixture) -> Vec<MovePiece> {
         from.ledger.begin_round(&mut self.export);
         let mut pieces = Vec::new();
         while self.export.is_in_round() {
-            pieces.extend(self.export.go_on(&from.ledger, 7).map(|pulled| pulled.piece));
+            pieces.extend(self.export.advance(&from.ledger, 7).map(|pulled| pulled.piece));
         }
         let seal = pieces.last().and_then(|piece| piece.seal.clone());
         self.summary = seal.map_or(self.summary.clone(), |seal| seal.summary);
@@ -114,14 +118,14 @@ impl Moving {
     }
 
     /// The number of slices of one row that the next round takes.
-    pub(super) fn slices(&mut self, from: &mut World) -> usize {
+    pub(super) fn slices(&mut self, from: &mut LedgerFixture) -> usize {
         let mut export = self.export.clone();
         from.ledger.begin_round(&mut export);
-        (1..).find(|_| export.go_on(&from.ledger, 1).is_some_and(|pulled| pulled.rows_left == 0)).expect("it ends")
+        (1..).find(|_| export.advance(&from.ledger, 1).is_some_and(|pulled| pulled.rows_left == 0)).expect("it ends")
     }
 
     /// Copies the next round; returns the state of the copy.
-    pub(super) fn round(&mut self, from: &mut World, to: &mut World) -> CopyState {
+    pub(super) fn round(&mut self, from: &mut LedgerFixture, to: &mut LedgerFixture) -> CopyState {
         let pieces = self.pieces(from).into_iter();
         let states: Vec<_> = pieces.map(|piece| progress(to.step(MoveCommand::Import(piece)))).collect();
         states.last().expect("a round has a piece").expect("a piece is answered").state
@@ -132,25 +136,29 @@ impl Moving {
     }
 
     /// The phase at the source.
-    pub(super) fn phase(&self, from: &World) -> DeparturePhase {
+    pub(super) fn phase(&self, from: &LedgerFixture) -> DeparturePhase {
         from.ledger.moves.departures[&self.id].phase
     }
 
     /// Begins an attempt in a shard in which nothing is in doubt.
-    pub(super) fn freeze(&self, from: &mut World, number: u64) {
+    pub(super) fn freeze(&self, from: &mut LedgerFixture, number: u64) {
         from.step(MoveCommand::Drain(self.attempt(number)));
         assert_eq!(self.phase(from), DeparturePhase::Frozen(number));
     }
 
     /// Commits an attempt; returns the decision if that takes effect.
-    pub(super) fn commit(&self, from: &mut World, number: u64) -> Option<MoveEnd> {
+    pub(super) fn commit(&self, from: &mut LedgerFixture, number: u64) -> Option<MoveEnd> {
         from.step(MoveCommand::Commit((self.attempt(number), self.summary.clone())));
         let DeparturePhase::Committed(at) = self.phase(from) else { return None };
-        Some(MoveEnd { id: self.id, committed: Some(at), term: from.ledger.moves.departures[&self.id].term })
+        Some(MoveEnd {
+            id: self.id,
+            committed: Some(at),
+            generation: from.ledger.moves.departures[&self.id].generation,
+        })
     }
 
     /// Does everything from the freeze on.
-    pub(super) fn finish(mut self, from: &mut World, to: &mut World) -> MoveEnd {
+    pub(super) fn finish(mut self, from: &mut LedgerFixture, to: &mut LedgerFixture) -> MoveEnd {
         self.freeze(from, 99);
         assert_eq!(self.round(from, to), CopyState::Complete);
         let end = self.commit(from, 99).expect("a frozen shard can be given away");
@@ -161,28 +169,28 @@ impl Moving {
 }
 
 /// Moves a shard in which nothing is in doubt.
-pub(super) fn move_shard(shard: ShardId, from: &mut World, to: &mut World) -> MoveEnd {
-    let mut moving = Moving::start(shard, from, to);
+pub(super) fn move_shard(shard: ShardId, from: &mut LedgerFixture, to: &mut LedgerFixture) -> MoveEnd {
+    let mut moving = MoveDriver::start(shard, from, to);
     assert_eq!(moving.round(from, to), CopyState::Partial);
     moving.finish(from, to)
 }
 
 /// The same without a snapshot before each command, for groups with rows in files. Returns the size of the largest
 /// piece.
-pub(super) fn move_quickly(shard: ShardId, from: &mut World, to: &mut World) -> usize {
-    let term = from.ledger.view().map().terms[usize::from(shard.0)];
+pub(super) fn move_quickly(shard: ShardId, from: &mut LedgerFixture, to: &mut LedgerFixture) -> usize {
+    let term = from.ledger.view().map().generations[usize::from(shard.0)];
     let action = MoveAction::Start(Destination::new(to.ledger.shards.group()));
-    from.one(Command::Move(MoveCommand::Order((1, MoveOrder { shard, term, action }))));
-    let mut moving = Moving::offered(shard, from, HistoryCursor::default());
-    to.one(Command::Move(MoveCommand::Expect(moving.offer)));
-    from.one(Command::Move(MoveCommand::Drain(moving.attempt(1))));
+    from.run_one(Command::Move(MoveCommand::Order((1, MoveOrder { shard, generation: term, action }))));
+    let mut moving = MoveDriver::offered(shard, from, HistoryCursor::default());
+    to.run_one(Command::Move(MoveCommand::Expect(moving.offer)));
+    from.run_one(Command::Move(MoveCommand::Drain(moving.attempt(1))));
     let pieces = moving.pieces(from);
     for piece in pieces.iter() {
-        drop(to.one(Command::Move(MoveCommand::Import(piece.clone()))));
+        drop(to.run_one(Command::Move(MoveCommand::Import(piece.clone()))));
     }
-    from.one(Command::Move(MoveCommand::Commit((moving.attempt(1), moving.summary.clone()))));
+    from.run_one(Command::Move(MoveCommand::Commit((moving.attempt(1), moving.summary.clone()))));
     let DeparturePhase::Committed(at) = moving.phase(from) else { panic!("the shard has not left") };
-    let end = MoveCommand::End(MoveEnd { id: moving.id, committed: Some(at), term: Term(0) });
-    assert_eq!(moves(to.one(Command::Move(end))), [MoveOutput::Ended(moving.id)]);
+    let end = MoveCommand::End(MoveEnd { id: moving.id, committed: Some(at), generation: ShardGeneration(0) });
+    assert_eq!(moves(to.run_one(Command::Move(end))), [MoveOutput::Ended(moving.id)]);
     pieces.iter().map(|piece| piece.rows.len()).max().unwrap_or(0)
 }

@@ -1,19 +1,20 @@
 //! Tests named transactions and accounts, definitions of ledgers, the causes of rejections, and conditions on holds.
 
-use super::keys::{Over, all_done, at_least, at_once, command, done, key_of, of, pair, pay, put, when};
+use super::keys::{CrossGroupTxn, all_done, at_least, at_once, command, done, key_of, of, pair, pay, put, when};
 use super::*;
 use crate::ids::ShardId;
-use crate::ledger::QueryState;
-use crate::message::client::{TransactionDone, Why};
+use crate::ledger::LedgerQueryResult;
+use crate::message::client::{RefusalReason, TransactionDone};
 use crate::model::UserRole::{self, Importer, Manager, Operator, Poster, Reader};
 use crate::model::{
-    AccountName, Balance, BalanceIs, Blame, Condition, CreateResult, Decision, Flags, HeldIs, Label, LedgerDefinition,
-    Naming, Operation, Pend, RECORD_LIMIT, Record, RecordReply, Rejection, Reply, Transaction, TxnName, VoidPending,
+    AccountName, Balance, BalanceCondition, Condition, CreateResult, Decision, Flags, HeldCondition, Label,
+    LedgerDefinition, Naming, Operation, PlaceHold, RECORD_LIMIT, Record, RecordReply, Rejection, RejectionCause,
+    ReleaseHold, Reply, Transaction, TxnName,
 };
 use crate::wire::codec::{Nothing, from_slice};
 
 pub(super) fn map() -> ShardMap {
-    genesis(G1, Limits::default()).map
+    genesis(G1, LedgerLimits::default()).map
 }
 
 /// The `number`th name with this prefix whose home is a group.
@@ -32,7 +33,7 @@ pub(super) fn named(name: &TxnName, conditions: &[Condition], operations: &[Oper
     let ledgers: Vec<_> = operations.iter().any(Operation::lacks_ledger).then_some(1).into_iter().collect();
     let naming = Naming { ledgers, ..name.clone().into() };
     let transaction = Transaction::new(TransferId(0), conditions.to_vec(), operations.to_vec()).named(naming);
-    assert_eq!(transaction.fault(), None);
+    assert_eq!(transaction.validation_error(), None);
     transaction
 }
 
@@ -41,11 +42,11 @@ pub(super) fn user(roles: &[UserRole], ledger: Option<u32>, prefix: Option<&str>
     grant.with_names(prefix.map(|prefix| vec![prefix.to_owned()])).unwrap()
 }
 
-pub(super) fn send(world: &mut World, by: &Grant, transaction: &Transaction) -> TransactionDone {
-    done(&world.one(sent_by(by, command(transaction)))).expect("it does not wait").clone()
+pub(super) fn send(world: &mut LedgerFixture, by: &Grant, transaction: &Transaction) -> TransactionDone {
+    done(&world.run_one(sent_by(by, command(transaction)))).expect("it does not wait").clone()
 }
 
-pub(super) fn run(world: &mut World, transaction: &Transaction) -> TransactionDone {
+pub(super) fn run(world: &mut LedgerFixture, transaction: &Transaction) -> TransactionDone {
     send(world, &Grant::UNRESTRICTED, transaction)
 }
 
@@ -54,17 +55,17 @@ pub(super) fn cancel_of(name: &TxnName) -> Command {
 }
 
 /// The result of the last command of a client.
-pub(super) fn result(world: &mut World, by: &Grant, command: Command) -> CommandResult {
-    match world.one(sent_by(by, command)).pop() {
-        Some(Output::Client(output)) => output.result,
+pub(super) fn result(world: &mut LedgerFixture, by: &Grant, command: Command) -> CommandResult {
+    match world.run_one(sent_by(by, command)).pop() {
+        Some(ApplyOutput::Client(output)) => output.result,
         other => panic!("{other:?}"),
     }
 }
 
 /// The record of a name, as a user gets it.
-pub(super) fn record(world: &World, name: &TxnName, by: &Grant) -> RecordReply {
+pub(super) fn record(world: &LedgerFixture, name: &TxnName, by: &Grant) -> RecordReply {
     match world.ledger.query(&[Operation::Record(name.txn(&map()))], by) {
-        QueryState::Ready(ref found) if let Reply::Record(record) = &found[0].reply => record.clone(),
+        LedgerQueryResult::Ready(ref found) if let Reply::Record(record) = &found[0].reply => record.clone(),
         other => panic!("{other:?}"),
     }
 }
@@ -74,28 +75,29 @@ pub(super) fn found(transaction: &Transaction, decision: Option<Decision>) -> Re
     RecordReply::Found(Box::new(Record::of(transaction, decision.unwrap()).unwrap()), None)
 }
 
-fn blame(world: &World, txn: TxnId) -> Option<Blame> {
+fn blame(world: &LedgerFixture, txn: TxnId) -> Option<RejectionCause> {
     world.ledger.history.decision(txn).expect("it has an outcome").blame
 }
 
-fn vote(outputs: &[Output]) -> VoteKind {
-    let vote =
-        |output: &Output| if let Output::Txn(TxnOutput::Voted { vote, .. }) = output { Some(*vote) } else { None };
+fn vote(outputs: &[ApplyOutput]) -> VoteKind {
+    let vote = |output: &ApplyOutput| {
+        if let ApplyOutput::Txn(TxnOutput::Voted { vote, .. }) = output { Some(*vote) } else { None }
+    };
     outputs.iter().find_map(vote).expect("a vote")
 }
 
 /// Prepares in both groups, and applies the verdict in both with the home's moment.
-pub(super) fn decide_both(over: &Over, home: &mut World, other: &mut World) -> Verdict {
-    let votes = [vote(&home.one(over.begin())), vote(&other.one(over.prepare()))];
+pub(super) fn decide_both(over: &CrossGroupTxn, home: &mut LedgerFixture, other: &mut LedgerFixture) -> Verdict {
+    let votes = [vote(&home.run_one(over.begin())), vote(&other.run_one(over.prepare()))];
     let no = votes.into_iter().find_map(|vote| if let VoteKind::No(rejection) = vote { Some(rejection) } else { None });
     assert!(no.is_some() || votes == [VoteKind::Yes; 2], "{votes:?}");
     let verdict = no.map_or(Verdict::Commit, Verdict::Reject);
     let operations =
         over.action.transaction().filter(|_| no.is_none()).map_or(0, |transaction| transaction.operations.len());
-    let outputs = home.one(over.decide(verdict, vec![Reply::Done(Nothing {}); operations]));
-    let [Output::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
+    let outputs = home.run_one(over.decide(verdict, vec![Reply::Done(Nothing {}); operations]));
+    let [ApplyOutput::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
     let Command::Resolve(resolve) = over.resolve(verdict, Vec::new()) else { unreachable!("it is one") };
-    assert!(is_resolved(&other.one(Command::Resolve(Resolve { at, ..resolve }))));
+    assert!(is_resolved(&other.run_one(Command::Resolve(Resolve { at, ..resolve }))));
     verdict
 }
 
@@ -117,10 +119,10 @@ fn a_name_pays_once_whatever_its_legs_and_payers() {
     // The payer's group does not take it, and the home begins nothing.
     let elsewhere = named(&name(0), &[], &[pay(11, 12, 3)]);
     assert_eq!(run(&mut g2, &elsewhere).result, TransferResult::Moved);
-    let outputs = g1.one(Over::new(elsewhere, 1).begin());
+    let outputs = g1.run_one(CrossGroupTxn::new(elsewhere, 1).begin());
     let conflict = Outcome::Rejected(Reason::IdConflict);
     assert!(
-        matches!(outputs[..], [Output::Txn(TxnOutput::Known { outcome, decision: None, .. })] if outcome == conflict)
+        matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Known { outcome, decision: None, .. })] if outcome == conflict)
     );
     assert_eq!(record(&g1, &name(0), &Grant::UNRESTRICTED), found(&order, first.decision));
     assert_eq!([g1.balance(1), g1.balance(2), g1.balance(4), g2.balance(11)], [7, 14, 10, 10]);
@@ -132,14 +134,14 @@ fn a_home_without_any_account_of_the_transaction_decides_it_and_repeats_the_deci
         let (mut g1, mut g2) = pair();
         g1.time = 50;
         g2.time = 20;
-        let over = Over::new(named(&name(0), &[], &[pay(11, 12, 1), pay(13, 12, amount)]), 1);
-        let rejection = reason.map(|reason| Rejection::new(reason).or(Blame::Account(AccountId(13))));
+        let over = CrossGroupTxn::new(named(&name(0), &[], &[pay(11, 12, 1), pay(13, 12, amount)]), 1);
+        let rejection = reason.map(|reason| Rejection::new(reason).or(RejectionCause::Account(AccountId(13))));
         assert_eq!(decide_both(&over, &mut g1, &mut g2).rejection(), rejection);
         let decision = Some(Decision::of(rejection, Date(50)));
         assert_eq!(g2.balance(12), if reason.is_none() { 14 } else { 10 });
         g1.time = 90;
-        let outputs = g1.one(Over { number: 2, ..Over::of(over.action.clone(), 1) }.begin());
-        assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Known { decision: it, .. })] if it == decision));
+        let outputs = g1.run_one(CrossGroupTxn { number: 2, ..CrossGroupTxn::of(over.action.clone(), 1) }.begin());
+        assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Known { decision: it, .. })] if it == decision));
         assert_eq!(record(&g1, &name(0), &Grant::UNRESTRICTED), found(over.action.transaction().unwrap(), decision));
         // If the name's shard comes to g2, its pinned row answers.
         assert!(g2.ledger.history.decision(over.txn).is_none_or(|pinned| Some(pinned) == decision));
@@ -148,25 +150,25 @@ fn a_home_without_any_account_of_the_transaction_decides_it_and_repeats_the_deci
 
 #[test]
 fn a_name_without_operations_gets_an_outcome_and_a_batch_lists_every_decision() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let never = [at_least(77, 1), Condition::Never(Reason::NotAHold)];
     let batch = [named(&name(0), &[], &[]), of(9, &[pay(1, 2, 1)]), named(&name(1), &never, &[pay(1, 1, 0)])];
-    let outputs = world.one(at_once(&batch));
+    let outputs = world.run_one(at_once(&batch));
     let told: Vec<_> = all_done(&outputs).iter().map(|item| (item.index, item.done.decision)).collect();
-    let not_a_hold = Rejection::new(Reason::NotAHold).or(Blame::Condition(1));
+    let not_a_hold = Rejection::new(Reason::NotAHold).or(RejectionCause::Condition(1));
     assert_eq!(told, [(0, Some(Decision::of(None, Date(0)))), (2, Some(Decision::of(Some(not_a_hold), Date(0))))]);
     assert!(batch.iter().all(|request| run(&mut world, request).replayed));
 }
 
 #[test]
 fn a_cancelled_name_answers_every_content_whether_it_was_new_waiting_or_in_doubt() {
-    let mut world = World::new(G1);
-    let in_doubt = Over::new(named(&name(1), &[], &[pay(1, 11, 10)]), 1);
-    assert_eq!(vote(&world.one(in_doubt.begin())), VoteKind::Yes);
+    let mut world = LedgerFixture::new(G1);
+    let in_doubt = CrossGroupTxn::new(named(&name(1), &[], &[pay(1, 11, 10)]), 1);
+    assert_eq!(vote(&world.run_one(in_doubt.begin())), VoteKind::Yes);
     assert_eq!(world.transact(&named(&name(2), &[], &[pay(1, 2, 5)])), None);
     world.time = 7;
     let decision = Some(Decision::of(Some(Reason::Cancelled.into()), Date(7)));
-    assert_eq!(done(&world.one(cancel_of(&name(2)))).map(|done| done.decision), Some(decision));
+    assert_eq!(done(&world.run_one(cancel_of(&name(2)))).map(|done| done.decision), Some(decision));
     for number in 0..3 {
         assert_eq!(
             result(&mut world, &Grant::UNRESTRICTED, cancel_of(&name(number))),
@@ -187,20 +189,20 @@ fn no_call_without_the_name_can_use_up_its_identity() {
     let within = Transfer { id: txn.id, debit: txn.first, ..move_money(0, 0, 2, 1) };
     let across = Transfer { credit: AccountId(11), ..within };
     assert_eq!(g1.transfer(within), Some(TransferResult::Denied));
-    assert!(matches!(g1.one(begin(across, 1, 1))[..], [Output::Txn(TxnOutput::Denied { .. })]));
+    assert!(matches!(g1.run_one(begin(across, 1, 1))[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]));
     assert_eq!(g2.prepare(across, 1, 1), [VoteKind::Denied]);
-    let void = VoidPending { id: txn.id, pending: TransferId(1), debit: txn.first, credit: AccountId(2) };
+    let void = ReleaseHold { id: txn.id, pending: TransferId(1), debit: txn.first, credit: AccountId(2) };
     for raw in [
         when(txn.id.0, &[at_least(txn.first.0, 0)], &[pay(1, 2, 1)]),
         of(5, &[pay(1, 2, 1), Operation::Transfer(within)]),
-        of(txn.id.0, &[Operation::Void(void)]),
+        of(txn.id.0, &[Operation::Release(void)]),
         named(&name(1), &[], &[Operation::Transfer(within)]),
     ] {
         assert_eq!(run(&mut g1, &raw).result, TransferResult::Denied, "{raw:?}");
     }
     for name in [None, Some(name(1))] {
         let cancel = Command::Cancel(Cancel { txn, by: all.clone(), name });
-        assert_eq!(result(&mut g1, &all, cancel), CommandResult::Refused(Why::Denied));
+        assert_eq!(result(&mut g1, &all, cancel), CommandResult::Refused(RefusalReason::Denied));
     }
     // A raw transaction that begins with a condition on the name has another identity.
     let after = when(txn.id.0, &[Condition::Committed(name(0))], &[pay(1, 2, 1)]);
@@ -211,7 +213,7 @@ fn no_call_without_the_name_can_use_up_its_identity() {
 
 #[test]
 fn a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let order = named(&name(0), &[], &[pay(1, 2, 1)]);
     let txn = name(0).txn(&map());
     let after = named(&name_in(G1, "sho", 0), &[Condition::Committed(name(0))], &[]);
@@ -220,9 +222,9 @@ fn a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
         for transaction in [&order, &named(&name(0), &[], &[]), &after] {
             assert_eq!(send(&mut world, by, transaction).result, TransferResult::Denied, "{by:?}");
         }
-        let over = Over::new(named(&name(0), &[], &[pay(1, 11, 1)]), 1);
-        assert!(matches!(world.one(sent_by(by, over.begin()))[..], [Output::Txn(TxnOutput::Denied { .. })]));
-        assert_eq!(result(&mut world, by, cancel_of(&name(0))), CommandResult::Refused(Why::Denied));
+        let over = CrossGroupTxn::new(named(&name(0), &[], &[pay(1, 11, 1)]), 1);
+        assert!(matches!(world.run_one(sent_by(by, over.begin()))[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]));
+        assert_eq!(result(&mut world, by, cancel_of(&name(0))), CommandResult::Refused(RefusalReason::Denied));
     }
     let declared = order.clone().named(Naming { ledgers: vec![2], ..name(0).into() });
     let shop = user(&[Poster], Some(1), Some("shop"));
@@ -230,14 +232,17 @@ fn a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
     assert_eq!(send(&mut world, &shop, &order).result, COMMITTED);
     assert_eq!(send(&mut world, &stranger, &order).result, TransferResult::Denied, "nor is it repeated");
     let look = |name: Option<&TxnName>, by: &Grant| world.ledger.outcome_for(txn, name, by);
-    assert_eq!([look(Some(&name(0)), &stranger), look(None, &stranger), look(None, &shop)], [Err(Why::Denied); 3]);
+    assert_eq!(
+        [look(Some(&name(0)), &stranger), look(None, &stranger), look(None, &shop)],
+        [Err(RefusalReason::Denied); 3]
+    );
     let operator = user(&[Operator], Some(2), Some("other"));
     let shown = [&stranger, &user(&[Reader], Some(2), None), &shop, &operator].map(|by| record(&world, &name(0), by));
     use RecordReply::{Absent, Found, Hidden};
     assert!(matches!(shown, [Absent, Hidden, Found(_, None), Found(_, Some(_))]), "{shown:?}");
     assert_eq!([look(Some(&name(0)), &shop), look(None, &operator)], [Ok(Some(Outcome::Committed)); 2]);
     let is_told = |by: &Grant| match world.ledger.query(&[Operation::Outcome(txn)], by) {
-        QueryState::Ready(found) => matches!(found[0].reply, Reply::Recorded(Some(_))),
+        LedgerQueryResult::Ready(found) => matches!(found[0].reply, Reply::Recorded(Some(_))),
         _ => false,
     };
     assert_eq!([is_told(&stranger), is_told(&Grant::UNRESTRICTED)], [false, true]);
@@ -249,17 +254,17 @@ fn a_transaction_that_requires_a_commit_comes_after_it_although_its_group_is_beh
     g1.time = 5000;
     let refund = |number: usize| {
         let transaction = named(&name_in(G2, "refund", number), &[Condition::Committed(name(0))], &[pay(12, 11, 1)]);
-        Over::new(transaction, 9 + number as u64)
+        CrossGroupTxn::new(transaction, 9 + number as u64)
     };
-    let payment = Over::new(named(&name(0), &[], &[pay(11, 12, 3)]), 1);
+    let payment = CrossGroupTxn::new(named(&name(0), &[], &[pay(11, 12, 3)]), 1);
     let replies = payment.prepare_both(&mut g1, &mut g2);
-    let early = Rejection::new(Reason::Condition).or(Blame::Condition(0));
+    let early = Rejection::new(Reason::Condition).or(RejectionCause::Condition(0));
     assert_eq!(decide_both(&refund(0), &mut g2, &mut g1), Verdict::Reject(early));
-    let outputs = g1.one(payment.decide(Verdict::Commit, replies));
-    let [Output::Txn(TxnOutput::Decided { at: paid, .. })] = outputs[..] else { panic!("{outputs:?}") };
+    let outputs = g1.run_one(payment.decide(Verdict::Commit, replies));
+    let [ApplyOutput::Txn(TxnOutput::Decided { at: paid, .. })] = outputs[..] else { panic!("{outputs:?}") };
     // The payment's decision has not reached g2, so only the vote of its home orders the two.
-    let outputs = g1.one(refund(1).prepare());
-    let [Output::Txn(TxnOutput::Voted { vote, at, .. })] = outputs[..] else { panic!("{outputs:?}") };
+    let outputs = g1.run_one(refund(1).prepare());
+    let [ApplyOutput::Txn(TxnOutput::Voted { vote, at, .. })] = outputs[..] else { panic!("{outputs:?}") };
     assert!(vote == VoteKind::Yes && at.timestamp > paid.timestamp);
     run(&mut g1, &named(&name(1), &[], &[pay(1, 2, 99)]));
     let after_rejection = named(&name(2), &[Condition::Committed(name(1))], &[]);
@@ -270,7 +275,7 @@ fn a_transaction_that_requires_a_commit_comes_after_it_although_its_group_is_beh
 
 #[test]
 fn a_conflict_of_a_transfers_own_id_leaves_the_name_free() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let slot = |id| [Operation::Transfer(move_money(id, 2, 1, 1))];
     assert_eq!(run(&mut world, &named(&name(0), &[], &slot(7))).result, COMMITTED);
     assert_eq!(run(&mut world, &named(&name(1), &[], &slot(7))), rejected(Reason::IdConflict).into());
@@ -279,11 +284,11 @@ fn a_conflict_of_a_transfers_own_id_leaves_the_name_free() {
 
 #[test]
 fn a_rejection_names_its_account_condition_or_operation() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.create(&[NewAccount::new(AccountId(101), 2)]);
     world.committed(&of(1, &[Operation::Close(AccountId(9))]));
-    let account = |id| Some(Blame::Account(AccountId(id)));
-    let void = VoidPending { id: TransferId(0), pending: TransferId(5), debit: AccountId(1), credit: AccountId(2) };
+    let account = |id| Some(RejectionCause::Account(AccountId(id)));
+    let void = ReleaseHold { id: TransferId(0), pending: TransferId(5), debit: AccountId(1), credit: AccountId(2) };
     let add = Operation::Add(crate::model::Add { key: key_of(G1, 0), delta: 1 });
     let cases = [
         (vec![], vec![pay(3, 2, 11)], Reason::ExceedsCredits, account(3)),
@@ -291,11 +296,11 @@ fn a_rejection_names_its_account_condition_or_operation() {
         (vec![], vec![pay(3, 102, 1)], Reason::NoSuchAccount, account(102)),
         (vec![], vec![pay(3, 101, 1)], Reason::LedgerMismatch, account(101)),
         (vec![], vec![Operation::Create(NewAccount::new(AccountId(101), 1))], Reason::ExistsDifferent, account(101)),
-        (vec![], vec![pay(3, 3, 1)], Reason::SameAccount, Some(Blame::Operation(1))),
-        (vec![], vec![Operation::Void(void)], Reason::PendingNotFound, Some(Blame::Operation(1))),
-        (vec![], vec![put(&key_of(G1, 0), "x"), add], Reason::NotANumber, Some(Blame::Operation(2))),
-        (vec![at_least(1, 1), at_least(2, 11)], vec![], Reason::Condition, Some(Blame::Condition(1))),
-        (vec![at_least(102, 0)], vec![], Reason::NoSuchAccount, Some(Blame::Condition(0))),
+        (vec![], vec![pay(3, 3, 1)], Reason::SameAccount, Some(RejectionCause::Operation(1))),
+        (vec![], vec![Operation::Release(void)], Reason::PendingNotFound, Some(RejectionCause::Operation(1))),
+        (vec![], vec![put(&key_of(G1, 0), "x"), add], Reason::NotANumber, Some(RejectionCause::Operation(2))),
+        (vec![at_least(1, 1), at_least(2, 11)], vec![], Reason::Condition, Some(RejectionCause::Condition(1))),
+        (vec![at_least(102, 0)], vec![], Reason::NoSuchAccount, Some(RejectionCause::Condition(0))),
     ];
     for (number, (conditions, operations, reason, blame)) in cases.into_iter().enumerate() {
         let transaction = named(&name(number), &conditions, &[vec![pay(1, 2, 1)], operations].concat());
@@ -317,7 +322,7 @@ fn labelled(ledger: u32) -> (NewAccount, Label) {
 
 #[test]
 fn a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_ledger() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let (bob, label) = labelled(1);
     let mallory = user(&[Manager], Some(2), None);
     let creation = |id, new, labels: &[&Label]| Transaction {
@@ -326,7 +331,7 @@ fn a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_le
     };
     let taken = NewAccount { ledger: 2, ..bob };
     for wrong in [creation(1, taken, &[]), creation(1, taken, &[&label]), creation(1, taken, &[&labelled(2).1])] {
-        assert_eq!(result(&mut world, &mallory, command(&wrong)), CommandResult::Refused(Why::Malformed));
+        assert_eq!(result(&mut world, &mallory, command(&wrong)), CommandResult::Refused(RefusalReason::Malformed));
     }
     assert_eq!(send(&mut world, &mallory, &creation(1, bob, &[&label])).result, TransferResult::Denied);
     let session = world.register(1);
@@ -339,7 +344,7 @@ fn a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_le
 
 #[test]
 fn a_name_and_a_number_get_one_definition_which_nobody_changes() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let is_here = |account| map().owner_of(account) == Some(G1);
     let names = (0..).map(|n| format!("L{n}").parse::<crate::model::LedgerName>().unwrap());
     let names: Vec<_> = names.filter(|name| is_here(name.account())).take(2).into_iter().collect();
@@ -371,21 +376,21 @@ fn a_name_and_a_number_get_one_definition_which_nobody_changes() {
         vec![Operation::Create(open), Operation::Create(by_number)],
         vec![Operation::Open(by_number.id)],
     ] {
-        assert!(Transaction { operations: operations.clone(), ..define(1, euro.clone()) }.fault().is_some());
-        assert!(Transaction::new(TransferId(1), Vec::new(), operations).fault().is_some());
+        assert!(Transaction { operations: operations.clone(), ..define(1, euro.clone()) }.validation_error().is_some());
+        assert!(Transaction::new(TransferId(1), Vec::new(), operations).validation_error().is_some());
     }
-    assert!(define(1, definition(0, 0, 39)).fault().is_some());
+    assert!(define(1, definition(0, 0, 39)).validation_error().is_some());
 }
 
 #[test]
 fn conditions_on_pending_debits_ignore_the_rule() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let account = AccountId(101);
     let flags = Flags::CREDITS_MUST_NOT_EXCEED_DEBITS;
     world.create(&[NewAccount { id: account, ledger: 1, code: 1, flags, ..NewAccount::default() }]);
-    let hold = of(7, &[Operation::Pend(Pend { transfer: move_money(7, 101, 2, 4), timeout: None })]);
+    let hold = of(7, &[Operation::Hold(PlaceHold { transfer: move_money(7, 101, 2, 4), timeout: None })]);
     assert_eq!(run(&mut world, &hold).result, COMMITTED);
-    let held = |amount| HeldIs { account, amount };
+    let held = |amount| HeldCondition { account, amount };
     for (condition, expected) in [
         (Condition::HeldAtMost(held(0)), COMMITTED),
         (Condition::PendingDebitsAtMost(held(4)), COMMITTED),
@@ -399,11 +404,11 @@ fn conditions_on_pending_debits_ignore_the_rule() {
 
 #[test]
 fn conditions_on_available_and_held_amounts_count_holds() {
-    let mut world = World::new(G1);
-    world.committed(&of(7, &[Operation::Pend(Pend { transfer: move_money(7, 1, 2, 4), timeout: None })]));
+    let mut world = LedgerFixture::new(G1);
+    world.committed(&of(7, &[Operation::Hold(PlaceHold { transfer: move_money(7, 1, 2, 4), timeout: None })]));
     let account = AccountId(1);
-    let is = |magnitude| BalanceIs { account, balance: Balance { negative: false, magnitude } };
-    let held = |amount| HeldIs { account, amount };
+    let is = |magnitude| BalanceCondition { account, balance: Balance { negative: false, magnitude } };
+    let held = |amount| HeldCondition { account, amount };
     let cases = [
         (Condition::AvailableAtLeast(is(6)), Condition::AvailableAtLeast(is(7))),
         (Condition::AvailableAtMost(is(6)), Condition::AvailableAtMost(is(5))),
@@ -418,24 +423,27 @@ fn conditions_on_available_and_held_amounts_count_holds() {
         assert_eq!(results, [COMMITTED, rejected(Reason::Condition)], "{holds:?}");
     }
     // A hold in doubt may still come.
-    let hold = Over::new(of(8, &[Operation::Pend(Pend { transfer: move_money(8, 3, 11, 4), timeout: None })]), 1);
-    assert_eq!(vote(&world.one(hold.begin())), VoteKind::Yes);
+    let hold = CrossGroupTxn::new(
+        of(8, &[Operation::Hold(PlaceHold { transfer: move_money(8, 3, 11, 4), timeout: None })]),
+        1,
+    );
+    assert_eq!(vote(&world.run_one(hold.begin())), VoteKind::Yes);
     assert_eq!(world.transact(&when(9, &[Condition::NoHolds(AccountId(3))], &[])), None);
 }
 
 #[test]
 fn only_an_importer_sets_an_effective_date() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let dated = |id| Transfer { effective_at: Date(5), ..move_money(id, 1, 2, 1) };
     let users = [(&[Manager, Operator][..], None), (&[Importer], Some(2)), (&[Importer], Some(1))];
     for ((roles, ledger), expected) in
         users.into_iter().zip([TransferResult::Denied, TransferResult::Denied, COMMITTED])
     {
         let by = user(roles, ledger, None);
-        let outputs = world.one(sent_by(&by, transfers(&[dated(1)])));
+        let outputs = world.run_one(sent_by(&by, transfers(&[dated(1)])));
         let (items, _) = transfers_done(&outputs[0]).unwrap();
         assert_eq!(items.first().map_or(COMMITTED, |item| item.result), expected);
-        let hold = Operation::Pend(Pend { transfer: dated(3), timeout: None });
+        let hold = Operation::Hold(PlaceHold { transfer: dated(3), timeout: None });
         for transaction in [of(2, &[Operation::Transfer(dated(0))]), of(3, &[hold])] {
             assert_eq!(send(&mut world, &by, &transaction).result, expected);
         }
@@ -451,7 +459,10 @@ fn a_named_transaction_is_only_decoded_with_its_own_id_its_ledgers_and_a_bounded
         Transaction { id: name(1).id(), ..noted(0) },
         noted(RECORD_LIMIT),
         Transaction { operations: vec![Operation::Close(AccountId(1))], ..noted(0) },
-        Transaction { operations: [vec![pay(1, 2, 1)], phases::void(9, (7, 1, 2)).operations].concat(), ..noted(0) },
+        Transaction {
+            operations: [vec![pay(1, 2, 1)], phases::release_hold(9, (7, 1, 2)).operations].concat(),
+            ..noted(0)
+        },
         never(Reason::Cancelled),
         never(Reason::IdConflict),
         Transaction { naming: None, ..never(Reason::NotAHold) },
@@ -477,7 +488,7 @@ fn a_condition_is_not_met_by_a_name_that_the_user_cannot_read() {
         (most.clone(), &wide, true),
         (most, &narrow, false),
     ] {
-        let mut world = World::new(G1);
+        let mut world = LedgerFixture::new(G1);
         let required = name_in(G1, &"long".repeat(63), 0);
         let naming = Naming { name: required.clone(), ledgers, note: vec![0; 2_000].into() };
         assert_eq!(run(&mut world, &Transaction::default().named(naming)).result, COMMITTED);
@@ -487,7 +498,7 @@ fn a_condition_is_not_met_by_a_name_that_the_user_cannot_read() {
         let expected = if is_met { COMMITTED } else { rejected(Reason::Condition) };
         assert_eq!(send(&mut world, by, &named(&name(0), &conditions, &[pay(1, 2, 1)])).result, expected);
         assert_eq!(send(&mut world, by, &when(7, &conditions, &[pay(1, 2, 1)])).result, expected);
-        let across = Over::new(named(&name_in(G2, "shop", 0), &conditions, &[pay(11, 12, 1)]), 1);
-        assert_eq!(votes(&world.one(sent_by(by, across.prepare()))) == [VoteKind::Yes], is_met);
+        let across = CrossGroupTxn::new(named(&name_in(G2, "shop", 0), &conditions, &[pay(11, 12, 1)]), 1);
+        assert_eq!(votes(&world.run_one(sent_by(by, across.prepare()))) == [VoteKind::Yes], is_met);
     }
 }

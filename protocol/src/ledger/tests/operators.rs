@@ -4,7 +4,7 @@ use super::*;
 use crate::message::operator::{AccountsCall, PageCall};
 use crate::model::Sides;
 
-fn pages(world: &World, limit: u32, changed: bool, reserved: bool) -> Vec<u128> {
+fn pages(world: &LedgerFixture, limit: u32, changed: bool, reserved: bool) -> Vec<u128> {
     let mut from = 0;
     let mut found = Vec::new();
     loop {
@@ -19,7 +19,7 @@ fn pages(world: &World, limit: u32, changed: bool, reserved: bool) -> Vec<u128> 
 
 #[test]
 fn accounts_come_in_pages_over_all_shards() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.create(&[NewAccount { id: AccountId(105), ledger: 1, code: 1, ..NewAccount::default() }]);
     let all: Vec<u128> = (1..=10).chain([u128::MAX, u128::MAX - 2, 105]).collect();
     let listed: Vec<u128> = (1..=10).chain([105]).collect();
@@ -36,7 +36,7 @@ fn accounts_come_in_pages_over_all_shards() {
 
 #[test]
 fn posted_transfers_have_their_order_and_their_sides() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.transfer(move_money(1, 1, 2, 1));
     world.begin(move_money(2, 1, 11, 1), 1, 1);
     world.decide(move_money(2, 1, 11, 1), 1, Verdict::Commit);
@@ -54,13 +54,13 @@ fn posted_transfers_have_their_order_and_their_sides() {
 #[test]
 fn a_digest_of_a_range_tells_rows_and_order() {
     let world = |ids: &[u128]| {
-        let mut world = World::new(G1);
+        let mut world = LedgerFixture::new(G1);
         for id in ids.iter() {
             assert_eq!(world.transfer(move_money(*id, 1, 2, 1)), Some(COMMITTED));
         }
         world
     };
-    let digest = |world: &World, from, limit| world.ledger.view().posted_digest(&PageCall { from, limit });
+    let digest = |world: &LedgerFixture, from, limit| world.ledger.view().posted_digest(&PageCall { from, limit });
     let a = world(&[1, 2, 3]);
     let b = world(&[1, 3, 2]);
     assert_eq!(digest(&a, 0, 1), digest(&b, 0, 1));
@@ -71,18 +71,18 @@ fn a_digest_of_a_range_tells_rows_and_order() {
 
 #[test]
 fn every_part_of_the_state_is_in_the_digest() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let mut seen = vec![world.ledger.view().totals().digest];
-    let mut fresh = |world: &World, what: &str| {
+    let mut fresh = |world: &LedgerFixture, what: &str| {
         // The digest covers the applied length, which is the same after each of these.
         let digest = world.ledger.view().totals().digest;
         assert!(!seen.contains(&digest), "{what}");
         seen.push(digest);
     };
-    let with = |what: &str, command: Command, fresh: &mut dyn FnMut(&World, &str)| {
-        let mut world = World::new(G1);
+    let with = |what: &str, command: Command, fresh: &mut dyn FnMut(&LedgerFixture, &str)| {
+        let mut world = LedgerFixture::new(G1);
         world.begin(move_money(900, 1, 11, 5), 1, 5);
-        world.one(command);
+        world.run_one(command);
         fresh(&world, what);
     };
     with("nothing", transfers(&[]), &mut fresh);
@@ -107,12 +107,12 @@ fn every_part_of_the_state_is_in_the_digest() {
 
 #[test]
 fn pending_shows_what_is_in_doubt() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.time = 5;
     world.begin(move_money(1, 1, 11, 8), 1, 50);
     world.prepare(move_money(2, 11, 3, 8), 4, 60);
     world.begin(move_money(3, 1, 11, 8), 1, 40);
-    let page = world.ledger.view().pending_page();
+    let page = world.ledger.view().in_doubt_page();
     assert_eq!((page.total, page.waiting, page.date), (3, 1, Date(5)));
     let rows: Vec<_> = page.rows.iter().map(|row| (row.txn.id.0, row.attempt.home, row.since.0, row.waiting)).collect();
     assert_eq!(rows, [(1, G1, 5, false), (2, G2, 5, false), (3, G1, 5, true)]);

@@ -1,40 +1,46 @@
 //! Tests two-phase transfers, chains, both balance rules, and closed accounts.
 
-use super::keys::{Over, command, done, of, pair, pay, voted};
+use super::keys::{CrossGroupTxn, command, done, of, pair, pay, voted};
 use super::*;
 use crate::model::{
-    Account, Action, Expire, Flags, Operation, Pend, PendingState, PostPending, Transaction, VoidPending,
+    Account, Action, CaptureHold, Expire, Flags, Operation, PendingState, PlaceHold, ReleaseHold, Transaction,
 };
 
 const FOR_EVER: Option<Span> = None;
 
 /// A separate pending transfer, under its own id.
-pub(super) fn pend(id: u128, debit: u128, credit: u128, amount: u128, timeout: impl Into<Option<Span>>) -> Transaction {
-    of(id, &[Operation::Pend(Pend { transfer: move_money(id, debit, credit, amount), timeout: timeout.into() })])
+pub(super) fn create_hold(
+    id: u128,
+    debit: u128,
+    credit: u128,
+    amount: u128,
+    timeout: impl Into<Option<Span>>,
+) -> Transaction {
+    of(id, &[Operation::Hold(PlaceHold { transfer: move_money(id, debit, credit, amount), timeout: timeout.into() })])
 }
 
-pub(super) fn post(id: u128, pending: (u128, u128, u128), amount: Option<u128>) -> Transaction {
+pub(super) fn capture_hold(id: u128, pending: (u128, u128, u128), amount: Option<u128>) -> Transaction {
     let debit = AccountId(pending.1);
     let credit = AccountId(pending.2);
     let pending = TransferId(pending.0);
     of(
         id,
-        &[Operation::Post(PostPending {
+        &[Operation::Capture(CaptureHold {
             id: TransferId(id),
             pending,
             debit,
             credit,
             amount,
-            ..PostPending::default()
+            ..CaptureHold::default()
         })],
     )
 }
 
-pub(super) fn void(id: u128, pending: (u128, u128, u128)) -> Transaction {
+pub(super) fn release_hold(id: u128, pending: (u128, u128, u128)) -> Transaction {
     let debit = AccountId(pending.1);
     let credit = AccountId(pending.2);
     let pending = TransferId(pending.0);
-    of(id, &[Operation::Void(VoidPending { id: TransferId(id), pending, debit, credit })])
+    of(id, &[Operation::Release(ReleaseHold { id: TransferId(id), pending, debit, credit })])
 }
 
 fn close(id: u128, account: u128) -> Transaction {
@@ -50,9 +56,9 @@ fn member(id: u128, debit: u128, credit: u128, amount: u128) -> Operation {
     Operation::Transfer(move_money(id, debit, credit, amount))
 }
 
-impl World {
+impl LedgerFixture {
     pub(super) fn account(&self, account: u128) -> Account {
-        let Lookup::Local(place) = self.ledger.shards.lookup(AccountId(account)) else {
+        let AccountLookup::Local(place) = self.ledger.shards.lookup(AccountId(account)) else {
             panic!("account {account} is not here");
         };
         self.ledger.shards.scope(None).account(place)
@@ -74,15 +80,15 @@ impl World {
     }
 
     /// Applies an entry without commands at this time.
-    fn wait_until(&mut self, time: u64) -> Vec<Output> {
+    fn wait_until(&mut self, time: u64) -> Vec<ApplyOutput> {
         self.time = time;
         self.run([])
     }
 }
 
-fn due(outputs: &[Output]) -> Vec<Expire> {
-    let one = |output: &Output| match output {
-        Output::Txn(TxnOutput::Due(expire)) => Some(*expire),
+fn due(outputs: &[ApplyOutput]) -> Vec<Expire> {
+    let one = |output: &ApplyOutput| match output {
+        ApplyOutput::Txn(TxnOutput::Due(expire)) => Some(*expire),
         _ => None,
     };
     outputs.iter().filter_map(one).collect()
@@ -94,16 +100,16 @@ fn new(id: u128, flags: Flags) -> NewAccount {
 
 #[test]
 fn a_pending_transfer_reserves_and_its_end_posts_or_releases() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     for id in 1..=3 {
-        assert_eq!(world.result(&pend(id, 1, 2, 3, FOR_EVER)), COMMITTED);
+        assert_eq!(world.result(&create_hold(id, 1, 2, 3, FOR_EVER)), COMMITTED);
     }
     assert_eq!((world.totals_of(1), world.totals_of(2)), ([9, 0, 0, 10], [0, 0, 9, 10]));
-    assert_eq!(world.result(&post(11, (1, 1, 2), None)), COMMITTED);
+    assert_eq!(world.result(&capture_hold(11, (1, 1, 2), None)), COMMITTED);
     assert_eq!((world.totals_of(1), world.totals_of(2)), ([6, 3, 0, 10], [0, 0, 6, 13]));
-    assert_eq!(world.result(&post(12, (2, 1, 2), Some(1))), COMMITTED);
+    assert_eq!(world.result(&capture_hold(12, (2, 1, 2), Some(1))), COMMITTED);
     assert_eq!((world.totals_of(1), world.totals_of(2)), ([3, 4, 0, 10], [0, 0, 3, 14]));
-    assert_eq!(world.result(&void(13, (3, 1, 2))), COMMITTED);
+    assert_eq!(world.result(&release_hold(13, (3, 1, 2))), COMMITTED);
     assert_eq!((world.totals_of(1), world.totals_of(2)), ([0, 4, 0, 10], [0, 0, 0, 14]));
     let states = [1, 2, 3].map(|id| world.state(id, 1));
     assert_eq!(states, [PendingState::Posted, PendingState::Posted, PendingState::Voided].map(Some));
@@ -124,23 +130,23 @@ fn a_posting_says_what_it_is_or_what_the_pending_transfer_says() {
     let transfer = |id| Transfer { id: TransferId(id), ..said };
     let debit = said.debit;
     let credit = said.credit;
-    let post = |id, pending| PostPending {
+    let post = |id, pending| CaptureHold {
         id: TransferId(id),
         pending: TransferId(pending),
         debit,
         credit,
-        ..PostPending::default()
+        ..CaptureHold::default()
     };
-    let own = PostPending { code: Some(7), user_data_128: Some(0), user_data_32: Some(9), ..post(11, 1) };
+    let own = CaptureHold { code: Some(7), user_data_128: Some(0), user_data_32: Some(9), ..post(11, 1) };
     for (counter, posting, posted) in [
         (1, own, Transfer { code: 7, user_data_128: 0, user_data_32: 9, ..transfer(11) }),
         (3, post(12, 2), transfer(12)),
     ] {
-        let pend = Operation::Pend(Pend { transfer: transfer(posting.pending.0), timeout: FOR_EVER });
+        let pend = Operation::Hold(PlaceHold { transfer: transfer(posting.pending.0), timeout: FOR_EVER });
         for (counter, id, operation) in
-            [(counter, posting.pending.0, pend), (counter + 1, posting.id.0, Operation::Post(posting))]
+            [(counter, posting.pending.0, pend), (counter + 1, posting.id.0, Operation::Capture(posting))]
         {
-            let over = Over::new(of(id, &[operation]), counter);
+            let over = CrossGroupTxn::new(of(id, &[operation]), counter);
             let replies = over.prepare_both(&mut g1, &mut g2);
             over.commit(&mut g1, &mut g2, replies);
         }
@@ -153,23 +159,23 @@ fn a_posting_says_what_it_is_or_what_the_pending_transfer_says() {
 
 #[test]
 fn a_pending_transfer_ends_once_and_every_wrong_end_has_its_reason() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     for (id, credit) in [(1, 2), (2, 2), (3, 2), (4, 2)] {
-        assert_eq!(world.result(&pend(id, 1, credit, 2, FOR_EVER)), COMMITTED);
+        assert_eq!(world.result(&create_hold(id, 1, credit, 2, FOR_EVER)), COMMITTED);
     }
-    assert_eq!(world.result(&post(11, (1, 1, 2), None)), COMMITTED);
-    assert_eq!(world.result(&void(12, (2, 1, 2))), COMMITTED);
+    assert_eq!(world.result(&capture_hold(11, (1, 1, 2), None)), COMMITTED);
+    assert_eq!(world.result(&release_hold(12, (2, 1, 2))), COMMITTED);
     let cases = [
-        (post(21, (1, 1, 2), None), Reason::PendingAlreadyPosted),
-        (void(22, (1, 1, 2)), Reason::PendingAlreadyPosted),
-        (post(23, (2, 1, 2), None), Reason::PendingAlreadyVoided),
-        (void(24, (2, 1, 2)), Reason::PendingAlreadyVoided),
-        (post(25, (9, 1, 2), None), Reason::PendingNotFound),
-        (void(26, (3, 2, 1)), Reason::PendingNotFound),
-        (void(27, (3, 105, 2)), Reason::PendingNotFound),
-        (post(28, (3, 1, 3), None), Reason::PendingDifferentAccounts),
-        (post(29, (3, 1, 2), Some(3)), Reason::ExceedsPendingAmount),
-        (post(30, (3, 1, 2), Some(0)), Reason::ZeroAmount),
+        (capture_hold(21, (1, 1, 2), None), Reason::PendingAlreadyPosted),
+        (release_hold(22, (1, 1, 2)), Reason::PendingAlreadyPosted),
+        (capture_hold(23, (2, 1, 2), None), Reason::PendingAlreadyVoided),
+        (release_hold(24, (2, 1, 2)), Reason::PendingAlreadyVoided),
+        (capture_hold(25, (9, 1, 2), None), Reason::PendingNotFound),
+        (release_hold(26, (3, 2, 1)), Reason::PendingNotFound),
+        (release_hold(27, (3, 105, 2)), Reason::PendingNotFound),
+        (capture_hold(28, (3, 1, 3), None), Reason::PendingDifferentAccounts),
+        (capture_hold(29, (3, 1, 2), Some(3)), Reason::ExceedsPendingAmount),
+        (capture_hold(30, (3, 1, 2), Some(0)), Reason::ZeroAmount),
     ];
     let before = (world.totals_of(1), world.totals_of(2));
     for (ending, reason) in &cases {
@@ -178,9 +184,9 @@ fn a_pending_transfer_ends_once_and_every_wrong_end_has_its_reason() {
         assert_eq!((again.result, again.replayed), (rejected(*reason), true), "a rejection is recorded");
     }
     assert_eq!((world.totals_of(1), world.totals_of(2)), before);
-    assert_eq!(world.result(&post(31, (3, 1, 2), Some(2))), COMMITTED, "all that is pending");
-    assert_eq!(world.result(&post(32, (4, 1, 2), Some(1))), COMMITTED);
-    let again = world.transact(&post(32, (4, 1, 2), Some(1))).expect("it does not wait");
+    assert_eq!(world.result(&capture_hold(31, (3, 1, 2), Some(2))), COMMITTED, "all that is pending");
+    assert_eq!(world.result(&capture_hold(32, (4, 1, 2), Some(1))), COMMITTED);
+    let again = world.transact(&capture_hold(32, (4, 1, 2), Some(1))).expect("it does not wait");
     assert_eq!((again.result, again.replayed), (COMMITTED, true), "and a posting takes effect once");
     assert_eq!(world.balance(1), 5);
 }
@@ -188,13 +194,13 @@ fn a_pending_transfer_ends_once_and_every_wrong_end_has_its_reason() {
 #[test]
 fn a_pending_transfer_that_expires_after_no_time_does_so_at_the_next_entry() {
     // Only the test format version accepts the long one.
-    let mut world = World::at_level(crate::format::NEXT, G1, Limits::default());
+    let mut world = LedgerFixture::at_format(crate::format::NEXT, G1, LedgerLimits::default());
     world.time = 100;
-    assert_eq!(world.result(&pend(1, 1, 2, 4, Span(0))), COMMITTED);
+    assert_eq!(world.result(&create_hold(1, 1, 2, 4, Span(0))), COMMITTED);
     assert_eq!(world.ledger.view().next_due(), Some(Date(100)), "an entry is due at once");
     world.run([]);
     assert_eq!((world.totals_of(1)[0], world.state(1, 1)), (0, Some(PendingState::Expired)));
-    assert_eq!(world.result(&pend(2, 1, 2, 4, Span(u64::MAX))), COMMITTED);
+    assert_eq!(world.result(&create_hold(2, 1, 2, 4, Span(u64::MAX))), COMMITTED);
     world.wait_until(u64::MAX - 1);
     assert_eq!(world.state(2, 1), Some(PendingState::Open), "a very long time is one, too");
     world.wait_until(u64::MAX);
@@ -204,58 +210,58 @@ fn a_pending_transfer_that_expires_after_no_time_does_so_at_the_next_entry() {
 
 #[test]
 fn a_pending_transfer_is_checked_like_a_transfer() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let cases = [
-        (pend(1, 1, 1, 2, FOR_EVER), Reason::SameAccount),
-        (pend(2, 1, 2, 0, FOR_EVER), Reason::ZeroAmount),
-        (pend(3, 1, 105, 1, FOR_EVER), Reason::NoSuchAccount),
-        (pend(4, 1, 2, 11, FOR_EVER), Reason::ExceedsCredits),
+        (create_hold(1, 1, 1, 2, FOR_EVER), Reason::SameAccount),
+        (create_hold(2, 1, 2, 0, FOR_EVER), Reason::ZeroAmount),
+        (create_hold(3, 1, 105, 1, FOR_EVER), Reason::NoSuchAccount),
+        (create_hold(4, 1, 2, 11, FOR_EVER), Reason::ExceedsCredits),
     ];
     for (pending, reason) in &cases {
         assert_eq!(world.result(pending), rejected(*reason));
     }
-    assert_eq!(world.result(&pend(5, 1, 2, 10, FOR_EVER)), COMMITTED, "the limit");
-    assert_eq!(world.result(&pend(6, 1, 2, 1, FOR_EVER)), rejected(Reason::ExceedsCredits), "one past it");
+    assert_eq!(world.result(&create_hold(5, 1, 2, 10, FOR_EVER)), COMMITTED, "the limit");
+    assert_eq!(world.result(&create_hold(6, 1, 2, 1, FOR_EVER)), rejected(Reason::ExceedsCredits), "one past it");
     assert_eq!(world.transfer(move_money(7, 2, 3, 11)), Some(rejected(Reason::ExceedsCredits)), "it is not there yet");
     assert_eq!(world.transfer(move_money(5, 1, 2, 10)), Some(rejected(Reason::IdConflict)), "one id, two things");
-    assert_eq!(world.result(&pend(5, 1, 2, 9, FOR_EVER)), rejected(Reason::IdConflict));
+    assert_eq!(world.result(&create_hold(5, 1, 2, 9, FOR_EVER)), rejected(Reason::IdConflict));
 }
 
 #[test]
 fn totals_have_room_for_what_is_pending() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.create(&[new(101, Flags::NONE), new(102, Flags::NONE)]);
-    assert_eq!(world.result(&pend(1, 101, 102, u128::MAX - 5, FOR_EVER)), COMMITTED);
-    assert_eq!(world.result(&pend(2, 101, 102, 6, FOR_EVER)), rejected(Reason::Overflow));
+    assert_eq!(world.result(&create_hold(1, 101, 102, u128::MAX - 5, FOR_EVER)), COMMITTED);
+    assert_eq!(world.result(&create_hold(2, 101, 102, 6, FOR_EVER)), rejected(Reason::Overflow));
     assert_eq!(world.transfer(move_money(3, 101, 102, 6)), Some(rejected(Reason::Overflow)));
-    assert_eq!(world.result(&pend(4, 101, 102, 5, FOR_EVER)), COMMITTED);
-    assert_eq!(world.result(&post(5, (1, 101, 102), None)), COMMITTED, "a posting needs no room");
-    assert_eq!(world.result(&post(6, (4, 101, 102), None)), COMMITTED);
+    assert_eq!(world.result(&create_hold(4, 101, 102, 5, FOR_EVER)), COMMITTED);
+    assert_eq!(world.result(&capture_hold(5, (1, 101, 102), None)), COMMITTED, "a posting needs no room");
+    assert_eq!(world.result(&capture_hold(6, (4, 101, 102), None)), COMMITTED);
     assert_eq!(world.totals_of(101), [0, u128::MAX, 0, 0]);
 }
 
 #[test]
 fn limits_hold_both_ways_for_what_is_pending() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.create(&[new(101, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS)]);
-    assert_eq!(world.result(&pend(1, 1, 101, 1, FOR_EVER)), rejected(Reason::ExceedsDebits));
-    assert_eq!(world.result(&pend(2, 101, 2, 4, FOR_EVER)), COMMITTED);
+    assert_eq!(world.result(&create_hold(1, 1, 101, 1, FOR_EVER)), rejected(Reason::ExceedsDebits));
+    assert_eq!(world.result(&create_hold(2, 101, 2, 4, FOR_EVER)), COMMITTED);
     assert_eq!(
-        world.result(&pend(3, 1, 101, 1, FOR_EVER)),
+        world.result(&create_hold(3, 1, 101, 1, FOR_EVER)),
         rejected(Reason::ExceedsDebits),
         "only posted debits count"
     );
-    assert_eq!(world.result(&post(4, (2, 101, 2), None)), COMMITTED);
-    assert_eq!(world.result(&pend(5, 1, 101, 4, FOR_EVER)), COMMITTED, "the limit");
-    assert_eq!(world.result(&pend(6, 1, 101, 1, FOR_EVER)), rejected(Reason::ExceedsDebits), "one past it");
-    assert_eq!(world.result(&void(7, (5, 1, 101))), COMMITTED);
+    assert_eq!(world.result(&capture_hold(4, (2, 101, 2), None)), COMMITTED);
+    assert_eq!(world.result(&create_hold(5, 1, 101, 4, FOR_EVER)), COMMITTED, "the limit");
+    assert_eq!(world.result(&create_hold(6, 1, 101, 1, FOR_EVER)), rejected(Reason::ExceedsDebits), "one past it");
+    assert_eq!(world.result(&release_hold(7, (5, 1, 101))), COMMITTED);
     assert_eq!(world.transfer(move_money(8, 1, 101, 4)), Some(COMMITTED));
 }
 
 #[test]
 fn a_transfer_waits_for_what_is_in_doubt_and_not_for_what_is_pending() {
-    let mut world = World::new(G1);
-    assert_eq!(world.result(&pend(1, 1, 2, 8, FOR_EVER)), COMMITTED);
+    let mut world = LedgerFixture::new(G1);
+    assert_eq!(world.result(&create_hold(1, 1, 2, 8, FOR_EVER)), COMMITTED);
     assert_eq!(world.transfer(move_money(2, 1, 3, 3)), Some(rejected(Reason::ExceedsCredits)), "8 are taken");
     assert_eq!(world.transfer(move_money(3, 2, 3, 11)), Some(rejected(Reason::ExceedsCredits)), "8 may never come");
     let credit = move_money(4, 11, 1, 5);
@@ -266,18 +272,18 @@ fn a_transfer_waits_for_what_is_in_doubt_and_not_for_what_is_pending() {
 
 #[test]
 fn a_pending_transfer_expires_by_date_at_the_beginning_of_an_entry() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.time = 100;
-    assert_eq!(world.result(&pend(1, 1, 2, 4, Span(50))), COMMITTED);
-    assert_eq!(world.result(&pend(2, 1, 2, 4, Span(51))), COMMITTED);
+    assert_eq!(world.result(&create_hold(1, 1, 2, 4, Span(50))), COMMITTED);
+    assert_eq!(world.result(&create_hold(2, 1, 2, 4, Span(51))), COMMITTED);
     assert_eq!(world.ledger.view().next_due(), Some(Date(150)));
     world.wait_until(149);
     assert_eq!(world.totals_of(1), [8, 0, 0, 10]);
     world.time = 150;
-    assert_eq!(world.result(&post(3, (1, 1, 2), None)), rejected(Reason::PendingExpired), "it has expired");
-    assert_eq!(world.result(&void(4, (1, 1, 2))), rejected(Reason::PendingExpired));
+    assert_eq!(world.result(&capture_hold(3, (1, 1, 2), None)), rejected(Reason::PendingExpired), "it has expired");
+    assert_eq!(world.result(&release_hold(4, (1, 1, 2))), rejected(Reason::PendingExpired));
     assert_eq!((world.totals_of(1), world.totals_of(2)), ([4, 0, 0, 10], [0, 0, 4, 10]));
-    assert_eq!(world.result(&post(5, (2, 1, 2), None)), COMMITTED, "one tick before its end");
+    assert_eq!(world.result(&capture_hold(5, (2, 1, 2), None)), COMMITTED, "one tick before its end");
     world.wait_until(1000);
     assert_eq!((world.state(1, 1), world.state(2, 1)), (Some(PendingState::Expired), Some(PendingState::Posted)));
     assert_eq!(world.ledger.view().next_expiry(), None);
@@ -286,7 +292,7 @@ fn a_pending_transfer_expires_by_date_at_the_beginning_of_an_entry() {
 #[test]
 fn a_release_admits_what_waits_for_it_and_one_in_doubt_only_after_its_decision() {
     let (mut g1, mut g2) = pair();
-    let reserve = Over::new(pend(1, 1, 11, 8, FOR_EVER), 1);
+    let reserve = CrossGroupTxn::new(create_hold(1, 1, 11, 8, FOR_EVER), 1);
     let replies = reserve.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transfer(move_money(2, 1, 2, 3)), None, "a reservation in doubt is taken in one case");
     assert_eq!(g1.transfer(move_money(3, 1, 2, 11)), Some(rejected(Reason::ExceedsCredits)), "not even without it");
@@ -295,7 +301,7 @@ fn a_release_admits_what_waits_for_it_and_one_in_doubt_only_after_its_decision()
         g1.ledger.view().outcome(TxnId { id: TransferId(2), first: AccountId(1) }),
         Some(Outcome::Rejected(Reason::ExceedsCredits))
     );
-    let release = Over::new(void(4, (1, 1, 11)), 2);
+    let release = CrossGroupTxn::new(release_hold(4, (1, 1, 11)), 2);
     let replies = release.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transfer(move_money(5, 1, 2, 3)), None, "a release in doubt gives in one case");
     release.commit(&mut g1, &mut g2, replies);
@@ -306,30 +312,30 @@ fn a_release_admits_what_waits_for_it_and_one_in_doubt_only_after_its_decision()
 fn over_groups_both_rows_end_by_one_decision() {
     let (mut g1, mut g2) = pair();
     for (counter, id) in [(1, 1), (2, 2)] {
-        let reserve = Over::new(pend(id, 1, 11, 4, FOR_EVER), counter);
+        let reserve = CrossGroupTxn::new(create_hold(id, 1, 11, 4, FOR_EVER), counter);
         let replies = reserve.prepare_both(&mut g1, &mut g2);
         reserve.commit(&mut g1, &mut g2, replies);
     }
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([8, 0, 0, 10], [0, 0, 8, 10]));
-    let posting = Over::new(post(3, (1, 1, 11), Some(3)), 3);
+    let posting = CrossGroupTxn::new(capture_hold(3, (1, 1, 11), Some(3)), 3);
     let replies = posting.prepare_both(&mut g1, &mut g2);
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([8, 0, 0, 10], [0, 0, 8, 10]), "nothing before the decision");
     posting.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([4, 3, 0, 10], [0, 0, 4, 13]));
-    let late = Over::new(void(4, (1, 1, 11)), 4);
-    assert_eq!(voted(&g1.one(late.begin())).0, VoteKind::No(Reason::PendingAlreadyPosted.into()));
-    assert_eq!(voted(&g2.one(late.prepare())).0, VoteKind::No(Reason::PendingAlreadyPosted.into()));
+    let late = CrossGroupTxn::new(release_hold(4, (1, 1, 11)), 4);
+    assert_eq!(voted(&g1.run_one(late.begin())).0, VoteKind::No(Reason::PendingAlreadyPosted.into()));
+    assert_eq!(voted(&g2.run_one(late.prepare())).0, VoteKind::No(Reason::PendingAlreadyPosted.into()));
     let reason = Verdict::Reject(Reason::PendingAlreadyPosted.into());
-    g1.one(late.decide(reason, Vec::new()));
-    let wrong = Over::new(void(5, (2, 1, 12)), 5);
-    assert_eq!(voted(&g1.one(wrong.begin())).0, VoteKind::No(Reason::PendingDifferentAccounts.into()));
-    assert_eq!(voted(&g2.one(wrong.prepare())).0, VoteKind::No(Reason::PendingNotFound.into()));
-    let unknown = Over::new(void(6, (7, 1, 11)), 6);
-    assert_eq!(voted(&g2.one(unknown.prepare())).0, VoteKind::No(Reason::PendingNotFound.into()));
+    g1.run_one(late.decide(reason, Vec::new()));
+    let wrong = CrossGroupTxn::new(release_hold(5, (2, 1, 12)), 5);
+    assert_eq!(voted(&g1.run_one(wrong.begin())).0, VoteKind::No(Reason::PendingDifferentAccounts.into()));
+    assert_eq!(voted(&g2.run_one(wrong.prepare())).0, VoteKind::No(Reason::PendingNotFound.into()));
+    let unknown = CrossGroupTxn::new(release_hold(6, (7, 1, 11)), 6);
+    assert_eq!(voted(&g2.run_one(unknown.prepare())).0, VoteKind::No(Reason::PendingNotFound.into()));
     for (id, world) in [(1, &g1), (1, &g2)] {
         assert_eq!(world.state(id, 1), Some(PendingState::Posted));
     }
-    let totals = |world: &World| world.ledger.view().totals().ledgers[0];
+    let totals = |world: &LedgerFixture| world.ledger.view().totals().ledgers[0];
     let one = totals(&g1);
     let other = totals(&g2);
     assert_eq!((one.debits_pending, one.credits_pending, other.debits_pending, other.credits_pending), (4, 0, 0, 4));
@@ -338,28 +344,32 @@ fn over_groups_both_rows_end_by_one_decision() {
 #[test]
 fn an_end_that_overtakes_the_beginning_in_the_other_group_waits_for_it() {
     let (mut g1, mut g2) = pair();
-    let reserve = Over::new(pend(1, 1, 11, 4, FOR_EVER), 5);
+    let reserve = CrossGroupTxn::new(create_hold(1, 1, 11, 4, FOR_EVER), 5);
     let replies = reserve.prepare_both(&mut g1, &mut g2);
-    assert_eq!(decided(&g1.one(reserve.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
+    assert_eq!(decided(&g1.run_one(reserve.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
     // The client has its answer and posts, while the other group does not know the decision yet.
-    let younger = Over::new(post(2, (1, 1, 11), None), 6);
-    assert_eq!(voted(&g1.one(younger.begin())).0, VoteKind::Yes);
-    assert_eq!(voted(&g2.one(younger.prepare())).0, VoteKind::Die, "it must not wait for an older one, nor be told no");
-    g1.one(younger.decide(Verdict::Abort, Vec::new()));
-    g2.one(younger.resolve(Verdict::Abort, Vec::new()));
-    let older = Over::new(post(3, (1, 1, 11), None), 4);
-    let one = voted(&g1.one(older.begin()));
-    assert_eq!(votes(&g2.one(older.prepare())), [], "an older one waits");
-    let outputs = g2.one(reserve.resolve(Verdict::Commit, Vec::new()));
+    let younger = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 6);
+    assert_eq!(voted(&g1.run_one(younger.begin())).0, VoteKind::Yes);
+    assert_eq!(
+        voted(&g2.run_one(younger.prepare())).0,
+        VoteKind::Die,
+        "it must not wait for an older one, nor be told no"
+    );
+    g1.run_one(younger.decide(Verdict::Abort, Vec::new()));
+    g2.run_one(younger.resolve(Verdict::Abort, Vec::new()));
+    let older = CrossGroupTxn::new(capture_hold(3, (1, 1, 11), None), 4);
+    let one = voted(&g1.run_one(older.begin()));
+    assert_eq!(votes(&g2.run_one(older.prepare())), [], "an older one waits");
+    let outputs = g2.run_one(reserve.resolve(Verdict::Commit, Vec::new()));
     assert_eq!((one.0, votes(&outputs)), (VoteKind::Yes, vec![VoteKind::Yes]));
     older.commit(&mut g1, &mut g2, vec![crate::model::Reply::Done(crate::wire::codec::Nothing {})]);
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([0, 4, 0, 10], [0, 0, 0, 14]));
 }
 
 /// A pending transfer of 4 from 1 to 11 that expires after 100, known in both groups.
-fn timed() -> (World, World) {
+fn timed() -> (LedgerFixture, LedgerFixture) {
     let (mut g1, mut g2) = pair();
-    let reserve = Over::new(pend(1, 1, 11, 4, Span(100)), 1);
+    let reserve = CrossGroupTxn::new(create_hold(1, 1, 11, 4, Span(100)), 1);
     let replies = reserve.prepare_both(&mut g1, &mut g2);
     reserve.commit(&mut g1, &mut g2, replies);
     (g1, g2)
@@ -373,16 +383,16 @@ fn over_groups_the_debit_side_says_when_and_both_end_together() {
     assert_eq!(expire.len(), 1);
     assert_eq!(due(&g2.wait_until(100_000_000)), [], "the other group's time says nothing");
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([4, 0, 0, 10], [0, 0, 4, 10]), "it is held until the decision");
-    let late = Over::new(post(2, (1, 1, 11), None), 2);
+    let late = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 2);
     assert_eq!(
-        voted(&g1.one(late.begin())).0,
+        voted(&g1.run_one(late.begin())).0,
         VoteKind::No(Reason::PendingExpired.into()),
         "but nobody can post it any more"
     );
-    assert_eq!(voted(&g2.one(late.prepare())).0, VoteKind::Yes, "the debit account's group judges");
-    g1.one(late.decide(Verdict::Reject(Reason::PendingExpired.into()), Vec::new()));
-    g2.one(late.resolve(Verdict::Reject(Reason::PendingExpired.into()), Vec::new()));
-    let end = Over::of(Action::from(expire[0]), 3);
+    assert_eq!(voted(&g2.run_one(late.prepare())).0, VoteKind::Yes, "the debit account's group judges");
+    g1.run_one(late.decide(Verdict::Reject(Reason::PendingExpired.into()), Vec::new()));
+    g2.run_one(late.resolve(Verdict::Reject(Reason::PendingExpired.into()), Vec::new()));
+    let end = CrossGroupTxn::of(Action::from(expire[0]), 3);
     assert_eq!(end.prepare_both(&mut g1, &mut g2), []);
     end.commit(&mut g1, &mut g2, Vec::new());
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([0, 0, 0, 10], [0, 0, 0, 10]));
@@ -394,18 +404,18 @@ fn over_groups_the_debit_side_says_when_and_both_end_together() {
 fn a_posting_in_doubt_is_decided_before_the_time_that_passes_meanwhile() {
     let (mut g1, mut g2) = timed();
     g1.time = 99;
-    let posting = Over::new(post(2, (1, 1, 11), None), 2);
+    let posting = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 2);
     let replies = posting.prepare_both(&mut g1, &mut g2);
     let expire = due(&g1.wait_until(500));
-    let end = Over::of(Action::from(expire[0]), 3);
-    assert_eq!(voted(&g1.one(end.begin())).0, VoteKind::Die, "what is prepared is held");
-    g1.one(end.decide(Verdict::Abort, Vec::new()));
+    let end = CrossGroupTxn::of(Action::from(expire[0]), 3);
+    assert_eq!(voted(&g1.run_one(end.begin())).0, VoteKind::Die, "what is prepared is held");
+    g1.run_one(end.decide(Verdict::Abort, Vec::new()));
     posting.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([0, 4, 0, 10], [0, 0, 0, 14]));
     assert_eq!(due(&g1.wait_until(100_000_000)), []);
-    let again = Over { number: 9, ..end };
+    let again = CrossGroupTxn { number: 9, ..end };
     assert_eq!(
-        voted(&g1.one(again.begin())).0,
+        voted(&g1.run_one(again.begin())).0,
         VoteKind::No(Reason::PendingAlreadyPosted.into()),
         "a late try ends nothing"
     );
@@ -414,15 +424,15 @@ fn a_posting_in_doubt_is_decided_before_the_time_that_passes_meanwhile() {
 #[test]
 fn a_posting_that_is_aborted_leaves_the_pending_transfer_to_its_time() {
     let (mut g1, mut g2) = timed();
-    let posting = Over::new(post(2, (1, 1, 11), None), 2);
+    let posting = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 2);
     posting.prepare_both(&mut g1, &mut g2);
     assert_eq!(due(&g1.wait_until(100)).len(), 1);
-    g1.one(posting.decide(Verdict::Abort, Vec::new()));
-    g2.one(posting.resolve(Verdict::Abort, Vec::new()));
+    g1.run_one(posting.decide(Verdict::Abort, Vec::new()));
+    g2.run_one(posting.resolve(Verdict::Abort, Vec::new()));
     assert_eq!(due(&g1.wait_until(101)), [], "it was told before");
     let again = due(&g1.wait_until(100 + 1_000_000));
     assert_eq!(again.len(), 1, "the report is repeated with another id");
-    let end = Over::of(Action::from(again[0]), 3);
+    let end = CrossGroupTxn::of(Action::from(again[0]), 3);
     assert_eq!(end.prepare_both(&mut g1, &mut g2), []);
     end.commit(&mut g1, &mut g2, Vec::new());
     assert_eq!((g1.state(1, 1), g2.state(1, 1)), (Some(PendingState::Expired), Some(PendingState::Expired)));
@@ -431,12 +441,12 @@ fn a_posting_that_is_aborted_leaves_the_pending_transfer_to_its_time() {
 #[test]
 fn an_account_that_is_read_in_a_transaction_is_released_afterwards() {
     let (mut g1, mut g2) = pair();
-    assert_eq!(g1.result(&pend(1, 1, 2, 4, Span(100))), COMMITTED);
-    let reading = Over::new(of(2, &[Operation::Read(AccountId(2)), Operation::Read(AccountId(11))]), 1);
+    assert_eq!(g1.result(&create_hold(1, 1, 2, 4, Span(100))), COMMITTED);
+    let reading = CrossGroupTxn::new(of(2, &[Operation::Read(AccountId(2)), Operation::Read(AccountId(11))]), 1);
     let replies = reading.prepare_both(&mut g1, &mut g2);
     g1.wait_until(200);
     assert_eq!(g1.state(1, 1), Some(PendingState::Open), "what is read does not change");
-    assert_eq!(g1.transact(&post(3, (1, 1, 2), None)), None);
+    assert_eq!(g1.transact(&capture_hold(3, (1, 1, 2), None)), None);
     reading.commit(&mut g1, &mut g2, replies);
     let late = TxnId { id: TransferId(3), first: AccountId(1) };
     assert_eq!(g1.ledger.view().outcome(late), Some(Outcome::Rejected(Reason::PendingExpired)));
@@ -446,7 +456,7 @@ fn an_account_that_is_read_in_a_transaction_is_released_afterwards() {
 
 #[test]
 fn a_chain_takes_effect_as_a_whole_and_each_member_once() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let chain = of(100, &[member(1, 1, 2, 10), member(2, 2, 3, 20), member(3, 3, 4, 30)]);
     assert_eq!(world.result(&chain), COMMITTED, "by its net effect");
     assert_eq!([1, 2, 3, 4].map(|account| world.balance(account)), [0, 0, 0, 40]);
@@ -457,20 +467,20 @@ fn a_chain_takes_effect_as_a_whole_and_each_member_once() {
     assert_eq!(world.result(&of(102, &[member(6, 1, 2, 1), member(2, 2, 3, 1)])), rejected(Reason::IdConflict));
     assert_eq!(world.transfer(move_money(3, 3, 4, 30)).map(|_| ()), Some(()), "a member is a transfer");
     let parts = [
-        Operation::Pend(Pend { transfer: move_money(7, 4, 1, 2), timeout: FOR_EVER }),
+        Operation::Hold(PlaceHold { transfer: move_money(7, 4, 1, 2), timeout: FOR_EVER }),
         member(8, 4, 1, 1),
         Operation::Close(AccountId(9)),
     ];
     assert_eq!(world.result(&of(103, &parts)), COMMITTED, "a chain may hold pending transfers");
     assert_eq!(world.totals_of(4)[0], 2);
-    assert_eq!(world.result(&pend(7, 4, 1, 2, FOR_EVER)), rejected(Reason::IdConflict));
+    assert_eq!(world.result(&create_hold(7, 4, 1, 2, FOR_EVER)), rejected(Reason::IdConflict));
 }
 
 #[test]
 fn a_chain_may_span_groups() {
     let (mut g1, mut g2) = pair();
-    let reserve = Operation::Pend(Pend { transfer: move_money(2, 11, 1, 10), timeout: FOR_EVER });
-    let chain = Over::new(of(100, &[member(1, 1, 11, 10), reserve, member(3, 11, 2, 10)]), 1);
+    let reserve = Operation::Hold(PlaceHold { transfer: move_money(2, 11, 1, 10), timeout: FOR_EVER });
+    let chain = CrossGroupTxn::new(of(100, &[member(1, 1, 11, 10), reserve, member(3, 11, 2, 10)]), 1);
     let replies = chain.prepare_both(&mut g1, &mut g2);
     chain.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.balance(1), g1.balance(2), g2.totals_of(11)), (0, 20, [10, 10, 0, 20]));
@@ -478,28 +488,30 @@ fn a_chain_may_span_groups() {
     let committed = Some(Outcome::Committed);
     assert_eq!((g1.ledger.view().outcome(id(1, 1)), g2.ledger.view().outcome(id(2, 11))), (committed, committed));
     // The other group is responsible for the pending transfer.
-    let posting = Over::new(of(101, &[pay(2, 1, 1), post(4, (2, 11, 1), Some(5)).operations[0].clone()]), 2);
+    let posting =
+        CrossGroupTxn::new(of(101, &[pay(2, 1, 1), capture_hold(4, (2, 11, 1), Some(5)).operations[0].clone()]), 2);
     let replies = posting.prepare_both(&mut g1, &mut g2);
     posting.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([0, 10, 0, 16], [0, 15, 0, 20]));
 }
 
 #[test]
-fn a_closed_account_refuses_all_but_the_voiding_of_what_is_pending() {
-    let mut world = World::new(G1);
+fn a_closed_account_refuses_all_but_the_release_of_what_is_pending() {
+    let mut world = LedgerFixture::new(G1);
     for id in 1..=2 {
-        assert_eq!(world.result(&pend(id, 1, 2, 2, (id == 2).then_some(Span(50)))), COMMITTED);
+        assert_eq!(world.result(&create_hold(id, 1, 2, 2, (id == 2).then_some(Span(50)))), COMMITTED);
     }
     assert_eq!(world.result(&close(3, 2)), COMMITTED);
     assert_eq!(world.result(&close(4, 2)), COMMITTED, "closing what is closed changes nothing");
     assert!(world.account(2).flags.has(Flags::CLOSED));
-    let cases = [pend(5, 1, 2, 1, FOR_EVER), pend(6, 2, 3, 1, FOR_EVER), post(7, (1, 1, 2), None)];
+    let cases =
+        [create_hold(5, 1, 2, 1, FOR_EVER), create_hold(6, 2, 3, 1, FOR_EVER), capture_hold(7, (1, 1, 2), None)];
     for case in &cases {
         assert_eq!(world.result(case), rejected(Reason::Closed), "{case:?}");
     }
     assert_eq!(world.transfer(move_money(8, 2, 3, 1)), Some(rejected(Reason::Closed)));
     assert_eq!(world.transfer(move_money(9, 3, 2, 1)), Some(rejected(Reason::Closed)));
-    assert_eq!(world.result(&void(10, (1, 1, 2))), COMMITTED);
+    assert_eq!(world.result(&release_hold(10, (1, 1, 2))), COMMITTED);
     world.wait_until(50);
     assert_eq!((world.state(2, 1), world.totals_of(2)), (Some(PendingState::Expired), [0, 0, 0, 10]));
     assert_eq!(world.result(&open(11, 2)), COMMITTED);
@@ -513,12 +525,12 @@ fn a_closed_account_refuses_all_but_the_voiding_of_what_is_pending() {
 #[test]
 fn an_account_that_was_closed_is_still_the_one_that_was_created() {
     use crate::model::CreateResult;
-    let mut world = World::new(G1);
-    let create = |world: &mut World, sequence, account| {
+    let mut world = LedgerFixture::new(G1);
+    let create = |world: &mut LedgerFixture, sequence, account| {
         let session = world.register(7);
-        let outputs = world.one(create(session, sequence, &[account]));
+        let outputs = world.run_one(create(session, sequence, &[account]));
         match &outputs[..] {
-            [Output::Client(output)] => match &output.result {
+            [ApplyOutput::Client(output)] => match &output.result {
                 CommandResult::Created(results) => results[0],
                 other => panic!("{other:?}"),
             },
@@ -543,7 +555,7 @@ fn an_account_is_not_closed_under_what_is_in_doubt() {
     assert_eq!(done(&outputs).map(|done| done.result), Some(COMMITTED));
     assert_eq!((g1.balance(1), g1.account(1).flags.has(Flags::CLOSED)), (15, true));
     // While reopening is in doubt, it is unknown whether the account is closed.
-    let opening = Over::new(of(4, &[Operation::Open(AccountId(1)), pay(11, 12, 1)]), 20);
+    let opening = CrossGroupTxn::new(of(4, &[Operation::Open(AccountId(1)), pay(11, 12, 1)]), 20);
     let replies = opening.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transfer(move_money(5, 1, 2, 1)), None);
     opening.commit(&mut g1, &mut g2, replies);
@@ -554,7 +566,7 @@ fn an_account_is_not_closed_under_what_is_in_doubt() {
 #[test]
 fn a_transfer_that_waits_while_its_account_is_closed_is_rejected() {
     let (mut g1, mut g2) = pair();
-    let closing = Over::new(of(1, &[Operation::Close(AccountId(2)), pay(11, 12, 1)]), 1);
+    let closing = CrossGroupTxn::new(of(1, &[Operation::Close(AccountId(2)), pay(11, 12, 1)]), 1);
     let replies = closing.prepare_both(&mut g1, &mut g2);
     assert_eq!(g1.transfer(move_money(2, 1, 2, 1)), None);
     closing.commit(&mut g1, &mut g2, replies);
@@ -565,10 +577,11 @@ fn a_transfer_that_waits_while_its_account_is_closed_is_rejected() {
 #[test]
 fn two_ends_at_once_are_decided_one_after_the_other() {
     let (mut g1, mut g2) = pair();
-    assert_eq!(g1.result(&pend(1, 1, 2, 4, FOR_EVER)), COMMITTED);
-    let posting = Over::new(of(2, &[post(3, (1, 1, 2), Some(1)).operations[0].clone(), pay(11, 12, 1)]), 1);
+    assert_eq!(g1.result(&create_hold(1, 1, 2, 4, FOR_EVER)), COMMITTED);
+    let posting =
+        CrossGroupTxn::new(of(2, &[capture_hold(3, (1, 1, 2), Some(1)).operations[0].clone(), pay(11, 12, 1)]), 1);
     let replies = posting.prepare_both(&mut g1, &mut g2);
-    assert_eq!(g1.transact(&void(4, (1, 1, 2))), None, "it waits for the decision");
+    assert_eq!(g1.transact(&release_hold(4, (1, 1, 2))), None, "it waits for the decision");
     posting.commit(&mut g1, &mut g2, replies);
     let id = TxnId { id: TransferId(4), first: AccountId(1) };
     assert_eq!(g1.ledger.view().outcome(id), Some(Outcome::Rejected(Reason::PendingAlreadyPosted)));
@@ -577,38 +590,38 @@ fn two_ends_at_once_are_decided_one_after_the_other() {
 
 #[test]
 fn a_log_with_pending_transfers_replays_in_any_slices() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let mut outputs = Vec::new();
     for step in 0..200u128 {
         world.time += 7;
         let pending = (1000 + step / 3, 1 + step / 3 % 4, 5 + step / 3 % 4);
         let command = match step % 3 {
-            0 => command(&pend(
+            0 => command(&create_hold(
                 pending.0,
                 pending.1,
                 pending.2,
                 1 + step % 5,
                 (step % 7 > 0).then_some(Span((step % 7) as u64 * 5)),
             )),
-            1 => command(&post(5000 + step, pending, (step % 2 == 0).then_some(1))),
-            _ => command(&void(5000 + step, pending)),
+            1 => command(&capture_hold(5000 + step, pending, (step % 2 == 0).then_some(1))),
+            _ => command(&release_hold(5000 + step, pending)),
         };
-        outputs.extend(world.one(command));
+        outputs.extend(world.run_one(command));
     }
     let ended = world.ledger.view().pending_transfers().iter().filter(|hold| hold.state != PendingState::Open).count();
     assert!(ended > 25, "{ended} have ended");
     for (budget, seed) in [(1, 3), (2, 4), (512, 5)] {
-        world.assert_replays(G1, Limits::default(), &outputs, budget, seed);
+        world.assert_replays(G1, LedgerLimits::default(), &outputs, budget, seed);
     }
 }
 
 #[test]
 fn what_a_transaction_may_not_say_of_pending_transfers() {
     let fault = |id: u128, operations: &[Operation]| {
-        Transaction::new(TransferId(id), Vec::new(), operations.to_vec()).fault().is_some()
+        Transaction::new(TransferId(id), Vec::new(), operations.to_vec()).validation_error().is_some()
     };
-    let reserve = |id| Operation::Pend(Pend { transfer: move_money(id, 1, 2, 1), timeout: FOR_EVER });
-    let ending = |id, pending| post(id, (pending, 1, 2), None).operations[0].clone();
+    let reserve = |id| Operation::Hold(PlaceHold { transfer: move_money(id, 1, 2, 1), timeout: FOR_EVER });
+    let ending = |id, pending| capture_hold(id, (pending, 1, 2), None).operations[0].clone();
     assert!(!fault(1, &[reserve(1)]) && !fault(1, &[ending(1, 2)]), "alone it may share the transaction's id");
     assert!(fault(1, &[reserve(1), reserve(2)]), "but not beside others");
     assert!(fault(1, &[reserve(0)]), "a pending transfer must have an id");
@@ -624,28 +637,28 @@ fn an_account_outside_all_ranges_rejects_every_operation_and_the_rest_of_its_tra
     let debit = AccountId(900);
     let credit = AccountId(901);
     let operations = [
-        Operation::Post(PostPending { pending, debit, credit, amount: Some(5), ..PostPending::default() }),
-        Operation::Post(PostPending { id: TransferId(8), pending, debit, credit, ..PostPending::default() }),
-        Operation::Void(VoidPending { pending, debit, credit, ..VoidPending::default() }),
-        Operation::Void(VoidPending { pending, debit, credit: AccountId(3), ..VoidPending::default() }),
-        Operation::Pend(Pend { transfer: move_money(42, 900, 901, 1), timeout: None }),
+        Operation::Capture(CaptureHold { pending, debit, credit, amount: Some(5), ..CaptureHold::default() }),
+        Operation::Capture(CaptureHold { id: TransferId(8), pending, debit, credit, ..CaptureHold::default() }),
+        Operation::Release(ReleaseHold { pending, debit, credit, ..ReleaseHold::default() }),
+        Operation::Release(ReleaseHold { pending, debit, credit: AccountId(3), ..ReleaseHold::default() }),
+        Operation::Hold(PlaceHold { transfer: move_money(42, 900, 901, 1), timeout: None }),
         pay(900, 901, 1),
         Operation::Close(debit),
         Operation::Open(debit),
-        terms::limit(900, 1),
+        controls::limit(900, 1),
         Operation::Read(debit),
         Operation::Create(NewAccount { id: debit, ledger: 1, ..NewAccount::default() }),
     ];
     let rejected = Some(TransferResult::Done(Outcome::Rejected(Reason::NoSuchAccount)));
     for operation in operations {
         for both in [[pay(1, 2, 1), operation.clone()], [operation.clone(), pay(1, 2, 1)]] {
-            let mut world = World::new(G1);
+            let mut world = LedgerFixture::new(G1);
             let result = world.transact(&of(7, &both)).map(|done| done.result);
             assert_eq!((result, world.balance(2)), (rejected, 10), "{both:?}");
         }
-        let across = Over::new(of(7, &[pay(1, 11, 1), operation.clone()]), 1);
+        let across = CrossGroupTxn::new(of(7, &[pay(1, 11, 1), operation.clone()]), 1);
         assert_eq!(
-            votes(&World::new(G1).one(across.begin())),
+            votes(&LedgerFixture::new(G1).run_one(across.begin())),
             [VoteKind::No(Reason::NoSuchAccount.into())],
             "{operation:?}"
         );

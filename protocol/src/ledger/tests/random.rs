@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::*;
 use crate::message::operator::PageCall;
 use crate::model::Action;
-use crate::rng::{Rng, rounds};
+use crate::rng::{Rng, test_rounds};
 
 /// An account of g1 without a balance rule.
 const SOURCE: u128 = 101;
@@ -54,13 +54,13 @@ fn one_group_agrees_with_a_naive_model() {
     for seed in 0..100 {
         println!("seed {seed}");
         let mut rng = Rng::new(seed);
-        let mut world = World::new(G1);
+        let mut world = LedgerFixture::new(G1);
         let mut model = Model::default();
         model.balances.extend((1..=10).map(|account| (account, 10)));
         model.balances.insert(SOURCE, 0);
-        let mut all = world.one(register(1));
+        let mut all = world.run_one(register(1));
         let source = NewAccount { id: AccountId(SOURCE), ledger: 1, code: 1, ..NewAccount::default() };
-        all.extend(world.one(create(Session { id: SessionId(1), registered: Slot(1) }, 1, &[source])));
+        all.extend(world.run_one(create(Session { id: SessionId(1), registered: Slot(1) }, 1, &[source])));
         for _ in 0..40 {
             let batch: Vec<Transfer> = (0..rng.below(20))
                 .map(|_| {
@@ -78,7 +78,7 @@ fn one_group_agrees_with_a_naive_model() {
                     Transfer { ledger, ..move_money(u128::from(rng.below(200)), debit, credit, amount) }
                 })
                 .collect();
-            let outputs = world.one(transfers(&batch));
+            let outputs = world.run_one(transfers(&batch));
             let (items, waiting) = transfers_done(&outputs[0]).expect("a batch is answered");
             let mut items: BTreeMap<u32, ItemResult> = items.iter().map(|item| (item.index, *item)).collect();
             assert_eq!(waiting, 0);
@@ -95,14 +95,14 @@ fn one_group_agrees_with_a_naive_model() {
             assert_eq!(world.balance(*account), *balance, "account {account}");
         }
         // The first entry is that of the leader.
-        world.assert_replays(G1, Limits::default(), &all, 1, seed + 1000);
-        world.assert_replays(G1, Limits::default(), &all, 37, seed + 2000);
+        world.assert_replays(G1, LedgerLimits::default(), &all, 1, seed + 1000);
+        world.assert_replays(G1, LedgerLimits::default(), &all, 37, seed + 2000);
     }
 }
 
 /// A message between groups that may be delayed, duplicated or lost.
 #[derive(Clone)]
-enum Mail {
+enum InFlight {
     Prepare(Transfer, u64, u64),
     Resolve(Transfer, u64, Verdict),
 }
@@ -110,16 +110,16 @@ enum Mail {
 /// Two groups, a coordinator that remembers everything, and an unreliable network.
 struct Pair {
     rng: Rng,
-    groups: BTreeMap<GroupId, World>,
-    outputs: BTreeMap<GroupId, Vec<Output>>,
-    mail: Vec<Mail>,
+    groups: BTreeMap<GroupId, LedgerFixture>,
+    outputs: BTreeMap<GroupId, Vec<ApplyOutput>>,
+    mail: Vec<InFlight>,
     transfers: BTreeMap<TxnId, (Transfer, u64, u64)>,
     votes: BTreeMap<(TxnId, Attempt), BTreeMap<GroupId, VoteKind>>,
 }
 
 impl Pair {
-    fn new(seed: u64, limits: Limits) -> Pair {
-        let groups = [G1, G2].map(|group| (group, World::with(group, limits)));
+    fn new(seed: u64, limits: LedgerLimits) -> Pair {
+        let groups = [G1, G2].map(|group| (group, LedgerFixture::with(group, limits)));
         Pair {
             rng: Rng::new(seed),
             groups: groups.into(),
@@ -135,12 +135,12 @@ impl Pair {
         let outputs = world.run(commands);
         for output in &outputs {
             match output {
-                Output::Txn(TxnOutput::Voted { txn, attempt, vote, .. }) => {
+                ApplyOutput::Txn(TxnOutput::Voted { txn, attempt, vote, .. }) => {
                     self.votes.entry((*txn, *attempt)).or_default().insert(group, *vote);
                 }
-                Output::Txn(TxnOutput::Decided { txn, attempt, verdict, .. }) => {
+                ApplyOutput::Txn(TxnOutput::Decided { txn, attempt, verdict, .. }) => {
                     let transfer = self.transfers[txn].0;
-                    self.mail.push(Mail::Resolve(transfer, attempt.number, *verdict));
+                    self.mail.push(InFlight::Resolve(transfer, attempt.number, *verdict));
                 }
                 _ => {}
             }
@@ -165,11 +165,11 @@ impl Pair {
         let id = u128::from(self.rng.below(60));
         let amount = u128::from(1 + self.rng.below(9));
         let new = move_money(id, self.account(home), self.account(away), amount);
-        let counter = self.groups[&home].ledger.view().counter() + 1;
+        let counter = self.groups[&home].ledger.view().age_counter() + 1;
         let entry = self.transfers.entry(TxnId::from(&new)).or_insert((new, counter, 0));
         entry.2 += 1;
         let (transfer, counter, number) = *entry;
-        self.mail.push(Mail::Prepare(transfer, number, counter));
+        self.mail.push(InFlight::Prepare(transfer, number, counter));
         if self.rng.chance(90) {
             self.run(home, vec![begin(transfer, number, counter)]);
         }
@@ -213,11 +213,11 @@ impl Pair {
         let mail = if self.rng.chance(30) { self.mail[index].clone() } else { self.mail.swap_remove(index) };
         let to = |transfer: &Transfer| if transfer.debit.0 <= 10 { G2 } else { G1 };
         match mail {
-            Mail::Prepare(transfer, number, counter) => {
+            InFlight::Prepare(transfer, number, counter) => {
                 let deadline = Span(1 + self.rng.below(300));
                 self.run(to(&transfer), vec![prepare_within(transfer, number, counter, deadline)]);
             }
-            Mail::Resolve(transfer, number, verdict) => {
+            InFlight::Resolve(transfer, number, verdict) => {
                 self.run(to(&transfer), vec![resolve(transfer, number, verdict)]);
             }
         }
@@ -313,10 +313,10 @@ impl Pair {
 
 #[test]
 fn random_transactions_conserve_money_take_effect_everywhere_or_nowhere_and_replay_alike() {
-    let limits = Limits { waiting: 12, in_doubt_per_group: 20, ..Limits::default() };
+    let limits = LedgerLimits { waiting: 12, in_doubt_per_group: 20, ..LedgerLimits::default() };
     let mut committed = 0;
     let mut waited = 0;
-    for seed in 0..rounds(300) {
+    for seed in 0..test_rounds(300) {
         println!("seed {seed}");
         let mut pair = Pair::new(seed, limits);
         for _ in 0..250 {
@@ -334,7 +334,7 @@ fn random_transactions_conserve_money_take_effect_everywhere_or_nowhere_and_repl
         }
     }
     assert!(
-        committed > u128::from(rounds(10_000)) && waited > rounds(5_000),
+        committed > u128::from(test_rounds(10_000)) && waited > test_rounds(5_000),
         "the histories contain too little: {committed} sent, {waited} waited"
     );
 }

@@ -1,21 +1,21 @@
 //! Tests the search for all records of an id.
 
-use super::keys::{Over, key_of, of, pair, pay, put};
+use super::keys::{CrossGroupTxn, key_of, of, pair, pay, put};
 use super::*;
-use crate::ledger::QueryState;
+use crate::ledger::LedgerQueryResult;
 use crate::lsm::MemoryDevice;
-use crate::lsm::attribute_index::LOOKS;
+use crate::lsm::attribute_index::SEARCH_BUDGET;
 use crate::model::{
-    Cursor, Grant, LIST_LIMIT, List, ListOf, ListedRows, Operation, Pend, PendingState, PostPending, Recorded, Reply,
-    VoidPending,
+    CaptureHold, Grant, IdRecord, LIST_LIMIT, List, ListCursor, ListOf, ListedRows, Operation, PendingState, PlaceHold,
+    ReleaseHold, Reply,
 };
 
-fn list(id: u128, from: Option<Cursor>) -> List {
+fn list(id: u128, from: Option<ListCursor>) -> List {
     List { of: ListOf::Id(TransferId(id)), newest: false, since: None, until: None, from, limit: LIST_LIMIT }
 }
 
 /// All pages of an id, each with a budget of `looks`.
-fn found_with(world: &World, id: u128, looks: usize) -> Vec<Recorded> {
+fn found_with(world: &LedgerFixture, id: u128, looks: usize) -> Vec<IdRecord> {
     let mut found = Vec::new();
     let mut from = None;
     loop {
@@ -31,17 +31,17 @@ fn found_with(world: &World, id: u128, looks: usize) -> Vec<Recorded> {
 }
 
 /// Each record: its account, the amount if there is one, the state, and the date.
-fn found(world: &World, id: u128) -> Vec<(u128, Option<u128>, Option<PendingState>, u64)> {
-    let rows = found_with(world, id, LOOKS);
+fn found(world: &LedgerFixture, id: u128) -> Vec<(u128, Option<u128>, Option<PendingState>, u64)> {
+    let rows = found_with(world, id, SEARCH_BUDGET);
     rows.iter().map(|row| (row.txn.first.0, row.transfer.map(|one| one.amount), row.state, row.at.0)).collect()
 }
 
 #[test]
 fn every_record_of_an_id_is_found_wherever_it_is_stored() {
     const IDS: u128 = 300;
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     // Tables with one part, which are flushed in batches of 64 rows.
-    world.ledger = Ledger::with_parts(3, &genesis(G1, Limits::default()), 1);
+    world.ledger = Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1);
     let mut device = MemoryDevice::default();
     // Ascending, because an entry would wait for pages of older ids.
     let id = |n: u128| n * 7;
@@ -49,13 +49,13 @@ fn every_record_of_an_id_is_found_wherever_it_is_stored() {
         world.time = n as u64;
         // Two accounts use the same ids, and every third transfer is rejected.
         let amount = u128::from(!n.is_multiple_of(3));
-        world.one(transfers(&[move_money(id(n), 1, 2, amount), move_money(id(n), 2, 1, amount)]));
+        world.run_one(transfers(&[move_money(id(n), 1, 2, amount), move_money(id(n), 2, 1, amount)]));
         world.committed(&of(id(n), &[pay(3, 4, 2), pay(4, 3, 1), pay(4, 3, 1)]));
         while !n.is_multiple_of(7)
             && n < IDS - 40
             && let Some(task) = world.ledger.next_task()
         {
-            let Ok(()) = task.carry_out(&mut device);
+            let Ok(()) = task.execute(&mut device);
             world.ledger.collect_finished();
         }
     }
@@ -63,7 +63,7 @@ fn every_record_of_an_id_is_found_wherever_it_is_stored() {
     for n in 1..=IDS {
         let plain = if n.is_multiple_of(3) { None } else { Some(1) };
         let expected = [(1, plain), (2, plain), (3, Some(2)), (3, Some(1)), (3, Some(1))];
-        for looks in [LOOKS, 200] {
+        for looks in [SEARCH_BUDGET, 200] {
             let mut rows = found_with(&world, id(n), looks);
             rows.sort_by_key(|row| row.txn.first);
             let told = rows.iter().map(|row| (row.txn.first.0, row.transfer.map(|one| one.amount)));
@@ -79,20 +79,20 @@ fn every_record_of_an_id_is_found_wherever_it_is_stored() {
 /// Finding records must leave part of the budget for reading them. Otherwise no page would ever contain them.
 #[test]
 fn a_large_transaction_is_found_though_much_has_to_be_looked_through() {
-    let mut world = World::new(G1);
-    world.ledger = Ledger::with_parts(3, &genesis(G1, Limits::default()), 1);
+    let mut world = LedgerFixture::new(G1);
+    world.ledger = Ledger::with_parts(3, &genesis(G1, LedgerLimits::default()), 1);
     let parts: Vec<Operation> = (0..600).map(|n| if n % 2 == 0 { pay(1, 2, 1) } else { pay(2, 1, 1) }).collect();
     world.committed(&of(1, &parts));
     // Rejected, so that each has a row after that of the transaction.
     let refused: Vec<Transfer> = (2..4_000).map(|id| move_money(id, 1, 2, 0)).collect();
-    world.one(transfers(&refused));
+    world.run_one(transfers(&refused));
     assert_eq!(found_with(&world, 1, 1_300).len(), 600);
     assert_eq!(found_with(&world, 3_999, 1_300).len(), 1);
 }
 
 #[test]
 fn an_id_tells_what_was_reserved_and_what_has_become_of_it() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let debit = AccountId(1);
     let credit = AccountId(2);
     let pending = |id| TransferId(id);
@@ -102,18 +102,18 @@ fn an_id_tells_what_was_reserved_and_what_has_become_of_it() {
     };
     for id in 1..=4 {
         let timeout = (id == 4).then_some(Span(10));
-        step(id as u64, id, Operation::Pend(Pend { transfer: move_money(id, 1, 2, 2), timeout }));
+        step(id as u64, id, Operation::Hold(PlaceHold { transfer: move_money(id, 1, 2, 2), timeout }));
     }
-    let post = PostPending {
+    let post = CaptureHold {
         id: TransferId(11),
         pending: pending(1),
         debit,
         credit,
         amount: Some(1),
-        ..PostPending::default()
+        ..CaptureHold::default()
     };
-    step(5, 11, Operation::Post(post));
-    step(6, 12, Operation::Void(VoidPending { id: TransferId(12), pending: pending(2), debit, credit }));
+    step(5, 11, Operation::Capture(post));
+    step(6, 12, Operation::Release(ReleaseHold { id: TransferId(12), pending: pending(2), debit, credit }));
     step(50, 13, put(&key_of(G1, 1), "v"));
     let states = [PendingState::Posted, PendingState::Voided, PendingState::Open, PendingState::Expired];
     for (id, state) in (1..=4).zip(states) {
@@ -127,24 +127,26 @@ fn an_id_tells_what_was_reserved_and_what_has_become_of_it() {
         [(reserved, None, None, 50)],
         "what begins with a key has its id at a reserved account"
     );
-    world.one(cancel(move_money(14, 5, 2, 1)));
-    assert_eq!(found_with(&world, 14, LOOKS)[0].outcome, Outcome::Rejected(Reason::Cancelled));
+    world.run_one(cancel(move_money(14, 5, 2, 1)));
+    assert_eq!(found_with(&world, 14, SEARCH_BUDGET)[0].outcome, Outcome::Rejected(Reason::Cancelled));
 }
 
 #[test]
 fn every_group_tells_its_part_of_what_went_over_groups_and_waits_for_what_is_in_doubt() {
     let (mut g1, mut g2) = pair();
     let inner = Operation::Transfer(move_money(77, 2, 12, 3));
-    let over = Over::new(of(5, &[pay(1, 2, 1), pay(1, 11, 2), inner, pay(11, 12, 4)]), 1);
+    let over = CrossGroupTxn::new(of(5, &[pay(1, 2, 1), pay(1, 11, 2), inner, pay(11, 12, 4)]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
-    let asked = |world: &World, id| world.ledger.query(&[Operation::List(list(id, None))], &Grant::UNRESTRICTED);
+    let asked =
+        |world: &LedgerFixture, id| world.ledger.query(&[Operation::List(list(id, None))], &Grant::UNRESTRICTED);
     assert!(
-        found(&g1, 5).is_empty() && asked(&g1, 5) != QueryState::InDoubt,
+        found(&g1, 5).is_empty() && asked(&g1, 5) != LedgerQueryResult::InDoubt,
         "no client has an answer before g1 decides"
     );
-    assert_eq!([asked(&g2, 5), asked(&g2, 77)], [QueryState::InDoubt, QueryState::InDoubt]);
+    assert_eq!([asked(&g2, 5), asked(&g2, 77)], [LedgerQueryResult::InDoubt, LedgerQueryResult::InDoubt]);
     over.commit(&mut g1, &mut g2, replies);
-    let amounts = |world: &World, id| found(world, id).iter().map(|row| row.1.expect("an amount")).collect::<Vec<_>>();
+    let amounts =
+        |world: &LedgerFixture, id| found(world, id).iter().map(|row| row.1.expect("an amount")).collect::<Vec<_>>();
     assert_eq!((amounts(&g1, 5), amounts(&g2, 5)), (vec![1, 2, 3], vec![2, 3, 4]));
     assert_eq!(
         (amounts(&g1, 77), amounts(&g2, 77)),
@@ -154,11 +156,12 @@ fn every_group_tells_its_part_of_what_went_over_groups_and_waits_for_what_is_in_
     let transfer = move_money(6, 1, 11, 1);
     g1.begin(transfer, 2, 2);
     g2.prepare(transfer, 2, 2);
-    assert!(asked(&g2, 6) != QueryState::InDoubt, "cancelling a transfer does not wait for its end");
+    assert!(asked(&g2, 6) != LedgerQueryResult::InDoubt, "cancelling a transfer does not wait for its end");
     g1.decide(transfer, 2, Verdict::Commit);
     g2.resolve(transfer, 2, Verdict::Commit);
     assert_eq!((amounts(&g1, 6), amounts(&g2, 6)), (vec![1], vec![1]));
-    let QueryState::Ready(answer) = g1.ledger.query(&[Operation::List(list(6, None))], &Grant::UNRESTRICTED) else {
+    let LedgerQueryResult::Ready(answer) = g1.ledger.query(&[Operation::List(list(6, None))], &Grant::UNRESTRICTED)
+    else {
         panic!("nothing is in doubt")
     };
     assert!(matches!(&answer[0].reply, Reply::Listed(listed) if listed.rows.len() == 1));

@@ -6,15 +6,15 @@ use super::keys::{key_of, pay, put};
 use super::moving::{S0, move_quickly};
 use super::names::{named, run, user};
 use super::*;
-use crate::message::changes::{ChangesAnswer, ChangesCall, RecordsPage, RecordsQuestion};
-use crate::message::client::Why;
-use crate::model::{Changed, Cursor, Naming, Operation, Record, RecordFilter, Tag, TxnName, UserRole};
-use crate::time::{Dated, Timestamp};
+use crate::message::changes::{ChangesAnswer, ChangesCall, RecordsPage, RecordsRequest};
+use crate::message::client::RefusalReason;
+use crate::model::{ChangeContent, ListCursor, Naming, Operation, Record, RecordFilter, Tag, TxnName, UserRole};
+use crate::time::{DateBasis, Timestamp};
 
 const ALL: &Grant = &Grant::UNRESTRICTED;
 
-fn small(group: GroupId) -> World {
-    World::found(FORMAT, Ledger::with_parts(3, &genesis(group, Limits::default()), 1))
+fn small(group: GroupId) -> LedgerFixture {
+    LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(3, &genesis(group, LedgerLimits::default()), 1))
 }
 
 fn at_home(name: &str, account: u128) -> TxnName {
@@ -22,7 +22,7 @@ fn at_home(name: &str, account: u128) -> TxnName {
 }
 
 /// Adds named payments among three accounts from `first` on. Some are rejected, and some have an effective date.
-fn write(world: &mut World, first: u128, count: u64) {
+fn write(world: &mut LedgerFixture, first: u128, count: u64) {
     for _ in 0..count {
         world.time += 10;
         let number = u128::from(world.time / 10);
@@ -34,15 +34,15 @@ fn write(world: &mut World, first: u128, count: u64) {
     world.run_tasks();
 }
 
-fn question(world: &World, filter: &RecordFilter) -> RecordsQuestion {
+fn question(world: &LedgerFixture, filter: &RecordFilter) -> RecordsRequest {
     let epoch = world.ledger.view().map().epoch;
-    let until = world.ledger.timeline().mark().timestamp;
-    RecordsQuestion { epoch, since: Timestamp(0), until, filter: filter.clone(), limit: 3, position: None }
+    let until = world.ledger.timeline().watermark().timestamp;
+    RecordsRequest { epoch, since: Timestamp(0), until, filter: filter.clone(), limit: 3, position: None }
 }
 
-fn ask(world: &World, question: &RecordsQuestion, by: &Grant) -> Result<RecordsPage, Why> {
+fn ask(world: &LedgerFixture, question: &RecordsRequest, by: &Grant) -> Result<RecordsPage, RefusalReason> {
     let call = ChangesCall::Records(question.clone());
-    match world.ledger.changes(&call, by, &genesis(G1, Limits::default()), 16)? {
+    match world.ledger.changes(&call, by, &genesis(G1, LedgerLimits::default()), 16)? {
         ChangesAnswer::Records(page) => Ok(page),
         other => panic!("{other:?}"),
     }
@@ -50,12 +50,13 @@ fn ask(world: &World, question: &RecordsQuestion, by: &Grant) -> Result<RecordsP
 
 /// Reads all pages, and checks each against the change stream. Returns the number of records, and how far each page
 /// got.
-fn search(world: &World, filter: &RecordFilter, by: &Grant) -> (usize, Vec<Timestamp>) {
+fn search(world: &LedgerFixture, filter: &RecordFilter, by: &Grant) -> (usize, Vec<Timestamp>) {
     let mut expected = BTreeMap::new();
     for row in world.ledger.timeline().changes(Default::default()) {
-        let Changed::Outcome(decided) = row.what else { continue };
+        let ChangeContent::Outcome(decided) = row.what else { continue };
         let is_wanted = |record: &Record| record.is_listed_for(by) && filter.selects(record);
-        expected.extend(decided.decoded().filter(is_wanted).map(|_| ((row.at.timestamp, row.txn), decided.record)));
+        expected
+            .extend(decided.decode_record().filter(is_wanted).map(|_| ((row.at.timestamp, row.txn), decided.record)));
     }
     let mut question = question(world, filter);
     let mut found = BTreeMap::new();
@@ -86,7 +87,7 @@ fn account(number: u128) -> Tag {
 }
 
 /// Checks every kind of filter, each of which must select something. Returns the number of all records.
-fn check(worlds: [&World; 2]) -> usize {
+fn check(worlds: [&LedgerFixture; 2]) -> usize {
     let all = RecordFilter::default;
     let count = |filter: &RecordFilter| worlds.iter().map(|world| search(world, filter, ALL).0).sum::<usize>();
     for filter in [
@@ -95,7 +96,7 @@ fn check(worlds: [&World; 2]) -> usize {
         RecordFilter { ledger: Some(1), is_committed: Some(true), ..all() },
         RecordFilter { is_committed: Some(false), ..all() },
         RecordFilter { since: Some(Date(100)), until: Some(Date(300)), ..all() },
-        RecordFilter { until: Some(Date(8)), dated: Dated::Effective, ..all() },
+        RecordFilter { until: Some(Date(8)), dated: DateBasis::Effective, ..all() },
         RecordFilter { amounts: Some((3, 4)), ..all() },
     ] {
         assert!((1..count(&all())).contains(&count(&filter)), "{filter:?}");
@@ -163,10 +164,13 @@ fn a_made_up_question_is_refused_or_ends() {
     let mut world = small(G1);
     write(&mut world, 1, 5);
     let plain = question(&world, &tagged(&[]));
-    let refusal = |question: RecordsQuestion| ask(&world, &question, ALL).err();
-    let at = |bytes: &[u8]| RecordsQuestion { position: Cursor::new(bytes), ..plain.clone() };
-    assert_eq!(refusal(question(&world, &tagged(&[Tag(1); RecordFilter::TAGS_LIMIT + 1]))), Some(Why::Malformed));
-    assert_eq!(refusal(at(&[1])), Some(Why::Malformed));
+    let refusal = |question: RecordsRequest| ask(&world, &question, ALL).err();
+    let at = |bytes: &[u8]| RecordsRequest { position: ListCursor::new(bytes), ..plain.clone() };
+    assert_eq!(
+        refusal(question(&world, &tagged(&[Tag(1); RecordFilter::TAGS_LIMIT + 1]))),
+        Some(RefusalReason::Malformed)
+    );
+    assert_eq!(refusal(at(&[1])), Some(RefusalReason::Malformed));
     assert_eq!(refusal(at(&to_vec(&vec![u64::MAX, u64::MAX, 0, u64::MAX]))), None);
-    assert_eq!(refusal(RecordsQuestion { until: plain.until.next(), ..plain.clone() }), Some(Why::Lagging));
+    assert_eq!(refusal(RecordsRequest { until: plain.until.next(), ..plain.clone() }), Some(RefusalReason::Lagging));
 }

@@ -4,21 +4,23 @@
 use std::collections::BTreeMap;
 
 use super::account_moves::move_accounts;
-use super::keys::{Over, of};
+use super::keys::{CrossGroupTxn, of};
 use super::moving::{S0, move_quickly, reloaded};
 use super::*;
 use crate::ids::ShardId;
 use crate::ledger::users::{Stamp, UserNumber};
-use crate::ledger::{Names, answer_report};
-use crate::message::client::{Response, Why};
-use crate::message::cut::{CutAnswer, CutQuestion};
+use crate::ledger::{AccountNameCache, answer_report};
+use crate::message::client::{RefusalReason, Response};
+use crate::message::cut::{CutAnswer, CutRequest};
 use crate::message::report::{PageLine, ReportAnswer, ReportCall, ReportPass};
 use crate::model::{
-    AccountName, By, Changed, Grouping, LINES_LIMIT, Label, LineKey, LineSums, Operation, Reply, Selector, Sides,
-    Transaction, Transition, Turnover,
+    AccountName, AccountSelector, ChangeContent, GroupBy, Grouping, LINES_LIMIT, Label, LineKey, LineSums, Operation,
+    Reply, Sides, Transaction, Transition, Turnover,
 };
-use crate::stream::report::{Question, ReportError, Reporter, SortedRequest, Step, Summed, SumsRequest};
-use crate::time::{Dated, Timestamp};
+use crate::stream::report::{
+    ReportError, ReportSums, Reporter, ReporterRequest, ReporterStep, SortedRequest, SumsRequest,
+};
+use crate::time::{DateBasis, Timestamp};
 use crate::wire::codec::Nothing;
 
 const LEDGER: u32 = 2;
@@ -27,8 +29,8 @@ const TODAY: Date = Date(1_000);
 
 /// Two groups, each with its names.
 struct Bank {
-    worlds: [World; 2],
-    names: [Names; 2],
+    worlds: [LedgerFixture; 2],
+    names: [AccountNameCache; 2],
     /// The accounts that were born in each group, with their names and codes.
     accounts: [Vec<(AccountId, AccountName, u16)>; 2],
     ids: u128,
@@ -41,8 +43,8 @@ struct Bank {
 
 impl Bank {
     /// A bank with this many customers.
-    fn opened(worlds: [World; 2], customers: usize) -> Bank {
-        let names = [1, 2].map(|seed| Names::new(LEDGER, seed));
+    fn opened(worlds: [LedgerFixture; 2], customers: usize) -> Bank {
+        let names = [1, 2].map(|seed| AccountNameCache::new(LEDGER, seed));
         let mut bank =
             Bank { worlds, names, accounts: Default::default(), ids: 0, pages: 0, alter: |_| {}, latecomers: 0 };
         for number in 0..customers {
@@ -54,8 +56,9 @@ impl Bank {
     /// The same with short runs of rows in files, and a hundred payments from the date 10 to the date 1,000. Every
     /// fifth is booked for an earlier date, and every seventh goes to the other group.
     fn new(customers: usize) -> Bank {
-        let worlds =
-            [G1, G2].map(|group| World::found(FORMAT, Ledger::with_parts(7, &genesis(group, Limits::default()), 1)));
+        let worlds = [G1, G2].map(|group| {
+            LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(7, &genesis(group, LedgerLimits::default()), 1))
+        });
         let mut bank = Bank::opened(worlds, customers);
         for step in 1..=100u64 {
             for world in bank.worlds.iter_mut() {
@@ -100,28 +103,28 @@ impl Bank {
 
     fn pay_across(&mut self) {
         let transfer = Transfer { id: TransferId(0), ..self.transfer(0, 1) };
-        let over = Over::new(of(self.ids, &[Operation::Transfer(transfer)]), 1);
+        let over = CrossGroupTxn::new(of(self.ids, &[Operation::Transfer(transfer)]), 1);
         let [g1, g2] = &mut self.worlds;
-        g1.one(over.begin());
-        g2.one(over.prepare());
+        g1.run_one(over.begin());
+        g2.run_one(over.prepare());
         let txn = over.txn;
         let attempt = attempt(1);
         let verdict = Verdict::Commit;
-        let at = g2.ledger.timeline().mark();
+        let at = g2.ledger.timeline().watermark();
         let outputs =
-            g1.one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
-        let [Output::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
-        g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
+            g1.run_one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
+        let [ApplyOutput::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
+        g2.run_one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
     }
 
-    fn answer(&mut self, group: GroupId, question: Question) -> Option<Response> {
+    fn answer(&mut self, group: GroupId, question: ReporterRequest) -> Option<Response> {
         let world = &mut self.worlds[usize::from(group == G2)];
         let names = &mut self.names[usize::from(group == G2)];
         match question {
-            Question::Replica(call) => {
+            ReporterRequest::Replica(call) => {
                 self.pages += usize::from(matches!(call, ReportCall::Page(_)));
                 let answer = answer_report(&world.ledger, &call, call.needs_names().then_some(names), 1);
-                let mut answer = answer.inspect_err(|why| assert_eq!(*why, Why::Moved)).ok()?;
+                let mut answer = answer.inspect_err(|why| assert_eq!(*why, RefusalReason::Moved)).ok()?;
                 (self.alter)(&mut answer);
                 if let (ReportCall::Page(asked), ReportAnswer::Lines(page)) = (&call, &mut answer)
                     && (group, asked.from) == (G1, 0)
@@ -137,12 +140,12 @@ impl Bank {
                 }
                 Some(Response::Report(answer))
             }
-            Question::Leader(CutQuestion::Reach(wanted)) => {
+            ReporterRequest::Leader(CutRequest::Reach(wanted)) => {
                 world.time = world.time.max(wanted.date.0);
-                world.one(Command::Advance(Timestamp(wanted.timestamp.0.saturating_sub(1))));
+                world.run_one(Command::Advance(Timestamp(wanted.timestamp.0.saturating_sub(1))));
                 Some(Response::Cut(CutAnswer::Now(world.ledger.timeline().now())))
             }
-            Question::Leader(other) => panic!("{other:?}"),
+            ReporterRequest::Leader(other) => panic!("{other:?}"),
         }
     }
 
@@ -151,15 +154,15 @@ impl Bank {
         &mut self,
         mut reporter: Reporter,
         mut meanwhile: impl FnMut(&mut Bank, usize),
-    ) -> Result<Step, ReportError> {
-        let mut step = Step::Remap;
+    ) -> Result<ReporterStep, ReportError> {
+        let mut step = ReporterStep::Remap;
         for round in 0..5_000 {
             meanwhile(self, round);
             step = match step {
-                Step::Ask(all) => {
+                ReporterStep::Ask(all) => {
                     reporter.on_answers(all.into_iter().map(|(to, question)| self.answer(to, question)).collect())?
                 }
-                Step::Remap => reporter.begin(&[G1, G2]),
+                ReporterStep::Remap => reporter.begin(&[G1, G2]),
                 result => return Ok(result),
             };
         }
@@ -170,9 +173,9 @@ impl Bank {
         &mut self,
         request: &SumsRequest,
         meanwhile: impl FnMut(&mut Bank, usize),
-    ) -> Result<Summed, ReportError> {
+    ) -> Result<ReportSums, ReportError> {
         match self.run(Reporter::sums(3, request.clone(), TODAY), meanwhile)? {
-            Step::Summed(summed) => Ok(summed),
+            ReporterStep::Summed(summed) => Ok(summed),
             other => panic!("{other:?}"),
         }
     }
@@ -180,10 +183,10 @@ impl Bank {
     fn replay(&self, request: &SumsRequest, cut: Timestamp) -> BTreeMap<LineKey, LineSums> {
         let mut lines = BTreeMap::<LineKey, LineSums>::new();
         for row in self.worlds.iter().flat_map(|world| world.ledger.timeline().changes(Default::default())) {
-            let Changed::Posted(posting) = row.what else { continue };
+            let ChangeContent::Posted(posting) = row.what else { continue };
             let transfer = posting.transfer;
             let none = Turnover::default();
-            let is_effective = request.dated == Dated::Effective && transfer.effective_at != Date(0);
+            let is_effective = request.dated == DateBasis::Effective && transfer.effective_at != Date(0);
             let date = if is_effective { transfer.effective_at } else { row.at.date };
             let is_before = Some(date) < request.since;
             if row.at.timestamp >= cut
@@ -208,7 +211,7 @@ impl Bank {
     }
 
     #[track_caller]
-    fn check(&mut self, request: &SumsRequest, meanwhile: impl FnMut(&mut Bank, usize)) -> Summed {
+    fn check(&mut self, request: &SumsRequest, meanwhile: impl FnMut(&mut Bank, usize)) -> ReportSums {
         let summed = self.report(request, meanwhile).unwrap();
         assert_eq!(summed.lines, self.replay(request, summed.cut), "{request:?}");
         assert!(!summed.lines.is_empty(), "{request:?}");
@@ -218,30 +221,30 @@ impl Bank {
 
 fn idle(_: &mut Bank, _: usize) {}
 
-fn selector(pattern: &str, code: Option<u16>) -> Selector {
-    Selector { pattern: pattern.parse().ok(), code }
+fn selector(pattern: &str, code: Option<u16>) -> AccountSelector {
+    AccountSelector { pattern: pattern.parse().ok(), code }
 }
 
 /// A report from the date 300 to the date 700.
-fn month(by: By) -> SumsRequest {
+fn month(by: GroupBy) -> SumsRequest {
     let chart =
-        if by == By::Chart { vec![selector("customer:*", Some(1)), selector("shop:*", None)] } else { Vec::new() };
+        if by == GroupBy::Chart { vec![selector("customer:*", Some(1)), selector("shop:*", None)] } else { Vec::new() };
     let grouping = Grouping { by, pattern: None, chart, only: None };
     let since = Some(Date(300));
     let until = Some(Date(700));
-    SumsRequest { ledger: LEDGER, grouping, since, until, dated: Dated::Posted, balances: true }
+    SumsRequest { ledger: LEDGER, grouping, since, until, dated: DateBasis::Posted, balances: true }
 }
 
 #[test]
 fn a_report_is_that_of_its_cut_whatever_is_posted_between_its_pages() {
-    let narrow = Grouping { pattern: "shop:*".parse().ok(), ..month(By::Code).grouping };
+    let narrow = Grouping { pattern: "shop:*".parse().ok(), ..month(GroupBy::Code).grouping };
     for request in [
-        month(By::Name(255)),
-        SumsRequest { since: None, ..month(By::Chart) },
-        SumsRequest { until: None, ..month(By::Code) },
-        SumsRequest { since: None, until: None, ..month(By::Name(2)) },
-        SumsRequest { until: None, balances: false, ..month(By::Name(1)) },
-        SumsRequest { dated: Dated::Effective, grouping: narrow, ..month(By::Code) },
+        month(GroupBy::Name(255)),
+        SumsRequest { since: None, ..month(GroupBy::Chart) },
+        SumsRequest { until: None, ..month(GroupBy::Code) },
+        SumsRequest { since: None, until: None, ..month(GroupBy::Name(2)) },
+        SumsRequest { until: None, balances: false, ..month(GroupBy::Name(1)) },
+        SumsRequest { dated: DateBasis::Effective, grouping: narrow, ..month(GroupBy::Code) },
     ] {
         let mut bank = Bank::new(16);
         bank.check(&request, |bank, round| {
@@ -257,19 +260,19 @@ fn a_report_is_that_of_its_cut_whatever_is_posted_between_its_pages() {
 #[test]
 fn a_move_restarts_a_report_and_another_replica_continues_it() {
     let mut bank = Bank::new(16);
-    let request = month(By::Name(255));
+    let request = month(GroupBy::Name(255));
     let before = bank.check(&request, idle).lines;
     let moved = bank.check(&request, |bank, round| {
         let [g1, g2] = &mut bank.worlds;
         match round {
             8 => _ = move_quickly(S0, g1, g2),
             20 => _ = move_quickly(S0, g2, g1),
-            _ if round.is_multiple_of(5) => bank.names[round % 2] = Names::new(LEDGER, round as u64),
+            _ if round.is_multiple_of(5) => bank.names[round % 2] = AccountNameCache::new(LEDGER, round as u64),
             _ => {}
         }
     });
     assert_eq!(moved.lines, before);
-    let mut bank = Bank::opened([G1, G2].map(World::new), 16);
+    let mut bank = Bank::opened([G1, G2].map(LedgerFixture::new), 16);
     let guest = bank.accounts[1][0].0;
     for number in 0..20 {
         bank.pay(number % 2, Date(0));
@@ -288,7 +291,7 @@ fn a_late_booking_counts_at_its_effective_date_and_other_runs_are_skipped() {
     let mut bank = Bank::new(16);
     // The bookings with effective dates up to 100 were posted until 1,000. This one counts long after it was posted.
     bank.pay(0, Date(5_000));
-    let effective = SumsRequest { dated: Dated::Effective, ..month(By::Code) };
+    let effective = SumsRequest { dated: DateBasis::Effective, ..month(GroupBy::Code) };
     for (since, until) in [(20, 90), (300, 700), (4_000, 6_000)] {
         for balances in [true, false] {
             bank.check(
@@ -308,12 +311,12 @@ fn a_late_booking_counts_at_its_effective_date_and_other_runs_are_skipped() {
 #[test]
 fn a_complete_report_never_changes() {
     let mut bank = Bank::new(16);
-    let request = SumsRequest { until: Some(Date(2_000)), ..month(By::Name(255)) };
+    let request = SumsRequest { until: Some(Date(2_000)), ..month(GroupBy::Name(255)) };
     assert!(!bank.check(&request, idle).is_complete);
     let run = |bank: &mut Bank, request: &SumsRequest| match bank
         .run(Reporter::sums(3, request.clone(), Date(2_000)), idle)
     {
-        Ok(Step::Summed(summed)) => (summed.is_complete, summed.lines),
+        Ok(ReporterStep::Summed(summed)) => (summed.is_complete, summed.lines),
         other => panic!("{other:?}"),
     };
     // The clocks of both groups are behind the driver's.
@@ -326,7 +329,7 @@ fn a_complete_report_never_changes() {
     }
     assert!(first.0);
     assert_eq!(run(&mut bank, &request), first);
-    assert!(!run(&mut bank, &SumsRequest { dated: Dated::Effective, ..request }).0);
+    assert!(!run(&mut bank, &SumsRequest { dated: DateBasis::Effective, ..request }).0);
 }
 
 #[test]
@@ -334,7 +337,7 @@ fn opening_accounts_count_before_every_period() {
     let mut bank = Bank::new(16);
     assert_eq!(bank.worlds[0].transfer(move_money(9_000, 1, 2, 3)), Some(COMMITTED));
     let mut total = |since, until| {
-        let request = SumsRequest { ledger: 1, since, until, balances: true, ..month(By::Code) };
+        let request = SumsRequest { ledger: 1, since, until, balances: true, ..month(GroupBy::Code) };
         let lines = bank.report(&request, idle).unwrap().lines;
         lines.values().fold((0, 0), |sum, line| (sum.0 + line.before.credits.low, sum.1 + line.during.credits.low))
     };
@@ -350,16 +353,16 @@ fn a_missing_name_or_posting_fails_a_report() {
             page.lines.retain(|line| line.during.credits.low % 5 != 1);
         }
     };
-    assert_eq!(bank.report(&month(By::Name(255)), idle), Err(ReportError::Unbalanced));
+    assert_eq!(bank.report(&month(GroupBy::Name(255)), idle), Err(ReportError::Unbalanced));
     bank.alter = |_| {};
-    bank.names[1] = Names::new(LEDGER + 1, 0);
-    assert!(matches!(bank.report(&month(By::Chart), idle), Err(ReportError::Missing(_))));
-    bank.check(&month(By::Code), idle);
+    bank.names[1] = AccountNameCache::new(LEDGER + 1, 0);
+    assert!(matches!(bank.report(&month(GroupBy::Chart), idle), Err(ReportError::Missing(_))));
+    bank.check(&month(GroupBy::Code), idle);
 }
 
 #[test]
 fn an_account_whose_name_a_recovery_has_lost_counts_as_unnamed() {
-    let mut bank = Bank::opened([G1, G2].map(World::new), 16);
+    let mut bank = Bank::opened([G1, G2].map(LedgerFixture::new), 16);
     let mut ids = (0..).map(|number| format!("lost:{number}").parse::<AccountName>().unwrap().account(LEDGER));
     let id = ids.find(|id| names::map().owner_of(*id) == Some(G1)).unwrap();
     let new = NewAccount { id, ledger: LEDGER, code: 1, ..NewAccount::default() };
@@ -369,10 +372,10 @@ fn an_account_whose_name_a_recovery_has_lost_counts_as_unnamed() {
     ledger.state.history.add_transition(Transition::Created((new, None)), stamp);
     let transfer = Transfer { credit: id, ..bank.transfer(0, 0) };
     assert_eq!(bank.worlds[0].transfer(transfer), Some(COMMITTED));
-    let lines = bank.report(&SumsRequest { since: None, ..month(By::Name(1)) }, idle).unwrap().lines;
+    let lines = bank.report(&SumsRequest { since: None, ..month(GroupBy::Name(1)) }, idle).unwrap().lines;
     assert_eq!(lines[&LineKey::Unassigned].during.credits.low, transfer.amount);
-    let all = SortedRequest { ledger: LEDGER, selector: Selector::default(), after: None, limit: 15 };
-    let Ok(Step::Sorted(page)) = bank.run(Reporter::sorted(3, all), idle) else { panic!("no page") };
+    let all = SortedRequest { ledger: LEDGER, selector: AccountSelector::default(), after: None, limit: 15 };
+    let Ok(ReporterStep::Sorted(page)) = bank.run(Reporter::sorted(3, all), idle) else { panic!("no page") };
     assert_eq!((page.accounts.len(), page.has_more), (15, true));
 }
 
@@ -387,7 +390,7 @@ fn a_report_has_a_limited_number_of_lines() {
         }
     }
     let mut bank = Bank::new(16);
-    let request = SumsRequest { balances: false, ..month(By::Code) };
+    let request = SumsRequest { balances: false, ..month(GroupBy::Code) };
     bank.alter = with_lines::<0>;
     assert_eq!(bank.report(&request, idle).map(|report| report.lines.len()), Ok(LINES_LIMIT));
     bank.alter = with_lines::<1>;
@@ -397,13 +400,13 @@ fn a_report_has_a_limited_number_of_lines() {
 #[test]
 fn names_that_appear_after_the_period_do_not_count_towards_the_limit() {
     let mut bank = Bank::new(16);
-    let request = month(By::Name(255));
+    let request = month(GroupBy::Name(255));
     let opening = SumsRequest { ledger: 1, ..request.clone() };
     let opened = bank.report(&opening, idle).unwrap().lines;
     bank.latecomers = 4 * LINES_LIMIT + 1;
     assert!(!opened.is_empty() && bank.report(&opening, idle).unwrap().lines == opened);
     for since in [request.since, None] {
-        bank.check(&SumsRequest { since, dated: Dated::Effective, ..request.clone() }, |bank, round| {
+        bank.check(&SumsRequest { since, dated: DateBasis::Effective, ..request.clone() }, |bank, round| {
             if round < 40 {
                 bank.pay(round % 2, Date(400));
             }
@@ -424,7 +427,7 @@ fn sorted_pages_have_each_account_once_whatever_moves() {
             let after = found.last().map(|(name, _)| name.clone());
             let reporter =
                 Reporter::sorted(3, SortedRequest { ledger: LEDGER, selector: selector.clone(), after, limit });
-            let Ok(Step::Sorted(page)) = bank.run(reporter, idle) else { panic!("no page") };
+            let Ok(ReporterStep::Sorted(page)) = bank.run(reporter, idle) else { panic!("no page") };
             assert!(page.accounts.len() == limit as usize || !page.has_more);
             if found.is_empty() {
                 let [g1, g2] = &mut bank.worlds;

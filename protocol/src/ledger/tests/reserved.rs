@@ -1,10 +1,12 @@
 //! Tests the shards' reserved accounts, which balance the opening balances. No operation can use them.
 
-use super::keys::{Over, all_done, at_least, at_once, key_of, of, pair, pay, put, voted, when};
+use super::keys::{CrossGroupTxn, all_done, at_least, at_once, key_of, of, pair, pay, put, voted, when};
 use super::*;
-use crate::ledger::{QueryState, ReadState};
-use crate::message::client::Found;
-use crate::model::{BalanceIs, Condition, CreateResult, Grant, Operation, Pend, PostPending, Reply, VoidPending};
+use crate::ledger::{AccountReadResult, LedgerQueryResult};
+use crate::message::client::VersionedReply;
+use crate::model::{
+    BalanceCondition, CaptureHold, Condition, CreateResult, Grant, Operation, PlaceHold, ReleaseHold, Reply,
+};
 use crate::wire::codec::Nothing;
 
 /// Reserved accounts of a shard of g1, and of one of g2.
@@ -12,8 +14,8 @@ const OWN: u128 = u128::MAX;
 const OTHER: u128 = u128::MAX - 1;
 const NO_SUCH_ACCOUNT: TransferResult = rejected(Reason::NoSuchAccount);
 
-fn pend(id: u128, debit: u128, credit: u128) -> Operation {
-    Operation::Pend(Pend { transfer: move_money(id, debit, credit, 1), timeout: None })
+fn hold(id: u128, debit: u128, credit: u128) -> Operation {
+    Operation::Hold(PlaceHold { transfer: move_money(id, debit, credit, 1), timeout: None })
 }
 
 /// Every operation with an account, applied to a reserved account of g1.
@@ -22,12 +24,12 @@ fn operations(id: u128) -> Vec<Operation> {
     vec![
         pay(OWN, 1, 1),
         pay(1, OWN, 1),
-        pend(id, OWN, 1),
-        pend(id, 1, OWN),
+        hold(id, OWN, 1),
+        hold(id, 1, OWN),
         Operation::Read(account),
         Operation::Close(account),
         Operation::Open(account),
-        terms::force(OWN),
+        controls::force(OWN),
     ]
 }
 
@@ -48,17 +50,19 @@ fn no_transfer_moves_money_to_or_from_a_reserved_account() {
 
 #[test]
 fn no_transaction_touches_a_reserved_account() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     for (index, operation) in operations(500).into_iter().enumerate() {
         let id = 100 + 10 * index as u128;
-        let result = |world: &mut World, transaction| world.transact(&transaction).expect("it does not wait").result;
+        let result =
+            |world: &mut LedgerFixture, transaction| world.transact(&transaction).expect("it does not wait").result;
         assert_eq!(result(&mut world, of(id, std::slice::from_ref(&operation))), NO_SUCH_ACCOUNT, "{operation:?}");
         let chain = of(id + 1, &[Operation::Transfer(move_money(id + 2, 1, 2, 1)), operation.clone()]);
         assert_eq!(result(&mut world, chain), NO_SUCH_ACCOUNT, "in a chain: {operation:?}");
-        let outputs = world.one(at_once(&[of(id + 3, std::slice::from_ref(&operation)), of(id + 4, &[pay(1, 2, 1)])]));
+        let outputs =
+            world.run_one(at_once(&[of(id + 3, std::slice::from_ref(&operation)), of(id + 4, &[pay(1, 2, 1)])]));
         assert_eq!(all_done(&outputs)[0].done.result, NO_SUCH_ACCOUNT, "in a batch: {operation:?}");
     }
-    let is = BalanceIs { account: AccountId(OWN), balance: crate::model::Balance::default() };
+    let is = BalanceCondition { account: AccountId(OWN), balance: crate::model::Balance::default() };
     for (id, condition) in [(1, at_least(OWN, 0)), (2, Condition::AtMost(is))] {
         let result = world.transact(&when(id, &[condition], &[pay(1, 2, 1)])).expect("it does not wait");
         assert_eq!(result.result, NO_SUCH_ACCOUNT);
@@ -67,9 +71,9 @@ fn no_transaction_touches_a_reserved_account() {
     let pending = TransferId(500);
     let debit = AccountId(OWN);
     let credit = AccountId(1);
-    let post = PostPending { id: TransferId(3), pending, debit, credit, amount: None, ..PostPending::default() };
-    let void = VoidPending { id: TransferId(4), pending, debit, credit };
-    for (id, end) in [(3, Operation::Post(post)), (4, Operation::Void(void))] {
+    let post = CaptureHold { id: TransferId(3), pending, debit, credit, amount: None, ..CaptureHold::default() };
+    let void = ReleaseHold { id: TransferId(4), pending, debit, credit };
+    for (id, end) in [(3, Operation::Capture(post)), (4, Operation::Release(void))] {
         let result = world.transact(&of(id, &[end])).expect("it does not wait");
         assert_eq!(result.result, rejected(Reason::PendingNotFound));
     }
@@ -82,32 +86,32 @@ fn over_groups_no_transaction_touches_a_reserved_account() {
     for operation in operations(500) {
         // As coordinator, and as participant, with a first account of the other group.
         let (mut g1, _) = pair();
-        let over = Over::new(of(9, &[operation.clone(), elsewhere.clone()]), 1);
-        assert_eq!(voted(&g1.one(over.begin())).0, VoteKind::No(Reason::NoSuchAccount.into()), "{operation:?}");
-        let over = Over::new(of(9, &[elsewhere.clone(), operation.clone()]), 1);
-        assert_eq!(voted(&g1.one(over.prepare())).0, VoteKind::No(Reason::NoSuchAccount.into()), "{operation:?}");
+        let over = CrossGroupTxn::new(of(9, &[operation.clone(), elsewhere.clone()]), 1);
+        assert_eq!(voted(&g1.run_one(over.begin())).0, VoteKind::No(Reason::NoSuchAccount.into()), "{operation:?}");
+        let over = CrossGroupTxn::new(of(9, &[elsewhere.clone(), operation.clone()]), 1);
+        assert_eq!(voted(&g1.run_one(over.prepare())).0, VoteKind::No(Reason::NoSuchAccount.into()), "{operation:?}");
     }
 }
 
 #[test]
 fn a_reserved_account_can_be_neither_read_nor_created() {
-    let mut world = World::new(G1);
-    assert_eq!(world.ledger.view().read(AccountId(OWN)), ReadState::Ready(None));
-    assert_eq!(reads(&world.one(read(OWN))), [None]);
+    let mut world = LedgerFixture::new(G1);
+    assert_eq!(world.ledger.view().read(AccountId(OWN)), AccountReadResult::Ready(None));
+    assert_eq!(reads(&world.run_one(read(OWN))), [None]);
     let query = world.ledger.query(&[Operation::Read(AccountId(OWN))], &Grant::UNRESTRICTED);
-    let QueryState::Ready(found) = query else { panic!("{query:?}") };
-    assert!(matches!(found[..], [Found { reply: Reply::Done(Nothing {}), .. }]), "{found:?}");
+    let LedgerQueryResult::Ready(found) = query else { panic!("{query:?}") };
+    assert!(matches!(found[..], [VersionedReply { reply: Reply::Done(Nothing {}), .. }]), "{found:?}");
     let session = world.register(1);
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() };
-    let outputs = world.one(create(session, 1, &[new(OWN), new(OWN - 2), new(101)]));
-    let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
+    let outputs = world.run_one(create(session, 1, &[new(OWN), new(OWN - 2), new(101)]));
+    let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     let expected = vec![CreateResult::Moved, CreateResult::Moved, CreateResult::Created];
     assert_eq!(output.result, CommandResult::Created(expected));
 }
 
 #[test]
 fn a_transaction_that_begins_with_a_key_still_has_the_identity_of_its_shard() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transaction = of(1, &[put(&key_of(G1, 0), "a"), pay(1, 2, 1)]);
     let results = [0, 1].map(|_| world.transact(&transaction).expect("it does not wait"));
     assert_eq!(results.map(|done| (done.result, done.replayed)), [(COMMITTED, false), (COMMITTED, true)]);
@@ -115,7 +119,7 @@ fn a_transaction_that_begins_with_a_key_still_has_the_identity_of_its_shard() {
 
 #[test]
 fn totals_tell_that_money_has_moved_from_a_reserved_account() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let place = {
         let rows = world.ledger.shards.accounts_from(crate::ledger::shards::AccountRef::default());
         let mut found = rows.filter(|(_, row)| row.id == AccountId(OWN)).map(|(place, _)| place);

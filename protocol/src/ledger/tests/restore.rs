@@ -1,11 +1,11 @@
 //! Restores the rows of one group into two fresh ones.
 
+use super::controls::{force, freeze, limit};
 use super::keys::{key_of, of, pay, put};
 use super::lists::{ALL, listed};
 use super::moving::{moves, progress};
 use super::names::{found, name, named, record, run};
-use super::phases::{pend, post, void};
-use super::terms::{force, freeze, limit};
+use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
 use crate::format::FORMAT;
 use crate::ids::{ClusterId, ShardId};
@@ -15,40 +15,40 @@ use crate::message::changes::StreamOrigin;
 use crate::message::client::Response;
 use crate::message::moves::{CopyState, MoveCommand, MoveOutput};
 use crate::model::{ChangeFilter, Flags, Freeze, List, ListOf};
-use crate::stream::{Question, Reader, Replay, Step, Window};
+use crate::stream::{ChangeWindow, ReaderStep, Replay, StreamReader, StreamRequest};
 use crate::time::Timestamp;
 
 const CUT: Timestamp = Timestamp(50_000);
 
-fn founded(group: GroupId, owners: [GroupId; 3], is_restored: bool) -> (World, Genesis) {
-    let usual = genesis(group, Limits::default());
+fn bootstrapped(group: GroupId, owners: [GroupId; 3], is_restored: bool) -> (LedgerFixture, Genesis) {
+    let usual = genesis(group, LedgerLimits::default());
     let ancestors: Vec<_> = is_restored.then_some((ClusterId(1), CUT)).into_iter().collect();
     let genesis = Genesis { map: ShardMap::new(usual.map.layout.clone(), owners.to_vec()), ancestors, ..usual };
-    let world = World::found(FORMAT, Ledger::new(7, &genesis));
+    let world = LedgerFixture::bootstrap(FORMAT, Ledger::new(7, &genesis));
     (world, genesis)
 }
 
 /// All changes below the cut.
-fn read(groups: &mut [(World, Genesis)], filter: ChangeFilter) -> Window {
+fn read(groups: &mut [(LedgerFixture, Genesis)], filter: ChangeFilter) -> ChangeWindow {
     for (world, _) in groups.iter_mut() {
         world.time = 100;
         world.run([]);
     }
-    let mut reader = Reader::new(&groups[0].1.map.layout, Timestamp(1), filter, 1 << 30);
+    let mut reader = StreamReader::new(&groups[0].1.map.layout, Timestamp(1), filter, 1 << 30);
     reader.stop_at(Some(CUT));
     let ids: Vec<_> = groups.iter().map(|(_, genesis)| genesis.group).collect();
-    let answer = |(group, question): (GroupId, Question)| {
-        let ((world, genesis), Question::Replica(call)) = (&groups[usize::from(group.0) - 1], question) else {
+    let answer = |(group, question): (GroupId, StreamRequest)| {
+        let ((world, genesis), StreamRequest::Replica(call)) = (&groups[usize::from(group.0) - 1], question) else {
             panic!("all marks are beyond the cut")
         };
         Some(Response::Changes(world.ledger.changes(&call, &Grant::UNRESTRICTED, genesis, 10_000).unwrap()))
     };
     let mut step = reader.begin(&ids);
-    let mut all = Window::default();
+    let mut all = ChangeWindow::default();
     loop {
         step = match step {
-            Step::Ask(questions) => reader.on_answers(questions.into_iter().map(answer).collect()).unwrap(),
-            Step::Deliver(window) => {
+            ReaderStep::Ask(questions) => reader.on_answers(questions.into_iter().map(answer).collect()).unwrap(),
+            ReaderStep::Deliver(window) => {
                 all.rows.extend(window.rows);
                 all.trimmed = all.trimmed.max(window.trimmed);
                 if window.until == CUT {
@@ -61,7 +61,7 @@ fn read(groups: &mut [(World, Genesis)], filter: ChangeFilter) -> Window {
     }
 }
 
-fn reload((world, genesis): &mut (World, Genesis)) {
+fn reload((world, genesis): &mut (LedgerFixture, Genesis)) {
     let mut encoder = world.ledger.snapshot().encoder();
     let mut decoder = SnapshotDecoder::new(5, genesis);
     while let Some(chunk) = encoder.next_chunk() {
@@ -72,26 +72,26 @@ fn reload((world, genesis): &mut (World, Genesis)) {
 
 #[test]
 fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
-    let mut old = [founded(G1, [G1; 3], false)];
+    let mut old = [bootstrapped(G1, [G1; 3], false)];
     let source = &mut old[0].0;
     source.create(&[NewAccount { flags: Flags::HISTORY, ..NewAccount::new(AccountId(101), 1) }]);
     let paid = move_money(1, 1, 101, 4);
     let failed = move_money(2, 1, 2, 99);
     let cancelled = move_money(3, 1, 2, 1);
     let results = [source.transfer(paid), source.transfer(failed), Some(rejected(Reason::Cancelled))];
-    source.one(cancel(cancelled));
+    source.run_one(cancel(cancelled));
     let payment = named(&name(0), &[], &[pay(101, 11, 2), pay(2, 101, 1)]);
     let at_homes = ["a@~1", "a@~101", "a@~31"].map(|text| named(&text.parse().unwrap(), &[], &[pay(7, 8, 1)]));
     let decisions = at_homes.each_ref().map(|payment| run(source, payment).decision);
     for transaction in [
         payment.clone(),
         of(4, &[put(&key_of(G1, 0), "a")]),
-        pend(5, 3, 101, 4, None),
-        post(6, (5, 3, 101), Some(3)),
-        pend(7, 101, 12, 1, None),
-        void(8, (7, 101, 12)),
-        pend(9, 4, 5, 2, Span(1_000)),
-        pend(10, 6, 101, 2, None),
+        create_hold(5, 3, 101, 4, None),
+        capture_hold(6, (5, 3, 101), Some(3)),
+        create_hold(7, 101, 12, 1, None),
+        release_hold(8, (7, 101, 12)),
+        create_hold(9, 4, 5, 2, Span(1_000)),
+        create_hold(10, 6, 101, 2, None),
         of(11, &[limit(13, 5), freeze(14, Freeze::All), force(15), pay(15, 16, 12)]),
     ] {
         source.committed(&transaction);
@@ -110,15 +110,15 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
         restore.seal(tables).unwrap();
     }
 
-    let mut new = [G1, G2].map(|group| founded(group, [G1, G2, G2], true));
+    let mut new = [G1, G2].map(|group| bootstrapped(group, [G1, G2, G2], true));
     // One shard has more holds than that.
     new[0].0.lead_with(2, Capacity { holds: 1, ..Capacity::default() });
     let owner = |shard: ShardId| usize::from(shard.0 > 0);
     for piece in restore.pieces() {
         let shard = piece.stream.id.shard;
         let world = &mut new[owner(shard)].0;
-        world.one(Command::Move(MoveCommand::Expect(Restore::offer(shard))));
-        let copy = progress(world.one(Command::Move(MoveCommand::Import(piece.clone())))).unwrap();
+        world.run_one(Command::Move(MoveCommand::Expect(Restore::offer(shard))));
+        let copy = progress(world.run_one(Command::Move(MoveCommand::Import(piece.clone())))).unwrap();
         assert_eq!((copy.state, copy.history), (CopyState::Complete, piece.history));
     }
     for group in new.iter_mut() {
@@ -128,8 +128,8 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
     for shard in (0..3).map(ShardId) {
         let world = &mut new[owner(shard)].0;
         let end = restore.end(shard);
-        assert_eq!(moves(world.one(Command::Move(MoveCommand::End(end)))), [MoveOutput::Ended(end.id)]);
-        assert_eq!(moves(world.one(Command::Move(MoveCommand::Expect(Restore::offer(shard))))), [], "it is in use");
+        assert_eq!(moves(world.run_one(Command::Move(MoveCommand::End(end)))), [MoveOutput::Ended(end.id)]);
+        assert_eq!(moves(world.run_one(Command::Move(MoveCommand::Expect(Restore::offer(shard))))), [], "it is in use");
     }
     for group in new.iter_mut() {
         reload(group);
@@ -150,9 +150,10 @@ fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
         assert_eq!(record(home, transaction.name().unwrap(), &Grant::UNRESTRICTED), found(transaction, decision));
         assert!(run(home, transaction).replayed);
     }
-    let balances = |world: &World| listed(world, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows;
+    let balances =
+        |world: &LedgerFixture| listed(world, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows;
     assert_eq!(balances(g2), balances(&old[0].0));
-    let held = |world: &World| world.ledger.shards.own().pending().map(|rows| rows.len()).sum::<u64>();
+    let held = |world: &LedgerFixture| world.ledger.shards.own().pending().map(|rows| rows.len()).sum::<u64>();
     assert_eq!((held(g1), held(g2)), (2, 1));
     g1.time = 1_000;
     g1.run([]);

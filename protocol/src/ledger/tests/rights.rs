@@ -1,17 +1,17 @@
 //! Tests read and write permissions, and that the history records the right user.
 
-use super::keys::Over;
+use super::keys::CrossGroupTxn;
 use super::*;
 use crate::ids::{BundleId, ShardId};
-use crate::ledger::QueryState;
-use crate::message::client::Why;
+use crate::ledger::LedgerQueryResult;
+use crate::message::client::RefusalReason;
 use crate::message::command::{Bundle, BundleEnd, BundleGrants};
 use crate::message::operator::PageCall;
-use crate::message::txn::Refusal;
+use crate::message::txn::BundleRefusal;
 use crate::model::UserRole::{self, Manager, Operator, Poster, Reader};
 use crate::model::{
-    Add, Balance, BalanceIs, Condition, CreateResult, Filter, Key, KeyIs, List, ListOf, Listed, Operation, Pend,
-    PostPending, Put, Reply, Scan, Swap, Transaction, UserName, Value, VoidPending,
+    Add, Balance, BalanceCondition, CaptureHold, Condition, CreateResult, Key, KeyCondition, List, ListFilter, ListOf,
+    ListPage, Operation, PlaceHold, Put, ReleaseHold, Reply, Scan, Swap, Transaction, UserName, Value,
 };
 use crate::wire::codec::Nothing;
 
@@ -34,26 +34,26 @@ fn account(id: u128, ledger: u32) -> NewAccount {
 }
 
 /// g1, where 101 and 102 are accounts of ledger 2.
-fn world() -> World {
-    let mut world = World::new(G1);
+fn world() -> LedgerFixture {
+    let mut world = LedgerFixture::new(G1);
     world.create(&[account(101, 2), account(102, 2)]);
     world
 }
 
 /// A key in the given shard of g1.
 fn key(shard: u16, name: &str) -> Key {
-    let map = genesis(G1, Limits::default()).map;
+    let map = genesis(G1, LedgerLimits::default()).map;
     (0..).filter_map(|part| Key::new(format!("p{part}/{name}"))).find(|key| map.shard_of_key(key).0 == shard).unwrap()
 }
 
-fn result(world: &mut World, by: &Grant, command: Command) -> CommandResult {
-    match &world.one(sent_by(by, command))[..] {
-        [Output::Client(output)] => output.result.clone(),
+fn result(world: &mut LedgerFixture, by: &Grant, command: Command) -> CommandResult {
+    match &world.run_one(sent_by(by, command))[..] {
+        [ApplyOutput::Client(output)] => output.result.clone(),
         other => panic!("{other:?}"),
     }
 }
 
-fn pay(world: &mut World, by: &Grant, transfer: Transfer) -> TransferResult {
+fn pay(world: &mut LedgerFixture, by: &Grant, transfer: Transfer) -> TransferResult {
     let CommandResult::Transfers { items, .. } = result(world, by, transfers(&[transfer])) else {
         panic!("no results")
     };
@@ -64,7 +64,7 @@ fn transaction(id: u128, operations: &[Operation]) -> Transaction {
     Transaction::new(TransferId(id), Vec::new(), operations.to_vec())
 }
 
-fn transact(world: &mut World, by: &Grant, transaction: &Transaction) -> TransferResult {
+fn transact(world: &mut LedgerFixture, by: &Grant, transaction: &Transaction) -> TransferResult {
     let CommandResult::Transaction(done) = result(world, by, keys::command(transaction)) else { panic!("no result") };
     done.result
 }
@@ -73,15 +73,15 @@ fn names(by: &[Option<UserName>]) -> Vec<&str> {
     by.iter().map(|user| user.as_ref().map_or("-", UserName::as_str)).collect()
 }
 
-fn posted_by(world: &World) -> String {
+fn posted_by(world: &LedgerFixture) -> String {
     names(&world.ledger.view().posted_page(&PageCall { from: 0, limit: 100 }).by).join(" ")
 }
 
-fn list(world: &World, by: &Grant, of: ListOf) -> Option<Listed> {
+fn list(world: &LedgerFixture, by: &Grant, of: ListOf) -> Option<ListPage> {
     let list = List { of, newest: false, since: None, until: None, from: None, limit: 100 };
     match world.ledger.query(&[Operation::List(list)], by) {
-        QueryState::Denied => None,
-        QueryState::Ready(ref found) if let Reply::Listed(listed) = &found[0].reply => Some(listed.clone()),
+        LedgerQueryResult::Denied => None,
+        LedgerQueryResult::Ready(ref found) if let Reply::Listed(listed) = &found[0].reply => Some(listed.clone()),
         other => panic!("{other:?}"),
     }
 }
@@ -94,7 +94,7 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
     let credit = AccountId(2);
     let pending = TransferId(7);
     let mut before = world();
-    let pend = |id| Operation::Pend(Pend { transfer: move_money(id, 1, 2, 1), timeout: None });
+    let pend = |id| Operation::Hold(PlaceHold { transfer: move_money(id, 1, 2, 1), timeout: None });
     assert_eq!(transact(&mut before, &alice(), &transaction(7, &[pend(7)])), COMMITTED);
     let put = Put { key: own.clone(), value: Value::from(1) };
     let operations = [
@@ -103,8 +103,8 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
         (Reader, Operation::Scan(Scan { from: own.clone(), to: None, limit: 1 })),
         (Poster, Operation::Transfer(move_money(8, 1, 2, 1))),
         (Poster, pend(8)),
-        (Poster, Operation::Post(PostPending { pending, debit, credit, ..PostPending::default() })),
-        (Poster, Operation::Void(VoidPending { pending, debit, credit, ..VoidPending::default() })),
+        (Poster, Operation::Capture(CaptureHold { pending, debit, credit, ..CaptureHold::default() })),
+        (Poster, Operation::Release(ReleaseHold { pending, debit, credit, ..ReleaseHold::default() })),
         (Poster, Operation::Put(put.clone())),
         (Poster, Operation::Append(put)),
         (Poster, Operation::Delete(own.clone())),
@@ -115,15 +115,15 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
         (Manager, Operation::Create(account(103, 1))),
     ];
     let conditions = [
-        Condition::AtLeast(BalanceIs { account: debit, balance: Balance { negative: false, magnitude: 0 } }),
-        Condition::Is(KeyIs { key: own.clone(), value: None }),
+        Condition::AtLeast(BalanceCondition { account: debit, balance: Balance { negative: false, magnitude: 0 } }),
+        Condition::Is(KeyCondition { key: own.clone(), value: None }),
     ];
     let conditions =
         conditions.map(|condition| (Reader, Transaction { conditions: vec![condition], ..transaction(9, &[]) }));
     for (needed, asked) in
         operations.map(|(role, operation)| (role, transaction(9, &[operation]))).into_iter().chain(conditions)
     {
-        for (role, is_within) in UserRole::OF_DATA.into_iter().flat_map(|role| [(role, true), (role, false)]) {
+        for (role, is_within) in UserRole::DATA_ROLES.into_iter().flat_map(|role| [(role, true), (role, false)]) {
             let by = if is_within { user("u", &[role], 1, &[&own]) } else { user("u", &[role], 2, &[&other]) };
             let role = if matches!(role, UserRole::Importer | UserRole::Forcer) { Poster } else { role };
             let is_allowed = if role == Operator { needed == Reader } else { is_within && role >= needed };
@@ -158,14 +158,14 @@ fn no_user_uses_up_the_ids_of_another_ledger() {
         for transfer in [honest, claimed, Transfer { amount: 0, ..claimed }] {
             assert_eq!(pay(&mut world, &mallory(), transfer), TransferResult::Denied, "{transfer:?}");
         }
-        assert_eq!(result(&mut world, &mallory(), cancel(honest)), CommandResult::Refused(Why::Denied));
+        assert_eq!(result(&mut world, &mallory(), cancel(honest)), CommandResult::Refused(RefusalReason::Denied));
         let behind_a_read = transaction(5, &[Operation::Read(honest.debit), Operation::Close(AccountId(101))]);
         assert_eq!(transact(&mut world, &mallory(), &behind_a_read), TransferResult::Denied);
         let across = Transfer { credit: AccountId(11), ..claimed };
-        let outputs = world.one(sent_by(&mallory(), begin(across, 1, 1)));
-        assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Denied { .. })]), "{outputs:?}");
+        let outputs = world.run_one(sent_by(&mallory(), begin(across, 1, 1)));
+        assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]), "{outputs:?}");
         assert_eq!(world.ledger.view().totals().ids, 0);
-        assert_eq!(world.ledger.outcome_for(TxnId::from(&honest), None, &mallory()), Err(Why::Denied));
+        assert_eq!(world.ledger.outcome_for(TxnId::from(&honest), None, &mallory()), Err(RefusalReason::Denied));
     }
 }
 
@@ -185,8 +185,8 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
     let credit = AccountId(2);
     let pending = TransferId(7);
     let hold =
-        |id, credit, amount| Operation::Pend(Pend { transfer: move_money(id, 1, credit, amount), timeout: None });
-    let capture = |amount| Operation::Post(PostPending { pending, debit, credit, amount, ..PostPending::default() });
+        |id, credit, amount| Operation::Hold(PlaceHold { transfer: move_money(id, 1, credit, amount), timeout: None });
+    let capture = |amount| Operation::Capture(CaptureHold { pending, debit, credit, amount, ..CaptureHold::default() });
     let legs =
         |last| [(1, 2, 3), (2, 1, last)].map(|(from, to, amount)| Operation::Transfer(move_money(0, from, to, amount)));
     let mut before = world();
@@ -199,12 +199,15 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
         for operations in [&legs(4)[..], &[hold(8, 2, 4)], &[capture(Some(4))], &[capture(None)]] {
             assert_eq!(transact(&mut before.clone(), &by, &transaction(9, operations)), expected, "{operations:?}");
         }
-        let release = Operation::Void(VoidPending { pending, debit, credit, ..VoidPending::default() });
+        let release = Operation::Release(ReleaseHold { pending, debit, credit, ..ReleaseHold::default() });
         for operations in [&legs(3)[..], &[capture(Some(3))], &[release]] {
             assert_eq!(transact(&mut before.clone(), &by, &transaction(9, operations)), COMMITTED, "{operations:?}");
         }
         let vote = if most < 4 { VoteKind::Denied } else { VoteKind::Yes };
-        assert_eq!(votes(&World::new(G2).one(sent_by(&by, prepare(move_money(6, 1, 11, 4), 1, 1)))), [vote]);
+        assert_eq!(
+            votes(&LedgerFixture::new(G2).run_one(sent_by(&by, prepare(move_money(6, 1, 11, 4), 1, 1)))),
+            [vote]
+        );
     }
 
     // The capture would wait for a hold in doubt, whose amount is not known yet.
@@ -212,18 +215,18 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
     let across = move_money(7, 1, 11, 4);
     let Command::Begin(begun) = begin(across, 1, 1) else { panic!("no begin") };
     let action = Action::from(transaction(7, &[hold(7, 11, 4)])).into();
-    assert_eq!(votes(&world.one(Command::Begin(Begin { action, ..begun }))), [VoteKind::Yes]);
+    assert_eq!(votes(&world.run_one(Command::Begin(Begin { action, ..begun }))), [VoteKind::Yes]);
     let by = alice().with_max_amount(Some(3));
     assert_eq!(transact(&mut world, &by, &transaction(9, &[capture(None)])), TransferResult::Retry);
 }
 
 #[test]
 fn a_participant_checks_its_own_accounts() {
-    let mut g2 = World::new(G2);
+    let mut g2 = LedgerFixture::new(G2);
     let transfer = Transfer { ledger: 2, ..move_money(5, 101, 11, 1) };
-    assert_eq!(votes(&g2.one(sent_by(&mallory(), prepare(transfer, 1, 1)))), [VoteKind::Denied]);
+    assert_eq!(votes(&g2.run_one(sent_by(&mallory(), prepare(transfer, 1, 1)))), [VoteKind::Denied]);
     let honest = move_money(6, 1, 11, 1);
-    assert_eq!(votes(&g2.one(sent_by(&alice(), prepare(honest, 2, 2)))), [VoteKind::Yes]);
+    assert_eq!(votes(&g2.run_one(sent_by(&alice(), prepare(honest, 2, 2)))), [VoteKind::Yes]);
     g2.resolve(honest, 2, Verdict::Commit);
     assert_eq!(posted_by(&g2), "alice");
 }
@@ -236,13 +239,13 @@ fn each_transfer_of_a_bundle_has_its_own_user() {
         (0..).zip([alice(), mallory(), user("bob", &[Poster], 1, &[]), alice()]).all(|(at, grant)| by.set(at, &grant))
     );
     let id = BundleId { home: G1, target: G2, ballot: attempt(1).ballot, number: 1 };
-    for mut world in [World::new(G1), World::new(G2)] {
+    for mut world in [LedgerFixture::new(G1), LedgerFixture::new(G2)] {
         let outputs =
-            world.one(Command::Bundle(Bundle { id, count: 4, body: to_vec(&all[..]).into(), by: by.clone() }));
-        let [Output::Txn(TxnOutput::BundleVoted(vote))] = &outputs[..] else { panic!("{outputs:?}") };
-        assert_eq!(vote.refused, [(1, Refusal::Denied)]);
+            world.run_one(Command::Bundle(Bundle { id, count: 4, body: to_vec(&all[..]).into(), by: by.clone() }));
+        let [ApplyOutput::Txn(TxnOutput::BundleVoted(vote))] = &outputs[..] else { panic!("{outputs:?}") };
+        assert_eq!(vote.refused, [(1, BundleRefusal::Denied)]);
         let refused = vec![(1, Verdict::Abort)];
-        world.one(Command::BundleEnd(BundleEnd {
+        world.run_one(Command::BundleEnd(BundleEnd {
             id,
             count: 4,
             at: Some(Date(0).into()),
@@ -259,10 +262,10 @@ fn each_transfer_of_a_bundle_has_its_own_user() {
 fn a_transfer_that_waited_keeps_its_user() {
     let mut world = world();
     let across = move_money(1, 1, 11, 8);
-    world.one(sent_by(&user("bob", &[Poster], 1, &[]), begin(across, 1, 1)));
-    world.one(sent_by(&alice(), transfers(&[move_money(2, 1, 2, 8)])));
+    world.run_one(sent_by(&user("bob", &[Poster], 1, &[]), begin(across, 1, 1)));
+    world.run_one(sent_by(&alice(), transfers(&[move_money(2, 1, 2, 8)])));
     assert_eq!(posted_by(&world), "");
-    world.one(sent_by(&user("carol", &[Poster], 1, &[]), cancel(across)));
+    world.run_one(sent_by(&user("carol", &[Poster], 1, &[]), cancel(across)));
     assert_eq!(posted_by(&world), "alice");
     assert_eq!(names(&world.ledger.view().outcomes_page(&[TxnId::from(&across)]).by), ["carol"]);
 }
@@ -285,8 +288,8 @@ fn lists_show_only_the_own_ledgers_and_only_operators_see_users() {
 
 #[test]
 fn a_shard_brings_the_names_of_its_users_along() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(5, 1, 2, 1);
     pay(&mut g1, &alice(), transfer);
     pay(&mut g2, &user("bob", &[Poster], 1, &[]), move_money(5, 11, 12, 1));
@@ -300,7 +303,7 @@ fn a_session_belongs_to_the_user_who_registered_it() {
     let CommandResult::Registered(session) = result(&mut world, &alice(), register(1)) else { panic!("no session") };
     for sequence in [1, u64::MAX] {
         let stolen = result(&mut world, &mallory(), create(session, sequence, &[account(104, 2)]));
-        assert_eq!(stolen, CommandResult::Refused(Why::UnknownSession));
+        assert_eq!(stolen, CommandResult::Refused(RefusalReason::UnknownSession));
     }
     let created =
         result(&mut world, &alice(), create(session, 1, &[account(103, 1), account(104, 2), account(101, 1)]));
@@ -312,12 +315,12 @@ fn a_session_belongs_to_the_user_who_registered_it() {
 
 #[test]
 fn a_user_gets_only_its_share_of_the_sessions() {
-    let mut world = World::with(G1, Limits { sessions: 16, ..Limits::default() });
-    let fill = |world: &mut World, by: Grant| {
+    let mut world = LedgerFixture::with(G1, LedgerLimits { sessions: 16, ..LedgerLimits::default() });
+    let fill = |world: &mut LedgerFixture, by: Grant| {
         (0..).take_while(|id| matches!(result(world, &by, register(*id)), CommandResult::Registered(_))).count()
     };
     assert_eq!((fill(&mut world, mallory()), fill(&mut world, alice())), (8, 3));
-    world.time += 2 * Limits::default().session_lifetime.0;
+    world.time += 2 * LedgerLimits::default().session_lifetime.0;
     assert_eq!(fill(&mut world, mallory()), 8, "expired sessions no longer count");
 }
 
@@ -327,31 +330,32 @@ fn a_prepare_that_waited_holds_the_account_that_was_created_meanwhile() {
     let create = Operation::Create(account(103, 2));
     let other_group = Operation::Close(AccountId(11));
     let credit = |id, debit, amount| Transfer { ledger: 2, ..move_money(id, debit, 103, amount) };
-    let younger = Over::new(transaction(1, &[create.clone(), other_group.clone()]), 2);
-    let older = Over::new(transaction(2, &[create, Operation::Transfer(credit(0, 101, 5)), other_group]), 1);
-    let commit = |over: &Over, operations| over.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); operations]);
-    assert_eq!(votes(&world.one(younger.begin())), [VoteKind::Yes]);
-    assert_eq!(votes(&world.one(older.begin())), []);
-    assert_eq!(votes(&world.one(commit(&younger, 2))), [VoteKind::Yes]);
-    world.one(transfers(&[credit(3, 102, u128::MAX)]));
-    world.one(commit(&older, 3));
+    let younger = CrossGroupTxn::new(transaction(1, &[create.clone(), other_group.clone()]), 2);
+    let older = CrossGroupTxn::new(transaction(2, &[create, Operation::Transfer(credit(0, 101, 5)), other_group]), 1);
+    let commit =
+        |over: &CrossGroupTxn, operations| over.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); operations]);
+    assert_eq!(votes(&world.run_one(younger.begin())), [VoteKind::Yes]);
+    assert_eq!(votes(&world.run_one(older.begin())), []);
+    assert_eq!(votes(&world.run_one(commit(&younger, 2))), [VoteKind::Yes]);
+    world.run_one(transfers(&[credit(3, 102, u128::MAX)]));
+    world.run_one(commit(&older, 3));
     assert_eq!(world.balance(103), 5, "the credit that would overflow has waited, and is rejected");
 }
 
 #[test]
 fn the_reads_of_a_reader_displace_no_stored_replies() {
-    let over = Over::new(transaction(1, &[1, 11].map(|id| Operation::Read(AccountId(id)))), 1);
-    let replies = over.prepare_both(&mut world(), &mut World::new(G2));
+    let over = CrossGroupTxn::new(transaction(1, &[1, 11].map(|id| Operation::Read(AccountId(id)))), 1);
+    let replies = over.prepare_both(&mut world(), &mut LedgerFixture::new(G2));
     for (by, is_kept) in [(Grant::UNRESTRICTED, true), (user("reader", &[Reader], 1, &[]), false)] {
         let mut world = world();
-        world.one(sent_by(&by, over.begin()));
-        assert_eq!(decided(&world.one(over.decide(Verdict::Commit, replies.clone()))), Some(Verdict::Commit));
-        assert_eq!(world.ledger.replies.of(over.txn).is_some(), is_kept);
+        world.run_one(sent_by(&by, over.begin()));
+        assert_eq!(decided(&world.run_one(over.decide(Verdict::Commit, replies.clone()))), Some(Verdict::Commit));
+        assert_eq!(world.ledger.replies.get(over.txn).is_some(), is_kept);
     }
 }
 
 /// Every page that mallory gets for a list, for each small budget and limit.
-fn pages_of_mallory(world: &World, of: ListOf) -> Vec<(usize, bool)> {
+fn pages_of_mallory(world: &LedgerFixture, of: ListOf) -> Vec<(usize, bool)> {
     let page = |(limit, looks): (u32, usize)| {
         let list = List { of, newest: false, since: None, until: None, from: None, limit };
         let page = world.ledger.view().list(&list, &mallory(), &mut looks.clone()).unwrap();
@@ -379,7 +383,8 @@ fn no_cursor_depends_on_the_transfers_of_other_ledgers() {
         pay(&mut world, &alice(), Transfer { debit: AccountId(3), amount: 99, ..marked(mark.into(), mark) });
         world
     });
-    let filter = |ledger| ListOf::Matching(Filter { ledger, code: Some(7), user_data_32: 7, ..Filter::default() });
+    let filter =
+        |ledger| ListOf::Matching(ListFilter { ledger, code: Some(7), user_data_32: 7, ..ListFilter::default() });
     let by_data = [ListOf::UserData128(7), ListOf::UserData64(7), ListOf::UserData32(7)];
     for of in [ListOf::Code(7), ListOf::Id(TransferId(7)), filter(None), filter(Some(1))].into_iter().chain(by_data) {
         assert_eq!(pages_of_mallory(&with, of), pages_of_mallory(&without, of), "{of:?}");
@@ -389,14 +394,14 @@ fn no_cursor_depends_on_the_transfers_of_other_ledgers() {
 
 #[test]
 fn no_list_waits_for_the_transfers_of_other_ledgers() {
-    let mut g2 = World::new(G2);
-    let hold = Operation::Pend(Pend { transfer: move_money(6, 1, 12, 1), timeout: None });
+    let mut g2 = LedgerFixture::new(G2);
+    let hold = Operation::Hold(PlaceHold { transfer: move_money(6, 1, 12, 1), timeout: None });
     g2.prepare(Transfer { user_data_32: 9, ..move_money(5, 1, 11, 1) }, 1, 1);
-    g2.one(Over::new(transaction(6, &[hold]), 2).prepare());
+    g2.run_one(CrossGroupTxn::new(transaction(6, &[hold]), 2).prepare());
     for of in [ListOf::Code(1), ListOf::UserData32(9), ListOf::Id(TransferId(6))] {
         let asked = [Operation::List(List { of, ..lists::ALL })];
         assert_eq!(
-            [alice(), mallory()].map(|by| g2.ledger.view().lacks(&asked, &by, Date(0))),
+            [alice(), mallory()].map(|by| g2.ledger.view().must_wait(&asked, &by, Date(0))),
             [true, false],
             "{of:?}"
         );
@@ -410,20 +415,21 @@ fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
     world.create(&[account(103, 1)]);
     let debit = AccountId(11);
     let credit = AccountId(101);
-    let pend = |transfer| Operation::Pend(Pend { transfer, timeout: None });
-    let hold = Over::new(transaction(1, &[Operation::Close(AccountId(1)), pend(move_money(50, 11, 103, 5))]), 1);
-    assert_eq!(votes(&world.one(hold.begin())), [VoteKind::Yes]);
-    world.one(hold.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); 2]));
+    let pend = |transfer| Operation::Hold(PlaceHold { transfer, timeout: None });
+    let hold =
+        CrossGroupTxn::new(transaction(1, &[Operation::Close(AccountId(1)), pend(move_money(50, 11, 103, 5))]), 1);
+    assert_eq!(votes(&world.run_one(hold.begin())), [VoteKind::Yes]);
+    world.run_one(hold.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); 2]));
     let probes = |id| {
         let pending = TransferId(id);
         let probes = [
-            Operation::Void(VoidPending { pending, debit, credit, ..VoidPending::default() }),
-            Operation::Post(PostPending { pending, debit, credit, ..PostPending::default() }),
+            Operation::Release(ReleaseHold { pending, debit, credit, ..ReleaseHold::default() }),
+            Operation::Capture(CaptureHold { pending, debit, credit, ..CaptureHold::default() }),
             pend(Transfer { ledger: 2, ..move_money(id, 11, 101, 1) }),
         ];
         probes.map(|probe| {
-            let asked = Over::new(transaction(2, &[Operation::Read(credit), probe]), 2);
-            votes(&world.clone().one(sent_by(&mallory(), asked.begin())))
+            let asked = CrossGroupTxn::new(transaction(2, &[Operation::Read(credit), probe]), 2);
+            votes(&world.clone().run_one(sent_by(&mallory(), asked.begin())))
         })
     };
     assert_eq!(probes(50), probes(51));
@@ -432,13 +438,13 @@ fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
 
 #[test]
 fn rights_to_a_ledger_alone_govern_its_keys() {
-    let map = genesis(G1, Limits::default()).map;
+    let map = genesis(G1, LedgerLimits::default()).map;
     let key_of = |ledger| Key::of_ledger(ledger, "chart");
     let ledger = (3..).find(|ledger| map.shard_of_key(&key_of(*ledger)).0 == 0).unwrap();
     let with_all_keys = |role, ledger| Grant::new("a".parse().unwrap(), &[role], Some(vec![ledger]), None).unwrap();
     let users = [user("b", &[Manager], ledger, &[]), with_all_keys(Poster, ledger), with_all_keys(Manager, 2)];
     let put = Operation::Put(Put { key: key_of(ledger), value: Value::from(1) });
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.create(&[account(101, ledger), account(102, 2)]);
     for (index, by) in users.iter().enumerate() {
         // Its id belongs to an account of the user.
@@ -446,6 +452,6 @@ fn rights_to_a_ledger_alone_govern_its_keys() {
         let result = transact(&mut world, by, &transaction(1 + index as u128, &[own, put.clone()]));
         assert_eq!(result, if index == 0 { COMMITTED } else { TransferResult::Denied }, "{by:?}");
         let read = world.ledger.query(&[Operation::Get(key_of(ledger))], by);
-        assert_eq!(matches!(read, QueryState::Denied), index == 2);
+        assert_eq!(matches!(read, LedgerQueryResult::Denied), index == 2);
     }
 }

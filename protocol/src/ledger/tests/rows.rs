@@ -2,22 +2,22 @@
 //! memory.
 
 use super::account_moves::move_accounts;
-use super::keys::{Over, command, of, pair, pay};
+use super::keys::{CrossGroupTxn, command, of, pair, pay};
 use super::lists::ALL;
-use super::moving::{Moving, S0, move_quickly, move_shard, reloaded};
+use super::moving::{MoveDriver, S0, move_quickly, move_shard, reloaded};
 use super::names::{decide_both, map, name, name_in, named, run};
-use super::phases::{pend, post, void};
+use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
 use crate::format::FORMAT;
 use crate::ids::ShardId;
-use crate::ledger::QueryState;
-use crate::lsm::Part;
-use crate::lsm::attribute_index::LOOKS;
-use crate::message::client::Found;
+use crate::ledger::LedgerQueryResult;
+use crate::lsm::FileContent;
+use crate::lsm::attribute_index::SEARCH_BUDGET;
+use crate::message::client::VersionedReply;
 use crate::message::moves::{CopyState, MOVED_HOLDS_LIMIT};
 use crate::model::{
-    AccountName, Flags, Label, LedgerDefinition, List, ListOf, ListedRows, Naming, Operation, Pend, PendingState,
-    PendingTransfer, RECORD_LIMIT, Record, RecordReply, Recorded, Reply, Sides, Transaction, Transition, UserRole,
+    AccountName, Flags, IdRecord, Label, LedgerDefinition, List, ListOf, ListedRows, Naming, Operation, PendingState,
+    PendingTransfer, PlaceHold, RECORD_LIMIT, Record, RecordReply, Reply, Sides, Transaction, Transition, UserRole,
 };
 use crate::wire::codec::Nothing;
 
@@ -32,32 +32,32 @@ fn reader(ledger: u32) -> Grant {
 }
 
 /// A group with tables so small that its rows are in files after a few hundred.
-fn small(group: GroupId) -> World {
+fn small(group: GroupId) -> LedgerFixture {
     with_parts(group, 1)
 }
 
-fn with_parts(group: GroupId, parts: usize) -> World {
-    let ledger = Ledger::with_parts(3, &genesis(group, Limits::default()), parts);
-    World::found(FORMAT, ledger)
+fn with_parts(group: GroupId, parts: usize) -> LedgerFixture {
+    let ledger = Ledger::with_parts(3, &genesis(group, LedgerLimits::default()), parts);
+    LedgerFixture::bootstrap(FORMAT, ledger)
 }
 
-fn replies(world: &World, reads: &[Operation], by: &Grant) -> Vec<Reply> {
+fn replies(world: &LedgerFixture, reads: &[Operation], by: &Grant) -> Vec<Reply> {
     match world.ledger.query(reads, by) {
-        QueryState::Ready(found) => found.into_iter().map(|found| found.reply).collect(),
+        LedgerQueryResult::Ready(found) => found.into_iter().map(|found| found.reply).collect(),
         other => panic!("{other:?}"),
     }
 }
 
-fn reply(world: &World, read: Operation) -> Reply {
+fn reply(world: &LedgerFixture, read: Operation) -> Reply {
     replies(world, &[read], &Grant::UNRESTRICTED).remove(0)
 }
 
-fn hold(world: &World, id: u128, debit: u128) -> Option<PendingTransfer> {
-    let Reply::Hold(hold) = reply(world, Operation::Hold(txn(id, debit))) else { panic!("no hold") };
+fn hold(world: &LedgerFixture, id: u128, debit: u128) -> Option<PendingTransfer> {
+    let Reply::Hold(hold) = reply(world, Operation::ReadHold(txn(id, debit))) else { panic!("no hold") };
     hold.map(|hold| *hold)
 }
 
-fn record(world: &World, transaction: &Transaction) -> Option<Record> {
+fn record(world: &LedgerFixture, transaction: &Transaction) -> Option<Record> {
     match reply(world, Operation::Record(transaction.txn(&map()))) {
         Reply::Record(RecordReply::Found(record, _)) => Some(*record),
         _ => None,
@@ -65,7 +65,7 @@ fn record(world: &World, transaction: &Transaction) -> Option<Record> {
 }
 
 /// All pages of a list, each read with a budget.
-pub(super) fn pages(world: &World, mut list: List, by: &Grant, looks: usize) -> Vec<ListedRows> {
+pub(super) fn pages(world: &LedgerFixture, mut list: List, by: &Grant, looks: usize) -> Vec<ListedRows> {
     let mut pages = Vec::new();
     loop {
         let page = world.ledger.view().list(&list, by, &mut looks.clone()).expect("a cursor of its own");
@@ -78,22 +78,26 @@ pub(super) fn pages(world: &World, mut list: List, by: &Grant, looks: usize) -> 
     }
 }
 
-fn holds(world: &World, list: List, by: &Grant) -> Vec<(u128, PendingState)> {
+fn holds(world: &LedgerFixture, list: List, by: &Grant) -> Vec<(u128, PendingState)> {
     let rows = |page| if let ListedRows::Pending(rows) = page { rows } else { panic!("{page:?}") };
-    pages(world, list, by, LOOKS).into_iter().flat_map(rows).map(|hold| (hold.transfer.id.0, hold.state)).collect()
+    pages(world, list, by, SEARCH_BUDGET)
+        .into_iter()
+        .flat_map(rows)
+        .map(|hold| (hold.transfer.id.0, hold.state))
+        .collect()
 }
 
-fn open_rows(world: &World) -> u64 {
+fn open_rows(world: &LedgerFixture) -> u64 {
     world.ledger.shards.own().pending().map(|rows| rows.len()).sum()
 }
 
-fn result(world: &mut World, transaction: &Transaction) -> TransferResult {
+fn result(world: &mut LedgerFixture, transaction: &Transaction) -> TransferResult {
     run(world, transaction).result
 }
 
 #[test]
 fn every_change_of_an_account_or_hold_has_one_row_with_its_transaction() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let new = NewAccount::new(AccountId(101), 1);
     world.create(&[new]);
     let close = Operation::Close(new.id);
@@ -102,10 +106,12 @@ fn every_change_of_an_account_or_hold_has_one_row_with_its_transaction() {
     for (id, switch) in (2..).zip([&close, &close, &open, &open]) {
         world.committed(&of(id, std::slice::from_ref(switch)));
     }
-    for transaction in [pend(6, 1, 101, 4, None), post(7, (6, 1, 101), Some(3)), pend(8, 1, 2, 1, Span(5))] {
+    for transaction in
+        [create_hold(6, 1, 101, 4, None), capture_hold(7, (6, 1, 101), Some(3)), create_hold(8, 1, 2, 1, Span(5))]
+    {
         world.committed(&transaction);
     }
-    assert_eq!(result(&mut world, &pend(9, 1, 2, 99, None)), rejected(Reason::ExceedsCredits));
+    assert_eq!(result(&mut world, &create_hold(9, 1, 2, 99, None)), rejected(Reason::ExceedsCredits));
     world.time = 5;
     world.run([]);
     let rows: Vec<_> = world.ledger.history.transitions().rows(0..u64::MAX).map(|(_, row)| row).collect();
@@ -128,21 +134,21 @@ fn ended_holds_leave_memory_and_answer_late_attempts_from_files_and_after_moves(
     let mut g2 = small(G2);
     g1.create(&[NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(101), 1) }]);
     for id in 1..=300 {
-        g1.committed(&pend(id, 101, 1, 2, (id % 3 == 2).then_some(Span(1))));
+        g1.committed(&create_hold(id, 101, 1, 2, (id % 3 == 2).then_some(Span(1))));
         match id % 3 {
-            0 => drop(g1.committed(&post(1000 + id, (id, 101, 1), Some(1)))),
-            1 => drop(g1.committed(&void(1000 + id, (id, 101, 1)))),
+            0 => drop(g1.committed(&capture_hold(1000 + id, (id, 101, 1), Some(1)))),
+            1 => drop(g1.committed(&release_hold(1000 + id, (id, 101, 1)))),
             _ => g1.time += 1,
         }
         g1.run_tasks();
     }
     assert_eq!(open_rows(&g1), 0);
-    assert!(g1.ledger.history.transitions().stored().in_memory() > 500, "the ends are in files");
+    assert!(g1.ledger.history.transitions().stored().first_in_memory() > 500, "the ends are in files");
     let reasons = [Reason::PendingAlreadyPosted, Reason::PendingAlreadyVoided, Reason::PendingExpired];
     for id in 1..=9 {
-        assert_eq!(result(&mut g1, &post(2000 + id, (id, 101, 1), None)), rejected(reasons[id as usize % 3]));
-        assert_eq!(result(&mut g1, &void(3000 + id, (id, 101, 2))), rejected(Reason::PendingDifferentAccounts));
-        assert_eq!(result(&mut g1, &pend(id, 101, 2, 1, None)), rejected(Reason::IdConflict));
+        assert_eq!(result(&mut g1, &capture_hold(2000 + id, (id, 101, 1), None)), rejected(reasons[id as usize % 3]));
+        assert_eq!(result(&mut g1, &release_hold(3000 + id, (id, 101, 2))), rejected(Reason::PendingDifferentAccounts));
+        assert_eq!(result(&mut g1, &create_hold(id, 101, 2, 1, None)), rejected(Reason::IdConflict));
     }
     // The credit account leaves: each group knows its side.
     g2.time = g1.time;
@@ -150,10 +156,10 @@ fn ended_holds_leave_memory_and_answer_late_attempts_from_files_and_after_moves(
     move_quickly(S0, &mut g1, &mut g2);
     assert_eq!(hold(&g1, 3, 101), Some(before.with_sides(Sides::Debit)));
     assert_eq!(g2.ledger.view().pending(txn(3, 101)), Some(before.with_sides(Sides::Credit)));
-    let late = Over::new(post(4000, (3, 101, 1), None), 1);
+    let late = CrossGroupTxn::new(capture_hold(4000, (3, 101, 1), None), 1);
     let Command::Prepare(mut prepare) = late.prepare() else { unreachable!("it is one") };
     prepare.participants = late.action.participants(g2.ledger.view().map());
-    let found = votes(&g2.one(Command::Prepare(prepare)));
+    let found = votes(&g2.run_one(Command::Prepare(prepare)));
     assert!(matches!(found[..], [VoteKind::No(it)] if it.reason == Reason::PendingAlreadyPosted), "{found:?}");
 }
 
@@ -161,31 +167,31 @@ fn ended_holds_leave_memory_and_answer_late_attempts_from_files_and_after_moves(
 fn a_copy_follows_holds_that_end_and_begin_at_the_same_positions() {
     let (mut g1, mut g2) = pair();
     for id in 1..=5 {
-        drop(g1.committed(&pend(id, 1, 2, 1, None)));
+        drop(g1.committed(&create_hold(id, 1, 2, 1, None)));
     }
-    g1.committed(&void(11, (2, 1, 2)));
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    g1.committed(&release_hold(11, (2, 1, 2)));
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Partial);
     // The table shrinks, one position is used again, and one stays vacant.
     for id in [1, 4, 5] {
-        drop(g1.committed(&void(20 + id, (id, 1, 2))));
+        drop(g1.committed(&release_hold(20 + id, (id, 1, 2))));
     }
-    g1.committed(&pend(6, 2, 3, 1, None));
+    g1.committed(&create_hold(6, 2, 3, 1, None));
     let before = g1.ledger.view().pending_transfers();
     moving.finish(&mut g1, &mut g2);
     assert_eq!((g2.ledger.view().pending_transfers(), open_rows(&g2)), (before, 2));
-    g2.committed(&pend(7, 2, 3, 1, None));
-    g2.committed(&post(8, (3, 1, 2), None));
+    g2.committed(&create_hold(7, 2, 3, 1, None));
+    g2.committed(&capture_hold(8, (3, 1, 2), None));
     assert_eq!(reloaded(&mut g2).view().totals(), g2.ledger.view().totals());
 }
 
 #[test]
 fn ended_holds_do_not_keep_an_account_from_moving() {
-    let mut g1 = World::new(G1);
+    let mut g1 = LedgerFixture::new(G1);
     let ids = 1..=MOVED_HOLDS_LIMIT as u128 + 1;
-    let pairs = ids.flat_map(|id| [pend(id, 1, 2, 1, None), void(10_000 + id, (id, 1, 2))]);
+    let pairs = ids.flat_map(|id| [create_hold(id, 1, 2, 1, None), release_hold(10_000 + id, (id, 1, 2))]);
     g1.run(pairs.map(|pair| command(&pair)).collect::<Vec<_>>());
-    let whereabouts = g1.ledger.tenancy().whereabouts(&[AccountId(1)]).accounts;
+    let whereabouts = g1.ledger.locations().locate_accounts(&[AccountId(1)]).accounts;
     assert_eq!((whereabouts[0].holds, whereabouts[0].obstacle), (0, None));
     assert_eq!(hold(&g1, MOVED_HOLDS_LIMIT as u128 + 1, 1).map(|hold| hold.state), Some(PendingState::Voided));
 }
@@ -198,12 +204,13 @@ fn holds_are_listed_by_account_by_state_and_by_user_data() {
         let (debit, credit) = if id % 2 == 0 { (1, 2) } else { (2, 1) };
         // Ids fall while dates rise.
         let transfer = Transfer { user_data_128: 7 + id % 2, ..move_money(7 - id, debit, credit, 1) };
-        g1.committed(&of(7 - id, &[Operation::Pend(Pend { transfer, timeout: None })]));
+        g1.committed(&of(7 - id, &[Operation::Hold(PlaceHold { transfer, timeout: None })]));
     }
-    g1.committed(&void(20, (5, 1, 2)));
+    g1.committed(&release_hold(20, (5, 1, 2)));
     let everybody = Grant::UNRESTRICTED;
     let open = List { of: ListOf::Open(AccountId(1)), limit: 2, ..ALL };
-    let ids = |world: &World, list| holds(world, list, &everybody).iter().map(|hold| hold.0).collect::<Vec<_>>();
+    let ids =
+        |world: &LedgerFixture, list| holds(world, list, &everybody).iter().map(|hold| hold.0).collect::<Vec<_>>();
     assert_eq!(ids(&g1, open.clone()), [6, 4, 3, 2, 1]);
     assert_eq!(
         ids(&g1, List { newest: true, since: Some(Date(30)), until: Some(Date(60)), ..open.clone() }),
@@ -245,7 +252,10 @@ fn records_of_any_size_are_read_back_from_files_and_move_in_small_pieces() {
         assert!(largest < RECORD_LIMIT + 8_000, "a piece of {largest} bytes");
     }
     assert!(all.iter().map(|request| record(&g2, request)).eq(expected.iter().cloned()));
-    assert_eq!(g1.ledger.query(&[Operation::Record(all[0].txn(&map()))], &Grant::UNRESTRICTED), QueryState::Moved);
+    assert_eq!(
+        g1.ledger.query(&[Operation::Record(all[0].txn(&map()))], &Grant::UNRESTRICTED),
+        LedgerQueryResult::Moved
+    );
 }
 
 #[test]
@@ -253,7 +263,7 @@ fn a_record_arrives_at_a_group_that_knows_the_name_as_a_participant() {
     let (mut g1, mut g2) = pair();
     let name = name_in(G1, "shop", 0);
     let payment = named(&name, &[], &[pay(11, 12, 3)]);
-    decide_both(&Over::new(payment.clone(), 1), &mut g1, &mut g2);
+    decide_both(&CrossGroupTxn::new(payment.clone(), 1), &mut g1, &mut g2);
     let before = record(&g1, &payment).expect("the home has it");
     move_shard(map().layout.shard_of_name(&name), &mut g1, &mut g2);
     assert_eq!(record(&g2, &payment), Some(before));
@@ -261,7 +271,7 @@ fn a_record_arrives_at_a_group_that_knows_the_name_as_a_participant() {
 
 #[test]
 fn a_query_leaves_the_rows_beyond_its_budget_for_later() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let large = with_note(0, RECORD_LIMIT - 200, &[]);
     run(&mut world, &large);
     let found = replies(&world, &vec![Operation::Record(large.txn(&map())); 1024], &Grant::UNRESTRICTED);
@@ -271,10 +281,10 @@ fn a_query_leaves_the_rows_beyond_its_budget_for_later() {
     // Pages count, too. A file needs several, or its only one stays in memory.
     let mut world = with_parts(G1, 4);
     for id in 1..=400 {
-        world.run([command(&pend(id, 1, 2, 1, None)), command(&void(1000 + id, (id, 1, 2)))]);
+        world.run([command(&create_hold(id, 1, 2, 1, None)), command(&release_hold(1000 + id, (id, 1, 2)))]);
     }
     world.run_tasks();
-    let reads: Vec<_> = (0..1024).map(|at| Operation::Hold(txn(1 + at * 67 % 400, 1))).collect();
+    let reads: Vec<_> = (0..1024).map(|at| Operation::ReadHold(txn(1 + at * 67 % 400, 1))).collect();
     let found = replies(&world, &reads, &Grant::UNRESTRICTED);
     assert!(matches!(found[0], Reply::Hold(Some(_))) && found[1023] == Reply::Later(Nothing {}));
 }
@@ -286,9 +296,9 @@ fn an_id_within_a_transaction_leads_to_its_transfer_and_transaction() {
     let alone = move_money(8, 1, 2, 1);
     g1.committed(&of(5, &[pay(3, 4, 1), Operation::Transfer(slot), pay(4, 3, 1)]));
     g1.transfer(alone);
-    g1.one(cancel(move_money(9, 1, 2, 1)));
-    let read = |world: &World, id, first| match reply(world, Operation::Outcome(txn(id, first))) {
-        Reply::Recorded(found) => found.map(|row: Box<Recorded>| (row.outcome, row.transfer, row.transaction)),
+    g1.run_one(cancel(move_money(9, 1, 2, 1)));
+    let read = |world: &LedgerFixture, id, first| match reply(world, Operation::Outcome(txn(id, first))) {
+        Reply::Recorded(found) => found.map(|row: Box<IdRecord>| (row.outcome, row.transfer, row.transaction)),
         other => panic!("{other:?}"),
     };
     let expected = [
@@ -298,11 +308,11 @@ fn an_id_within_a_transaction_leads_to_its_transfer_and_transaction() {
         None,
     ];
     assert_eq!([7, 8, 9, 10].map(|id| read(&g1, id, 1)), expected);
-    assert_eq!(g1.ledger.query(&[Operation::Outcome(txn(7, 1))], &reader(2)), QueryState::Denied);
+    assert_eq!(g1.ledger.query(&[Operation::Outcome(txn(7, 1))], &reader(2)), LedgerQueryResult::Denied);
     // What is prepared may have been acknowledged by its home.
-    let over = Over::new(of(6, &[pay(1, 11, 1), Operation::Transfer(move_money(7, 11, 12, 1))]), 1);
+    let over = CrossGroupTxn::new(of(6, &[pay(1, 11, 1), Operation::Transfer(move_money(7, 11, 12, 1))]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
-    assert_eq!(g2.ledger.query(&[Operation::Outcome(txn(7, 11))], &Grant::UNRESTRICTED), QueryState::InDoubt);
+    assert_eq!(g2.ledger.query(&[Operation::Outcome(txn(7, 11))], &Grant::UNRESTRICTED), LedgerQueryResult::InDoubt);
     over.commit(&mut g1, &mut g2, replies);
     move_accounts(&[1], S1, &mut g1, &mut g2);
     assert_eq!([7, 8, 9, 10].map(|id| read(&g2, id, 1)), expected);
@@ -321,13 +331,18 @@ fn labelled(ledger: u32, count: usize) -> Vec<(NewAccount, Label)> {
     (0..).zip(names).map(new).collect()
 }
 
-fn create_labelled(world: &mut World, accounts: &[(NewAccount, Label)]) {
+fn create_labelled(world: &mut LedgerFixture, accounts: &[(NewAccount, Label)]) {
     let creations: Vec<_> = accounts.iter().map(|(new, _)| Operation::Create(*new)).collect();
     let labels = accounts.iter().map(|(_, label)| label.clone()).collect();
     world.committed(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), creations) });
 }
 
-fn accounts(world: &World, of: (u32, Option<u16>), limit: u32, looks: usize) -> Vec<(AccountId, Option<Label>)> {
+fn accounts(
+    world: &LedgerFixture,
+    of: (u32, Option<u16>),
+    limit: u32,
+    looks: usize,
+) -> Vec<(AccountId, Option<Label>)> {
     let rows = |page| if let ListedRows::Accounts(rows) = page { rows } else { panic!("{page:?}") };
     let pages = pages(world, List { of: ListOf::Accounts(of), limit, ..ALL }, &reader(of.0), looks);
     assert!(pages.iter().all(|page| page.len() <= limit as usize));
@@ -344,7 +359,7 @@ fn accounts_are_listed_by_ledger_and_code_with_their_labels_wherever_they_are() 
     }
     let shown = |(new, label): &(NewAccount, Label)| (new.id, Some(label.clone()));
     let opening = || (1..=10).map(|id| (AccountId(id), None));
-    for (limit, looks) in [(1024, LOOKS), (1, LOOKS), (5, LOOKS), (3, 2)] {
+    for (limit, looks) in [(1024, SEARCH_BUDGET), (1, SEARCH_BUDGET), (5, SEARCH_BUDGET), (3, 2)] {
         assert!(accounts(&g1, (1, None), limit, looks).into_iter().eq(opening().chain(ones.iter().map(shown))));
         assert!(
             accounts(&g1, (1, Some(1)), limit, looks)
@@ -355,22 +370,25 @@ fn accounts_are_listed_by_ledger_and_code_with_their_labels_wherever_they_are() 
     }
     let list = Operation::List(List { of: ListOf::Accounts((2, None)), ..ALL });
     let (moved, label) = shown(&twos[1]);
-    assert_eq!(g1.ledger.query(&[list], &reader(1)), QueryState::Denied);
-    let missing = Found { reply: Reply::Label(None), version: Slot(0) };
-    assert_eq!(g1.ledger.query(&[Operation::Label(moved)], &reader(1)), QueryState::Ready(vec![missing]));
+    assert_eq!(g1.ledger.query(&[list], &reader(1)), LedgerQueryResult::Denied);
+    let missing = VersionedReply { reply: Reply::Label(None), version: Slot(0) };
+    assert_eq!(g1.ledger.query(&[Operation::Label(moved)], &reader(1)), LedgerQueryResult::Ready(vec![missing]));
     move_accounts(&[moved.0, 3], S1, &mut g1, &mut g2);
     g2.ledger = reloaded(&mut g2);
     assert_eq!(reply(&g2, Operation::Label(moved)), Reply::Label(label));
     assert_eq!(
-        (accounts(&g1, (2, None), 9, LOOKS).len(), accounts(&g2, (2, None), 9, LOOKS)),
+        (accounts(&g1, (2, None), 9, SEARCH_BUDGET).len(), accounts(&g2, (2, None), 9, SEARCH_BUDGET)),
         (2, vec![shown(&twos[1])])
     );
-    assert_eq!((accounts(&g1, (1, None), 9, LOOKS).len(), accounts(&g2, (1, None), 9, LOOKS).len()), (13, 11));
+    assert_eq!(
+        (accounts(&g1, (1, None), 9, SEARCH_BUDGET).len(), accounts(&g2, (1, None), 9, SEARCH_BUDGET).len()),
+        (13, 11)
+    );
 }
 
 #[test]
 fn each_ledger_is_listed_once_to_its_readers_and_its_definition_is_no_account() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let define = |number| LedgerDefinition { name: format!("L{number}").parse().unwrap(), number, scale: 2 };
     let is_here =
         |definition: &LedgerDefinition| definition.accounts().iter().all(|new| map().owner_of(new.id) == Some(G1));
@@ -380,10 +398,12 @@ fn each_ledger_is_listed_once_to_its_readers_and_its_definition_is_no_account() 
     }
     let ledgers = |by: &Grant| {
         let rows = |page| if let ListedRows::Ledgers(rows) = page { rows } else { panic!("{page:?}") };
-        pages(&world, List { of: ListOf::Ledgers(Nothing {}), limit: 2, ..ALL }, by, LOOKS).into_iter().flat_map(rows)
+        pages(&world, List { of: ListOf::Ledgers(Nothing {}), limit: 2, ..ALL }, by, SEARCH_BUDGET)
+            .into_iter()
+            .flat_map(rows)
     };
     assert!(ledgers(&Grant::UNRESTRICTED).eq(all.clone()) && ledgers(&reader(all[1].number)).eq([all[1].clone()]));
-    assert_eq!([None, Some(0)].map(|code| accounts(&world, (all[0].number, code), 9, LOOKS)), [[], []]);
+    assert_eq!([None, Some(0)].map(|code| accounts(&world, (all[0].number, code), 9, SEARCH_BUDGET)), [[], []]);
     let label = reply(&world, Operation::Label(all[0].name.account()));
     assert_eq!(label, Reply::Label(Some(Label::Ledger(all[0].clone()))));
 }
@@ -405,12 +425,12 @@ fn postings_are_packed_where_most_belong_to_transactions_and_the_ids_of_raw_tran
     }
     world.run_tasks();
     let log = world.ledger.history.posted();
-    let packed = |is_wanted: fn(Part) -> bool| -> Vec<bool> {
-        log.layout().iter().filter(|file| is_wanted(file.part)).map(|file| file.is_packed).collect()
+    let packed = |is_wanted: fn(FileContent) -> bool| -> Vec<bool> {
+        log.layout().iter().filter(|file| is_wanted(file.part)).map(|file| file.is_compressed).collect()
     };
-    assert_eq!(packed(|part| matches!(part, Part::Rows(_))), [false, false, true, true, false]);
-    assert_eq!(packed(|part| matches!(part, Part::Attributes(_))), [false, false, true, true, false]);
-    let runs = packed(|part| matches!(part, Part::Run(_)));
+    assert_eq!(packed(|part| matches!(part, FileContent::Rows(_))), [false, false, true, true, false]);
+    assert_eq!(packed(|part| matches!(part, FileContent::Attributes(_))), [false, false, true, true, false]);
+    let runs = packed(|part| matches!(part, FileContent::Run(_)));
     assert!(!runs.is_empty() && !runs.contains(&true), "{runs:?}");
     let found = log.rows(0..u64::MAX).map(|(_, row)| row.posted.transaction.is_some());
     assert!(found.eq(rows.clone().map(is_within)));

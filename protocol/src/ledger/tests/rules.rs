@@ -1,8 +1,8 @@
 //! Tests the rules for transfers, accounts and sessions, in one group with nothing in doubt.
 
 use super::*;
-use crate::ledger::ReadState;
-use crate::message::client::Why;
+use crate::ledger::AccountReadResult;
+use crate::message::client::RefusalReason;
 use crate::message::operator::AccountsCall;
 use crate::model::{Account, CreateResult, Flags, Operation, Transaction};
 
@@ -12,7 +12,7 @@ fn account(id: u128, ledger: u32, flags: Flags) -> NewAccount {
 
 #[test]
 fn a_group_opens_with_its_own_accounts_in_double_entry() {
-    let world = World::new(G1);
+    let world = LedgerFixture::new(G1);
     let totals = world.ledger.view().totals();
     assert_eq!(totals.accounts, 12);
     assert_eq!((totals.ledgers[0].debits, totals.ledgers[0].credits), (100, 100));
@@ -21,15 +21,15 @@ fn a_group_opens_with_its_own_accounts_in_double_entry() {
     let owed: Vec<u128> =
         page.accounts.iter().map(|account| account.debits_posted).filter(|debits| *debits > 0).collect();
     assert_eq!(owed, [100]);
-    assert_eq!(world.ledger.view().read(AccountId(11)), ReadState::Moved);
-    assert_eq!(world.ledger.view().read(AccountId(30)), ReadState::Ready(None));
+    assert_eq!(world.ledger.view().read(AccountId(11)), AccountReadResult::Moved);
+    assert_eq!(world.ledger.view().read(AccountId(30)), AccountReadResult::Ready(None));
 }
 
 #[test]
 fn a_transfer_moves_money_once() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     assert_eq!(world.transfer(move_money(1, 1, 2, 4)), Some(COMMITTED));
-    let again = world.one(transfers(&[move_money(1, 1, 2, 4)]));
+    let again = world.run_one(transfers(&[move_money(1, 1, 2, 4)]));
     let (items, waiting) = transfers_done(&again[0]).expect("a batch is answered");
     assert_eq!((items.len(), waiting), (1, 0));
     assert_eq!((items[0].result, items[0].replayed), (COMMITTED, true));
@@ -39,7 +39,7 @@ fn a_transfer_moves_money_once() {
 
 #[test]
 fn each_rule_rejects_and_is_recorded() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.create(&[account(101, 2, Flags::NONE), account(102, 1, Flags::CLOSED)]);
     let all = [
         (move_money(1, 1, 2, 0), Reason::ZeroAmount),
@@ -65,7 +65,7 @@ fn each_rule_rejects_and_is_recorded() {
 
 #[test]
 fn two_payments_with_the_id_0_are_not_taken_for_one() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     for amount in [1, 1, 2] {
         assert_eq!(world.transfer(move_money(0, 1, 2, amount)), Some(rejected(Reason::ZeroId)));
     }
@@ -79,7 +79,7 @@ fn two_payments_with_the_id_0_are_not_taken_for_one() {
 
 #[test]
 fn the_checks_have_an_order() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     assert_eq!(world.transfer(move_money(1, 1, 1, 0)), Some(rejected(Reason::ZeroAmount)));
     assert_eq!(world.transfer(move_money(2, 77, 77, 1)), Some(rejected(Reason::SameAccount)));
     assert_eq!(
@@ -91,7 +91,7 @@ fn the_checks_have_an_order() {
 /// Limits hold for credits, too.
 #[test]
 fn the_limit_of_the_credit_side_is_symmetric() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.create(&[account(101, 1, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS), account(102, 1, Flags::NONE)]);
     assert_eq!(world.transfer(move_money(1, 102, 101, 1)), Some(rejected(Reason::ExceedsDebits)));
     assert_eq!(world.transfer(move_money(2, 101, 102, 5)), Some(COMMITTED));
@@ -101,7 +101,7 @@ fn the_limit_of_the_credit_side_is_symmetric() {
 
 #[test]
 fn what_other_groups_own_has_moved_and_is_not_recorded() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     assert_eq!(world.transfer(move_money(1, 1, 11, 1)), Some(TransferResult::Moved));
     assert_eq!(world.transfer(move_money(2, 11, 1, 1)), Some(TransferResult::Moved));
     assert_eq!(world.ledger.view().totals().ids, 0);
@@ -109,16 +109,19 @@ fn what_other_groups_own_has_moved_and_is_not_recorded() {
 
 #[test]
 fn the_digest_of_a_transfer_is_that_of_its_bytes_in_a_batch() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transfer = Transfer { user_data_128: u128::MAX, user_data_64: 300, ..move_money(1 << 100, 1, 2, 1) };
     assert_eq!(world.transfer(transfer), Some(COMMITTED));
     let txn = TxnId::from(&transfer);
-    assert_eq!(world.ledger.view().known(txn, transfer.digest()), crate::ledger::history::outcomes::Known::Committed);
+    assert_eq!(
+        world.ledger.view().prior_outcome(txn, transfer.digest()),
+        crate::ledger::history::outcomes::PriorOutcome::Committed
+    );
 }
 
 #[test]
 fn accounts_are_created_once_and_only_where_they_belong() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let session = world.register(5);
     let batch = [
         account(101, 3, Flags::NONE),
@@ -140,15 +143,15 @@ fn accounts_are_created_once_and_only_where_they_belong() {
     ];
     for _ in 0..2 {
         // The second time, the stored response is returned: created, not exists.
-        let outputs = world.one(create(session, 3, &batch));
-        let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
+        let outputs = world.run_one(create(session, 3, &batch));
+        let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
         assert_eq!(output.result, CommandResult::Created(wanted.clone()));
     }
 }
 
 #[test]
 fn an_account_keeps_its_user_data_and_is_another_one_without_it() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let session = world.register(5);
     let user_data_128 = u128::MAX;
     let user_data_64 = 300;
@@ -159,18 +162,18 @@ fn an_account_keeps_its_user_data_and_is_another_one_without_it() {
         NewAccount { user_data_64: 0, ..new },
         NewAccount { user_data_32: 0, ..new },
     ];
-    let outputs = world.one(create(session, 1, &[&[new, new], &others[..]].concat()));
-    let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
+    let outputs = world.run_one(create(session, 1, &[&[new, new], &others[..]].concat()));
+    let [ApplyOutput::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
     let same = [CreateResult::Created, CreateResult::Exists];
     assert_eq!(output.result, CommandResult::Created([&same[..], &[CreateResult::ExistsDifferent; 3]].concat()));
     assert_eq!(world.transfer(move_money(1, 101, 1, 3)), Some(COMMITTED));
-    let ReadState::Ready(Some(found)) = world.ledger.view().read(new.id) else { panic!("it exists") };
+    let AccountReadResult::Ready(Some(found)) = world.ledger.view().read(new.id) else { panic!("it exists") };
     assert_eq!(found, Account { debits_posted: 3, ..new.into() });
 }
 
-fn refusal(outputs: &[Output]) -> Option<Why> {
+fn refusal(outputs: &[ApplyOutput]) -> Option<RefusalReason> {
     match outputs {
-        [Output::Client(output)] => match output.result {
+        [ApplyOutput::Client(output)] => match output.result {
             CommandResult::Refused(why) => Some(why),
             _ => None,
         },
@@ -180,31 +183,34 @@ fn refusal(outputs: &[Output]) -> Option<Why> {
 
 #[test]
 fn an_answer_is_kept_within_the_window_and_refused_beyond_it() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let session = world.register(5);
     let batch = [account(101, 3, Flags::NONE)];
-    world.one(create(session, 1, &batch));
-    world.one(client::<Transfer>(CommandKind::Transfers, Some(session), 1024, &[]));
-    assert_eq!(refusal(&world.one(create(session, 1, &batch))), None);
+    world.run_one(create(session, 1, &batch));
+    world.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), 1024, &[]));
+    assert_eq!(refusal(&world.run_one(create(session, 1, &batch))), None);
     let batch = [move_money(1, 1, 2, 1)];
-    world.one(client(CommandKind::Transfers, Some(session), 1026, &batch));
-    assert_eq!(refusal(&world.one(create(session, 2, &[account(102, 3, Flags::NONE)]))), Some(Why::SessionWindow));
-    assert_eq!(refusal(&world.one(create(session, 3, &[account(102, 3, Flags::NONE)]))), None);
+    world.run_one(client(CommandKind::Transfers, Some(session), 1026, &batch));
+    assert_eq!(
+        refusal(&world.run_one(create(session, 2, &[account(102, 3, Flags::NONE)]))),
+        Some(RefusalReason::SessionWindow)
+    );
+    assert_eq!(refusal(&world.run_one(create(session, 3, &[account(102, 3, Flags::NONE)]))), None);
 }
 
 /// No session is evicted, because its retries would be executed again.
 #[test]
 fn sessions_are_refused_when_unknown_or_too_many() {
-    let limits = Limits { sessions: 2, ..Limits::default() };
-    let mut world = World::with(G1, limits);
+    let limits = LedgerLimits { sessions: 2, ..LedgerLimits::default() };
+    let mut world = LedgerFixture::with(G1, limits);
     let unknown = Session { id: SessionId(5), registered: Slot(0) };
     let batch = [move_money(1, 1, 2, 1)];
-    let outputs = world.one(client(CommandKind::Transfers, Some(unknown), 1, &batch));
-    assert_eq!(refusal(&outputs), Some(Why::UnknownSession));
-    assert_eq!(refusal(&world.one(create(unknown, 1, &[]))), Some(Why::UnknownSession));
+    let outputs = world.run_one(client(CommandKind::Transfers, Some(unknown), 1, &batch));
+    assert_eq!(refusal(&outputs), Some(RefusalReason::UnknownSession));
+    assert_eq!(refusal(&world.run_one(create(unknown, 1, &[]))), Some(RefusalReason::UnknownSession));
     world.register(1);
     world.register(2);
-    assert_eq!(refusal(&world.one(register(3))), Some(Why::Overloaded));
+    assert_eq!(refusal(&world.run_one(register(3))), Some(RefusalReason::Overloaded));
     world.time = limits.session_lifetime.0 * 2;
     world.register(3);
     assert_eq!(world.ledger.sessions.len(), 1);
@@ -212,12 +218,12 @@ fn sessions_are_refused_when_unknown_or_too_many() {
 
 #[test]
 fn a_session_in_use_does_not_expire() {
-    let limits = Limits::default();
-    let mut world = World::with(G1, limits);
+    let limits = LedgerLimits::default();
+    let mut world = LedgerFixture::with(G1, limits);
     let session = world.register(1);
     for use_ in 1..20 {
         world.time += limits.session_lifetime.0 / 2;
-        let outputs = world.one(client::<Transfer>(CommandKind::Transfers, Some(session), use_, &[]));
+        let outputs = world.run_one(client::<Transfer>(CommandKind::Transfers, Some(session), use_, &[]));
         assert_eq!(refusal(&outputs), None, "a body without transfers is a batch, too");
     }
     // An empty batch counts as use of the session.
@@ -243,14 +249,14 @@ fn content_with_the_same_checksum_is_still_a_conflict() {
     // Posted, and rejected.
     for amount in [1, 99] {
         let [first, second] = colliding(amount);
-        let mut world = World::new(G1);
+        let mut world = LedgerFixture::new(G1);
         assert!(first != second && first.checksum() == second.checksum());
         let outcome = world.transfer(first);
         assert_eq!((world.transfer(second), world.transfer(first)), (conflict, outcome), "{outcome:?}");
     }
     // Waiting for a transaction in doubt.
     let [first, second] = colliding(5);
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.begin(move_money(9, 1, 11, 8), 1, 1);
     assert_eq!((world.transfer(first), world.transfer(second)), (None, Some(TransferResult::Retry)));
 }

@@ -2,10 +2,10 @@
 
 use std::ops::RangeInclusive;
 
-use super::keys::{Over, of, pair, pay, put, voted};
+use super::keys::{CrossGroupTxn, of, pair, pay, put, voted};
 use super::moving::{move_shard, reloaded};
 use super::names::{map, send};
-use super::phases::{pend, void};
+use super::phases::{create_hold, release_hold};
 use super::*;
 use crate::ids::ShardId;
 use crate::ledger::shards::keys::KEY_OVERHEAD;
@@ -53,7 +53,7 @@ impl Stored {
     fn one(self, number: u128, user: &Tenant) -> Operation {
         match self {
             Stored::Keys => put(&key(number), ""),
-            Stored::Holds => pend(1_000 + number, 1 + number % 9, 10, 1, None).operations.remove(0),
+            Stored::Holds => create_hold(1_000 + number, 1 + number % 9, 10, 1, None).operations.remove(0),
             Stored::Accounts => {
                 let ledger = user.ledger + number as u32 % 2;
                 Operation::Create(NewAccount::new(account_name(number, ledger).account(ledger), ledger))
@@ -88,18 +88,18 @@ impl Stored {
         if matches!(self, Stored::Accounts) { 34 } else { 44 }
     }
 
-    fn add(self, world: &mut World, number: u128, user: &Tenant) -> TransferResult {
+    fn add(self, world: &mut LedgerFixture, number: u128, user: &Tenant) -> TransferResult {
         send(world, &user.grant, &self.several(number..=number, user)).result
     }
 
     /// Stores more until the user is refused, and returns how many.
-    fn flood(self, world: &mut World, user: &Tenant) -> usize {
+    fn flood(self, world: &mut LedgerFixture, user: &Tenant) -> usize {
         (1..60).take_while(|number| self.add(world, *number, user) == COMMITTED).count()
     }
 }
 
 /// Two groups with room for 50 of each kind.
-fn small_groups() -> (World, World) {
+fn small_groups() -> (LedgerFixture, LedgerFixture) {
     let (mut g1, mut g2) = pair();
     for world in [&mut g1, &mut g2] {
         world.lead_with(2, Capacity { accounts: 50, holds: 50, key_bytes: 50 * KEY_COST, ..Capacity::default() });
@@ -114,7 +114,7 @@ fn a_greedy_user_stores_most_of_a_limit_and_leaves_room_also_after_a_restart_and
     for kind in Stored::ALL {
         let (mut g1, mut g2) = small_groups();
         assert_eq!(kind.flood(&mut g1, &greedy), kind.share(), "{kind:?}");
-        let check = |world: &mut World, number| {
+        let check = |world: &mut LedgerFixture, number| {
             assert_eq!(kind.add(world, number, &greedy), rejected(kind.reason()), "{kind:?}");
             assert_eq!(kind.add(world, number + 1, &honest), COMMITTED, "{kind:?}");
             assert_eq!(send(world, &greedy.grant, &of(number + 2, &[pay(10, 1, 1)])).result, COMMITTED);
@@ -139,12 +139,12 @@ fn transactions_in_doubt_count_towards_a_share_until_they_abort() {
         let (mut world, _) = small_groups();
         let mut transaction = kind.several(1..=kind.share() as u128, &greedy);
         transaction.operations.insert(0, pay(11, 12, 1));
-        let over = Over::new(transaction, 1);
-        assert_eq!(voted(&world.one(sent_by(&greedy.grant, over.prepare()))).0, VoteKind::Yes, "{kind:?}");
+        let over = CrossGroupTxn::new(transaction, 1);
+        assert_eq!(voted(&world.run_one(sent_by(&greedy.grant, over.prepare()))).0, VoteKind::Yes, "{kind:?}");
         world.ledger = reloaded(&mut world);
         assert_eq!(kind.add(&mut world, 60, &greedy), rejected(kind.reason()), "{kind:?}");
         assert_eq!(kind.add(&mut world, 61, &tenant("honest", 10)), COMMITTED, "{kind:?}");
-        world.one(over.resolve(Verdict::Abort, Vec::new()));
+        world.run_one(over.resolve(Verdict::Abort, Vec::new()));
         assert_eq!(kind.add(&mut world, 62, &greedy), COMMITTED, "{kind:?}");
     }
 }
@@ -152,7 +152,8 @@ fn transactions_in_doubt_count_towards_a_share_until_they_abort() {
 #[test]
 fn a_user_gets_back_what_any_user_deletes_or_releases() {
     let greedy = tenant("greedy", 20);
-    for (kind, end) in [(Stored::Keys, of(60, &[Operation::Delete(key(1))])), (Stored::Holds, void(60, (1_001, 2, 10)))]
+    for (kind, end) in
+        [(Stored::Keys, of(60, &[Operation::Delete(key(1))])), (Stored::Holds, release_hold(60, (1_001, 2, 10)))]
     {
         let (mut world, _) = small_groups();
         kind.flood(&mut world, &greedy);
@@ -206,7 +207,7 @@ fn a_freeze_stores_its_reason_beyond_a_share_but_freezes_do_not_take_the_room_of
 fn nothing_rides_into_a_full_group_on_a_release_or_a_freeze() {
     let mut riders = Stored::ALL.map(|kind| kind.one(1, &tenant("greedy", 20))).to_vec();
     riders.extend([pay(1, 2, 1), put(&Key::of_account(1, AccountId(99), "reason").unwrap(), "x")]);
-    for passing in [void(1, (2, 1, 2)), update(1, Freeze::All, "fraud"), update(1, Freeze::Debits, "fraud")] {
+    for passing in [release_hold(1, (2, 1, 2)), update(1, Freeze::All, "fraud"), update(1, Freeze::Debits, "fraud")] {
         assert!(!passing.takes_memory());
         for rider in &riders {
             let mut loaded = passing.clone();

@@ -4,25 +4,26 @@ use super::keys::{of, pair, pay};
 use super::lists::ALL;
 use super::*;
 use crate::ids::ShardId;
-use crate::lsm::attribute_index::LOOKS;
+use crate::lsm::attribute_index::SEARCH_BUDGET;
 use crate::model::{
-    BalancesAt, Entry, Filter, Flags, List, ListOf, ListedRows, Operation, Pend, PostPending, VoidPending,
+    BalancesAt, CaptureHold, Flags, List, ListFilter, ListOf, ListedRows, Operation, PlaceHold, ReleaseHold,
+    StatementEntry,
 };
 use crate::rng::Rng;
-use crate::time::Dated;
+use crate::time::DateBasis;
 
 const KEPT: AccountId = AccountId(101);
 const HISTORY: List = List { of: ListOf::Balances(KEPT), ..ALL };
 
-fn world(rule: Flags) -> World {
-    let mut world = World::new(G1);
+fn world(rule: Flags) -> LedgerFixture {
+    let mut world = LedgerFixture::new(G1);
     let kept = NewAccount { flags: rule, ..NewAccount::new(KEPT, 1) }.with(Flags::HISTORY);
     world.create(&[kept, NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(102), 1) }]);
     world
 }
 
 /// Reads a page with a budget, and advances the list's cursor.
-fn page(world: &World, list: &mut List, looks: usize) -> Vec<BalancesAt> {
+fn page(world: &LedgerFixture, list: &mut List, looks: usize) -> Vec<BalancesAt> {
     let page = world.ledger.view().list(list, &Grant::UNRESTRICTED, &mut looks.clone()).unwrap();
     assert!(page.next.is_none() || page.next != list.from, "a page goes on");
     list.from = page.next;
@@ -30,7 +31,7 @@ fn page(world: &World, list: &mut List, looks: usize) -> Vec<BalancesAt> {
     rows
 }
 
-fn rows(world: &World, mut list: List, looks: usize) -> Vec<BalancesAt> {
+fn rows(world: &LedgerFixture, mut list: List, looks: usize) -> Vec<BalancesAt> {
     let mut rows = page(world, &mut list, looks);
     while list.from.is_some() {
         rows.extend(page(world, &mut list, looks));
@@ -43,20 +44,20 @@ fn balance(row: &BalancesAt) -> i128 {
 }
 
 /// Posts a transfer that g2 has decided at `date`.
-fn decided_elsewhere(world: &mut World, transfer: Transfer, date: u64) {
+fn decided_elsewhere(world: &mut LedgerFixture, transfer: Transfer, date: u64) {
     let Command::Prepare(mut prepare) = prepare(transfer, 1, 1) else { unreachable!("it is a prepare") };
     prepare.attempt.home = G2;
     let txn = prepare.txn;
     let attempt = prepare.attempt;
-    assert_eq!(votes(&world.one(Command::Prepare(prepare))), [VoteKind::Yes]);
+    assert_eq!(votes(&world.run_one(Command::Prepare(prepare))), [VoteKind::Yes]);
     let verdict = Verdict::Commit;
     let at = Date(date).into();
-    world.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
+    world.run_one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
 }
 
 /// Transfers whose dates go back and forth, each with its date and what it adds to the balance, in the order of
 /// posting.
-fn disordered(world: &mut World) -> Vec<(u64, i128)> {
+fn disordered(world: &mut LedgerFixture) -> Vec<(u64, i128)> {
     let mut rng = Rng::new(5);
     let one = |id: u128| {
         world.time = 10 + id as u64;
@@ -91,7 +92,7 @@ fn a_statement_begins_and_ends_with_the_balances_at_its_dates() {
         let mut expected = statement(&changes, since.unwrap_or(0), until.unwrap_or(u64::MAX));
         for newest in [false, true] {
             // With the small budget, every step takes several requests.
-            for (limit, looks) in [(1024, LOOKS), (2, 4)] {
+            for (limit, looks) in [(1024, SEARCH_BUDGET), (2, 4)] {
                 let list = List { since: since.map(Date), until: until.map(Date), newest, limit, ..HISTORY };
                 let found: Vec<i128> = rows(&world, list, looks).iter().map(balance).collect();
                 assert_eq!(found, expected, "from {since:?} to {until:?}, newest first: {newest}, {looks} looks");
@@ -131,13 +132,14 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
         let credit = AccountId(to);
         let spend = |amount| pay(from, to, amount);
         let earn = |amount| pay(to, from, amount);
-        let hold = |id, amount| Operation::Pend(Pend { transfer: move_money(id, from, to, amount), timeout: None });
-        let void = Operation::Void(VoidPending { pending: TransferId(20), debit, credit, ..VoidPending::default() });
-        let post = PostPending { pending: TransferId(21), debit, credit, amount: Some(2), ..PostPending::default() };
+        let hold =
+            |id, amount| Operation::Hold(PlaceHold { transfer: move_money(id, from, to, amount), timeout: None });
+        let void = Operation::Release(ReleaseHold { pending: TransferId(20), debit, credit, ..ReleaseHold::default() });
+        let post = CaptureHold { pending: TransferId(21), debit, credit, amount: Some(2), ..CaptureHold::default() };
         world.committed(&of(1, &[spend(5), earn(5)]));
         world.committed(&of(2, &[hold(20, 7), earn(7)]));
         world.committed(&of(3, &[hold(21, 7), void]));
-        world.committed(&of(4, &[spend(5), Operation::Post(post)]));
+        world.committed(&of(4, &[spend(5), Operation::Capture(post)]));
         // What is held, spent and earned.
         let sides = |row: &BalancesAt| match from {
             101 => (row.debits_pending, row.debits_posted, row.credits_posted),
@@ -145,17 +147,20 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
         };
         let expected = [(0, 0, 5), (0, 5, 5), (0, 5, 12), (7, 5, 12), (0, 5, 12), (7, 5, 12), (0, 7, 12), (0, 12, 12)];
         for since in [None, Some(Date(0))] {
-            assert_eq!(rows(&world, List { since, ..HISTORY }, LOOKS).iter().map(sides).collect::<Vec<_>>(), expected);
+            assert_eq!(
+                rows(&world, List { since, ..HISTORY }, SEARCH_BUDGET).iter().map(sides).collect::<Vec<_>>(),
+                expected
+            );
         }
     }
 }
 
-fn entries(world: &World, list: List, looks: usize) -> Vec<Entry> {
+fn entries(world: &LedgerFixture, list: List, looks: usize) -> Vec<StatementEntry> {
     let rows = |page| if let ListedRows::Entries(rows) = page { rows } else { panic!("{page:?}") };
     rows::pages(world, list, &Grant::UNRESTRICTED, looks).into_iter().flat_map(rows).collect()
 }
 
-fn balance_at(world: &World, of: (AccountId, Dated), date: Option<u64>, looks: usize) -> i128 {
+fn balance_at(world: &LedgerFixture, of: (AccountId, DateBasis), date: Option<u64>, looks: usize) -> i128 {
     let list = List { of: ListOf::BalanceAt(of), until: date.map(Date), ..ALL };
     let [row] = rows(world, list, looks)[..] else { panic!("not one row") };
     balance(&row)
@@ -179,11 +184,11 @@ fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_bal
         changes[1].push((if effective_at == Date(0) { world.time } else { effective_at.0 }, amount));
     }
     let dates = || (0..60).step_by(11).map(Some).chain([None]);
-    let cases = [Dated::Posted, Dated::Effective].into_iter().zip(&changes);
+    let cases = [DateBasis::Posted, DateBasis::Effective].into_iter().zip(&changes);
     // Account 102 has the opposite changes, and stores no balances.
     for ((dated, changes), (account, sign)) in cases.flat_map(|case| [(case, (KEPT, 1)), (case, (AccountId(102), -1))])
     {
-        for (since, looks) in dates().flat_map(|since| [(since, LOOKS), (since, 4)]) {
+        for (since, looks) in dates().flat_map(|since| [(since, SEARCH_BUDGET), (since, 4)]) {
             let before = statement(changes, 0, since.unwrap_or(u64::MAX)).last().copied().unwrap_or(0);
             assert_eq!(sign * balance_at(&world, (account, dated), since, looks), before, "{account} at {since:?}");
             for (until, newest) in dates().flat_map(|until| [(until, false), (until, true)]) {
@@ -201,7 +206,7 @@ fn entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_bal
             }
         }
     }
-    let of = ListOf::Effective(Filter { code: Some(1), ..Filter::default() });
+    let of = ListOf::Effective(ListFilter { code: Some(1), ..ListFilter::default() });
     let (found, _) = lists::ids(&world, List { of, since: Some(Date(5)), until: Some(Date(20)), ..ALL });
     assert!(found.into_iter().eq((1..=30).filter(|id| (5..20).contains(&changes[1][*id as usize - 1].0))));
 }
@@ -211,14 +216,14 @@ fn an_entry_leads_to_its_transfer_and_money_arrives_before_it_leaves() {
     let mut world = world(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
     world.time = 7;
     let spent = Transfer { code: 9, effective_at: Date(3), ..move_money(20, 101, 1, 5) };
-    let hold = Operation::Pend(Pend { transfer: move_money(21, 101, 2, 1), timeout: None });
+    let hold = Operation::Hold(PlaceHold { transfer: move_money(21, 101, 2, 1), timeout: None });
     let transaction = of(1, &[Operation::Transfer(spent), hold, pay(102, 101, 6)]);
     world.committed(&transaction);
     let txn = TxnId { id: TransferId(1), first: KEPT };
-    let earned = Entry {
+    let earned = StatementEntry {
         at: Date(7),
         effective_at: Date(0),
-        transfer: txn.posting(2),
+        transfer: txn.posting_id(2),
         transaction: Some(txn),
         other: AccountId(102),
         is_debit: false,
@@ -230,8 +235,23 @@ fn an_entry_leads_to_its_transfer_and_money_arrives_before_it_leaves() {
     let effective_at = Date(3);
     let transfer = spent.id;
     let other = AccountId(1);
-    let spent = Entry { effective_at, transfer, other, is_debit: true, amount: 5, code: 9, debits_posted: 5, ..earned };
-    assert_eq!(entries(&world, List { of: ListOf::Entries((KEPT, Dated::Posted)), ..ALL }, LOOKS), [earned, spent]);
+    let spent = StatementEntry {
+        effective_at,
+        transfer,
+        other,
+        is_debit: true,
+        amount: 5,
+        code: 9,
+        debits_posted: 5,
+        ..earned
+    };
+    assert_eq!(
+        entries(&world, List { of: ListOf::Entries((KEPT, DateBasis::Posted)), ..ALL }, SEARCH_BUDGET),
+        [earned, spent]
+    );
     // An opening balance is before every date.
-    assert_eq!([Some(0), None].map(|date| balance_at(&world, (other, Dated::Posted), date, LOOKS)), [10, 15]);
+    assert_eq!(
+        [Some(0), None].map(|date| balance_at(&world, (other, DateBasis::Posted), date, SEARCH_BUDGET)),
+        [10, 15]
+    );
 }

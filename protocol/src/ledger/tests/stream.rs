@@ -1,31 +1,36 @@
 //! Tests the change stream: a real reader on real ledgers, and the books that its windows lead to.
 
 use super::account_moves::move_accounts;
-use super::keys::{Over, key_of, of, pair, pay, put};
-use super::misleading::{lenient_pair, twins};
+use super::controls::{force, freeze, limit};
+use super::keys::{CrossGroupTxn, key_of, of, pair, pay, put};
+use super::misleading::{lenient_pair, with_duplicate_id};
 use super::moving::{S0, move_shard, reloaded};
 use super::names::{name, named, run};
-use super::phases::{pend, post};
-use super::terms::{force, freeze, limit};
+use super::phases::{capture_hold, create_hold};
 use super::*;
 use crate::ids::{ClusterId, Epoch, ShardId};
-use crate::ledger::Checking;
-use crate::message::changes::{ChangesAnswer, ChangesCall, ReplicaMark, RowsPage, StreamOrigin, all_holdings};
-use crate::message::client::{Response, Why};
-use crate::message::cut::{Check, CutAnswer, CutQuestion};
-use crate::model::{
-    Change, ChangeFilter, Changed, Cursor, Freeze, Operation, Posting, PostingKind, Reply, Sides, Terms, Transition,
-    Updated, UserRole,
+use crate::ledger::ChecksumScan;
+use crate::message::changes::{
+    ChangesAnswer, ChangesCall, ReplicaWatermark, RowsPage, StreamOrigin, full_ownership_checksum,
 };
-use crate::stream::{ChangeCursor, Opening, Question, Reader, Replay, ReplayError, Step, StreamError, Window};
+use crate::message::client::{RefusalReason, Response};
+use crate::message::cut::{CutAnswer, CutRequest, StateCheck};
+use crate::model::{
+    AccountControls, AppliedUpdate, Change, ChangeContent, ChangeFilter, Freeze, ListCursor, Operation, Posting,
+    PostingKind, Reply, Sides, Transition, UserRole,
+};
+use crate::stream::{
+    ChangeCursor, ChangeWindow, OpeningWindows, ReaderStep, Replay, ReplayError, StreamError, StreamReader,
+    StreamRequest,
+};
 use crate::time::{Moment, Timestamp};
 use crate::wire::codec::Nothing;
 
-type Cluster = [World; 2];
+type Cluster = [LedgerFixture; 2];
 
 /// Pages of three rows.
-fn ask(world: &World, call: &ChangesCall, by: &Grant) -> Result<ChangesAnswer, Why> {
-    world.ledger.changes(call, by, &genesis(G1, Limits::default()), 3)
+fn ask(world: &LedgerFixture, call: &ChangesCall, by: &Grant) -> Result<ChangesAnswer, RefusalReason> {
+    world.ledger.changes(call, by, &genesis(G1, LedgerLimits::default()), 3)
 }
 
 fn origin(cluster: &Cluster) -> StreamOrigin {
@@ -38,30 +43,30 @@ fn origin(cluster: &Cluster) -> StreamOrigin {
 /// The next window; `None` if the reader has nothing to do. `alter` may change each answer.
 fn next_window(
     cluster: &mut Cluster,
-    (reader, by): (&mut Reader, &Grant),
+    (reader, by): (&mut StreamReader, &Grant),
     mut alter: impl FnMut(&mut ChangesAnswer),
-) -> Result<Option<Window>, StreamError> {
+) -> Result<Option<ChangeWindow>, StreamError> {
     let mut step = reader.begin(&[G1, G2]);
     loop {
-        let answer = |(group, question): (GroupId, Question)| {
+        let answer = |(group, question): (GroupId, StreamRequest)| {
             let world = &mut cluster[usize::from(group == G2)];
             match question {
-                Question::Replica(call) => {
+                StreamRequest::Replica(call) => {
                     let mut answer = ask(world, &call, by).ok()?;
                     alter(&mut answer);
                     Some(Response::Changes(answer))
                 }
-                Question::Leader(CutQuestion::Reach(wanted)) => {
-                    world.one(Command::Advance(Timestamp(wanted.timestamp.0 - 1)));
+                StreamRequest::Leader(CutRequest::Reach(wanted)) => {
+                    world.run_one(Command::Advance(Timestamp(wanted.timestamp.0 - 1)));
                     Some(Response::Cut(CutAnswer::Now(world.ledger.timeline().now())))
                 }
-                Question::Leader(other) => panic!("{other:?}"),
+                StreamRequest::Leader(other) => panic!("{other:?}"),
             }
         };
         step = match step {
-            Step::Ask(questions) => reader.on_answers(questions.into_iter().map(answer).collect())?,
-            Step::Deliver(window) => return Ok(Some(window)),
-            Step::Wait | Step::Remap => return Ok(None),
+            ReaderStep::Ask(questions) => reader.on_answers(questions.into_iter().map(answer).collect())?,
+            ReaderStep::Deliver(window) => return Ok(Some(window)),
+            ReaderStep::Wait | ReaderStep::Remap => return Ok(None),
         };
     }
 }
@@ -72,8 +77,8 @@ fn read_with(
     (filter, by): (ChangeFilter, &Grant),
     bytes: usize,
     mut alter: impl FnMut(&mut ChangesAnswer),
-) -> Result<Vec<Window>, StreamError> {
-    let mut reader = Reader::new(&names::map().layout, Timestamp(1), filter, bytes);
+) -> Result<Vec<ChangeWindow>, StreamError> {
+    let mut reader = StreamReader::new(&names::map().layout, Timestamp(1), filter, bytes);
     std::iter::from_fn(|| next_window(cluster, (&mut reader, by), &mut alter).transpose()).collect()
 }
 
@@ -93,38 +98,38 @@ fn story() -> Cluster {
     g1.create(&[NewAccount::new(AccountId(101), 1)]);
     g1.transfer(move_money(1, 1, 2, 3));
     g1.transfer(move_money(2, 1, 2, 99));
-    g1.one(cancel(move_money(3, 1, 2, 1)));
-    g1.committed(&pend(4, 1, 101, 2, None));
-    g1.committed(&pend(5, 2, 1, 4, Span::from_millis(60_000)));
-    g1.committed(&post(6, (4, 1, 101), Some(1)));
+    g1.run_one(cancel(move_money(3, 1, 2, 1)));
+    g1.committed(&create_hold(4, 1, 101, 2, None));
+    g1.committed(&create_hold(5, 2, 1, 4, Span::from_millis(60_000)));
+    g1.committed(&capture_hold(6, (4, 1, 101), Some(1)));
     run(&mut g1, &named(&name(0), &[], &[pay(3, 4, 1), pay(1, 4, 1), put(&key_of(G1, 0), "x")]));
     g1.committed(&of(7, &[Operation::Close(AccountId(5))]));
-    let over = Over::new(of(8, &[pay(1, 11, 1)]), 1);
-    g1.one(over.begin());
-    g2.one(over.prepare());
+    let over = CrossGroupTxn::new(of(8, &[pay(1, 11, 1)]), 1);
+    g1.run_one(over.begin());
+    g2.run_one(over.prepare());
     let txn = over.txn;
     let attempt = attempt(1);
     let verdict = Verdict::Commit;
-    let at = g2.ledger.timeline().mark();
-    g1.one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
-    g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
+    let at = g2.ledger.timeline().watermark();
+    g1.run_one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
+    g2.run_one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
     g2.transfer(move_money(9, 11, 12, 11));
     [g1, g2]
 }
 
 /// The check of the present state, less the rows from `cut` on.
-fn check(cluster: &mut Cluster, cut: Timestamp) -> Check {
-    let part = |world: &mut World| {
-        let mut checking = Checking::begin(&mut world.ledger, cut, Default::default());
-        (0..1_000).find_map(|_| checking.go_on(&world.ledger, 1).unwrap()).expect("it ends")
+fn check(cluster: &mut Cluster, cut: Timestamp) -> StateCheck {
+    let part = |world: &mut LedgerFixture| {
+        let mut checking = ChecksumScan::begin(&mut world.ledger, cut, Default::default());
+        (0..1_000).find_map(|_| checking.step(&world.ledger, 1).unwrap()).expect("it ends")
     };
-    Check::of_groups(cut, cluster.iter_mut().map(part))
+    StateCheck::of_groups(cut, cluster.iter_mut().map(part))
 }
 
-fn replay(origin: &StreamOrigin, rows: &[Change], check: &Check) -> Result<(), ReplayError> {
+fn replay(origin: &StreamOrigin, rows: &[Change], check: &StateCheck) -> Result<(), ReplayError> {
     let rows = rows.iter().filter(|row| row.at.timestamp < check.cut).cloned().collect();
     let mut books = Replay::new(origin);
-    Window { rows, ..Window::default() }.transactions().try_for_each(|rows| books.apply(rows))?;
+    ChangeWindow { rows, ..ChangeWindow::default() }.transactions().try_for_each(|rows| books.apply(rows))?;
     books.check(check, true)
 }
 
@@ -133,7 +138,7 @@ fn the_sequence_depends_neither_on_the_size_of_windows_nor_on_moves() {
     let mut cluster = story();
     let all = all_rows(&mut cluster);
     assert_eq!(all.last().map(|row| row.txn.id), Some(TransferId(9)), "the quiet group was advanced");
-    assert!(all.iter().all(|row| row.what.sided().is_none_or(|(_, sides)| sides == Sides::Both)));
+    assert!(all.iter().all(|row| row.what.transfer_and_sides().is_none_or(|(_, sides)| sides == Sides::Both)));
     let small = read_with(&mut cluster, (ChangeFilter::ALL, &Grant::UNRESTRICTED), 1, |_| {}).unwrap();
     assert!(small.iter().all(|window| window.transactions().count() <= 1) && small.last().unwrap().is_current);
     assert_eq!(small.into_iter().flat_map(|window| window.rows).collect::<Vec<_>>(), all);
@@ -151,8 +156,9 @@ fn the_sequence_depends_neither_on_the_size_of_windows_nor_on_moves() {
 fn windows_that_are_read_ahead_give_the_same_sequence() {
     let mut cluster = story();
     let all = all_rows(&mut cluster);
-    let mut read = |reader: &mut Reader| next_window(&mut cluster, (reader, &Grant::UNRESTRICTED), |_| {}).unwrap();
-    let mut reader = Reader::new(&names::map().layout, Timestamp(1), ChangeFilter::ALL, 1);
+    let mut read =
+        |reader: &mut StreamReader| next_window(&mut cluster, (reader, &Grant::UNRESTRICTED), |_| {}).unwrap();
+    let mut reader = StreamReader::new(&names::map().layout, Timestamp(1), ChangeFilter::ALL, 1);
     let mut rows = Vec::new();
     let mut adopted = [0, 0];
     while let Some(window) = read(&mut reader) {
@@ -196,11 +202,11 @@ fn a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row() {
         let mut rest = all.clone();
         let row = rest.remove(lost);
         assert!(replay(&origin, &rest, &last).is_err(), "{row:?}");
-        if let Changed::Transition(mut transition) = row.what.clone()
+        if let ChangeContent::Transition(mut transition) = row.what.clone()
             && let Transition::Hold(hold) = &mut *transition
             && hold.expires_at.take().is_some()
         {
-            rest.insert(lost, Change { what: Changed::Transition(transition), ..row });
+            rest.insert(lost, Change { what: ChangeContent::Transition(transition), ..row });
             assert!(matches!(replay(&origin, &rest, &last), Err(ReplayError::Differs { what: "open holds", .. })));
         }
     }
@@ -218,7 +224,7 @@ fn rows_that_were_stored_before_any_reader_have_all_that_the_stream_needs() {
     assert!(
         all.iter().all(|row| row.at.timestamp > Timestamp(0) && row.at.date >= Date(20) && row.txn != TxnId::default())
     );
-    assert!(Changed::KINDS.iter().all(|(kind, _)| all.iter().any(|row| row.what.kind() == *kind)));
+    assert!(ChangeContent::KINDS.iter().all(|(kind, _)| all.iter().any(|row| row.what.kind() == *kind)));
 }
 
 #[test]
@@ -228,10 +234,12 @@ fn no_cursor_falls_between_a_transaction_and_the_outcomes_of_its_transfers() {
     cluster[0].committed(&of(20, &legs.map(Operation::Transfer)));
     let all = all_rows(&mut cluster);
     let is_outcome =
-        |row: &Change, leg: &Transfer| matches!(&row.what, Changed::Outcome(it) if it.id == TxnId::from(leg));
+        |row: &Change, leg: &Transfer| matches!(&row.what, ChangeContent::Outcome(it) if it.id == TxnId::from(leg));
     let outcomes = legs.each_ref().map(|leg| all.iter().find(|row| is_outcome(row, leg)).expect("it has its own id"));
-    let posting =
-        all.iter().find(|row| row.what.sided().is_some_and(|(transfer, _)| transfer.id == legs[0].id)).unwrap();
+    let posting = all
+        .iter()
+        .find(|row| row.what.transfer_and_sides().is_some_and(|(transfer, _)| transfer.id == legs[0].id))
+        .unwrap();
     for cursor in all.iter().map(|row| ChangeCursor::after(ClusterId(1), row)) {
         assert_eq!(outcomes.map(|row| cursor.has_passed(row)), [cursor.has_passed(posting); 2]);
     }
@@ -253,14 +261,17 @@ fn filters_and_rights_select_rows_with_the_commits_that_name_them() {
     assert_eq!(rows(&mut cluster, ChangeFilter::ALL, &user(2, "shop"), 1), []);
 
     // A backup must not get fewer rows when its user's rights are narrowed between two pages.
-    let mut reader = Reader::new(&names::map().layout, Timestamp(1), ChangeFilter::ALL, 1);
+    let mut reader = StreamReader::new(&names::map().layout, Timestamp(1), ChangeFilter::ALL, 1);
     reader.require_all_rights();
     reader.begin(&[G1, G2]);
-    let mark = |world| ask(world, &ChangesCall::Mark(Nothing {}), &Grant::UNRESTRICTED).ok().map(Response::Changes);
-    let Ok(Step::Ask(questions)) = reader.on_answers(cluster.iter().map(mark).collect()) else { panic!("no rows") };
-    let (_, Question::Replica(call)) = &questions[0] else { panic!("{questions:?}") };
+    let mark =
+        |world| ask(world, &ChangesCall::Watermark(Nothing {}), &Grant::UNRESTRICTED).ok().map(Response::Changes);
+    let Ok(ReaderStep::Ask(questions)) = reader.on_answers(cluster.iter().map(mark).collect()) else {
+        panic!("no rows")
+    };
+    let (_, StreamRequest::Replica(call)) = &questions[0] else { panic!("{questions:?}") };
     assert!(matches!(ask(&cluster[0], call, &Grant::UNRESTRICTED), Ok(ChangesAnswer::Rows(_))));
-    assert_eq!(ask(&cluster[0], call, &user(1, "shop")), Err(Why::Denied));
+    assert_eq!(ask(&cluster[0], call, &user(1, "shop")), Err(RefusalReason::Denied));
 }
 
 #[test]
@@ -272,14 +283,14 @@ fn a_reader_stops_at_a_newer_format_and_at_a_side_without_its_partner() {
         }
     };
     let newer = read(|answer| {
-        if let ChangesAnswer::Mark(mark) = answer {
-            mark.level = crate::format::NEXT;
+        if let ChangesAnswer::Watermark(mark) = answer {
+            mark.format_version = crate::format::NEXT;
         }
     });
-    assert!(matches!(newer, Err(StreamError::Level(_))), "{newer:?}");
+    assert!(matches!(newer, Err(StreamError::FormatVersion(_))), "{newer:?}");
     let halved = read(|answer| {
         if let ChangesAnswer::Rows(page) = answer {
-            page.rows.retain(|row| row.what.sided().is_none_or(|(_, sides)| sides != Sides::Credit));
+            page.rows.retain(|row| row.what.transfer_and_sides().is_none_or(|(_, sides)| sides != Sides::Credit));
         }
     });
     assert!(matches!(halved, Err(StreamError::Unpaired(_))), "{halved:?}");
@@ -307,9 +318,13 @@ fn a_cursor_rests_on_the_last_transaction_whatever_the_filter_and_wherever_it_ha
             move_shard(S0, g1, g2);
         }
     }
-    let window = Window { rows: vec![last.clone()], ..Window::default() };
+    let window = ChangeWindow { rows: vec![last.clone()], ..ChangeWindow::default() };
     let other = ChangeCursor { txn: Some(TxnId::default()), ..through };
-    assert!(through.is_proved_by(&window) && !other.is_proved_by(&window) && !through.is_proved_by(&Window::default()));
+    assert!(
+        through.is_proved_by(&window)
+            && !other.is_proved_by(&window)
+            && !through.is_proved_by(&ChangeWindow::default())
+    );
 }
 
 #[test]
@@ -317,7 +332,7 @@ fn a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that()
     let row = |timestamp, id, sides| {
         let transfer = move_money(id, 1, 2, 1);
         let at = Moment { timestamp: Timestamp(timestamp), ..Moment::default() };
-        let what = Changed::Posted(Posting { transfer, sides, kind: PostingKind::Alone });
+        let what = ChangeContent::Posted(Posting { transfer, sides, kind: PostingKind::Alone });
         Change { at, txn: TxnId::from(&transfer), by: None, what }
     };
     let whole = Sides::Both;
@@ -325,19 +340,19 @@ fn a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that()
     let history = [row(1, 1, whole), row(2, 2, whole), row(2, 3, half), row(2, 4, whole), row(3, 5, whole)];
     let layout = names::map().layout;
     let epoch = Epoch(1);
-    let holdings = all_holdings(&layout);
+    let holdings = full_ownership_checksum(&layout);
     let last = Timestamp(3);
-    let mark = ReplicaMark {
-        level: FORMAT,
+    let mark = ReplicaWatermark {
+        format_version: FORMAT,
         epoch,
-        holdings,
-        mark: Moment { timestamp: last.next(), ..Moment::default() },
+        ownership_checksum: holdings,
+        watermark: Moment { timestamp: last.next(), ..Moment::default() },
         last,
     };
     let answer = |(_, question)| match question {
-        Question::Replica(ChangesCall::Rows(it)) => {
+        StreamRequest::Replica(ChangesCall::Rows(it)) => {
             let rows = history.iter().filter(|row| (it.since..it.until).contains(&row.at.timestamp)).cloned().collect();
-            let position = Cursor::new(&[0]).unwrap();
+            let position = ListCursor::new(&[0]).unwrap();
             ChangesAnswer::Rows(RowsPage {
                 rows,
                 position,
@@ -347,18 +362,18 @@ fn a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that()
                 lost: Default::default(),
             })
         }
-        _ => ChangesAnswer::Mark(mark),
+        _ => ChangesAnswer::Watermark(mark),
     };
     let read = |from: ChangeCursor| {
-        let mut reader = Reader::new(&layout, from.timestamp, ChangeFilter::ALL, usize::MAX);
+        let mut reader = StreamReader::new(&layout, from.timestamp, ChangeFilter::ALL, usize::MAX);
         let mut ids = Vec::new();
         reader.skip(&from);
         let mut step = Ok(reader.begin(&[G1]));
         loop {
             step = match step {
-                Ok(Step::Ask(asked)) => reader
+                Ok(ReaderStep::Ask(asked)) => reader
                     .on_answers(asked.into_iter().map(|question| Some(Response::Changes(answer(question)))).collect()),
-                Ok(Step::Deliver(window)) => {
+                Ok(ReaderStep::Deliver(window)) => {
                     ids.extend(window.rows.iter().filter(|row| !from.has_passed(row)).map(|row| row.txn.id.0));
                     Ok(reader.begin(&[G1]))
                 }
@@ -368,7 +383,7 @@ fn a_consumer_gets_all_before_an_unreadable_transaction_and_can_skip_just_that()
     };
     let unpaired = Err(StreamError::Unpaired(Box::new(history[2].clone())));
     assert_eq!(read(ChangeCursor::start(ClusterId(1))), (vec![1, 2], unpaired));
-    assert_eq!(read(ChangeCursor::after(ClusterId(1), &history[2])), (vec![4, 5], Ok(Step::Wait)));
+    assert_eq!(read(ChangeCursor::after(ClusterId(1), &history[2])), (vec![4, 5], Ok(ReaderStep::Wait)));
 }
 
 #[test]
@@ -384,12 +399,12 @@ fn a_filter_that_selects_nothing_does_not_make_one_window_of_the_whole_history()
 
 #[test]
 fn the_windows_of_the_opening_accounts_are_bounded_too() {
-    let whole = Opening::new(&origin(&story()), &ChangeCursor::start(ClusterId(1)));
-    let rows = |opening: Opening| opening.flat_map(|window| window.rows).into_iter().collect::<Vec<_>>();
+    let whole = OpeningWindows::new(&origin(&story()), &ChangeCursor::start(ClusterId(1)));
+    let rows = |opening: OpeningWindows| opening.flat_map(|window| window.rows).into_iter().collect::<Vec<_>>();
     for bytes in [0, 3_000] {
         let mut opening = whole.clone();
         opening.set_window_bytes(bytes);
-        let fits = |window: Window| {
+        let fits = |window: ChangeWindow| {
             window.transactions().count() == 1 || window.rows.iter().map(Change::bytes).sum::<usize>() <= bytes
         };
         assert!(opening.clone().all(fits));
@@ -412,17 +427,17 @@ fn a_window_reports_the_changes_of_keys_that_are_dropped() {
 fn postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
     let (mut g1, mut g2) = lenient_pair();
     for (id, other) in [(1, (2, 1)), (2, (2, 2)), (3, (3, 1))] {
-        g1.committed(&twins(id, 2, other));
+        g1.committed(&with_duplicate_id(id, 2, other));
     }
     let mut cluster = [g1.clone(), g2.clone()];
     let together = all_rows(&mut cluster);
-    assert_eq!(together.iter().filter(|row| row.what.sided().is_some()).count(), 6);
+    assert_eq!(together.iter().filter(|row| row.what.transfer_and_sides().is_some()).count(), 6);
     move_accounts(&[2], ShardId(1), &mut g1, &mut g2);
     let mut cluster = [g1, g2];
     assert_eq!(all_rows(&mut cluster), together);
     let lose_one = |answer: &mut ChangesAnswer| {
         let ChangesAnswer::Rows(page) = answer else { return };
-        let credit = page.rows.iter().position(|row| matches!(row.what.sided(), Some((_, Sides::Credit))));
+        let credit = page.rows.iter().position(|row| matches!(row.what.transfer_and_sides(), Some((_, Sides::Credit))));
         if let Some(place) = credit {
             drop(page.rows.remove(place));
         }
@@ -432,22 +447,22 @@ fn postings_with_one_id_find_their_own_sides_wherever_the_accounts_are() {
 }
 
 /// Its transactions 1 to 3 update accounts, and 4 to 6 depend on that.
-fn story_of_terms(manager: &Grant) -> Cluster {
+fn story_of_controls(manager: &Grant) -> Cluster {
     let (mut g1, g2) = pair();
-    g1.committed(&pend(10, 2, 3, 4, None));
+    g1.committed(&create_hold(10, 2, 3, 4, None));
     names::send(&mut g1, manager, &of(1, &[limit(1, 5)]));
     g1.committed(&of(2, &[freeze(2, Freeze::Debits), pay(2, 3, 1)]));
     g1.committed(&of(3, &[force(2), pay(2, 3, 20)]));
     g1.committed(&of(4, &[pay(1, 3, 15), limit(1, 0)]));
-    g1.committed(&post(5, (10, 2, 3), Some(3)));
+    g1.committed(&capture_hold(5, (10, 2, 3), Some(3)));
     g1.committed(&of(6, &[pay(3, 1, 2), pay(1, 2, 1)]));
     [g1, g2]
 }
 
 #[test]
-fn a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
+fn a_replay_follows_the_controls_and_matches_the_check_at_every_cut() {
     let manager = names::user(&[UserRole::Manager], Some(1), None);
-    let mut cluster = story_of_terms(&manager);
+    let mut cluster = story_of_controls(&manager);
     let origin = origin(&cluster);
     let all = all_rows(&mut cluster);
     for cut in all.iter().map(|row| row.at.timestamp.next()) {
@@ -455,18 +470,22 @@ fn a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
     }
 
     let end = check(&mut cluster, all[all.len() - 1].at.timestamp.next());
-    let fault = |id, alter: fn(Updated) -> Updated| {
+    let fault = |id, alter: fn(AppliedUpdate) -> AppliedUpdate| {
         let mut rows = all.clone();
         let row = rows.iter_mut().find(|row| row.txn.id == TransferId(id) && row.what.updated().is_some()).unwrap();
-        row.what = Changed::Transition(Box::new(Transition::Updated(alter(*row.what.updated().unwrap()))));
+        row.what = ChangeContent::Transition(Box::new(Transition::Updated(alter(*row.what.updated().unwrap()))));
         replay(&origin, &rows, &end).unwrap_err().to_string()
     };
-    assert!(fault(3, |row| Updated { forced: false, ..row }).ends_with("account 2 is frozen"));
-    assert!(fault(3, |row| Updated { before: Terms::default(), ..row }).ends_with("that its update replaces"));
+    assert!(fault(3, |row| AppliedUpdate { forced: false, ..row }).ends_with("account 2 is frozen"));
     assert!(
-        fault(3, |row| Updated { after: Terms { frozen: Freeze::All, ..row.after }, ..row }).ends_with("is frozen")
+        fault(3, |row| AppliedUpdate { before: AccountControls::default(), ..row })
+            .ends_with("that its update replaces")
     );
-    assert!(fault(4, |row| Updated { after: row.before, ..row }).contains("do not lead to the accounts"));
+    assert!(
+        fault(3, |row| AppliedUpdate { after: AccountControls { frozen: Freeze::All, ..row.after }, ..row })
+            .ends_with("is frozen")
+    );
+    assert!(fault(4, |row| AppliedUpdate { after: row.before, ..row }).contains("do not lead to the accounts"));
 
     let mut authors = |by: &Grant| {
         let named = rows(&mut cluster, ChangeFilter::LEDGER, by, usize::MAX).into_iter().filter(|row| row.by.is_some());
@@ -478,15 +497,15 @@ fn a_replay_follows_the_terms_and_matches_the_check_at_every_cut() {
 
 #[test]
 fn a_replay_finds_a_debit_below_the_floor_and_keeps_reserved_keys_after_an_update() {
-    let mut cluster = story_of_terms(&Grant::UNRESTRICTED);
+    let mut cluster = story_of_controls(&Grant::UNRESTRICTED);
     let mut books = Replay::new(&origin(&cluster));
     let mut all = all_rows(&mut cluster);
     // Without its credit, the last transaction takes 1 from an account that is at -5.
-    all.retain(|row| row.what.sided().is_none_or(|(transfer, _)| transfer.credit != AccountId(1)));
-    let window = Window { rows: all, ..Window::default() };
+    all.retain(|row| row.what.transfer_and_sides().is_none_or(|(transfer, _)| transfer.credit != AccountId(1)));
+    let window = ChangeWindow { rows: all, ..ChangeWindow::default() };
     let error = window.transactions().try_for_each(|rows| books.apply(rows)).unwrap_err();
     assert!(error.to_string().ends_with("account 1 breaks its rule"), "{error}");
 
     books.keys.insert(crate::model::Key::of_account(1, AccountId(1), "tier").unwrap(), 1_i64.into());
-    assert_eq!((books.remove_planted_keys(), books.keys.len()), (0, 1));
+    assert_eq!((books.remove_forged_keys(), books.keys.len()), (0, 1));
 }

@@ -1,18 +1,18 @@
 //! Tests that one tenant can neither spoil another's service, nor learn its names.
 
-use super::keys::{Over, command, of, put};
+use super::keys::{CrossGroupTxn, command, of, put};
 use super::moving::{move_shard, reloaded};
 use super::names::{map, send};
 use super::*;
 use crate::ids::BundleId;
-use crate::message::changes::{ChangesAnswer, ChangesCall, RowsQuestion};
+use crate::message::changes::{ChangesAnswer, ChangesCall, RowsRequest};
 use crate::message::command::{Bundle, BundleGrants};
-use crate::message::cut::CompleteQuestion;
+use crate::message::cut::CompletenessRequest;
 use crate::model::{
-    AccountName, ChangeFilter, Changed, Condition, Key, KeyParts, Label, LedgerDefinition, List, ListOf, Operation,
-    Pend, Put, Swap, Transaction, UserRole, Value, VoidPending,
+    AccountName, ChangeContent, ChangeFilter, Condition, Key, KeyParts, Label, LedgerDefinition, List, ListOf,
+    Operation, PlaceHold, Put, ReleaseHold, Swap, Transaction, UserRole, Value,
 };
-use crate::time::{Dated, Timestamp};
+use crate::time::{DateBasis, Timestamp};
 
 /// A manager of ledger 1, and of the keys with the same part as this one.
 fn tenant(name: &str, key: &Key) -> Grant {
@@ -34,19 +34,19 @@ fn append(key: &Key, text: &'static str) -> Operation {
 /// The changed keys that a reader gets in pages of two rows, and the reported gap.
 fn read_keys(ledger: &Ledger, by: &Grant, prefix: &[u8]) -> (Vec<Key>, Option<KeyParts>) {
     let epoch = ledger.view().map().epoch;
-    let until = ledger.timeline().mark().timestamp;
+    let until = ledger.timeline().watermark().timestamp;
     let filter = ChangeFilter { of_ledger: false, keys: Some(Bytes::copy_from_slice(prefix)), ..ChangeFilter::ALL };
     let mut question =
-        RowsQuestion { epoch, since: Timestamp(1), until, filter, position: None, needs_all_rights: false };
+        RowsRequest { epoch, since: Timestamp(1), until, filter, position: None, needs_all_rights: false };
     let mut keys = Vec::new();
     let mut gap = None;
     loop {
-        let answer = ledger.changes(&ChangesCall::Rows(question.clone()), by, &genesis(G1, Limits::default()), 2);
+        let answer = ledger.changes(&ChangesCall::Rows(question.clone()), by, &genesis(G1, LedgerLimits::default()), 2);
         let Ok(ChangesAnswer::Rows(page)) = answer else { panic!("{answer:?}") };
         keys.extend(
             page.rows
                 .into_iter()
-                .filter_map(|row| if let Changed::Key((key, _)) = row.what { Some(key) } else { None }),
+                .filter_map(|row| if let ChangeContent::Key((key, _)) = row.what { Some(key) } else { None }),
         );
         gap = page.trimmed.map(|_| page.lost).or(gap);
         if page.is_last {
@@ -57,8 +57,8 @@ fn read_keys(ledger: &Ledger, by: &Grant, prefix: &[u8]) -> (Vec<Key>, Option<Ke
 }
 
 /// A group in which `good` has changed a key, and then `evil` has set a large value and repeated an operation.
-fn flooded(good: &Key, flood: &Operation) -> World {
-    let mut world = World::new(G1);
+fn flooded(good: &Key, flood: &Operation) -> LedgerFixture {
+    let mut world = LedgerFixture::new(G1);
     let evil = key("evil", 0, "a");
     world.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
     assert_eq!(send(&mut world, &tenant("good", good), &of(1, &[put(good, "paid")])).result, COMMITTED);
@@ -80,7 +80,7 @@ fn a_flood_of_key_changes_drops_only_those_of_its_user() {
     let swap = Operation::Swap(Swap { left: evil.clone(), right: other.clone() });
     for flood in [append(&evil, "x"), put(&evil, &"y".repeat(2_000)), swap, Operation::Delete(other)] {
         let mut g1 = flooded(&good, &flood);
-        let mut g2 = World::new(G2);
+        let mut g2 = LedgerFixture::new(G2);
         let check = |ledger: &Ledger| {
             assert_eq!(read_keys(ledger, &tenant("good", &good), b""), (vec![good.clone()], None), "{flood:?}");
             assert_eq!(read_keys(ledger, &Grant::UNRESTRICTED, b"good"), (vec![good.clone()], None));
@@ -112,7 +112,7 @@ fn a_flood_of_metadata_or_of_parts_leaves_no_gap_in_other_ledgers() {
         let keys: Vec<Key> = (0..).filter_map(flood).filter(|key| map.shard_of_key(key).0 == 0).take(300).collect();
         let is_reserved = keys[0].is_reserved();
         let greedy = manager("greedy", 20, None);
-        let mut world = World::new(G1);
+        let mut world = LedgerFixture::new(G1);
         world.lead_with(2, Capacity { key_change_bytes: 2_000, ..Capacity::default() });
         for (id, key) in (1..).zip(&keys) {
             assert_eq!(send(&mut world, &greedy, &of(id, &[put(key, "x")])).result, COMMITTED);
@@ -135,7 +135,7 @@ fn a_flood_of_metadata_or_of_parts_leaves_no_gap_in_other_ledgers() {
 fn a_gap_in_the_changes_without_a_user_only_concerns_its_shard() {
     let good = key("good", 0, "a");
     let idle = key("idle", 2, "a");
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.lead_with(2, Capacity { key_change_bytes: 10_000, ..Capacity::default() });
     world.committed(&of(1, &[put(&good, "paid")]));
     for id in 2..20 {
@@ -159,12 +159,12 @@ fn appending_nothing_changes_only_a_key_that_is_missing() {
 
 #[test]
 fn a_user_leaves_half_of_the_queue_of_waiting_operations() {
-    let mut world = World::at_level(FORMAT, G1, Limits { waiting: 8, ..Limits::default() });
+    let mut world = LedgerFixture::at_format(FORMAT, G1, LedgerLimits { waiting: 8, ..LedgerLimits::default() });
     assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
     let waiting = [("evil", 100), ("good", 200)].map(|(user, first)| {
         let by = tenant(user, &key(user, 0, "a"));
         let mut waits = |command| {
-            let outputs = world.one(sent_by(&by, command));
+            let outputs = world.run_one(sent_by(&by, command));
             keys::done(&outputs).is_none() && outputs.iter().filter_map(transfers_done).all(|(_, waiting)| waiting > 0)
         };
         // A transfer, its repeat, and a transaction each take a place.
@@ -178,11 +178,11 @@ fn a_user_leaves_half_of_the_queue_of_waiting_operations() {
 
 #[test]
 fn a_full_queue_of_waiting_operations_has_a_reserve_for_a_manager() {
-    let mut world = World::at_level(FORMAT, G1, Limits { waiting: 8, ..Limits::default() });
+    let mut world = LedgerFixture::at_format(FORMAT, G1, LedgerLimits { waiting: 8, ..LedgerLimits::default() });
     assert_eq!(world.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
     let mut waits = |id: u128, role| {
         let by = Grant::new(format!("user{id}").parse().unwrap(), &[role], None, None).unwrap();
-        keys::done(&world.one(sent_by(&by, command(&of(id, &[keys::pay(1, 2, 12)]))))).is_none()
+        keys::done(&world.run_one(sent_by(&by, command(&of(id, &[keys::pay(1, 2, 12)]))))).is_none()
     };
     assert_eq!((100..110).filter(|id| waits(*id, UserRole::Poster)).count(), 8);
     assert!(waits(200, UserRole::Manager) && !waits(201, UserRole::Manager));
@@ -190,7 +190,7 @@ fn a_full_queue_of_waiting_operations_has_a_reserve_for_a_manager() {
 
 /// Two states of a group that differ in whether ledger 2 has an account with a name, and a name itself. Returns the two
 /// numbers, too.
-fn twins(group: GroupId) -> ([World; 2], [AccountId; 2]) {
+fn with_and_without_secrets(group: GroupId) -> ([LedgerFixture; 2], [AccountId; 2]) {
     let is_here = |account: AccountId| map().owner_of(account) == Some(group);
     let mut names = (0..).map(|n| format!("alice{n}").parse::<AccountName>().unwrap());
     let name = names.find(|name| is_here(name.account(2))).unwrap();
@@ -202,8 +202,8 @@ fn twins(group: GroupId) -> ([World; 2], [AccountId; 2]) {
     let definition = definitions
         .find(|definition| is_here(definition.name.account()) && is_here(AccountId::of_ledger(definition.number)))
         .unwrap();
-    let mut with = World::new(group);
-    let mut without = World::new(group);
+    let mut with = LedgerFixture::new(group);
+    let mut without = LedgerFixture::new(group);
     let creation = vec![Operation::Create(NewAccount::new(account, 2))];
     with.committed(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), creation) });
     with.committed(&Transaction::define(TransferId(2), definition.clone()));
@@ -220,25 +220,25 @@ fn twins(group: GroupId) -> ([World; 2], [AccountId; 2]) {
 fn no_read_tells_whether_a_name_exists_in_another_ledger() {
     let by = tenant("evil", &key("evil", 0, "a"));
     let list = |of| Operation::List(List { of, newest: false, since: None, until: None, from: None, limit: 1 });
-    let ([with, without], secrets) = twins(G1);
+    let ([with, without], secrets) = with_and_without_secrets(G1);
     for first in secrets {
         let txn = TxnId { id: TransferId(1), first };
         let lists = [
             ListOf::Account(first),
             ListOf::Open(first),
             ListOf::Balances(first),
-            ListOf::Entries((first, Dated::Posted)),
+            ListOf::Entries((first, DateBasis::Posted)),
         ];
-        let rows = [Operation::Hold(txn), Operation::Outcome(txn), Operation::Record(txn)];
+        let rows = [Operation::ReadHold(txn), Operation::Outcome(txn), Operation::Record(txn)];
         for read in [Operation::Read(first), Operation::Label(first)].into_iter().chain(rows).chain(lists.map(list)) {
-            let ask = |world: &World, by| world.ledger.query(std::slice::from_ref(&read), by);
+            let ask = |world: &LedgerFixture, by| world.ledger.query(std::slice::from_ref(&read), by);
             assert_eq!(ask(&with, &by), ask(&without, &by), "{read:?}");
         }
-        let sees = |world: &World| world.ledger.query(&[Operation::Read(first)], &Grant::UNRESTRICTED);
+        let sees = |world: &LedgerFixture| world.ledger.query(&[Operation::Read(first)], &Grant::UNRESTRICTED);
         assert_ne!(sees(&with), sees(&without));
-        let ask = |world: &World| {
+        let ask = |world: &LedgerFixture| {
             let complete =
-                world.ledger.timeline().is_complete(CompleteQuestion { account: first, until: Date(0) }, &by);
+                world.ledger.timeline().is_complete(CompletenessRequest { account: first, until: Date(0) }, &by);
             (complete, world.ledger.outcome_for(txn, None, &by))
         };
         assert_eq!(ask(&with), ask(&without));
@@ -249,17 +249,17 @@ fn no_read_tells_whether_a_name_exists_in_another_ledger() {
 fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
     let by = tenant("evil", &key("evil", 0, "a"));
     for group in [G1, G2] {
-        let (worlds, secrets) = twins(group);
+        let (worlds, secrets) = with_and_without_secrets(group);
         for secret in secrets {
             let to = move_money(9, 1, secret.0, 1);
             let from = move_money(9, secret.0, 1, 1);
             let void =
-                VoidPending { pending: TransferId(8), debit: AccountId(1), credit: secret, ..VoidPending::default() };
-            let pend = Pend { transfer: Transfer { id: TransferId(8), ..to }, timeout: None };
+                ReleaseHold { pending: TransferId(8), debit: AccountId(1), credit: secret, ..ReleaseHold::default() };
+            let pend = PlaceHold { transfer: Transfer { id: TransferId(8), ..to }, timeout: None };
             let operations = [
                 keys::pay(1, secret.0, 1),
-                Operation::Pend(pend),
-                Operation::Void(void),
+                Operation::Hold(pend),
+                Operation::Release(void),
                 Operation::Read(secret),
                 Operation::Close(secret),
             ];
@@ -268,7 +268,7 @@ fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
                 Vec::from(operations.map(|operation| new(Vec::new(), vec![keys::pay(1, 2, 1), operation])));
             transactions.push(new(vec![keys::at_least(1, 0), Condition::NoHolds(secret)], vec![keys::pay(1, 2, 1)]));
             // Closing a ledger's definition is malformed, whether it exists or not.
-            transactions.retain(|transaction| !secret.is_definition() || transaction.fault().is_none());
+            transactions.retain(|transaction| !secret.is_definition() || transaction.validation_error().is_none());
             let commands = match group {
                 G1 => transactions
                     .iter()
@@ -278,12 +278,13 @@ fn no_entry_tells_whether_a_name_exists_in_another_ledger() {
                 _ => {
                     let id = BundleId { home: G1, target: G2, ballot: attempt(1).ballot, number: 1 };
                     let bundle = Bundle { id, count: 1, body: to_vec(&[to][..]).into(), by: BundleGrants::default() };
-                    let prepares = transactions.into_iter().map(|transaction| Over::new(transaction, 1).prepare());
+                    let prepares =
+                        transactions.into_iter().map(|transaction| CrossGroupTxn::new(transaction, 1).prepare());
                     prepares.chain([prepare(to, 1, 1), Command::Bundle(bundle)]).into_iter().collect::<Vec<_>>()
                 }
             };
             let tells = |command: &Command| {
-                let [with, without] = worlds.clone().map(|mut world| world.one(sent_by(&by, command.clone())));
+                let [with, without] = worlds.clone().map(|mut world| world.run_one(sent_by(&by, command.clone())));
                 assert!(!with.is_empty());
                 with != without
             };

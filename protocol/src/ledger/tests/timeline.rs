@@ -1,28 +1,28 @@
 //! Tests timestamps, watermarks, complete periods, changes of keys, and sums at a cut.
 
 use super::account_moves::move_accounts;
-use super::keys::{Over, key_of, of, pair, pay, put};
+use super::keys::{CrossGroupTxn, key_of, of, pair, pay, put};
 use super::moving::{S0, move_shard, reloaded};
 use super::*;
 use crate::ids::ShardId;
-use crate::ledger::{Summing, since_bookmark};
-use crate::message::client::Why;
-use crate::message::cut::{CodeTotals, CompleteQuestion, SumsQuestion};
+use crate::ledger::{TrialBalanceScan, since_bookmark};
+use crate::message::client::RefusalReason;
+use crate::message::cut::{CodeTotals, CompletenessRequest, TrialBalanceRequest};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Changed, Reply};
+use crate::model::{ChangeContent, Reply};
 use crate::time::Timestamp;
 use crate::wire::codec::Nothing;
 
 /// The moments of a transaction's rows.
-fn moments(world: &World, txn: TxnId) -> Vec<Moment> {
+fn moments(world: &LedgerFixture, txn: TxnId) -> Vec<Moment> {
     let changes = world.ledger.timeline().changes(HistoryCursor::default());
     changes.iter().filter(|change| change.txn == txn).map(|change| change.at).collect()
 }
 
 /// The moment of a yes vote.
-fn voted_at(outputs: &[Output]) -> Moment {
-    let at = |output: &Output| match output {
-        Output::Txn(TxnOutput::Voted { vote: VoteKind::Yes, at, .. }) => Some(*at),
+fn voted_at(outputs: &[ApplyOutput]) -> Moment {
+    let at = |output: &ApplyOutput| match output {
+        ApplyOutput::Txn(TxnOutput::Voted { vote: VoteKind::Yes, at, .. }) => Some(*at),
         _ => None,
     };
     outputs.iter().find_map(at).expect("a yes")
@@ -30,7 +30,7 @@ fn voted_at(outputs: &[Output]) -> Moment {
 
 #[test]
 fn a_transaction_has_one_timestamp_above_all_earlier_ones() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.time = 5;
     let mut last = Timestamp(0);
     for id in 1..=2 {
@@ -41,56 +41,56 @@ fn a_transaction_has_one_timestamp_above_all_earlier_ones() {
         assert!(rows[0].timestamp > last && rows[0].date == Date(5));
         last = rows[0].timestamp;
     }
-    world.one(Command::Advance(Timestamp(9_000)));
-    assert_eq!(world.ledger.timeline().mark(), Moment { date: Date(5), timestamp: Timestamp(9_001) });
+    world.run_one(Command::Advance(Timestamp(9_000)));
+    assert_eq!(world.ledger.timeline().watermark(), Moment { date: Date(5), timestamp: Timestamp(9_001) });
 }
 
 #[test]
-fn a_vote_holds_the_mark_back_until_all_rows_get_its_moment() {
+fn a_vote_holds_the_watermark_back_until_all_rows_get_its_moment() {
     let (mut g1, mut g2) = pair();
     g1.time = 20;
     g2.time = 50;
-    let over = Over::new(of(1, &[pay(1, 11, 1)]), 1);
-    g1.one(over.begin());
-    let at = voted_at(&g2.one(over.prepare()));
+    let over = CrossGroupTxn::new(of(1, &[pay(1, 11, 1)]), 1);
+    g1.run_one(over.begin());
+    let at = voted_at(&g2.run_one(over.prepare()));
     g2.time = 90;
     assert_eq!(g2.transfer(move_money(2, 12, 13, 1)), Some(COMMITTED));
-    assert_eq!((voted_at(&g2.one(over.prepare())), g2.ledger.timeline().mark()), (at, at));
-    let is_complete = |world: &World, account, until| {
-        let question = CompleteQuestion { account: AccountId(account), until: Date(until) };
+    assert_eq!((voted_at(&g2.run_one(over.prepare())), g2.ledger.timeline().watermark()), (at, at));
+    let is_complete = |world: &LedgerFixture, account, until| {
+        let question = CompletenessRequest { account: AccountId(account), until: Date(until) };
         world.ledger.timeline().is_complete(question, &Grant::UNRESTRICTED)
     };
     let answers = [(11, 60), (12, 60), (12, 91), (1, 60)].map(|(account, until)| is_complete(&g2, account, until));
-    assert_eq!(answers, [Ok(false), Ok(true), Ok(false), Err(Why::Moved)]);
+    assert_eq!(answers, [Ok(false), Ok(true), Ok(false), Err(RefusalReason::Moved)]);
     let txn = over.txn;
     let attempt = attempt(1);
     let verdict = Verdict::Commit;
-    g1.one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
-    g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
+    g1.run_one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
+    g2.run_one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
     for world in [&g1, &g2] {
         let rows = moments(world, txn);
         assert!(!rows.is_empty() && rows.iter().all(|row| *row == at), "{rows:?}");
-        assert!(world.ledger.timeline().mark().timestamp > at.timestamp);
+        assert!(world.ledger.timeline().watermark().timestamp > at.timestamp);
     }
     assert_eq!(is_complete(&g2, 11, 60), Ok(true));
 }
 
 #[test]
-fn the_target_of_a_move_continues_above_the_sources_mark_and_rows_keep_their_moments() {
+fn the_target_of_a_move_continues_above_the_sources_watermark_and_rows_keep_their_moments() {
     for is_shard in [true, false] {
         let (mut g1, mut g2) = pair();
         let transfer = move_money(1, 1, 2, 1);
         g1.time = 5_000;
         assert_eq!(g1.transfer(transfer), Some(COMMITTED));
-        g1.one(Command::Advance(Timestamp(9_000_000)));
+        g1.run_one(Command::Advance(Timestamp(9_000_000)));
         let at = moments(&g1, TxnId::from(&transfer))[0];
-        let mark = g1.ledger.timeline().mark();
+        let mark = g1.ledger.timeline().watermark();
         if is_shard {
             move_shard(S0, &mut g1, &mut g2);
         } else {
             move_accounts(&[1], ShardId(1), &mut g1, &mut g2);
         }
-        assert!(g2.ledger.timeline().mark().timestamp > mark.timestamp);
+        assert!(g2.ledger.timeline().watermark().timestamp > mark.timestamp);
         assert_eq!(moments(&g2, TxnId::from(&transfer)).first(), Some(&at));
     }
 }
@@ -112,22 +112,22 @@ fn the_oldest_changes_of_keys_are_dropped_and_reported_also_after_a_snapshot_and
     let before = kept(&g1.ledger);
     assert_eq!(before.0, Some((1..3, stamps[0])));
     let newest = before.1.as_ref().expect("it is kept");
-    assert!(newest.at.timestamp == stamps[2] && matches!(newest.what, Changed::Key((_, Some(_)))));
+    assert!(newest.at.timestamp == stamps[2] && matches!(newest.what, ChangeContent::Key((_, Some(_)))));
     assert_eq!(kept(&reloaded(&mut g1)), before);
     move_shard(shard, &mut g1, &mut g2);
     assert_eq!((kept(&g1.ledger), kept(&g2.ledger)), ((None, None), before));
 }
 
 /// Asks for the sums of everything that is applied.
-fn question(world: &World) -> SumsQuestion {
+fn question(world: &LedgerFixture) -> TrialBalanceRequest {
     let now = world.ledger.timeline().now();
-    SumsQuestion { ledger: 1, cut: now.last.next(), bookmark: now.bookmark }
+    TrialBalanceRequest { ledger: 1, cut: now.last.next(), bookmark: now.bookmark }
 }
 
-fn sums(world: &mut World, question: &SumsQuestion) -> CodeTotals {
+fn sums(world: &mut LedgerFixture, question: &TrialBalanceRequest) -> CodeTotals {
     let from = since_bookmark(&world.ledger, &question.bookmark, 100).unwrap();
-    let mut summing = Summing::begin(&mut world.ledger, question, from);
-    (0..1_000).find_map(|_| summing.go_on(&world.ledger, 1).unwrap()).expect("it ends").total()
+    let mut summing = TrialBalanceScan::begin(&mut world.ledger, question, from);
+    (0..1_000).find_map(|_| summing.step(&world.ledger, 1).unwrap()).expect("it ends").total()
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn sums_leave_out_the_rows_beyond_the_cut_and_need_a_recent_bookmark() {
         (accounts, debits.low, credits.low),
         (before.accounts + 1, before.debits.low + 5, before.credits.low + 5)
     );
-    assert_eq!(since_bookmark(&g1.ledger, &early.bookmark, 1), Err(Why::Moved));
+    assert_eq!(since_bookmark(&g1.ledger, &early.bookmark, 1), Err(RefusalReason::Moved));
     move_shard(S0, &mut g1, &mut g2);
-    assert_eq!(since_bookmark(&g1.ledger, &late.bookmark, 100), Err(Why::Moved));
+    assert_eq!(since_bookmark(&g1.ledger, &late.bookmark, 100), Err(RefusalReason::Moved));
 }

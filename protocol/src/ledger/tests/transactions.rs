@@ -4,14 +4,14 @@ use super::*;
 use crate::message::command::Forget;
 use crate::model::Flags;
 
-fn outcome(world: &World, transfer: Transfer) -> Option<Outcome> {
+fn outcome(world: &LedgerFixture, transfer: Transfer) -> Option<Outcome> {
     world.ledger.view().outcome(TxnId::from(&transfer))
 }
 
 #[test]
 fn a_commit_takes_effect_in_both_groups_and_is_forgotten_at_the_end() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     assert_eq!(g1.begin(transfer, 1, 1), [VoteKind::Yes]);
     let record = &g1.ledger.view().coordinated()[0];
@@ -28,30 +28,30 @@ fn a_commit_takes_effect_in_both_groups_and_is_forgotten_at_the_end() {
         ended: vec![(TxnId::from(&transfer), attempt(2)), (TxnId::from(&transfer), attempt(1))],
         ..Forget::default()
     };
-    assert_eq!(g1.one(Command::Forget(forget)), []);
+    assert_eq!(g1.run_one(Command::Forget(forget)), []);
     assert_eq!(g1.ledger.view().coordinated(), []);
     assert_eq!((outcome(&g1, transfer), outcome(&g2, transfer)), (Some(Outcome::Committed), Some(Outcome::Committed)));
 }
 
 #[test]
 fn an_undecided_record_is_not_forgotten() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 11, 4);
     world.begin(transfer, 1, 1);
-    world.one(Command::Forget(Forget { ended: vec![(TxnId::from(&transfer), attempt(1))], ..Forget::default() }));
+    world.run_one(Command::Forget(Forget { ended: vec![(TxnId::from(&transfer), attempt(1))], ..Forget::default() }));
     assert_eq!(world.ledger.view().coordinated().len(), 1);
 }
 
 #[test]
 fn a_begin_of_a_known_id_begins_nothing() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let done = move_money(1, 1, 2, 4);
     world.transfer(done);
     for (transfer, wanted) in
         [(done, Outcome::Committed), (Transfer { amount: 5, ..done }, Outcome::Rejected(Reason::IdConflict))]
     {
-        let outputs = world.one(begin(transfer, 1, 1));
-        let [Output::Txn(TxnOutput::Known { outcome, .. })] = outputs[..] else { panic!("{outputs:?}") };
+        let outputs = world.run_one(begin(transfer, 1, 1));
+        let [ApplyOutput::Txn(TxnOutput::Known { outcome, .. })] = outputs[..] else { panic!("{outputs:?}") };
         assert_eq!(outcome, wanted);
     }
     assert_eq!(world.ledger.view().coordinated(), []);
@@ -59,7 +59,7 @@ fn a_begin_of_a_known_id_begins_nothing() {
 
 #[test]
 fn a_local_rejection_is_a_vote_and_a_rejecting_decision_records_it() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 11, 40);
     assert_eq!(world.begin(transfer, 1, 1), [VoteKind::No(Reason::ExceedsCredits.into())]);
     assert_eq!(
@@ -73,8 +73,8 @@ fn a_local_rejection_is_a_vote_and_a_rejecting_decision_records_it() {
 
 #[test]
 fn a_conflict_is_not_recorded_by_a_decision() {
-    let mut g1 = World::new(G1);
-    let mut g2 = World::new(G2);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     g1.begin(transfer, 1, 1);
     g2.prepare(transfer, 1, 1);
@@ -86,7 +86,7 @@ fn a_conflict_is_not_recorded_by_a_decision() {
 
 #[test]
 fn a_repeated_prepare_gets_the_same_vote_and_a_late_copy_none() {
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     assert_eq!(world.prepare(transfer, 2, 1), [VoteKind::Yes]);
     assert_eq!(world.prepare(transfer, 2, 1), [VoteKind::Yes]);
@@ -96,7 +96,7 @@ fn a_repeated_prepare_gets_the_same_vote_and_a_late_copy_none() {
 
 #[test]
 fn a_newer_attempt_of_a_waiting_prepare_takes_its_place() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let flags = Flags::CREDITS_MUST_NOT_EXCEED_DEBITS;
     world.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
     let debit = move_money(2, 101, 11, 5);
@@ -107,7 +107,7 @@ fn a_newer_attempt_of_a_waiting_prepare_takes_its_place() {
     assert_eq!(world.prepare(waits, 2, 40), [], "a second copy has no output");
     assert_eq!(world.resolve(waits, 2, Verdict::Commit), [], "a commit of what has not voted is not acknowledged");
     let outputs = world.decide(debit, 1, Verdict::Commit);
-    let Some(Output::Txn(TxnOutput::Voted { attempt: voted, vote, .. })) = outputs.last() else {
+    let Some(ApplyOutput::Txn(TxnOutput::Voted { attempt: voted, vote, .. })) = outputs.last() else {
         panic!("{outputs:?}")
     };
     assert_eq!((*voted, *vote), (attempt_at(G2, 2), VoteKind::Yes));
@@ -115,7 +115,7 @@ fn a_newer_attempt_of_a_waiting_prepare_takes_its_place() {
 
 #[test]
 fn names_that_do_not_fit_are_voted_down() {
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     let of = |mut command: Command, change: &dyn Fn(&mut Prepare)| {
         let Command::Prepare(prepare) = &mut command else { panic!("a prepare") };
         change(prepare);
@@ -130,27 +130,30 @@ fn names_that_do_not_fit_are_voted_down() {
         (&|p| p.action = move_money(1, 1, 2, 4).into(), &[VoteKind::Moved]),
     ];
     for (change, wanted) in cases {
-        assert_eq!(votes(&world.one(of(prepare(transfer, 1, 1), change))), wanted);
+        assert_eq!(votes(&world.run_one(of(prepare(transfer, 1, 1), change))), wanted);
     }
-    assert_eq!(votes(&world.one(prepare(move_money(1, 12, 11, 4), 1, 1))), [], "this group decides that itself");
+    assert_eq!(votes(&world.run_one(prepare(move_money(1, 12, 11, 4), 1, 1))), [], "this group decides that itself");
     assert_eq!(world.ledger.view().totals().in_doubt, 0);
     assert_eq!(world.resolve(move_money(1, 12, 11, 4), 1, Verdict::Reject(Reason::Closed.into())), []);
     let outputs = world.resolve(move_money(1, 77, 11, 4), 1, Verdict::Reject(Reason::Cancelled.into()));
-    assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Resolved { .. })]), "its home is another group: {outputs:?}");
+    assert!(
+        matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Resolved { .. })]),
+        "its home is another group: {outputs:?}"
+    );
     assert_eq!(world.ledger.view().totals().ids, 1, "a late copy finds the rejection");
 }
 
 #[test]
 fn a_begin_of_another_home_is_void() {
-    let mut world = World::new(G2);
-    let outputs = world.one(begin(move_money(1, 1, 11, 4), 1, 1));
-    assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
+    let mut world = LedgerFixture::new(G2);
+    let outputs = world.run_one(begin(move_money(1, 1, 11, 4), 1, 1));
+    assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
     assert_eq!(world.ledger.view().coordinated(), []);
 }
 
 #[test]
 fn a_transaction_within_one_group_is_one_transfer() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 2, 4);
     assert_eq!(world.begin(transfer, 1, 1), [VoteKind::Yes]);
     assert_eq!(world.transfer(transfer), None, "the same content attaches to it");
@@ -164,7 +167,7 @@ fn a_transaction_within_one_group_is_one_transfer() {
 
 #[test]
 fn an_abort_tells_who_attached_to_try_again() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 2, 4);
     world.begin(transfer, 1, 1);
     world.transfer(transfer);
@@ -173,49 +176,49 @@ fn an_abort_tells_who_attached_to_try_again() {
 
 #[test]
 fn a_begin_is_void_while_a_one_group_operation_waits_under_its_id() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let holder = move_money(1, 1, 11, 8);
     world.begin(holder, 1, 1);
     let waits = move_money(2, 1, 2, 8);
     assert_eq!(world.transfer(waits), None);
-    let outputs = world.one(begin(waits, 1, 1));
-    assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]));
+    let outputs = world.run_one(begin(waits, 1, 1));
+    assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
 }
 
 #[test]
 fn a_cancel_decides_what_is_undecided_and_takes_out_what_waits() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let live = move_money(1, 1, 11, 8);
     world.begin(live, 1, 1);
     let waits = move_money(2, 1, 2, 8);
     assert_eq!(world.transfer(waits), None);
-    let outputs = world.one(cancel(waits));
+    let outputs = world.run_one(cancel(waits));
     assert_eq!(late(&outputs), [(2, 0, rejected(Reason::Cancelled))]);
-    let outputs = world.one(cancel(live));
+    let outputs = world.run_one(cancel(live));
     assert_eq!(decided(&outputs), Some(Verdict::Reject(Reason::Cancelled.into())));
     assert_eq!(world.ledger.view().totals().in_doubt, 0);
     for transfer in [live, waits] {
         assert_eq!(outcome(&world, transfer), Some(Outcome::Rejected(Reason::Cancelled)));
-        assert!(!world.ledger.is_under_way(TxnId::from(&transfer)));
+        assert!(!world.ledger.is_in_progress(TxnId::from(&transfer)));
     }
     assert_eq!(world.decide(live, 1, Verdict::Commit), [], "the first decision stands");
 }
 
 #[test]
 fn a_cancel_after_an_abort_closes_the_id() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 11, 8);
     world.begin(transfer, 1, 1);
     world.decide(transfer, 1, Verdict::Abort);
-    world.one(cancel(transfer));
-    let outputs = world.one(begin(transfer, 2, 1));
+    world.run_one(cancel(transfer));
+    let outputs = world.run_one(begin(transfer, 2, 1));
     let cancelled = Outcome::Rejected(Reason::Cancelled);
-    assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Known { outcome, .. })] if outcome == cancelled));
+    assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Known { outcome, .. })] if outcome == cancelled));
 }
 
 #[test]
 fn the_end_of_a_newer_attempt_ends_an_orphan_too() {
-    let mut world = World::new(G2);
+    let mut world = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     world.prepare(transfer, 1, 1);
     assert!(is_resolved(&world.resolve(transfer, 2, Verdict::Reject(Reason::Cancelled.into()))));
@@ -229,11 +232,11 @@ fn the_end_of_a_newer_attempt_ends_an_orphan_too() {
 fn members_and_leaders_are_recorded() {
     use crate::ids::{Incarnation, NodeId};
     use crate::model::Member;
-    let mut ledger = Ledger::new(1, &genesis(G1, Limits::default()));
+    let mut ledger = Ledger::new(1, &genesis(G1, LedgerLimits::default()));
     let member = |n| Member { replica: ReplicaId(n), node: NodeId(n as u16), incarnation: Incarnation(u128::from(n)) };
     for (slot, members) in [Some(vec![member(1), member(2)]), None, Some(vec![member(3)])].into_iter().enumerate() {
         let ballot = Ballot { round: slot as u64 + 1, replica: ReplicaId(1) };
-        let content = Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() });
+        let content = EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() });
         ledger.begin(Slot(slot as u64), to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }));
         assert!(ledger.apply(10, &mut Vec::new()));
         assert_eq!(ledger.view().leader(), ballot);

@@ -1,7 +1,7 @@
 //! Tests operations in doubt and waiting ones: balance ranges, queue order, votes, and expiry.
 
 use super::*;
-use crate::ledger::ReadState;
+use crate::ledger::AccountReadResult;
 use crate::message::client::TransactionDone;
 use crate::message::output::ClientOutput;
 use crate::model::{Operation, Reply};
@@ -18,7 +18,7 @@ fn outgoing(id: u128, from: u128, amount: u128) -> Transfer {
 #[test]
 fn between_low_and_high_a_debit_waits_and_follows_the_decision() {
     for (verdict, result) in [(Verdict::Commit, COMMITTED), (Verdict::Abort, rejected(Reason::ExceedsCredits))] {
-        let mut world = World::new(G1);
+        let mut world = LedgerFixture::new(G1);
         let credit = incoming(1, 1, 5);
         assert_eq!(world.prepare(credit, 1, 1), [VoteKind::Yes]);
         assert_eq!(world.transfer(move_money(2, 1, 2, 10)), Some(COMMITTED), "low allows it");
@@ -34,7 +34,7 @@ fn between_low_and_high_a_debit_waits_and_follows_the_decision() {
 
 #[test]
 fn another_group_cannot_end_an_operation_that_waits_here() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let credit = incoming(1, 1, 5);
     assert_eq!(world.prepare(credit, 1, 1), [VoteKind::Yes]);
     let waits = move_money(2, 1, 2, 12);
@@ -43,15 +43,15 @@ fn another_group_cannot_end_an_operation_that_waits_here() {
     let txn = TxnId::from(&waits);
     let verdict = Verdict::Reject(Reason::Closed.into());
     let end = Command::Resolve(Resolve { txn, attempt, verdict, at: Date(0).into(), values: Vec::new() });
-    assert_eq!(world.one(end), []);
+    assert_eq!(world.run_one(end), []);
     let outputs = world.resolve(credit, 1, Verdict::Commit);
     assert_eq!(late(&outputs).len(), 1, "it still gets its own result");
 }
 
 // For each late result, whether it was replayed.
-fn replayed(outputs: &[Output]) -> Vec<bool> {
-    let late = |output: &Output| match output {
-        Output::Client(ClientOutput { result: CommandResult::Late(item), .. }) => Some(item.done.replayed),
+fn replayed(outputs: &[ApplyOutput]) -> Vec<bool> {
+    let late = |output: &ApplyOutput| match output {
+        ApplyOutput::Client(ClientOutput { result: CommandResult::Late(item), .. }) => Some(item.done.replayed),
         _ => None,
     };
     outputs.iter().filter_map(late).collect()
@@ -60,7 +60,7 @@ fn replayed(outputs: &[Output]) -> Vec<bool> {
 #[test]
 fn of_all_who_wait_for_a_transfer_only_the_first_is_told_first() {
     for verdict in [Verdict::Commit, Verdict::Abort] {
-        let mut world = World::new(G1);
+        let mut world = LedgerFixture::new(G1);
         let credit = incoming(1, 1, 5);
         assert_eq!(world.prepare(credit, 1, 1), [VoteKind::Yes]);
         for _ in 0..3 {
@@ -73,7 +73,7 @@ fn of_all_who_wait_for_a_transfer_only_the_first_is_told_first() {
 #[test]
 fn who_asks_for_a_transfer_that_another_request_has_begun_over_groups_is_not_told_first() {
     for verdict in [Verdict::Commit, Verdict::Reject(Reason::Closed.into())] {
-        let mut world = World::new(G1);
+        let mut world = LedgerFixture::new(G1);
         let debit = outgoing(1, 1, 8);
         assert_eq!(world.begin(debit, 1, 1), [VoteKind::Yes]);
         assert_eq!(world.transfer(debit), None);
@@ -83,7 +83,7 @@ fn who_asks_for_a_transfer_that_another_request_has_begun_over_groups_is_not_tol
 
 #[test]
 fn that_something_waited_too_long_is_nobodys_outcome() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.begin(outgoing(1, 1, 10), 1, 1);
     assert_eq!([0; 2].map(|_| world.transfer(move_money(2, 1, 2, 6))), [None, None]);
     world.time += LONG.0;
@@ -92,12 +92,12 @@ fn that_something_waited_too_long_is_nobodys_outcome() {
 
 #[test]
 fn a_batch_at_once_names_the_transfers_that_wait_and_their_results_follow() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     assert_eq!(world.prepare(incoming(1, 1, 5), 1, 1), [VoteKind::Yes]);
     assert_eq!(world.transfer(move_money(2, 1, 2, 12)), None);
     // The second one may have to wait for transactions in doubt; the third repeats one that waits.
     let batch = [move_money(3, 3, 2, 1), move_money(4, 1, 2, 12), move_money(2, 1, 2, 12)];
-    let outputs = world.one(client(CommandKind::TransfersAtOnce, None, 0, &batch));
+    let outputs = world.run_one(client(CommandKind::TransfersAtOnce, None, 0, &batch));
     let waits = |index| ItemResult { index, result: TransferResult::Waiting, replayed: false };
     assert_eq!(outputs.iter().find_map(transfers_done), Some((&vec![waits(1), waits(2)], 2)));
     assert_eq!((world.ledger.view().totals().waiting, world.ledger.view().totals().ids), (2, 1));
@@ -109,11 +109,11 @@ fn a_batch_at_once_names_the_transfers_that_wait_and_their_results_follow() {
 
 #[test]
 fn transactions_at_once_are_told_from_those_that_wait_and_their_replies_follow() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     assert_eq!(world.prepare(incoming(1, 1, 5), 1, 1), [VoteKind::Yes]);
     // The second one has to wait for the transaction in doubt.
     let read = |id, account| keys::of(id, &[Operation::Read(AccountId(account))]);
-    let outputs = world.one(keys::at_once(&[keys::of(3, &[keys::pay(3, 2, 1)]), read(4, 1), read(5, 3)]));
+    let outputs = world.run_one(keys::at_once(&[keys::of(3, &[keys::pay(3, 2, 1)]), read(4, 1), read(5, 3)]));
     let told = keys::all_done(&outputs);
     let results: Vec<_> = told.iter().map(|item| (item.index, item.done.result)).collect();
     assert_eq!(results, [(1, TransferResult::Waiting), (2, COMMITTED)]);
@@ -124,7 +124,7 @@ fn transactions_at_once_are_told_from_those_that_wait_and_their_replies_follow()
     assert_eq!(account(&told[1].done), (10, 1));
     let outputs = world.resolve(incoming(1, 1, 5), 1, Verdict::Commit);
     let late = outputs.iter().find_map(|output| match output {
-        Output::Client(ClientOutput { result: CommandResult::Late(item), .. }) => Some(item),
+        ApplyOutput::Client(ClientOutput { result: CommandResult::Late(item), .. }) => Some(item),
         _ => None,
     });
     let late = late.expect("it has waited");
@@ -133,7 +133,7 @@ fn transactions_at_once_are_told_from_those_that_wait_and_their_replies_follow()
 
 #[test]
 fn an_in_doubt_debit_is_taken_off_until_it_aborts() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let debit = outgoing(1, 1, 8);
     assert_eq!(world.begin(debit, 1, 1), [VoteKind::Yes]);
     assert_eq!(world.transfer(move_money(2, 1, 2, 2)), Some(COMMITTED));
@@ -146,17 +146,17 @@ fn an_in_doubt_debit_is_taken_off_until_it_aborts() {
 
 #[test]
 fn one_group_credits_release_waiters_too() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.prepare(incoming(1, 1, 5), 1, 1);
     assert_eq!(world.transfer(move_money(2, 1, 2, 12)), None);
-    let outputs = world.one(transfers(&[move_money(3, 3, 1, 2)]));
+    let outputs = world.run_one(transfers(&[move_money(3, 3, 1, 2)]));
     assert_eq!(late(&outputs), [(2, 0, COMMITTED)]);
     assert!(transfers_done(&outputs[0]).is_some(), "the batch is answered before what it released");
 }
 
 #[test]
 fn the_queue_is_first_in_first_out() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let debit = outgoing(1, 1, 10);
     world.begin(debit, 1, 1);
     assert_eq!(world.transfer(move_money(2, 1, 2, 6)), None);
@@ -169,7 +169,7 @@ fn the_queue_is_first_in_first_out() {
 /// A request that has waited too long must not block its id.
 #[test]
 fn waiting_ends_at_the_deadline_and_the_id_stays_open() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let debit = outgoing(1, 1, 10);
     world.begin(debit, 1, 1);
     assert_eq!(world.transfer(move_money(2, 1, 2, 6)), None);
@@ -184,7 +184,7 @@ fn waiting_ends_at_the_deadline_and_the_id_stays_open() {
 
 #[test]
 fn what_expires_lets_those_behind_it_go() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.begin(outgoing(1, 1, 5), 1, 1);
     assert_eq!(world.transfer(move_money(2, 1, 2, 8)), None);
     world.time += 10;
@@ -195,7 +195,7 @@ fn what_expires_lets_those_behind_it_go() {
 
 #[test]
 fn a_prepare_waits_only_for_younger_ones() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let young = outgoing(1, 1, 8);
     assert_eq!(world.begin(young, 1, 50), [VoteKind::Yes]);
     assert_eq!(world.begin(outgoing(2, 1, 5), 1, 60), [VoteKind::Die]);
@@ -204,12 +204,12 @@ fn a_prepare_waits_only_for_younger_ones() {
     let outputs = world.decide(young, 1, Verdict::Abort);
     assert_eq!(votes(&outputs), [VoteKind::Yes]);
     assert_eq!(world.ledger.view().in_doubt(), []);
-    assert_eq!(world.ledger.view().pending_page().total, 1);
+    assert_eq!(world.ledger.view().in_doubt_page().total, 1);
 }
 
 #[test]
 fn a_waiting_prepare_is_rejected_when_the_decision_leaves_no_room() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let young = outgoing(1, 1, 8);
     world.begin(young, 1, 50);
     world.begin(outgoing(3, 1, 5), 1, 40);
@@ -219,7 +219,7 @@ fn a_waiting_prepare_is_rejected_when_the_decision_leaves_no_room() {
 
 #[test]
 fn a_waiting_prepare_dies_when_an_older_one_is_prepared() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     assert_eq!(world.prepare(incoming(1, 1, 10), 1, 90), [VoteKind::Yes]);
     assert_eq!(world.begin(outgoing(2, 1, 15), 1, 50), [], "it waits for the younger credit");
     // An older credit is prepared, so the waiting prepare would have to wait for an older one.
@@ -228,7 +228,7 @@ fn a_waiting_prepare_dies_when_an_older_one_is_prepared() {
 
 #[test]
 fn a_waiting_prepare_expires_and_a_prepared_one_does_not() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     let young = incoming(1, 1, 8);
     world.prepare(young, 1, 50);
     let waits = outgoing(2, 1, 15);
@@ -242,36 +242,36 @@ fn a_waiting_prepare_expires_and_a_prepared_one_does_not() {
 
 #[test]
 fn a_read_waits_for_a_quiet_moment_and_one_serves_all() {
-    let mut world = World::new(G1);
-    assert_eq!(reads(&world.one(read(1))), [Some(10)]);
-    assert_eq!(reads(&world.one(read(109))), [None]);
+    let mut world = LedgerFixture::new(G1);
+    assert_eq!(reads(&world.run_one(read(1))), [Some(10)]);
+    assert_eq!(reads(&world.run_one(read(109))), [None]);
     let credit = incoming(1, 1, 5);
     world.prepare(credit, 1, 1);
-    assert_eq!(world.ledger.view().read(AccountId(1)), ReadState::InDoubt);
-    assert_eq!(world.one(read(1)), []);
-    assert_eq!(world.one(read(1)), []);
+    assert_eq!(world.ledger.view().read(AccountId(1)), AccountReadResult::InDoubt);
+    assert_eq!(world.run_one(read(1)), []);
+    assert_eq!(world.run_one(read(1)), []);
     assert_eq!(world.ledger.view().totals().waiting, 1);
     assert_eq!(reads(&world.resolve(credit, 1, Verdict::Commit)), [Some(15)]);
-    assert!(matches!(world.ledger.view().read(AccountId(1)), ReadState::Ready(Some(_))));
+    assert!(matches!(world.ledger.view().read(AccountId(1)), AccountReadResult::Ready(Some(_))));
 }
 
 #[test]
 fn a_read_that_waits_too_long_expires() {
-    let mut world = World::new(G1);
+    let mut world = LedgerFixture::new(G1);
     world.prepare(incoming(1, 1, 5), 1, 1);
-    world.one(read(1));
+    world.run_one(read(1));
     world.time = LONG.0;
-    assert_eq!(world.run([]), [Output::ReadExpired(AccountId(1))]);
+    assert_eq!(world.run([]), [ApplyOutput::ReadExpired(AccountId(1))]);
 }
 
 #[test]
 fn a_snapshot_is_loaded_however_many_requests_wait_for_one_transfer() {
-    let limits = Limits { waiting: 1 << 20, ..Limits::default() };
-    let mut world = World::with(G1, limits);
+    let limits = LedgerLimits { waiting: 1 << 20, ..LedgerLimits::default() };
+    let mut world = LedgerFixture::with(G1, limits);
     let credit = incoming(1, 1, 5);
     world.prepare(credit, 1, 1);
     for _ in 0..27 {
-        world.one(transfers(&vec![move_money(2, 1, 2, 12); 8_000]));
+        world.run_one(transfers(&vec![move_money(2, 1, 2, 12); 8_000]));
     }
     world.ledger = moving::reloaded(&mut world);
     assert_eq!(late(&world.resolve(credit, 1, Verdict::Commit)).len(), 27 * 8_000);
@@ -280,13 +280,13 @@ fn a_snapshot_is_loaded_however_many_requests_wait_for_one_transfer() {
 /// A request that has found a full queue must not block its id.
 #[test]
 fn a_full_queue_says_retry_and_records_nothing() {
-    let mut world = World::with(G1, Limits { waiting: 2, ..Limits::default() });
+    let mut world = LedgerFixture::with(G1, LedgerLimits { waiting: 2, ..LedgerLimits::default() });
     world.prepare(incoming(1, 1, 5), 1, 70);
     assert_eq!(world.transfer(move_money(2, 1, 2, 12)), None);
     assert_eq!(world.transfer(move_money(2, 1, 2, 12)), None, "an attached one takes a place, too");
     assert_eq!(world.transfer(move_money(3, 1, 2, 12)), Some(TransferResult::Retry));
     assert_eq!(world.transfer(move_money(2, 1, 2, 12)), Some(TransferResult::Retry));
-    assert_eq!(world.one(read(1)), [Output::ReadExpired(AccountId(1))]);
+    assert_eq!(world.run_one(read(1)), [ApplyOutput::ReadExpired(AccountId(1))]);
     assert_eq!(world.begin(outgoing(4, 1, 15), 1, 1), [VoteKind::Expired], "older than all, but there is no place");
     assert_eq!(world.ledger.view().totals().ids, 0);
     assert!(is_resolved(&world.resolve(incoming(1, 1, 5), 1, Verdict::Commit)), "what ends a wait is never refused");

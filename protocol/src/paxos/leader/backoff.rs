@@ -11,13 +11,13 @@ use crate::ids::NodeId;
 use crate::time::{Span, Time};
 
 /// The number of elections in a row that follow each other without a pause. A failover needs one, or two after a tie.
-const QUICK: u32 = 4;
+const UNDELAYED_ELECTIONS: u32 = 4;
 /// The first and the longest pause, from one election to the next, as doublings of `leader_timeout`.
 const DOUBLINGS: (u32, u32) = (2, 5);
 
 /// The elections that this role has started because it found no leader.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Backoff {
+pub(super) struct ElectionBackoff {
     /// The number of pre-votes since the role started.
     pub(super) pre_votes: u64,
     /// The number of elections since then.
@@ -30,7 +30,7 @@ pub(super) struct Backoff {
     heard: BTreeSet<NodeId>,
 }
 
-impl Backoff {
+impl ElectionBackoff {
     /// Counts an election and returns true, unless it is too early for one.
     pub(super) fn admit(&mut self, now: Time, leader_timeout: Span) -> bool {
         if now < self.next {
@@ -38,7 +38,7 @@ impl Backoff {
         }
         self.total += 1;
         self.in_a_row = self.in_a_row.saturating_add(1);
-        if let Some(slow) = self.in_a_row.checked_sub(QUICK) {
+        if let Some(slow) = self.in_a_row.checked_sub(UNDELAYED_ELECTIONS) {
             self.next = now + Span(leader_timeout.0 << slow.saturating_add(DOUBLINGS.0).min(DOUBLINGS.1));
         }
         true
@@ -46,12 +46,12 @@ impl Backoff {
 
     /// Whether the next election is expected to fail like the last ones.
     pub(super) fn is_active(&self) -> bool {
-        self.in_a_row >= QUICK
+        self.in_a_row >= UNDELAYED_ELECTIONS
     }
 
     /// Records the response to a pre-vote. A node that was silent before may complete the majority.
     pub(super) fn on_response(&mut self, node: NodeId) {
-        if self.in_a_row >= QUICK - 1 && self.heard.insert(node) && self.is_active() {
+        if self.in_a_row >= UNDELAYED_ELECTIONS - 1 && self.heard.insert(node) && self.is_active() {
             self.reset();
         }
     }
@@ -59,7 +59,7 @@ impl Backoff {
     /// Ends the backoff, because the group has a leader or the next election may go differently.
     pub(super) fn reset(&mut self) {
         if self.in_a_row > 0 {
-            *self = Backoff { pre_votes: self.pre_votes, total: self.total, ..Backoff::default() };
+            *self = ElectionBackoff { pre_votes: self.pre_votes, total: self.total, ..ElectionBackoff::default() };
         }
     }
 }

@@ -17,13 +17,13 @@ use bytes::Bytes;
 
 use crate::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
 use crate::message::address::RoleKind;
-use crate::message::local::AppliedTo;
+use crate::message::local::ApplyProgress;
 use crate::message::paxos::{Prepare, Promise, Refused};
 use crate::message::{LocalMessage, PaxosMessage};
 use crate::model::Member;
-use crate::paxos::are_in_order;
+use crate::paxos::are_leaders_in_order;
 use crate::paxos::membership::Membership;
-use crate::paxos::memory::{Memory, Reached};
+use crate::paxos::peer_progress::{AcceptedPosition, PeerProgress};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
 use crate::time::{Span, Time};
@@ -32,11 +32,11 @@ use crate::wal::lineage::Leadership;
 use crate::wire::codec::Nothing;
 
 use super::LeaderConfig;
-use super::clocks::Clocks;
-use super::common::{Common, Context, Next};
+use super::clocks::GroupClock;
+use super::common::{Common, Context, PhaseChange};
 
 /// Time after which a missing promise is requested again.
-const ASK_AGAIN: Span = Span::from_millis(50);
+const RETRY_INTERVAL: Span = Span::from_millis(50);
 
 /// A candidate, with the promises received so far.
 #[derive(Clone, Debug)]
@@ -51,11 +51,11 @@ pub(super) struct Candidate {
     applied: Slot,
     // The ballot of the last leader before the adopted entries.
     leader: Ballot,
-    again: Time,
+    retry_at: Time,
     until: Time,
     // When the election started, and the clocks of the replicas that have promised.
     since: Time,
-    clocks: Clocks,
+    clocks: GroupClock,
     // Whether only the wait after a start keeps it from winning.
     is_waiting: bool,
     // The claims that it has last sent to the replicas as unmet.
@@ -68,12 +68,12 @@ pub(super) struct Candidate {
 #[derive(Clone, Debug)]
 struct PartialPromise {
     promise: Promise,
-    whole: bool,
+    is_complete: bool,
 }
 
 impl Candidate {
     pub(super) fn next_deadline(&self) -> Time {
-        self.again.min(self.until)
+        self.retry_at.min(self.until)
     }
 
     pub(super) fn is_waiting(&self) -> bool {
@@ -81,12 +81,12 @@ impl Candidate {
     }
 
     /// The end of the wait for slow voters, which applies if the quorum includes a replica that has just started.
-    fn patient_until(&self, config: &LeaderConfig) -> Time {
+    fn grace_deadline(&self, config: &LeaderConfig) -> Time {
         self.since + config.restart_wait.min(LeaderConfig::restart_wait(config.leader_timeout))
     }
 
     /// The last accepted ballot of this node's log, and the length accepted under it.
-    pub(super) fn reached(&self, own: NodeId) -> Reached {
+    pub(super) fn reached(&self, own: NodeId) -> AcceptedPosition {
         self.promises
             .get(&own)
             .map(|PartialPromise { promise, .. }| (promise.accepted, promise.reached))
@@ -95,11 +95,11 @@ impl Candidate {
 
     /// The nodes whose promises are complete.
     pub(super) fn promised_by(&self) -> impl Iterator<Item = NodeId> {
-        self.whole().map(|(node, _)| *node)
+        self.complete_promises().map(|(node, _)| *node)
     }
 
-    fn whole(&self) -> impl Iterator<Item = (&NodeId, &Promise)> {
-        self.promises.iter().filter(|(_, partial)| partial.whole).map(|(node, partial)| (node, &partial.promise))
+    fn complete_promises(&self) -> impl Iterator<Item = (&NodeId, &Promise)> {
+        self.promises.iter().filter(|(_, partial)| partial.is_complete).map(|(node, partial)| (node, &partial.promise))
     }
 
     /// Removes promises with a log that cannot be applied, and returns their nodes.
@@ -109,9 +109,9 @@ impl Candidate {
         let ballot = self.ballot;
         let is_disordered = |promise: &Promise| {
             let known = chosen.distance_from(promise.start).min(promise.entries.len());
-            !are_in_order(&promise.entries[known..], leader, ballot)
+            !are_leaders_in_order(&promise.entries[known..], leader, ballot)
         };
-        let gone = self.promises.extract_if(.., |_, partial| partial.whole && is_disordered(&partial.promise));
+        let gone = self.promises.extract_if(.., |_, partial| partial.is_complete && is_disordered(&partial.promise));
         gone.map(|(node, _)| node).collect()
     }
 
@@ -124,8 +124,8 @@ impl Candidate {
         let is_last = part.last;
         let log_state = |promise: &Promise| (promise.accepted, promise.length, promise.chosen);
         match self.promises.get_mut(&node) {
-            Some(partial) if partial.whole => return false,
-            Some(PartialPromise { promise, whole: done })
+            Some(partial) if partial.is_complete => return false,
+            Some(PartialPromise { promise, is_complete: done })
                 if log_state(promise) == log_state(&part)
                     && part.start == promise.start.plus(promise.entries.len())
                     && part.start > first =>
@@ -134,7 +134,7 @@ impl Candidate {
                 *done = is_last;
             }
             _ if part.start == first => {
-                self.promises.insert(node, PartialPromise { promise: part, whole: is_last });
+                self.promises.insert(node, PartialPromise { promise: part, is_complete: is_last });
             }
             _ => return false,
         }
@@ -144,16 +144,21 @@ impl Candidate {
 
 /// A replica that has promised.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Promised {
+pub(super) struct PromisedReplica {
     pub(super) node: NodeId,
     pub(super) incarnation: Incarnation,
-    pub(super) life: u64,
+    pub(super) process_nonce: u64,
     pub(super) chosen: Slot,
 }
 
-impl Promised {
-    pub(super) fn new(node: NodeId, promise: &Promise) -> Promised {
-        Promised { node, incarnation: promise.incarnation, life: promise.life, chosen: promise.chosen }
+impl PromisedReplica {
+    pub(super) fn new(node: NodeId, promise: &Promise) -> PromisedReplica {
+        PromisedReplica {
+            node,
+            incarnation: promise.incarnation,
+            process_nonce: promise.process_nonce,
+            chosen: promise.chosen,
+        }
     }
 }
 
@@ -164,22 +169,22 @@ pub(super) struct ElectionResult {
     // The position of the first entry. All earlier ones are chosen, and known to the local replica.
     pub(super) start: Slot,
     pub(super) entries: Vec<Bytes>,
-    pub(super) followers: Vec<Promised>,
+    pub(super) followers: Vec<PromisedReplica>,
     // Nodes that promised with less than they had acknowledged.
     pub(super) old_copies: Vec<NodeId>,
     // For the first entry of a group.
     pub(super) members: Option<Vec<Member>>,
     // The wall clocks of the replicas that have promised.
-    pub(super) clocks: Clocks,
+    pub(super) clocks: GroupClock,
 }
 
 impl Candidate {
     /// Starts an election. The new ballot is persisted at the local replica before any other is asked, so that this
     /// node cannot use it again after a restart. Returns `None` if this replica may not campaign, or there is no higher
     /// ballot.
-    pub(super) fn stand(appointed: bool, cx: &mut Context<'_>) -> Option<Candidate> {
+    pub(super) fn campaign(appointed: bool, cx: &mut Context<'_>) -> Option<Candidate> {
         let common = &mut *cx.common;
-        let me = common.me().filter(|_| common.may_stand())?;
+        let me = common.me().filter(|_| common.may_campaign())?;
         // Real elections never exhaust the rounds, but a faulty peer may have sent the last one. Wrapping around would
         // reuse a ballot.
         let Some(round) = common.ballots.highest.round.checked_add(1) else {
@@ -191,10 +196,10 @@ impl Candidate {
             else Ballot { round, replica: me }
         );
 
-        common.membership.expect_nothing();
-        common.past.claims.remove_met(|_| true); // The promises bring those that are still open.
+        common.membership.clear_pending();
+        common.forks.claims.remove_satisfied(|_| true); // The promises bring those that are still open.
         common.ballots.highest = ballot;
-        cx.note_election(Event::Stand, format!("with {ballot}"));
+        cx.report_election(Event::Campaign, format!("with {ballot}"));
 
         let common = &*cx.common;
         let candidate = Candidate {
@@ -204,10 +209,10 @@ impl Candidate {
             chosen: Slot(0),
             applied: Slot(0),
             leader: Ballot::default(),
-            again: common.now + ASK_AGAIN,
+            retry_at: common.now + RETRY_INTERVAL,
             until: common.now + Span(common.config.leader_timeout.0 * 2),
             since: common.now,
-            clocks: Clocks::new(common.config.heartbeat),
+            clocks: GroupClock::new(common.config.heartbeat),
             is_waiting: false,
             unmet: Vec::new(),
             appointed,
@@ -218,7 +223,7 @@ impl Candidate {
 
     fn send_prepare(&self, node: NodeId, cx: &mut Context<'_>) {
         let config = &cx.common.config;
-        let own = self.promises.get(&config.node).filter(|partial| partial.whole);
+        let own = self.promises.get(&config.node).filter(|partial| partial.is_complete);
         let (accepted, length, chosen) = match own {
             Some(PartialPromise { promise, .. }) => (promise.accepted, promise.length, promise.chosen),
             None => (Ballot::default(), Slot(0), Slot(0)),
@@ -226,27 +231,27 @@ impl Candidate {
         let reached = own.filter(|own| !own.promise.maybe_truncated).map(|own| own.promise.reached);
         let ballot = self.ballot;
         let incarnation = config.incarnation;
-        let prepare = Prepare { ballot, accepted, length, chosen, incarnation, reached, question: 0 };
+        let prepare = Prepare { ballot, accepted, length, chosen, incarnation, reached, request_number: 0 };
         cx.send(node, PaxosMessage::Prepare(prepare));
     }
 
-    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) -> PhaseChange {
         let now = cx.common.now;
         if now >= self.until {
             cx.effects.timer(Timer::LeaderCandidacyEnd);
             cx.effects.trace(Event::ElectionFailed, || format!("{} promises", self.promises.len()));
-            cx.common.no_quorum = !cx.common.majority().is_quorum(self.whole().count());
-            return Next::Follow { until: cx.common.back_off(), tell: true };
+            cx.common.no_quorum = !cx.common.majority().is_quorum(self.complete_promises().count());
+            return PhaseChange::Follow { until: cx.common.back_off(), notify: true };
         }
 
-        if now >= self.again {
+        if now >= self.retry_at {
             cx.effects.timer(Timer::LeaderPrepareRetry);
-            let grace_deadline = Some(self.patient_until(&cx.common.config)).filter(|until| now < *until);
-            self.again = grace_deadline.map_or(now + ASK_AGAIN, |until| until.min(now + ASK_AGAIN));
-            if let next @ Next::Lead(_) = self.judge(cx) {
+            let grace_deadline = Some(self.grace_deadline(&cx.common.config)).filter(|until| now < *until);
+            self.retry_at = grace_deadline.map_or(now + RETRY_INTERVAL, |until| until.min(now + RETRY_INTERVAL));
+            if let next @ PhaseChange::Lead(_) = self.try_to_win(cx) {
                 return next;
             }
-            let is_open = |node: &NodeId| !self.promises.get(node).is_some_and(|partial| partial.whole);
+            let is_open = |node: &NodeId| !self.promises.get(node).is_some_and(|partial| partial.is_complete);
             for node in self.asked.iter().copied().filter(is_open) {
                 self.send_prepare(node, cx);
             }
@@ -255,12 +260,12 @@ impl Candidate {
                 self.send_prepare(cx.common.config.node, cx);
             }
         }
-        Next::Stay
+        PhaseChange::Stay
     }
 
     /// Asks the voters that were not asked yet: of the applied members, and of each change in the log to adopt.
     fn ask_voters(&mut self, cx: &mut Context<'_>) {
-        let mut nodes = cx.common.membership.electorate();
+        let mut nodes = cx.common.membership.voter_nodes();
         planted!(Bug::NewMembersNotAsked => (), else nodes.extend(cx.common.membership.voters().map(|member| member.node)));
         nodes.retain(|node| self.asked.insert(*node));
         for node in nodes {
@@ -269,13 +274,13 @@ impl Candidate {
     }
 
     /// Handles a promise of this ballot.
-    pub(super) fn on_promise(&mut self, node: NodeId, promise: Promise, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_promise(&mut self, node: NodeId, promise: Promise, cx: &mut Context<'_>) -> PhaseChange {
         assert_eq!(promise.ballot, self.ballot, "a promise only counts for its own ballot");
-        let Some(voter) = cx.common.membership.counted(node, promise.incarnation) else {
-            cx.note_election(Event::IgnoreNotMember, format!("{node} promises with a replica that was not admitted"));
+        let Some(voter) = cx.common.membership.voter_id(node, promise.incarnation) else {
+            cx.report_election(Event::IgnoreNotMember, format!("{node} promises with a replica that was not admitted"));
             // Its admission may be among the entries that this log has lost.
             cx.claim_writes_of(node, &promise, self.applied);
-            return Next::Stay;
+            return PhaseChange::Stay;
         };
 
         let own = cx.common.config.node;
@@ -285,51 +290,55 @@ impl Candidate {
         }
         cx.merge_claims(node, &promise.evidence.claims);
         if promise.evidence.is_unchecked {
-            cx.common.start_wait.on_unchecked(node, promise.life, self.since);
+            cx.common.start_wait.on_unchecked(node, promise.process_nonce, self.since);
         }
 
         let clock = promise.clock;
         if !self.add(node, own, promise) {
-            return Next::Stay;
+            return PhaseChange::Stay;
         }
-        self.clocks.read(voter, clock, self.since, now);
+        self.clocks.add_reading(voter, clock, self.since, now);
         for (other, old) in [(node, own), (own, node)] {
             if self.is_contradicted_by(other, old, cx.common) {
-                cx.note_election(Event::OldDisk, format!("{old} has less than it had acknowledged, as {other} knows"));
+                cx.report_election(
+                    Event::OldDisk,
+                    format!("{old} has less than it had acknowledged, as {other} knows"),
+                );
             }
         }
         if node == own {
             // The ballot is now durable here, so other replicas may see it.
             self.ask_voters(cx);
         }
-        self.judge(cx)
+        self.try_to_win(cx)
     }
 
     /// Handles a refusal: the replica has promised a higher ballot, or not this one.
-    pub(super) fn on_refused(&mut self, node: NodeId, refused: &Refused, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_refused(&mut self, node: NodeId, refused: &Refused, cx: &mut Context<'_>) -> PhaseChange {
         let own = self.reached(cx.common.config.node);
-        let contradicts = |(replica, shown)| cx.common.past.memory.contradicts(replica, refused.promised, shown, own);
-        if cx.common.shown_by(node, refused).is_some_and(contradicts) {
-            return Next::Stay; // Its later promises cannot elect a leader either.
+        let contradicts =
+            |(replica, shown)| cx.common.forks.peer_progress.contradicts(replica, refused.promised, shown, own);
+        if cx.common.progress_in_refusal(node, refused).is_some_and(contradicts) {
+            return PhaseChange::Stay; // Its later promises cannot elect a leader either.
         }
         cx.common.ballots.highest = cx.common.ballots.highest.max(refused.promised);
-        if refused.promised > self.ballot { cx.depose(self.ballot, refused.promised) } else { Next::Stay }
+        if refused.promised > self.ballot { cx.depose(self.ballot, refused.promised) } else { PhaseChange::Stay }
     }
 
     /// Handles a change of the known members. Promises of non-members do not count. `applied` is the local replica's
     /// applied length, `leader` the last leader whose first entry is applied.
-    pub(super) fn on_members(&mut self, applied: Slot, leader: Ballot, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_members(&mut self, applied: Slot, leader: Ballot, cx: &mut Context<'_>) -> PhaseChange {
         // The adopted log must continue the state that these members come from.
         self.note_applied(applied, applied, leader);
         let membership = &cx.common.membership;
-        self.promises.retain(|node, partial| membership.counted(*node, partial.promise.incarnation).is_some());
-        self.judge(cx)
+        self.promises.retain(|node, partial| membership.voter_id(*node, partial.promise.incarnation).is_some());
+        self.try_to_win(cx)
     }
 
     /// Handles progress of the local replica.
-    pub(super) fn on_applied(&mut self, applied: &AppliedTo, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_applied(&mut self, applied: &ApplyProgress, cx: &mut Context<'_>) -> PhaseChange {
         self.note_applied(applied.applied, applied.chosen, applied.leader);
-        self.judge(cx)
+        self.try_to_win(cx)
     }
 
     fn note_applied(&mut self, applied: Slot, chosen: Slot, leader: Ballot) {
@@ -340,64 +349,64 @@ impl Candidate {
     }
 
     /// Wins the election if the promises suffice, and the local replica has applied all entries known to be chosen.
-    pub(super) fn judge(&mut self, cx: &mut Context<'_>) -> Next {
+    pub(super) fn try_to_win(&mut self, cx: &mut Context<'_>) -> PhaseChange {
         let was_waiting = std::mem::take(&mut self.is_waiting);
-        if !self.whole().any(|(node, _)| *node == cx.common.config.node) {
-            return Next::Stay;
+        if !self.complete_promises().any(|(node, _)| *node == cx.common.config.node) {
+            return PhaseChange::Stay;
         }
 
         // Catch up first. Promises omit chosen entries, so a candidate that lacks some would propose in their slots.
         let own = cx.common.config.node;
         let applied = self.applied;
         self.promises.retain(|node, partial| *node == own || cx.compare_logs(*node, &partial.promise, applied));
-        self.drop_unserved(cx.common);
-        if planted!(Bug::ProposedBelowChosen => false, else self.chosen < self.target()) {
-            return Next::Stay; // The local replica is fetching the missing entries.
+        self.drop_stalled_promises(cx.common);
+        if planted!(Bug::ProposedBelowChosen => false, else self.chosen < self.highest_chosen()) {
+            return PhaseChange::Stay; // The local replica is fetching the missing entries.
         }
         if self.applied < self.chosen {
-            return Next::Stay; // The unapplied entries may change the members.
+            return PhaseChange::Stay; // The unapplied entries may change the members.
         }
 
         for node in self.drop_disordered() {
             let detail = format!("{node} promises with leaders that do not follow each other");
-            cx.effects.note(Event::IgnoreMalformed, detail);
+            cx.effects.notice(Event::IgnoreMalformed, detail);
         }
         let common = &mut *cx.common;
         // A change of members in the adopted log may be chosen, and its voters may have chosen further entries. So the
         // quorum must include a majority of them, too.
-        common.membership.expect(&self.winner(common.config.node).unwrap_or_default());
+        common.membership.set_pending(&self.best_log(common.config.node).unwrap_or_default());
         if common.me() != Some(self.ballot.replica) {
-            return Next::Stay; // The group's first entry lists other members.
+            return PhaseChange::Stay; // The group's first entry lists other members.
         }
         self.ask_voters(cx);
 
         if self.are_tails_lost(&cx.common.membership) {
             cx.effects.send_local(RoleKind::Replica, LocalMessage::TailsLost(Nothing {}));
-            return Next::Stay;
+            return PhaseChange::Stay;
         }
-        let Some(result) = self.count(cx.common) else { return Next::Stay };
+        let Some(result) = self.count_promises(cx.common) else { return PhaseChange::Stay };
         if self.lacks_claimed_entries(&result, cx) {
-            return Next::Stay;
+            return PhaseChange::Stay;
         }
 
         // Paxos allows this candidate to lead now. But replicas that have just started may all run on old copies of
         // their disks, so give the silent ones time to reveal that.
         self.is_waiting = self.must_wait(cx.common, |since| cx.common.now < since + cx.common.config.restart_wait);
         if !self.is_waiting {
-            return Next::Lead(Box::new(result));
+            return PhaseChange::Lead(Box::new(result));
         }
         if !was_waiting {
             let detail = "waiting up to `start_wait` for the other voters and groups, which may know of newer writes";
-            cx.effects.note(Event::AwaitVoters, detail.to_owned());
+            cx.effects.notice(Event::AwaitVoters, detail.to_owned());
         }
-        self.until = self.until.max(cx.common.now + cx.common.config.leader_timeout + ASK_AGAIN);
+        self.until = self.until.max(cx.common.now + cx.common.config.leader_timeout + RETRY_INTERVAL);
         cx.common.backoff.reset();
-        Next::Stay
+        PhaseChange::Stay
     }
 
     /// Whether the adopted log lacks the entries of an open claim. If so, tells the replicas.
     fn lacks_claimed_entries(&mut self, result: &ElectionResult, cx: &mut Context<'_>) -> bool {
-        let detector = &mut cx.common.past;
+        let detector = &mut cx.common.forks;
         let mut lineage = detector.lineage.clone();
         for leadership in Leadership::among(result.start, &result.entries) {
             // The replica reports its lineage before its applied length.
@@ -417,7 +426,7 @@ impl Candidate {
         }
         if unmet != self.unmet {
             self.unmet = unmet;
-            cx.spread_claims();
+            cx.broadcast_claims();
         }
         true
     }
@@ -429,8 +438,8 @@ impl Candidate {
         let mut heard = BTreeSet::new();
         let mut settled = BTreeSet::new();
         let mut is_any_recent = false;
-        for (node, promise) in self.whole() {
-            let replica = common.membership.counted(*node, promise.incarnation);
+        for (node, promise) in self.complete_promises() {
+            let replica = common.membership.voter_id(*node, promise.incarnation);
             heard.extend(replica);
             if promise.evidence.is_unchecked && common.start_wait.since(*node).is_some_and(&is_recent) {
                 is_any_recent = true;
@@ -439,7 +448,7 @@ impl Candidate {
             }
         }
         let are_all_heard =
-            common.membership.is_everybody(|replica| heard.contains(&replica)) && !common.start_wait.awaits_groups;
+            common.membership.includes_all(|replica| heard.contains(&replica)) && !common.start_wait.awaits_groups;
         is_any_recent && !are_all_heard && !common.membership.is_quorum(|replica| settled.contains(&replica))
     }
 
@@ -450,15 +459,17 @@ impl Candidate {
     /// It would not do to wait for a log that reaches as far as each damaged one did. Its last entry may be unchosen,
     /// or its promise for a candidate that has failed, and then no log ever does.
     fn are_tails_lost(&self, membership: &Membership) -> bool {
-        let lost = self.whole().filter(|(_, promise)| planted!(Bug::LostTailsElect => false, else promise.lost_tail));
+        let lost = self
+            .complete_promises()
+            .filter(|(_, promise)| planted!(Bug::LostTailsElect => false, else promise.lost_tail));
         let lost: Vec<ReplicaId> =
-            lost.filter_map(|(node, promise)| membership.counted(*node, promise.incarnation)).collect();
+            lost.filter_map(|(node, promise)| membership.voter_id(*node, promise.incarnation)).collect();
         membership.is_any_majority(|replica| lost.contains(&replica))
     }
 
     /// The greatest chosen length among the promises.
-    fn target(&self) -> Slot {
-        self.whole().map(|(_, promise)| promise.chosen).max().unwrap_or_default()
+    fn highest_chosen(&self) -> Slot {
+        self.complete_promises().map(|(_, promise)| promise.chosen).max().unwrap_or_default()
     }
 
     /// Stops waiting for chosen entries that do not arrive, by dropping the promises that report them. The only replica
@@ -467,13 +478,13 @@ impl Candidate {
     /// This is safe because a dropped promise is like a lost message: any quorum of the others includes a replica that
     /// has accepted the entries. But if their logs are shorter or contradicted, they are old copies, and the promise
     /// must stay.
-    fn drop_unserved(&mut self, common: &Common) {
+    fn drop_stalled_promises(&mut self, common: &Common) {
         let chosen = self.chosen;
-        let target = self.target();
+        let target = self.highest_chosen();
         if chosen < target
             // Early enough that the replicas which have promised do not time out and campaign themselves.
             && common.now >= self.since + Span(common.config.leader_timeout.0 / 2)
-            && self.whole().any(|(_, promise)| promise.chosen <= chosen && promise.length >= target)
+            && self.complete_promises().any(|(_, promise)| promise.chosen <= chosen && promise.length >= target)
             && self.old_copies(common).is_empty()
         {
             self.promises.retain(|_, partial| partial.promise.chosen <= chosen);
@@ -481,26 +492,26 @@ impl Candidate {
     }
 
     /// The result of the election, if a quorum has promised.
-    fn count(&self, common: &Common) -> Option<ElectionResult> {
-        let replica = |(node, promise): (&NodeId, &Promise)| common.membership.counted(*node, promise.incarnation);
+    fn count_promises(&self, common: &Common) -> Option<ElectionResult> {
+        let replica = |(node, promise): (&NodeId, &Promise)| common.membership.voter_id(*node, promise.incarnation);
         let old_copies = self.old_copies(common);
         let is_intact = |node: &NodeId, promise: &Promise| {
             planted!(Bug::TruncatedLogVotes => true, else !promise.maybe_truncated) && !old_copies.contains(node)
         };
-        let heard: BTreeSet<ReplicaId> = self.whole().filter_map(replica).collect();
-        let certain = self.whole().filter(|(node, promise)| is_intact(node, promise)).filter_map(replica);
+        let heard: BTreeSet<ReplicaId> = self.complete_promises().filter_map(replica).collect();
+        let certain = self.complete_promises().filter(|(node, promise)| is_intact(node, promise)).filter_map(replica);
         let certain: BTreeSet<ReplicaId> = certain.collect();
 
         // A log that may be truncated may have lost a chosen entry, so it cannot vouch for a quorum. It only counts if
         // all members have promised, because the entry's other acceptors are then included. The same applies to old
         // copies of disks: a group that was restored as a whole has no others.
-        let all_promised = common.membership.is_everybody(|replica| heard.contains(&replica));
+        let all_promised = common.membership.includes_all(|replica| heard.contains(&replica));
         let has_quorum = common.membership.is_quorum(|replica| certain.contains(&replica));
-        let waits = common.now < self.patient_until(&common.config) && self.must_wait(common, |_| true);
+        let waits = common.now < self.grace_deadline(&common.config) && self.must_wait(common, |_| true);
 
         // Only this node can have led with this ballot. If it was accepted already, this node's disk has forgotten
         // that, and leading again would give one ballot two logs.
-        let is_reused = self.whole().any(|(_, promise)| promise.accepted >= self.ballot);
+        let is_reused = self.complete_promises().any(|(_, promise)| promise.accepted >= self.ballot);
         let is_reused = planted!(Bug::BallotContinued => false, Bug::OldCopyVotes => false, else is_reused);
         let is_old = is_reused || has_quorum && old_copies.contains(&common.config.node);
         let has_won = (all_promised || has_quorum) && !waits && !is_old;
@@ -514,12 +525,12 @@ impl Candidate {
     /// The log with the highest (accepted ballot, length) among the promises, from the chosen length on.
     ///
     /// The ballot is compared first: a longer log of an older ballot may have entries that a later leader has replaced.
-    fn winner(&self, own: NodeId) -> Option<Vec<Bytes>> {
+    fn best_log(&self, own: NodeId) -> Option<Vec<Bytes>> {
         let rank = |promise: &Promise| (promise.accepted, promise.length);
         let mut winner = self.promises.get(&own).map(|partial| &partial.promise)?;
         // A possibly truncated log may win: its intact part was accepted, and with a quorum of certain promises no
         // chosen entry is lost.
-        for (_, promise) in self.whole() {
+        for (_, promise) in self.complete_promises() {
             let is_better = planted!(
                 Bug::AnyLogAdopted => true,
                 Bug::OwnLogAdopted => false,
@@ -537,12 +548,13 @@ impl Candidate {
 
     /// Whether the promise of `node` shows less than it had acknowledged, as the replica on `other` remembers it.
     fn is_contradicted_by(&self, other: NodeId, node: NodeId, common: &Common) -> bool {
-        let promise = |node| self.promises.get(&node).filter(|partial| partial.whole).map(|partial| &partial.promise);
+        let promise =
+            |node| self.promises.get(&node).filter(|partial| partial.is_complete).map(|partial| &partial.promise);
         let (Some(other), Some(promise)) = (promise(other), promise(node)) else { return false };
         let shown = (promise.accepted, promise.reached);
         let has = (other.accepted, other.reached);
-        let memory = Memory::from(other.evidence.remembered.clone());
-        let replica = common.membership.counted(node, promise.incarnation).filter(|_| !promise.maybe_truncated);
+        let memory = PeerProgress::from(other.evidence.remembered.clone());
+        let replica = common.membership.voter_id(node, promise.incarnation).filter(|_| !promise.maybe_truncated);
         replica.is_some_and(|replica| memory.contradicts(replica, self.ballot, shown, has))
     }
 
@@ -560,13 +572,13 @@ impl Candidate {
         all_promised: bool,
         old_copies: BTreeSet<NodeId>,
     ) -> Option<ElectionResult> {
-        let entries = self.winner(own)?;
+        let entries = self.best_log(own)?;
         let start = self.chosen;
         assert_eq!(self.applied, start, "a leader knows the members, so it has applied all chosen entries");
 
         // The first leader of a group names its members in the first entry.
         let is_first_leader = start == Slot(0) && entries.is_empty();
-        let replica = |node: &NodeId, promise: &Promise| membership.counted(*node, promise.incarnation);
+        let replica = |node: &NodeId, promise: &Promise| membership.voter_id(*node, promise.incarnation);
         let members = is_first_leader.then(|| {
             if let Some(fixed) = membership.first() {
                 return fixed.to_vec();
@@ -575,12 +587,13 @@ impl Candidate {
             let member = |(node, promise): (&NodeId, &Promise)| {
                 Some(Member { replica: replica(node, promise)?, node: *node, incarnation: promise.incarnation })
             };
-            self.whole().filter_map(member).collect()
+            self.complete_promises().filter_map(member).collect()
         });
-        let followers =
-            self.whole().filter(|(node, promise)| !old_copies.contains(node) && replica(node, promise).is_some());
-        let followers = followers.map(|(node, promise)| Promised::new(*node, promise));
-        let followers: Vec<Promised> = followers.collect();
+        let followers = self
+            .complete_promises()
+            .filter(|(node, promise)| !old_copies.contains(node) && replica(node, promise).is_some());
+        let followers = followers.map(|(node, promise)| PromisedReplica::new(*node, promise));
+        let followers: Vec<PromisedReplica> = followers.collect();
         assert!(followers.iter().any(|follower| follower.node == own), "a leader has the promise of its own replica");
         let old_copies = old_copies.into_iter().collect();
         let clocks = self.clocks.clone();

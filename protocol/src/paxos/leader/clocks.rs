@@ -34,38 +34,38 @@ const REPLACED_AFTER: Span = Span::from_millis(500);
 /// Rounds of heartbeats whose start times are remembered.
 const ROUNDS: usize = 64;
 /// Minimum interval between reports to operators.
-const TELL_AGAIN: Span = Span::from_millis(10_000);
+const REPORT_INTERVAL: Span = Span::from_millis(10_000);
 
 /// A wall clock, compared with the leader's monotonic clock: it is ahead by at least `min_offset` and at most
 /// `max_offset` microseconds.
 #[derive(Clone, Copy, Debug)]
-struct Reading {
+struct ClockReading {
     at: Time,
-    least: i128,
-    most: i128,
+    min_offset: i128,
+    max_offset: i128,
 }
 
-impl Reading {
+impl ClockReading {
     /// A reading taken between `asked` and `now`.
-    fn new(clock: Date, asked: Time, now: Time) -> Reading {
+    fn new(clock: Date, asked: Time, now: Time) -> ClockReading {
         let clock = i128::from(clock.0);
-        Reading { at: now, least: clock - i128::from(now.0), most: clock - i128::from(asked.0) }
+        ClockReading { at: now, min_offset: clock - i128::from(now.0), max_offset: clock - i128::from(asked.0) }
     }
 
     fn width(&self) -> i128 {
-        self.most - self.least
+        self.max_offset - self.min_offset
     }
 
     fn middle(&self) -> i128 {
-        self.least + self.width() / 2
+        self.min_offset + self.width() / 2
     }
 }
 
 /// The date at a leader.
 ///
-/// Invariant: [`Clocks::date`] never goes back. Whenever its inputs change, it continues from the previous value.
+/// Invariant: [`GroupClock::date`] never goes back. Whenever its inputs change, it continues from the previous value.
 #[derive(Clone, Debug)]
-pub(super) struct Clocks {
+pub(super) struct GroupClock {
     // How long a reading is valid.
     lifetime: Span,
     // How much of a gap between two comparisons counts as time that has passed. The monotonic clock may jump when a
@@ -74,49 +74,49 @@ pub(super) struct Clocks {
     monotonic_trust: Span,
     // The start times of the latest rounds of heartbeats to all.
     rounds: VecDeque<(u64, Time)>,
-    readings: BTreeMap<ReplicaId, Reading>,
+    readings: BTreeMap<ReplicaId, ClockReading>,
     // The agreed difference between the date and the monotonic clock.
-    ahead: Option<i128>,
+    offset: Option<i128>,
     // The last date, and its time.
     last: (Date, Time),
     // When the clocks were last compared.
-    looked: Time,
+    compared_at: Time,
     // The last report to operators, and its time.
-    told: Option<(bool, Time)>,
+    last_report: Option<(bool, Time)>,
 }
 
-impl Clocks {
+impl GroupClock {
     /// No readings yet. `heartbeat` is the interval between readings.
-    pub(super) fn new(heartbeat: Span) -> Clocks {
+    pub(super) fn new(heartbeat: Span) -> GroupClock {
         let heartbeats = Span(heartbeat.0.saturating_mul(HEARTBEATS));
-        Clocks {
+        GroupClock {
             lifetime: LIFETIME.max(heartbeats),
             monotonic_trust: MONOTONIC_TRUST.max(heartbeats),
             rounds: VecDeque::new(),
             readings: BTreeMap::new(),
-            ahead: None,
+            offset: None,
             last: (Date(0), Time(0)),
-            looked: Time(0),
-            told: None,
+            compared_at: Time(0),
+            last_report: None,
         }
     }
 
     /// The date of the next entry.
     pub(super) fn date(&self, now: Time) -> Date {
         let (last, since) = self.last;
-        let now = now.min(self.looked + self.lifetime);
-        let passed = now.min(self.looked + self.monotonic_trust).since(since);
-        match self.ahead {
+        let now = now.min(self.compared_at + self.lifetime);
+        let passed = now.min(self.compared_at + self.monotonic_trust).since(since);
+        match self.offset {
             None => last + passed,
-            Some(ahead) => at(i128::from(now.0) + ahead).max(last + Span(passed.0 / 2)),
+            Some(ahead) => clamped_date(i128::from(now.0) + ahead).max(last + Span(passed.0 / 2)),
         }
     }
 
     /// The time at which the given date will be reached, if the clocks continue as they do.
-    pub(super) fn when(&self, date: Date) -> Time {
+    pub(super) fn time_of(&self, date: Date) -> Time {
         let (last, since) = self.last;
         let left = date.since(last);
-        match self.ahead {
+        match self.offset {
             None => since + left,
             Some(ahead) => {
                 let agreed = (i128::from(date.0) - ahead).clamp(i128::from(since.0), i128::from(u64::MAX));
@@ -126,12 +126,12 @@ impl Clocks {
     }
 
     /// Continues from the group's last date.
-    pub(super) fn go_on_from(&mut self, date: Date, now: Time) {
+    pub(super) fn continue_from(&mut self, date: Date, now: Time) {
         let before = self.date(now);
         self.last = (before.max(date), now);
         // After so long a time the monotonic clock may have jumped, and an old difference would move the date with it.
-        self.ahead = self.ahead.filter(|_| now < self.looked + self.lifetime);
-        self.looked = self.looked.max(now);
+        self.offset = self.offset.filter(|_| now < self.compared_at + self.lifetime);
+        self.compared_at = self.compared_at.max(now);
         assert!(self.date(now) >= before, "the date never goes back");
     }
 
@@ -147,13 +147,13 @@ impl Clocks {
     /// Handles a response to a heartbeat; returns whether the clocks were compared.
     pub(super) fn on_answer(&mut self, replica: ReplicaId, round: u64, clock: Date, now: Time) -> bool {
         let asked = self.rounds.iter().find(|(of, _)| *of == round).map(|(_, asked)| *asked);
-        asked.is_some_and(|asked| self.read(replica, clock, asked, now))
+        asked.is_some_and(|asked| self.add_reading(replica, clock, asked, now))
     }
 
     /// Adds a reading of a replica's wall clock, taken between `asked` and `now`.
-    pub(super) fn read(&mut self, replica: ReplicaId, clock: Date, asked: Time, now: Time) -> bool {
+    pub(super) fn add_reading(&mut self, replica: ReplicaId, clock: Date, asked: Time, now: Time) -> bool {
         assert!(asked <= now, "a response comes after its request");
-        let new = Reading::new(clock, asked, now);
+        let new = ClockReading::new(clock, asked, now);
         let known = self.readings.get(&replica).filter(|known| now < known.at + REPLACED_AFTER);
         let is_better = known.is_none_or(|known| new.width() <= known.width());
         // A reading less precise than the tolerance is useless.
@@ -165,34 +165,35 @@ impl Clocks {
     }
 
     /// Recomputes the offset on which the clocks agree.
-    pub(super) fn agree(&mut self, common: &Common) {
+    pub(super) fn update_offset(&mut self, common: &Common) {
         let now = common.now;
         let before = self.date(common.now);
         self.readings.retain(|_, reading| now < reading.at + self.lifetime);
         let ahead = planted!(
-            Bug::OwnClockTrusted => common.me().and_then(|own| self.readings.get(&own)).map(Reading::middle),
+            Bug::OwnClockTrusted => common.me().and_then(|own| self.readings.get(&own)).map(ClockReading::middle),
             Bug::DateFromLastEntry => None,
-            else self.agreed(&common.membership)
+            else self.agreed_offset(&common.membership)
         );
-        if ahead != self.ahead || now >= self.looked + self.monotonic_trust {
+        if ahead != self.offset || now >= self.compared_at + self.monotonic_trust {
             self.last = (before, now);
-            self.ahead = ahead;
+            self.offset = ahead;
         }
-        self.looked = now;
+        self.compared_at = now;
         assert!(self.date(now) >= before, "the date never goes back");
     }
 
     /// The median of the largest set of clocks that agree, if it is a majority. Of two equally large sets, the one with
     /// the smaller spread counts.
-    fn agreed(&self, membership: &Membership) -> Option<i128> {
-        let mut all: Vec<(ReplicaId, Reading)> = self.readings.iter().map(|(id, reading)| (*id, *reading)).collect();
+    fn agreed_offset(&self, membership: &Membership) -> Option<i128> {
+        let mut all: Vec<(ReplicaId, ClockReading)> =
+            self.readings.iter().map(|(id, reading)| (*id, *reading)).collect();
         all.sort_by_key(|(id, reading)| (reading.middle(), *id));
         let mut best: Option<(usize, i128, i128)> = None;
         for first in 0..all.len() {
             for end in first + 1..=all.len() {
                 let set = &all[first..end];
-                let latest = set.iter().map(|(_, reading)| reading.least).max()?;
-                let earliest = set.iter().map(|(_, reading)| reading.most).min()?;
+                let latest = set.iter().map(|(_, reading)| reading.min_offset).max()?;
+                let earliest = set.iter().map(|(_, reading)| reading.max_offset).min()?;
                 let agree = latest - earliest <= i128::from(TOLERANCE.0);
                 if !agree || !membership.is_quorum(|replica| set.iter().any(|(id, _)| *id == replica)) {
                     continue;
@@ -213,25 +214,25 @@ impl Clocks {
     pub(super) fn status(&self, common: &Common) -> ClocksStatus {
         let now = common.now;
         let date = self.date(common.now);
-        let clock = |(replica, reading): (&ReplicaId, &Reading)| {
+        let clock = |(replica, reading): (&ReplicaId, &ClockReading)| {
             let ahead = reading.middle() + i128::from(now.0) - i128::from(date.0);
             let ahead = ahead.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
             Some(ClockStatus { node: common.membership.node(*replica)?, ahead })
         };
-        ClocksStatus { date, agree: self.ahead.is_some(), clocks: self.readings.iter().filter_map(clock).collect() }
+        ClocksStatus { date, agree: self.offset.is_some(), clocks: self.readings.iter().filter_map(clock).collect() }
     }
 
     /// Reports to operators when the clocks begin or cease to agree.
     pub(super) fn report(&mut self, cx: &mut Context<'_>) {
         let now = cx.common.now;
-        self.agree(cx.common);
-        let agree = self.ahead.is_some();
+        self.update_offset(cx.common);
+        let agree = self.offset.is_some();
         // A new leader may have readings of only a few clocks.
-        let (before, at) = *self.told.get_or_insert((true, now));
-        if agree == before || now < at + if before { self.lifetime } else { TELL_AGAIN } {
+        let (before, at) = *self.last_report.get_or_insert((true, now));
+        if agree == before || now < at + if before { self.lifetime } else { REPORT_INTERVAL } {
             return;
         }
-        self.told = Some((agree, now));
+        self.last_report = Some((agree, now));
         let status = self.status(cx.common);
         let clocks = status.clocks.iter().map(|clock| format!("{} {:+.3} s", clock.node, clock.ahead as f64 / 1e6));
         let clocks = clocks.collect::<Vec<_>>().join(", ");
@@ -240,12 +241,12 @@ impl Clocks {
         } else {
             (Event::ClocksDisagree, "the wall clocks of no majority agree: the date goes on without them")
         };
-        cx.effects.note(event, format!("{message} ({clocks})"));
+        cx.effects.notice(event, format!("{message} ({clocks})"));
     }
 }
 
 /// Converts to a date, limited to the valid range.
-fn at(micros: i128) -> Date {
+fn clamped_date(micros: i128) -> Date {
     Date(micros.clamp(0, u64::MAX.into()) as u64)
 }
 
@@ -277,8 +278,8 @@ mod tests {
             promise: Ballot::default(),
             capacity: Capacity::default(),
             seed: 1,
-            known_level: FORMAT,
-            first_level: FORMAT,
+            supported_format: FORMAT,
+            initial_format: FORMAT,
             first_members: None,
         })
         .common;
@@ -292,21 +293,21 @@ mod tests {
     }
 
     /// Clocks that differ from [`NOW`] by these microseconds, all read 2 ms ago.
-    fn clocks(differences: &[i64], count: u32) -> (Clocks, Common) {
-        let mut clocks = Clocks::new(Span(LIFETIME.0 / HEARTBEATS));
+    fn clocks(differences: &[i64], count: u32) -> (GroupClock, Common) {
+        let mut clocks = GroupClock::new(Span(LIFETIME.0 / HEARTBEATS));
         let common = common(count);
         for (id, difference) in (1..).zip(differences) {
             let clock = Date(NOW.0.checked_add_signed(*difference).unwrap());
-            clocks.read(ReplicaId(id), clock, Time(common.now.0 - 2000), common.now);
+            clocks.add_reading(ReplicaId(id), clock, Time(common.now.0 - 2000), common.now);
         }
-        clocks.agree(&common);
+        clocks.update_offset(&common);
         (clocks, common)
     }
 
     /// The difference between the agreed date and [`NOW`], if there is one.
     fn agreed(differences: &[i64], count: u32) -> Option<i64> {
         let (clocks, common) = clocks(differences, count);
-        clocks.ahead.map(|_| clocks.date(common.now).0 as i64 - NOW.0 as i64 - 1000)
+        clocks.offset.map(|_| clocks.date(common.now).0 as i64 - NOW.0 as i64 - 1000)
     }
 
     #[test]
@@ -340,24 +341,24 @@ mod tests {
     #[test]
     fn an_answer_that_took_long_says_nothing_and_old_ones_do_not_count() {
         let (mut clocks, mut common) = clocks(&[0, 0], 3);
-        assert!(!clocks.read(ReplicaId(3), Date(0), Time(0), Time(SECOND + 1)));
+        assert!(!clocks.add_reading(ReplicaId(3), Date(0), Time(0), Time(SECOND + 1)));
         common.now = common.now + LIFETIME;
-        clocks.agree(&common);
-        assert!(clocks.ahead.is_none() && clocks.readings.is_empty());
+        clocks.update_offset(&common);
+        assert!(clocks.offset.is_none() && clocks.readings.is_empty());
     }
 
     #[test]
     fn the_date_never_goes_back_and_never_stands_still() {
         let (mut clocks, mut common) = clocks(&[HOUR as i64; 3], 3);
         let mut date = clocks.date(common.now);
-        let set = |clocks: &mut Clocks, common: &Common, difference: i64| {
+        let set = |clocks: &mut GroupClock, common: &Common, difference: i64| {
             let now = common.now;
             clocks.readings.clear();
             let clock = Date((NOW.0 + now.0 - 5 * SECOND).checked_add_signed(difference).unwrap());
             for id in 1..=3 {
-                assert!(clocks.read(ReplicaId(id), clock, now, now));
+                assert!(clocks.add_reading(ReplicaId(id), clock, now, now));
             }
-            clocks.agree(common);
+            clocks.update_offset(common);
         };
         // The clocks are corrected: the date runs at half speed until they have caught up.
         let begun = common.now;
@@ -377,13 +378,13 @@ mod tests {
             set(&mut clocks, &common, difference);
             if step % 5 == 0 {
                 clocks.readings.clear();
-                clocks.agree(&common);
+                clocks.update_offset(&common);
             }
             assert!(clocks.date(now) >= date + Span(40_000), "{now:?}");
             date = clocks.date(now);
             for wait in [0, 1, 999, 900_000] {
                 let wanted = date + Span(wait);
-                let when = clocks.when(wanted).max(now);
+                let when = clocks.time_of(wanted).max(now);
                 assert!(clocks.date(when) >= wanted, "the date is reached then");
                 assert!(when == now || clocks.date(Time(when.0 - 1)) < wanted, "the date is not reached before");
             }
@@ -395,7 +396,7 @@ mod tests {
         let (mut clocks, common) = clocks(&[0, 0, 0], 3);
         let date = clocks.date(common.now);
         let later = common.now + Span(HOUR);
-        clocks.go_on_from(date, later);
+        clocks.continue_from(date, later);
         assert_eq!(clocks.date(later), date + LIFETIME);
     }
 
@@ -403,7 +404,7 @@ mod tests {
     fn repeated_jumps_of_the_monotonic_clock_do_not_add_up() {
         let heartbeat = Span::from_millis(50);
         for jump in [Span::from_millis(400), Span::from_millis(1_900), Span(HOUR)] {
-            let mut clocks = Clocks::new(heartbeat);
+            let mut clocks = GroupClock::new(heartbeat);
             let mut common = common(1);
             let mut wall_clock = NOW;
             for round in 1..1_000 {
@@ -412,9 +413,9 @@ mod tests {
                 if round % 8 == 0 {
                     common.now = common.now + jump;
                 }
-                clocks.agree(&common);
-                clocks.read(ReplicaId(1), wall_clock, common.now, common.now);
-                clocks.agree(&common);
+                clocks.update_offset(&common);
+                clocks.add_reading(ReplicaId(1), wall_clock, common.now, common.now);
+                clocks.update_offset(&common);
                 let date = clocks.date(common.now);
                 assert!((wall_clock..=wall_clock + LIFETIME).contains(&date), "{jump:?}, round {round}: {date:?}");
             }
@@ -423,11 +424,11 @@ mod tests {
 
     #[test]
     fn a_new_leader_goes_on_from_the_groups_date() {
-        let mut clocks = Clocks::new(Span(0));
-        clocks.go_on_from(NOW, Time(7));
+        let mut clocks = GroupClock::new(Span(0));
+        clocks.continue_from(NOW, Time(7));
         assert_eq!((clocks.date(Time(7)), clocks.date(Time(107))), (NOW, NOW + Span(100)));
         assert_eq!(clocks.date(Time(HOUR)), NOW + MONOTONIC_TRUST, "only the start of a jump counts");
-        clocks.go_on_from(Date(5), Time(107));
+        clocks.continue_from(Date(5), Time(107));
         assert_eq!(clocks.date(Time(107)), NOW + Span(100));
     }
 }

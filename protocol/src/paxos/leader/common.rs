@@ -2,23 +2,23 @@
 
 use crate::ids::{Ballot, NodeId, ReplicaId};
 use crate::message::address::RoleKind;
-use crate::message::client::{self, Response, Why};
+use crate::message::client::{self, RefusalReason, Response};
 use crate::message::local::Follow;
 use crate::message::paxos::Refused;
 use crate::message::{LocalMessage, PaxosMessage};
-use crate::paxos::horizon::Horizon;
+use crate::paxos::horizon::BallotHorizon;
 use crate::paxos::membership::Membership;
-use crate::paxos::memory::Reached;
+use crate::paxos::peer_progress::AcceptedPosition;
 use crate::quorum::Quorum;
 use crate::rng::Rng;
 use crate::role::{Effects, Event, ReplyQueue};
 use crate::time::{Span, Time};
 
 use super::LeaderConfig;
-use super::backoff::Backoff;
+use super::backoff::ElectionBackoff;
 use super::candidate::ElectionResult;
 use super::failure_detector::FailureDetector;
-use super::past::Past;
+use super::forks::ForkDetector;
 use super::start_wait::StartWait;
 
 /// State that a leader role has in every phase.
@@ -26,18 +26,18 @@ use super::start_wait::StartWait;
 pub(super) struct Common {
     pub(super) config: LeaderConfig,
     pub(super) membership: Membership,
-    pub(super) past: Past,
+    pub(super) forks: ForkDetector,
     pub(super) start_wait: StartWait,
     pub(super) rng: Rng,
     pub(super) now: Time,
     pub(super) ballots: Ballots,
-    pub(super) horizon: Horizon,
+    pub(super) horizon: BallotHorizon,
     // The current leader, as far as this role knows.
     pub(super) leader: Option<(Ballot, NodeId)>,
     pub(super) failure_detector: FailureDetector,
     // Whether this role looked for a quorum and found none.
     pub(super) no_quorum: bool,
-    pub(super) backoff: Backoff,
+    pub(super) backoff: ElectionBackoff,
     // Responses left over from an earlier leadership.
     pub(super) answers: ReplyQueue,
 }
@@ -60,17 +60,17 @@ pub(super) struct Context<'a> {
 /// The transition after an input.
 #[derive(Debug)]
 #[must_use]
-pub(super) enum Next {
+pub(super) enum PhaseChange {
     /// No change.
     Stay,
     /// Follow, and suspect the leader at `until`. With `notify`, inform the other roles of this node who may lead now;
     /// this always happens after a leadership.
-    Follow { until: Time, tell: bool },
+    Follow { until: Time, notify: bool },
     /// Ask whether others have lost the leader, too.
     PreVote,
     /// Start an election. `appointed` is only set by a planted bug, in which the previous leader's request suffices to
     /// win.
-    Stand { appointed: bool },
+    Campaign { appointed: bool },
     /// The election is won.
     Lead(Box<ElectionResult>),
 }
@@ -78,30 +78,34 @@ pub(super) enum Next {
 impl Common {
     /// This replica's id; `None` if it is not a voter of the group.
     pub(super) fn me(&self) -> Option<ReplicaId> {
-        self.membership.replica(self.config.node, self.config.incarnation)
+        self.membership.applied_voter_id(self.config.node, self.config.incarnation)
     }
 
     /// Whether this replica may campaign: its applied entries make it a voter, and it is not a witness.
-    pub(super) fn may_stand(&self) -> bool {
+    pub(super) fn may_campaign(&self) -> bool {
         self.me().is_some() && !self.config.incarnation.is_witness()
     }
 
     /// A majority of the voters' nodes. Only for hints and suspicions; all decisions depend on the members.
     pub(super) fn majority(&self) -> Quorum {
-        Quorum::new(self.membership.electorate().len())
+        Quorum::new(self.membership.voter_nodes().len())
     }
 
     /// The response to requests that require the leader.
     pub(super) fn refusal(&self) -> Response {
         let Follow { leader, no_quorum } = self.follow_hint();
-        let why = if no_quorum { Why::NoQuorum } else { Why::NotLeader };
+        let why = if no_quorum { RefusalReason::NoQuorum } else { RefusalReason::NotLeader };
         Response::Refused(client::Refused { why, leader, after: Span(0) })
     }
 
     /// The response to commands that are proposed but unanswered when a leadership ends. They may still be chosen, so
     /// it differs from an ordinary refusal.
     pub(super) fn deposed(&self) -> Response {
-        Response::Refused(client::Refused { why: Why::Deposed, leader: self.follow_hint().leader, after: Span(0) })
+        Response::Refused(client::Refused {
+            why: RefusalReason::Deposed,
+            leader: self.follow_hint().leader,
+            after: Span(0),
+        })
     }
 
     /// The leader's node, for the other roles of this node.
@@ -117,15 +121,15 @@ impl Common {
     }
 
     /// The member that refuses, and the last accepted ballot and length in its refusal, if any.
-    pub(super) fn shown_by(&self, node: NodeId, refused: &Refused) -> Option<(ReplicaId, Reached)> {
-        let replica = self.membership.counted(node, refused.incarnation)?;
+    pub(super) fn progress_in_refusal(&self, node: NodeId, refused: &Refused) -> Option<(ReplicaId, AcceptedPosition)> {
+        let replica = self.membership.voter_id(node, refused.incarnation)?;
         Some((replica, (refused.accepted, refused.reached?)))
     }
 }
 
 impl Context<'_> {
     /// Tells the other roles of this node that it does not lead, and who may.
-    pub(super) fn tell_follow(&mut self) {
+    pub(super) fn notify_following(&mut self) {
         let follow = self.common.follow_hint();
         for role in RoleKind::ALL.into_iter().filter(|role| *role != RoleKind::Leader) {
             self.effects.send_local(role, LocalMessage::Follow(follow));
@@ -133,11 +137,11 @@ impl Context<'_> {
     }
 
     /// Reports an event of an election to operators, unless it only repeats those of the failed elections before.
-    pub(super) fn note_election(&mut self, event: Event, detail: String) {
+    pub(super) fn report_election(&mut self, event: Event, detail: String) {
         if self.common.backoff.is_active() {
             self.effects.trace(event, || detail)
         } else {
-            self.effects.note(event, detail)
+            self.effects.notice(event, detail)
         }
     }
 
@@ -147,12 +151,12 @@ impl Context<'_> {
     }
 
     /// Handles a promise of a higher ballot than `own`, with which this role is a candidate or leads.
-    pub(super) fn depose(&mut self, own: Ballot, promised: Ballot) -> Next {
+    pub(super) fn depose(&mut self, own: Ballot, promised: Ballot) -> PhaseChange {
         assert!(promised > own, "only a higher ballot deposes a leader");
-        self.note_election(Event::Deposed, format!("{own}: {promised} was promised"));
+        self.report_election(Event::Deposed, format!("{own}: {promised} was promised"));
         if self.common.leader.is_some_and(|(ballot, _)| ballot == own) {
             self.common.leader = None;
         }
-        Next::Follow { until: self.common.back_off(), tell: false }
+        PhaseChange::Follow { until: self.common.back_off(), notify: false }
     }
 }

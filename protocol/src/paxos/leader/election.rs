@@ -13,11 +13,11 @@ use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
 use crate::time::{Span, Time};
 
-use super::common::{Common, Context, Next};
+use super::common::{Common, Context, PhaseChange};
 use super::failure_detector::FailureDetector;
 
 /// Interval for repeating the question, because the others may notice the loss a little later.
-const ASK_AGAIN: Span = Span::from_millis(20);
+const RETRY_INTERVAL: Span = Span::from_millis(20);
 
 /// A pre-vote in progress.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub(super) struct PreVote {
     // The nodes that have responded, and those of them that have lost the leader.
     heard: BTreeSet<NodeId>,
     lost: BTreeSet<NodeId>,
-    again: Time,
+    retry_at: Time,
     until: Time,
 }
 
@@ -39,40 +39,40 @@ impl PreVote {
         let now = common.now;
         let own = BTreeSet::from([common.config.node]);
         let until = now + common.config.leader_timeout;
-        let mut pre_vote = PreVote { round, heard: own.clone(), lost: own, again: now, until };
+        let mut pre_vote = PreVote { round, heard: own.clone(), lost: own, retry_at: now, until };
         cx.effects.trace(Event::PreVote, || format!("round {round}"));
         pre_vote.ask(cx);
         pre_vote
     }
 
     pub(super) fn next_deadline(&self) -> Time {
-        self.again.min(self.until)
+        self.retry_at.min(self.until)
     }
 
-    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) -> PhaseChange {
         if cx.common.now >= self.until {
             cx.effects.timer(Timer::LeaderPreVoteEnd);
             return self.fail(cx);
         }
-        if cx.common.now >= self.again {
+        if cx.common.now >= self.retry_at {
             cx.effects.timer(Timer::LeaderPreVoteRetry);
             self.ask(cx);
         }
-        Next::Stay
+        PhaseChange::Stay
     }
 
     fn ask(&mut self, cx: &mut Context<'_>) {
-        self.again = cx.common.now + ASK_AGAIN;
+        self.retry_at = cx.common.now + RETRY_INTERVAL;
         let message = PreVoteRequest { round: self.round, ballot: cx.common.ballots.highest };
         let own = cx.common.config.node;
-        for node in cx.common.membership.electorate().into_iter().filter(|node| *node != own) {
+        for node in cx.common.membership.voter_nodes().into_iter().filter(|node| *node != own) {
             cx.effects.send_paxos(node, RoleKind::Leader, PaxosMessage::PreVoteRequest(message.clone()));
         }
     }
 
-    pub(super) fn on_reply(&mut self, node: NodeId, reply: &PreVoteReply, cx: &mut Context<'_>) -> Next {
-        if self.round != reply.round || !cx.common.membership.electorate().contains(&node) {
-            return Next::Stay;
+    pub(super) fn on_reply(&mut self, node: NodeId, reply: &PreVoteReply, cx: &mut Context<'_>) -> PhaseChange {
+        if self.round != reply.round || !cx.common.membership.voter_nodes().contains(&node) {
+            return PhaseChange::Stay;
         }
         cx.common.ballots.highest = cx.common.ballots.highest.max(reply.ballot);
         self.heard.insert(node);
@@ -81,24 +81,24 @@ impl PreVote {
         } else {
             self.lost.remove(&node);
         }
-        self.judge(cx)
+        self.try_to_campaign(cx)
     }
 
     /// Starts an election once a majority has lost the leader, and the pause after failed elections is over.
-    pub(super) fn judge(&self, cx: &mut Context<'_>) -> Next {
+    pub(super) fn try_to_campaign(&self, cx: &mut Context<'_>) -> PhaseChange {
         let common = &mut *cx.common;
         if !common.majority().is_quorum(self.lost.len())
             || !common.backoff.admit(common.now, common.config.leader_timeout)
         {
-            return Next::Stay;
+            return PhaseChange::Stay;
         }
         // Responses to a pre-vote do not outweigh several elections without a quorum.
         common.no_quorum &= common.backoff.is_active();
-        Next::Stand { appointed: false }
+        PhaseChange::Campaign { appointed: false }
     }
 
     /// Ends a pre-vote that has not led to an election.
-    fn fail(&self, cx: &mut Context<'_>) -> Next {
+    fn fail(&self, cx: &mut Context<'_>) -> PhaseChange {
         let common = &mut *cx.common;
         let is_failing = common.backoff.is_active();
         let no_quorum = !common.majority().is_quorum(self.heard.len()) || is_failing && common.no_quorum;
@@ -109,7 +109,7 @@ impl PreVote {
         let notify = no_quorum != common.no_quorum;
         common.no_quorum = no_quorum;
         let pause = Span(common.rng.below(common.config.leader_timeout.0 / 4 + 1));
-        Next::Follow { until: common.now + common.config.heartbeat + pause, tell: notify }
+        PhaseChange::Follow { until: common.now + common.config.heartbeat + pause, notify }
     }
 
     /// Asserts the invariants that hold between two inputs.
@@ -120,9 +120,9 @@ impl PreVote {
 
 impl Common {
     /// When to suspect the leader if no further heartbeat arrives.
-    pub(super) fn patience(&mut self) -> Time {
+    pub(super) fn election_deadline(&mut self) -> Time {
         let spread = self.rng.below(FailureDetector::SPREAD);
-        self.failure_detector.patience(self.me(), self.now, spread)
+        self.failure_detector.election_deadline(self.me(), self.now, spread)
     }
 
     /// Whether this role, which does not lead, has no leader that it trusts.
@@ -134,9 +134,9 @@ impl Common {
 impl Context<'_> {
     /// Handles the loss of the leader on a node that may not campaign. Its replica then asks the others what is chosen,
     /// because that may make it a voter.
-    pub(super) fn stand_by(&mut self) -> Next {
+    pub(super) fn stand_by(&mut self) -> PhaseChange {
         self.common.leader = None;
-        Next::Follow { until: self.common.back_off(), tell: true }
+        PhaseChange::Follow { until: self.common.back_off(), notify: true }
     }
 
     /// Responds to another node's pre-vote request.
@@ -148,19 +148,19 @@ impl Context<'_> {
 
     /// Handles a broken connection to the leader's process, which probably has failed. `until` is when this role would
     /// have suspected it.
-    pub(super) fn on_link_lost(&mut self, node: NodeId, until: Time) -> Next {
+    pub(super) fn on_link_lost(&mut self, node: NodeId, until: Time) -> PhaseChange {
         let common = &*self.common;
         if common.leader.is_none_or(|(_, leader)| leader != node) {
-            return Next::Stay;
+            return PhaseChange::Stay;
         }
-        let delay = common.failure_detector.patience_without_link(common.me());
+        let delay = common.failure_detector.delay_after_disconnect(common.me());
         self.effects.trace(Event::Suspect, || format!("the connection to {node} broke"));
-        Next::Follow { until: until.min(common.now + delay), tell: false }
+        PhaseChange::Follow { until: until.min(common.now + delay), notify: false }
     }
 
     /// Handles the leader's request that this node take over. `follows` is whether this role follows a leader. Ignores
     /// requests from older leaders, and from nodes that do not lead with this ballot.
-    pub(super) fn on_start_election(&mut self, node: NodeId, message: &StartElection, follows: bool) -> Next {
+    pub(super) fn on_start_election(&mut self, node: NodeId, message: &StartElection, follows: bool) -> PhaseChange {
         let common = &mut *self.common;
         // A leader that has just been removed is only known by its heartbeats.
         let leads = common.membership.node(message.ballot.replica) == Some(node)
@@ -170,12 +170,12 @@ impl Context<'_> {
         let is_older = message.ballot < common.ballots.promised && Some(common.ballots.promised.replica) != common.me();
         if !leads || !follows || is_older {
             self.effects.trace(Event::IgnoreStartElection, || format!("of {} from {node}", message.ballot));
-            return Next::Stay;
+            return PhaseChange::Stay;
         }
-        self.effects.note(Event::StartElection, format!("from {node}, which leads with {}", message.ballot));
+        self.effects.notice(Event::StartElection, format!("from {node}, which leads with {}", message.ballot));
         common.ballots.highest = common.ballots.highest.max(message.ballot);
         common.no_quorum = false;
-        Next::Stand { appointed: planted!(Bug::TransferWithoutPhaseOne => true, else false) }
+        PhaseChange::Campaign { appointed: planted!(Bug::TransferWithoutPhaseOne => true, else false) }
     }
 
     /// Handles this node's promise to another candidate. Returns the earliest time at which this node may campaign, so
@@ -223,8 +223,8 @@ mod tests {
             promise,
             capacity: Capacity::default(),
             seed: 1,
-            known_level: FORMAT,
-            first_level: FORMAT,
+            supported_format: FORMAT,
+            initial_format: FORMAT,
             first_members: None,
         })
     }
@@ -238,7 +238,7 @@ mod tests {
             node: *node,
             incarnation: Incarnation(node.0.into()),
         };
-        let members = Members::first(nodes.iter().map(member).collect());
+        let members = Members::initial(nodes.iter().map(member).collect());
         let mut leader = n1(promised);
         leader.common.ballots.highest = highest;
         let at = |node, role| Address { node: NodeId(node), group: GroupId(1), role };

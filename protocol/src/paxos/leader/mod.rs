@@ -2,9 +2,9 @@
 //!
 //! It is always in one [`LeaderState`]. [`failure_detector`] suspects failed leaders, [`election`] decides when to
 //! campaign, [`backoff`] spaces out failed ones, [`candidate`] runs phase 1, [`leading`] leads, and
-//! [`clocks`] determines the date. [`start_wait`] and [`past`] guard against lost writes, and
+//! [`clocks`] determines the date. [`start_wait`] and [`forks`] guard against lost writes, and
 //! [`watchers`] tells clients about the next leader.
-//! Each handler returns the [`Next`] state, and only [`Leader::enter`] changes it.
+//! Each handler returns the [`PhaseChange`] state, and only [`Leader::enter`] changes it.
 
 mod backoff;
 mod candidate;
@@ -12,8 +12,8 @@ mod clocks;
 mod common;
 mod election;
 mod failure_detector;
+mod forks;
 mod leading;
-mod past;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod start_wait;
@@ -29,15 +29,15 @@ use crate::message::paxos::{Promise, Refused};
 use crate::message::{LocalMessage, Message, PaxosMessage};
 use crate::model::{Grant, Member};
 use crate::paxos::can_apply;
-use crate::paxos::horizon::Horizon;
+use crate::paxos::horizon::BallotHorizon;
 use crate::paxos::membership::Membership;
 use crate::rng::Rng;
-use crate::role::{Effects, Event, Input, ReplyQueue, Role, Summary, Timer};
+use crate::role::{Effects, Event, Input, ReplyQueue, Role, RoleSummary, Timer};
 use crate::time::{Date, Span, Time};
 
-use backoff::Backoff;
+use backoff::ElectionBackoff;
 use candidate::Candidate;
-use common::{Ballots, Common, Context, Next};
+use common::{Ballots, Common, Context, PhaseChange};
 use election::PreVote;
 use failure_detector::FailureDetector;
 use leading::{ClientCall, Leading};
@@ -69,9 +69,9 @@ pub struct LeaderConfig {
     /// Memory limits of the group while this node leads it.
     pub capacity: Capacity,
     /// The highest [format version](crate::format) that the node knows.
-    pub known_level: u8,
+    pub supported_format: u8,
     /// The format version at which the group begins, if this node proposes its first entry.
-    pub first_level: u8,
+    pub initial_format: u8,
     /// Seed for the random spread of election timeouts.
     pub seed: u64,
 }
@@ -116,16 +116,16 @@ impl Leader {
         let until = Time(0) + config.heartbeat + Span(delay);
         let common = Common {
             membership: Membership::new(config.node, config.founders.clone()).with_first(config.first_members.clone()),
-            past: past::Past::default(),
+            forks: forks::ForkDetector::default(),
             start_wait: start_wait::StartWait::default(),
             rng,
             now: Time(0),
             ballots: Ballots { highest: config.promise, promised: config.promise },
-            horizon: Horizon::default(),
+            horizon: BallotHorizon::default(),
             leader: None,
             failure_detector: FailureDetector::new(config.leader_timeout),
             no_quorum: false,
-            backoff: Backoff::default(),
+            backoff: ElectionBackoff::default(),
             answers: ReplyQueue::default(),
             config,
         };
@@ -143,8 +143,8 @@ impl Leader {
     }
 
     /// The nodes whose states differ, if it leads; for checkers.
-    pub fn differ(&self) -> &[NodeId] {
-        self.leading().map_or(&[], Leading::differ)
+    pub fn diverged(&self) -> &[NodeId] {
+        self.leading().map_or(&[], Leading::diverged)
     }
 
     /// The ballot with which it is a candidate or leads, for checkers.
@@ -157,7 +157,7 @@ impl Leader {
     }
 
     /// A summary of its state.
-    pub fn shown(&self) -> Summary {
+    pub fn summary(&self) -> RoleSummary {
         let mut summary = vec![("phase", self.phase().to_owned())];
         match &self.state {
             LeaderState::Following { .. } | LeaderState::PreVote(_) => {}
@@ -203,7 +203,7 @@ impl Leader {
             pre_votes: common.backoff.pre_votes,
             clocks: None,
             differ: Vec::new(),
-            forked: common.past.forked().collect(),
+            forked: common.forks.forked().collect(),
             members: common.membership.known().cloned().map(Box::new),
             followers: Vec::new(),
         };
@@ -223,7 +223,7 @@ impl Leader {
     }
 
     /// The state, and everything else that its handler may use.
-    fn parts<'a>(&'a mut self, effects: &'a mut Effects) -> (&'a mut LeaderState, Context<'a>) {
+    fn split<'a>(&'a mut self, effects: &'a mut Effects) -> (&'a mut LeaderState, Context<'a>) {
         (&mut self.state, Context { common: &mut self.common, effects })
     }
 
@@ -233,78 +233,78 @@ impl Leader {
     }
 
     /// Changes the state, and performs its first action.
-    fn enter(&mut self, mut next: Next, effects: &mut Effects) {
+    fn enter(&mut self, mut next: PhaseChange, effects: &mut Effects) {
         let is_quarantined = self.is_quarantined;
         loop {
-            let (state, mut cx) = self.parts(effects);
+            let (state, mut cx) = self.split(effects);
             let leads = matches!(state, LeaderState::Leading(_));
             assert!(
-                !leads || matches!(next, Next::Stay | Next::Follow { .. }),
+                !leads || matches!(next, PhaseChange::Stay | PhaseChange::Follow { .. }),
                 "a leadership ends before the next election begins"
             );
             next = match next {
-                Next::Stay => return,
-                Next::Follow { until, tell: notify } => {
+                PhaseChange::Stay => return,
+                PhaseChange::Follow { until, notify } => {
                     let before = std::mem::replace(state, LeaderState::Following { until });
                     if let LeaderState::Leading(leading) = before {
                         leading.end(&mut cx);
                     }
                     if leads || notify {
-                        cx.tell_follow();
+                        cx.notify_following();
                     }
-                    Next::Stay
+                    PhaseChange::Stay
                 }
-                Next::PreVote | Next::Stand { .. } if is_quarantined => cx.stand_by(),
-                Next::PreVote if !cx.common.may_stand() => cx.stand_by(),
-                Next::PreVote => {
+                PhaseChange::PreVote | PhaseChange::Campaign { .. } if is_quarantined => cx.stand_by(),
+                PhaseChange::PreVote if !cx.common.may_campaign() => cx.stand_by(),
+                PhaseChange::PreVote => {
                     let pre_vote = PreVote::start(&mut cx);
-                    let next = pre_vote.judge(&mut cx);
+                    let next = pre_vote.try_to_campaign(&mut cx);
                     *state = LeaderState::PreVote(pre_vote);
                     next
                 }
-                Next::Stand { appointed } => {
-                    if let Some(candidate) = Candidate::stand(appointed, &mut cx) {
+                PhaseChange::Campaign { appointed } => {
+                    if let Some(candidate) = Candidate::campaign(appointed, &mut cx) {
                         *state = LeaderState::Candidate(Box::new(candidate));
                     }
-                    Next::Stay
+                    PhaseChange::Stay
                 }
-                Next::Lead(result) => {
+                PhaseChange::Lead(result) => {
                     let is_candidate =
                         matches!(state, LeaderState::Candidate(candidate) if candidate.ballot == result.ballot);
                     assert!(is_candidate, "only a candidate wins an election, with its own ballot");
                     cx.common.backoff.reset();
                     *state = LeaderState::Leading(Box::new(Leading::start(*result, &mut cx)));
                     self.notify_watchers(self.common.config.node, effects);
-                    Next::Stay
+                    PhaseChange::Stay
                 }
             };
         }
     }
 
-    fn on_paxos(&mut self, from: Address, message: PaxosMessage, effects: &mut Effects) -> Next {
+    fn on_paxos(&mut self, from: Address, message: PaxosMessage, effects: &mut Effects) -> PhaseChange {
         let common = &mut self.common;
         if from.group != common.config.group {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {from:?}", message.kind()));
-            return Next::Stay;
+            return PhaseChange::Stay;
         }
         let highest = common.ballots.highest;
-        if let Some(ballot) = message.highest_ballot().filter(|ballot| !common.horizon.reaches(*ballot, highest)) {
-            effects.note(Event::IgnoreMalformed, format!("{}: no election can have used {ballot}", from.node));
-            return Next::Stay;
+        if let Some(ballot) = message.highest_ballot().filter(|ballot| !common.horizon.admits(*ballot, highest)) {
+            effects.notice(Event::IgnoreMalformed, format!("{}: no election can have used {ballot}", from.node));
+            return PhaseChange::Stay;
         }
 
         let node = from.node;
-        let (state, mut cx) = self.parts(effects);
+        let (state, mut cx) = self.split(effects);
         match message {
             PaxosMessage::PreVoteRequest(request) => {
                 // A rival would only have to wait, too.
                 let waits = matches!(state, LeaderState::Candidate(candidate) if candidate.is_waiting());
                 cx.on_pre_vote(node, &request, waits || matches!(state, LeaderState::Leading(_)));
-                Next::Stay
+                PhaseChange::Stay
             }
             PaxosMessage::PreVoteReply(reply) => {
                 cx.common.backoff.on_response(node);
-                let LeaderState::PreVote(pre_vote) = state else { return Next::Stay };
+                let LeaderState::PreVote(pre_vote) = state else { return PhaseChange::Stay };
                 pre_vote.on_reply(node, &reply, &mut cx)
             }
             PaxosMessage::StartElection(message) => {
@@ -315,7 +315,7 @@ impl Leader {
             PaxosMessage::Refused(refused) => self.on_refused(node, &refused, effects),
             PaxosMessage::Claims(update) => {
                 cx.merge_claims(node, &update.claims);
-                let LeaderState::Leading(leading) = state else { return Next::Stay };
+                let LeaderState::Leading(leading) = state else { return PhaseChange::Stay };
                 leading.on_claims(node, &update.claims, &mut cx)
             }
             PaxosMessage::Accepted(_)
@@ -325,20 +325,21 @@ impl Leader {
                 if let LeaderState::Leading(leading) = state {
                     leading.on_paxos(node, message, &mut cx);
                 }
-                Next::Stay
+                PhaseChange::Stay
             }
             other => {
                 effects.trace(Event::IgnoreMisdirected, || other.kind().to_owned());
-                Next::Stay
+                PhaseChange::Stay
             }
         }
     }
 
-    fn on_promise(&mut self, node: NodeId, promise: Promise, effects: &mut Effects) -> Next {
-        let (state, mut cx) = self.parts(effects);
-        if node != cx.common.config.node && !can_apply(node, &promise.entries, cx.common.config.known_level, cx.effects)
+    fn on_promise(&mut self, node: NodeId, promise: Promise, effects: &mut Effects) -> PhaseChange {
+        let (state, mut cx) = self.split(effects);
+        if node != cx.common.config.node
+            && !can_apply(node, &promise.entries, cx.common.config.supported_format, cx.effects)
         {
-            return Next::Stay;
+            return PhaseChange::Stay;
         }
         match state {
             LeaderState::Candidate(candidate) if candidate.ballot == promise.ballot => {
@@ -349,48 +350,48 @@ impl Leader {
             }
             LeaderState::Following { .. } | LeaderState::PreVote(_) => {
                 // It comes too late, perhaps from a disk that works again.
-                if cx.common.membership.counted(node, promise.incarnation).is_some() {
+                if cx.common.membership.voter_id(node, promise.incarnation).is_some() {
                     cx.common.backoff.reset();
                 }
-                Next::Stay
+                PhaseChange::Stay
             }
-            _ => Next::Stay,
+            _ => PhaseChange::Stay,
         }
     }
 
     /// Handles a refusal: the replica has promised a higher ballot, or not this one.
-    fn on_refused(&mut self, node: NodeId, refused: &Refused, effects: &mut Effects) -> Next {
-        let (state, mut cx) = self.parts(effects);
+    fn on_refused(&mut self, node: NodeId, refused: &Refused, effects: &mut Effects) -> PhaseChange {
+        let (state, mut cx) = self.split(effects);
         match state {
             LeaderState::Following { .. } | LeaderState::PreVote(_) => {
                 cx.common.ballots.highest = cx.common.ballots.highest.max(refused.promised);
-                Next::Stay
+                PhaseChange::Stay
             }
             LeaderState::Candidate(candidate) => candidate.on_refused(node, refused, &mut cx),
             LeaderState::Leading(leading) => leading.on_refused(node, refused, &mut cx),
         }
     }
 
-    fn on_local(&mut self, message: LocalMessage, effects: &mut Effects) -> Next {
+    fn on_local(&mut self, message: LocalMessage, effects: &mut Effects) -> PhaseChange {
         match message {
-            LocalMessage::HeartbeatSeen(heard) => return self.on_heard(heard, effects),
+            LocalMessage::HeartbeatSeen(heard) => return self.on_heartbeat_seen(heard, effects),
             LocalMessage::Promised(ballot) => return self.on_promised(ballot, effects),
             LocalMessage::Members(members) => return self.on_members(members, effects),
-            LocalMessage::Remembered(rows) => self.common.past.memory = rows.into(),
+            LocalMessage::Remembered(rows) => self.common.forks.peer_progress = rows.into(),
             LocalMessage::AwaitsGroups(awaits) => {
                 self.common.start_wait.awaits_groups = awaits;
-                if let (LeaderState::Candidate(candidate), mut cx) = self.parts(effects) {
-                    return candidate.judge(&mut cx);
+                if let (LeaderState::Candidate(candidate), mut cx) = self.split(effects) {
+                    return candidate.try_to_win(&mut cx);
                 }
             }
-            LocalMessage::Lineage(lineage) => self.common.past.lineage = lineage,
+            LocalMessage::Lineage(lineage) => self.common.forks.lineage = lineage,
             LocalMessage::Applied(_)
             | LocalMessage::Serve(_)
             | LocalMessage::Propose(_)
             | LocalMessage::Answers(_)
             | LocalMessage::TailsLost(_)
             | LocalMessage::OpenShards(_) => {
-                let (state, mut cx) = self.parts(effects);
+                let (state, mut cx) = self.split(effects);
                 match (state, message) {
                     (LeaderState::Leading(leading), message) => leading.on_local(message, &mut cx),
                     (LeaderState::Candidate(candidate), LocalMessage::Applied(applied)) => {
@@ -400,27 +401,27 @@ impl Leader {
                     (_, LocalMessage::Applied(_)) => cx.common.backoff.reset(),
                     // The sender serves although this role does not lead: the replica has applied the first entry of a
                     // leadership that had already ended. The proposal is lost, and all roles must stop together.
-                    (_, LocalMessage::Propose(_)) => cx.tell_follow(),
+                    (_, LocalMessage::Propose(_)) => cx.notify_following(),
                     _ => {}
                 }
             }
             _ => effects.trace(Event::IgnoreMisdirected, || "local message".to_owned()),
         }
-        Next::Stay
+        PhaseChange::Stay
     }
 
     /// Handles a leader's heartbeat to this node's replica.
-    fn on_heard(&mut self, heard: HeartbeatSeen, effects: &mut Effects) -> Next {
+    fn on_heartbeat_seen(&mut self, heard: HeartbeatSeen, effects: &mut Effects) -> PhaseChange {
         let common = &mut self.common;
         if heard.ballot < common.ballots.highest && common.leader.is_some_and(|(ballot, _)| ballot > heard.ballot) {
-            return Next::Stay;
+            return PhaseChange::Stay;
         }
         if matches!(&self.state, LeaderState::Candidate(candidate) if heard.ballot < candidate.ballot) {
-            return Next::Stay; // From a leader that the local replica no longer follows.
+            return PhaseChange::Stay; // From a leader that the local replica no longer follows.
         }
         common.ballots.highest = common.ballots.highest.max(heard.ballot);
         if Some(heard.ballot.replica) == common.me() {
-            return Next::Stay; // This leader's own heartbeat, from its own replica.
+            return PhaseChange::Stay; // This leader's own heartbeat, from its own replica.
         }
 
         let leader = Some((heard.ballot, heard.node));
@@ -429,31 +430,31 @@ impl Leader {
         common.backoff.reset();
         common.no_quorum = false;
         common.leader = leader;
-        common.past.keep(|_| false); // That leader compares the logs now.
+        common.forks.retain(|_| false); // That leader compares the logs now.
 
-        let deadline = common.patience();
+        let deadline = common.election_deadline();
         let follows = matches!(self.state, LeaderState::Following { .. });
         let until = if follows { deadline } else { common.back_off() };
-        self.enter(Next::Follow { until, tell: false }, effects);
+        self.enter(PhaseChange::Follow { until, notify: false }, effects);
         if !is_known {
-            effects.note(Event::Follow, format!("{} leads with {}", heard.node, heard.ballot));
-            self.parts(effects).1.tell_follow();
+            effects.notice(Event::Follow, format!("{} leads with {}", heard.node, heard.ballot));
+            self.split(effects).1.notify_following();
         }
         self.notify_watchers(heard.node, effects);
-        Next::Stay
+        PhaseChange::Stay
     }
 
     /// Handles this node's promise to another candidate: back off so that it can win.
-    fn on_promised(&mut self, ballot: Ballot, effects: &mut Effects) -> Next {
-        let (state, mut cx) = self.parts(effects);
-        let Some(earliest) = cx.on_promised(ballot) else { return Next::Stay };
+    fn on_promised(&mut self, ballot: Ballot, effects: &mut Effects) -> PhaseChange {
+        let (state, mut cx) = self.split(effects);
+        let Some(earliest) = cx.on_promised(ballot) else { return PhaseChange::Stay };
         match state {
-            LeaderState::Following { until } => Next::Follow { until: earliest.max(*until), tell: false },
+            LeaderState::Following { until } => PhaseChange::Follow { until: earliest.max(*until), notify: false },
             LeaderState::Leading(leading) => {
                 leading.supersede(ballot);
-                Next::Stay
+                PhaseChange::Stay
             }
-            LeaderState::PreVote(_) | LeaderState::Candidate(_) => Next::Stay,
+            LeaderState::PreVote(_) | LeaderState::Candidate(_) => PhaseChange::Stay,
         }
     }
 
@@ -462,15 +463,15 @@ impl Leader {
         &mut self,
         MembersApplied { members, leader, applied }: MembersApplied,
         effects: &mut Effects,
-    ) -> Next {
-        let (state, mut cx) = self.parts(effects);
+    ) -> PhaseChange {
+        let (state, mut cx) = self.split(effects);
         cx.common.ballots.highest = cx.common.ballots.highest.max(leader);
         cx.common.membership.apply(members);
         cx.common.backoff.reset();
         let nodes = cx.common.membership.nodes();
-        cx.common.past.keep(|node| nodes.contains(&node));
+        cx.common.forks.retain(|node| nodes.contains(&node));
         match state {
-            LeaderState::Following { .. } | LeaderState::PreVote(_) => Next::Stay,
+            LeaderState::Following { .. } | LeaderState::PreVote(_) => PhaseChange::Stay,
             LeaderState::Candidate(candidate) => candidate.on_members(applied, leader, &mut cx),
             LeaderState::Leading(leading) => leading.on_members(leader, &mut cx),
         }
@@ -485,7 +486,7 @@ impl Leader {
             return self.watchers.on_call(origin, call, &by, &mut Context { common: &mut self.common, effects });
         }
         match ClientCall::new(origin, request.call, by, self.common.now) {
-            Ok(call) => match self.parts(effects) {
+            Ok(call) => match self.split(effects) {
                 (LeaderState::Leading(leading), mut cx) => leading.on_client(origin, call, &mut cx),
                 (_, cx) => cx.effects.reply(origin, cx.common.refusal()),
             },
@@ -494,29 +495,29 @@ impl Leader {
     }
 
     /// Handles a new or broken connection to a node's process.
-    fn on_link(&mut self, node: NodeId, up: bool, effects: &mut Effects) -> Next {
-        let (state, mut cx) = self.parts(effects);
+    fn on_link(&mut self, node: NodeId, up: bool, effects: &mut Effects) -> PhaseChange {
+        let (state, mut cx) = self.split(effects);
         cx.common.failure_detector.on_link(node, up);
-        if up && cx.common.membership.electorate().contains(&node) {
+        if up && cx.common.membership.voter_nodes().contains(&node) {
             cx.common.backoff.reset(); // It may have restarted with another disk or version.
         }
         match state {
-            _ if up => Next::Stay,
+            _ if up => PhaseChange::Stay,
             LeaderState::Following { until } => cx.on_link_lost(node, *until),
             LeaderState::Leading(leading) => leading.on_link_lost(node, &mut cx),
-            LeaderState::PreVote(_) | LeaderState::Candidate(_) => Next::Stay,
+            LeaderState::PreVote(_) | LeaderState::Candidate(_) => PhaseChange::Stay,
         }
     }
 
-    fn on_timer(&mut self, effects: &mut Effects) -> Next {
+    fn on_timer(&mut self, effects: &mut Effects) -> PhaseChange {
         self.watchers.on_timer(&mut Context { common: &mut self.common, effects });
-        let (state, mut cx) = self.parts(effects);
+        let (state, mut cx) = self.split(effects);
         match state {
             LeaderState::Following { until } if cx.common.now >= *until => {
                 cx.effects.timer(Timer::LeaderElectionTimeout);
-                Next::PreVote
+                PhaseChange::PreVote
             }
-            LeaderState::Following { .. } => Next::Stay,
+            LeaderState::Following { .. } => PhaseChange::Stay,
             LeaderState::PreVote(pre_vote) => pre_vote.on_timer(&mut cx),
             LeaderState::Candidate(candidate) => candidate.on_timer(&mut cx),
             LeaderState::Leading(leading) => leading.on_timer(&mut cx),
@@ -524,7 +525,7 @@ impl Leader {
     }
 
     fn on_turn(&mut self, effects: &mut Effects) {
-        let (state, mut cx) = self.parts(effects);
+        let (state, mut cx) = self.split(effects);
         cx.common.answers.on_turn(cx.effects);
         if let LeaderState::Leading(leading) = state {
             leading.on_turn(&mut cx);
@@ -556,27 +557,27 @@ impl Role for Leader {
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, effects),
             Input::Message { message: Message::Txn(_), .. } => {
                 effects.trace(Event::IgnoreMisdirected, || "transaction message".to_owned());
-                Next::Stay
+                PhaseChange::Stay
             }
             Input::Request { origin, request, by } => {
                 self.on_request(origin, request, by, effects);
-                Next::Stay
+                PhaseChange::Stay
             }
             Input::Link { node, up } => self.on_link(node, up, effects),
             Input::Quarantine(slot) => {
                 self.is_quarantined = slot.is_some();
-                Next::Stay
+                PhaseChange::Stay
             }
             Input::Memory(memory) => {
                 if let LeaderState::Leading(leading) = &mut self.state {
                     leading.on_memory(memory.is_low);
                 }
-                Next::Stay
+                PhaseChange::Stay
             }
             Input::Timer => self.on_timer(effects),
             Input::Turn => {
                 self.on_turn(effects);
-                Next::Stay
+                PhaseChange::Stay
             }
             Input::Persisted(_)
             | Input::Fetched { .. }
@@ -594,7 +595,7 @@ impl Role for Leader {
             | Input::LogDamaged(_)
             | Input::SnapshotDue => {
                 effects.trace(Event::IgnoreMisdirected, || "disk".to_owned());
-                Next::Stay
+                PhaseChange::Stay
             }
         };
         self.enter(next, effects);

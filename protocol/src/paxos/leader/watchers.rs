@@ -2,9 +2,9 @@
 //!
 //! Safety does not depend on this: the response is only a hint.
 
-use crate::collections::tally::Tally;
+use crate::collections::usage::UsageByUser;
 use crate::ids::{NodeId, Origin};
-use crate::message::client::{LeaderCall, LeaderDone, Refused, Response, Why};
+use crate::message::client::{LeaderCall, LeaderDone, RefusalReason, Refused, Response};
 use crate::model::{Grant, UserName};
 use crate::time::{Span, Time};
 
@@ -19,7 +19,7 @@ const LONGEST_WAIT: Span = Span::from_millis(1_000);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watchers {
     origins: Vec<Origin>,
-    users: Tally<UserName>,
+    users: UsageByUser<UserName>,
     // When the first of them arrived.
     since: Time,
 }
@@ -33,8 +33,8 @@ impl Watchers {
         if let Some(leader) = common.leader.map(|(_, node)| node).filter(is_usable) {
             return cx.effects.reply(origin, Response::Leader(LeaderDone { leader: Some(leader) }));
         }
-        if !by.may_take(1, Tally::pool(&[&self.users], by.user(), WATCHERS_LIMIT)) {
-            let refused = Refused { why: Why::Overloaded, leader: None, after: common.config.heartbeat };
+        if !by.may_take(1, UsageByUser::pool(&[&self.users], by.user(), WATCHERS_LIMIT)) {
+            let refused = Refused { why: RefusalReason::Overloaded, leader: None, after: common.config.heartbeat };
             return cx.effects.reply(origin, Response::Refused(refused));
         }
         if self.origins.is_empty() {
@@ -47,9 +47,9 @@ impl Watchers {
     /// Responds to all, after a heartbeat or a won election, or with `None` if there was neither.
     pub(super) fn notify(&mut self, leader: Option<NodeId>, cx: &mut Context<'_>) {
         if !self.origins.is_empty() {
-            self.users = Tally::default();
+            self.users = UsageByUser::default();
             let answer = |origin| (origin, Response::Leader(LeaderDone { leader }));
-            cx.common.answers.tell(std::mem::take(&mut self.origins).into_iter().map(answer), cx.effects);
+            cx.common.answers.send(std::mem::take(&mut self.origins).into_iter().map(answer), cx.effects);
         }
     }
 
@@ -66,13 +66,13 @@ mod tests {
     use super::*;
     use crate::message::address::RoleKind;
     use crate::message::client::Call;
-    use crate::paxos::testing::Group;
+    use crate::paxos::testing::TestGroup;
 
     const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
     /// A group whose leader is n1.
-    fn group() -> Group {
-        let mut group = Group::new(3);
+    fn group() -> TestGroup {
+        let mut group = TestGroup::new(3);
         for line in ["quiet", "run 1000"] {
             group.command(line);
         }
@@ -80,8 +80,8 @@ mod tests {
         group
     }
 
-    fn watch(group: &mut Group, node: u16, silent: u16) {
-        group.hand_in(NodeId(node), RoleKind::Leader, Call::Leader(LeaderCall { silent: NodeId(silent) }));
+    fn watch(group: &mut TestGroup, node: u16, silent: u16) {
+        group.submit(NodeId(node), RoleKind::Leader, Call::Leader(LeaderCall { silent: NodeId(silent) }));
     }
 
     fn named(leader: Option<NodeId>) -> Response {
@@ -135,6 +135,9 @@ mod tests {
             watch(&mut group, 2, 1);
         }
         let answers = group.answers();
-        assert!(matches!(answers[..], [Response::Refused(Refused { why: Why::Overloaded, .. })]), "{answers:?}");
+        assert!(
+            matches!(answers[..], [Response::Refused(Refused { why: RefusalReason::Overloaded, .. })]),
+            "{answers:?}"
+        );
     }
 }

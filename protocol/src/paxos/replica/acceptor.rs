@@ -19,21 +19,23 @@ use bytes::Bytes;
 
 use crate::ids::{Ballot, NodeId, Slot};
 use crate::message::PaxosMessage;
-use crate::message::paxos::{Accept, Accepted, Commit, Evidence, Missing, Prepare, Promise, Refused, Synchronise};
+use crate::message::paxos::{
+    Accept, Accepted, Commit, Missing, Prepare, Promise, Refused, RollbackEvidence, Synchronise,
+};
 use crate::message::{LocalMessage, address::RoleKind};
-use crate::paxos::horizon::Horizon;
-use crate::paxos::window::Window;
-use crate::paxos::{are_in_order, can_apply, parts};
+use crate::paxos::horizon::BallotHorizon;
+use crate::paxos::window::LogWindow;
+use crate::paxos::{are_leaders_in_order, can_apply, split_into_parts};
 use crate::planted::{Bug, planted};
 use crate::role::{Effects, Event};
 use crate::time::{Span, Time};
-use crate::wal::record::{AcceptRecord, LearnRecord, Record, Recovered, SynchroniseRecord};
+use crate::wal::record::{AcceptRecord, LearnRecord, RecoveredLog, SynchroniseRecord, WalRecord};
 
 use super::common::Context;
 use super::log_disk::LogDisk;
 
 /// Minimum interval between identical requests to a leader.
-const ASK_AGAIN: Span = Span::from_millis(20);
+const RETRY_INTERVAL: Span = Span::from_millis(20);
 /// Maximum number of entries kept that arrive too early: the leader's window, plus some that are chosen already.
 const EARLY_SLOTS: usize = 16;
 /// Bytes of entries kept in memory for applying while catching up. Further entries are read back from the disk.
@@ -45,32 +47,32 @@ const KEEP_BYTES: usize = 4 * 1024 * 1024;
 #[derive(Clone, Debug)]
 pub(super) struct Acceptor {
     promise: Ballot,
-    horizon: Horizon,
+    horizon: BallotHorizon,
     accepted: Ballot,
-    log: Window,
+    log: LogWindow,
     // The greatest length at which the log was accepted under its ballot. Learned entries do not count, because they
     // would hide that the disk is an old copy.
     reached: Slot,
     // Whether the whole log is accepted: it was synchronised since this process started, and learning has not changed
     // it since.
     synchronised: bool,
-    doubt: Doubt,
+    tail: TailStatus,
     // The recovered promise. Own ballots up to it belong to an earlier process and are never continued.
     recovered: Ballot,
     disk: LogDisk,
     sync: Option<PartialSync>,
-    asked: Option<Asked>,
+    last_request: Option<MissingRequest>,
     // Entries that arrived too early, with their senders.
     early: BTreeMap<Slot, (NodeId, Accept)>,
 }
 
 /// What is known about the end of the log. A synchronisation clears all of it, because a leader has every chosen entry.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Doubt {
+pub(super) struct TailStatus {
     pub(super) maybe_truncated: bool,
     pub(super) lost_tail: bool,
     // Whether this node's candidate has found a majority with `lost_tail`.
-    pub(super) is_hopeless: bool,
+    pub(super) majority_lost_tail: bool,
 }
 
 /// A synchronisation whose parts are still arriving.
@@ -83,32 +85,32 @@ struct PartialSync {
 
 /// The last request to the leader.
 #[derive(Clone, Debug)]
-struct Asked {
+struct MissingRequest {
     missing: Missing,
     at: Time,
 }
 
 impl Acceptor {
     /// Continues from the recovered state.
-    pub(super) fn new(recovered: Recovered) -> Acceptor {
+    pub(super) fn new(recovered: RecoveredLog) -> Acceptor {
         assert!(recovered.accepted <= recovered.promise, "logs are only accepted under promised ballots");
-        let log = Window::new(recovered.chosen, recovered.leader, recovered.tail).led_by(recovered.leadership);
+        let log = LogWindow::new(recovered.chosen, recovered.leader, recovered.tail).led_by(recovered.leadership);
         Acceptor {
             promise: recovered.promise,
-            horizon: Horizon::default(),
+            horizon: BallotHorizon::default(),
             accepted: recovered.accepted,
             reached: recovered.reached,
             synchronised: false,
-            doubt: Doubt {
+            tail: TailStatus {
                 maybe_truncated: recovered.maybe_truncated,
                 lost_tail: recovered.lost_tail,
-                is_hopeless: false,
+                majority_lost_tail: false,
             },
             recovered: recovered.promise,
             disk: LogDisk::new(log.length(), log.chosen()),
             log,
             sync: None,
-            asked: None,
+            last_request: None,
             early: BTreeMap::new(),
         }
     }
@@ -122,7 +124,7 @@ impl Acceptor {
         self.accepted
     }
 
-    pub(super) fn log(&self) -> &Window {
+    pub(super) fn log(&self) -> &LogWindow {
         &self.log
     }
 
@@ -143,23 +145,23 @@ impl Acceptor {
 
     /// Whether the log may be truncated.
     pub(super) fn is_maybe_truncated(&self) -> bool {
-        self.doubt.maybe_truncated
+        self.tail.maybe_truncated
     }
 
-    pub(super) fn doubt(&self) -> Doubt {
-        self.doubt
+    pub(super) fn tail_status(&self) -> TailStatus {
+        self.tail
     }
 
     /// A majority of the voters has lost the end of its log.
     pub(super) fn on_tails_lost(&mut self, effects: &mut Effects) {
-        if !std::mem::replace(&mut self.doubt.is_hopeless, true) {
+        if !std::mem::replace(&mut self.tail.majority_lost_tail, true) {
             let detail = "a majority of the voters has lost the end of its log, so no leader is elected: keep all data directories";
-            effects.note(Event::ElectionFailed, detail.to_owned());
+            effects.notice(Event::ElectionFailed, detail.to_owned());
         }
     }
 
     /// Whether an own ballot belongs to this process, and not to an earlier one.
-    pub(super) fn is_of_this_life(&self, ballot: Ballot) -> bool {
+    pub(super) fn is_from_this_process(&self, ballot: Ballot) -> bool {
         planted!(Bug::BallotContinued => true, else ballot > self.recovered)
     }
 
@@ -169,8 +171,8 @@ impl Acceptor {
     }
 
     /// Whether an election can plausibly have used this ballot.
-    pub(super) fn believes(&mut self, ballot: Ballot, last_leader: Ballot) -> bool {
-        self.horizon.reaches(ballot, self.highest_known(last_leader))
+    pub(super) fn is_plausible(&mut self, ballot: Ballot, last_leader: Ballot) -> bool {
+        self.horizon.admits(ballot, self.highest_known(last_leader))
     }
 
     /// Whether no leader has compared the disk with what earlier processes had acknowledged.
@@ -186,13 +188,19 @@ impl Acceptor {
         }
         self.promise = ballot;
         self.sync = None;
-        planted!(Bug::PromiseNotWritten => (), else self.persist(vec![Record::Promise(ballot)], effects));
+        planted!(Bug::PromiseNotWritten => (), else self.persist(vec![WalRecord::Promise(ballot)], effects));
         effects.send_local(RoleKind::Leader, LocalMessage::Promised(ballot));
         true
     }
 
     /// Responds to a candidate whose ballot is promised, once the promise is on disk.
-    pub(super) fn send_promise(&mut self, node: NodeId, prepare: &Prepare, evidence: &Evidence, cx: &mut Context<'_>) {
+    pub(super) fn send_promise(
+        &mut self,
+        node: NodeId,
+        prepare: &Prepare,
+        evidence: &RollbackEvidence,
+        cx: &mut Context<'_>,
+    ) {
         assert_eq!(prepare.ballot, self.promise, "a promise is recorded before it is sent");
         let is_same_promise = |message: &PaxosMessage| match message {
             PaxosMessage::Promise(held) => held.get().ballot == prepare.ballot,
@@ -206,8 +214,9 @@ impl Acceptor {
         let length = self.log.length();
         let start = self.log.chosen().max(prepare.chosen);
         let better = (self.accepted, length) > (prepare.accepted, prepare.length);
-        let entries = if better && start < length { self.log.from(start, length, usize::MAX) } else { Vec::new() };
-        let parts = parts(&entries);
+        let entries =
+            if better && start < length { self.log.entries_from(start, length, usize::MAX) } else { Vec::new() };
+        let parts = split_into_parts(&entries);
         let count = parts.len();
         let mut at = start;
         for (index, entries) in parts.into_iter().enumerate() {
@@ -220,13 +229,13 @@ impl Acceptor {
                 start: at,
                 entries,
                 last: index + 1 == count,
-                maybe_truncated: self.doubt.maybe_truncated,
-                lost_tail: self.doubt.lost_tail,
+                maybe_truncated: self.tail.maybe_truncated,
+                lost_tail: self.tail.lost_tail,
                 incarnation: cx.common.config.incarnation,
                 clock: cx.common.clock(),
                 reached: self.reached,
-                question: prepare.question,
-                life: cx.common.config.seed,
+                request_number: prepare.request_number,
+                process_nonce: cx.common.config.seed,
                 recovered: self.recovered,
                 evidence: Box::new(evidence.clone()),
             };
@@ -253,7 +262,7 @@ impl Acceptor {
         let promised = self.highest_known(last_leader);
         let incarnation = cx.common.config.incarnation;
         let accepted = self.accepted;
-        let reached = (!self.doubt.maybe_truncated).then_some(self.reached);
+        let reached = (!self.tail.maybe_truncated).then_some(self.reached);
         let refused = Refused { ballot, promised, incarnation, accepted, reached };
         cx.send_leader(node, PaxosMessage::Refused(refused));
     }
@@ -281,9 +290,9 @@ impl Acceptor {
         }
         // A synchronisation for an earlier process may be older than what that one accepted since, or meant for another
         // disk.
-        let is_for_this_process = message.life == cx.common.config.seed;
+        let is_for_this_process = message.process_nonce == cx.common.config.seed;
         if message.from > self.log.chosen() || !is_for_this_process {
-            self.ask(node, message.ballot, cx);
+            self.request_missing(node, message.ballot, cx);
             return;
         }
         if !are_well_formed(node, &message.entries, cx) {
@@ -292,16 +301,16 @@ impl Acceptor {
 
         let ballot = message.ballot;
         let leader_chosen = message.chosen;
-        let Some((from, entries)) = self.collect(message) else { return };
+        let Some((from, entries)) = self.add_sync_part(message) else { return };
         let end = from.plus(entries.len());
         let chosen = self.log.chosen();
         if end < chosen {
             // Every leader's log begins with the chosen entries, so this sender is not a valid leader.
-            cx.effects.note(Event::IgnoreShortSync, format!("to {end} from {node}, but {chosen} are chosen"));
+            cx.effects.notice(Event::IgnoreShortSync, format!("to {end} from {node}, but {chosen} are chosen"));
             return;
         }
         let entries: Vec<Bytes> = entries.into_iter().skip(chosen.distance_from(from)).collect();
-        if !follow(node, &entries, last_leader, ballot, cx) {
+        if !check_leader_order(node, &entries, last_leader, ballot, cx) {
             return;
         }
 
@@ -309,22 +318,22 @@ impl Acceptor {
         // replaces it and sets the ballot, so a crash cannot leave a partial log under the new ballot, which would win
         // the next election without having all chosen entries.
         self.accepted = ballot;
-        self.cut(chosen);
+        self.truncate(chosen);
         for entry in entries.iter() {
             self.log.append(entry.clone());
         }
         self.reached = self.log.length();
         self.synchronised = true;
-        self.doubt = Doubt::default();
+        self.tail = TailStatus::default();
         let record = SynchroniseRecord { ballot, from: chosen, entries, chosen };
-        self.persist(vec![Record::Synchronise(record)], cx.effects);
-        self.asked = None;
+        self.persist(vec![WalRecord::Synchronise(record)], cx.effects);
+        self.last_request = None;
         self.acknowledge(node, cx);
         self.choose(leader_chosen);
     }
 
     /// Adds a part. Returns the whole synchronisation once the last part has arrived.
-    fn collect(&mut self, part: Synchronise) -> Option<(Slot, Vec<Bytes>)> {
+    fn add_sync_part(&mut self, part: Synchronise) -> Option<(Slot, Vec<Bytes>)> {
         if part.start == part.from {
             self.sync = Some(PartialSync { ballot: part.ballot, from: part.from, entries: Vec::new() });
         }
@@ -363,7 +372,7 @@ impl Acceptor {
         // An entry may only extend a prefix of the leader's log, without a gap. Otherwise the acknowledged length would
         // vouch for entries that the leader has never proposed.
         if !self.is_synchronised(accept.ballot) || accept.slot > self.log.length() {
-            self.ask(node, accept.ballot, cx);
+            self.request_missing(node, accept.ballot, cx);
             if self.is_synchronised(accept.ballot) && accept.slot < self.log.length().plus(EARLY_SLOTS) {
                 self.early.insert(accept.slot, (node, accept));
             }
@@ -374,14 +383,15 @@ impl Acceptor {
         if accept.slot == self.log.length() {
             let entries = std::slice::from_ref(&accept.entry);
             let before = self.log.leader_before(accept.slot);
-            if !are_well_formed(node, entries, cx) || !follow(node, entries, before.max(last_leader), accept.ballot, cx)
+            if !are_well_formed(node, entries, cx)
+                || !check_leader_order(node, entries, before.max(last_leader), accept.ballot, cx)
             {
                 return;
             }
             let record = AcceptRecord { slot: accept.slot, chosen: self.log.chosen(), entry: accept.entry.clone() };
             self.log.append(accept.entry);
             self.reached = self.log.length();
-            self.persist(vec![Record::Accept(record)], cx.effects);
+            self.persist(vec![WalRecord::Accept(record)], cx.effects);
         }
         self.acknowledge(node, cx);
         self.choose(accept.chosen);
@@ -396,7 +406,7 @@ impl Acceptor {
         if planted!(Bug::CommitAcrossBallots => true, else self.is_synchronised(commit.ballot)) {
             self.choose(commit.chosen);
         } else {
-            self.ask(node, commit.ballot, cx);
+            self.request_missing(node, commit.ballot, cx);
         }
     }
 
@@ -409,16 +419,16 @@ impl Acceptor {
     }
 
     /// Tells the leader what this replica lacks, but not too often.
-    pub(super) fn ask(&mut self, node: NodeId, ballot: Ballot, cx: &mut Context<'_>) {
+    pub(super) fn request_missing(&mut self, node: NodeId, ballot: Ballot, cx: &mut Context<'_>) {
         planted!(Bug::MissedNotAsked => return, else {});
         let synchronised = self.is_synchronised(ballot);
         let now = cx.common.now;
         let from = if synchronised { self.log.length() } else { self.log.chosen() };
-        let missing = Missing { ballot, synchronised, from, life: cx.common.config.seed };
-        if self.asked.as_ref().is_some_and(|last| last.missing == missing && now < last.at + ASK_AGAIN) {
+        let missing = Missing { ballot, synchronised, from, process_nonce: cx.common.config.seed };
+        if self.last_request.as_ref().is_some_and(|last| last.missing == missing && now < last.at + RETRY_INTERVAL) {
             return;
         }
-        self.asked = Some(Asked { missing: missing.clone(), at: now });
+        self.last_request = Some(MissingRequest { missing: missing.clone(), at: now });
         cx.send_leader(node, PaxosMessage::Missing(missing));
     }
 
@@ -426,7 +436,7 @@ impl Acceptor {
     pub(super) fn acknowledge(&mut self, node: NodeId, cx: &mut Context<'_>) {
         assert!(self.synchronised, "only accepted entries are acknowledged");
         let process_nonce = cx.common.config.seed;
-        let accepted = Accepted { ballot: self.accepted, length: self.log.length(), life: process_nonce };
+        let accepted = Accepted { ballot: self.accepted, length: self.log.length(), process_nonce };
         self.disk.gate.hold(node, accepted, PaxosMessage::Accepted);
         self.disk.release(cx);
     }
@@ -448,7 +458,7 @@ impl Acceptor {
             let slot = start.plus(index);
             let contradicts = |own: &Bytes| own != entry;
             if planted!(Bug::LearnedWithoutCut => false, else self.log.get(slot).is_some_and(contradicts)) {
-                self.cut(slot);
+                self.truncate(slot);
                 self.synchronised = false;
             }
             if slot == self.log.length() {
@@ -457,7 +467,7 @@ impl Acceptor {
             self.log.choose(slot.next());
         }
         self.synchronised &= self.log.length() == length;
-        self.persist(vec![Record::Learn(LearnRecord { start, entries })], effects);
+        self.persist(vec![WalRecord::Learn(LearnRecord { start, entries })], effects);
         self.trim();
     }
 
@@ -468,9 +478,9 @@ impl Acceptor {
     }
 
     /// Removes entries from `slot` on, none of which are chosen. Their copies on disk no longer count.
-    fn cut(&mut self, slot: Slot) {
+    fn truncate(&mut self, slot: Slot) {
         self.log.truncate(slot);
-        self.disk.cut(slot);
+        self.disk.truncate(slot);
     }
 
     /// Frees entries that are on disk and applied; while catching up, also others.
@@ -484,7 +494,7 @@ impl Acceptor {
     }
 
     /// Appends records to the log.
-    pub(super) fn persist(&mut self, records: Vec<Record>, effects: &mut Effects) {
+    pub(super) fn persist(&mut self, records: Vec<WalRecord>, effects: &mut Effects) {
         self.disk.persist(records, self.log.length(), effects);
     }
 
@@ -512,7 +522,7 @@ impl Acceptor {
 impl Acceptor {
     /// Treats an entry as if it were the whole log of its leader.
     fn synchronise_at_once(&mut self, accept: &Accept) {
-        if !self.doubt.maybe_truncated && accept.slot <= self.log.length() {
+        if !self.tail.maybe_truncated && accept.slot <= self.log.length() {
             self.promise = accept.ballot;
             self.accepted = accept.ballot;
             self.reached = self.log.length();
@@ -524,16 +534,22 @@ impl Acceptor {
 /// Whether a peer's entries can be applied. Invalid ones must not get into the log: if they were chosen, no replica
 /// could ever continue. Entries from this node's own leader are valid.
 pub(super) fn are_well_formed(node: NodeId, entries: &[Bytes], cx: &mut Context<'_>) -> bool {
-    node == cx.common.config.node || can_apply(node, entries, cx.common.config.known_level, cx.effects)
+    node == cx.common.config.node || can_apply(node, entries, cx.common.config.supported_format, cx.effects)
 }
 
 /// Whether entries can be applied after those of the leader `after`: leaders' first entries must have ascending
 /// ballots, up to `until`.
-pub(super) fn follow(node: NodeId, entries: &[Bytes], after: Ballot, until: Ballot, cx: &mut Context<'_>) -> bool {
-    let is_ordered = node == cx.common.config.node || are_in_order(entries, after, until);
+pub(super) fn check_leader_order(
+    node: NodeId,
+    entries: &[Bytes],
+    after: Ballot,
+    until: Ballot,
+    cx: &mut Context<'_>,
+) -> bool {
+    let is_ordered = node == cx.common.config.node || are_leaders_in_order(entries, after, until);
     if !is_ordered {
         let detail = format!("{node} sends a leader's first entry that does not follow {after}");
-        cx.effects.note(Event::IgnoreMalformed, detail);
+        cx.effects.notice(Event::IgnoreMalformed, detail);
     }
     is_ordered
 }

@@ -9,7 +9,7 @@ use crate::durable::PersistToken;
 use crate::ids::{NodeId, Origin};
 use crate::ledger::Ledger;
 use crate::message::PaxosMessage;
-use crate::message::client::{Response, Why};
+use crate::message::client::{RefusalReason, Response};
 use crate::message::members::ClaimsCall;
 use crate::message::operator::{NoArguments, OperatorAnswer};
 use crate::message::paxos::ClaimsUpdate;
@@ -17,7 +17,7 @@ use crate::model::{Grant, UserRole};
 use crate::role::{Effects, Event};
 use crate::wal::claim::{Claim, ClaimSource, Claims, Dismissal, REASON_LIMIT};
 use crate::wal::lineage::LogMark;
-use crate::wal::record::Record;
+use crate::wal::record::WalRecord;
 
 use super::acceptor::Acceptor;
 use super::common::Context;
@@ -65,7 +65,7 @@ impl StoredClaims {
     ) {
         let mut next = self.claims.clone();
         next.merge(&update.claims);
-        next.remove_met(|mark| update.met.contains(&mark));
+        next.remove_satisfied(|mark| update.satisfied.contains(&mark));
         self.store(next, ledger, acceptor, cx);
     }
 
@@ -86,13 +86,13 @@ impl StoredClaims {
         cx: &mut Context<'_>,
     ) {
         if !by.has(UserRole::Operator) {
-            return cx.effects.reply(origin, Response::refused(Why::Denied));
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Denied));
         }
         if call.reason.len() > REASON_LIMIT {
-            return cx.effects.reply(origin, Response::refused(Why::Malformed));
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Malformed));
         }
         if self.waiting.len() >= WAITING_LIMIT {
-            return cx.effects.reply(origin, Response::refused(Why::Overloaded));
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Overloaded));
         }
         let dismissal =
             Dismissal { user: by.user().map(ToString::to_string), date: cx.common.clock(), reason: call.reason };
@@ -103,7 +103,7 @@ impl StoredClaims {
         for claim in call.dismiss.open() {
             if next.add(Claim { dismissal: Some(dismissal.clone()), ..claim.clone() }) {
                 let detail = format!("of {} about {} entries: {:?}", claim.source, claim.mark.length, dismissal.reason);
-                cx.effects.note(Event::ClaimDismissed, detail);
+                cx.effects.notice(Event::ClaimDismissed, detail);
             }
         }
         if self.store(next, ledger, acceptor, cx) {
@@ -122,17 +122,17 @@ impl StoredClaims {
     }
 
     fn send(&self, node: NodeId, cx: &mut Context<'_>) {
-        cx.send_leader(node, PaxosMessage::Claims(ClaimsUpdate { claims: self.claims.clone(), met: Vec::new() }));
+        cx.send_leader(node, PaxosMessage::Claims(ClaimsUpdate { claims: self.claims.clone(), satisfied: Vec::new() }));
     }
 
     /// Keeps `next` without the claims whose entries this replica has itself. Returns whether that is a change.
     fn store(&mut self, mut next: Claims, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) -> bool {
         let is_chosen = |mark: LogMark| cx.common.mark.is_some_and(|own| own.includes(mark));
-        next.remove_met(|mark| is_chosen(mark) || ledger.lineage().has(ledger.applied(), mark));
+        next.remove_satisfied(|mark| is_chosen(mark) || ledger.lineage().has(ledger.applied(), mark));
         if next == self.claims {
             return false;
         }
-        acceptor.persist(vec![Record::Claims(next.clone())], cx.effects);
+        acceptor.persist(vec![WalRecord::Claims(next.clone())], cx.effects);
         self.claims = next;
         true
     }

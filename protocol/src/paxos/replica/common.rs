@@ -3,7 +3,7 @@
 use crate::ids::{Ballot, NodeId, ReplicaId, Slot};
 use crate::message::PaxosMessage;
 use crate::message::address::RoleKind;
-use crate::message::client::{Refused, Response, Why};
+use crate::message::client::{RefusalReason, Refused, Response};
 use crate::message::local::Follow;
 use crate::message::paxos::{FetchChosen, Prepare};
 use crate::model::Members;
@@ -14,7 +14,7 @@ use crate::time::{Date, Span, Time};
 use crate::wal::lineage::LogMark;
 
 use super::ReplicaConfig;
-use super::pace::Pace;
+use super::throttle::ReadThrottle;
 
 /// State that every part of a replica may use besides its own fields.
 #[derive(Clone, Debug)]
@@ -32,24 +32,24 @@ pub(super) struct Common {
     pub(super) announced: Option<Slot>,
     // This node's chosen entries, as of the beginning of this step.
     pub(super) mark: Option<LogMark>,
-    pub(super) space: Space,
+    pub(super) space: Resources,
     // What this node's leader role knows about other leaders.
     pub(super) hint: Follow,
     // Responses to reads that it can no longer serve.
     pub(super) answers: ReplyQueue,
-    pub(super) pace: Pace,
+    pub(super) throttle: ReadThrottle,
 }
 
 /// The free space of the disk, what this replica needs of it, and whether memory is left.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Space {
+pub(super) struct Resources {
     pub(super) disk: FreeSpace,
     // The bytes that the last offered snapshot needs, if it was refused.
     pub(super) wanted: u64,
     // Until when the group can do without this replica if its disk is exhausted.
     pub(super) excused_until: Time,
     // The earliest time for the next snapshot that a full disk causes.
-    pub(super) next_relief: Time,
+    pub(super) next_forced_snapshot: Time,
     pub(super) is_memory_full: bool,
     // The rows of the history at the last report about memory.
     pub(super) history_rows: u64,
@@ -67,25 +67,25 @@ impl Common {
     pub(super) fn new(config: ReplicaConfig) -> Common {
         let membership = Membership::new(config.node, config.founders.clone());
         Common {
-            me: membership.replica(config.node, config.incarnation),
+            me: membership.applied_voter_id(config.node, config.incarnation),
             membership,
             now: Time(0),
             clock: (Date(0), Time(0)),
             leader: None,
             announced: None,
             mark: None,
-            space: Space {
+            space: Resources {
                 disk: FreeSpace::UNLIMITED,
                 wanted: 0,
                 excused_until: Time(0),
-                next_relief: Time(0),
+                next_forced_snapshot: Time(0),
                 is_memory_full: false,
                 history_rows: 0,
                 idle_reports: 0,
             },
             hint: Follow { leader: None, no_quorum: false },
             answers: ReplyQueue::default(),
-            pace: Pace::default(),
+            throttle: ReadThrottle::default(),
             config,
         }
     }
@@ -107,7 +107,7 @@ impl Common {
 
     pub(super) fn set_members(&mut self, members: Members) {
         self.membership.apply(members);
-        self.me = self.membership.replica(self.config.node, self.config.incarnation);
+        self.me = self.membership.applied_voter_id(self.config.node, self.config.incarnation);
     }
 
     /// Whether the applied entries prove that a candidate is not a voter. A candidate with a newer id is not excluded,
@@ -116,7 +116,7 @@ impl Common {
         let replica = prepare.ballot.replica;
         let is_old = |members: &Members| planted!(Bug::StrangersIgnored => true, else replica <= members.last);
         self.membership.known().is_some_and(is_old)
-            && self.membership.replica(node, prepare.incarnation) != Some(replica)
+            && self.membership.applied_voter_id(node, prepare.incarnation) != Some(replica)
     }
 
     pub(super) fn is_witness(&self) -> bool {
@@ -143,7 +143,7 @@ impl Common {
 
     /// The response to requests that require the leader.
     pub(super) fn not_leader(&self) -> Response {
-        let why = if self.hint.no_quorum { Why::NoQuorum } else { Why::NotLeader };
+        let why = if self.hint.no_quorum { RefusalReason::NoQuorum } else { RefusalReason::NotLeader };
         Response::Refused(Refused { why, leader: self.hint.leader, after: Span(0) })
     }
 }

@@ -8,22 +8,22 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::common::{Common, Context};
-use super::pace;
 use super::reads::or_lagging;
+use super::throttle;
 use crate::ids::Origin;
-use crate::ledger::{Checking, Ledger, Summing, since_bookmark};
+use crate::ledger::{ChecksumScan, Ledger, TrialBalanceScan, since_bookmark};
 use crate::lsm::effort;
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
-use crate::message::client::{Refused, Response, Why};
+use crate::message::client::{RefusalReason, Refused, Response};
 use crate::message::command::Command;
-use crate::message::cut::{CutAnswer, CutQuestion};
+use crate::message::cut::{CutAnswer, CutRequest};
 use crate::message::local::CutTicket;
 use crate::message::moves::HistoryCursor;
-use crate::model::{Cursor, Fence, Grant, UserRole};
+use crate::model::{Grant, ListCursor, PeriodFence, UserRole};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Timer};
-use crate::share::{Pool, gives_way};
+use crate::share::{Pool, eviction_victim};
 use crate::time::{Date, Moment, Span, Time, Timestamp};
 
 /// Maximum number of waiting questions, because each may be compared with all transactions in doubt after each entry.
@@ -35,7 +35,7 @@ const BOOKMARK_ROWS_LIMIT: u64 = 1_000_000;
 /// How long a question about a period waits for transactions in doubt. Then the period is not complete.
 const COMPLETE_TIMEOUT: Span = Span::from_millis(250);
 /// Minimum interval between two `Advance` commands.
-const ADVANCE_EVERY: Span = Span::from_millis(10);
+const ADVANCE_INTERVAL: Span = Span::from_millis(10);
 /// The interval while the last one is not applied.
 const ADVANCE_TIMEOUT: Span = Span::from_millis(1_000);
 /// How far a reader may advance timestamps beyond the date. Beyond that, only as far as another group has come: a
@@ -45,17 +45,17 @@ const ADVANCE_LIMIT: Span = Span::from_millis(1_000);
 /// The questions that are not answered yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cuts {
-    waiting: Vec<Waiting>,
+    waiting: Vec<WaitingQuestion>,
     // They take turns, a slice each.
-    running: VecDeque<(Waiting, Running)>,
+    running: VecDeque<(WaitingQuestion, Computation)>,
     // The next moment of the group once the last `Advance` is applied, and when that was proposed.
     advanced: Option<(Moment, Time)>,
     // When to examine the waiting questions again, even without an entry.
-    look_at: Option<Time>,
+    recheck_at: Option<Time>,
 }
 
 #[derive(Clone, Debug)]
-struct Waiting {
+struct WaitingQuestion {
     ticket: Box<CutTicket>,
     since: Time,
     /// Whether its fence is on its way into the log.
@@ -64,31 +64,31 @@ struct Waiting {
 
 /// An answer that is computed in slices.
 #[derive(Clone, Debug)]
-enum Running {
-    Sums(Box<Summing>),
-    Check(Box<Checking>),
+enum Computation {
+    Sums(Box<TrialBalanceScan>),
+    Check(Box<ChecksumScan>),
 }
 
 /// What examining a question has led to.
-enum Step {
-    Answer(Result<CutAnswer, Why>),
-    Run(Running),
+enum QuestionState {
+    Answer(Result<CutAnswer, RefusalReason>),
+    Run(Computation),
     /// It waits, and may need the group's next moment to be at least this.
     Wait(Moment),
     /// It waits for this fence, which the group can take now.
-    Fence(Fence),
+    Fence(PeriodFence),
 }
 
 /// How far the groups are. It is computed once for all questions, because the watermark depends on all transactions in
 /// doubt.
 #[derive(Clone, Copy)]
 struct Progress {
-    mark: Moment,
+    watermark: Moment,
     /// The greatest timestamp that another group has reported.
     announced: Timestamp,
 }
 
-impl Waiting {
+impl WaitingQuestion {
     fn end(&self) -> Time {
         self.since + self.ticket.call.deadline
     }
@@ -98,63 +98,71 @@ impl Waiting {
         self.ticket.today + now.since(self.since)
     }
 
-    fn examine(&self, ledger: &mut Ledger, progress: Progress, has_capacity: bool, now: Time) -> Step {
+    fn examine(&self, ledger: &mut Ledger, progress: Progress, has_capacity: bool, now: Time) -> QuestionState {
         let timeline = ledger.timeline();
         let by = &self.ticket.by;
         match &self.ticket.call.question {
-            CutQuestion::Now(_) => Step::Answer(Ok(CutAnswer::Now(timeline.now()))),
-            CutQuestion::AwaitsRestore(_) => Step::Answer(Ok(CutAnswer::AwaitsRestore(timeline.awaits_restore()))),
-            CutQuestion::Complete(question) => {
+            CutRequest::Now(_) => QuestionState::Answer(Ok(CutAnswer::Now(timeline.now()))),
+            CutRequest::AwaitsRestore(_) => {
+                QuestionState::Answer(Ok(CutAnswer::AwaitsRestore(timeline.awaits_restore())))
+            }
+            CutRequest::Complete(question) => {
                 let has_ended = question.until <= self.ticket.today.max(ledger.date());
                 let may_wait = now.since(self.since) < COMPLETE_TIMEOUT.min(Span(self.ticket.call.deadline.0 / 2));
                 match timeline.is_complete(*question, by) {
                     Ok(false) if has_ended && may_wait => {
-                        Step::Wait(Moment { date: question.until, ..Moment::default() })
+                        QuestionState::Wait(Moment { date: question.until, ..Moment::default() })
                     }
-                    found => Step::Answer(found.map(CutAnswer::Complete)),
+                    found => QuestionState::Answer(found.map(CutAnswer::Complete)),
                 }
             }
-            CutQuestion::Reach(wanted) if progress.mark.latest(*wanted) == progress.mark => {
-                Step::Answer(Ok(CutAnswer::Now(timeline.now())))
+            CutRequest::Reach(wanted) if progress.watermark.latest(*wanted) == progress.watermark => {
+                QuestionState::Answer(Ok(CutAnswer::Now(timeline.now())))
             }
-            CutQuestion::Reach(wanted) => {
+            CutRequest::Reach(wanted) => {
                 let date = Some(wanted.date).filter(|date| *date <= self.today(now)).unwrap_or_default();
-                Step::Wait(Moment { date, ..self.towards(wanted.timestamp, progress.announced, now) })
+                QuestionState::Wait(Moment { date, ..self.towards(wanted.timestamp, progress.announced, now) })
             }
-            CutQuestion::Sums(request) if by.has_in_ledger(UserRole::Reader, request.ledger) => {
+            CutRequest::Sums(request) if by.has_in_ledger(UserRole::Reader, request.ledger) => {
                 let from = self.at_cut(ledger, (request.cut, &request.bookmark), progress, has_capacity, now);
                 from.map_or_else(
                     |step| *step,
-                    |from| Step::Run(Running::Sums(Box::new(Summing::begin(ledger, request, from)))),
+                    |from| {
+                        QuestionState::Run(Computation::Sums(Box::new(TrialBalanceScan::begin(ledger, request, from))))
+                    },
                 )
             }
-            CutQuestion::Check(request) if by.reads_everything() => {
+            CutRequest::Check(request) if by.reads_everything() => {
                 let from = self.at_cut(ledger, (request.cut, &request.bookmark), progress, has_capacity, now);
                 from.map_or_else(
                     |step| *step,
-                    |from| Step::Run(Running::Check(Box::new(Checking::begin(ledger, request.cut, from)))),
+                    |from| {
+                        QuestionState::Run(Computation::Check(Box::new(ChecksumScan::begin(ledger, request.cut, from))))
+                    },
                 )
             }
-            CutQuestion::Fence(request) if by.has_in_ledger(UserRole::Manager, request.ledger) => {
+            CutRequest::Fence(request) if by.has_in_ledger(UserRole::Manager, request.ledger) => {
                 self.at_fence(ledger, *request, now)
             }
-            CutQuestion::Sums(_) | CutQuestion::Check(_) | CutQuestion::Fence(_) => Step::Answer(Err(Why::Denied)),
+            CutRequest::Sums(_) | CutRequest::Check(_) | CutRequest::Fence(_) => {
+                QuestionState::Answer(Err(RefusalReason::Denied))
+            }
         }
     }
 
     /// Waits for the fence's date, then for its entry, and last for a handover in progress.
-    fn at_fence(&self, ledger: &Ledger, fence: Fence, now: Time) -> Step {
+    fn at_fence(&self, ledger: &Ledger, fence: PeriodFence, now: Time) -> QuestionState {
         let timeline = ledger.timeline();
         match timeline.is_fenced(fence) {
-            Err(why) => Step::Answer(Ok(CutAnswer::Unfenced(why))),
-            Ok(true) => Step::Answer(Ok(CutAnswer::Now(timeline.now()))),
+            Err(why) => QuestionState::Answer(Ok(CutAnswer::Unfenced(why))),
+            Ok(true) => QuestionState::Answer(Ok(CutAnswer::Now(timeline.now()))),
             Ok(false) if fence.before > ledger.date() && fence.before <= self.today(now) => {
-                Step::Wait(Moment { date: fence.before, ..Moment::default() })
+                QuestionState::Wait(Moment { date: fence.before, ..Moment::default() })
             }
             Ok(false) if fence.before <= ledger.date() && fence.before > timeline.fence(fence.ledger) => {
-                Step::Fence(fence)
+                QuestionState::Fence(fence)
             }
-            Ok(false) => Step::Wait(Moment::default()),
+            Ok(false) => QuestionState::Wait(Moment::default()),
         }
     }
 
@@ -168,50 +176,52 @@ impl Waiting {
     fn at_cut(
         &self,
         ledger: &Ledger,
-        (cut, bookmark): (Timestamp, &Cursor),
-        Progress { mark: watermark, announced }: Progress,
+        (cut, bookmark): (Timestamp, &ListCursor),
+        Progress { watermark, announced }: Progress,
         has_capacity: bool,
         now: Time,
-    ) -> Result<HistoryCursor, Box<Step>> {
+    ) -> Result<HistoryCursor, Box<QuestionState>> {
         let watermark = watermark.timestamp;
         let watermark = planted!(Bug::MarkFromLeadersClock => watermark.max(self.today(now).into()), else watermark);
-        let from = since_bookmark(ledger, bookmark, BOOKMARK_ROWS_LIMIT).map_err(|why| Step::Answer(Err(why)))?;
+        let from =
+            since_bookmark(ledger, bookmark, BOOKMARK_ROWS_LIMIT).map_err(|why| QuestionState::Answer(Err(why)))?;
         if watermark >= cut && has_capacity {
             Ok(from)
         } else {
-            Err(Step::Wait(self.towards(cut, announced, now)).into())
+            Err(QuestionState::Wait(self.towards(cut, announced, now)).into())
         }
     }
 }
 
 impl Cuts {
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.all().map(Waiting::end).chain(self.look_at).min()
+        self.all().map(WaitingQuestion::end).chain(self.recheck_at).min()
     }
 
-    fn all(&self) -> impl Iterator<Item = &Waiting> {
+    fn all(&self) -> impl Iterator<Item = &WaitingQuestion> {
         self.waiting.iter().chain(self.running.iter().map(|(waiting, _)| waiting))
     }
 
     /// Takes a question whose position is applied. It is examined with the next call of [`Cuts::serve`].
     pub(super) fn push(&mut self, ticket: Box<CutTicket>, cx: &mut Context<'_>) {
-        cx.common.pace.charge(&ticket.by, pace::CALL);
+        cx.common.throttle.charge(&ticket.by, throttle::CALL_COST);
         let own = self.all().filter(|other| other.ticket.by.user() == ticket.by.user()).count();
         if !ticket.by.may_take(1, Pool { limit: WAITING_LIMIT, used: self.waiting.len(), own: Some(own) }) {
-            let refused = Response::Refused(Refused { why: Why::Overloaded, leader: None, after: ADVANCE_EVERY });
+            let refused =
+                Response::Refused(Refused { why: RefusalReason::Overloaded, leader: None, after: ADVANCE_INTERVAL });
             let Some(displaced) = self.displace(own) else { return cx.effects.reply(ticket.origin, refused) };
             cx.effects.reply(displaced.ticket.origin, refused);
         }
-        self.waiting.push(Waiting { ticket, since: cx.common.now, is_proposed: false });
+        self.waiting.push(WaitingQuestion { ticket, since: cx.common.now, is_proposed: false });
     }
 
     /// Makes room for a user that has `own` questions. The others may wait for a date that never comes.
-    fn displace(&mut self, own: usize) -> Option<Waiting> {
+    fn displace(&mut self, own: usize) -> Option<WaitingQuestion> {
         let mut counts = BTreeMap::new();
         for waiting in self.waiting.iter().filter(|waiting| !waiting.ticket.by.is_essential()) {
             *counts.entry(waiting.ticket.by.user()).or_default() += 1;
         }
-        let user = gives_way(counts, own)?;
+        let user = eviction_victim(counts, own)?;
         let newest = self.waiting.iter().rposition(|waiting| waiting.ticket.by.user() == user)?;
         Some(self.waiting.remove(newest))
     }
@@ -223,17 +233,17 @@ impl Cuts {
         }
         // A user in debt must not keep the last place from the others. It pays before its next read instead.
         let is_crowded = self.running.len() >= SUMS_LIMIT;
-        let may_continue = |by: &Grant| is_crowded || cx.common.pace.allows(by.user(), cx.common.now);
+        let may_continue = |by: &Grant| is_crowded || cx.common.throttle.allows(by.user(), cx.common.now);
         let Some(next) = self.running.iter().position(|(waiting, _)| may_continue(&waiting.ticket.by)) else { return };
         self.running.rotate_left(next);
         let (waiting, running) = &mut self.running[0];
-        cx.common.pace.charge(&waiting.ticket.by, cx.common.config.parts * effort::ROW);
+        cx.common.throttle.charge(&waiting.ticket.by, cx.common.config.parts * effort::ROW);
         let result = or_lagging(|| match running {
-            Running::Sums(computation) => {
-                computation.go_on(ledger, cx.common.config.parts).map(|sums| sums.map(CutAnswer::Sums))
+            Computation::Sums(computation) => {
+                computation.step(ledger, cx.common.config.parts).map(|sums| sums.map(CutAnswer::Sums))
             }
-            Running::Check(computation) => {
-                computation.go_on(ledger, cx.common.config.parts).map(|check| check.map(CutAnswer::Check))
+            Computation::Check(computation) => {
+                computation.step(ledger, cx.common.config.parts).map(|check| check.map(CutAnswer::Check))
             }
         });
         if let Some(result) = result.transpose() {
@@ -248,50 +258,51 @@ impl Cuts {
     }
 
     /// Whether sums may begin for this grant's user.
-    fn has_room_for(&self, by: &Grant, common: &Common) -> bool {
-        let is_own = |(other, _): &(Waiting, Running)| by.user().is_some() && other.ticket.by.user() == by.user();
+    fn has_capacity_for(&self, by: &Grant, common: &Common) -> bool {
+        let is_own =
+            |(other, _): &(WaitingQuestion, Computation)| by.user().is_some() && other.ticket.by.user() == by.user();
         let pool = Pool { limit: SUMS_LIMIT, used: self.running.len(), own: None }.with_reserve(by.is_essential());
-        pool.admits(1) && !self.running.iter().any(is_own) && common.pace.allows(by.user(), common.now)
+        pool.admits(1) && !self.running.iter().any(is_own) && common.throttle.allows(by.user(), common.now)
     }
 
     fn examine(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
         let now = cx.common.now;
         let next = ledger.timeline().next();
-        let progress = Progress { mark: ledger.timeline().mark(), announced };
+        let progress = Progress { watermark: ledger.timeline().watermark(), announced };
         let mut wanted = next;
         for waiting in std::mem::take(&mut self.waiting) {
-            match waiting.examine(ledger, progress, self.has_room_for(&waiting.ticket.by, cx.common), now) {
-                Step::Answer(result) => reply(waiting.ticket.origin, result, cx),
-                Step::Run(running) => self.running.push_back((waiting, running)),
-                Step::Wait(least) => {
+            match waiting.examine(ledger, progress, self.has_capacity_for(&waiting.ticket.by, cx.common), now) {
+                QuestionState::Answer(result) => reply(waiting.ticket.origin, result, cx),
+                QuestionState::Run(running) => self.running.push_back((waiting, running)),
+                QuestionState::Wait(least) => {
                     wanted = wanted.latest(least);
                     self.waiting.push(waiting);
                 }
-                Step::Fence(fence) => {
+                QuestionState::Fence(fence) => {
                     if !waiting.is_proposed {
                         cx.effects.send_local(RoleKind::Leader, LocalMessage::Propose(vec![Command::Fence(fence)]));
                     }
-                    self.waiting.push(Waiting { is_proposed: true, ..waiting });
+                    self.waiting.push(WaitingQuestion { is_proposed: true, ..waiting });
                 }
             }
         }
-        let pause = |target: Moment| if next.latest(target) == next { ADVANCE_EVERY } else { ADVANCE_TIMEOUT };
+        let pause = |target: Moment| if next.latest(target) == next { ADVANCE_INTERVAL } else { ADVANCE_TIMEOUT };
         if wanted != next && self.advanced.is_none_or(|(target, at)| now >= at + pause(target)) {
             self.advanced = Some((wanted, now));
             // The entry itself brings the date.
             let advance = Command::Advance(Timestamp(wanted.timestamp.0.saturating_sub(1)));
             cx.effects.send_local(RoleKind::Leader, LocalMessage::Propose(vec![advance]));
         }
-        self.look_at = (!self.waiting.is_empty()).then(|| now + ADVANCE_EVERY);
+        self.recheck_at = (!self.waiting.is_empty()).then(|| now + ADVANCE_INTERVAL);
     }
 
     /// Refuses the questions whose time is over. A turn follows, which examines the others.
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
         let now = cx.common.now;
-        self.look_at = self.look_at.filter(|at| now < *at);
+        self.recheck_at = self.recheck_at.filter(|at| now < *at);
         for origin in self.all().filter(|waiting| now >= waiting.end()).map(|waiting| waiting.ticket.origin) {
             cx.effects.timer(Timer::ReplicaReadDeadline);
-            reply(origin, Err(Why::Expired), cx);
+            reply(origin, Err(RefusalReason::Expired), cx);
         }
         self.waiting.retain(|waiting| now < waiting.end());
         self.running.retain(|(waiting, _)| now < waiting.end());
@@ -303,7 +314,7 @@ impl Cuts {
     }
 }
 
-fn reply(origin: Origin, result: Result<CutAnswer, Why>, cx: &mut Context<'_>) {
+fn reply(origin: Origin, result: Result<CutAnswer, RefusalReason>, cx: &mut Context<'_>) {
     cx.effects.reply(origin, result.map_or_else(Response::refused, Response::Cut));
 }
 
@@ -314,8 +325,8 @@ mod tests {
     use crate::ids::{Ballot, GroupId, NodeId, ReplicaId};
     use crate::message::Message;
     use crate::message::address::Address;
-    use crate::message::command::{Capacity, Content, Entry, LeaderStart};
-    use crate::message::cut::{CheckQuestion, CutCall, SumsQuestion};
+    use crate::message::command::{Capacity, Entry, EntryContent, LeaderStart};
+    use crate::message::cut::{CheckRequest, CutCall, TrialBalanceRequest};
     use crate::paxos::testing::{genesis, lone_config};
     use crate::role::Effects;
     use crate::time::LogTime;
@@ -330,8 +341,9 @@ mod tests {
         common.config.parts = 0;
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         for (connection, user) in (0..).zip(users) {
-            let sums = SumsQuestion { ledger: 1, cut: Timestamp(cut), bookmark: ledger.timeline().now().bookmark };
-            let call = CutCall { question: CutQuestion::Sums(sums), deadline: Span(1_000) };
+            let sums =
+                TrialBalanceRequest { ledger: 1, cut: Timestamp(cut), bookmark: ledger.timeline().now().bookmark };
+            let call = CutCall { question: CutRequest::Sums(sums), deadline: Span(1_000) };
             let by = Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap();
             let ticket = CutTicket { origin: Origin { connection, correlation: 1 }, call, today: Date(0), by };
             cuts.push(Box::new(ticket), &mut common.with(&mut effects));
@@ -359,10 +371,10 @@ mod tests {
         common.config.parts = 20_000;
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         cuts.serve(&mut Ledger::new(1, &genesis()), Timestamp(0), &mut common.with(&mut effects));
-        common.pace.settle(Time(0));
+        common.throttle.settle(Time(0));
         for (now, has_room) in [(Time(29_999), false), (Time(30_000), true)] {
             common.now = now;
-            assert_eq!(cuts.has_room_for(&by, &common), has_room);
+            assert_eq!(cuts.has_capacity_for(&by, &common), has_room);
         }
     }
 
@@ -371,7 +383,7 @@ mod tests {
         let (cuts, _) = ask(&["a", "b", "c", "d"], 1);
         for (role, has_room) in [(UserRole::Manager, false), (UserRole::Backup, true)] {
             let by = Grant::new("e".parse().unwrap(), &[role], None, None).unwrap();
-            assert_eq!(cuts.has_room_for(&by, &Common::new(lone_config())), has_room);
+            assert_eq!(cuts.has_capacity_for(&by, &Common::new(lone_config())), has_room);
         }
     }
 
@@ -381,27 +393,27 @@ mod tests {
         let cut = Timestamp(1);
         let bookmark = ledger.timeline().now().bookmark;
         let by = Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![2]), None).unwrap();
-        let sums = |ledger| CutQuestion::Sums(SumsQuestion { ledger, cut, bookmark: bookmark.clone() });
-        let questions = [sums(2), sums(1), CutQuestion::Check(CheckQuestion { cut, bookmark: bookmark.clone() })];
-        let mark = ledger.timeline().mark();
+        let sums = |ledger| CutRequest::Sums(TrialBalanceRequest { ledger, cut, bookmark: bookmark.clone() });
+        let questions = [sums(2), sums(1), CutRequest::Check(CheckRequest { cut, bookmark: bookmark.clone() })];
+        let mark = ledger.timeline().watermark();
         let is_denied = |question| {
             let call = CutCall { question, deadline: Span(1_000) };
             let ticket = Box::new(CutTicket { origin: Origin::default(), call, today: Date(0), by: by.clone() });
-            let step = Waiting { ticket, since: Time(0), is_proposed: false }.examine(
+            let step = WaitingQuestion { ticket, since: Time(0), is_proposed: false }.examine(
                 &mut ledger,
-                Progress { mark, announced: Timestamp(0) },
+                Progress { watermark: mark, announced: Timestamp(0) },
                 true,
                 Time(0),
             );
-            matches!(step, Step::Answer(Err(Why::Denied)))
+            matches!(step, QuestionState::Answer(Err(RefusalReason::Denied)))
         };
-        let fence = CutQuestion::Fence(Fence { ledger: 2, before: Date(1) });
+        let fence = CutRequest::Fence(PeriodFence { ledger: 2, before: Date(1) });
         assert_eq!(questions.into_iter().chain([fence]).map(is_denied).collect::<Vec<_>>(), [false, true, true, true]);
     }
 
     #[test]
     fn a_fence_is_proposed_once_and_confirmed_when_it_is_applied() {
-        let apply = |ledger: &mut Ledger, content: Content| {
+        let apply = |ledger: &mut Ledger, content: EntryContent| {
             let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(100), content });
             ledger.begin(ledger.applied(), entry);
             while !ledger.apply(512, &mut Vec::new()) {}
@@ -411,10 +423,10 @@ mod tests {
         let mut common = Common::new(lone_config());
         let ballot = Ballot { round: 1, replica: ReplicaId(1) };
         let members = Some(Vec::new());
-        apply(&mut ledger, Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
+        apply(&mut ledger, EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         let call =
-            CutCall { question: CutQuestion::Fence(Fence { ledger: 1, before: Date(50) }), deadline: Span(1_000) };
+            CutCall { question: CutRequest::Fence(PeriodFence { ledger: 1, before: Date(50) }), deadline: Span(1_000) };
         let ticket = CutTicket { origin: Origin::default(), call, today: Date(100), by: Grant::UNRESTRICTED };
         cuts.push(Box::new(ticket), &mut common.with(&mut effects));
         let mut turn = |ledger: &mut Ledger| {
@@ -426,34 +438,37 @@ mod tests {
             panic!("nothing is proposed")
         };
         assert!(turn(&mut ledger).is_none());
-        apply(&mut ledger, Content::Commands(commands));
+        apply(&mut ledger, EntryContent::Commands(commands));
         assert!(matches!(turn(&mut ledger), Some(Effect::Reply { response: Response::Cut(CutAnswer::Now(_)), .. })));
         assert_eq!(ledger.timeline().fence(1), Date(50));
     }
 
     #[test]
-    fn a_leaders_clock_is_no_mark() {
+    fn a_leaders_clock_is_no_watermark() {
         let mut ledger = Ledger::new(1, &genesis());
-        let mark = ledger.timeline().mark();
+        let mark = ledger.timeline().watermark();
         let bookmark = ledger.timeline().now().bookmark;
         // A deposed leader's clock runs on, while its successor writes below it.
         let today = Date(9_000_000);
         let cut = mark.timestamp.next();
         for question in [
-            CutQuestion::Sums(SumsQuestion { ledger: 1, cut, bookmark: bookmark.clone() }),
-            CutQuestion::Check(CheckQuestion { cut, bookmark }),
-            CutQuestion::Reach(Moment { timestamp: cut, ..mark }),
-            CutQuestion::Reach(Moment { date: today, ..mark }),
+            CutRequest::Sums(TrialBalanceRequest { ledger: 1, cut, bookmark: bookmark.clone() }),
+            CutRequest::Check(CheckRequest { cut, bookmark }),
+            CutRequest::Reach(Moment { timestamp: cut, ..mark }),
+            CutRequest::Reach(Moment { date: today, ..mark }),
         ] {
             let call = CutCall { question, deadline: Span(1_000) };
             let ticket = Box::new(CutTicket { origin: Origin::default(), call, today, by: Grant::UNRESTRICTED });
-            let step = Waiting { ticket, since: Time(0), is_proposed: false }.examine(
+            let step = WaitingQuestion { ticket, since: Time(0), is_proposed: false }.examine(
                 &mut ledger,
-                Progress { mark, announced: Timestamp(0) },
+                Progress { watermark: mark, announced: Timestamp(0) },
                 true,
                 Time(0),
             );
-            assert!(matches!(step, Step::Wait(entry) if entry != Moment::default()), "only an entry moves the mark");
+            assert!(
+                matches!(step, QuestionState::Wait(entry) if entry != Moment::default()),
+                "only an entry moves the mark"
+            );
         }
     }
 

@@ -19,13 +19,13 @@ use super::common::Context;
 use super::reads::Reads;
 use crate::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
 use crate::ledger::{Ledger, decode_ahead, next_erasure};
-use crate::lsm::{Priority, StorageTask};
+use crate::lsm::{StorageTask, TaskPriority};
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
 use crate::message::command::BundleEnd;
-use crate::message::local::{AppliedTo, CatalogApplied, LARGE_ENTRY, MembersApplied, Serve};
+use crate::message::local::{ApplyProgress, CatalogApplied, LARGE_ENTRY, MembersApplied, Serve};
 use crate::message::moves::MoveOutput;
-use crate::message::output::{ClientOutput, Output, TxnOutput};
+use crate::message::output::{ApplyOutput, ClientOutput, TxnOutput};
 use crate::message::txn::BundleVote;
 use crate::placement::catalog::CatalogResult;
 use crate::planted::{Bug, planted};
@@ -54,11 +54,11 @@ pub(super) struct Executor {
     // The length of the backlog at which the next entries are requested: half of the last part.
     pub(super) refill_at: usize,
     // The number of storage tasks finished so far.
-    settled: u64,
+    finished_tasks: u64,
     // This node's ballot, if its first entry was the last leader's entry applied. Outputs then go to this node's roles.
     pub(super) serving: Option<Ballot>,
     // The last progress report to the leader role.
-    told: Option<AppliedTo>,
+    last_report: Option<ApplyProgress>,
     // The end of the last large entry. A leader waits for these before it proposes more of them.
     large_end: Slot,
     // The epoch of the last map that the other roles were told.
@@ -66,7 +66,7 @@ pub(super) struct Executor {
     // The last leadership that the leader role was told.
     leadership: Option<Leadership>,
     // Empty between two slices, to be used again.
-    outputs: Vec<Output>,
+    outputs: Vec<ApplyOutput>,
     // The slot from which nothing is applied, because its entry panics. It is never skipped: its first commands may be
     // acknowledged, and a skipped `Resolve` would lose one side of a transfer.
     pub(super) quarantine: Option<Slot>,
@@ -80,9 +80,9 @@ impl Executor {
             ledger,
             backlog: VecDeque::new(),
             refill_at: 0,
-            settled: 0,
+            finished_tasks: 0,
             serving: None,
-            told: None,
+            last_report: None,
             large_end: Slot(0),
             epoch: Epoch(1),
             leadership: None,
@@ -95,7 +95,7 @@ impl Executor {
     /// Counts a finished storage task.
     pub(super) fn on_task_done(&mut self) {
         // Tasks that repair a hole are no progress of the entry: a leader that waits too long must step down.
-        self.settled += u64::from(self.ledger.files().awaited().is_none());
+        self.finished_tasks += u64::from(self.ledger.files().awaited().is_none());
         self.ledger.collect_finished();
     }
 
@@ -106,8 +106,8 @@ impl Executor {
     }
 
     /// Repeats the next progress report, because a new candidate or leader has not received any.
-    pub(super) fn forget_told(&mut self) {
-        self.told = None;
+    pub(super) fn reset_report(&mut self) {
+        self.last_report = None;
     }
 
     fn is_quarantined(&self) -> bool {
@@ -148,8 +148,8 @@ impl Executor {
     fn has_dropped_copy(&self, group: GroupId) -> bool {
         let is_elsewhere =
             |shard| self.ledger.view().map().ownership(shard).is_some_and(|ownership| ownership.owner != group);
-        let is_dropped = |output: &Output| match output {
-            Output::Txn(TxnOutput::Move(MoveOutput::Ended(id))) => is_elsewhere(id.shard),
+        let is_dropped = |output: &ApplyOutput| match output {
+            ApplyOutput::Txn(TxnOutput::Move(MoveOutput::Ended(id))) => is_elsewhere(id.shard),
             _ => false,
         };
         self.outputs.iter().any(is_dropped)
@@ -161,8 +161,8 @@ impl Executor {
             ballot,
             time: self.ledger.time(),
             date: self.ledger.date(),
-            level: self.ledger.level(),
-            counter: self.ledger.view().counter(),
+            format_version: self.ledger.format_version(),
+            counter: self.ledger.view().age_counter(),
             map: self.ledger.view().map().clone(),
             coordinated: Vec::new(),
             in_doubt: Vec::new(),
@@ -184,23 +184,23 @@ impl Executor {
         let in_doubt = Serve { in_doubt, bundles, ..serve.clone() };
         effects.send_local(RoleKind::Participant, LocalMessage::Serve(in_doubt));
 
-        self.tell_catalog(Vec::new(), effects);
+        self.send_catalog(Vec::new(), effects);
         effects.send_local(RoleKind::Placer, LocalMessage::Serve(serve.clone()));
         let departures = Serve { departures: self.ledger.view().departures(), ..serve };
         effects.send_local(RoleKind::Mover, LocalMessage::Serve(departures));
     }
 
-    fn tell_catalog(&self, results: Vec<(u64, CatalogResult)>, effects: &mut Effects) {
+    fn send_catalog(&self, results: Vec<(u64, CatalogResult)>, effects: &mut Effects) {
         let applied = CatalogApplied { catalog: self.ledger.catalog().clone(), date: self.ledger.date(), results };
         effects.send_local(RoleKind::Placer, LocalMessage::Catalog(applied));
     }
 
     /// Tells the coordinator and the mover if the group has got or lost a shard or accounts, whether this node leads or
     /// not.
-    fn tell_owners(&mut self, effects: &mut Effects) {
+    fn send_owners(&mut self, effects: &mut Effects) {
         let map = self.ledger.view().map();
         if std::mem::replace(&mut self.epoch, map.epoch) != map.epoch {
-            let lists: Vec<_> = self.ledger.tenancy().guest_lists(ShardId(0)).collect();
+            let lists: Vec<_> = self.ledger.locations().moved_account_lists(ShardId(0)).collect();
             if !lists.is_empty() {
                 effects.send_local(RoleKind::Coordinator, LocalMessage::Guests(lists));
             }
@@ -212,7 +212,7 @@ impl Executor {
 
     /// Reports the progress: a candidate waits for chosen entries to be applied, and a leader must know about expiry
     /// times and lag.
-    fn tell_leader(&mut self, acceptor: &Acceptor, cx: &mut Context<'_>) {
+    fn report_progress(&mut self, acceptor: &Acceptor, cx: &mut Context<'_>) {
         let promise = acceptor.promise();
         let chosen = acceptor.log().chosen();
         if Some(promise.replica) != cx.common.me {
@@ -220,7 +220,7 @@ impl Executor {
         }
         let backlog = chosen.distance_from(self.ledger.applied());
         let erasure = planted!(Bug::IdleGroupKeepsValues => None, else next_erasure(self.ledger.view()));
-        let applied = AppliedTo {
+        let applied = ApplyProgress {
             applied: self.ledger.applied(),
             chosen,
             leader: self.ledger.view().leader(),
@@ -228,18 +228,18 @@ impl Executor {
             expiry: self.ledger.view().next_expiry(),
             due: self.ledger.view().next_due().into_iter().chain(erasure).min(),
             lags: backlog > LAG_SLOTS || backlog.saturating_mul(self.ledger.recent_cost()) > LAG_STEPS,
-            awaits: self.ledger.is_reading().then_some(self.settled),
+            awaits: self.ledger.is_reading().then_some(self.finished_tasks),
         };
 
         // Report only if a field has changed that matters in the leader role's phase. A former leader that campaigns
         // again may still serve its old ballot, so it is the promise that tells the two phases apart.
         let relevant = if self.serving == Some(promise) {
             let large = applied.applied.min(self.large_end);
-            AppliedTo { applied: large, chosen: Slot(0), time: LogTime(0), leader: Ballot::default(), ..applied }
+            ApplyProgress { applied: large, chosen: Slot(0), time: LogTime(0), leader: Ballot::default(), ..applied }
         } else {
-            AppliedTo { time: LogTime(0), expiry: None, due: None, lags: false, ..applied }
+            ApplyProgress { time: LogTime(0), expiry: None, due: None, lags: false, ..applied }
         };
-        if self.told.replace(relevant) != Some(relevant) {
+        if self.last_report.replace(relevant) != Some(relevant) {
             cx.effects.send_local(RoleKind::Leader, LocalMessage::Applied(applied));
         }
     }
@@ -260,8 +260,8 @@ impl Executor {
         let mut placer = Vec::new();
         for output in self.outputs.drain(..) {
             match output {
-                Output::Client(answer) => answers.push(answer),
-                Output::Txn(event) => match &event {
+                ApplyOutput::Client(answer) => answers.push(answer),
+                ApplyOutput::Txn(event) => match &event {
                     TxnOutput::Voted { attempt, .. } | TxnOutput::Queued { attempt, .. }
                         if attempt.home != cx.common.config.group =>
                     {
@@ -276,14 +276,14 @@ impl Executor {
                     TxnOutput::Move(_) => mover.push(event),
                     _ => coordinator.push(event),
                 },
-                Output::Read(account, value) => reads.on_output(account, value, applied, cx),
-                Output::ReadExpired(account) => reads.on_expired(account, cx),
-                Output::Catalog(number, result) => placer.push((number, result)),
+                ApplyOutput::Read(account, value) => reads.on_output(account, value, applied, cx),
+                ApplyOutput::ReadExpired(account) => reads.on_expired(account, cx),
+                ApplyOutput::Catalog(number, result) => placer.push((number, result)),
             }
         }
 
         if !placer.is_empty() {
-            self.tell_catalog(placer, cx.effects);
+            self.send_catalog(placer, cx.effects);
         }
         if !answers.is_empty() {
             cx.effects.send_local(RoleKind::Leader, LocalMessage::Answers(answers));
@@ -314,28 +314,28 @@ impl Replica {
             self.on_state(effects);
         }
         // Now the acknowledgements only include members of the group.
-        self.memory.tell_leader(effects);
+        self.peers.notify_leader(effects);
 
         self.apply(effects);
         // After the slice: if it has reached a hole or the end of a fetched part, nothing else would cause the next
         // turn.
         super::restore::request_next(self, effects);
         self.executor.decode_ahead(&self.acceptor, self.common.config.parts, effects);
-        self.report.go_on(&self.executor.ledger, &mut self.acceptor, &mut self.common.with(effects));
+        self.report.advance(&self.executor.ledger, &mut self.acceptor, &mut self.common.with(effects));
         if self.executor.serving.is_some() && self.common.leader_node() == Some(self.common.config.node) {
-            self.memory.neighbours.report(
+            self.peers.neighbours.report(
                 &self.executor.ledger,
-                self.memory.claims.get(),
+                self.peers.claims.get(),
                 &mut self.common.with(effects),
             );
         }
         if self.executor.has_dropped_copy(self.common.config.group) {
             self.snapshots.on_move_ended(&self.common);
-            self.snapshots.cleaner.hurry();
+            self.snapshots.gc.skip_cooldown();
         }
 
         // Before the outputs, so that a client that gets `Moved` finds the new owner in this node's map.
-        self.executor.tell_owners(effects);
+        self.executor.send_owners(effects);
         // Respond to reads that went through the log first, before others see a later value.
         self.executor.route(&mut self.reads, &mut self.common.with(effects));
         // Applying may have produced rows to flush, or require pages to be read.
@@ -343,27 +343,27 @@ impl Replica {
 
         // Reads and snapshots use the newest state between two entries.
         self.reads.serve(&self.executor.ledger, &mut self.common.with(effects));
-        let announced = self.memory.neighbours.announced();
+        let announced = self.peers.neighbours.announced();
         self.reads.cuts.serve(&mut self.executor.ledger, announced, &mut self.common.with(effects));
         let is_restoring = self.is_restoring();
         if !is_restoring {
-            self.snapshots.clean_up(&mut self.executor.ledger, &mut self.common.with(effects));
+            self.snapshots.collect_garbage(&mut self.executor.ledger, &mut self.common.with(effects));
         }
         self.take_snapshot(effects);
         self.local_reads.serve(&self.executor.ledger, is_restoring, &mut self.common.with(effects));
         self.local_reads.streams.serve(&self.executor.ledger, &mut self.common.with(effects));
         self.local_reads.reports.serve(&self.executor.ledger, &mut self.common.with(effects));
-        self.common.pace.settle(self.common.now);
+        self.common.throttle.settle(self.common.now);
 
-        self.scans.go_on(&mut self.executor.ledger, self.common.config.parts, effects);
+        self.scans.advance(&mut self.executor.ledger, self.common.config.parts, effects);
         // After the outputs, so that the mover knows of a freeze before it gets the seal.
-        self.exports.go_on(&mut self.executor.ledger, &mut self.common.with(effects));
+        self.exports.advance(&mut self.executor.ledger, &mut self.common.with(effects));
         // After all readers, which may have met holes.
-        super::row_repair::go_on(self, effects);
+        super::row_repair::advance(self, effects);
         self.executor.trim(&mut self.acceptor);
 
         // Report the progress last, so that it includes everything above.
-        self.executor.tell_leader(&self.acceptor, &mut self.common.with(effects));
+        self.executor.report_progress(&self.acceptor, &mut self.common.with(effects));
         if self.executor.has_more(&self.acceptor) {
             effects.push(Effect::Continue);
         }
@@ -386,13 +386,13 @@ impl Replica {
             budget = if done && !is_resumed { budget.saturating_sub(ledger.last_work().max(1)) } else { 0 };
             if done {
                 planted!(
-                    Bug::ApplyFollowsBuild => if self.common.config.known_level > ledger.level() {
+                    Bug::ApplyFollowsBuild => if self.common.config.supported_format > ledger.format_version() {
                         crate::ledger::end_entry_differently(ledger);
                     },
                     else {}
                 );
                 if ledger.applied() == Slot(1) {
-                    self.transfer.on_founded(ledger.level());
+                    self.transfer.on_bootstrapped(ledger.format_version());
                 }
                 self.on_state(effects);
                 self.scans.begin(&mut self.executor.ledger);
@@ -443,7 +443,7 @@ impl Replica {
             && ledger.view().members() != self.common.membership.known()
             && let Some(members) = ledger.view().members().cloned()
         {
-            self.memory.keep(&members);
+            self.peers.retain_members(&members);
             self.common.set_members(members.clone());
             self.report.on_members(&members, ledger.applied(), &mut self.acceptor, &mut self.common.with(effects));
             let applied_members = MembersApplied { members, leader: ledger.view().leader(), applied: ledger.applied() };
@@ -456,16 +456,16 @@ impl Replica {
         }
         // Serve only a ballot of this process that is still the promised one. Replaying the log after a restart also
         // applies this node's earlier first entries, and those leaderships are over.
-        let is_own = Some(leader.replica) == self.common.me && self.acceptor.is_of_this_life(leader);
+        let is_own = Some(leader.replica) == self.common.me && self.acceptor.is_from_this_process(leader);
         if is_own && leader == self.acceptor.promise() {
             // Outputs from before this ballot's first entry: no client of this node waits for them.
             self.executor.outputs.clear();
             self.executor.serving = Some(leader);
-            self.memory.neighbours.hurry();
-            self.executor.forget_told(); // The new leader has not received any report.
+            self.peers.neighbours.report_soon();
+            self.executor.reset_report(); // The new leader has not received any report.
             self.executor.send_serve((leader, self.common.config.group), effects);
             // The leader role adds the other disks when it has heard of them.
-            effects.send_local(RoleKind::Mover, LocalMessage::Room(self.common.space.disk.room()));
+            effects.send_local(RoleKind::Mover, LocalMessage::Room(self.common.space.disk.available()));
         } else if self.executor.serving.take().is_some() {
             self.reads.refuse(&mut self.common.with(effects));
             self.exports.release_all(effects);
@@ -477,11 +477,11 @@ impl Replica {
 pub(super) fn run_tasks(next: impl FnMut() -> Option<StorageTask>, effects: &mut Effects) {
     for task in std::iter::from_fn(next) {
         match task.priority() {
-            Priority::Urgent => effects.trace(Event::Prefetch, String::new),
-            Priority::Normal => effects.trace(Event::Flush, String::new),
-            Priority::Background => effects.trace(Event::Compact, String::new),
-            Priority::Scan => effects.trace(Event::Scan, String::new),
-            Priority::Decode => {} // Two for most entries would drown the other events.
+            TaskPriority::Urgent => effects.trace(Event::Prefetch, String::new),
+            TaskPriority::Normal => effects.trace(Event::Flush, String::new),
+            TaskPriority::Background => effects.trace(Event::Compact, String::new),
+            TaskPriority::Scan => effects.trace(Event::Scan, String::new),
+            TaskPriority::Decode => {} // Two for most entries would drown the other events.
         }
         effects.push(Effect::RunTask(task));
     }
@@ -496,20 +496,20 @@ mod tests {
     use crate::paxos::testing::{client_entry, lone_config, lone_replica};
     use crate::role::{Input, Role};
     use crate::time::Time;
-    use crate::wal::record::Recovered;
+    use crate::wal::record::RecoveredLog;
 
     #[test]
     fn a_large_entry_is_decoded_before_it_is_chosen_unless_the_replica_is_quarantined() {
         let entry = |bytes: usize| Bytes::from(client_entry(CommandKind::TransactionsAtOnce, 1, vec![0; bytes]));
         for (quarantine, tasks) in [(None, 1), (Some(Slot(1)), 0)] {
             let tail = vec![entry(1), entry(lone_config().parts * DECODED_FROM)];
-            let mut replica = lone_replica(Recovered { tail, ..Recovered::default() });
+            let mut replica = lone_replica(RecoveredLog { tail, ..RecoveredLog::default() });
             let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
             for input in [Input::Quarantine(quarantine), Input::Turn, Input::Turn] {
                 replica.step(Time(0), input, &mut effects);
             }
             let decodes =
-                |effect: &Effect| matches!(effect, Effect::RunTask(task) if task.priority() == Priority::Decode);
+                |effect: &Effect| matches!(effect, Effect::RunTask(task) if task.priority() == TaskPriority::Decode);
             assert_eq!(std::iter::from_fn(|| effects.pop()).filter(decodes).count(), tasks);
         }
     }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::ids::MoveId;
-use crate::ledger::{Export, Ledger, Pass, Unfinished};
+use crate::ledger::{Ledger, MoveExport, PieceNotReady, SharedScan};
 use crate::lsm::StorageTask;
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
-use crate::message::moves::Pull;
+use crate::message::moves::PieceRequest;
 use crate::role::{Effect, Effects};
 use crate::time::Time;
 
@@ -22,22 +22,22 @@ const SLICE: u64 = 1024;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Exports {
     /// Each with whether a piece is requested.
-    all: BTreeMap<MoveId, (Export, bool)>,
+    all: BTreeMap<MoveId, (MoveExport, bool)>,
     /// The rows of the history at the last turn.
     history_rows: u64,
-    pass: Pass,
+    pass: SharedScan,
     /// When the pass goes on, if it waits.
     wake: Option<Time>,
 }
 
 impl Exports {
     /// Handles the request for a piece. `parts` is that of the ledger's tables.
-    pub(super) fn on_pull(&mut self, pull: Pull, parts: usize, effects: &mut Effects) {
+    pub(super) fn on_pull(&mut self, pull: PieceRequest, parts: usize, effects: &mut Effects) {
         let id = pull.stream.id;
         if self.all.get(&id).is_some_and(|(export, _)| export.stream() != pull.stream) {
             self.release(id, effects);
         }
-        self.all.entry(id).or_insert_with(|| (Export::new(pull, parts), false)).1 = true;
+        self.all.entry(id).or_insert_with(|| (MoveExport::new(pull, parts), false)).1 = true;
     }
 
     /// Ends an export. Its images may hold the last references to a whole shard, so another thread frees them.
@@ -64,7 +64,7 @@ impl Exports {
     }
 
     /// Works on the requested pieces, and hands over those that are complete.
-    pub(super) fn go_on(&mut self, ledger: &mut Ledger, cx: &mut Context<'_>) {
+    pub(super) fn advance(&mut self, ledger: &mut Ledger, cx: &mut Context<'_>) {
         let before = std::mem::replace(&mut self.history_rows, ledger.files().rows());
         self.wake = None;
         if self.all.is_empty() && !self.pass.is_running() {
@@ -72,8 +72,8 @@ impl Exports {
         }
         self.begin_rounds(ledger);
         let grown = self.history_rows.saturating_sub(before);
-        self.pass.deal(ledger, self.all.values_mut().map(|(export, _)| export.backlog()), grown);
-        let is_waiting = |(export, is_requested): &(Export, bool)| *is_requested && export.is_in_round();
+        self.pass.distribute(ledger, self.all.values_mut().map(|(export, _)| export.backlog()), grown);
+        let is_waiting = |(export, is_requested): &(MoveExport, bool)| *is_requested && export.is_in_round();
         let waiting = self.all.values().filter(|entry| is_waiting(entry)).count() as u64;
         let steps = (SLICE + 2 * grown).div_ceil(waiting.max(1)) as usize;
         let mut has_more = false;
@@ -83,7 +83,7 @@ impl Exports {
                     *is_requested = false;
                     cx.effects.send_local(RoleKind::Mover, LocalMessage::Pulled(pulled));
                 }
-                Err(why) => has_more |= why == Unfinished::Steps || export.backlog().is_near(ledger),
+                Err(why) => has_more |= why == PieceNotReady::Steps || export.backlog().is_near_end(ledger),
             }
         }
         if has_more {

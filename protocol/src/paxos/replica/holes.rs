@@ -35,7 +35,7 @@ struct Refusals {
 }
 
 impl Refusals {
-    fn note(&mut self, node: NodeId) {
+    fn record(&mut self, node: NodeId) {
         self.count += 1;
         self.of.entry(node).or_insert((self.count, 0)).1 = self.count;
     }
@@ -88,7 +88,7 @@ impl Holes {
     /// A node has said that it lacks an entry. Returns whether that is the needed one.
     pub(super) fn on_refused(&mut self, node: NodeId, slot: Slot) -> bool {
         let refused = self.needed.as_mut().filter(|(needed, _)| *needed == slot);
-        refused.map(|(_, refusals)| refusals.note(node)).is_some()
+        refused.map(|(_, refusals)| refusals.record(node)).is_some()
     }
 
     /// A node has offered a snapshot, so earlier refusals are outdated.
@@ -110,7 +110,7 @@ impl Holes {
 
 /// The length up to which the replica has all chosen entries on its disk. Witnesses delete what every full replica has,
 /// so counting a hole could delete its last copy.
-pub(super) fn kept(replica: &Replica) -> Slot {
+pub(super) fn intact_chosen_length(replica: &Replica) -> Slot {
     let chosen = replica.acceptor.written_chosen();
     let first = replica.learner.holes.open(replica.snapshots.start()).next();
     planted!(Bug::KeptBeyondHole => chosen, else first.map_or(chosen, |hole| hole.start.min(chosen)))
@@ -132,7 +132,7 @@ pub(super) fn is_lost(replica: &Replica) -> bool {
     }
     // Only the present members count, because a former one may never respond. The map may lag, and the entries from the
     // hole on may have admitted a node that was joining.
-    let newest = replica.learner.rows.newest(&replica.executor.ledger, &replica.common.config);
+    let newest = replica.learner.rows.newest_members(&replica.executor.ledger, &replica.common.config);
     let members = |fact: GroupFact| [fact.voters, fact.joining, fact.read_only].concat();
     let mut members = newest.map_or_else(|| sources(replica), members);
     members.extend(replica.common.leader_node());
@@ -151,9 +151,9 @@ pub(super) fn status(replica: &Replica) -> DamageStatus {
         let hole = Hole { is_covered, ..Hole::range("log entries", slots.start.0..slots.end.0) };
         status.add(hole.lost_if(is_lost && slots.contains(&applied)));
     }
-    let tail = replica.acceptor.doubt();
-    if tail.lost_tail || tail.is_hopeless {
-        status.add(Hole::whole("the end of the log").lost_if(tail.is_hopeless));
+    let tail = replica.acceptor.tail_status();
+    if tail.lost_tail || tail.majority_lost_tail {
+        status.add(Hole::whole("the end of the log").lost_if(tail.majority_lost_tail));
     }
     status
 }
@@ -167,7 +167,7 @@ mod tests {
         let nodes = [NodeId(2), NodeId(3)];
         let mut refusals = Refusals::default();
         let mut after = |node: u16| {
-            refusals.note(NodeId(node));
+            refusals.record(NodeId(node));
             refusals.are_from_all(&nodes)
         };
         assert_eq!([2, 2, 3, 3, 2].map(&mut after), [false, false, false, false, true]);

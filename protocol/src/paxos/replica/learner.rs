@@ -14,12 +14,12 @@ use bytes::Bytes;
 
 use crate::ids::{Ballot, NodeId, Origin, Slot};
 use crate::message::PaxosMessage;
-use crate::message::client::{Response, Why};
+use crate::message::client::{RefusalReason, Response};
 use crate::message::command::Entry;
 use crate::message::operator::{LogPage, OperatorAnswer, PageCall};
 use crate::message::paxos::{ChosenEntries, FetchChosen};
 use crate::paxos::PART_BYTES;
-use crate::paxos::window::Window;
+use crate::paxos::window::LogWindow;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event, Timer};
 use crate::time::{Span, Time};
@@ -27,14 +27,14 @@ use crate::wal::lineage::{LogMark, LogStart};
 use crate::wal::record::LogDamage;
 
 use super::Replica;
-use super::acceptor::{are_well_formed, follow};
+use super::acceptor::{are_well_formed, check_leader_order};
 use super::common::Context;
 use super::holes::{self, Holes};
-use super::restore::{lacks_from, lacks_state};
+use super::restore::{first_missing, lacks_state};
 use super::row_repair::RowRepair;
 
 /// Time after which a request for entries is repeated.
-const RETRY: Span = Span::from_millis(100);
+const RETRY_INTERVAL: Span = Span::from_millis(100);
 /// Maximum number of reads from the disk in progress at which another one for an operator may begin.
 const SHOW_LIMIT: usize = 16;
 
@@ -91,21 +91,21 @@ impl Learner {
 
     /// Takes a replica as the source of a snapshot, although no entries are missing, unless there is a source.
     pub(super) fn follow(&mut self, from: NodeId, now: Time) {
-        self.catch_up.get_or_insert(CatchUp { from, target: Slot(0), retry: now + RETRY });
+        self.catch_up.get_or_insert(CatchUp { from, target: Slot(0), retry: now + RETRY_INTERVAL });
     }
 
     /// Sends a request to the replica from which this one catches up.
     pub(super) fn request(&mut self, message: PaxosMessage, cx: &mut Context<'_>) {
         if let Some(from) = self.source() {
-            self.put_off(cx.common.now);
+            self.postpone_retry(cx.common.now);
             cx.send(from, message);
         }
     }
 
     /// Postpones the repetition, because the response takes longer.
-    pub(super) fn put_off(&mut self, now: Time) {
+    pub(super) fn postpone_retry(&mut self, now: Time) {
         if let Some(catch_up) = &mut self.catch_up {
-            catch_up.retry = now + RETRY;
+            catch_up.retry = now + RETRY_INTERVAL;
         }
     }
 
@@ -134,7 +134,7 @@ impl Learner {
         node: NodeId,
         fetch: &FetchChosen,
         start: Slot,
-        log: &Window,
+        log: &LogWindow,
         cx: &mut Context<'_>,
     ) -> bool {
         let from = fetch.from;
@@ -142,18 +142,18 @@ impl Learner {
             return true;
         }
         if from >= log.start() {
-            send_chosen(node, from, log.from(from, log.chosen(), PART_BYTES), log, cx);
+            send_chosen(node, from, log.entries_from(from, log.chosen(), PART_BYTES), log, cx);
         } else if from < start {
             return false;
         } else if !self.fetches.iter().any(|other| matches!(other, Fetch::Serve(to, ..) if *to == node)) {
-            self.fetch(Fetch::Serve(node, from, is_filling(fetch)), from, log.start(), cx.effects);
+            self.fetch(Fetch::Serve(node, from, is_filling_hole(fetch)), from, log.start(), cx.effects);
         }
         true
     }
 
     /// Shows chosen entries to an operator. `start` is the beginning of the log on disk; earlier entries only exist in
     /// a snapshot.
-    pub(super) fn show(&mut self, origin: Origin, call: PageCall, start: Slot, log: &Window, effects: &mut Effects) {
+    pub(super) fn show(&mut self, origin: Origin, call: PageCall, start: Slot, log: &LogWindow, effects: &mut Effects) {
         let from = Slot(call.from).max(start.min(log.start()));
         let chosen = log.chosen();
         // Both numbers come from the caller, so their sum may overflow.
@@ -161,9 +161,9 @@ impl Learner {
         if from >= until {
             show_page(origin, from, Vec::new(), log, effects);
         } else if from >= log.start() {
-            show_page(origin, from, log.from(from, until, PART_BYTES), log, effects);
+            show_page(origin, from, log.entries_from(from, until, PART_BYTES), log, effects);
         } else if self.fetches.len() >= SHOW_LIMIT {
-            effects.reply(origin, Response::refused(Why::Overloaded));
+            effects.reply(origin, Response::refused(RefusalReason::Overloaded));
         } else {
             self.fetch(Fetch::Show(origin, from), from, until.min(log.start()), effects);
         }
@@ -178,7 +178,7 @@ impl Learner {
 
 /// Asks all known nodes for entries beyond the `chosen` length, if this replica is not a voter. Without a leader, a new
 /// member does not learn otherwise that its admission is chosen, and the old ones may be unable to campaign.
-pub(super) fn ask_around(chosen: Slot, cx: &mut Context<'_>) {
+pub(super) fn fetch_from_all(chosen: Slot, cx: &mut Context<'_>) {
     if planted!(Bug::AdmissionNotSought => false, else cx.common.me.is_none() && !cx.common.is_witness()) {
         let others: Vec<NodeId> = cx.common.others().collect();
         for node in others {
@@ -189,15 +189,15 @@ pub(super) fn ask_around(chosen: Slot, cx: &mut Context<'_>) {
 
 /// Whether a replica requests entries that it has had itself. If they cannot be sent, it gets a response without
 /// entries, so that it can tell when nobody has them.
-fn is_filling(fetch: &FetchChosen) -> bool {
+fn is_filling_hole(fetch: &FetchChosen) -> bool {
     fetch.mark.is_some_and(|mark| fetch.from < mark.length)
 }
 
-fn send_chosen(node: NodeId, start: Slot, entries: Vec<Bytes>, log: &Window, cx: &mut Context<'_>) {
+fn send_chosen(node: NodeId, start: Slot, entries: Vec<Bytes>, log: &LogWindow, cx: &mut Context<'_>) {
     cx.send(node, PaxosMessage::ChosenEntries(ChosenEntries { start, entries, chosen: log.chosen() }));
 }
 
-fn show_page(origin: Origin, from: Slot, entries: Vec<Bytes>, log: &Window, effects: &mut Effects) {
+fn show_page(origin: Origin, from: Slot, entries: Vec<Bytes>, log: &LogWindow, effects: &mut Effects) {
     let page = LogPage { from, entries, chosen: log.chosen() };
     effects.reply(origin, Response::Operator(OperatorAnswer::Log(page)));
 }
@@ -225,7 +225,7 @@ pub(super) fn continues(replica: &Replica, mark: LogMark) -> bool {
 /// Another replica has `length` chosen entries, of which the last is by the leader with the ballot `theirs`. Marks this
 /// node's entries as chosen as far as they must be the same. Returns the last leader of this node's entries up to
 /// there.
-pub(super) fn choose_like(replica: &mut Replica, length: Slot, theirs: Ballot) -> Ballot {
+pub(super) fn choose_common_prefix(replica: &mut Replica, length: Slot, theirs: Ballot) -> Ballot {
     let acceptor = &mut replica.acceptor;
     let skipped = replica.snapshots.skipped();
     let chosen = acceptor.log().chosen();
@@ -252,9 +252,9 @@ impl Replica {
             return; // They would replace what only the requester has. Its promises tell the leader.
         }
         let is_beyond = planted!(Bug::AcceptedCopyRefused => false, else fetch.from >= self.acceptor.log().chosen());
-        if let Some(mark) = fetch.mark.filter(|_| is_beyond && is_filling(fetch)) {
+        if let Some(mark) = fetch.mark.filter(|_| is_beyond && is_filling_hole(fetch)) {
             // The last copy may be an entry that only the damaged replicas know to be chosen.
-            choose_like(self, mark.length, mark.leadership.ballot);
+            choose_common_prefix(self, mark.length, mark.leadership.ballot);
         }
 
         // Answer a request that this replica cannot serve, so that the requester turns to another.
@@ -265,7 +265,8 @@ impl Replica {
         if fetch.from < start.min(self.snapshots.skipped().start) {
             return cx.send(node, PaxosMessage::LogStart(self.snapshots.skipped()));
         }
-        if is_filling(fetch) && (fetch.from >= self.acceptor.log().chosen() || fetch.from < start && has_no_state) {
+        if is_filling_hole(fetch) && (fetch.from >= self.acceptor.log().chosen() || fetch.from < start && has_no_state)
+        {
             return send_chosen(node, fetch.from, Vec::new(), self.acceptor.log(), cx);
         }
         if fetch.mark.is_none() && fetch.from < start && has_no_state {
@@ -296,7 +297,7 @@ impl Replica {
             }
             Some(Fetch::Apply(slot)) if entries.is_empty() => {
                 self.learner.holes.on_unreadable(slot, self.snapshots.start());
-                effects.note(
+                effects.notice(
                     Event::Restore,
                     format!("the log has a hole at {slot}: requesting its entries from other replicas"),
                 );
@@ -336,7 +337,7 @@ impl Replica {
         // The end of a hole may be unknown, so all entries are welcome that would be read from the disk.
         let until = if lacks_state(self) { self.snapshots.start() } else { self.acceptor.log().start() };
         let is_earlier = self.is_restoring() && message.start < until;
-        let chosen = if is_earlier { lacks_from(self) } else { self.acceptor.log().chosen() };
+        let chosen = if is_earlier { first_missing(self) } else { self.acceptor.log().chosen() };
         if message.start > chosen {
             return; // A response to an earlier request.
         }
@@ -349,8 +350,8 @@ impl Replica {
         let entries: Vec<Bytes> = message.entries.into_iter().skip(skip).collect();
         let highest = entries.iter().filter_map(|entry| Entry::leader(entry)).max().unwrap_or_default();
         let last_leader = self.executor.ledger.view().leader();
-        if !self.acceptor.believes(highest, last_leader) {
-            return cx.effects.note(Event::IgnoreMalformed, format!("{node}: no election can have used {highest}"));
+        if !self.acceptor.is_plausible(highest, last_leader) {
+            return cx.effects.notice(Event::IgnoreMalformed, format!("{node}: no election can have used {highest}"));
         }
         // While the state is being restored, entries are appended to the backlog instead of the log.
         let before = if is_earlier {
@@ -358,13 +359,13 @@ impl Replica {
         } else {
             self.acceptor.log().leader_before(chosen)
         };
-        if !follow(node, &entries, before.max(last_leader), highest, cx) {
+        if !check_leader_order(node, &entries, before.max(last_leader), highest, cx) {
             return;
         }
 
         if is_earlier {
             // Entries that the local log lacks are applied, but not written.
-            let wanted = until.distance_from(lacks_from(self));
+            let wanted = until.distance_from(first_missing(self));
             effects.trace(Event::Restored, || format!("{} entries from {node}", entries.len().min(wanted)));
             self.executor.backlog.extend(entries.into_iter().take(wanted));
             // The next part is requested once these are applied. A snapshot offered by another replica is no longer
@@ -382,7 +383,7 @@ impl Replica {
         self.transfer.give_up_fetching();
         let Some(catch_up) = &mut self.learner.catch_up else { return };
         catch_up.target = catch_up.target.max(message.chosen);
-        self.go_on_catching_up(effects);
+        self.continue_catch_up(effects);
     }
 
     /// Handles a hint that another replica knows of more chosen entries.
@@ -392,7 +393,7 @@ impl Replica {
             return;
         }
         let is_restoring = self.is_restoring();
-        let lacks = lacks_from(self);
+        let lacks = first_missing(self);
         let cx = &mut self.common.with(effects);
         if self.learner.catch_up.is_none() {
             self.learner.start(node, chosen, lacks, cx);
@@ -403,9 +404,9 @@ impl Replica {
     }
 
     /// Requests the next page, until all chosen entries have arrived.
-    pub(super) fn go_on_catching_up(&mut self, effects: &mut Effects) {
+    pub(super) fn continue_catch_up(&mut self, effects: &mut Effects) {
         let Some(CatchUp { target, .. }) = self.learner.catch_up else { return };
-        let lacks = lacks_from(self);
+        let lacks = first_missing(self);
         let cx = &mut self.common.with(effects);
         if lacks < target {
             return self.learner.request(cx.common.fetch(lacks), cx);
@@ -415,28 +416,28 @@ impl Replica {
         if let Some((leader, ballot)) = cx.common.leader
             && ballot >= self.acceptor.promise()
         {
-            self.acceptor.ask(leader, ballot, cx);
+            self.acceptor.request_missing(leader, ballot, cx);
         }
     }
 
     /// Repeats the request, to each replica that may have the entries in turn.
     pub(super) fn retry_catch_up(&mut self, effects: &mut Effects) {
-        let lacks = lacks_from(self);
+        let lacks = first_missing(self);
         let now = self.common.now;
         let Some(CatchUp { from, target, .. }) = self.learner.catch_up.clone().filter(|catch_up| now >= catch_up.retry)
         else {
             return;
         };
         if lacks >= target && self.transfer.is_idle() && !self.is_restoring() {
-            return self.go_on_catching_up(effects); // They were chosen again, under a new leader.
+            return self.continue_catch_up(effects); // They were chosen again, under a new leader.
         }
         let others = holes::sources(self);
         let cx = &mut self.common.with(effects);
-        planted!(Bug::CatchUpOnce => return self.learner.put_off(now), else {});
+        planted!(Bug::CatchUpOnce => return self.learner.postpone_retry(now), else {});
         cx.effects.timer(Timer::ReplicaCatchUp);
-        if cx.common.is_out_of_room() {
+        if cx.common.is_out_of_space() {
             self.transfer.drop_fetched();
-            return self.learner.put_off(now);
+            return self.learner.postpone_retry(now);
         }
         if self.transfer.retry(&mut self.learner, cx) {
             return;

@@ -11,12 +11,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::collections::turns::Turns;
+use crate::collections::round_robin::RoundRobin;
 use crate::ids::{Origin, Slot};
-use crate::ledger::{Ledger, QueryState};
-use crate::lsm::readable;
+use crate::ledger::{Ledger, LedgerQueryResult};
+use crate::lsm::catch_holes;
 use crate::message::PaxosMessage;
-use crate::message::client::{Refused, Response, Why, only_reads};
+use crate::message::client::{RefusalReason, Refused, Response, only_reads};
 use crate::message::level::{ReplicaReadCall, ReplicaReadDone};
 use crate::message::paxos::{ReadIndex, ReadIndexReply};
 use crate::model::{Grant, Operation, UserName};
@@ -34,33 +34,33 @@ use super::streams::Streams;
 const LIMIT: usize = 4096;
 /// How long a read waits for this replica to catch up, or for transactions in doubt. Then the client should try another
 /// replica.
-const PATIENCE: Span = Span::from_millis(50);
+const CATCH_UP_TIMEOUT: Span = Span::from_millis(50);
 /// Maximum age that requires no new request to the leader.
-const YOUNG: Span = Span::from_millis(100);
+const FRESH_AGE: Span = Span::from_millis(100);
 /// How long a read waits for the state's age.
-const AGE_PATIENCE: Span = Span::from_millis(20);
+const AGE_TIMEOUT: Span = Span::from_millis(20);
 /// Minimum interval between requests to the leader.
-const ASK_AGAIN: Span = Span::from_millis(10);
+const RETRY_INTERVAL: Span = Span::from_millis(10);
 /// Maximum number of the leader's responses that wait until their chosen length is applied.
-const ANSWERS: usize = 16;
+const ANSWERS_LIMIT: usize = 16;
 
 /// Waiting reads, and the age of the state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalReads {
     // Reads that were not examined at this position yet. Users take turns.
-    arrived: Turns<Option<UserName>, VecDeque<Waiting>>,
-    waiting: Vec<Waiting>,
+    arrived: RoundRobin<Option<UserName>, VecDeque<WaitingRead>>,
+    waiting: Vec<WaitingRead>,
     // The earliest deadline of the waiting reads, or an earlier time.
     first_end: Option<Time>,
     // The applied length, and the time for which the age was known, when the waiting reads were last examined.
-    looked: (Slot, Option<Time>),
-    age: Age,
+    last_examined: (Slot, Option<Time>),
+    age: Staleness,
     pub(super) streams: Streams,
     pub(super) reports: Reports,
 }
 
 #[derive(Clone, Debug)]
-struct Waiting {
+struct WaitingRead {
     origin: Origin,
     by: Grant,
     operations: Arc<[Operation]>,
@@ -78,7 +78,7 @@ struct State<'a> {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Age {
+struct Staleness {
     // Everything acknowledged before this time is applied.
     fresh: Option<Time>,
     // The same for later times, once the given length is applied.
@@ -106,7 +106,7 @@ impl LocalReads {
         cx: &mut Context<'_>,
     ) {
         if !only_reads(&call.operations) {
-            return cx.effects.reply(origin, Response::refused(Why::Malformed));
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Malformed));
         }
         let user = by.user().cloned();
         let used = self.waiting.len() + self.arrived.len();
@@ -115,32 +115,32 @@ impl LocalReads {
             self.waiting.iter().take_while(|_| used >= LIMIT / 2).filter(|other| other.by.user() == by.user());
         let own = self.arrived.get(&user).map_or(0, VecDeque::len) + waiting.count();
         if !by.may_take(1, Pool { limit: LIMIT, used, own: Some(own) }) {
-            let refused = Refused { why: Why::Overloaded, leader: None, after: Span::from_millis(5) };
+            let refused = Refused { why: RefusalReason::Overloaded, leader: None, after: Span::from_millis(5) };
             return cx.effects.reply(origin, Response::Refused(refused));
         }
         let ReplicaReadCall { operations, after, settled, deadline, .. } = call;
         let now = cx.common.now;
-        let timeout = if settled { PATIENCE } else { AGE_PATIENCE };
+        let timeout = if settled { CATCH_UP_TIMEOUT } else { AGE_TIMEOUT };
         let until = now + timeout.min(deadline);
-        let read = Waiting { origin, by, operations: operations.into(), after, settled, until };
+        let read = WaitingRead { origin, by, operations: operations.into(), after, settled, until };
         self.arrived.push(user, |queue| queue.push_back(read));
-        let is_young = |fresh: Time| now.since(fresh) < YOUNG;
+        let is_young = |fresh: Time| now.since(fresh) < FRESH_AGE;
         if !settled && !self.age.fresh(applied).is_some_and(is_young) {
             self.age.ask(cx);
         }
     }
 
     /// Handles the leader's response with the chosen length.
-    pub(super) fn on_aged(&mut self, reply: &ReadIndexReply, common: &Common) {
-        let ReadIndexReply { question, chosen } = *reply;
-        if question.nonce != common.config.seed || question.asked > common.now {
+    pub(super) fn on_read_index_reply(&mut self, reply: &ReadIndexReply, common: &Common) {
+        let ReadIndexReply { request: question, chosen } = *reply;
+        if question.nonce != common.config.seed || question.sent_at > common.now {
             return; // A response to an earlier process, which had another clock.
         }
         let answers = &mut self.age.answers;
-        if answers.len() == ANSWERS {
+        if answers.len() == ANSWERS_LIMIT {
             answers.pop(); // Keep the first one, because this replica reaches it first.
         }
-        let since = planted!(Bug::AgeFromAnswer => common.now, else question.asked);
+        let since = planted!(Bug::AgeFromAnswer => common.now, else question.sent_at);
         answers.push((since, chosen));
     }
 
@@ -148,16 +148,16 @@ impl LocalReads {
     /// state does not match this replica's log yet.
     pub(super) fn serve(&mut self, ledger: &Ledger, is_restoring: bool, cx: &mut Context<'_>) {
         if ledger.is_busy() && ledger.view().awaits_disk() {
-            return self.end(cx);
+            return self.refuse_expired(cx);
         }
         if ledger.is_busy() || (self.arrived.len() == 0 && self.waiting.is_empty()) {
             return;
         }
         let state = State { ledger, is_restoring, fresh: self.age.fresh(ledger.applied()) };
         let position = (ledger.applied(), state.fresh);
-        if self.looked != position || self.first_end.is_some_and(|end| end <= cx.common.now) {
+        if self.last_examined != position || self.first_end.is_some_and(|end| end <= cx.common.now) {
             // Looking at a read again costs as much as the first time, so it takes its turn again.
-            self.looked = position;
+            self.last_examined = position;
             self.first_end = None;
             for waiting in self.waiting.drain(..) {
                 self.arrived.push(waiting.by.user().cloned(), |queue| queue.push_back(waiting));
@@ -165,7 +165,7 @@ impl LocalReads {
         }
         let mut budget = SLICE;
         while budget > 0
-            && self.arrived.skip_to(|user| cx.common.pace.allows(user.as_ref(), cx.common.now))
+            && self.arrived.skip_to(|user| cx.common.throttle.allows(user.as_ref(), cx.common.now))
             && let Some(waiting) = self.arrived.pop(VecDeque::pop_front)
         {
             budget = budget.saturating_sub(cost(&waiting.operations) + self.serve_or_keep(waiting, &state, cx));
@@ -176,7 +176,7 @@ impl LocalReads {
     }
 
     /// Refuses expired reads while an entry waits for a disk, perhaps for long. Nothing can be read meanwhile.
-    fn end(&mut self, cx: &mut Context<'_>) {
+    fn refuse_expired(&mut self, cx: &mut Context<'_>) {
         let now = cx.common.now;
         if self.arrived.len() == 0 && self.first_end.is_none_or(|end| now < end) {
             return;
@@ -203,7 +203,7 @@ impl LocalReads {
     }
 
     /// Answers a read, or keeps it waiting. Returns the cost of the response.
-    fn serve_or_keep(&mut self, waiting: Waiting, state: &State<'_>, cx: &mut Context<'_>) -> usize {
+    fn serve_or_keep(&mut self, waiting: WaitingRead, state: &State<'_>, cx: &mut Context<'_>) -> usize {
         let ledger = state.ledger;
         let now = cx.common.now;
         let over = now >= waiting.until;
@@ -212,24 +212,24 @@ impl LocalReads {
         let read = || match (is_behind || state.is_restoring, waiting.settled) {
             (true, _) => None,
             (false, true) => match ledger.query(&waiting.operations, &waiting.by) {
-                QueryState::InDoubt => None,
+                LedgerQueryResult::InDoubt => None,
                 result => Some(result),
             },
             // The state may be younger than known, so wait for the leader's response.
-            (false, false) if !over && age.is_none_or(|age| age >= YOUNG) => None,
+            (false, false) if !over && age.is_none_or(|age| age >= FRESH_AGE) => None,
             (false, false) => Some(ledger.peek(&waiting.operations, &waiting.by)),
         };
-        let Ok(result) = cx.common.pace.run(&waiting.by, || readable(read)) else {
-            return respond(waiting.origin, Response::refused(Why::Lagging), cx.effects);
+        let Ok(result) = cx.common.throttle.run(&waiting.by, || catch_holes(read)) else {
+            return respond(waiting.origin, Response::refused(RefusalReason::Lagging), cx.effects);
         };
         let done = |found| Response::ReplicaRead(ReplicaReadDone { slot: ledger.applied(), age, found });
         let response = match result {
-            Some(QueryState::Ready(found)) => done(Some(found)),
-            Some(QueryState::Moved) => Response::refused(Why::Moved),
-            Some(QueryState::Denied) => Response::refused(Why::Denied),
-            Some(QueryState::BadCursor) => Response::refused(Why::Malformed),
+            Some(LedgerQueryResult::Ready(found)) => done(Some(found)),
+            Some(LedgerQueryResult::Moved) => Response::refused(RefusalReason::Moved),
+            Some(LedgerQueryResult::Denied) => Response::refused(RefusalReason::Denied),
+            Some(LedgerQueryResult::BadCursor) => Response::refused(RefusalReason::Malformed),
             // Nothing is in doubt, so the result exceeds the size limit.
-            Some(QueryState::InDoubt) => done(None),
+            Some(LedgerQueryResult::InDoubt) => done(None),
             None if over => {
                 refuse(waiting.origin, cx);
                 return 0;
@@ -245,7 +245,7 @@ impl LocalReads {
     }
 }
 
-impl Age {
+impl Staleness {
     /// The last time at which the state was known to be complete, given the applied length.
     fn fresh(&mut self, applied: Slot) -> Option<Time> {
         for (asked, _) in self.answers.extract_if(.., |(_, chosen)| *chosen <= applied) {
@@ -259,17 +259,17 @@ impl Age {
         let now = cx.common.now;
         let nonce = cx.common.config.seed;
         let Some(leader) = cx.common.leader_node() else { return };
-        if self.asked.is_some_and(|at| now < at + ASK_AGAIN) {
+        if self.asked.is_some_and(|at| now < at + RETRY_INTERVAL) {
             return;
         }
         self.asked = Some(now);
-        cx.send_leader(leader, PaxosMessage::ReadIndex(ReadIndex { nonce, asked: now }));
+        cx.send_leader(leader, PaxosMessage::ReadIndex(ReadIndex { nonce, sent_at: now }));
     }
 }
 
 fn refuse(origin: Origin, cx: &mut Context<'_>) {
     cx.effects.timer(Timer::ReplicaLevelDeadline);
-    let refused = Refused { why: Why::Lagging, leader: cx.common.leader_node(), after: Span(0) };
+    let refused = Refused { why: RefusalReason::Lagging, leader: cx.common.leader_node(), after: Span(0) };
     cx.effects.reply(origin, Response::Refused(refused));
 }
 
@@ -284,7 +284,7 @@ mod tests {
     use crate::paxos::Replica;
     use crate::paxos::testing::lone_config;
     use crate::role::{Effect, Effects, Input, Role};
-    use crate::wal::record::Recovered;
+    use crate::wal::record::RecoveredLog;
 
     #[test]
     fn nobody_waits_longer_than_promised_while_an_entry_waits_for_its_disk() {
@@ -292,7 +292,7 @@ mod tests {
         let group = GroupId(1);
         let (ledger, entry) = flushed_and_next();
         let start = ledger.applied();
-        let recovered = Recovered { start, chosen: start, ..Recovered::default() };
+        let recovered = RecoveredLog { start, chosen: start, ..RecoveredLog::default() };
         let mut replica = Replica::with_ledger(lone_config(), recovered, ledger);
         replica.acceptor.learn(vec![entry.into()], &mut Effects::new(Address { node, group, role: RoleKind::Replica }));
         let tasks = std::cell::RefCell::new(Vec::new());
@@ -321,16 +321,16 @@ mod tests {
         assert_eq!(step(&mut replica, Span(0), Input::Turn), []);
         assert!(replica.executor.ledger.is_reading());
         assert_eq!(step(&mut replica, Span(0), ask()), []);
-        assert_eq!(replica.deadline(), Some(Time(0) + PATIENCE));
-        let late = step(&mut replica, PATIENCE, Input::Timer);
-        assert!(matches!(&late[..], [Response::Refused(refused)] if refused.why == Why::Lagging), "{late:?}");
-        assert_eq!(step(&mut replica, PATIENCE, ask()), []);
+        assert_eq!(replica.deadline(), Some(Time(0) + CATCH_UP_TIMEOUT));
+        let late = step(&mut replica, CATCH_UP_TIMEOUT, Input::Timer);
+        assert!(matches!(&late[..], [Response::Refused(refused)] if refused.why == RefusalReason::Lagging), "{late:?}");
+        assert_eq!(step(&mut replica, CATCH_UP_TIMEOUT, ask()), []);
         let mut answers = Vec::new();
         while answers.is_empty() {
             for task in tasks.take().iter() {
-                let Ok(()) = task.carry_out(&mut MemoryDevice::default());
+                let Ok(()) = task.execute(&mut MemoryDevice::default());
             }
-            answers = step(&mut replica, PATIENCE, Input::TaskDone);
+            answers = step(&mut replica, CATCH_UP_TIMEOUT, Input::TaskDone);
         }
         assert!(matches!(answers[..], [Response::ReplicaRead(_)]), "{answers:?}");
     }

@@ -2,19 +2,19 @@
 
 use std::collections::VecDeque;
 
-use crate::durable::{Gate, PersistToken};
+use crate::durable::{DurabilityGate, PersistToken};
 use crate::ids::Slot;
 use crate::message::PaxosMessage;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects};
-use crate::wal::record::Record;
+use crate::wal::record::WalRecord;
 
 use super::common::Context;
 
 /// The progress of a log on its way to the disk.
 #[derive(Clone, Debug)]
 pub(super) struct LogDisk {
-    pub(super) gate: Gate<PaxosMessage>,
+    pub(super) gate: DurabilityGate<PaxosMessage>,
     // The log's length when each token was issued, and the chosen length in its records. They are on disk once the
     // token is confirmed.
     lengths: VecDeque<(PersistToken, Slot, Slot)>,
@@ -25,7 +25,7 @@ pub(super) struct LogDisk {
 impl LogDisk {
     /// For a recovered log with these lengths.
     pub(super) fn new(length: Slot, chosen: Slot) -> LogDisk {
-        LogDisk { gate: Gate::default(), lengths: VecDeque::new(), length, chosen }
+        LogDisk { gate: DurabilityGate::default(), lengths: VecDeque::new(), length, chosen }
     }
 
     /// The chosen length that a restart would find.
@@ -44,10 +44,10 @@ impl LogDisk {
     }
 
     /// Writes records; `length` is the log's length including them.
-    pub(super) fn persist(&mut self, records: Vec<Record>, length: Slot, effects: &mut Effects) {
+    pub(super) fn persist(&mut self, records: Vec<WalRecord>, length: Slot, effects: &mut Effects) {
         assert!(!records.is_empty(), "a token is only issued for records");
         let token = self.gate.next_token();
-        self.lengths.push_back((token, length, records.iter().map(Record::chosen).max().unwrap_or_default()));
+        self.lengths.push_back((token, length, records.iter().map(WalRecord::chosen).max().unwrap_or_default()));
         effects.push(Effect::Persist { token, records });
     }
 
@@ -61,7 +61,7 @@ impl LogDisk {
     }
 
     /// The log was truncated at `slot`. Later entries that are on disk, or on their way there, no longer belong to it.
-    pub(super) fn cut(&mut self, slot: Slot) {
+    pub(super) fn truncate(&mut self, slot: Slot) {
         self.length = self.length.min(slot);
         for (_, length, _) in self.lengths.iter_mut() {
             *length = (*length).min(slot);
@@ -76,7 +76,7 @@ impl LogDisk {
             _ => planted!(Bug::AcceptedBeforeSync => true, else false),
         };
         while let Some((node, message)) = self.gate.release(is_early) {
-            if !self.gate.ready().is_some_and(|(to, next)| to == node && says_more(next, &message)) {
+            if !self.gate.ready().is_some_and(|(to, next)| to == node && supersedes(next, &message)) {
                 cx.send_leader(node, message);
             }
         }
@@ -84,7 +84,7 @@ impl LogDisk {
 }
 
 /// Whether `next` acknowledges at least as much of the same log as `message`.
-fn says_more(next: &PaxosMessage, message: &PaxosMessage) -> bool {
+fn supersedes(next: &PaxosMessage, message: &PaxosMessage) -> bool {
     let (PaxosMessage::Accepted(next), PaxosMessage::Accepted(this)) = (next, message) else { return false };
     next.get().ballot == this.get().ballot && next.get().length >= this.get().length
 }
@@ -99,9 +99,9 @@ mod tests {
     fn what_was_cut_off_does_not_count_as_on_disk() {
         let mut disk = LogDisk::new(Slot(3), Slot(0));
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
-        disk.persist(vec![Record::Chosen(Slot(0))], Slot(3), &mut effects);
+        disk.persist(vec![WalRecord::Chosen(Slot(0))], Slot(3), &mut effects);
         let Some(Effect::Persist { token, .. }) = effects.pop() else { panic!("the entry was not handed to the disk") };
-        disk.cut(Slot(1));
+        disk.truncate(Slot(1));
         assert_eq!(disk.length(), Slot(1));
         // Entries that were on their way to the disk do not count either.
         disk.on_persisted(token);

@@ -7,7 +7,7 @@
 //! - **Reads.** [`reads`] serves those that the leader has confirmed, [`cuts`] those that wait for its watermark, and
 //!   [`local_reads`] those at other consistency levels. [`streams`] serves the change stream, [`report_pages`] reports,
 //!   and [`operator`] the command line. [`scans`] computes totals.
-//! - **Moves.** [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`space`] keeps copies from
+//! - **Moves.** [`exports`] reads shards that move away, [`gc`] frees their space, and [`space`] keeps copies from
 //!   filling the disk.
 //! - **Repair.** [`restore`] rebuilds a lost state, [`row_repair`] fills holes in the history, and [`holes`] those in
 //!   the log.
@@ -15,18 +15,17 @@
 
 mod acceptor;
 mod claims;
-mod cleaner;
 mod common;
 mod cuts;
 mod executor;
 mod exports;
+mod gc;
 mod holes;
 mod learner;
 mod local_reads;
 mod log_disk;
 mod neighbours;
 mod operator;
-mod pace;
 mod peer_memory;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
@@ -43,21 +42,22 @@ mod snapshot_transfer;
 mod snapshots;
 mod space;
 mod streams;
+mod throttle;
 mod witness;
 
 use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin, Slot};
 use crate::ledger::{Genesis, Ledger};
 use crate::message::address::{Address, RoleKind};
-use crate::message::client::{Call, CancelCall, OutcomeDone, Request, Response, Why};
-use crate::message::local::{HeartbeatSeen, Read};
+use crate::message::client::{Call, CancelCall, OutcomeDone, RefusalReason, Request, Response};
+use crate::message::local::{HeartbeatSeen, PendingRead};
 use crate::message::operator::OperatorCall;
-use crate::message::paxos::{ChosenEntries, Evidence, Heartbeat, HeartbeatAck, Prepare};
+use crate::message::paxos::{ChosenEntries, Heartbeat, HeartbeatAck, Prepare, RollbackEvidence};
 use crate::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
 use crate::model::Grant;
 use crate::planted::{Bug, planted};
 use crate::role::{Effects, Event, Input, LastState, Role};
 use crate::time::Time;
-use crate::wal::record::Recovered;
+use crate::wal::record::RecoveredLog;
 use exports::Exports;
 
 use acceptor::Acceptor;
@@ -65,11 +65,11 @@ use common::Common;
 use executor::Executor;
 use learner::Learner;
 use local_reads::LocalReads;
-use peer_memory::PeerMemory;
+use peer_memory::PeerState;
 use reads::Reads;
 use report::MembersReport;
-use scans::Surveys;
-use snapshot_transfer::InTransit;
+use scans::TotalsScans;
+use snapshot_transfer::SnapshotTransfers;
 use snapshots::OwnSnapshots;
 
 /// Configuration of a replica.
@@ -92,7 +92,7 @@ pub struct ReplicaConfig {
     /// The number of parts of the ledger's large tables, a power of two.
     pub parts: usize,
     /// The highest [format version](crate::format) that the node knows.
-    pub known_level: u8,
+    pub supported_format: u8,
     /// Seeds the ledger's hash tables, and identifies this process of the replica. Must differ at each start.
     pub seed: u64,
 }
@@ -104,12 +104,12 @@ pub struct ReplicaConfig {
 pub struct Replica {
     common: Common,
     acceptor: Acceptor,
-    memory: PeerMemory,
+    peers: PeerState,
     learner: Learner,
     executor: Executor,
-    scans: Surveys,
+    scans: TotalsScans,
     snapshots: OwnSnapshots,
-    transfer: InTransit,
+    transfer: SnapshotTransfers,
     reads: Reads,
     local_reads: LocalReads,
     exports: Exports,
@@ -119,7 +119,7 @@ pub struct Replica {
 impl Replica {
     /// Creates a replica from its recovered log, without a snapshot. If the log begins at one, that snapshot is lost,
     /// and the replica fetches the state from others.
-    pub fn new(config: ReplicaConfig, recovered: Recovered) -> Replica {
+    pub fn new(config: ReplicaConfig, recovered: RecoveredLog) -> Replica {
         let ledger = Ledger::with_parts(config.seed, &config.genesis, config.parts);
         Replica::with_ledger(config, recovered, ledger)
     }
@@ -128,15 +128,15 @@ impl Replica {
     ///
     /// # Panics
     /// If the state is newer than the log.
-    pub fn with_ledger(config: ReplicaConfig, mut recovered: Recovered, ledger: Ledger) -> Replica {
+    pub fn with_ledger(config: ReplicaConfig, mut recovered: RecoveredLog, ledger: Ledger) -> Replica {
         assert!(ledger.applied() <= recovered.start, "the log continues where the state ends");
         Replica {
             common: Common::new(config),
-            memory: PeerMemory::new(&mut recovered),
+            peers: PeerState::new(&mut recovered),
             learner: Learner::new(std::mem::take(&mut recovered.damage)),
-            transfer: InTransit::new(&ledger),
+            transfer: SnapshotTransfers::new(&ledger),
             executor: Executor::new(ledger),
-            scans: Surveys::default(),
+            scans: TotalsScans::default(),
             snapshots: OwnSnapshots::starting_at(recovered.start, recovered.skipped),
             reads: Reads::default(),
             local_reads: LocalReads::default(),
@@ -187,11 +187,11 @@ impl Replica {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {from:?}", message.kind()));
             return;
         }
-        if self.report.level() > self.common.config.known_level {
+        if self.report.format_version() > self.common.config.supported_format {
             // It could accept nothing, so it neither promises nor counts as alive. Its node reports that.
             return effects.trace(Event::IgnoreNewer, || format!("{} from {}", message.kind(), from.node));
         }
-        if !self.believes(from.node, &message, effects) || self.common.has_no_room_for(&message) {
+        if !self.is_plausible(from.node, &message, effects) || self.common.has_no_space_for(&message) {
             return;
         }
         let node = from.node;
@@ -203,7 +203,7 @@ impl Replica {
             PaxosMessage::Accept(accept) => self.acceptor.on_accept(node, accept, last_leader, &mut cx),
             PaxosMessage::Commit(commit) => self.acceptor.on_commit(node, &commit, last_leader, &mut cx),
             PaxosMessage::FetchSnapshot(fetch) if !is_witness => self.snapshots.on_fetch(node, &fetch, &mut cx),
-            PaxosMessage::ReadIndexReply(reply) => self.local_reads.on_aged(&reply, &self.common),
+            PaxosMessage::ReadIndexReply(reply) => self.local_reads.on_read_index_reply(&reply, &self.common),
             PaxosMessage::Prepare(prepare) => self.on_prepare(node, prepare, effects),
             PaxosMessage::Heartbeat(heartbeat) => self.on_heartbeat(node, heartbeat, effects),
             PaxosMessage::FetchChosen(fetch) => self.on_fetch_chosen(node, &fetch, effects),
@@ -215,8 +215,8 @@ impl Replica {
             PaxosMessage::SnapshotPiece(piece) if !is_witness => self.on_snapshot_piece(node, &piece, effects),
             PaxosMessage::FetchRows(fetch) if !is_witness => row_repair::on_fetch(self, node, &fetch, effects),
             PaxosMessage::HistoryRows(rows) => self.learner.rows.on_rows(node, &rows, &self.executor.ledger, effects),
-            PaxosMessage::Claims(update) if self.memory.reminders.is_own_voter(node, cx.common) => {
-                self.memory.claims.on_update(&update, &self.executor.ledger, &mut self.acceptor, &mut cx);
+            PaxosMessage::Claims(update) if self.peers.reminders.is_own_voter(node, cx.common) => {
+                self.peers.claims.on_update(&update, &self.executor.ledger, &mut self.acceptor, &mut cx);
             }
             PaxosMessage::LogStart(other) => witness::on_log_start(self, node, other, effects),
             other => effects.trace(Event::IgnoreMisdirected, || other.kind().to_owned()),
@@ -225,18 +225,18 @@ impl Replica {
 
     /// Whether the ballots in a message are acceptable: only a ballot's own node may speak for it, and no ballot may be
     /// implausibly far ahead.
-    fn believes(&mut self, node: NodeId, message: &PaxosMessage, effects: &mut Effects) -> bool {
-        let speaks_for = message.speaks_for().and_then(|ballot| self.common.membership.node(ballot.replica));
+    fn is_plausible(&mut self, node: NodeId, message: &PaxosMessage, effects: &mut Effects) -> bool {
+        let speaks_for = message.sender_ballot().and_then(|ballot| self.common.membership.node(ballot.replica));
         if let Some(other) = speaks_for.filter(|other| *other != node) {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {node} in the name of {other}", message.kind()));
             return false;
         }
         let last_leader = self.executor.ledger.view().leader();
-        let Some(ballot) = message.highest_ballot().filter(|ballot| !self.acceptor.believes(*ballot, last_leader))
+        let Some(ballot) = message.highest_ballot().filter(|ballot| !self.acceptor.is_plausible(*ballot, last_leader))
         else {
             return true;
         };
-        effects.note(Event::IgnoreMalformed, format!("{node}: no election can have used {ballot}"));
+        effects.notice(Event::IgnoreMalformed, format!("{node}: no election can have used {ballot}"));
         false
     }
 
@@ -246,14 +246,15 @@ impl Replica {
         let hint = PaxosMessage::ChosenEntries(ChosenEntries { start: prepare.chosen, entries: Vec::new(), chosen });
         if self.common.excludes(node, &prepare) {
             // The candidate's replica learns from the chosen entries that it is out.
-            effects.note(Event::IgnoreNotMember, format!("a candidate on {node} that is not a voter"));
+            effects.notice(Event::IgnoreNotMember, format!("a candidate on {node} that is not a voter"));
             return self.common.with(effects).send(node, hint);
         }
 
         // A founder that starts late must be able to campaign, because only a witness may be left with the entries.
         let config = &self.common.config;
         let may_be_late = node == config.node && config.has_fixed_founders && config.founders.len() > 1;
-        if self.report.has_begun() && !may_be_late && prepare.length.max(self.acceptor.log().length()) == Slot(0) {
+        if self.report.is_bootstrapped() && !may_be_late && prepare.length.max(self.acceptor.log().length()) == Slot(0)
+        {
             // Empty logs would bootstrap the group again. An added group needs every founder for that, so one that
             // knows better prevents it.
             return effects.trace(Event::IgnoreNotMember, || format!("an empty candidate on {node}"));
@@ -268,16 +269,16 @@ impl Replica {
             return self.acceptor.refuse(node, prepare.ballot, last_leader, &mut self.common.with(effects));
         }
         if self.acceptor.promise_to(prepare.ballot, effects) {
-            self.executor.forget_told(); // The new candidate has not received any report.
+            self.executor.reset_report(); // The new candidate has not received any report.
         }
         reminders::on_prepare(self, node, &prepare, effects);
 
-        let evidence = Evidence {
+        let evidence = RollbackEvidence {
             is_unchecked: self.acceptor.is_unchecked(),
-            remembered: self.memory.rows(),
+            remembered: self.peers.rows(),
             mark: self.common.mark,
             lineage: self.executor.ledger.lineage().clone(),
-            claims: self.memory.claims.get().clone(),
+            claims: self.peers.claims.get().clone(),
         };
         let mut cx = self.common.with(effects);
         self.acceptor.send_promise(node, &prepare, &evidence, &mut cx);
@@ -288,8 +289,17 @@ impl Replica {
 
     /// Handles a leader's heartbeat.
     fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, effects: &mut Effects) {
-        let intact_chosen = holes::kept(self);
-        let Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept, excuses_exhausted } = heartbeat;
+        let intact_chosen = holes::intact_chosen_length(self);
+        let Heartbeat {
+            ballot,
+            round,
+            length,
+            chosen,
+            succession,
+            acknowledged,
+            chosen_on_all_disks: kept,
+            excuses_exhausted,
+        } = heartbeat;
         let has_hole = operator::needs_peer(self);
         let ledger = &mut self.executor.ledger;
         let acceptor = &mut self.acceptor;
@@ -306,7 +316,7 @@ impl Replica {
         cx.common.set_excused(excuses_exhausted && node != cx.common.config.node);
         let heard = HeartbeatSeen { ballot, node, succession };
         cx.effects.send_local(RoleKind::Leader, LocalMessage::HeartbeatSeen(heard));
-        self.memory.claims.on_heartbeat(node, cx);
+        self.peers.claims.on_heartbeat(node, cx);
         if !planted!(Bug::HeartbeatBelowPromise => true, else acceptor.has_promised(node, ballot, last_leader, cx)) {
             return;
         }
@@ -319,12 +329,12 @@ impl Replica {
             round,
             chosen: intact_chosen,
             members: self.report.version(cx.common.is_witness()),
-            life: process_nonce,
+            process_nonce,
             clock,
             digest,
-            room: cx.common.space.disk.room(),
-            known_level: cx.common.config.known_level,
-            stored_level: self.transfer.stored_level(cx.common),
+            free_space: cx.common.space.disk.available(),
+            supported_format: cx.common.config.supported_format,
+            snapshot_format: self.transfer.snapshot_format(cx.common),
             is_memory_full: cx.common.space.is_memory_full,
             has_hole,
             disk: cx.common.space.disk.pressure(),
@@ -335,7 +345,7 @@ impl Replica {
         let synchronised = acceptor.is_synchronised(ballot);
         if synchronised {
             acceptor.choose(chosen);
-            self.memory.on_acknowledged(ballot, &acknowledged, acceptor, cx);
+            self.peers.on_acknowledged(ballot, &acknowledged, acceptor, cx);
             if cx.common.is_witness() {
                 witness::on_kept(kept, acceptor, &self.learner.holes, &mut self.snapshots, cx.effects);
             } else {
@@ -354,8 +364,8 @@ impl Replica {
         if synchronised && chosen <= acceptor.log().length() {
             cx.common.space.wanted = 0;
         }
-        if (!synchronised || length > acceptor.log().length()) && !cx.common.is_out_of_room() {
-            acceptor.ask(node, ballot, cx);
+        if (!synchronised || length > acceptor.log().length()) && !cx.common.is_out_of_space() {
+            acceptor.request_missing(node, ballot, cx);
         }
     }
 
@@ -363,7 +373,7 @@ impl Replica {
         let mut cx = self.common.with(effects);
         match message {
             LocalMessage::Read(reads) => {
-                let subjects = reads.reads.iter().filter_map(Read::subject);
+                let subjects = reads.reads.iter().filter_map(PendingRead::subject);
                 for subject in subjects {
                     self.executor.ledger.count_read(subject);
                 }
@@ -373,7 +383,7 @@ impl Replica {
                 cx.common.hint = follow;
                 self.reads.refuse(&mut cx);
                 if follow.leader.is_none() {
-                    learner::ask_around(self.acceptor.log().chosen(), &mut cx);
+                    learner::fetch_from_all(self.acceptor.log().chosen(), &mut cx);
                 }
                 self.exports.release_all(effects);
             }
@@ -393,24 +403,27 @@ impl Replica {
         match request.call {
             Call::Operator(OperatorCall::Claims(call)) => {
                 let cx = &mut self.common.with(effects);
-                self.memory.claims.on_call((origin, &by), call, ledger, &mut self.acceptor, cx);
+                self.peers.claims.on_call((origin, &by), call, ledger, &mut self.acceptor, cx);
             }
             Call::Operator(call) => self.on_operator(origin, call, effects),
-            _ if self.memory.claims.is_stopped() => effects.reply(origin, Response::refused(Why::NoQuorum)),
-            Call::Lookup(_) if !self.common.pace.allows_at_once(by.user(), self.common.now) => {
+            _ if self.peers.claims.is_stopped() => effects.reply(origin, Response::refused(RefusalReason::NoQuorum)),
+            Call::Lookup(_) if !self.common.throttle.allows_at_once(by.user(), self.common.now) => {
                 effects.reply(origin, reads::overloaded());
             }
             // The outcome of an id, if it is already known.
             Call::Lookup(CancelCall { txn, name, .. }) if serves => {
                 let read = || reads::or_lagging(|| ledger.outcome_for(txn, name.as_ref(), &by));
-                let found = self.common.pace.run(&by, read).map(|outcome| Response::Outcome(OutcomeDone { outcome }));
+                let found =
+                    self.common.throttle.run(&by, read).map(|outcome| Response::Outcome(OutcomeDone { outcome }));
                 effects.reply(origin, found.unwrap_or_else(Response::refused));
             }
-            Call::Query(query) if !query.is_sound() => effects.reply(origin, Response::refused(Why::Malformed)),
+            Call::Query(query) if !query.is_valid() => {
+                effects.reply(origin, Response::refused(RefusalReason::Malformed))
+            }
             Call::Query(query) if serves => self.reads.on_query(origin, query, by, effects),
             Call::Lookup(_) | Call::Query(_) => effects.reply(origin, self.common.not_leader()),
             Call::ReplicaRead(_) | Call::Changes(_) | Call::Report(_) if self.common.is_witness() => {
-                effects.reply(origin, Response::refused(Why::Lagging))
+                effects.reply(origin, Response::refused(RefusalReason::Lagging))
             }
             Call::Changes(call) => self.local_reads.streams.on_call(origin, call, by, &mut self.common.with(effects)),
             Call::Report(call) => {
@@ -419,7 +432,7 @@ impl Replica {
             Call::ReplicaRead(read) => {
                 self.local_reads.on_read(origin, read, by, ledger.applied(), &mut self.common.with(effects));
             }
-            _ => effects.reply(origin, Response::refused(Why::Malformed)),
+            _ => effects.reply(origin, Response::refused(RefusalReason::Malformed)),
         }
     }
 
@@ -445,7 +458,7 @@ impl Role for Replica {
             Input::Message { from, message: Message::Paxos(message) } => self.on_paxos(from, message, effects),
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, effects),
             Input::Message { from, message: Message::Txn(TxnMessage::LogPosition(position)) } => {
-                self.memory.neighbours.on_position(from, &position, &mut self.acceptor, &mut self.common.with(effects));
+                self.peers.neighbours.on_position(from, &position, &mut self.acceptor, &mut self.common.with(effects));
                 reminders::on_report(self, from, effects);
             }
             Input::Message { from, message: Message::Txn(TxnMessage::Reminder(reminder)) } => {
@@ -457,7 +470,7 @@ impl Role for Replica {
             Input::Request { origin, request, by } => self.on_request(origin, request, by, effects),
             Input::Persisted(token) => {
                 self.acceptor.on_persisted(token, &mut self.common.with(effects));
-                self.memory.claims.on_persisted(token, effects);
+                self.peers.claims.on_persisted(token, effects);
             }
             Input::Fetched { start, entries } => self.on_fetched(start, entries, effects),
             Input::Snapshotted { slot, bytes } => self.on_snapshotted(slot, bytes, effects),
@@ -475,8 +488,8 @@ impl Role for Replica {
             }
             Input::Link { node, up } => {
                 if up {
-                    self.learner.rows.hurry();
-                    self.memory.neighbours.hurry();
+                    self.learner.rows.retry_now();
+                    self.peers.neighbours.report_soon();
                     reminders::on_link(self, node, effects);
                 } else if self.learner.on_link_lost(node, now) {
                     self.retry_catch_up(effects);
@@ -485,8 +498,8 @@ impl Role for Replica {
             Input::Groups(groups) => {
                 self.learner.rows.on_groups(&groups, self.common.config.group);
                 self.report.on_groups(&groups, self.common.config.group);
-                self.memory.neighbours.on_groups(&groups, self.common.config.group);
-                self.memory.reminders.on_groups(&groups, self.common.config.group);
+                self.peers.neighbours.on_groups(&groups, self.common.config.group);
+                self.peers.reminders.on_groups(&groups, self.common.config.group);
             }
             Input::Owners(_) | Input::Map(_) => {}
             Input::Quarantine(slot) => self.executor.quarantine = slot,
@@ -498,10 +511,10 @@ impl Role for Replica {
                 let cx = &mut self.common.with(effects);
                 self.reads.on_timer(cx);
                 self.local_reads.on_timer(now);
-                cx.common.pace.on_timer(now);
+                cx.common.throttle.on_timer(now);
                 self.exports.on_timer(cx);
                 self.learner.rows.on_timer(cx);
-                self.snapshots.cleaner.on_timer(cx);
+                self.snapshots.gc.on_timer(cx);
             }
             Input::Turn => self.on_turn(effects),
         }
@@ -513,8 +526,8 @@ impl Role for Replica {
         // These are served between two entries, unless the current entry waits for the disk.
         let halfway = ledger.is_busy() && !ledger.view().awaits_disk();
         let local_reads = if halfway { None } else { self.local_reads.deadline() };
-        let storage = [self.exports.deadline(), self.snapshots.cleaner.deadline(), self.learner.rows.deadline()];
-        [self.learner.deadline(), self.reads.deadline(), self.common.pace.deadline(), local_reads]
+        let storage = [self.exports.deadline(), self.snapshots.gc.deadline(), self.learner.rows.deadline()];
+        [self.learner.deadline(), self.reads.deadline(), self.common.throttle.deadline(), local_reads]
             .into_iter()
             .chain(storage)
             .flatten()
@@ -527,7 +540,7 @@ impl Role for Replica {
 
     fn last_state(&self) -> LastState {
         let owns_shards = !self.common.is_witness() && self.executor.ledger.has_shards();
-        let is_forked = self.memory.reminders.is_forked() || self.memory.claims.is_stopped();
+        let is_forked = self.peers.reminders.is_forked() || self.peers.claims.is_stopped();
         LastState { owns_shards, is_forked, applying: self.executor.applying }
     }
 }

@@ -22,13 +22,13 @@ use crate::placement::cluster::{GroupFact, GroupStage};
 use crate::time::{Span, Time, Timestamp};
 use crate::wal::claim::Claims;
 use crate::wal::lineage::LogMark;
-use crate::wal::record::{Neighbour, Record};
+use crate::wal::record::{NeighbourProgress, WalRecord};
 
 use super::acceptor::Acceptor;
 use super::common::Context;
 
 /// Interval between two reports of a leader.
-const REPORT_EVERY: Span = Span::from_millis(1_000);
+const REPORT_INTERVAL: Span = Span::from_millis(1_000);
 /// The number of reports of the same position that go to all replicas.
 const REPEATS: usize = 3;
 /// The number of replicas that get each later report.
@@ -37,7 +37,7 @@ const IDLE_RECEIVERS: usize = 8;
 /// connection.
 const IDLE_TURN: usize = 60;
 /// Minimum interval between two writes: short enough that no report waits for the next one of its group.
-const WRITE_AGAIN: Span = Span::from_millis(900);
+const WRITE_INTERVAL: Span = Span::from_millis(900);
 
 /// What a replica knows about the other groups.
 #[derive(Clone, Debug, Default)]
@@ -46,7 +46,7 @@ pub(super) struct Neighbours {
     reporters: BTreeSet<(GroupId, NodeId)>,
     // The full replicas of the other open groups, which get the reports of this one.
     replicas: BTreeSet<(GroupId, NodeId)>,
-    known: BTreeMap<GroupId, Neighbour>,
+    known: BTreeMap<GroupId, NeighbourProgress>,
     // Whether `known` has changed since it was written, and when it may be written again.
     is_unwritten: bool,
     write_at: Time,
@@ -59,7 +59,7 @@ pub(super) struct Neighbours {
 
 impl Neighbours {
     /// From the recovered records.
-    pub(super) fn new(rows: Vec<Neighbour>) -> Neighbours {
+    pub(super) fn new(rows: Vec<NeighbourProgress>) -> Neighbours {
         Neighbours { known: rows.into_iter().map(|row| (row.group, row)).collect(), ..Neighbours::default() }
     }
 
@@ -95,7 +95,7 @@ impl Neighbours {
     }
 
     /// Reports with the next turn, because the leader is new, or a node has returned.
-    pub(super) fn hurry(&mut self) {
+    pub(super) fn report_soon(&mut self) {
         self.report_at = Time(0);
         self.reported.1 = 0;
     }
@@ -106,7 +106,7 @@ impl Neighbours {
         if cx.common.now < self.report_at || self.replicas.is_empty() {
             return;
         }
-        self.report_at = cx.common.now + REPORT_EVERY;
+        self.report_at = cx.common.now + REPORT_INTERVAL;
         let group = cx.common.config.group;
         let lineage = ledger.lineage().clone();
         let position = LogPosition {
@@ -154,19 +154,19 @@ impl Neighbours {
         let known = self.mark(group);
         if known.is_some_and(|known| !lineage.has(mark.length, known) && !is_dismissed(known)) {
             // The report may only be late, which its group can tell.
-            let reminder = Reminder { group: cx.common.config.group, mark: known, is_question: false };
+            let reminder = Reminder { group: cx.common.config.group, mark: known, wants_reply: false };
             for (_, node) in self.reporters.iter().filter(|(other, _)| *other == group) {
                 let to = Address { node: *node, group, role: RoleKind::Replica };
                 cx.effects.send_txn(to, TxnMessage::Reminder(reminder));
             }
         } else {
-            let next = Neighbour { group, mark: lineage.last_write(mark), date };
+            let next = NeighbourProgress { group, mark: lineage.last_write(mark), date };
             self.is_unwritten |= self.known.insert(group, next) != Some(next);
         }
         if self.is_unwritten && cx.common.now >= self.write_at {
             self.is_unwritten = false;
-            self.write_at = cx.common.now + WRITE_AGAIN;
-            acceptor.persist(vec![Record::Neighbours(self.known.values().copied().collect())], cx.effects);
+            self.write_at = cx.common.now + WRITE_INTERVAL;
+            acceptor.persist(vec![WalRecord::Neighbours(self.known.values().copied().collect())], cx.effects);
         }
     }
 }

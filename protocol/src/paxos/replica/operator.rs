@@ -2,21 +2,21 @@
 
 use crate::ids::Origin;
 use crate::ledger::retained_since;
-use crate::lsm::readable;
-use crate::message::client::{Response, Why};
+use crate::lsm::catch_holes;
+use crate::message::client::{RefusalReason, Response};
 use crate::message::damage::DamageStatus;
 use crate::message::erasure::RetentionStatus;
 use crate::message::load::Measurement;
-use crate::message::moves::MOVED_ACCOUNTS_LIMIT;
+use crate::message::moves::ACCOUNTS_PER_MOVE_LIMIT;
 use crate::message::operator::{OperatorAnswer, OperatorCall, ReplicaStatus};
 use crate::model::BATCH_LIMIT;
-use crate::role::{Effects, Summary};
+use crate::role::{Effects, RoleSummary};
 use crate::time::Time;
 
 use super::Replica;
 
 fn read_history(origin: Origin, read: impl FnOnce() -> OperatorAnswer, effects: &mut Effects) {
-    effects.reply(origin, readable(read).map_or(Response::refused(Why::Lagging), Response::Operator));
+    effects.reply(origin, catch_holes(read).map_or(Response::refused(RefusalReason::Lagging), Response::Operator));
 }
 
 /// Whether a replica has a hole that only a peer can fill.
@@ -47,7 +47,7 @@ impl Replica {
                 return self.learner.show(origin, call, self.snapshots.start(), self.acceptor.log(), effects);
             }
             _ if self.is_restoring() || self.common.is_witness() => {
-                return effects.reply(origin, Response::refused(Why::Lagging));
+                return effects.reply(origin, Response::refused(RefusalReason::Lagging));
             }
             OperatorCall::Measure(_) => match self.measure(self.common.now) {
                 Some(measurement) => OperatorAnswer::Measure(measurement),
@@ -66,12 +66,14 @@ impl Replica {
                 );
             }
             OperatorCall::Shards(_) => OperatorAnswer::Shards(ledger.view().shards_page()),
-            OperatorCall::Guests(call) => OperatorAnswer::Guests(ledger.tenancy().guests_page(call)),
-            OperatorCall::AccountOrder(call) => OperatorAnswer::AccountOrder(ledger.tenancy().account_order(call)),
-            OperatorCall::Whereabouts(call) if call.accounts.len() <= MOVED_ACCOUNTS_LIMIT => {
-                OperatorAnswer::Whereabouts(ledger.tenancy().whereabouts(&call.accounts))
+            OperatorCall::MovedAccounts(call) => {
+                OperatorAnswer::MovedAccounts(ledger.locations().moved_accounts_page(call))
             }
-            OperatorCall::InDoubt(_) => OperatorAnswer::InDoubt(ledger.view().pending_page()),
+            OperatorCall::AccountOrder(call) => OperatorAnswer::AccountOrder(ledger.locations().account_order(call)),
+            OperatorCall::LocateAccounts(call) if call.accounts.len() <= ACCOUNTS_PER_MOVE_LIMIT => {
+                OperatorAnswer::LocateAccounts(ledger.locations().locate_accounts(&call.accounts))
+            }
+            OperatorCall::InDoubt(_) => OperatorAnswer::InDoubt(ledger.view().in_doubt_page()),
             OperatorCall::Totals(_) => {
                 let ledger = &mut self.executor.ledger;
                 let parts = self.common.config.parts;
@@ -84,7 +86,7 @@ impl Replica {
                     effects,
                 );
             }
-            _ => return effects.reply(origin, Response::refused(Why::Malformed)),
+            _ => return effects.reply(origin, Response::refused(RefusalReason::Malformed)),
         };
         effects.reply(origin, Response::Operator(answer));
     }
@@ -103,7 +105,7 @@ impl Replica {
     }
 
     /// A summary of its state.
-    pub fn shown(&self) -> Summary {
+    pub fn summary(&self) -> RoleSummary {
         let acceptor = &self.acceptor;
         let executor = &self.executor;
         let mut summary = vec![
@@ -127,7 +129,7 @@ impl Replica {
             let why = if maybe_truncated { "its log tail may be lost" } else { "it is not a voter" };
             summary.push(("not voting", why.to_owned()));
         }
-        summary.extend(executor.ledger.view().shown());
+        summary.extend(executor.ledger.view().summary());
         summary
     }
 
@@ -153,12 +155,12 @@ impl Replica {
             used: ledger.view().used().into(),
             holds: crate::ledger::holds_status(ledger.view()).into(),
             announced: self.common.announced,
-            claims: self.memory.claims.get().clone().into(),
+            claims: self.peers.claims.get().clone().into(),
             lineage: ledger.lineage().clone().into(),
             lacks_space: self.common.lacks_space(),
             quarantined: self.executor.quarantine,
-            known_level: self.common.config.known_level,
-            stored_level: self.transfer.stored_level(&self.common),
+            supported_format: self.common.config.supported_format,
+            snapshot_format: self.transfer.snapshot_format(&self.common),
             history: self.snapshots.history_status(ledger, self.exports.rows_read()).into(),
             damage: self.damage().into(),
             is_restoring: self.is_restoring(),

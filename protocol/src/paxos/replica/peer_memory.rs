@@ -1,15 +1,15 @@
-//! Stores the other replicas' acknowledged lengths (see [`crate::paxos::memory`]), the positions of other groups, and
-//! the claims about this one.
+//! Stores the other replicas' acknowledged lengths (see [`crate::paxos::peer_progress`]), the positions of other
+//! groups, and the claims about this one.
 
 use crate::ids::Ballot;
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
 use crate::message::paxos::Acknowledged;
 use crate::model::Members;
-use crate::paxos::memory::Memory;
+use crate::paxos::peer_progress::PeerProgress;
 use crate::role::Effects;
 use crate::time::{Span, Time};
-use crate::wal::record::{Record, Recovered, Remembered};
+use crate::wal::record::{RecoveredLog, RememberedAck, WalRecord};
 
 use super::acceptor::Acceptor;
 use super::claims::StoredClaims;
@@ -18,28 +18,28 @@ use super::neighbours::Neighbours;
 use super::reminders::Reminders;
 
 /// Minimum interval between writes to the log.
-const WRITE_AGAIN: Span = Span::from_millis(1_000);
+const WRITE_INTERVAL: Span = Span::from_millis(1_000);
 
 /// The other replicas' acknowledged lengths.
 #[derive(Clone, Debug)]
-pub(super) struct PeerMemory {
-    memory: Memory,
+pub(super) struct PeerState {
+    progress: PeerProgress,
     // Whether the leader role has received them.
-    told: bool,
+    is_reported: bool,
     // The lengths last written to the log, and when.
-    written: Option<(Memory, Time)>,
+    written: Option<(PeerProgress, Time)>,
     pub(super) neighbours: Neighbours,
     pub(super) reminders: Reminders,
     pub(super) claims: StoredClaims,
 }
 
-impl PeerMemory {
+impl PeerState {
     /// From the recovered records.
-    pub(super) fn new(recovered: &mut Recovered) -> PeerMemory {
+    pub(super) fn new(recovered: &mut RecoveredLog) -> PeerState {
         let neighbours = Neighbours::new(std::mem::take(&mut recovered.neighbours));
-        PeerMemory {
-            memory: std::mem::take(&mut recovered.remembered).into(),
-            told: false,
+        PeerState {
+            progress: std::mem::take(&mut recovered.remembered).into(),
+            is_reported: false,
             written: None,
             neighbours,
             reminders: Reminders::default(),
@@ -48,8 +48,8 @@ impl PeerMemory {
     }
 
     /// The lengths, for a promise.
-    pub(super) fn rows(&self) -> Vec<Remembered> {
-        self.memory.rows()
+    pub(super) fn rows(&self) -> Vec<RememberedAck> {
+        self.progress.rows()
     }
 
     /// Handles the acknowledged lengths in a heartbeat of the leader of `ballot`, and occasionally writes them to the
@@ -66,33 +66,33 @@ impl PeerMemory {
             return; // Heartbeats for reads do not contain them.
         }
         let common = &*cx.common;
-        let before = self.memory.clone();
+        let before = self.progress.clone();
         for row in rows.iter().filter(|row| Some(row.replica) != common.me) {
             if common.membership.node(row.replica).is_some() || common.is_witness() {
-                self.memory.note(row.replica, (ballot, row.length));
+                self.progress.record(row.replica, (ballot, row.length));
             }
         }
-        self.memory.limit(|replica| rows.iter().any(|row| row.replica == replica));
-        self.told &= self.memory == before;
+        self.progress.limit(|replica| rows.iter().any(|row| row.replica == replica));
+        self.is_reported &= self.progress == before;
         let chosen = acceptor.log().chosen();
-        let has_changed = |written: &Memory| *written != self.memory || acceptor.written_chosen() < chosen;
-        let is_due = |(written, at): &(Memory, Time)| has_changed(written) && common.now >= *at + WRITE_AGAIN;
-        if self.memory != Memory::default() && self.written.as_ref().is_none_or(is_due) {
-            self.written = Some((self.memory.clone(), common.now));
-            acceptor.persist(vec![Record::Chosen(chosen), Record::Remember(self.memory.rows())], cx.effects);
+        let has_changed = |written: &PeerProgress| *written != self.progress || acceptor.written_chosen() < chosen;
+        let is_due = |(written, at): &(PeerProgress, Time)| has_changed(written) && common.now >= *at + WRITE_INTERVAL;
+        if self.progress != PeerProgress::default() && self.written.as_ref().is_none_or(is_due) {
+            self.written = Some((self.progress.clone(), common.now));
+            acceptor.persist(vec![WalRecord::Chosen(chosen), WalRecord::Remember(self.progress.rows())], cx.effects);
         }
     }
 
     /// Tells the leader role of this node, which needs the lengths as a candidate.
-    pub(super) fn tell_leader(&mut self, effects: &mut Effects) {
-        if !self.told && self.memory != Memory::default() {
-            effects.send_local(RoleKind::Leader, LocalMessage::Remembered(self.memory.rows()));
+    pub(super) fn notify_leader(&mut self, effects: &mut Effects) {
+        if !self.is_reported && self.progress != PeerProgress::default() {
+            effects.send_local(RoleKind::Leader, LocalMessage::Remembered(self.progress.rows()));
         }
-        self.told = true;
+        self.is_reported = true;
     }
 
     /// Removes replicas that left the group.
-    pub(super) fn keep(&mut self, members: &Members) {
-        self.memory.keep(members);
+    pub(super) fn retain_members(&mut self, members: &Members) {
+        self.progress.retain_members(members);
     }
 }

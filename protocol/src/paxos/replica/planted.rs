@@ -12,13 +12,13 @@ use crate::role::Effects;
 
 /// A read, the account's posted state at its arrival, and the transactions in doubt at that time.
 #[derive(Clone, Debug)]
-struct Captured {
+struct CapturedRead {
     ticket: ReadTicket,
     account: Account,
     in_doubt: BTreeMap<TxnId, (u128, u128)>,
 }
 
-impl Captured {
+impl CapturedRead {
     /// The captured account, with the transactions that were in doubt and are committed by now.
     fn with_outcomes(&self, ledger: &Ledger) -> Account {
         let mut account = self.account;
@@ -34,23 +34,23 @@ impl Captured {
 
 /// Reads that met transactions in doubt.
 #[derive(Clone, Debug, Default)]
-pub(super) struct CapturedReads(Vec<Captured>);
+pub(super) struct CapturedReads(Vec<CapturedRead>);
 
 impl CapturedReads {
     /// Stores what such a read saw; returns false if the bug is not enabled.
     pub(super) fn capture(&mut self, ticket: &ReadTicket, ledger: &Ledger) -> bool {
         planted!(Bug::ReadAddsOutcomes => {}, Bug::ReadOmitsPrepares => {}, else return false);
         let Some(account) = ledger.view().posted_account(ticket.account) else { return false };
-        let doubts = ledger.view().doubts_of(ticket.account);
+        let doubts = ledger.view().in_doubt_at(ticket.account);
         let in_doubt = doubts.into_iter().map(|(txn, debit, credit)| (txn, (debit, credit))).collect();
-        self.0.push(Captured { ticket: ticket.clone(), account, in_doubt });
+        self.0.push(CapturedRead { ticket: ticket.clone(), account, in_doubt });
         true
     }
 
     /// Responds to the reads for which all transactions in doubt at their arrival are resolved.
     pub(super) fn serve(&mut self, ledger: &Ledger, effects: &mut Effects) {
-        let open = |read: &Captured| {
-            ledger.view().doubts_of(read.ticket.account).iter().any(|(txn, ..)| read.in_doubt.contains_key(txn))
+        let open = |read: &CapturedRead| {
+            ledger.view().in_doubt_at(read.ticket.account).iter().any(|(txn, ..)| read.in_doubt.contains_key(txn))
         };
         for read in self.0.extract_if(.., |read| !open(read)) {
             let account = planted!(

@@ -8,15 +8,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::collections::turns::Turns;
+use crate::collections::round_robin::RoundRobin;
 use crate::ids::{AccountId, Origin, Slot};
-use crate::ledger::{Ledger, QueryState, ReadState};
-use crate::lsm::readable;
+use crate::ledger::{AccountReadResult, Ledger, LedgerQueryResult};
+use crate::lsm::catch_holes;
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
-use crate::message::client::{QueryCall, QueryDone, ReadDone, Refused, Response, Why};
+use crate::message::client::{QueryCall, QueryDone, ReadDone, RefusalReason, Refused, Response};
 use crate::message::command::{Command, ReadCommand};
-use crate::message::local::{ConfirmedReads, QueryTicket, Read, ReadTicket};
+use crate::message::local::{ConfirmedReads, PendingRead, QueryTicket, ReadTicket};
 use crate::model::{Account, Grant, Operation, UserName, UserRole};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Timer};
@@ -43,22 +43,22 @@ const LIMIT: usize = 65_536;
 const GRACE: Span = Span::from_millis(5);
 
 /// Maximum number of lists that wait for transactions in doubt. Further ones are answered with "in doubt".
-const LISTS: usize = 64;
+const LISTS_LIMIT: usize = 64;
 
 /// Minimum interval between such commands for an account.
-const DRAIN_EVERY: Span = Span::from_millis(20);
+const DRAIN_INTERVAL: Span = Span::from_millis(20);
 
 /// Waiting reads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reads {
     // Each with the slot up to which entries must be applied. Users take turns.
-    queued: Turns<Option<UserName>, VecDeque<(Slot, Read)>>,
+    queued: RoundRobin<Option<UserName>, VecDeque<(Slot, PendingRead)>>,
     // Lists affected by transactions in doubt, with the date of their request, and their deadline.
     lists: Vec<(QueryTicket, Date, Time)>,
     // The applied length when these lists were last examined.
-    looked: Slot,
-    parked: BTreeMap<AccountId, Parked>,
-    // The time of the last command for each account; removed after `DRAIN_EVERY`.
+    last_examined: Slot,
+    parked: BTreeMap<AccountId, ParkedRead>,
+    // The time of the last command for each account; removed after `DRAIN_INTERVAL`.
     drained: BTreeMap<AccountId, Time>,
     pub(super) cuts: Cuts,
     #[cfg(any(feature = "planted", debug_assertions))]
@@ -66,7 +66,7 @@ pub(super) struct Reads {
 }
 
 #[derive(Clone, Debug)]
-struct Parked {
+struct ParkedRead {
     tickets: Vec<(ReadTicket, Time)>,
     // When to send a command through the log; `None` once that is done.
     ask_at: Option<Time>,
@@ -82,8 +82,8 @@ impl Reads {
     }
 
     /// The next read that can be served with this applied length.
-    fn next(&mut self, applied: Slot, common: &Common) -> Option<Read> {
-        if !self.queued.skip_to(|user| common.pace.allows(user.as_ref(), common.now)) {
+    fn next(&mut self, applied: Slot, common: &Common) -> Option<PendingRead> {
+        if !self.queued.skip_to(|user| common.throttle.allows(user.as_ref(), common.now)) {
             return None;
         }
         // A state before the confirmed slot could lack a write that was acknowledged before the read began.
@@ -92,7 +92,7 @@ impl Reads {
     }
 
     /// Queues a read until `at` is applied; returns false if there is no space for its user.
-    fn queue(&mut self, at: Slot, read: Read) -> bool {
+    fn queue(&mut self, at: Slot, read: PendingRead) -> bool {
         let user = read.by().user().cloned();
         let own = self.queued.get(&user).map_or(0, VecDeque::len);
         let has_capacity = read.by().may_take(1, Pool { limit: LIMIT, used: self.queued.len(), own: Some(own) });
@@ -113,7 +113,7 @@ impl Reads {
             }
         }
         if !refused.is_empty() {
-            cx.common.answers.tell(refused, cx.effects);
+            cx.common.answers.send(refused, cx.effects);
         }
     }
 
@@ -127,15 +127,15 @@ impl Reads {
             && let Some(read) = self.next(ledger.applied(), cx.common)
         {
             match read {
-                Read::Account(ticket) => {
+                PendingRead::Account(ticket) => {
                     budget -= 1;
                     self.serve_read(ticket, ledger, cx);
                 }
-                Read::Cut(ticket) => {
+                PendingRead::Cut(ticket) => {
                     budget = budget.saturating_sub(SLICE / 16);
                     self.cuts.push(ticket, cx);
                 }
-                Read::Query(ticket) => {
+                PendingRead::Query(ticket) => {
                     budget = budget.saturating_sub(cost(&ticket.operations));
                     let date = ledger.date();
                     let end = cx.common.now + ticket.deadline;
@@ -154,14 +154,14 @@ impl Reads {
 
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
-        assert!(self.lists.len() <= Pool::ceiling(LISTS), "the number of waiting lists is limited");
+        assert!(self.lists.len() <= Pool::ceiling(LISTS_LIMIT), "the number of waiting lists is limited");
     }
 
     /// Examines waiting lists again after more entries were applied. They do not wait for transactions that came into
     /// doubt after the request, so they complete under any load.
     fn serve_lists(&mut self, ledger: &Ledger, cx: &mut Context<'_>) {
-        if self.looked != ledger.applied() {
-            self.looked = ledger.applied();
+        if self.last_examined != ledger.applied() {
+            self.last_examined = ledger.applied();
             for (ticket, asked, end) in std::mem::take(&mut self.lists) {
                 self.serve_query(ticket, asked, end, ledger, cx);
             }
@@ -173,34 +173,34 @@ impl Reads {
         let mut answers = Vec::new();
         self.parked.retain(|account, parked| {
             let response = match ledger.view().read(*account) {
-                ReadState::Ready(account) => read_done(account, ledger.applied()),
-                ReadState::Moved => Response::refused(Why::Moved),
-                ReadState::InDoubt => return true,
+                AccountReadResult::Ready(account) => read_done(account, ledger.applied()),
+                AccountReadResult::Moved => Response::refused(RefusalReason::Moved),
+                AccountReadResult::InDoubt => return true,
             };
             answers.extend(
-                parked.tickets.drain(..).map(|(ticket, _)| (ticket.origin, shown_to(&ticket.by, response.clone()))),
+                parked.tickets.drain(..).map(|(ticket, _)| (ticket.origin, authorize(&ticket.by, response.clone()))),
             );
             false
         });
         if !answers.is_empty() {
-            cx.common.answers.tell(answers, cx.effects);
+            cx.common.answers.send(answers, cx.effects);
         }
     }
 
     fn serve_read(&mut self, ticket: ReadTicket, ledger: &Ledger, cx: &mut Context<'_>) {
         match ledger.view().read(ticket.account) {
-            ReadState::Ready(account) => {
-                cx.effects.reply(ticket.origin, shown_to(&ticket.by, read_done(account, ledger.applied())))
+            AccountReadResult::Ready(account) => {
+                cx.effects.reply(ticket.origin, authorize(&ticket.by, read_done(account, ledger.applied())))
             }
-            ReadState::Moved => cx.effects.reply(ticket.origin, Response::refused(Why::Moved)),
+            AccountReadResult::Moved => cx.effects.reply(ticket.origin, Response::refused(RefusalReason::Moved)),
             #[cfg(any(feature = "planted", debug_assertions))]
-            ReadState::InDoubt if self.captured.capture(&ticket, ledger) => {}
-            ReadState::InDoubt => {
+            AccountReadResult::InDoubt if self.captured.capture(&ticket, ledger) => {}
+            AccountReadResult::InDoubt => {
                 let now = cx.common.now;
-                let drained = self.drained.get(&ticket.account).map(|at| *at + DRAIN_EVERY);
+                let drained = self.drained.get(&ticket.account).map(|at| *at + DRAIN_INTERVAL);
                 let ask_at = (now + GRACE).max(drained.unwrap_or_default());
                 let end = now + ticket.deadline;
-                let new = || Parked { tickets: Vec::new(), ask_at: Some(ask_at), first_end: end };
+                let new = || ParkedRead { tickets: Vec::new(), ask_at: Some(ask_at), first_end: end };
                 let parked = self.parked.entry(ticket.account).or_insert_with(new);
                 parked.first_end = parked.first_end.min(end);
                 parked.tickets.push((ticket, end));
@@ -220,21 +220,21 @@ impl Reads {
         cx: &mut Context<'_>,
     ) -> usize {
         let own = self.lists.iter().filter(|(other, ..)| other.by.user() == ticket.by.user()).count();
-        let has_capacity = ticket.by.may_take(1, Pool { limit: LISTS, used: self.lists.len(), own: Some(own) });
-        let lacks = || readable(|| ledger.view().lacks(&ticket.operations, &ticket.by, asked)) == Ok(true);
+        let has_capacity = ticket.by.may_take(1, Pool { limit: LISTS_LIMIT, used: self.lists.len(), own: Some(own) });
+        let lacks = || catch_holes(|| ledger.view().must_wait(&ticket.operations, &ticket.by, asked)) == Ok(true);
         if cx.common.now < end && has_capacity && lacks() {
             self.lists.push((ticket, asked, end));
             return 0;
         }
         let done = |found| Response::Queried(QueryDone { slot: ledger.applied(), found });
-        let read = || readable(|| ledger.query_as_of(&ticket.operations, &ticket.by, asked));
-        let response = match cx.common.pace.run(&ticket.by, read) {
-            Ok(QueryState::Ready(found)) => done(Some(found)),
-            Ok(QueryState::InDoubt) => done(None),
-            Ok(QueryState::Denied) => Response::refused(Why::Denied),
-            Ok(QueryState::Moved) => Response::refused(Why::Moved),
-            Ok(QueryState::BadCursor) => Response::refused(Why::Malformed),
-            Err(_) => Response::refused(Why::Lagging),
+        let read = || catch_holes(|| ledger.query_as_of(&ticket.operations, &ticket.by, asked));
+        let response = match cx.common.throttle.run(&ticket.by, read) {
+            Ok(LedgerQueryResult::Ready(found)) => done(Some(found)),
+            Ok(LedgerQueryResult::InDoubt) => done(None),
+            Ok(LedgerQueryResult::Denied) => Response::refused(RefusalReason::Denied),
+            Ok(LedgerQueryResult::Moved) => Response::refused(RefusalReason::Moved),
+            Ok(LedgerQueryResult::BadCursor) => Response::refused(RefusalReason::Malformed),
+            Err(_) => Response::refused(RefusalReason::Lagging),
         };
         respond(ticket.origin, response, cx.effects)
     }
@@ -242,7 +242,7 @@ impl Reads {
     /// Reads the applied state between two entries, without confirmation.
     pub(super) fn on_query(&mut self, origin: Origin, query: QueryCall, by: Grant, effects: &mut Effects) {
         let ticket = QueryTicket { origin, operations: query.operations.into(), deadline: Span(0), by };
-        if !self.queue(Slot(0), Read::Query(ticket)) {
+        if !self.queue(Slot(0), PendingRead::Query(ticket)) {
             effects.reply(origin, overloaded());
         }
     }
@@ -263,7 +263,7 @@ impl Reads {
         let tickets = parked.into_iter().flat_map(|parked| parked.tickets);
         cx.common
             .answers
-            .tell(tickets.map(|(ticket, _)| (ticket.origin, shown_to(&ticket.by, response.clone()))), cx.effects);
+            .send(tickets.map(|(ticket, _)| (ticket.origin, authorize(&ticket.by, response.clone()))), cx.effects);
     }
 
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
@@ -273,7 +273,7 @@ impl Reads {
         for (ticket, ..) in self.lists.extract_if(.., |(.., end)| now >= *end) {
             expire(ticket.origin, effects);
         }
-        self.drained.retain(|_, at| now < *at + DRAIN_EVERY);
+        self.drained.retain(|_, at| now < *at + DRAIN_INTERVAL);
 
         let mut commands = Vec::new();
         for (account, parked) in &mut self.parked {
@@ -306,18 +306,18 @@ impl Reads {
         let refusal = cx.common.not_leader();
         let lists = reads.lists.into_iter().map(|(ticket, ..)| ticket.origin);
         let origins = queued.chain(parked).chain(lists).chain(reads.cuts.origins());
-        cx.common.answers.tell(origins.map(|origin| (origin, refusal.clone())), cx.effects);
+        cx.common.answers.send(origins.map(|origin| (origin, refusal.clone())), cx.effects);
     }
 }
 
 /// Reads the history for a client. At a hole, the client has to try again, here or at another replica.
-pub(super) fn or_lagging<T>(read: impl FnOnce() -> Result<T, Why>) -> Result<T, Why> {
-    readable(read).unwrap_or(Err(Why::Lagging))
+pub(super) fn or_lagging<T>(read: impl FnOnce() -> Result<T, RefusalReason>) -> Result<T, RefusalReason> {
+    catch_holes(read).unwrap_or(Err(RefusalReason::Lagging))
 }
 
 fn expire(origin: Origin, effects: &mut Effects) {
     effects.timer(Timer::ReplicaReadDeadline);
-    effects.reply(origin, Response::refused(Why::Expired));
+    effects.reply(origin, Response::refused(RefusalReason::Expired));
 }
 
 /// The response to a read at the position `slot`.
@@ -326,22 +326,22 @@ fn read_done(account: Option<Account>, slot: Slot) -> Response {
 }
 
 /// The response for a user. Checked last, because the account may be created while the read waits.
-fn shown_to(by: &Grant, response: Response) -> Response {
+fn authorize(by: &Grant, response: Response) -> Response {
     match &response {
-        Response::Read(ReadDone { account: Some(account), slot }) if by.is_blind_to(account.id, account.ledger) => {
+        Response::Read(ReadDone { account: Some(account), slot }) if by.hides_account(account.id, account.ledger) => {
             read_done(None, *slot)
         }
         Response::Read(ReadDone { account: Some(account), .. })
             if !by.has_in_ledger(UserRole::Reader, account.ledger) =>
         {
-            Response::refused(Why::Denied)
+            Response::refused(RefusalReason::Denied)
         }
         _ => response,
     }
 }
 
 pub(super) fn overloaded() -> Response {
-    Response::Refused(Refused { why: Why::Overloaded, leader: None, after: DRAIN_EVERY })
+    Response::Refused(Refused { why: RefusalReason::Overloaded, leader: None, after: DRAIN_INTERVAL })
 }
 
 /// Sends the response to a query; returns the cost of encoding it, which depends on the stored values.
@@ -374,7 +374,7 @@ mod tests {
     use crate::model::{Key, List, ListOf, Scan};
     use crate::paxos::testing::{lone_config, lone_replica};
     use crate::role::{Input, Role};
-    use crate::wal::record::Recovered;
+    use crate::wal::record::RecoveredLog;
 
     #[test]
     fn the_queries_of_one_user_do_not_delay_those_of_another() {
@@ -386,7 +386,7 @@ mod tests {
         let of_replica =
             Call::ReplicaRead(ReplicaReadCall { operations, after: Slot(0), settled: true, deadline, epoch });
         for call in [of_leader, of_replica] {
-            let mut replica = lone_replica(Recovered::default());
+            let mut replica = lone_replica(RecoveredLog::default());
             let group = GroupId(1);
             replica.executor.serving = Some(Ballot::default());
             let mut effects = Effects::new(Address { node: NodeId(1), group, role: RoleKind::Replica });
@@ -415,20 +415,20 @@ mod tests {
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         let of = ListOf::Account(AccountId(1));
         let list = Operation::List(List { of, newest: false, since: None, until: None, from: None, limit: 1 });
-        for user in ["greedy"; LISTS].into_iter().chain(["modest"]) {
+        for user in ["greedy"; LISTS_LIMIT].into_iter().chain(["modest"]) {
             let by = Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap();
             let operations = vec![list.clone()].into();
             let ticket = QueryTicket { origin: Origin::default(), operations, deadline: Span(1), by };
             reads.serve_query(ticket, ledger.date(), Time(1), &ledger, &mut common.with(&mut effects));
         }
-        assert_eq!(reads.lists.len(), LISTS / 2 + 1);
+        assert_eq!(reads.lists.len(), LISTS_LIMIT / 2 + 1);
     }
 
     #[test]
     fn many_reads_that_waited_for_one_slot_are_served_in_slices_and_none_is_lost() {
         let node = NodeId(1);
         let group = GroupId(1);
-        let mut replica = lone_replica(Recovered::default());
+        let mut replica = lone_replica(RecoveredLog::default());
         replica.executor.serving = Some(Ballot::default());
         let me = Address { node, group, role: RoleKind::Replica };
         let mut effects = Vec::new();
@@ -445,7 +445,7 @@ mod tests {
         };
         let ticket = |correlation| {
             let origin = Origin { connection: 1, correlation };
-            Read::Account(ReadTicket {
+            PendingRead::Account(ReadTicket {
                 origin,
                 account: AccountId(1),
                 deadline: Span::from_millis(100),

@@ -23,9 +23,9 @@ use super::Replica;
 use super::common::Common;
 
 /// Minimum interval between two questions to a silent group.
-const ASK_AGAIN: Span = Span::from_millis(100);
+const RETRY_INTERVAL: Span = Span::from_millis(100);
 /// The age of a process up to which it may believe a node that is in no known group.
-const STRANGERS_UNTIL: Time = Time(600_000_000);
+const TRUST_UNKNOWN_UNTIL: Time = Time(600_000_000);
 
 /// The nodes that a replica trusts, and those whose answers it awaits.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +42,7 @@ pub(super) struct Reminders {
     // Whether this process has started with a log, and has met an election before any leader.
     is_cold_start: bool,
     // The last claim of a node in no known group, kept until it is clear whether this is a cold start.
-    hearsay: Option<Claim>,
+    deferred_claim: Option<Claim>,
     is_forked: bool,
 }
 
@@ -56,7 +56,7 @@ impl Reminders {
             for node in fact.nodes() {
                 *self.members.entry(node).or_default() |= fact.voters.contains(&node);
             }
-            if fact.group != own && !fact.may_found() {
+            if fact.group != own && !fact.may_bootstrap() {
                 let full = fact.voters.iter().filter(|node| !fact.witnesses.contains(node));
                 self.asked.insert(fact.group, full.copied().collect());
             }
@@ -66,7 +66,7 @@ impl Reminders {
     /// Whether a node is a voter of this group by the log or by the map. Either may lag, and a witness has only the
     /// map.
     pub(super) fn is_own_voter(&self, node: NodeId, common: &Common) -> bool {
-        common.membership.electorate().contains(&node)
+        common.membership.voter_nodes().contains(&node)
             || self.own.as_ref().is_some_and(|own| own.voters.contains(&node))
     }
 
@@ -94,7 +94,7 @@ impl Reminders {
     }
 
     fn may_be_new_voter(&self, node: NodeId, now: Time) -> bool {
-        self.own.is_some() && !self.members.contains_key(&node) && now < STRANGERS_UNTIL
+        self.own.is_some() && !self.members.contains_key(&node) && now < TRUST_UNKNOWN_UNTIL
     }
 }
 
@@ -106,16 +106,16 @@ fn send(replica: &Replica, (group, node): (GroupId, NodeId), is_question: bool, 
         let ledger = replica.ledger();
         ledger.lineage().mark(ledger.applied()).map(|mark| ledger.lineage().last_write(mark))
     } else {
-        replica.memory.neighbours.mark(group)
+        replica.peers.neighbours.mark(group)
     };
     let to = Address { node, group, role: RoleKind::Replica };
-    effects.send_txn(to, TxnMessage::Reminder(Reminder { group: own, mark, is_question }));
+    effects.send_txn(to, TxnMessage::Reminder(Reminder { group: own, mark, wants_reply: is_question }));
 }
 
-fn believe(replica: &mut Replica, claim: Option<Claim>, effects: &mut Effects) {
+fn accept_claim(replica: &mut Replica, claim: Option<Claim>, effects: &mut Effects) {
     let Some(claim) = claim else { return };
     let cx = &mut replica.common.with(effects);
-    replica.memory.claims.add(claim, &replica.executor.ledger, &mut replica.acceptor, cx);
+    replica.peers.claims.add(claim, &replica.executor.ledger, &mut replica.acceptor, cx);
 }
 
 /// Asks the other groups if this node campaigns, and has just started.
@@ -123,18 +123,18 @@ pub(super) fn on_prepare(replica: &mut Replica, node: NodeId, prepare: &Prepare,
     let is_election = prepare.accepted != prepare.ballot;
     let is_cold = is_election && replica.acceptor.is_unchecked() && replica.acceptor.accepted() != Ballot::default();
     if is_cold {
-        replica.memory.reminders.is_cold_start = true;
-        let deferred = replica.memory.reminders.hearsay.take();
-        believe(replica, deferred, effects);
+        replica.peers.reminders.is_cold_start = true;
+        let deferred = replica.peers.reminders.deferred_claim.take();
+        accept_claim(replica, deferred, effects);
     }
     if node != replica.common.config.node {
         return;
     }
-    let reminders = &mut replica.memory.reminders;
+    let reminders = &mut replica.peers.reminders;
     let silent = if is_cold { reminders.silent() } else { Vec::new() };
     reminders.set_awaited(!silent.is_empty(), effects);
     if !silent.is_empty() && replica.common.now >= reminders.ask_at {
-        reminders.ask_at = replica.common.now + ASK_AGAIN;
+        reminders.ask_at = replica.common.now + RETRY_INTERVAL;
         for other in silent {
             send(replica, other, true, effects);
         }
@@ -144,7 +144,7 @@ pub(super) fn on_prepare(replica: &mut Replica, node: NodeId, prepare: &Prepare,
 /// Compares with a node that has become reachable, if it has or once had a replica of this group. Paxos messages would
 /// not do, because those of former members are dropped.
 pub(super) fn on_link(replica: &Replica, node: NodeId, effects: &mut Effects) {
-    let Some(own) = &replica.memory.reminders.own else { return };
+    let Some(own) = &replica.peers.reminders.own else { return };
     if replica.ledger().lineage().last().is_some() && (own.voters.contains(&node) || own.founders.contains(&node)) {
         send(replica, (own.group, node), true, effects);
     }
@@ -153,7 +153,7 @@ pub(super) fn on_link(replica: &Replica, node: NodeId, effects: &mut Effects) {
 /// Asks a group that reports its position from a node in no known group. It gets no reports from here, so it cannot
 /// notice a loss.
 pub(super) fn on_report(replica: &Replica, from: Address, effects: &mut Effects) {
-    let reminders = &replica.memory.reminders;
+    let reminders = &replica.peers.reminders;
     if reminders.is_cold_start && reminders.may_be_new_voter(from.node, replica.common.now) {
         send(replica, (from.group, from.node), true, effects);
     }
@@ -165,20 +165,20 @@ pub(super) fn on_reminder(replica: &mut Replica, from: Address, reminder: Remind
     let is_own_group = from.group == replica.common.config.group;
     let contradicts = reminder.mark.is_some_and(|mark| ledger.lineage().contradicts(ledger.applied(), mark));
     // Within a group, only a contradiction is answered.
-    if reminder.is_question && (contradicts || !is_own_group) {
+    if reminder.wants_reply && (contradicts || !is_own_group) {
         send(replica, (from.group, from.node), false, effects);
     }
     let claim = reminder.mark.map(|mark| Claim::new(ClaimSource::Node(from.node), mark));
-    let reminders = &mut replica.memory.reminders;
+    let reminders = &mut replica.peers.reminders;
     let may_be_voter = reminders.may_be_new_voter(from.node, replica.common.now);
     if reminders.members.get(&from.node) == Some(&true) || may_be_voter && reminders.is_cold_start {
-        reminders.is_forked |= is_own_group && (contradicts || !reminder.is_question);
-        believe(replica, claim, effects);
+        reminders.is_forked |= is_own_group && (contradicts || !reminder.wants_reply);
+        accept_claim(replica, claim, effects);
     } else if may_be_voter && claim.is_some() {
-        reminders.hearsay = claim;
+        reminders.deferred_claim = claim;
     }
     // After the claim, which the candidate must have before it stops waiting.
-    let reminders = &mut replica.memory.reminders;
+    let reminders = &mut replica.peers.reminders;
     if reminders.asked.get(&from.group).is_some_and(|voters| voters.contains(&from.node)) {
         reminders.answered.insert((from.group, from.node));
     }
@@ -201,7 +201,7 @@ mod tests {
     use crate::role::{Effect, Input, Role};
     use crate::time::{Date, Timestamp};
     use crate::wal::lineage::{Leadership, Lineage, LogMark};
-    use crate::wal::record::{Record, Recovered};
+    use crate::wal::record::{RecoveredLog, WalRecord};
 
     const G1: GroupId = GroupId(1);
     const G2: GroupId = GroupId(2);
@@ -222,17 +222,17 @@ mod tests {
 
     /// A replica of g1 that restarts with the records among these effects.
     fn start(written: Vec<Effect>) -> Replica {
-        let mut recovered = Recovered { promise: ballot(1), accepted: ballot(1), ..Recovered::default() };
+        let mut recovered = RecoveredLog { promise: ballot(1), accepted: ballot(1), ..RecoveredLog::default() };
         for effect in written {
             let Effect::Persist { mut records, .. } = effect else { continue };
             match records.pop() {
-                Some(Record::Neighbours(rows)) => recovered.neighbours = rows,
-                Some(Record::Claims(claims)) => recovered.claims = claims,
+                Some(WalRecord::Neighbours(rows)) => recovered.neighbours = rows,
+                Some(WalRecord::Claims(claims)) => recovered.claims = claims,
                 _ => {}
             }
         }
         let mut replica = lone_replica(recovered);
-        let founding = |group, node| GroupFact::founding(group, vec![node], Vec::new());
+        let founding = |group, node| GroupFact::bootstrap(group, vec![node], Vec::new());
         let other = GroupFact { version: ReplicaId(1), read_only: vec![READ_ONLY], ..founding(G2, VOTER) };
         step(&mut replica, Input::Groups(vec![founding(G1, NodeId(1)), other]));
         replica
@@ -249,7 +249,7 @@ mod tests {
     }
 
     fn reminder(node: NodeId) -> Input {
-        of_g2(node, TxnMessage::Reminder(Reminder { group: G2, mark: Some(mark(1, 0, 9)), is_question: false }))
+        of_g2(node, TxnMessage::Reminder(Reminder { group: G2, mark: Some(mark(1, 0, 9)), wants_reply: false }))
     }
 
     fn report(node: NodeId, mark: LogMark, dismissed: Vec<LogMark>) -> Input {
@@ -268,7 +268,7 @@ mod tests {
             chosen: Slot(0),
             incarnation: lone_config().incarnation,
             reached: None,
-            question: 0,
+            request_number: 0,
         };
         let from = Address { node: NodeId(1), group: G1, role: RoleKind::Leader };
         Input::Message { from, message: Message::Paxos(PaxosMessage::Prepare(prepare)) }
@@ -297,14 +297,14 @@ mod tests {
             assert_eq!(reminded_of(step(&mut replica, report(VOTER, restored, Vec::new()))), Some(known));
         }
         step(&mut replica, report(READ_ONLY, mark(5, 20, 99), vec![known]));
-        assert_eq!(replica.memory.neighbours.mark(G2), Some(known));
+        assert_eq!(replica.peers.neighbours.mark(G2), Some(known));
         assert_eq!(reminded_of(step(&mut replica, report(VOTER, mark(9, 10, 99), vec![known]))), None);
-        assert_eq!(replica.memory.neighbours.mark(G2), Some(mark(9, 10, 99)));
+        assert_eq!(replica.peers.neighbours.mark(G2), Some(mark(9, 10, 99)));
     }
 
     #[test]
     fn the_claim_of_a_voter_outlasts_a_restart() {
-        assert!(has_claim_after(STRANGERS_UNTIL, [reminder(VOTER)]));
+        assert!(has_claim_after(TRUST_UNKNOWN_UNTIL, [reminder(VOTER)]));
         assert!(!has_claim_after(Time(0), [election(), reminder(READ_ONLY)]));
     }
 
@@ -313,7 +313,7 @@ mod tests {
         assert!(has_claim_after(Time(0), [election(), reminder(STRANGER)]));
         assert!(has_claim_after(Time(0), [reminder(STRANGER), election()]));
         assert!(!has_claim_after(Time(0), [reminder(STRANGER)]));
-        assert!(!has_claim_after(STRANGERS_UNTIL, [election(), reminder(STRANGER)]));
+        assert!(!has_claim_after(TRUST_UNKNOWN_UNTIL, [election(), reminder(STRANGER)]));
     }
 
     #[test]
@@ -332,7 +332,7 @@ mod tests {
         let mut replica = start(Vec::new());
         let awaited = [election(), reminder(READ_ONLY), reminder(VOTER), election()].map(|input| {
             step(&mut replica, input);
-            replica.memory.reminders.is_awaited
+            replica.peers.reminders.is_awaited
         });
         assert_eq!(awaited, [true, true, false, false]);
     }

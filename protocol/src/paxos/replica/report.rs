@@ -9,7 +9,7 @@ use crate::placement::access::AccessVersion;
 use crate::placement::cluster::{GroupFact, GroupStage};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Event};
-use crate::wal::record::Record;
+use crate::wal::record::WalRecord;
 
 use super::acceptor::Acceptor;
 use super::common::Context;
@@ -21,7 +21,7 @@ pub(super) struct MembersReport {
     // The version of the members in the node's cluster map, once the node has told it.
     mapped: Option<ReplicaId>,
     // The group's format version in that map.
-    level: u8,
+    format_version: u8,
     // The next report, which is due when the disk has this chosen length.
     next: Option<(Slot, GroupFact)>,
     is_closed: bool,
@@ -40,12 +40,12 @@ impl MembersReport {
 
     /// The group's format version in the node's cluster map; 0 until the node has provided it. A replica that does not
     /// know that version cannot learn of it from the log.
-    pub(super) fn level(&self) -> u8 {
-        self.level
+    pub(super) fn format_version(&self) -> u8 {
+        self.format_version
     }
 
     /// Whether the node's cluster map says that the group has chosen its first entry.
-    pub(super) fn has_begun(&self) -> bool {
+    pub(super) fn is_bootstrapped(&self) -> bool {
         planted!(Bug::FoundedAnew => false, Bug::FounderWithoutOrder => false, else self.mapped > Some(ReplicaId(0)))
     }
 
@@ -53,7 +53,7 @@ impl MembersReport {
     pub(super) fn on_groups(&mut self, groups: &[GroupFact], group: GroupId) {
         let fact = groups.iter().find(|fact| fact.group == group);
         self.mapped = fact.map(|fact| fact.version);
-        self.level = fact.map_or(0, |fact| fact.level);
+        self.format_version = fact.map_or(0, |fact| fact.format_version);
     }
 
     /// Handles new members, which the first `applied` entries lead to.
@@ -71,7 +71,7 @@ impl MembersReport {
             } else {
                 "this replica is not the one that the group admitted"
             };
-            cx.effects.note(Event::NotMember, why.to_owned());
+            cx.effects.notice(Event::NotMember, why.to_owned());
         }
         self.prepare(members, applied, acceptor, cx);
     }
@@ -81,11 +81,11 @@ impl MembersReport {
         let stage = if self.is_closed { GroupStage::Closed } else { GroupStage::Open };
         self.next =
             Some((applied, GroupFact { stage, ..GroupFact::of(config.group, config.founders.clone(), members) }));
-        acceptor.persist(vec![Record::Chosen(acceptor.log().chosen())], cx.effects);
+        acceptor.persist(vec![WalRecord::Chosen(acceptor.log().chosen())], cx.effects);
     }
 
     /// Makes the report that is due. The end of the group is reported in the same way.
-    pub(super) fn go_on(&mut self, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
+    pub(super) fn advance(&mut self, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
         if let Some(members) = ledger.view().members().filter(|_| ledger.is_closed() && !self.is_closed) {
             self.is_closed = true;
             self.prepare(members, ledger.applied(), acceptor, cx);
@@ -114,14 +114,14 @@ mod tests {
     use super::*;
     use crate::ids::NodeId;
     use crate::message::address::{Address, RoleKind};
-    use crate::message::command::{Command, Content, Entry, FORMAT};
+    use crate::message::command::{Command, Entry, EntryContent, FORMAT};
     use crate::paxos::testing::{genesis, lone_replica};
     use crate::placement::access::AccessList;
     use crate::placement::catalog::CatalogCommand;
-    use crate::placement::event::Author;
+    use crate::placement::event::EventAuthor;
     use crate::role::{Effects, Input, Role};
     use crate::time::{Date, LogTime, Time};
-    use crate::wal::record::Recovered;
+    use crate::wal::record::RecoveredLog;
     use crate::wire::codec::to_vec;
 
     #[test]
@@ -129,10 +129,10 @@ mod tests {
         let own = genesis().group;
         for (group, expected) in [(own, 1), (GroupId(0), 0)] {
             let list = AccessList { version: AccessVersion { group, number: 1 }, text: String::new() };
-            let command = CatalogCommand::Access((Arc::new(list), Author::User(None)));
-            let content = Content::Commands(vec![Command::Catalog(Box::new((1, command)))]);
+            let command = CatalogCommand::Access((Arc::new(list), EventAuthor::User(None)));
+            let content = EntryContent::Commands(vec![Command::Catalog(Box::new((1, command)))]);
             let entry = Bytes::from(to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }));
-            let mut replica = lone_replica(Recovered { chosen: Slot(1), ..Recovered::default() });
+            let mut replica = lone_replica(RecoveredLog { chosen: Slot(1), ..RecoveredLog::default() });
             let mut effects = Effects::new(Address { node: NodeId(1), group: own, role: RoleKind::Replica });
             let fetched = Input::Fetched { start: Slot(0), entries: vec![entry] };
             for input in [Input::Turn, fetched, Input::Turn, Input::Turn] {

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ReplicaConfig;
 use super::common::Context;
 use super::reads::or_lagging;
-use super::streams::{Calls, LEAST_ROWS};
-use crate::ledger::{Ledger, Names, answer_report};
+use super::streams::{CallQueue, MIN_ROWS};
+use crate::ledger::{AccountNameCache, Ledger, answer_report};
 use crate::lsm::effort;
-use crate::message::client::{Response, Why};
+use crate::message::client::{RefusalReason, Response};
 use crate::message::report::{ReportAnswer, ReportCall};
 use crate::model::UserRole;
 use crate::role::MemoryState;
@@ -19,7 +19,7 @@ use crate::wire::codec::Nothing;
 
 /// Minimum interval between two pages of all reports together. A page takes about half of it, so payments keep the
 /// rest.
-const PAGE_EVERY: Span = Span::from_millis(1);
+const PAGE_INTERVAL: Span = Span::from_millis(1);
 /// How long a ledger's names are kept after their last use.
 const NAMES_LIFETIME: Span = Span::from_millis(3_600_000);
 /// Maximum number of ledgers with names in memory. The one that was used least recently makes room.
@@ -33,10 +33,10 @@ const LOW_MEMORY_LASTS: Span = Span::from_millis(60_000);
 /// The calls that are not answered yet, and the names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reports {
-    pub(super) calls: Calls<ReportCall>,
+    pub(super) calls: CallQueue<ReportCall>,
     next_page: Time,
     // By ledger, with the time of their last use.
-    names: BTreeMap<u32, (Names, Time)>,
+    names: BTreeMap<u32, (AccountNameCache, Time)>,
     low_until: Time,
     // The ledgers whose names were dropped since memory became low. A reader gives up only when all replicas refuse, so
     // they must not take turns in loading again.
@@ -52,29 +52,30 @@ impl Reports {
         self.trim(config, now);
         let (answer, spent) = effort::measure(|| {
             if !by.has_in_ledger(UserRole::Reader, call.ledger()) {
-                Err(Why::Denied)
+                Err(RefusalReason::Denied)
             } else if call.needs_names() && self.dropped.contains(&call.ledger()) {
                 Ok(ReportAnswer::NoMemory(Nothing {}))
             } else if ledger.is_busy() {
-                Err(Why::Lagging) // The disk may take long.
+                Err(RefusalReason::Lagging) // The disk may take long.
             } else {
                 let names = call.needs_names().then(|| self.names_of(call.ledger(), config, now));
-                or_lagging(|| answer_report(ledger, &call, names, config.parts.max(LEAST_ROWS)))
+                or_lagging(|| answer_report(ledger, &call, names, config.parts.max(MIN_ROWS)))
             }
         });
-        self.next_page = now + PAGE_EVERY;
+        self.next_page = now + PAGE_INTERVAL;
         self.trim(config, now);
         let has_lost_names = call.needs_names() && !self.names.contains_key(&call.ledger());
         let answer = answer.map(|answer| if has_lost_names { ReportAnswer::NoMemory(Nothing {}) } else { answer });
         self.calls.answer((origin, &by), answer.map_or_else(Response::refused, Response::Report), spent, cx);
     }
 
-    fn names_of(&mut self, ledger: u32, config: &ReplicaConfig, now: Time) -> &mut Names {
+    fn names_of(&mut self, ledger: u32, config: &ReplicaConfig, now: Time) -> &mut AccountNameCache {
         if self.names.len() >= LEDGERS_LIMIT && !self.names.contains_key(&ledger) {
             let oldest = self.names.iter().min_by_key(|(_, (_, used))| *used).map(|(ledger, _)| *ledger);
             self.names.retain(|ledger, _| Some(*ledger) != oldest);
         }
-        let (names, used) = self.names.entry(ledger).or_insert_with(|| (Names::new(ledger, config.seed), now));
+        let (names, used) =
+            self.names.entry(ledger).or_insert_with(|| (AccountNameCache::new(ledger, config.seed), now));
         *used = now;
         names
     }
@@ -116,10 +117,10 @@ mod tests {
     use crate::wire::codec::to_vec;
 
     /// A replica with one named account in ledger 1, and no space for names while memory is low.
-    struct Served(Reports, Ledger, Common);
+    struct ReportsFixture(Reports, Ledger, Common);
 
-    impl Served {
-        fn new() -> Served {
+    impl ReportsFixture {
+        fn new() -> ReportsFixture {
             let mut names = (0..).map(|number| format!("a{number}").parse::<AccountName>().unwrap());
             let name = names.find(|name| genesis().map.owner_of(name.account(1)) == Some(GroupId(1))).unwrap();
             let operations = vec![Operation::Create(NewAccount::new(name.account(1), 1))];
@@ -128,12 +129,12 @@ mod tests {
             let ledger = ledger_after(client_entry(CommandKind::Transaction, 1, body));
             let mut common = Common::new(lone_config());
             common.config.parts = 0;
-            Served(Reports::default(), ledger, common)
+            ReportsFixture(Reports::default(), ledger, common)
         }
 
         /// Asks for the names of some ledgers, as a reader of all but ledger 0, and returns the responses of two turns.
         fn ask(&mut self, ledgers: &[u32], now: Time) -> Vec<Response> {
-            let Served(reports, state, common) = self;
+            let ReportsFixture(reports, state, common) = self;
             let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica };
             let mut effects = Effects::new(me);
             common.now = now;
@@ -164,16 +165,16 @@ mod tests {
 
     #[test]
     fn pages_need_a_reader_of_their_ledger_and_leave_pauses() {
-        let mut served = Served::new();
-        assert_eq!(served.ask(&[0, 1], Time(0)), [Response::refused(Why::Denied)]);
-        assert_eq!((served.0.calls.deadline(), served.0.names.len()), (Some(Time(0) + PAGE_EVERY), 0));
-        assert_eq!(served.ask(&[], Time(0) + PAGE_EVERY), [LOADED]);
+        let mut served = ReportsFixture::new();
+        assert_eq!(served.ask(&[0, 1], Time(0)), [Response::refused(RefusalReason::Denied)]);
+        assert_eq!((served.0.calls.deadline(), served.0.names.len()), (Some(Time(0) + PAGE_INTERVAL), 0));
+        assert_eq!(served.ask(&[], Time(0) + PAGE_INTERVAL), [LOADED]);
         assert_eq!(served.0.calls.deadline(), None);
     }
 
     #[test]
     fn names_give_way_when_memory_is_low_or_they_are_not_used() {
-        let mut served = Served::new();
+        let mut served = ReportsFixture::new();
         assert_eq!(served.ask(&[1], Time(0)), [LOADED]);
         served.on_memory(true, Time(0));
         assert!(served.0.names.is_empty());
@@ -184,7 +185,7 @@ mod tests {
         let mut now = Time(0) + LOW_MEMORY_LASTS;
         for ledger in (3..).take(LEDGERS_LIMIT - 1).chain([1]) {
             assert_eq!(served.ask(&[ledger], now), [LOADED]);
-            now = now + PAGE_EVERY;
+            now = now + PAGE_INTERVAL;
         }
         assert_eq!((served.0.names.len(), served.0.names.contains_key(&2)), (LEDGERS_LIMIT, false));
         served.on_memory(false, now + NAMES_LIFETIME);

@@ -21,7 +21,7 @@ pub(super) fn lacks_state(replica: &Replica) -> bool {
 }
 
 /// The start of the missing entries: of the state while it is being restored, otherwise of the log.
-pub(super) fn lacks_from(replica: &Replica) -> Slot {
+pub(super) fn first_missing(replica: &Replica) -> Slot {
     if replica.is_restoring() { replica.executor.end() } else { replica.acceptor.log().chosen() }
 }
 
@@ -41,7 +41,7 @@ pub(super) fn request_next(replica: &mut Replica, effects: &mut Effects) {
     }
     let own = replica.common.config.node;
     let start = replica.snapshots.start();
-    let lacks = lacks_from(replica);
+    let lacks = first_missing(replica);
     // Also without another replica: then the state is lost at once.
     if lacks_state(replica) {
         replica.learner.holes.on_before_start(lacks);
@@ -49,7 +49,7 @@ pub(super) fn request_next(replica: &mut Replica, effects: &mut Effects) {
     let leader = replica.common.leader_node().filter(|node| *node != own);
     let Some(other) = leader.or_else(|| holes::sources(replica).first().copied()) else { return };
     if lacks_state(replica) && replica.snapshots.note_lost() {
-        effects.note(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
+        effects.notice(Event::Restore, format!("the snapshot at {start} is lost: other replicas have what it held"));
     }
     replica.learner.start(other, start.max(lacks.next()), lacks, &mut replica.common.with(effects));
 }
@@ -62,9 +62,9 @@ mod tests {
 
     use super::*;
     use crate::ids::{AccountId, Ballot, Epoch, GroupId, Incarnation, NodeId, ReplicaId, TransferId};
-    use crate::ledger::{Genesis, Ledger, Limits};
+    use crate::ledger::{Genesis, Ledger, LedgerLimits};
     use crate::message::address::{Address, RoleKind};
-    use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT, LeaderStart};
+    use crate::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT, LeaderStart};
     use crate::message::paxos::ChosenEntries;
     use crate::message::{Message, PaxosMessage};
     use crate::model::{Grant, Member, Transfer};
@@ -74,7 +74,7 @@ mod tests {
     use crate::placement::map::ShardMap;
     use crate::role::{Effect, Input, Role};
     use crate::time::{Date, LogTime, Span, Time};
-    use crate::wal::record::Recovered;
+    use crate::wal::record::RecoveredLog;
     use crate::wire::codec::to_vec;
 
     const GROUP: GroupId = GroupId(1);
@@ -87,7 +87,7 @@ mod tests {
             map,
             accounts: 100,
             initial_balance: 1_000_000,
-            limits: Limits::default(),
+            limits: LedgerLimits::default(),
             ancestors: Vec::new(),
         }
     }
@@ -106,12 +106,12 @@ mod tests {
             snapshot_every: u64::MAX,
             parts: 16,
             seed: 7,
-            known_level: FORMAT,
+            supported_format: FORMAT,
         }
     }
 
     /// An entry with `count` transfers, possibly more than one turn applies.
-    fn batch(first: u128, count: u32) -> Content {
+    fn batch(first: u128, count: u32) -> EntryContent {
         let transfer = |n: u32| {
             let id = TransferId(first + u128::from(n));
             let debit = AccountId(1);
@@ -119,7 +119,7 @@ mod tests {
             Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
         };
         let transfers: Vec<Transfer> = (0..count).map(transfer).collect();
-        Content::Commands(vec![Command::client(
+        EntryContent::Commands(vec![Command::client(
             ClientCommand {
                 kind: CommandKind::Transfers,
                 session: None,
@@ -142,7 +142,7 @@ mod tests {
             members: Some((1..=3).map(member).collect()),
             capacity: crate::message::command::Capacity::default(),
         };
-        let contents = [Content::LeaderStart(start), batch(1000, 1500), batch(5000, 1), batch(6000, 2)];
+        let contents = [EntryContent::LeaderStart(start), batch(1000, 1500), batch(5000, 1), batch(6000, 2)];
         contents
             .map(|content| to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }).into())
             .to_vec()
@@ -157,7 +157,7 @@ mod tests {
             expected.begin(Slot(slot), entry.clone());
             assert!(expected.apply(usize::MAX, &mut Vec::new()));
         }
-        let recovered = Recovered { start: length, chosen: length, ..Recovered::default() };
+        let recovered = RecoveredLog { start: length, chosen: length, ..RecoveredLog::default() };
         let mut replica = Replica::new(config(), recovered);
         let node = config().node;
         let me = Address { node, group: GROUP, role: RoleKind::Replica };
@@ -190,7 +190,7 @@ mod tests {
         let node = config().node;
         let start = Slot(4);
         for (founders, is_lost) in [(vec![node], true), (config().founders, false)] {
-            let recovered = Recovered { start, chosen: start, ..Recovered::default() };
+            let recovered = RecoveredLog { start, chosen: start, ..RecoveredLog::default() };
             let mut replica = Replica::new(ReplicaConfig { founders, ..config() }, recovered);
             replica.step(
                 Time(1),
@@ -206,8 +206,8 @@ mod tests {
         let node = config().node;
         let start = Slot(4);
         let at = |node| Address { node, group: GROUP, role: RoleKind::Replica };
-        let fact = GroupFact { joining: vec![NodeId(2)], ..GroupFact::founding(GROUP, vec![node], Vec::new()) };
-        let mut replica = Replica::new(config(), Recovered { start, chosen: start, ..Recovered::default() });
+        let fact = GroupFact { joining: vec![NodeId(2)], ..GroupFact::bootstrap(GROUP, vec![node], Vec::new()) };
+        let mut replica = Replica::new(config(), RecoveredLog { start, chosen: start, ..RecoveredLog::default() });
         let none = || {
             let none = ChosenEntries { start: Slot(0), entries: Vec::new(), chosen: start };
             Input::Message { from: at(NodeId(2)), message: Message::Paxos(PaxosMessage::ChosenEntries(none)) }
@@ -224,7 +224,7 @@ mod tests {
         let start = Slot(4);
         let at = |node, role| Address { node: NodeId(node), group: GROUP, role };
         for (role, is_lost) in [(RoleKind::Leader, false), (RoleKind::Replica, true)] {
-            let mut replica = Replica::new(config(), Recovered { start, chosen: start, ..Recovered::default() });
+            let mut replica = Replica::new(config(), RecoveredLog { start, chosen: start, ..RecoveredLog::default() });
             let none = |node| {
                 let none = ChosenEntries { start: Slot(0), entries: Vec::new(), chosen: start };
                 Input::Message { from: at(node, role), message: Message::Paxos(PaxosMessage::ChosenEntries(none)) }
@@ -241,7 +241,7 @@ mod tests {
     fn read_back(entries: &[Bytes], part: usize) -> (Replica, Vec<(Slot, Slot)>) {
         let me = Address { node: config().node, group: GROUP, role: RoleKind::Replica };
         let mut replica =
-            Replica::new(config(), Recovered { chosen: Slot(log().len() as u64), ..Recovered::default() });
+            Replica::new(config(), RecoveredLog { chosen: Slot(log().len() as u64), ..RecoveredLog::default() });
         let mut inputs = VecDeque::from([Input::Turn]);
         let mut fetches = Vec::new();
         while let Some(input) = inputs.pop_front() {

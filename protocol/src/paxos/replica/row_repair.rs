@@ -17,9 +17,9 @@ use super::common::Context;
 use super::{Replica, ReplicaConfig, learner};
 use crate::ids::{GroupId, NodeId, Slot};
 use crate::ledger::Ledger;
-use crate::ledger::snapshot::{Log, RowAt};
-use crate::lsm::repair::{Patch, Patching, Use};
-use crate::lsm::{Part, Scanned};
+use crate::ledger::snapshot::{HistoryLog, HistoryPosition};
+use crate::lsm::repair::{CopyOutcome, FileRepair, PendingFileRepair};
+use crate::lsm::{FileContent, ScanResult};
 use crate::message::PaxosMessage;
 use crate::message::damage::{DamageStatus, Hole};
 use crate::message::paxos::{FetchRows, HistoryRows, SnapshotPiece};
@@ -45,9 +45,9 @@ pub(super) struct RowRepair {
     /// The group in the node's cluster map. The applied members may be long gone.
     pub(super) mapped: Option<GroupFact>,
     /// The chunks that are being read for others.
-    lent: Vec<(NodeId, HistoryRows, Scanned<Vec<Bytes>>)>,
+    lent: Vec<(NodeId, HistoryRows, ScanResult<Vec<Bytes>>)>,
     /// The damaged files.
-    open: BTreeMap<(Log, Part), Progress>,
+    open: BTreeMap<(HistoryLog, FileContent), FileAttempts>,
     attempt: Option<Attempt>,
     /// The replicas that have not responded last time. They are asked last.
     silent: BTreeSet<NodeId>,
@@ -61,7 +61,7 @@ pub(super) struct RowRepair {
 
 /// The earlier attempts for a file.
 #[derive(Clone, Default)]
-struct Progress {
+struct FileAttempts {
     since: Time,
     failures: u32,
     next: Time,
@@ -71,7 +71,7 @@ struct Progress {
     lost: BTreeSet<u64>,
 }
 
-impl Progress {
+impl FileAttempts {
     fn doubled(&self, span: Span) -> Span {
         Span(span.0 << self.failures.min(DOUBLINGS))
     }
@@ -79,26 +79,26 @@ impl Progress {
 
 #[derive(Clone)]
 struct Attempt {
-    file: (Log, Part),
+    file: (HistoryLog, FileContent),
     stage: Stage,
 }
 
 #[derive(Clone)]
 enum Stage {
-    Reading(Scanned<Patch>),
-    Asking(Box<Asking>),
-    Writing(Patching),
+    Reading(ScanResult<FileRepair>),
+    Fetching(Box<ChunkFetch>),
+    Writing(PendingFileRepair),
 }
 
 #[derive(Clone)]
-struct Asking {
-    patch: Patch,
+struct ChunkFetch {
+    patch: FileRepair,
     /// The replicas that have not missed a response yet.
     peers: Vec<NodeId>,
     /// The responses, by chunk and replica.
-    heard: BTreeMap<(u64, NodeId), Use>,
+    responses: BTreeMap<(u64, NodeId), CopyOutcome>,
     /// The request in progress, and its timeout.
-    asked: Option<((u64, NodeId), Time)>,
+    request: Option<((u64, NodeId), Time)>,
 }
 
 impl RowRepair {
@@ -118,7 +118,7 @@ impl RowRepair {
     }
 
     /// Ends all pauses, because another attempt may succeed now.
-    pub(super) fn hurry(&mut self) {
+    pub(super) fn retry_now(&mut self) {
         for progress in self.open.values_mut() {
             progress.next = Time(0);
         }
@@ -128,21 +128,22 @@ impl RowRepair {
     pub(super) fn on_installed(&mut self) {
         self.attempt = None;
         self.skip = None;
-        self.hurry();
+        self.retry_now();
     }
 
     /// Handles another replica's copy of a chunk.
     pub(super) fn on_rows(&mut self, node: NodeId, rows: &HistoryRows, ledger: &Ledger, effects: &mut Effects) {
         self.silent.remove(&node);
-        let Some(Attempt { file: (log, _), stage: Stage::Asking(asking) }) = &mut self.attempt else { return };
+        let Some(Attempt { file: (log, _), stage: Stage::Fetching(asking) }) = &mut self.attempt else { return };
         let is_asked = *log as u8 == rows.log && asking.peers.contains(&node);
-        let offered = is_asked.then(|| asking.patch.offer(rows.first, &rows.pages, rows.swept <= ledger.applied()));
+        let offered =
+            is_asked.then(|| asking.patch.offer(rows.first, &rows.pages, rows.collected_at <= ledger.applied()));
         let Some(used) = offered.flatten() else { return };
-        asking.heard.insert((rows.first, node), used);
-        if used == Use::Early && ledger.files().awaited().is_some() {
-            self.skip = Some(self.skip.map_or(rows.swept, |slot| slot.min(rows.swept)));
-        } else if used == Use::Invalid {
-            effects.note(Event::IgnoreMalformed, format!("{node}: other rows of {} at {}", log.name(), rows.first));
+        asking.responses.insert((rows.first, node), used);
+        if used == CopyOutcome::TooEarly && ledger.files().awaited().is_some() {
+            self.skip = Some(self.skip.map_or(rows.collected_at, |slot| slot.min(rows.collected_at)));
+        } else if used == CopyOutcome::Invalid {
+            effects.notice(Event::IgnoreMalformed, format!("{node}: other rows of {} at {}", log.name(), rows.first));
         }
     }
 
@@ -170,22 +171,22 @@ impl RowRepair {
     }
 
     /// Counts and reports the files that have been found damaged, or replaced.
-    fn take_stock(&mut self, damaged: &[(Log, Part)], ledger: &Ledger, cx: &mut Context<'_>) {
+    fn update_damaged(&mut self, damaged: &[(HistoryLog, FileContent)], ledger: &Ledger, cx: &mut Context<'_>) {
         let now = cx.common.now;
         for ((log, part), _) in self.open.extract_if(.., |file, _| damaged.binary_search(file).is_err()) {
             self.counts.repaired += 1;
             self.replaced.get_or_insert(now);
-            cx.effects.note(Event::HistoryRepaired, format!("repaired {}", describe(log, part)));
+            cx.effects.notice(Event::HistoryRepaired, format!("repaired {}", describe(log, part)));
         }
         for (log, part) in damaged.iter().copied() {
             if self.open.contains_key(&(log, part)) {
                 continue;
             }
-            self.open.insert((log, part), Progress { since: now, ..Progress::default() });
+            self.open.insert((log, part), FileAttempts { since: now, ..FileAttempts::default() });
             let (number, is_repair) = ledger.files().origin_of(log, part).unwrap_or_default();
             self.counts.found += 1;
             self.counts.relapses += u64::from(is_repair);
-            cx.effects.note(Event::HistoryDamaged, format!("{number:016x}, with {}", describe(log, part)));
+            cx.effects.notice(Event::HistoryDamaged, format!("{number:016x}, with {}", describe(log, part)));
             cx.effects.push(Effect::Continue); // The next turn hands out the tasks for indexes.
         }
     }
@@ -195,16 +196,16 @@ impl RowRepair {
         let now = cx.common.now;
         let files = ledger.files();
         let is_awaited = |(log, part)| files.origin_of(log, part).map(|(number, _)| number) == files.awaited();
-        let rows = self.open.iter().filter(|((_, part), _)| matches!(part, Part::Rows(_)));
+        let rows = self.open.iter().filter(|((_, part), _)| matches!(part, FileContent::Rows(_)));
         let next = rows.min_by_key(|(file, progress)| (progress.next.max(now), !is_awaited(**file), progress.next));
-        let Some((&(log, Part::Rows(batch)), progress)) = next else { return };
+        let Some((&(log, FileContent::Rows(batch)), progress)) = next else { return };
         if now < progress.next {
             self.wake = Some(progress.next);
             return;
         }
         let (task, read) = files.begin_repair(log, batch);
         cx.effects.push(Effect::RunTask(task));
-        self.attempt = Some(Attempt { file: (log, Part::Rows(batch)), stage: Stage::Reading(read) });
+        self.attempt = Some(Attempt { file: (log, FileContent::Rows(batch)), stage: Stage::Reading(read) });
     }
 
     /// Continues an attempt; returns its next stage, or `None` at its end.
@@ -214,9 +215,9 @@ impl RowRepair {
                 let Some(patch) = read.get() else { return Some(Stage::Reading(read)) };
                 let mut peers = self.peers(ledger, cx).0;
                 peers.sort_by_key(|node| self.silent.contains(node));
-                Box::new(Asking { patch: patch.clone().ok()?, peers, heard: BTreeMap::new(), asked: None })
+                Box::new(ChunkFetch { patch: patch.clone().ok()?, peers, responses: BTreeMap::new(), request: None })
             }
-            Stage::Asking(asking) => asking,
+            Stage::Fetching(asking) => asking,
             Stage::Writing(patching) if patching.is_done() => {
                 ledger.repairs().end_repair(file.0, patching);
                 self.replaced.get_or_insert(cx.common.now);
@@ -226,20 +227,20 @@ impl RowRepair {
             writing @ Stage::Writing(_) => return Some(writing),
         };
         if self.ask(file, &mut asking, cx) {
-            return Some(Stage::Asking(asking));
+            return Some(Stage::Fetching(asking));
         }
-        let lost = self.judge(file, &asking, &self.peers(ledger, cx).1, cx);
+        let lost = self.find_lost_chunks(file, &asking, &self.peers(ledger, cx).1, cx);
         let (task, patching) = asking.patch.finish(&lost)?;
         cx.effects.push(Effect::RunTask(task));
         Some(Stage::Writing(patching))
     }
 
     /// Requests the next chunk, unless a request is in progress. Returns false if nothing is left to ask.
-    fn ask(&mut self, file: (Log, Part), asking: &mut Asking, cx: &mut Context<'_>) -> bool {
+    fn ask(&mut self, file: (HistoryLog, FileContent), asking: &mut ChunkFetch, cx: &mut Context<'_>) -> bool {
         let now = cx.common.now;
-        let open = asking.patch.open_chunks();
-        let is_open = |request: &(u64, NodeId)| open.contains(&request.0) && !asking.heard.contains_key(request);
-        match asking.asked.filter(|(request, _)| is_open(request)) {
+        let open = asking.patch.chunks_with_holes();
+        let is_open = |request: &(u64, NodeId)| open.contains(&request.0) && !asking.responses.contains_key(request);
+        match asking.request.filter(|(request, _)| is_open(request)) {
             Some((_, until)) if now < until => {
                 self.wake = Some(until);
                 return true;
@@ -256,21 +257,28 @@ impl RowRepair {
         let snapshot = self.skip;
         cx.send(node, PaxosMessage::FetchRows(FetchRows { log: file.0 as u8, first, mark, snapshot }));
         let until = now + self.open.get(&file).map_or(TIMEOUT, |progress| progress.doubled(TIMEOUT));
-        asking.asked = Some(((first, node), until));
+        asking.request = Some(((first, node), until));
         self.wake = Some(until);
         true
     }
 
     /// Ends the requests of an attempt, and returns the chunks that are lost. That takes two attempts in which none of
     /// the `members` had a copy, because one may be repaired while another is damaged.
-    fn judge(&mut self, file: (Log, Part), asking: &Asking, members: &[NodeId], cx: &mut Context<'_>) -> BTreeSet<u64> {
+    fn find_lost_chunks(
+        &mut self,
+        file: (HistoryLog, FileContent),
+        asking: &ChunkFetch,
+        members: &[NodeId],
+        cx: &mut Context<'_>,
+    ) -> BTreeSet<u64> {
         let now = cx.common.now;
-        let open = asking.patch.open_chunks();
+        let open = asking.patch.chunks_with_holes();
         let Some(progress) = self.open.get_mut(&file).filter(|_| !open.is_empty()) else { return BTreeSet::new() };
-        let is_early = |first: &u64| asking.heard.iter().any(|((of, _), used)| of == first && *used == Use::Early);
-        let has_none = |first: u64, node: NodeId| match asking.heard.get(&(first, node)) {
-            Some(Use::Short) => now.since(progress.since) >= LAG_TIMEOUT,
-            heard => heard == Some(&Use::Damaged),
+        let is_early =
+            |first: &u64| asking.responses.iter().any(|((of, _), used)| of == first && *used == CopyOutcome::TooEarly);
+        let has_none = |first: u64, node: NodeId| match asking.responses.get(&(first, node)) {
+            Some(CopyOutcome::Short) => now.since(progress.since) >= LAG_TIMEOUT,
+            heard => heard == Some(&CopyOutcome::Damaged),
         };
         let hopeless = || open.iter().copied().filter(|first| !is_early(first));
         let denied: BTreeSet<u64> = hopeless().filter(|at| members.iter().all(|node| has_none(*at, *node))).collect();
@@ -278,7 +286,7 @@ impl RowRepair {
         let lost: BTreeSet<u64> = hopeless().filter(is_lost).collect();
 
         if let Some(first) = lost.difference(&progress.lost).next() {
-            cx.effects.note(Event::RowsLost, format!("{}, in the chunk at {first}", file.0.name()));
+            cx.effects.notice(Event::RowsLost, format!("{}, in the chunk at {first}", file.0.name()));
         }
         // A replica that only has to catch up soon can use the copy.
         progress.failures = if open.iter().any(is_early) { 1 } else { progress.failures.saturating_add(1) };
@@ -289,7 +297,7 @@ impl RowRepair {
     }
 
     /// The members by the applied entries or by the map, whichever are newer.
-    pub(super) fn newest(&self, ledger: &Ledger, config: &ReplicaConfig) -> Option<GroupFact> {
+    pub(super) fn newest_members(&self, ledger: &Ledger, config: &ReplicaConfig) -> Option<GroupFact> {
         let applied =
             ledger.view().members().map(|members| GroupFact::of(config.group, config.founders.clone(), members));
         applied.into_iter().chain(self.mapped.clone()).max_by_key(|fact| fact.version)
@@ -298,7 +306,7 @@ impl RowRepair {
     /// The other replicas that may have rows, and those among them that must have all.
     fn peers(&self, ledger: &Ledger, cx: &Context<'_>) -> (Vec<NodeId>, Vec<NodeId>) {
         let config = &cx.common.config;
-        let Some(group) = self.newest(ledger, config) else { return Default::default() };
+        let Some(group) = self.newest_members(ledger, config) else { return Default::default() };
         let is_full = |node: &NodeId| *node != config.node && !group.witnesses.contains(node);
         let members: Vec<NodeId> = group.voters.iter().chain(&group.read_only).copied().filter(is_full).collect();
         let others = group.joining.iter().chain(&group.retired).copied().chain(cx.common.leader_node());
@@ -314,16 +322,16 @@ impl fmt::Debug for RowRepair {
     }
 }
 
-fn describe(log: Log, part: Part) -> String {
+fn describe(log: HistoryLog, part: FileContent) -> String {
     match part {
-        Part::Rows(_) => format!("rows of {}", log.name()),
-        Part::Attributes(_) => format!("an index of attributes of {}", log.name()),
-        Part::Run(_) => format!("the index of ids of {}", log.name()),
+        FileContent::Rows(_) => format!("rows of {}", log.name()),
+        FileContent::Attributes(_) => format!("an index of attributes of {}", log.name()),
+        FileContent::Run(_) => format!("the index of ids of {}", log.name()),
     }
 }
 
 /// Does what is due, at the end of a turn.
-pub(super) fn go_on(replica: &mut Replica, effects: &mut Effects) {
+pub(super) fn advance(replica: &mut Replica, effects: &mut Effects) {
     let repair = &mut replica.learner.rows;
     let ledger = &mut replica.executor.ledger;
     let cx = &mut replica.common.with(effects);
@@ -335,7 +343,7 @@ pub(super) fn go_on(replica: &mut Replica, effects: &mut Effects) {
 
     repair.wake = None;
     repair.skip.take_if(|slot| *slot <= ledger.applied() || damaged.is_empty());
-    repair.take_stock(&damaged, ledger, cx);
+    repair.update_damaged(&damaged, ledger, cx);
     if let Some(attempt) = repair.attempt.take().filter(|attempt| repair.open.contains_key(&attempt.file)) {
         let file = attempt.file;
         let was_writing = matches!(attempt.stage, Stage::Writing(_));
@@ -363,8 +371,8 @@ pub(super) fn on_damaged(replica: &mut Replica, file: u64, effects: &mut Effects
 
 /// Handles another replica's request for a chunk.
 pub(super) fn on_fetch(replica: &mut Replica, node: NodeId, fetch: &FetchRows, effects: &mut Effects) {
-    let Some(log) = Log::ALL.get(usize::from(fetch.log)).copied() else {
-        return effects.note(Event::IgnoreMalformed, format!("{node}: the history has no log {}", fetch.log));
+    let Some(log) = HistoryLog::ALL.get(usize::from(fetch.log)).copied() else {
+        return effects.notice(Event::IgnoreMalformed, format!("{node}: the history has no log {}", fetch.log));
     };
     if fetch.mark.is_some_and(|mark| !learner::continues(replica, mark)) {
         return; // Its rows are not those of this log.
@@ -379,9 +387,13 @@ pub(super) fn on_fetch(replica: &mut Replica, node: NodeId, fetch: &FetchRows, e
         None => {}
     }
     if lent.len() < LENT_LIMIT && lent.iter().all(|(other, ..)| *other != node) {
-        let (task, read) = ledger.files().lend(RowAt { log, position: fetch.first });
-        let swept = ledger.files().swept(ledger.applied());
-        lent.push((node, HistoryRows { log: fetch.log, first: fetch.first, pages: Vec::new(), swept }, read));
+        let (task, read) = ledger.files().read_for_peer(HistoryPosition { log, position: fetch.first });
+        let swept = ledger.files().gc_horizon(ledger.applied());
+        lent.push((
+            node,
+            HistoryRows { log: fetch.log, first: fetch.first, pages: Vec::new(), collected_at: swept },
+            read,
+        ));
         cx.effects.push(Effect::RunTask(task));
     }
 }

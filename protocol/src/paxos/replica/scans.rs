@@ -3,7 +3,7 @@
 use crate::ids::{Origin, Slot};
 use crate::ledger::Ledger;
 use crate::ledger::TotalsScan;
-use crate::message::client::{Response, Why};
+use crate::message::client::{RefusalReason, Response};
 use crate::message::operator::OperatorAnswer;
 use crate::message::paxos::StateDigest;
 use crate::role::{Effect, Effects};
@@ -16,9 +16,9 @@ pub(super) const SCANNED_PER_PART: usize = 4;
 
 /// The running computation of totals, and the requests for more.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Surveys {
+pub(super) struct TotalsScans {
     // Clients that wait for the next computation.
-    asked: Vec<Origin>,
+    waiting: Vec<Origin>,
     // The running computation, and the clients that wait for it.
     running: Option<(Box<TotalsScan>, Vec<Origin>)>,
     // The digest of the last totals.
@@ -27,7 +27,7 @@ pub(super) struct Surveys {
     quiet: Option<(Slot, Time)>,
 }
 
-impl Surveys {
+impl TotalsScans {
     /// The digest of the last totals.
     pub(super) fn digest(&self) -> Option<StateDigest> {
         self.digest
@@ -39,12 +39,12 @@ impl Surveys {
 
     /// Handles an operator's request for totals.
     pub(super) fn on_totals(&mut self, origin: Origin, ledger: &mut Ledger, parts: usize, effects: &mut Effects) {
-        if self.asked.len() >= TOTALS_LIMIT {
-            return effects.reply(origin, Response::refused(Why::Overloaded));
+        if self.waiting.len() >= TOTALS_LIMIT {
+            return effects.reply(origin, Response::refused(RefusalReason::Overloaded));
         }
-        self.asked.push(origin);
+        self.waiting.push(origin);
         self.begin(ledger);
-        self.go_on(ledger, parts, effects);
+        self.advance(ledger, parts, effects);
     }
 
     /// Begins a computation if necessary. Only possible between two entries. A client whose request arrives during a
@@ -55,8 +55,8 @@ impl Surveys {
             return;
         }
         let is_due = ledger.view().is_compared() && !self.has(ledger.applied());
-        if is_due || !self.asked.is_empty() {
-            self.running = Some((ledger.scan(), std::mem::take(&mut self.asked)));
+        if is_due || !self.waiting.is_empty() {
+            self.running = Some((ledger.scan_totals(), std::mem::take(&mut self.waiting)));
         }
     }
 
@@ -72,7 +72,7 @@ impl Surveys {
         if slot != applied {
             self.quiet = Some((applied, now));
         } else if now >= since + ledger.view().compare_after() && self.running.is_none() {
-            self.running = Some((ledger.scan(), std::mem::take(&mut self.asked)));
+            self.running = Some((ledger.scan_totals(), std::mem::take(&mut self.waiting)));
             effects.push(Effect::Continue);
         }
     }
@@ -80,16 +80,16 @@ impl Surveys {
     /// Another state replaces this one. Waiting clients get the totals of the new one.
     pub(super) fn give_up(&mut self) {
         if let Some((_, origins)) = self.running.take() {
-            self.asked.extend(origins);
+            self.waiting.extend(origins);
         }
     }
 
     /// Continues the running computation. `parts` is the number of parts of the ledger's tables.
-    pub(super) fn go_on(&mut self, ledger: &mut Ledger, parts: usize, effects: &mut Effects) {
+    pub(super) fn advance(&mut self, ledger: &mut Ledger, parts: usize, effects: &mut Effects) {
         let Some((scan, origins)) = self.running.take() else { return };
         // Without waiting clients there is no hurry.
         let per_part = if origins.is_empty() { 1 } else { SCANNED_PER_PART };
-        match scan.go_on(parts * per_part) {
+        match scan.step(parts * per_part) {
             Ok(totals) => {
                 assert!(totals.applied <= ledger.applied(), "totals are those of an earlier state");
                 self.digest = Some(StateDigest { slot: totals.applied, digest: totals.digest });
@@ -115,7 +115,7 @@ mod tests {
     use crate::ids::{AccountId, Epoch, NodeId, TransferId};
     use crate::message::address::{Address, RoleKind};
     use crate::message::client::{Call, Request};
-    use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
+    use crate::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT};
     use crate::message::operator::{NoArguments, OperatorCall, Totals};
     use crate::model::{Grant, Transfer};
     use crate::paxos::replica::{Replica, ReplicaConfig};
@@ -124,7 +124,7 @@ mod tests {
     use crate::placement::map::ShardMap;
     use crate::role::{Input, Role};
     use crate::time::{Date, LogTime, Span, Time};
-    use crate::wal::record::Recovered;
+    use crate::wal::record::RecoveredLog;
     use crate::wire::codec::to_vec;
 
     /// An entry with more transfers than one slice applies.
@@ -143,7 +143,7 @@ mod tests {
             count: 1000,
             body: Bytes::from(to_vec(&transfers)),
         };
-        let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
+        let content = EntryContent::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
         Bytes::from(to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }))
     }
 
@@ -180,7 +180,7 @@ mod tests {
         let mut config = ReplicaConfig { parts: accounts / SCANNED_PER_PART, ..lone_config() };
         config.genesis.map = ShardMap::new(Layout::hash(1), vec![config.genesis.group]);
         config.genesis.accounts = 10 * accounts as u64;
-        Replica::new(config, Recovered { chosen: Slot(1), ..Recovered::default() })
+        Replica::new(config, RecoveredLog { chosen: Slot(1), ..RecoveredLog::default() })
     }
 
     #[test]

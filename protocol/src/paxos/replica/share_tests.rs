@@ -3,19 +3,19 @@
 use super::Replica;
 use crate::ids::{AccountId, Ballot, Epoch, GroupId, NodeId, Origin, Slot, TransferId};
 use crate::message::address::{Address, RoleKind};
-use crate::message::changes::{ChangesCall, RowsQuestion};
+use crate::message::changes::{ChangesCall, RowsRequest};
 use crate::message::client::{Call, QueryCall, Request, Response};
 use crate::message::command::CommandKind;
-use crate::message::cut::{CutCall, CutQuestion};
+use crate::message::cut::{CutCall, CutRequest};
 use crate::message::level::ReplicaReadCall;
-use crate::message::local::{ConfirmedReads, CutTicket, Read};
-use crate::message::report::{PostingsPass, ReportCall, ReportPass, ReportQuestion};
+use crate::message::local::{ConfirmedReads, CutTicket, PendingRead};
+use crate::message::report::{PostingsPass, ReportCall, ReportPageRequest, ReportPass};
 use crate::message::{LocalMessage, Message};
-use crate::model::{By, ChangeFilter, Filter, Grant, Grouping, List, ListOf, Operation, Transfer, UserRole};
+use crate::model::{ChangeFilter, Grant, GroupBy, Grouping, List, ListFilter, ListOf, Operation, Transfer, UserRole};
 use crate::paxos::testing::{client_entry, ledger_after, lone_config};
 use crate::role::{Effect, Effects, Input, Role};
-use crate::time::{Date, Dated, Moment, Span, Time, Timestamp};
-use crate::wal::record::Recovered;
+use crate::time::{Date, DateBasis, Moment, Span, Time, Timestamp};
+use crate::wal::record::RecoveredLog;
 use crate::wire::codec::{Nothing, to_vec};
 
 const ME: Address = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica };
@@ -34,7 +34,7 @@ fn replica() -> Replica {
     };
     let transfers: Vec<Transfer> = (1..=1_000).map(transfer).collect();
     let ledger = ledger_after(client_entry(CommandKind::Transfers, 1_000, to_vec(&transfers)));
-    let recovered = Recovered { start: ledger.applied(), chosen: ledger.applied(), ..Recovered::default() };
+    let recovered = RecoveredLog { start: ledger.applied(), chosen: ledger.applied(), ..RecoveredLog::default() };
     let mut replica = Replica::with_ledger(lone_config(), recovered, ledger);
     replica.common.config.parts = 1024;
     replica.executor.serving = Some(Ballot::default());
@@ -46,16 +46,16 @@ fn fruitless_calls() -> [(Call, u32); 4] {
     let replica = replica();
     let timeline = replica.ledger().timeline();
     let epoch = Epoch(1);
-    let until = timeline.mark().timestamp;
+    let until = timeline.watermark().timestamp;
     let filter = ChangeFilter::LEDGER;
-    let rows = RowsQuestion { epoch, since: Timestamp(0), until, filter, position: None, needs_all_rights: false };
+    let rows = RowsRequest { epoch, since: Timestamp(0), until, filter, position: None, needs_all_rights: false };
 
-    let grouping = Grouping { by: By::Code, pattern: None, chart: Vec::new(), only: None };
-    let postings = PostingsPass { grouping, since: Date(0), until: None, dated: Dated::Posted, with_later: false };
+    let grouping = Grouping { by: GroupBy::Code, pattern: None, chart: Vec::new(), only: None };
+    let postings = PostingsPass { grouping, since: Date(0), until: None, dated: DateBasis::Posted, with_later: false };
     let pass = ReportPass::Postings(postings);
-    let report = ReportQuestion { ledger: 2, cut: until, bookmark: timeline.now().bookmark, from: 0, pass };
+    let report = ReportPageRequest { ledger: 2, cut: until, bookmark: timeline.now().bookmark, from: 0, pass };
 
-    let of = ListOf::Matching(Filter { user_data_32: 7, code: Some(9), ..Filter::default() });
+    let of = ListOf::Matching(ListFilter { user_data_32: 7, code: Some(9), ..ListFilter::default() });
     let list = List { of, newest: false, since: None, until: None, from: None, limit: 1 };
     let operations = vec![Operation::List(list)];
     let query = QueryCall { operations: operations.clone(), confirmed: false, deadline: DEADLINE, epoch };
@@ -168,16 +168,16 @@ fn twenty_greedy_readers_leave_a_place_in_each_queue() {
 #[test]
 fn readers_that_wait_for_ever_give_way_and_never_keep_out_a_backup() {
     let mut replica = replica();
-    let mut is_answered = |connection, role, question: &CutQuestion| {
+    let mut is_answered = |connection, role, question: &CutRequest| {
         let call = CutCall { question: question.clone(), deadline: DEADLINE };
         let origin = Origin { connection, correlation: 0 };
         let ticket = CutTicket { origin, call, today: Date(0), by: user(connection, role, 2) };
-        let reads = ConfirmedReads { at: Slot(0), reads: vec![Read::Cut(Box::new(ticket))] };
+        let reads = ConfirmedReads { at: Slot(0), reads: vec![PendingRead::Cut(Box::new(ticket))] };
         step(&mut replica, Time(0), Input::Message { from: ME, message: Message::Local(LocalMessage::Read(reads)) });
         step(&mut replica, Time(0), Input::Turn).contains(&(connection, true))
     };
-    let never = CutQuestion::Reach(Moment { date: Date(1 << 52), ..Moment::default() });
-    let now = CutQuestion::Now(Nothing {});
+    let never = CutRequest::Reach(Moment { date: Date(1 << 52), ..Moment::default() });
+    let now = CutRequest::Now(Nothing {});
     for greedy in 1..=70 {
         assert!((0..10).all(|_| !is_answered(greedy, UserRole::Reader, &never)));
         assert_eq!(is_answered(100 + greedy, UserRole::Reader, &now), greedy < 64, "beside {greedy}");

@@ -20,34 +20,37 @@ use super::Replica;
 use super::common::{Common, Context};
 use super::executor::run_tasks;
 use super::learner::Learner;
-use super::restore::lacks_from;
+use super::restore::first_missing;
 
 /// Maximum number of requests for a piece from the same replica.
 const TRIES: u32 = 5;
 
 /// The current transfer, and what remains of earlier ones.
 #[derive(Clone, Debug, Default)]
-pub(super) struct InTransit {
+pub(super) struct SnapshotTransfers {
     state: SnapshotTransfer,
     // History rows of an abandoned snapshot, and its slot.
     known: Option<(Slot, KnownRows)>,
     // The last fetched snapshot was invalid: load the next one completely, without reusing any rows.
     refused: bool,
     // The last durable snapshot, and the one that is being written.
-    stored: Contents,
-    next: Contents,
+    stored: SnapshotInfo,
+    next: SnapshotInfo,
 }
 
 /// What must be known about a snapshot without reading it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Contents {
-    level: u8,
+struct SnapshotInfo {
+    format_version: u8,
     retained_since: Option<Date>,
 }
 
-impl Contents {
-    fn of(ledger: &Ledger) -> Contents {
-        Contents { level: ledger.level(), retained_since: retained_since(ledger.view()).map(|(date, _)| date) }
+impl SnapshotInfo {
+    fn of(ledger: &Ledger) -> SnapshotInfo {
+        SnapshotInfo {
+            format_version: ledger.format_version(),
+            retained_since: retained_since(ledger.view()).map(|(date, _)| date),
+        }
     }
 }
 
@@ -59,7 +62,7 @@ enum SnapshotTransfer {
     /// Writes a snapshot of the own state at this slot.
     Writing(Slot),
     /// Fetches another replica's snapshot, piece by piece.
-    Fetching(Box<Fetching>),
+    Fetching(Box<SnapshotFetch>),
     /// Writes the fetched snapshot.
     Persisting(Box<Ledger>),
     /// The fetched snapshot is durable, or need not be. It replaces the state in the next turn.
@@ -68,16 +71,16 @@ enum SnapshotTransfer {
 
 /// A snapshot that is being fetched.
 #[derive(Clone, Debug)]
-struct Fetching {
+struct SnapshotFetch {
     loader: SnapshotReader,
     version: u64,
     tries: u32,
 }
 
-impl InTransit {
+impl SnapshotTransfers {
     /// For a replica that starts with this state.
-    pub(super) fn new(ledger: &Ledger) -> InTransit {
-        InTransit { stored: Contents::of(ledger), ..InTransit::default() }
+    pub(super) fn new(ledger: &Ledger) -> SnapshotTransfers {
+        SnapshotTransfers { stored: SnapshotInfo::of(ledger), ..SnapshotTransfers::default() }
     }
 
     /// [`retained_since`] for the snapshot at which the log begins.
@@ -87,13 +90,13 @@ impl InTransit {
 
     /// The format version of the snapshot at which the log begins. A witness has no state that a later build would have
     /// to read.
-    pub(super) fn stored_level(&self, common: &Common) -> u8 {
-        if common.is_witness() { common.config.known_level } else { self.stored.level }
+    pub(super) fn snapshot_format(&self, common: &Common) -> u8 {
+        if common.is_witness() { common.config.supported_format } else { self.stored.format_version }
     }
 
     /// Records the format version of the group's first entry. The log has nothing older, even without a snapshot.
-    pub(super) fn on_founded(&mut self, version: u8) {
-        self.stored.level = self.stored.level.max(version);
+    pub(super) fn on_bootstrapped(&mut self, version: u8) {
+        self.stored.format_version = self.stored.format_version.max(version);
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -105,7 +108,7 @@ impl InTransit {
         assert!(self.is_idle(), "only one snapshot is written at a time");
         self.state = SnapshotTransfer::Writing(ledger.applied());
         self.known = None;
-        self.next = Contents::of(ledger);
+        self.next = SnapshotInfo::of(ledger);
     }
 
     /// Handles a snapshot that has become durable. Returns whether it replaces the state, whose applied length is
@@ -179,16 +182,16 @@ impl InTransit {
         assert!(slot > own.applied(), "only a newer state is fetched");
         cx.effects.trace(Event::SnapshotFetched, || format!("{slot} from {node}"));
         let config = &cx.common.config;
-        let mut loader =
-            SnapshotReader::new(slot, config.seed, &config.genesis, config.parts).knowing(config.known_level);
+        let mut loader = SnapshotReader::new(slot, config.seed, &config.genesis, config.parts)
+            .with_supported_format(config.supported_format);
         self.give_up_fetching();
         if !std::mem::take(&mut self.refused) {
             let fetched = self.known.take().filter(|(at, _)| *at <= slot);
             let own = own.view().known_rows();
             let fetched = fetched.map(|(_, rows)| rows);
-            loader.know(fetched.filter(|rows| rows.len() > own.len()).unwrap_or(own));
+            loader.reuse_rows(fetched.filter(|rows| rows.len() > own.len()).unwrap_or(own));
         }
-        self.state = SnapshotTransfer::Fetching(Box::new(Fetching { loader, version, tries: 0 }));
+        self.state = SnapshotTransfer::Fetching(Box::new(SnapshotFetch { loader, version, tries: 0 }));
     }
 
     /// Handles the next piece of the snapshot that is being fetched. Returns the state once it is complete.
@@ -200,7 +203,7 @@ impl InTransit {
         cx: &mut Context<'_>,
     ) -> Option<Box<Ledger>> {
         let SnapshotTransfer::Fetching(fetching) = &mut self.state else { return None };
-        let Fetching { loader, version, tries } = &mut **fetching;
+        let SnapshotFetch { loader, version, tries } = &mut **fetching;
         if (loader.slot(), loader.offset(), *version) != (message.slot, message.offset, message.version) {
             return None; // A duplicate.
         }
@@ -219,7 +222,7 @@ impl InTransit {
             Ok(None) => {
                 run_tasks(|| loader.next_task(), cx.effects);
                 if loader.flush_lags() {
-                    learner.put_off(cx.common.now)
+                    learner.postpone_retry(cx.common.now)
                 } else {
                     self.request_piece(learner, cx)
                 }
@@ -227,13 +230,13 @@ impl InTransit {
             }
             Ok(state) => state,
             Err(error) => {
-                let is_newer = matches!(error, SnapshotError::Snapshot(SnapshotDecodeError::Level(_)));
+                let is_newer = matches!(error, SnapshotError::Snapshot(SnapshotDecodeError::NewerFormat(_)));
                 let event = if is_newer { Event::IgnoreNewer } else { Event::IgnoreSnapshot };
-                cx.effects.note(event, format!("{} from {node}: {error}", message.slot));
+                cx.effects.notice(event, format!("{} from {node}: {error}", message.slot));
                 self.give_up_fetching();
                 let of_state = matches!(
                     error,
-                    SnapshotError::Snapshot(SnapshotDecodeError::Fault(_) | SnapshotDecodeError::Digest { .. })
+                    SnapshotError::Snapshot(SnapshotDecodeError::Inconsistent(_) | SnapshotDecodeError::Digest { .. })
                 );
                 self.refused |= of_state;
                 None
@@ -250,7 +253,7 @@ impl InTransit {
             self.state = SnapshotTransfer::Ready(ledger);
             return effects.push(Effect::Continue);
         }
-        self.next = Contents::of(&ledger);
+        self.next = SnapshotInfo::of(&ledger);
         effects.push(Effect::Snapshot(ledger.snapshot()));
         self.state = SnapshotTransfer::Persisting(ledger);
     }
@@ -268,7 +271,7 @@ impl InTransit {
         match &mut self.state {
             SnapshotTransfer::Idle | SnapshotTransfer::Writing(_) => return false,
             SnapshotTransfer::Persisting(_) | SnapshotTransfer::Ready(_) => {
-                learner.put_off(cx.common.now);
+                learner.postpone_retry(cx.common.now);
                 return true; // The snapshot is being written.
             }
             SnapshotTransfer::Fetching(fetching) => {
@@ -321,7 +324,8 @@ impl Replica {
         std::mem::swap(&mut self.executor.ledger, ledger);
         let SnapshotTransfer::Ready(old) = std::mem::take(state) else { return };
         assert!(self.executor.ledger.applied() > old.applied(), "a fetched state replaces an older one");
-        effects.note(Event::SnapshotInstalled, format!("from {} to {}", old.applied(), self.executor.ledger.applied()));
+        effects
+            .notice(Event::SnapshotInstalled, format!("from {} to {}", old.applied(), self.executor.ledger.applied()));
         self.scans.give_up();
         effects.push(Effect::RunTask(StorageTask::free(old))); // Freed in the background, because it takes a while.
         self.executor.backlog.clear();
@@ -329,7 +333,7 @@ impl Replica {
         self.learner.rows.on_installed();
         self.on_state(effects);
         self.scans.begin(&mut self.executor.ledger);
-        self.go_on_catching_up(effects);
+        self.continue_catch_up(effects);
     }
 
     /// Handles a piece of a snapshot, or an offer of one, which has no content.
@@ -339,7 +343,7 @@ impl Replica {
             return self.on_chosen_hint(node, message.slot, effects); // It has asked around, and lacks more than entries.
         }
         let is_wanted = self.learner.source() == Some(node);
-        let is_newer = message.slot > self.executor.ledger.applied() && message.slot > lacks_from(self);
+        let is_newer = message.slot > self.executor.ledger.applied() && message.slot > first_missing(self);
         if !is_wanted || !is_newer && !skips {
             return;
         }
@@ -349,7 +353,7 @@ impl Replica {
         // It reuses the own history or the rows fetched so far, and needs some room for each piece.
         let missing = message.size.saturating_sub(self.transfer.reused_bytes(message.slot, &self.executor.ledger));
         let wanted = missing.max(message.piece.len() as u64);
-        cx.common.space.wanted = if cx.common.lacks(wanted) > 0 { wanted } else { 0 };
+        cx.common.space.wanted = if cx.common.shortfall(wanted) > 0 { wanted } else { 0 };
         if cx.common.space.wanted > 0 {
             self.transfer.drop_fetched();
         } else if message.piece.is_empty() {
@@ -368,7 +372,7 @@ mod tests {
     use crate::ledger::snapshot::file::SnapshotWriter;
     use crate::lsm::MemoryDevice;
     use crate::message::address::{Address, RoleKind};
-    use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
+    use crate::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT};
     use crate::model::{Grant, Transfer};
     use crate::paxos::testing::{genesis, lone_replica};
     use crate::time::{Date, LogTime, Span};
@@ -394,8 +398,12 @@ mod tests {
             },
             Grant::UNRESTRICTED,
         );
-        let entry =
-            Entry { format: FORMAT, time: LogTime(1), date: Date(1), content: Content::Commands([command].into()) };
+        let entry = Entry {
+            format: FORMAT,
+            time: LogTime(1),
+            date: Date(1),
+            content: EntryContent::Commands([command].into()),
+        };
         let mut ledger = Ledger::new(1, &genesis());
         ledger.begin(Slot(0), to_vec(&entry));
         while !ledger.apply(512, &mut Vec::new()) {}
@@ -415,13 +423,13 @@ mod tests {
             let piece = pieces.next().expect("more rows wait than may wait to be flushed");
             assert!(loader.push(piece).unwrap().is_none());
         }
-        let state = SnapshotTransfer::Fetching(Box::new(Fetching { loader, version: 0, tries: 0 }));
-        let mut transfer = InTransit { state, ..InTransit::default() };
+        let state = SnapshotTransfer::Fetching(Box::new(SnapshotFetch { loader, version: 0, tries: 0 }));
+        let mut transfer = SnapshotTransfers { state, ..SnapshotTransfers::default() };
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         transfer.collect_finished(&mut effects);
         while transfer.flush_lags() {
             match effects.pop().expect("flushing lags, so there is a task") {
-                Effect::RunTask(task) => task.carry_out(&mut MemoryDevice::default()).unwrap(),
+                Effect::RunTask(task) => task.execute(&mut MemoryDevice::default()).unwrap(),
                 effect => assert!(matches!(effect, Effect::Trace(_)), "{effect:?}"),
             }
             transfer.collect_finished(&mut effects);
@@ -436,19 +444,19 @@ mod tests {
         for piece in &pieces[1..pieces.len() - 1] {
             assert!(loader.push(piece).unwrap().is_none());
             while let Some(task) = loader.next_task() {
-                task.carry_out(&mut MemoryDevice::default()).unwrap();
+                task.execute(&mut MemoryDevice::default()).unwrap();
                 loader.collect_finished();
             }
         }
         let (written, in_memory) = loader.files().unwrap().size();
         assert!(written > 0 && in_memory > 0);
-        let state = SnapshotTransfer::Fetching(Box::new(Fetching { loader, version: 0, tries: 0 }));
-        let fetching = InTransit { state, ..InTransit::default() };
+        let state = SnapshotTransfer::Fetching(Box::new(SnapshotFetch { loader, version: 0, tries: 0 }));
+        let fetching = SnapshotTransfers { state, ..SnapshotTransfers::default() };
         let mut abandoned = fetching.clone();
         abandoned.give_up_fetching();
 
         // Returns the bytes that the disk lacks, and the bytes of fetched files that remain.
-        let offer = |transfer: &InTransit, free: u64| {
+        let offer = |transfer: &SnapshotTransfers, free: u64| {
             let mut replica = lone_replica(Default::default());
             let source = NodeId(2);
             let effects = &mut Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
@@ -465,7 +473,9 @@ mod tests {
             assert_eq!(offer(transfer, 999).1, 0, "the rest does not fit");
         }
         let newer = abandoned.known.clone().map(|(_, rows)| (Slot(slot.0 + 1), rows));
-        for unusable in [InTransit { known: newer, ..abandoned.clone() }, InTransit { refused: true, ..abandoned }] {
+        for unusable in
+            [SnapshotTransfers { known: newer, ..abandoned.clone() }, SnapshotTransfers { refused: true, ..abandoned }]
+        {
             assert_eq!(offer(&unusable, 1_000), (written, 0));
         }
     }

@@ -32,17 +32,17 @@ use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event};
 use crate::time::{Span, Time};
 use crate::wal::lineage::LogStart;
-use crate::wal::record::Record;
+use crate::wal::record::WalRecord;
 
 use super::Replica;
 use super::acceptor::Acceptor;
-use super::cleaner::{Cleaner, Wish};
 use super::common::{Common, Context};
+use super::gc::{GarbageCollector, SnapshotRequest};
 
 /// A snapshot that was requested this recently is not replaced, unless the log gets very long.
-const HOLD: Span = Span::from_millis(1_000);
+const PIN_PERIOD: Span = Span::from_millis(1_000);
 /// The number of offers of one snapshot, and of attempts by one replica to fetch it, that keep it from being replaced.
-const HOLD_LIMIT: u8 = 16;
+const PIN_LIMIT: u8 = 16;
 /// A group with history files takes a snapshot at least this often, unless it has applied nothing.
 const DAY: Span = Span::from_millis(86_400_000);
 /// Maximum number of requests for pieces that wait for the disk.
@@ -61,23 +61,23 @@ pub(super) struct OwnSnapshots {
     // The log of a full replica to which this witness has last skipped.
     skipped: LogStart,
     // Bytes of entries applied since the last snapshot.
-    applied: u64,
+    applied_bytes: u64,
     // Those before the snapshot that is being written. The log has them until it is durable.
-    covered: u64,
+    covered_bytes: u64,
     // The size of the last snapshot with its mirror; unknown after a start.
     size: u64,
     // Whether the node's log needs a new snapshot of this group.
     due: bool,
     damage: Damage,
-    sending: Sending,
+    sending: SnapshotReaders,
     // How often this process has begun to replace a snapshot by one of the same slot, and whether it is doing so.
     rewrites: (u64, bool),
     // Whether it has files that garbage collection or a repair has replaced. The next one is then due, even at the same
     // slot.
-    is_swept: bool,
+    has_stale_files: bool,
     // Whether one is due or being written that frees disk space after a move.
     is_freeing: bool,
-    pub(super) cleaner: Cleaner,
+    pub(super) gc: GarbageCollector,
 }
 
 /// The damage of the snapshot's files.
@@ -97,7 +97,7 @@ struct Damage {
 
 impl Damage {
     /// Records damage, and returns whether it is new.
-    fn note(&mut self) -> bool {
+    fn record(&mut self) -> bool {
         let is_new = !std::mem::replace(&mut self.is_open, true);
         self.found += u64::from(is_new);
         self.relapses += u64::from(is_new && self.is_repair);
@@ -113,7 +113,7 @@ impl Damage {
 
 /// Other replicas' requests for the snapshot.
 #[derive(Clone, Debug, Default)]
-struct Sending {
+struct SnapshotReaders {
     // The time of the last request for a piece. No newer snapshot is taken for a while.
     asked: Option<Time>,
     // The nodes for which pieces are being read, with the versions that they asked for.
@@ -123,11 +123,11 @@ struct Sending {
     attempts: BTreeMap<NodeId, u8>,
 }
 
-impl Sending {
+impl SnapshotReaders {
     /// A replica that can send but not receive keeps asking for offers.
     fn on_offer(&mut self, now: Time) {
         self.offers = self.offers.saturating_add(1);
-        if self.offers <= HOLD_LIMIT {
+        if self.offers <= PIN_LIMIT {
             self.asked = Some(now);
         }
     }
@@ -136,7 +136,7 @@ impl Sending {
     fn on_fetch(&mut self, node: NodeId, offset: u64, now: Time) {
         let attempts = self.attempts.entry(node).or_default();
         *attempts = attempts.saturating_add(u8::from(offset == 0));
-        if *attempts <= HOLD_LIMIT {
+        if *attempts <= PIN_LIMIT {
             self.asked = Some(now);
         }
     }
@@ -146,8 +146,8 @@ impl Sending {
         self.attempts.clear();
     }
 
-    fn is_held(&self, now: Time) -> bool {
-        self.asked.is_some_and(|at| now < at + HOLD)
+    fn is_pinned(&self, now: Time) -> bool {
+        self.asked.is_some_and(|at| now < at + PIN_PERIOD)
     }
 }
 
@@ -167,13 +167,13 @@ impl OwnSnapshots {
 
     /// Records that the snapshot is lost and must be replaced; returns whether this is new.
     pub(super) fn note_lost(&mut self) -> bool {
-        self.damage.note()
+        self.damage.record()
     }
 
     /// A file of the snapshot at `slot` is damaged. The state is in memory, so a new snapshot repairs it.
     pub(super) fn on_damaged(&mut self, slot: Slot, cx: &mut Context<'_>) {
-        if slot == self.start && slot > Slot(0) && !cx.common.is_witness() && self.damage.note() {
-            cx.effects.note(Event::SnapshotDamaged, format!("at {slot}: a new one replaces it"));
+        if slot == self.start && slot > Slot(0) && !cx.common.is_witness() && self.damage.record() {
+            cx.effects.notice(Event::SnapshotDamaged, format!("at {slot}: a new one replaces it"));
             cx.effects.push(Effect::Continue);
         }
     }
@@ -197,7 +197,7 @@ impl OwnSnapshots {
         assert!(slot >= self.start, "snapshots are taken in ascending order");
         self.start = slot;
         self.sending.on_replaced();
-        acceptor.persist(vec![Record::Snapshot(slot)], effects);
+        acceptor.persist(vec![WalRecord::Snapshot(slot)], effects);
     }
 
     /// Records that a witness's log begins where that of a full replica does.
@@ -206,32 +206,32 @@ impl OwnSnapshots {
         self.start = other.start;
         self.skipped = other;
         acceptor.skip_to(other.start);
-        acceptor.persist(vec![Record::Skip(other), Record::Snapshot(other.start)], effects);
+        acceptor.persist(vec![WalRecord::Skip(other), WalRecord::Snapshot(other.start)], effects);
     }
 
     /// Counts the bytes of an applied entry.
     pub(super) fn on_entry(&mut self, bytes: usize) {
-        self.applied += bytes as u64;
+        self.applied_bytes += bytes as u64;
     }
 
     /// The state was replaced by that of a newer snapshot.
     pub(super) fn on_installed(&mut self) {
-        self.applied = 0;
-        self.is_swept = self.damage.unsaved > 0;
-        self.cleaner = Cleaner::default();
+        self.applied_bytes = 0;
+        self.has_stale_files = self.damage.unsaved > 0;
+        self.gc = GarbageCollector::default();
     }
 
     /// The node's log is long or old, and this group needs its oldest part.
     pub(super) fn on_due(&mut self, effects: &mut Effects) {
         self.due = true;
-        effects.trace(Event::SnapshotDue, || format!("{} bytes after the last", self.applied));
+        effects.trace(Event::SnapshotDue, || format!("{} bytes after the last", self.applied_bytes));
     }
 
     /// The snapshot links damaged files that the history no longer uses. So may one that is being written, unless the
     /// transfer `is_idle`.
     pub(super) fn on_files_replaced(&mut self, is_idle: bool, effects: &mut Effects) {
         if self.start > Slot(0) || !is_idle {
-            self.is_swept = true;
+            self.has_stale_files = true;
             self.damage.unsaved = if is_idle { 1 } else { 2 };
             effects.push(Effect::Continue);
         }
@@ -239,19 +239,19 @@ impl OwnSnapshots {
 
     /// A move has ended. The log and the last snapshot keep the disk space of its rows until the next snapshot.
     pub(super) fn on_move_ended(&mut self, common: &Common) {
-        self.due |= self.applied.saturating_add(self.size) >= WORTH_FREEING.min(common.config.snapshot_every);
+        self.due |= self.applied_bytes.saturating_add(self.size) >= WORTH_FREEING.min(common.config.snapshot_every);
     }
 
     /// Continues the garbage collection of the history, which may make a snapshot due.
-    pub(super) fn clean_up(&mut self, ledger: &mut Ledger, cx: &mut Context<'_>) {
-        let Some(request) = self.cleaner.go_on(ledger, self.size, cx) else { return };
+    pub(super) fn collect_garbage(&mut self, ledger: &mut Ledger, cx: &mut Context<'_>) {
+        let Some(request) = self.gc.advance(ledger, self.size, cx) else { return };
         self.on_move_ended(cx.common);
-        self.is_swept |= match request {
-            Wish::AfterMoves => false,
-            Wish::Swept(bytes) => bytes >= WORTH_FREEING.min(cx.common.config.snapshot_every),
-            Wish::Now => true,
+        self.has_stale_files |= match request {
+            SnapshotRequest::AfterMoves => false,
+            SnapshotRequest::Collected(bytes) => bytes >= WORTH_FREEING.min(cx.common.config.snapshot_every),
+            SnapshotRequest::Now => true,
         };
-        self.is_freeing |= self.is_swept || self.due && ledger.applied() > self.start;
+        self.is_freeing |= self.has_stale_files || self.due && ledger.applied() > self.start;
     }
 
     /// The replica's disk space and garbage collection, for operators.
@@ -259,8 +259,12 @@ impl OwnSnapshots {
         let (files, rows) = ledger.files().size();
         let is_unknown = self.size == 0 && self.start > Slot(0);
         let snapshot = if is_unknown { ledger.view().used().disk_bytes() + rows * ROW_BYTES } else { self.size };
-        let is_cleaning = self.cleaner.is_busy() || self.is_freeing;
-        HistoryStatus { disk_bytes: files + snapshot + self.covered + self.applied, rows_read, is_cleaning }
+        let is_cleaning = self.gc.is_busy() || self.is_freeing;
+        HistoryStatus {
+            disk_bytes: files + snapshot + self.covered_bytes + self.applied_bytes,
+            rows_read,
+            is_collecting_garbage: is_cleaning,
+        }
     }
 
     /// Whether the node's log has asked for a snapshot since the last call.
@@ -270,24 +274,25 @@ impl OwnSnapshots {
 
     /// Whether to take the next snapshot at this applied length.
     fn is_due(&self, applied: Slot, common: &Common) -> bool {
-        let interval = self.patience(common);
-        let is_pinned = self.sending.is_held(common.now) && self.applied / 4 < interval;
+        let interval = self.interval_bytes(common);
+        let is_pinned = self.sending.is_pinned(common.now) && self.applied_bytes / 4 < interval;
         self.damage.is_urgent
             || self.damage.is_open
-            || !is_pinned && (self.is_swept || (self.applied >= interval || self.due) && applied > self.start)
+            || !is_pinned
+                && (self.has_stale_files || (self.applied_bytes >= interval || self.due) && applied > self.start)
     }
 
     /// The number of bytes to apply between two snapshots. Replicas take turns, and the leader comes last.
-    fn patience(&self, common: &Common) -> u64 {
+    fn interval_bytes(&self, common: &Common) -> u64 {
         let Some(Members { voters: nodes, .. }) = common.membership.known() else { return u64::MAX };
         let position = |node: NodeId| nodes.iter().position(|other| other.node == node).unwrap_or(0);
         let leader = common.leader_node().map_or(0, position);
         let turn = (position(common.config.node) + nodes.len() - leader - 1) % nodes.len();
-        self.patience_of(common.config.snapshot_every, turn, nodes.len())
+        self.interval_bytes_at(common.config.snapshot_every, turn, nodes.len())
     }
 
     /// The same for the replica at position `turn` of `replicas`; the last one waits longest.
-    fn patience_of(&self, every: u64, turn: usize, replicas: usize) -> u64 {
+    fn interval_bytes_at(&self, every: u64, turn: usize, replicas: usize) -> u64 {
         let every = every.max(self.size);
         every.saturating_add(every / replicas as u64 * turn as u64)
     }
@@ -340,7 +345,7 @@ impl OwnSnapshots {
         if let Some(piece) = piece {
             return cx.send(node, PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0, version }));
         }
-        cx.effects.note(Event::SnapshotGone, format!("{slot} at {offset} cannot be read, for {node}"));
+        cx.effects.notice(Event::SnapshotGone, format!("{slot} at {offset} cannot be read, for {node}"));
         if file::is_in_file(offset) {
             self.on_damaged(slot, cx);
         }
@@ -360,9 +365,9 @@ impl Replica {
     pub(super) fn take_snapshot(&mut self, effects: &mut Effects) {
         let slot = self.executor.ledger.applied();
         let is_busy = self.executor.ledger.is_busy() || !self.transfer.is_idle() || self.is_restoring();
-        let version = self.executor.ledger.level();
+        let version = self.executor.ledger.format_version();
         // A snapshot follows each finalized upgrade, so that a later build need not read the previous format version.
-        let is_upgraded = version > self.transfer.stored_level(&self.common);
+        let is_upgraded = version > self.transfer.snapshot_format(&self.common);
         let is_repair = self.learner.holes.are_repaired_at(slot, self.snapshots.start);
         if is_busy || !is_upgraded && !is_repair && !self.snapshots.is_due(slot, &self.common) {
             return;
@@ -374,13 +379,13 @@ impl Replica {
 
         self.snapshots.damage.is_urgent = false;
         self.snapshots.due = false;
-        self.snapshots.is_swept = false;
+        self.snapshots.has_stale_files = false;
         self.snapshots.damage.unsaved = self.snapshots.damage.unsaved.min(1);
-        self.snapshots.covered = std::mem::take(&mut self.snapshots.applied);
+        self.snapshots.covered_bytes = std::mem::take(&mut self.snapshots.applied_bytes);
         if slot == self.snapshots.start {
             self.snapshots.rewrites = (self.snapshots.rewrites.0 + 1, true);
         }
-        self.snapshots.cleaner.on_snapshot();
+        self.snapshots.gc.on_snapshot();
 
         self.transfer.begin_writing(&self.executor.ledger);
         let snapshot = self.executor.ledger.snapshot();
@@ -396,11 +401,11 @@ impl Replica {
         self.snapshots.size = bytes;
         self.snapshots.rewrites.1 = false;
         self.snapshots.damage.on_replaced();
-        self.snapshots.covered = 0;
+        self.snapshots.covered_bytes = 0;
         self.snapshots.is_freeing &=
-            self.snapshots.is_swept || self.snapshots.due && self.executor.ledger.applied() > slot;
+            self.snapshots.has_stale_files || self.snapshots.due && self.executor.ledger.applied() > slot;
         self.snapshots.begin_log_at(slot, &mut self.acceptor, effects);
-        effects.note(Event::Snapshot, format!("at {slot}: the log begins there"));
+        effects.notice(Event::Snapshot, format!("at {slot}: the log begins there"));
         if self.transfer.on_written(slot, self.executor.ledger.applied()) {
             self.acceptor.skip_to(slot);
         }
@@ -427,8 +432,8 @@ fn is_another_day(before: Time, now: Time) -> bool {
 pub(super) fn on_abandoned(replica: &mut Replica, effects: &mut Effects) {
     let snapshots = &mut replica.snapshots;
     if replica.transfer.on_abandoned() {
-        snapshots.applied += std::mem::take(&mut snapshots.covered);
-        snapshots.is_swept = true;
+        snapshots.applied_bytes += std::mem::take(&mut snapshots.covered_bytes);
+        snapshots.has_stale_files = true;
         snapshots.rewrites.1 = false;
     }
     effects.push(Effect::Continue);
@@ -449,25 +454,25 @@ mod tests {
 
     #[test]
     fn a_replica_that_keeps_starting_over_does_not_hold_a_snapshot_indefinitely() {
-        let mut sending = Sending::default();
+        let mut sending = SnapshotReaders::default();
         let mut now = Time(0);
-        let mut holds = |sending: &mut Sending, request: &dyn Fn(&mut Sending, Time)| {
+        let mut holds = |sending: &mut SnapshotReaders, request: &dyn Fn(&mut SnapshotReaders, Time)| {
             let mut held = 0_u32;
             for _ in 0..300 {
-                now = Time(now.0 + HOLD.0);
+                now = Time(now.0 + PIN_PERIOD.0);
                 request(sending, now);
-                held += u32::from(sending.is_held(now));
+                held += u32::from(sending.is_pinned(now));
             }
             held
         };
-        let start_over = |sending: &mut Sending, now: Time| {
+        let start_over = |sending: &mut SnapshotReaders, now: Time| {
             sending.on_fetch(NodeId(1), 0, now);
             sending.on_fetch(NodeId(1), 64, now);
         };
         for _ in 0..2 {
-            assert_eq!(holds(&mut sending, &Sending::on_offer), u32::from(HOLD_LIMIT));
-            assert_eq!(holds(&mut sending, &start_over), u32::from(HOLD_LIMIT));
-            let continue_fetch = |sending: &mut Sending, now: Time| sending.on_fetch(NodeId(2), 64, now);
+            assert_eq!(holds(&mut sending, &SnapshotReaders::on_offer), u32::from(PIN_LIMIT));
+            assert_eq!(holds(&mut sending, &start_over), u32::from(PIN_LIMIT));
+            let continue_fetch = |sending: &mut SnapshotReaders, now: Time| sending.on_fetch(NodeId(2), 64, now);
             assert_eq!(holds(&mut sending, &continue_fetch), 300, "one long attempt");
             sending.on_replaced();
         }
@@ -476,10 +481,10 @@ mod tests {
     #[test]
     fn the_log_grows_as_long_as_the_last_snapshot_and_the_replicas_take_turns() {
         let of_size = |size| OwnSnapshots { size, ..OwnSnapshots::default() };
-        let turns = |snapshots: OwnSnapshots| [0, 1, 2].map(|turn| snapshots.patience_of(300, turn, 3));
+        let turns = |snapshots: OwnSnapshots| [0, 1, 2].map(|turn| snapshots.interval_bytes_at(300, turn, 3));
         assert_eq!(turns(of_size(0)), [300, 400, 500]);
         assert_eq!(turns(of_size(299)), [300, 400, 500]);
         assert_eq!(turns(of_size(900)), [900, 1200, 1500]);
-        assert_eq!(of_size(900).patience_of(u64::MAX, 2, 3), u64::MAX, "no snapshots are taken");
+        assert_eq!(of_size(900).interval_bytes_at(u64::MAX, 2, 3), u64::MAX, "no snapshots are taken");
     }
 }

@@ -17,17 +17,17 @@ use super::common::Common;
 /// After this many reports about memory without a new row, a group is idle: two seconds.
 const IDLE_REPORTS: u32 = 20;
 /// How long a leader's excuse lasts. It outlasts an election, in which the replica would otherwise begin to catch up.
-const EXCUSE_LASTS: Span = Span::from_millis(3_000);
+const EXCUSE_PERIOD: Span = Span::from_millis(3_000);
 /// The time between two snapshots that a full disk causes.
-const RELIEF_EVERY: Span = Span::from_millis(60_000);
+const FORCED_SNAPSHOT_INTERVAL: Span = Span::from_millis(60_000);
 
 /// Handles a report about the node's disk. Only a snapshot frees the log and the space of deleted keys, and a group
 /// that refuses writes would never get to its next one.
 pub(super) fn on_disk(replica: &mut Replica, disk: FreeSpace, effects: &mut Effects) {
     let Common { space, now, .. } = &mut replica.common;
     space.disk = disk;
-    if disk.pressure() == Pressure::Full && *now >= space.next_relief && replica.transfer.is_idle() {
-        space.next_relief = *now + RELIEF_EVERY;
+    if disk.pressure() == Pressure::Full && *now >= space.next_forced_snapshot && replica.transfer.is_idle() {
+        space.next_forced_snapshot = *now + FORCED_SNAPSHOT_INTERVAL;
         replica.snapshots.on_due(effects);
         effects.push(Effect::Continue);
     }
@@ -72,29 +72,29 @@ impl Common {
 
     /// Records whether the leader can do without this replica if its disk is exhausted.
     pub(super) fn set_excused(&mut self, is_excused: bool) {
-        self.space.excused_until = if is_excused { self.now + EXCUSE_LASTS } else { Time(0) };
+        self.space.excused_until = if is_excused { self.now + EXCUSE_PERIOD } else { Time(0) };
     }
 
     /// The bytes that the disk lacks for writing `bytes` more.
-    pub(super) fn lacks(&self, bytes: u64) -> u64 {
+    pub(super) fn shortfall(&self, bytes: u64) -> u64 {
         bytes.saturating_add(self.kept_free()).saturating_sub(self.space.disk.free)
     }
 
     /// Whether this replica has stopped copying its group.
-    pub(super) fn is_out_of_room(&self) -> bool {
+    pub(super) fn is_out_of_space(&self) -> bool {
         let is_excused = self.now < self.space.excused_until && self.space.disk.pressure() == Pressure::Exhausted;
-        is_excused || self.is_spare() && self.space.disk.room() == 0
+        is_excused || self.is_spare() && self.space.disk.available() == 0
     }
 
     /// Whether a message has entries for which this replica has no space.
-    pub(super) fn has_no_room_for(&self, message: &PaxosMessage) -> bool {
+    pub(super) fn has_no_space_for(&self, message: &PaxosMessage) -> bool {
         use PaxosMessage::{Accept, ChosenEntries, Synchronise};
-        matches!(message, Accept(_) | Synchronise(_) | ChosenEntries(_)) && self.is_out_of_room()
+        matches!(message, Accept(_) | Synchronise(_) | ChosenEntries(_)) && self.is_out_of_space()
     }
 
     /// The bytes that this replica lacks to continue copying; 0 if it has space.
     pub(super) fn lacks_space(&self) -> u64 {
-        let wanted = self.space.wanted.max(self.is_out_of_room().into());
-        if wanted == 0 { 0 } else { self.lacks(wanted) }
+        let wanted = self.space.wanted.max(self.is_out_of_space().into());
+        if wanted == 0 { 0 } else { self.shortfall(wanted) }
     }
 }

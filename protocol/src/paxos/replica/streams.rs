@@ -4,14 +4,14 @@
 use std::collections::VecDeque;
 
 use super::common::{Common, Context};
-use super::pace;
 use super::reads::or_lagging;
-use crate::collections::turns::Turns;
+use super::throttle;
+use crate::collections::round_robin::RoundRobin;
 use crate::ids::Origin;
 use crate::ledger::Ledger;
 use crate::lsm::effort;
 use crate::message::changes::ChangesCall;
-use crate::message::client::{Response, Why};
+use crate::message::client::{RefusalReason, Response};
 use crate::model::{Grant, UserName};
 use crate::role::Effect;
 use crate::share::Pool;
@@ -22,40 +22,40 @@ const LIMIT: usize = 1024;
 /// Rows that a page examines, for each part of the ledger's tables: about a millisecond with the default number.
 const ROWS_PER_PART: usize = 2;
 /// With very few parts, as in the simulator, smaller pages would keep a reader from ever catching up.
-pub(super) const LEAST_ROWS: usize = 64;
+pub(super) const MIN_ROWS: usize = 64;
 
 /// Calls that are not answered yet. Users take turns, as far as their read throttle allows.
 #[derive(Clone, Debug)]
-pub(super) struct Calls<C> {
-    calls: Turns<Option<UserName>, VecDeque<(Origin, C, Grant)>>,
+pub(super) struct CallQueue<C> {
+    calls: RoundRobin<Option<UserName>, VecDeque<(Origin, C, Grant)>>,
     // When to look again, if all calls have to wait.
-    look_at: Option<Time>,
+    recheck_at: Option<Time>,
 }
 
 /// The calls of the change stream.
-pub(super) type Streams = Calls<ChangesCall>;
+pub(super) type Streams = CallQueue<ChangesCall>;
 
-impl<C> Default for Calls<C> {
+impl<C> Default for CallQueue<C> {
     fn default() -> Self {
-        Calls { calls: Turns::default(), look_at: None }
+        CallQueue { calls: RoundRobin::default(), recheck_at: None }
     }
 }
 
-impl<C> Calls<C> {
+impl<C> CallQueue<C> {
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.look_at
+        self.recheck_at
     }
 
     /// A turn follows, which serves the calls.
     pub(super) fn on_timer(&mut self, now: Time) {
-        self.look_at = self.look_at.filter(|at| now < *at);
+        self.recheck_at = self.recheck_at.filter(|at| now < *at);
     }
 
     pub(super) fn on_call(&mut self, origin: Origin, call: C, by: Grant, cx: &mut Context<'_>) {
         let user = by.user().cloned();
         let own = self.calls.get(&user).map_or(0, VecDeque::len);
         if !by.may_take(1, Pool { limit: LIMIT, used: self.calls.len(), own: Some(own) }) {
-            return cx.effects.reply(origin, Response::refused(Why::Overloaded));
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Overloaded));
         }
         self.calls.push(user, |queue| queue.push_back((origin, call, by)));
     }
@@ -67,10 +67,10 @@ impl<C> Calls<C> {
             return None;
         }
         if common.now < earliest {
-            self.look_at = (self.calls.len() > 0).then_some(earliest);
+            self.recheck_at = (self.calls.len() > 0).then_some(earliest);
             return None;
         }
-        if !self.calls.skip_to(|user| common.pace.allows(user.as_ref(), common.now)) {
+        if !self.calls.skip_to(|user| common.throttle.allows(user.as_ref(), common.now)) {
             return None;
         }
         self.calls.pop(VecDeque::pop_front)
@@ -84,7 +84,7 @@ impl<C> Calls<C> {
         nanoseconds: usize,
         cx: &mut Context<'_>,
     ) {
-        cx.common.pace.charge(by, pace::CALL + nanoseconds);
+        cx.common.throttle.charge(by, throttle::CALL_COST + nanoseconds);
         cx.effects.reply(origin, response);
         if self.calls.len() > 0 {
             cx.effects.push(Effect::Continue);
@@ -98,10 +98,10 @@ impl Streams {
         let config = &cx.common.config;
         let now = cx.common.now;
         let Some((origin, call, by)) = self.next(ledger, now, cx.common) else { return };
-        let rows = (config.parts * ROWS_PER_PART).max(LEAST_ROWS);
+        let rows = (config.parts * ROWS_PER_PART).max(MIN_ROWS);
         let (answer, spent) = effort::measure(|| {
             if ledger.is_busy() {
-                Err(Why::Lagging) // The disk may take long.
+                Err(RefusalReason::Lagging) // The disk may take long.
             } else {
                 or_lagging(|| ledger.changes(&call, &by, &config.genesis, rows))
             }

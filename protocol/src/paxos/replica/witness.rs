@@ -19,11 +19,11 @@ use crate::wal::lineage::LogStart;
 use super::Replica;
 use super::acceptor::Acceptor;
 use super::holes::Holes;
-use super::learner::choose_like;
+use super::learner::choose_common_prefix;
 use super::snapshots::OwnSnapshots;
 
 /// Minimum number of entries deleted at once, so that a quiet group does not write a record for each.
-const DELETE_AT_ONCE: usize = 8;
+const MIN_ENTRIES_TO_DELETE: usize = 8;
 /// No log gets this long, and positions after it do not overflow.
 const LONGEST_LOG: Slot = Slot(u64::MAX / 2);
 
@@ -37,7 +37,7 @@ pub(super) fn on_kept(
 ) {
     let slot = kept.min(acceptor.log().chosen());
     let is_repair = holes.are_repaired_at(slot, log.start());
-    if is_repair || slot >= log.start().plus(DELETE_AT_ONCE) || slot > log.start() && log.take_due() {
+    if is_repair || slot >= log.start().plus(MIN_ENTRIES_TO_DELETE) || slot > log.start() && log.take_due() {
         log.begin_log_at(slot, acceptor, effects);
     }
 }
@@ -59,15 +59,15 @@ pub(super) fn on_log_start(replica: &mut Replica, node: NodeId, other: LogStart,
         return;
     }
     if other.start > other.applied || other.applied > LONGEST_LOG {
-        return effects.note(Event::IgnoreMalformed, format!("no log begins at {}", other.start));
+        return effects.notice(Event::IgnoreMalformed, format!("no log begins at {}", other.start));
     }
 
-    let leader = choose_like(replica, other.applied, other.leader);
+    let leader = choose_common_prefix(replica, other.applied, other.leader);
     let acceptor = &mut replica.acceptor;
     let is_left_out =
         acceptor.log().length() < other.applied || acceptor.accepted() < other.leader || leader > other.leader;
     if replica.common.is_witness() && is_left_out && acceptor.log().chosen() < other.start {
-        effects.note(
+        effects.notice(
             Event::Snapshot,
             format!("the other replicas have continued without this witness: skipping to {}", other.start),
         );
@@ -75,6 +75,6 @@ pub(super) fn on_log_start(replica: &mut Replica, node: NodeId, other: LogStart,
     }
     if acceptor.log().chosen() >= other.start {
         replica.transfer.give_up_fetching();
-        replica.go_on_catching_up(effects);
+        replica.continue_catch_up(effects);
     }
 }

@@ -12,7 +12,7 @@ use crate::ledger::Ledger;
 use crate::ledger::snapshot::{Snapshot, file};
 use crate::lsm::StorageTask;
 use crate::wal::lineage::Leadership;
-use crate::wal::record::{DoubtRecord, LogDamage, Record, Recovered};
+use crate::wal::record::{LogDamage, RecoveredLog, TruncationRecord, WalRecord};
 
 use super::{GROUP, genesis};
 
@@ -20,7 +20,7 @@ use super::{GROUP, genesis};
 #[derive(Default)]
 pub(super) struct Disk {
     pub(super) incarnation: u128,
-    pub(super) records: Vec<Record>,
+    pub(super) records: Vec<WalRecord>,
     pub(super) synced: usize,
     // Set if the end is unreadable; true if that part was synced.
     pub(super) doubt: Option<bool>,
@@ -43,32 +43,32 @@ pub(super) struct Disk {
 
 impl Disk {
     /// The state that recovery finds, derived from the meaning of the records.
-    pub(super) fn recover(&mut self) -> (Recovered, Vec<Bytes>) {
+    pub(super) fn recover(&mut self) -> (RecoveredLog, Vec<Bytes>) {
         self.records.truncate(self.synced);
         self.writing.clear();
         if let Some(rot) = self.doubt.take() {
             if rot {
                 self.records.pop();
             }
-            self.records.push(Record::Doubt(DoubtRecord::default()));
+            self.records.push(WalRecord::Doubt(TruncationRecord::default()));
             self.synced = self.records.len();
         }
-        let mut found = Recovered::default();
+        let mut found = RecoveredLog::default();
         let mut log: Vec<Bytes> = Vec::new();
         for record in &self.records {
             match record {
-                Record::Promise(ballot) => found.promise = found.promise.max(*ballot),
-                Record::Remember(rows) => found.remembered.clone_from(rows),
-                Record::Neighbours(rows) => found.neighbours.clone_from(rows),
-                Record::Claims(claims) => found.claims.clone_from(claims),
-                Record::Skip(other) => found.skipped = *other,
-                Record::Accept(accept) => {
+                WalRecord::Promise(ballot) => found.promise = found.promise.max(*ballot),
+                WalRecord::Remember(rows) => found.remembered.clone_from(rows),
+                WalRecord::Neighbours(rows) => found.neighbours.clone_from(rows),
+                WalRecord::Claims(claims) => found.claims.clone_from(claims),
+                WalRecord::Skip(other) => found.skipped = *other,
+                WalRecord::Accept(accept) => {
                     assert_eq!(accept.slot, Slot(log.len() as u64), "accepts are contiguous");
                     log.push(accept.entry.clone());
                     found.reached = found.reached.max(Slot(log.len() as u64));
                     found.chosen = found.chosen.max(accept.chosen);
                 }
-                Record::Synchronise(sync) => {
+                WalRecord::Synchronise(sync) => {
                     log.truncate(sync.from.0 as usize);
                     log.extend(sync.entries.iter().cloned());
                     found.accepted = sync.ballot;
@@ -78,7 +78,7 @@ impl Disk {
                     found.maybe_truncated = false;
                     found.lost_tail = false;
                 }
-                Record::Learn(learn) => {
+                WalRecord::Learn(learn) => {
                     let start = learn.start.0 as usize;
                     for (index, entry) in learn.entries.iter().enumerate() {
                         if log.get(start + index).is_some_and(|own| own != entry) {
@@ -90,18 +90,18 @@ impl Disk {
                     }
                     found.chosen = found.chosen.max(learn.start.plus(learn.entries.len()));
                 }
-                Record::Chosen(chosen) => found.chosen = found.chosen.max(*chosen),
-                Record::Doubt(doubt) => {
+                WalRecord::Chosen(chosen) => found.chosen = found.chosen.max(*chosen),
+                WalRecord::Doubt(doubt) => {
                     found.maybe_truncated = true;
                     found.lost_tail = found.lost_tail || doubt.lost_tail;
                 }
-                Record::Snapshot(slot) => {
+                WalRecord::Snapshot(slot) => {
                     found.start = *slot;
                     found.chosen = found.chosen.max(*slot);
                     // Entries that this replica never had.
                     log.resize(log.len().max(slot.0 as usize), Bytes::new());
                 }
-                Record::Base(_) => unreachable!("only the log itself writes bases"),
+                WalRecord::Base(_) => unreachable!("only the log itself writes bases"),
             }
         }
         found.chosen = found.chosen.min(Slot(log.len() as u64));
@@ -119,9 +119,9 @@ impl Disk {
     /// Provably loses the records from the one that has accepted a slot on. The promise has a second copy.
     pub(super) fn lose(&mut self, slot: Slot) {
         let promise = self.recover().0.promise;
-        let is_it = |record: &Record| matches!(record, Record::Accept(accept) if accept.slot == slot);
+        let is_it = |record: &WalRecord| matches!(record, WalRecord::Accept(accept) if accept.slot == slot);
         self.records.truncate(self.records.iter().position(is_it).expect("the slot was accepted"));
-        self.records.extend([Record::Doubt(DoubtRecord { lost_tail: true }), Record::Promise(promise)]);
+        self.records.extend([WalRecord::Doubt(TruncationRecord { lost_tail: true }), WalRecord::Promise(promise)]);
         self.synced = self.records.len();
     }
 
@@ -160,7 +160,7 @@ impl Disk {
     }
 
     pub(super) fn load(&self, slot: Slot, seed: u64) -> Ledger {
-        let mut loader = file::SnapshotReader::new(slot, seed, &genesis(), 16).knowing(NEXT);
+        let mut loader = file::SnapshotReader::new(slot, seed, &genesis(), 16).with_supported_format(NEXT);
         let pieces = self.snapshots.get(&slot).expect("a snapshot is durable before its record");
         let mut pieces = pieces.iter().skip(1);
         loop {

@@ -4,7 +4,7 @@ use super::genesis;
 use crate::format::FORMAT;
 use crate::ids::{Epoch, Slot};
 use crate::ledger::Ledger;
-use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry};
+use crate::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent};
 use crate::model::Grant;
 use crate::time::{Date, LogTime, Span};
 use crate::wire::codec::to_vec;
@@ -14,7 +14,7 @@ pub(in crate::paxos) fn client_entry(kind: CommandKind, count: u32, body: Vec<u8
     let deadline = Span(1);
     let body = body.into();
     let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count, body };
-    let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
+    let content = EntryContent::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
     to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content })
 }
 

@@ -9,9 +9,9 @@
 //! | `create NODE [witness]` | the node starts an empty replica |
 //! | `members NODE WORD NODE..` | an operator orders a change at the first node: `add`, `witness`, `read-only`, `remove`, each with nodes; `even`, `cancel` |
 //! | `version NODE new`, `version NODE old` | the node restarts with a program that knows the test level, or does not |
-//! | `raise NODE LEVEL`, `raised RESULT` | an operator orders a format version; the last response must have this result |
-//! | `level NODE LEVEL` | the node's applied state must have this format version |
-//! | `map NODE VERSION [LEVEL]` | the node tells its replica which members its cluster map has; until then the map limits nothing |
+//! | `raise NODE COMPRESSION_LEVEL`, `raised RESULT` | an operator orders a format version; the last response must have this result |
+//! | `level NODE COMPRESSION_LEVEL` | the node's applied state must have this format version |
+//! | `map NODE VERSION [COMPRESSION_LEVEL]` | the node tells its replica which members its cluster map has; until then the map limits nothing |
 //! | `voters NODE` | shows the members that the node has applied |
 //! | `forks` | shows the nodes that report a fork or a stop |
 //! | `claim NODE NODE MORE` | a backup claims, at the first node, the entries that the second has last applied, and so many more |
@@ -33,7 +33,7 @@
 //! | `crash NODE late` | as `crash`, but messages that it has sent are still delivered |
 //! | `rot NODE` | damages the last synced record on its disk: after a restart its log is possibly truncated |
 //! | `tear NODE` | tears an unsynced write: its log is possibly truncated, but has lost nothing |
-//! | `lose NODE SLOT` | its log provably loses its end, from the record that has accepted this slot on |
+//! | `lose NODE SLOT_BYTES` | its log provably loses its end, from the record that has accepted this slot on |
 //! | `hole NODE FROM UNTIL` | its disk can no longer read these chosen entries; a running replica is told |
 //! | `holes` | shows the damage that the running replicas report |
 //! | `wipe NODE` | formats its disk: empty, with another incarnation |
@@ -43,12 +43,12 @@
 //! | `unsnap NODE` | deletes the snapshots on its disk |
 //! | `clock NODE SECONDS` | sets the error of its wall clock, negative if it is slow |
 //! | `link NODE down`, `link NODE up` | the others notice that the connection to it breaks, or returns |
-//! | `transfer NODE ID [LAST]` | a client sends a transfer of 1 from account 1 to that node; one for each id up to `LAST` |
-//! | `read NODE ACCOUNT` | a client reads at that node |
-//! | `write NODE ID LEVEL` | a client sends a transfer to that node, with a consistency level |
-//! | `prepare NODE ID [LAST]`, `commit NODE ID [LAST]` | prepares, or commits, a transfer of 1 from another group to account 1; several in a bundle |
+//! | `transfer NODE ID_BYTES [LAST]` | a client sends a transfer of 1 from account 1 to that node; one for each id up to `LAST` |
+//! | `read NODE ACCOUNT_COLUMNS` | a client reads at that node |
+//! | `write NODE ID_BYTES COMPRESSION_LEVEL` | a client sends a transfer to that node, with a consistency level |
+//! | `prepare NODE ID_BYTES [LAST]`, `commit NODE ID_BYTES [LAST]` | prepares, or commits, a transfer of 1 from another group to account 1; several in a bundle |
 //! | `position NODE [everywhere]` | a client requests the position of the group's log |
-//! | `look NODE ACCOUNT SLOT`, `look NODE ACCOUNT any` | a client reads from that replica: once it has applied so much, or at once |
+//! | `look NODE ACCOUNT_COLUMNS SLOT_BYTES`, `look NODE ACCOUNT_COLUMNS any` | a client reads from that replica: once it has applied so much, or at once |
 //! | `move NODE [NODE]` | an operator requests the first node to transfer leadership to the second, or to any other |
 //! | `replace-disk NODE NODE` | an operator tells the first node that the disk of the second was replaced |
 //! | `snapshots BYTES` | replicas take a snapshot after this many bytes of entries; second line |
@@ -60,15 +60,17 @@ use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
-use super::{EPOCH, Filter, GROUP, Group, genesis};
+use super::{EPOCH, Filter, GROUP, TestGroup, genesis};
 use crate::format::FORMAT;
 use crate::golden;
-use crate::ids::{AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, Slot, Term, TransferId, TxnId};
+use crate::ids::{
+    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardGeneration, Slot, TransferId, TxnId,
+};
 use crate::message::address::RoleKind;
 use crate::message::client::{Call, ReadCall, Response};
 use crate::message::command::{ClientCommand, Command, CommandKind, Prepare, Resolve, Verdict};
 use crate::message::level::{PositionCall, ReplicaReadCall, WriteCall};
-use crate::message::members::{ClaimsCall, MembersCall, RaiseCall};
+use crate::message::members::{ClaimsCall, FinalizeUpgradeCall, MembersCall};
 use crate::message::operator::{LeaderTransferCall, OperatorAnswer, OperatorCall, ReplaceDiskCall};
 use crate::model::{Action, Grant, Members, Operation, Transfer};
 use crate::placement::cluster::GroupFact;
@@ -104,7 +106,7 @@ impl<'a> Words<'a> {
         self.get(index)
     }
 
-    /// The ids of `NODE ID [LAST]`.
+    /// The ids of `NODE ID_BYTES [LAST]`.
     fn ids(&self) -> RangeInclusive<u64> {
         self.get(2)..=self.get(self.0.len() - 1)
     }
@@ -117,7 +119,7 @@ impl<'a> Words<'a> {
     }
 }
 
-impl Group {
+impl TestGroup {
     /// Carries out a command of a script.
     pub(in crate::paxos) fn command(&mut self, line: &str) {
         let words = Words::new(line);
@@ -175,8 +177,8 @@ impl Group {
             "map" => {
                 let fact = GroupFact {
                     version: ReplicaId(words.get(2)),
-                    level: if words.has(3) { words.get(3) } else { FORMAT },
-                    ..GroupFact::founding(GROUP, self.founders.clone(), Vec::new())
+                    format_version: if words.has(3) { words.get(3) } else { FORMAT },
+                    ..GroupFact::bootstrap(GROUP, self.founders.clone(), Vec::new())
                 };
                 self.step(words.node(1), RoleKind::Replica, Input::Groups(vec![fact]));
             }
@@ -185,9 +187,11 @@ impl Group {
                 self.node(words.node(1)).disk.is_upgraded = words.is(2, "new");
                 self.start(words.node(1));
             }
-            "level" => assert_eq!(self.node(words.node(1)).replica.ledger().level(), words.get::<u8>(2), "{line}"),
+            "level" => {
+                assert_eq!(self.node(words.node(1)).replica.ledger().format_version(), words.get::<u8>(2), "{line}")
+            }
             "raised" => {
-                let Some(Response::Operator(OperatorAnswer::Raise(done))) = self.answers.pop() else {
+                let Some(Response::Operator(OperatorAnswer::FinalizeUpgrade(done))) = self.answers.pop() else {
                     panic!("{line}: no such response")
                 };
                 assert_eq!(format!("{:?}", done.result), words.0[1]);
@@ -210,7 +214,7 @@ impl Group {
     }
 }
 
-impl Group {
+impl TestGroup {
     fn set_space(&mut self, node: NodeId, space: FreeSpace) {
         self.step(node, RoleKind::Replica, Input::Space(space));
     }
@@ -254,12 +258,12 @@ impl Group {
         let ledger = self.nodes[&seen].replica.ledger();
         let call =
             ClaimsCall { of_backup: ledger.lineage().mark(ledger.applied().plus(more)), ..ClaimsCall::default() };
-        self.hand_in(node, RoleKind::Replica, Call::Operator(OperatorCall::Claims(call)));
+        self.submit(node, RoleKind::Replica, Call::Operator(OperatorCall::Claims(call)));
     }
 
     fn dismiss(&mut self, node: NodeId) {
         let call = ClaimsCall { dismiss: *self.nodes[&node].replica.status().claims, ..ClaimsCall::default() };
-        self.hand_in(node, RoleKind::Replica, Call::Operator(OperatorCall::Claims(call)));
+        self.submit(node, RoleKind::Replica, Call::Operator(OperatorCall::Claims(call)));
     }
 
     fn members(&self, node: NodeId) -> Members {
@@ -310,7 +314,7 @@ fn call(words: &Words<'_>) -> Call {
             Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target }))
         }
         "replace-disk" => Call::Operator(OperatorCall::ReplaceDisk(ReplaceDiskCall { node: words.node(2) })),
-        "raise" => Call::Operator(OperatorCall::Raise(RaiseCall { level: words.get(2) })),
+        "raise" => Call::Operator(OperatorCall::FinalizeUpgrade(FinalizeUpgradeCall { format_version: words.get(2) })),
         other => panic!("unknown command {other}"),
     }
 }
@@ -342,7 +346,7 @@ fn attempt(id: u64) -> (Transfer, Attempt) {
     let credit = AccountId(1);
     let transfer = Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() };
     let ballot = Ballot { round: 1, replica: ReplicaId(1) };
-    (transfer, Attempt { term: Term(1), home: GroupId(2), ballot, number: 1 })
+    (transfer, Attempt { generation: ShardGeneration(1), home: GroupId(2), ballot, number: 1 })
 }
 
 fn prepare(id: u64) -> Command {
@@ -367,11 +371,11 @@ fn commit(id: u64) -> Command {
 }
 
 fn play(name: &str) {
-    let mut group = Group::new(0);
+    let mut group = TestGroup::new(0);
     golden::script(&format!("paxos/scripts/{name}.txt"), |_, line| {
         let words = Words::new(line);
         if words.is(0, "group") {
-            group = Group::with_witnesses(words.get(1), words.is(2, "witness").into());
+            group = TestGroup::with_witnesses(words.get(1), words.is(2, "witness").into());
         } else if words.is(0, "bound") {
             group.bind();
         } else {

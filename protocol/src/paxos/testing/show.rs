@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use crate::message::PaxosMessage;
-use crate::message::client::{Found, Response};
-use crate::message::command::{Content, Entry};
+use crate::message::client::{Response, VersionedReply};
+use crate::message::command::{Entry, EntryContent};
 use crate::message::level::WriteResult;
 use crate::message::operator::OperatorAnswer;
 use crate::model::Reply;
@@ -12,11 +12,11 @@ use crate::wire::codec::from_slice;
 
 fn entry(bytes: &Bytes) -> String {
     match from_slice::<Entry>(bytes) {
-        Ok(Entry { content: Content::LeaderStart(start), .. }) => {
+        Ok(Entry { content: EntryContent::LeaderStart(start), .. }) => {
             format!("start {}{}", start.ballot, if start.members.is_some() { " with members" } else { "" })
         }
-        Ok(Entry { content: Content::Members(members), .. }) => format!("members {members}"),
-        Ok(Entry { content: Content::Commands(commands), .. }) => format!("{} commands", commands.len()),
+        Ok(Entry { content: EntryContent::Members(members), .. }) => format!("members {members}"),
+        Ok(Entry { content: EntryContent::Commands(commands), .. }) => format!("{} commands", commands.len()),
         Err(error) => error.to_string(),
     }
 }
@@ -50,13 +50,13 @@ pub(super) fn message(message: &PaxosMessage) -> String {
         PaxosMessage::Refused(m) => format!("{} promised {}", m.ballot, m.promised),
         PaxosMessage::Missing(m) => format!("{} synchronised {} from {}", m.ballot, m.synchronised, m.from),
         PaxosMessage::StartElection(m) => format!("{}", m.ballot),
-        PaxosMessage::ReadIndex(m) => format!("at {}", m.asked.0),
-        PaxosMessage::ReadIndexReply(m) => format!("at {} chosen {}", m.question.asked.0, m.chosen),
+        PaxosMessage::ReadIndex(m) => format!("at {}", m.sent_at.0),
+        PaxosMessage::ReadIndexReply(m) => format!("at {} chosen {}", m.request.sent_at.0, m.chosen),
         PaxosMessage::LogStart(m) => format!("{}, applied {} after {}", m.start, m.applied, m.leader),
         PaxosMessage::FetchChosen(m) => format!("from {}", m.from),
         PaxosMessage::ChosenEntries(m) => format!("from {} {} of {}", m.start, m.entries.len(), m.chosen),
         PaxosMessage::FetchRows(m) => format!("log {} from {}", m.log, m.first),
-        PaxosMessage::Claims(m) => format!("{} open, {} met", m.claims.open().count(), m.met.len()),
+        PaxosMessage::Claims(m) => format!("{} open, {} met", m.claims.open().count(), m.satisfied.len()),
         PaxosMessage::HistoryRows(m) => format!("log {} from {} {}", m.log, m.first, m.pages.len()),
         PaxosMessage::FetchSnapshot(m) => format!("{} at {}", m.slot, m.offset),
         PaxosMessage::SnapshotPiece(m) if m.piece.is_empty() => format!("{} is there", m.slot),
@@ -82,7 +82,7 @@ pub(super) fn response(response: &Response) -> String {
         }
         Response::Position(done) => format!("position {}, everywhere: {}", done.slot, done.everywhere),
         Response::ReplicaRead(done) => {
-            let balance = |found: &Found| match &found.reply {
+            let balance = |found: &VersionedReply| match &found.reply {
                 Reply::Account(account) => account.balance().to_string(),
                 other => format!("{other:?}"),
             };
@@ -98,9 +98,9 @@ pub(super) fn response(response: &Response) -> String {
             format!("{:?}{replica}, {} leads with {}", done.end, done.leader, done.ballot)
         }
         Response::Operator(OperatorAnswer::ChangeMembers(done)) => format!("{:?}: {}", done.result, done.members),
-        Response::Operator(OperatorAnswer::Raise(done)) => {
+        Response::Operator(OperatorAnswer::FinalizeUpgrade(done)) => {
             let node = done.node.map_or(String::new(), |node| format!(" on {node}"));
-            format!("{:?}{node}, level {}", done.result, done.level)
+            format!("{:?}{node}, level {}", done.result, done.format_version)
         }
         Response::Refused(refused) => format!("refused {:?}, try {:?}", refused.why, refused.leader),
         other => format!("{other:?}"),

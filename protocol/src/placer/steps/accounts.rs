@@ -6,73 +6,75 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::moves::{cancel_reason, moves};
-use super::{Context, Decision, Progress};
+use super::{Decision, Progress, StepContext};
 use crate::message::moves::{self, AccountOrder, CancelReason, Destination, MoveAction, OrderResult};
 use crate::message::operator::{
     AccountOrderCall, AccountOrderStatus, MoveAccountsCall, MovePhase, MoveStatus, OperatorAnswer, OperatorCall,
 };
-use crate::placement::event::{AccountsGoal, Order, Skip, SkipCause, Stage, Verb};
-use crate::placement::guests::{CLUSTER_GUESTS_LIMIT, GUESTS_LIMIT};
+use crate::placement::account_locations::{MOVED_PER_CLUSTER_LIMIT, MOVED_PER_SHARD_LIMIT};
+use crate::placement::event::{AccountsGoal, OrderKind, SkipCause, StepOrder, StepSkip, StepStage};
 use crate::wire::codec::{Nothing, to_vec};
 
 /// Explains why an account stays.
-pub fn skip_reason(skip: moves::Skip) -> String {
+pub fn skip_reason(skip: moves::AccountSkipReason) -> String {
     match skip {
-        moves::Skip::Missing => "it does not exist".to_owned(),
-        moves::Skip::NotHere | moves::Skip::Moving => "it is in another move".to_owned(),
-        moves::Skip::Reserved => "it is the reserved account of a shard".to_owned(),
-        moves::Skip::TooManyHolds => {
+        moves::AccountSkipReason::Missing => "it does not exist".to_owned(),
+        moves::AccountSkipReason::NotHere | moves::AccountSkipReason::Moving => "it is in another move".to_owned(),
+        moves::AccountSkipReason::Reserved => "it is the reserved account of a shard".to_owned(),
+        moves::AccountSkipReason::TooManyHolds => {
             format!("it has more than {} holds, including ended ones", moves::MOVED_HOLDS_LIMIT)
         }
-        moves::Skip::OrderFull => "its holds did not fit the move".to_owned(),
-        moves::Skip::NoHost => "its host is not in the target group".to_owned(),
-        moves::Skip::HostMoving => "its host is moving".to_owned(),
-        moves::Skip::HostFull => format!("its host has {GUESTS_LIMIT} moved accounts, which is the limit"),
+        moves::AccountSkipReason::OrderFull => "its holds did not fit the move".to_owned(),
+        moves::AccountSkipReason::NoHost => "its host is not in the target group".to_owned(),
+        moves::AccountSkipReason::HostMoving => "its host is moving".to_owned(),
+        moves::AccountSkipReason::HostFull => {
+            format!("its host has {MOVED_PER_SHARD_LIMIT} moved accounts, which is the limit")
+        }
     }
 }
 
-pub(super) fn decide(goal: &AccountsGoal, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+pub(super) fn decide(goal: &AccountsGoal, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision {
     cx.require_open(goal.from)?;
     match stage {
-        Stage::Sending(order) if order.verb == Verb::Pause => {
-            send(goal, *order, MoveAction::Pause(Nothing {}), cx).map(|_| Progress::To(Stage::Running(*order)))
+        StepStage::Sending(order) if order.verb == OrderKind::Pause => {
+            send(goal, *order, MoveAction::Pause(Nothing {}), cx).map(|_| Progress::Enter(StepStage::Running(*order)))
         }
-        Stage::Sending(order) => start(goal, *order, cx),
-        Stage::Running(order) => watch(goal, *order, cx),
-        Stage::Cancelling((order, skip)) => {
+        StepStage::Sending(order) => start(goal, *order, cx),
+        StepStage::Running(order) => watch(goal, *order, cx),
+        StepStage::Cancelling((order, skip)) => {
             send(goal, *order, MoveAction::Cancel(Nothing {}), cx)?;
             let status = outcome(*order, cx)?;
             Ok(match status.phase {
-                MovePhase::Cancelled => Progress::To(Stage::Skipped(skip.clone())),
+                MovePhase::Cancelled => Progress::Enter(StepStage::Skipped(skip.clone())),
                 _ => ended(goal, status),
             })
         }
         _ => {
             cx.require_open(goal.to)?;
             let version = xxh3_64(&to_vec(&(cx.event.request.id, goal)));
-            Ok(Progress::To(Stage::Sending(Order { verb: Verb::Start, group: goal.from, version })))
+            Ok(Progress::Enter(StepStage::Sending(StepOrder { verb: OrderKind::Start, group: goal.from, version })))
         }
     }
 }
 
-fn start(goal: &AccountsGoal, order: Order, cx: &mut Context<'_>) -> Decision {
+fn start(goal: &AccountsGoal, order: StepOrder, cx: &mut StepContext<'_>) -> Decision {
     let from = goal.from;
     let to = goal.to;
     Ok(match send(goal, order, MoveAction::Start(Destination::at(to, cx.event.request.pace)), cx)? {
-        OrderResult::Accepted => Progress::To(Stage::Running(order)),
+        OrderResult::Accepted => Progress::Enter(StepStage::Running(order)),
         OrderResult::TooMany => cx.retry(Progress::Wait(format!("accounts wait for other moves out of {from}"))),
         OrderResult::TargetDown | OrderResult::NoSuchGroup => {
             cx.require_open(to)?;
-            cx.retry(Progress::Silence(format!("{from} does not reach {to}")))
+            cx.retry(Progress::Unresponsive(format!("{from} does not reach {to}")))
         }
         OrderResult::TooManyGuests => {
-            Progress::refused(format!("the cluster would have more than {CLUSTER_GUESTS_LIMIT} moved accounts"))
+            Progress::refused(format!("the cluster would have more than {MOVED_PER_CLUSTER_LIMIT} moved accounts"))
         }
         result => Progress::refused(format!("{from} has refused to move accounts to {to}: {result:?}")),
     })
 }
 
-fn watch(goal: &AccountsGoal, order: Order, cx: &mut Context<'_>) -> Decision {
+fn watch(goal: &AccountsGoal, order: StepOrder, cx: &mut StepContext<'_>) -> Decision {
     let from = goal.from;
     let to = goal.to;
     let Some(running) = moves(from, cx)?.accounts.iter().find(|status| status.order == order.version) else {
@@ -83,22 +85,27 @@ fn watch(goal: &AccountsGoal, order: Order, cx: &mut Context<'_>) -> Decision {
     let verb = cx.move_verb();
     Ok(match phase {
         MovePhase::Done | MovePhase::Cancelled => ended(goal, outcome(order, cx)?),
-        MovePhase::Committed => Progress::Silence(format!("{to} has not confirmed the accounts from {from} yet")),
+        MovePhase::Committed => Progress::Unresponsive(format!("{to} has not confirmed the accounts from {from} yet")),
         // If an operator has paused this move, only an operator resumes it.
-        _ if order.verb != verb && (phase, order.verb) != (MovePhase::Paused, Verb::Start) => {
-            Progress::To(Stage::Sending(Order { verb, ..order }))
+        _ if order.verb != verb && (phase, order.verb) != (MovePhase::Paused, OrderKind::Start) => {
+            Progress::Enter(StepStage::Sending(StepOrder { verb, ..order }))
         }
         MovePhase::Paused => Progress::Wait(format!("the move of accounts from {from} to {to} is paused")),
         MovePhase::Waiting => match waits_for.filter(|group| *group != to) {
-            Some(group) => Progress::Silence(format!("a transaction in doubt in {from} needs {group}")),
-            None => Progress::Silence(format!("no response from {to}, the target of accounts from {from}")),
+            Some(group) => Progress::Unresponsive(format!("a transaction in doubt in {from} needs {group}")),
+            None => Progress::Unresponsive(format!("no response from {to}, the target of accounts from {from}")),
         },
         MovePhase::DatesDiffer => Progress::Wait(format!("the clocks of {to} are behind those of {from}")),
         _ => Progress::Wait(format!("copying accounts from {from} to {to}")),
     })
 }
 
-fn send(goal: &AccountsGoal, order: Order, action: MoveAction, cx: &mut Context<'_>) -> Result<OrderResult, Progress> {
+fn send(
+    goal: &AccountsGoal,
+    order: StepOrder,
+    action: MoveAction,
+    cx: &mut StepContext<'_>,
+) -> Result<OrderResult, Progress> {
     let accounts = if matches!(action, MoveAction::Start(_)) { goal.accounts.clone() } else { Vec::new() };
     let call = MoveAccountsCall { order: AccountOrder { number: order.version, action, accounts } };
     match cx.ask_leader(order.group, OperatorCall::MoveAccounts(call))? {
@@ -108,11 +115,12 @@ fn send(goal: &AccountsGoal, order: Order, action: MoveAction, cx: &mut Context<
 }
 
 /// The replicated state of an order that its group has accepted.
-fn outcome<'a>(order: Order, cx: &mut Context<'a>) -> Result<&'a AccountOrderStatus, Progress> {
+fn outcome<'a>(order: StepOrder, cx: &mut StepContext<'a>) -> Result<&'a AccountOrderStatus, Progress> {
     let answer = cx.ask_leader(order.group, OperatorCall::AccountOrder(AccountOrderCall { number: order.version }))?;
     let status = if let OperatorAnswer::AccountOrder(page) = answer { page.order.as_ref() } else { None };
     // A replica that lags may have responded.
-    status.ok_or_else(|| Progress::Silence(format!("{} has not said how a move of accounts has ended", order.group)))
+    status
+        .ok_or_else(|| Progress::Unresponsive(format!("{} has not said how a move of accounts has ended", order.group)))
 }
 
 /// How a step ends, if its move has. One that has left accounts behind counts as skipped, so that the event names them.
@@ -127,11 +135,11 @@ fn ended(AccountsGoal { from, to, .. }: &AccountsGoal, status: &AccountOrderStat
             Progress::refused(format!("{count} of the accounts for {to} stay in {from}: {named}"))
         }
         (MovePhase::Cancelled, Some(CancelReason::Ordered)) => {
-            Progress::To(Stage::Skipped(Skip::new(SkipCause::Cancelled, "cancelled by an operator")))
+            Progress::Enter(StepStage::Skipped(StepSkip::new(SkipCause::Cancelled, "cancelled by an operator")))
         }
         (MovePhase::Cancelled, reason) => {
             Progress::refused(format!("the move from {from} to {to} was cancelled ({})", cancel_reason(reason, *to)))
         }
-        _ => Progress::Silence(format!("{to} has not confirmed the accounts from {from} yet")),
+        _ => Progress::Unresponsive(format!("{to} has not confirmed the accounts from {from} yet")),
     }
 }

@@ -1,20 +1,20 @@
 //! The steps that bootstrap or close a group, or transfer its leadership. None of them can be undone.
 
-use super::{Context, Decision, Progress, Report, no_leader};
+use super::{Decision, Progress, RequestState, StepContext, no_leader};
 use crate::balancer::check_zones;
 use crate::ids::{GroupId, NodeId};
 use crate::message::members::{CloseResult, ClusterCall};
-use crate::message::operator::{LeaderTransferCall, LeaderTransferEnd, NoArguments, OperatorAnswer, OperatorCall};
+use crate::message::operator::{LeaderTransferCall, LeaderTransferResult, NoArguments, OperatorAnswer, OperatorCall};
 use crate::placement::cluster::{ClusterOrder, ClusterResult, GroupFact};
-use crate::placement::event::{Order, Stage, Verb};
+use crate::placement::event::{OrderKind, StepOrder, StepStage};
 use crate::quorum::Quorum;
 
 /// The logged order of a step; or else its next stage.
-fn logged(group: GroupId, stage: &Stage) -> Result<Order, Progress> {
+fn logged_order(group: GroupId, stage: &StepStage) -> Result<StepOrder, Progress> {
     match stage {
-        Stage::Sending(order) | Stage::Running(order) => Ok(*order),
-        Stage::Cancelling((_, skip)) => Err(Progress::To(Stage::Skipped(skip.clone()))),
-        _ => Err(Progress::To(Stage::Sending(Order { verb: Verb::Start, group, version: 0 }))),
+        StepStage::Sending(order) | StepStage::Running(order) => Ok(*order),
+        StepStage::Cancelling((_, skip)) => Err(Progress::Enter(StepStage::Skipped(skip.clone()))),
+        _ => Err(Progress::Enter(StepStage::Sending(StepOrder { verb: OrderKind::Start, group, version: 0 }))),
     }
 }
 
@@ -27,16 +27,16 @@ struct Tally<'a> {
     refusals: Vec<&'a ClusterResult>,
 }
 
-fn order_all<'a>(order: ClusterOrder, is_asked: impl Fn(NodeId) -> bool, cx: &mut Context<'a>) -> Tally<'a> {
+fn order_all<'a>(order: ClusterOrder, is_asked: impl Fn(NodeId) -> bool, cx: &mut StepContext<'a>) -> Tally<'a> {
     let mut tally = Tally { nodes: 0, pending: 0, agreed: 0, refusals: Vec::new() };
-    for node in cx.around.map.present_nodes().map(|fact| fact.node).filter(|node| is_asked(*node)) {
+    for node in cx.cluster.map.present_nodes().map(|fact| fact.node).filter(|node| is_asked(*node)) {
         tally.nodes += 1;
         match cx.ask(Some(node), GroupId::NONE, OperatorCall::ChangeCluster(ClusterCall { order: order.clone() })) {
-            Report::Answer(OperatorAnswer::ChangeCluster(done)) => match &done.result {
+            RequestState::Answer(OperatorAnswer::ChangeCluster(done)) => match &done.result {
                 ClusterResult::Done(_) => tally.agreed += 1,
                 refusal => tally.refusals.push(refusal),
             },
-            Report::Pending => tally.pending += 1,
+            RequestState::Pending => tally.pending += 1,
             _ => {}
         }
     }
@@ -45,30 +45,33 @@ fn order_all<'a>(order: ClusterOrder, is_asked: impl Fn(NodeId) -> bool, cx: &mu
 
 /// Reserves the group's id at a majority of the nodes, so that no second group gets it. Then bootstraps the group, and
 /// waits for its first leader.
-pub(super) fn found(fact: &GroupFact, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+pub(super) fn bootstrap(fact: &GroupFact, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision {
     // The placement group is exempt from the zone rule: a badly spread one is better than none.
-    if *stage == Stage::PLANNED && fact.is_data() && cx.around.map.group(fact.group).is_none() {
-        cx.unless_forced(check_zones(cx.around.map, fact.group, &[], &fact.voters))?;
+    if *stage == StepStage::PLANNED && fact.is_data() && cx.cluster.map.group(fact.group).is_none() {
+        cx.unless_forced(check_zones(cx.cluster.map, fact.group, &[], &fact.voters))?;
     }
     let group = fact.group;
-    let order = logged(fact.group, stage)?;
+    let order = logged_order(fact.group, stage)?;
     cx.require_open(group)?;
-    if matches!(stage, Stage::Running(_)) {
+    if matches!(stage, StepStage::Running(_)) {
         let status = cx.ask_leader(group, OperatorCall::LeaderStatus(NoArguments {}));
         return Ok(match status {
             Ok(_) => Progress::done(),
-            Err(_) => Progress::Silence(format!("{group} has no leader yet; all its nodes must be up")),
+            Err(_) => Progress::Unresponsive(format!("{group} has no leader yet; all its nodes must be up")),
         });
     }
     let (sent, next) = match order.verb {
-        Verb::Found => (ClusterOrder::FoundGroup(fact.clone()), Stage::Running(order)),
-        _ => (ClusterOrder::ReserveGroup(fact.clone()), Stage::Sending(Order { verb: Verb::Found, ..order })),
+        OrderKind::Bootstrap => (ClusterOrder::BootstrapGroup(fact.clone()), StepStage::Running(order)),
+        _ => (
+            ClusterOrder::ReserveGroup(fact.clone()),
+            StepStage::Sending(StepOrder { verb: OrderKind::Bootstrap, ..order }),
+        ),
     };
     let Tally { nodes, pending, agreed, refusals } = order_all(sent, |_| true, cx);
     if Quorum::new(nodes.max(1)).is_quorum(agreed) {
-        return Ok(Progress::To(next));
+        return Ok(Progress::Enter(next));
     }
-    let is_removed = |node: &NodeId| cx.around.map.node(*node).is_some_and(|fact| fact.is_removed);
+    let is_removed = |node: &NodeId| cx.cluster.map.node(*node).is_some_and(|fact| fact.is_removed);
     let text = refusals.into_iter().filter(|_| pending == 0).find_map(|refusal| match refusal {
         ClusterResult::IdTaken(_) => {
             Some(format!("another order has reserved {group} for other nodes; choose another id"))
@@ -81,41 +84,41 @@ pub(super) fn found(fact: &GroupFact, stage: &Stage, cx: &mut Context<'_>) -> De
             Some(format!("cannot create {group}: the cluster has had too many groups, or a node has too many replicas"))
         }
     });
-    let waiting = Progress::Silence(format!("only {agreed} of {nodes} nodes have agreed to create {group}"));
+    let waiting = Progress::Unresponsive(format!("only {agreed} of {nodes} nodes have agreed to create {group}"));
     Ok(match text {
         Some(text) => Progress::refused(text),
-        None if order.verb == Verb::Start => cx.retry(waiting),
+        None if order.verb == OrderKind::Start => cx.retry(waiting),
         None => waiting,
     })
 }
 
 /// Closes a group that has no shards. Waits while another group may still need it.
-pub(super) fn close(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+pub(super) fn close(group: GroupId, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision {
     // The group may have ended before it could respond.
-    if cx.is_closed(group) || matches!(stage, Stage::Cancelling(_)) {
+    if cx.is_closed(group) || matches!(stage, StepStage::Cancelling(_)) {
         return Ok(Progress::done());
     }
-    if cx.around.map.is_placement(group) {
+    if cx.cluster.map.is_placement(group) {
         return Ok(Progress::refused(format!("{group} is the placement group")));
     }
-    let order = logged(group, stage)?;
-    if matches!(stage, Stage::Running(_)) {
-        return Ok(Progress::Silence(format!("{group} is closed; waiting for its nodes to record that")));
+    let order = logged_order(group, stage)?;
+    if matches!(stage, StepStage::Running(_)) {
+        return Ok(Progress::Unresponsive(format!("{group} is closed; waiting for its nodes to record that")));
     }
     let OperatorAnswer::Close(done) = cx.ask_leader(group, OperatorCall::Close(NoArguments {}))? else {
         return Err(no_leader(group));
     };
-    Ok(match (done.result, cx.around.shards.shards_of(group).first()) {
-        (CloseResult::Closed, _) => Progress::To(Stage::Running(order)),
+    Ok(match (done.result, cx.cluster.shards.shards_of(group).first()) {
+        (CloseResult::Closed, _) => Progress::Enter(StepStage::Running(order)),
         (CloseResult::HasShards, Some(shard)) => {
             Progress::refused(format!("{group} has got {shard} meanwhile; repeat the command to move it away"))
         }
         (CloseResult::HasShards, None) => {
-            cx.retry(Progress::Silence(format!("another order is moving a shard to {group}")))
+            cx.retry(Progress::Unresponsive(format!("another order is moving a shard to {group}")))
         }
         (CloseResult::Busy, _) => {
             let text = format!("{group} waits for other groups to finish transactions; see `drachma txn in-doubt`");
-            cx.retry(Progress::Silence(text))
+            cx.retry(Progress::Unresponsive(text))
         }
     })
 }
@@ -124,11 +127,11 @@ pub(super) fn close(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Deci
 ///
 /// Its first entry needs the promises of all founders, and a majority of them to be chosen. So it cannot begin while
 /// one is missing, and should that one return just now, the nodes that have seen the beginning refuse to abandon it.
-pub(super) fn abandon(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Decision {
-    logged(group, stage)?;
-    let founders = cx.around.map.group(group).map_or(&[][..], |fact| &fact.founders);
+pub(super) fn abandon(group: GroupId, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision {
+    logged_order(group, stage)?;
+    let founders = cx.cluster.map.group(group).map_or(&[][..], |fact| &fact.founders);
     let mut agreed = 0;
-    let waiting = || Progress::Silence(format!("no node has confirmed the removal of {group}"));
+    let waiting = || Progress::Unresponsive(format!("no node has confirmed the removal of {group}"));
     // Ask the founders first, because only they know whether an election has begun.
     for are_founders in [true, false] {
         let tally = order_all(ClusterOrder::AbandonGroup(group), |node| founders.contains(&node) == are_founders, cx);
@@ -146,14 +149,19 @@ pub(super) fn abandon(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> De
 }
 
 /// Transfers a group's leadership to a node.
-pub(super) fn transfer(group: GroupId, node: NodeId, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+pub(super) fn transfer_leadership(
+    group: GroupId,
+    node: NodeId,
+    stage: &StepStage,
+    cx: &mut StepContext<'_>,
+) -> Decision {
     cx.require_open(group)?;
-    logged(group, stage)?;
+    logged_order(group, stage)?;
     let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(node) });
     let OperatorAnswer::LeaderTransfer(done) = cx.ask_leader(group, call)? else { return Err(no_leader(group)) };
     Ok(match done.end {
-        LeaderTransferEnd::Moved | LeaderTransferEnd::Already if done.leader == node => Progress::done(),
-        LeaderTransferEnd::Busy => Progress::Silence(format!("{group} is transferring its leadership")),
+        LeaderTransferResult::Moved | LeaderTransferResult::Already if done.leader == node => Progress::done(),
+        LeaderTransferResult::Busy => Progress::Unresponsive(format!("{group} is transferring its leadership")),
         _ => Progress::refused(format!("{node} has not taken over; {} leads {group}", done.leader)),
     })
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{Context, Decision, Progress, Report, no_leader};
+use super::{Decision, Progress, RequestState, StepContext, no_leader};
 use crate::balancer::check_zones;
 use crate::ids::{GroupId, NodeId};
 use crate::message::members::{FollowerStatus, MembersCall, MembersResult};
 use crate::message::operator::{LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
-use crate::model::{MemberRole, Members, REPLICAS_LIMIT, Standing};
+use crate::model::{MemberRole, MemberState, Members, REPLICAS_LIMIT};
 use crate::placement::cluster::ClusterMap;
-use crate::placement::event::{MembersGoal, Order, Skip, SkipCause, Stage, Verb};
+use crate::placement::event::{MembersGoal, OrderKind, SkipCause, StepOrder, StepSkip, StepStage};
 use crate::quorum::Quorum;
 
 /// Why a group cannot be given the members of a goal.
@@ -39,7 +39,7 @@ pub fn members_order(
     }
     let mut call = MembersCall { after: members.last, ..MembersCall::default() };
     for (node, role) in goal.unordered(members) {
-        match (Standing::of(members, node).and_then(Standing::future), role) {
+        match (MemberState::of(members, node).and_then(MemberState::future_role), role) {
             (_, None) => call.remove.push(node),
             (None | Some(MemberRole::ReadOnly), Some(MemberRole::Voter)) => call.add.push(node),
             (None, Some(MemberRole::Witness)) => call.add_witnesses.push(node),
@@ -51,7 +51,7 @@ pub fn members_order(
     let voters = roles.values().filter(|role| **role != MemberRole::ReadOnly).count();
     // A group that has an even number of voters needs no permission to keep it.
     call.even = goal.even || voters == members.voters.len();
-    judge_members(&roles, call.even, is_up).map_err(GoalRefusal::Members)?;
+    check_members(&roles, call.even, is_up).map_err(GoalRefusal::Members)?;
     Ok(Some(call))
 }
 
@@ -69,7 +69,7 @@ pub fn check_members_zones(goal: &MembersGoal, members: &Members, map: &ClusterM
 ///
 /// # Errors
 /// The result with which a leader would refuse them.
-pub fn judge_members(
+pub fn check_members(
     roles: &BTreeMap<NodeId, MemberRole>,
     even: bool,
     is_up: impl Fn(NodeId) -> bool,
@@ -81,7 +81,7 @@ pub fn judge_members(
     let voters = full + witnesses;
     match voters {
         _ if voters.max(roles.len() - voters) > REPLICAS_LIMIT => Err(MembersResult::TooMany),
-        _ if !Members::may_have(voters, witnesses) => Err(MembersResult::NoState),
+        _ if !Members::is_valid_size(voters, witnesses) => Err(MembersResult::NoState),
         _ if voters % 2 == 0 && !even => Err(MembersResult::Even),
         _ if !Quorum::new(voters).is_quorum(up) || !with(MemberRole::Voter).any(is_up) => Err(MembersResult::NoQuorum),
         _ => Ok(()),
@@ -112,74 +112,78 @@ pub fn members_refusal(group: GroupId, refusal: GoalRefusal, change: Option<&str
     }
 }
 
-pub(super) fn decide(goal: &MembersGoal, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+pub(super) fn decide(goal: &MembersGoal, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision {
     cx.require_open(goal.group)?;
     let answer = cx.ask_leader(goal.group, OperatorCall::LeaderStatus(NoArguments {}))?;
     let OperatorAnswer::LeaderStatus(LeaderStatus { members: Some(members), followers, .. }) = answer else {
         return Err(no_leader(goal.group));
     };
-    let step = Change { goal, members, followers };
+    let step = MembersStep { goal, members, followers };
     let version = u64::from(members.last.0);
     match stage {
-        Stage::Sending(order) if version == order.version => step.send(*order, cx),
-        Stage::Sending(order) if version > order.version => {
-            Ok(Progress::To(if goal.is_ordered(members) { Stage::Running(*order) } else { Stage::PLANNED }))
+        StepStage::Sending(order) if version == order.version => step.send(*order, cx),
+        StepStage::Sending(order) if version > order.version => {
+            Ok(Progress::Enter(if goal.is_ordered(members) { StepStage::Running(*order) } else { StepStage::PLANNED }))
         }
-        Stage::Running(order) if version > order.version => step.watch(*order, cx),
-        Stage::Cancelling((order, skip)) if version > order.version => step.cancel(skip, cx),
-        Stage::Planned(_) => step.plan(cx),
+        StepStage::Running(order) if version > order.version => step.watch(*order, cx),
+        StepStage::Cancelling((order, skip)) if version > order.version => step.cancel(skip, cx),
+        StepStage::Planned(_) => step.plan(cx),
         // The report is a deposed leader's.
         _ => Err(no_leader(goal.group)),
     }
 }
 
 /// A goal, and the report of its group's leader.
-struct Change<'a> {
+struct MembersStep<'a> {
     goal: &'a MembersGoal,
     members: &'a Members,
     followers: &'a [FollowerStatus],
 }
 
-impl Change<'_> {
+impl MembersStep<'_> {
     /// The number of entries that a replica lacks, if the leader hears it.
     fn lag(&self, node: NodeId) -> Option<u64> {
         self.followers.iter().find(|follower| follower.node == node && follower.is_heard).map(|follower| follower.lag)
     }
 
     fn refused(&self, refusal: GoalRefusal) -> Progress {
-        let text = members_refusal(self.goal.group, refusal, self.members.in_progress().as_deref());
+        let text = members_refusal(self.goal.group, refusal, self.members.describe_change().as_deref());
         match refusal {
             GoalRefusal::Members(MembersResult::Busy | MembersResult::Outdated) => Progress::Wait(text),
-            GoalRefusal::Members(MembersResult::NoQuorum) => Progress::Silence(text),
+            GoalRefusal::Members(MembersResult::NoQuorum) => Progress::Unresponsive(text),
             _ => Progress::refused(text),
         }
     }
 
     /// A new member that was removed from the cluster, and so will never be ready.
-    fn removed(&self, cx: &Context<'_>) -> Option<String> {
+    fn removed(&self, cx: &StepContext<'_>) -> Option<String> {
         let mut new = self.goal.roles.iter().filter(|(_, role)| role.is_some());
-        let (node, _) = new.find(|(node, _)| cx.around.map.node(*node).is_some_and(|fact| fact.is_removed))?;
+        let (node, _) = new.find(|(node, _)| cx.cluster.map.node(*node).is_some_and(|fact| fact.is_removed))?;
         Some(format!("{node} was removed from the cluster, so it cannot join {}", self.goal.group))
     }
 
-    fn plan(&self, cx: &Context<'_>) -> Decision {
+    fn plan(&self, cx: &StepContext<'_>) -> Decision {
         if let Some(text) = self.removed(cx) {
             return Ok(Progress::refused(text));
         }
         let is_heard = |node: NodeId| self.lag(node).is_some();
         let is_up = |node| self.members.voter(node).is_none() || is_heard(node);
-        let order = Order { verb: Verb::Start, group: self.goal.group, version: self.members.last.0.into() };
+        let order = StepOrder { verb: OrderKind::Start, group: self.goal.group, version: self.members.last.0.into() };
         Ok(match members_order(self.goal, self.members, is_up) {
             Ok(Some(_)) => {
-                cx.unless_forced(check_members_zones(self.goal, self.members, cx.around.map))?;
-                Progress::To(Stage::Sending(order))
+                cx.unless_forced(check_members_zones(self.goal, self.members, cx.cluster.map))?;
+                Progress::Enter(StepStage::Sending(order))
             }
             // The group has already accepted such an order.
-            Ok(None) => Progress::To(Stage::Running(Order { version: order.version.saturating_sub(1), ..order })),
+            Ok(None) => {
+                Progress::Enter(StepStage::Running(StepOrder { version: order.version.saturating_sub(1), ..order }))
+            }
             Err(refusal) => {
                 match (self.refused(refusal), self.members.change.joining().find(|node| !is_heard(*node))) {
                     // The blocking change may belong to no event and never end, so this wait must be able to time out.
-                    (Progress::Wait(text), Some(node)) => Progress::Silence(format!("{text}; no response from {node}")),
+                    (Progress::Wait(text), Some(node)) => {
+                        Progress::Unresponsive(format!("{text}; no response from {node}"))
+                    }
                     (progress, _) => progress,
                 }
             }
@@ -187,45 +191,45 @@ impl Change<'_> {
     }
 
     /// Sends the logged order. The membership is still at the order's version, so every placer derives the same call.
-    fn send(&self, order: Order, cx: &mut Context<'_>) -> Decision {
+    fn send(&self, order: StepOrder, cx: &mut StepContext<'_>) -> Decision {
         assert_eq!(u64::from(self.members.last.0), order.version, "the order was planned for other members");
         let Ok(Some(call)) = members_order(self.goal, self.members, |_| true) else {
-            return Ok(Progress::To(Stage::PLANNED));
+            return Ok(Progress::Enter(StepStage::PLANNED));
         };
         let OperatorAnswer::ChangeMembers(done) = cx.ask_leader(order.group, OperatorCall::ChangeMembers(call))? else {
             return Err(no_leader(order.group));
         };
         Ok(match (done.result, self.refused(GoalRefusal::Members(done.result))) {
-            (MembersResult::Ordered, _) => Progress::To(Stage::Running(order)),
+            (MembersResult::Ordered, _) => Progress::Enter(StepStage::Running(order)),
             // An earlier copy of the order may be the cause. The next report will show that.
-            (MembersResult::Outdated | MembersResult::Busy, waiting) | (_, waiting @ Progress::To(_)) => waiting,
+            (MembersResult::Outdated | MembersResult::Busy, waiting) | (_, waiting @ Progress::Enter(_)) => waiting,
             (_, waiting) => cx.retry(waiting),
         })
     }
 
-    fn watch(&self, order: Order, cx: &mut Context<'_>) -> Decision {
+    fn watch(&self, order: StepOrder, cx: &mut StepContext<'_>) -> Decision {
         let group = self.goal.group;
         let members = self.members;
         if !self.goal.is_ordered(members) {
             let text = format!("another order has cancelled the change of {group}");
-            return Ok(Progress::To(Stage::Skipped(Skip::new(SkipCause::Cancelled, text))));
+            return Ok(Progress::Enter(StepStage::Skipped(StepSkip::new(SkipCause::Cancelled, text))));
         }
         if let Some(text) = self.removed(cx) {
-            return Ok(Progress::To(Stage::Cancelling((order, Skip::new(SkipCause::Refused, text)))));
+            return Ok(Progress::Enter(StepStage::Cancelling((order, StepSkip::new(SkipCause::Refused, text)))));
         }
         let mut parts: Vec<_> =
-            members.in_progress().filter(|_| self.goal.open(members).next().is_some()).into_iter().collect();
+            members.describe_change().filter(|_| self.goal.open(members).next().is_some()).into_iter().collect();
         // Once the voters are exchanged, only silent voters delay the end.
         let is_stuck = members.change.is_empty()
-            || judge_members(&self.goal.result(members), true, |node| self.lag(node).is_some()).is_err();
+            || check_members(&self.goal.result(members), true, |node| self.lag(node).is_some()).is_err();
         let mut is_silent = is_stuck && !parts.is_empty();
         for (node, role) in self.goal.roles.iter().copied() {
             let state = match role {
                 // A read-only member is one at once, but is of no use before it has the state.
                 Some(MemberRole::ReadOnly) => {
                     match cx.ask(Some(node), group, OperatorCall::ReplicaStatus(NoArguments {})) {
-                        Report::Answer(OperatorAnswer::ReplicaStatus(status)) if status.read_only => continue,
-                        Report::Answer(_) => Some(format!("{node} is copying the state")),
+                        RequestState::Answer(OperatorAnswer::ReplicaStatus(status)) if status.read_only => continue,
+                        RequestState::Answer(_) => Some(format!("{node} is copying the state")),
                         _ => None,
                     }
                 }
@@ -241,20 +245,20 @@ impl Change<'_> {
         Ok(if parts.is_empty() {
             Progress::done()
         } else if is_silent {
-            Progress::Silence(text)
+            Progress::Unresponsive(text)
         } else {
             Progress::Wait(text)
         })
     }
 
-    fn cancel(&self, skip: &Skip, cx: &mut Context<'_>) -> Decision {
+    fn cancel(&self, skip: &StepSkip, cx: &mut StepContext<'_>) -> Decision {
         let group = self.goal.group;
         let members = self.members;
         if self.goal.is_ordered(members) {
-            if self.goal.open(members).any(|(node, _)| Standing::of(members, node) != Some(Standing::Retired)) {
+            if self.goal.open(members).any(|(node, _)| MemberState::of(members, node) != Some(MemberState::Retired)) {
                 let call = MembersCall { after: members.last, cancel: true, ..MembersCall::default() };
                 cx.ask_leader(group, OperatorCall::ChangeMembers(call))?;
-                return Ok(Progress::Silence(format!("{group} has not cancelled its change yet")));
+                return Ok(Progress::Unresponsive(format!("{group} has not cancelled its change yet")));
             }
             // It is too late. Only a read-only member may still be missing.
             let is_read_only = |(_, role): &(NodeId, Option<MemberRole>)| *role == Some(MemberRole::ReadOnly);
@@ -262,7 +266,7 @@ impl Change<'_> {
                 return Ok(Progress::done());
             }
         }
-        Ok(Progress::To(Stage::Skipped(skip.clone())))
+        Ok(Progress::Enter(StepStage::Skipped(skip.clone())))
     }
 }
 
@@ -276,7 +280,7 @@ mod tests {
 
     fn members(count: u16) -> Members {
         let incarnation = Incarnation::new(1, false);
-        Members::first(
+        Members::initial(
             (1..=count).map(|n| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation }).collect(),
         )
     }
@@ -288,7 +292,7 @@ mod tests {
 
     /// With n3 down.
     fn order(members: &Members, roles: &[(u16, Option<MemberRole>)]) -> Result<Option<MembersCall>, String> {
-        let explain = |refusal| members_refusal(GroupId(1), refusal, members.in_progress().as_deref());
+        let explain = |refusal| members_refusal(GroupId(1), refusal, members.describe_change().as_deref());
         members_order(&goal(roles), members, |node| node != NodeId(3)).map_err(explain)
     }
 

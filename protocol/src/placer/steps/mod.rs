@@ -8,26 +8,26 @@ mod moves;
 use std::collections::BTreeMap;
 
 pub use accounts::skip_reason;
-pub use members::{GoalRefusal, check_members_zones, judge_members, members_order, members_refusal};
+pub use members::{GoalRefusal, check_members, check_members_zones, members_order, members_refusal};
 pub use moves::cancel_reason;
 
-use super::reports::{Ask, Report, Reports};
+use super::reports::{RequestState, RequestTracker, StepRequest};
 use crate::ids::{GroupId, NodeId};
 use crate::message::moves::MOVES_LIMIT;
 use crate::message::operator::{MoveStatus, OperatorAnswer, OperatorCall};
 use crate::message::placer::StepWait;
 use crate::placement::cluster::{ClusterMap, GroupStage};
-use crate::placement::event::{Event, EventState, Figures, Goal, Skip, SkipCause, Stage, Verb};
+use crate::placement::event::{ClusterEvent, EventState, Goal, MoveStats, OrderKind, SkipCause, StepSkip, StepStage};
 use crate::placement::map::ShardMap;
 use crate::time::Span;
 
 /// Checks a step against the reported disk usage. Takes an event, a goal, and whether the step is already running.
 /// Returns the reason if the step must not begin, or must be cancelled.
-pub type Veto<'a> = &'a dyn Fn(&Event, &Goal, bool) -> Option<String>;
+pub type DiskVeto<'a> = &'a dyn Fn(&ClusterEvent, &Goal, bool) -> Option<String>;
 
 /// The cluster, as the placer knows it. All of it may lag.
 #[derive(Clone, Copy)]
-pub struct Surroundings<'a> {
+pub struct ClusterView<'a> {
     /// The nodes and groups.
     pub map: &'a ClusterMap,
     /// The owners of all shards.
@@ -36,17 +36,17 @@ pub struct Surroundings<'a> {
     pub dead_after: Span,
     /// Whether a repair is in progress, for which all moves pause.
     pub is_repairing: bool,
-    /// See [`Veto`].
-    pub veto: Veto<'a>,
+    /// See [`DiskVeto`].
+    pub veto: DiskVeto<'a>,
 }
 
 /// The decisions of [`next_steps`].
 #[derive(Clone, Debug, Default)]
-pub struct Next {
+pub struct NextSteps {
     /// The stages to log, with the indexes of their steps.
-    pub stages: Vec<(u32, Stage)>,
+    pub stages: Vec<(u32, StepStage)>,
     /// The requests to send, and to repeat. Every order among them belongs to a stage that is logged already.
-    pub asks: Vec<Ask>,
+    pub requests: Vec<StepRequest>,
     /// What the other open steps wait for.
     pub waits: Vec<StepWait>,
     /// The steps that wait for a silent node or group.
@@ -56,20 +56,20 @@ pub struct Next {
 /// What one step does next.
 enum Progress {
     /// It enters this stage.
-    To(Stage),
+    Enter(StepStage),
     /// It waits for work in progress, or for an operator. This never times out.
     Wait(String),
     /// It waits for a node or group that does not respond.
-    Silence(String),
+    Unresponsive(String),
 }
 
 impl Progress {
     fn done() -> Progress {
-        Progress::To(Stage::Done(Figures::default()))
+        Progress::Enter(StepStage::Done(MoveStats::default()))
     }
 
     fn refused(text: impl Into<String>) -> Progress {
-        Progress::To(Stage::Skipped(Skip::new(SkipCause::Refused, text)))
+        Progress::Enter(StepStage::Skipped(StepSkip::new(SkipCause::Refused, text)))
     }
 }
 
@@ -77,22 +77,22 @@ impl Progress {
 type Decision = Result<Progress, Progress>;
 
 /// Everything that the decision on one step uses.
-struct Context<'a> {
-    event: &'a Event,
-    around: Surroundings<'a>,
-    reports: &'a Reports,
-    asks: &'a mut Vec<Ask>,
+struct StepContext<'a> {
+    event: &'a ClusterEvent,
+    cluster: ClusterView<'a>,
+    reports: &'a RequestTracker,
+    requests: &'a mut Vec<StepRequest>,
     /// The source's report, if the step is a move in progress.
     status: Option<MoveStatus>,
 }
 
-impl<'a> Context<'a> {
+impl<'a> StepContext<'a> {
     /// Queues a request, and returns its state so far.
-    fn ask(&mut self, node: Option<NodeId>, group: GroupId, call: OperatorCall) -> &'a Report {
-        let ask = Ask { node, group, call };
+    fn ask(&mut self, node: Option<NodeId>, group: GroupId, call: OperatorCall) -> &'a RequestState {
+        let ask = StepRequest { node, group, call };
         let report = self.reports.get(&ask);
-        if !self.asks.contains(&ask) {
-            self.asks.push(ask);
+        if !self.requests.contains(&ask) {
+            self.requests.push(ask);
         }
         report
     }
@@ -100,15 +100,17 @@ impl<'a> Context<'a> {
     /// The response of a group's leader.
     fn ask_leader(&mut self, group: GroupId, call: OperatorCall) -> Result<&'a OperatorAnswer, Progress> {
         match self.ask(None, group, call) {
-            Report::Answer(answer) => Ok(answer),
-            Report::Rejected => Err(Progress::refused(format!("{group} has rejected the order; a node may be full"))),
-            Report::Pending => Err(Progress::Silence(format!("waiting for {group}"))),
-            Report::Silent => Err(no_leader(group)),
+            RequestState::Answer(answer) => Ok(answer),
+            RequestState::Rejected => {
+                Err(Progress::refused(format!("{group} has rejected the order; a node may be full")))
+            }
+            RequestState::Pending => Err(Progress::Unresponsive(format!("waiting for {group}"))),
+            RequestState::Silent => Err(no_leader(group)),
         }
     }
 
     fn is_closed(&self, group: GroupId) -> bool {
-        self.around.map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed)
+        self.cluster.map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed)
     }
 
     /// Refuses the step if a group was removed.
@@ -130,20 +132,20 @@ impl<'a> Context<'a> {
 
     /// Whether moves that have begun continue or pause. They continue while their event waits for anything but a
     /// repair, because the event before it may need their shards, or the capacity that they take of [`MOVES_LIMIT`].
-    fn move_verb(&self) -> Verb {
-        let continues = self.is_running() || self.event.state == EventState::Waiting && !self.around.is_repairing;
-        if continues { Verb::Start } else { Verb::Pause }
+    fn move_verb(&self) -> OrderKind {
+        let continues = self.is_running() || self.event.state == EventState::Waiting && !self.cluster.is_repairing;
+        if continues { OrderKind::Start } else { OrderKind::Pause }
     }
 
     /// Handles a temporary refusal: the order is repeated while the event runs, and otherwise the step returns to
     /// planning.
     fn retry(&self, waiting: Progress) -> Progress {
-        if self.is_running() { waiting } else { Progress::To(Stage::PLANNED) }
+        if self.is_running() { waiting } else { Progress::Enter(StepStage::PLANNED) }
     }
 }
 
 fn no_leader(group: GroupId) -> Progress {
-    Progress::Silence(format!("{group} has no leader"))
+    Progress::Unresponsive(format!("{group} has no leader"))
 }
 
 /// Decides the next stages of an event's steps, and the requests that they need.
@@ -153,8 +155,8 @@ fn no_leader(group: GroupId) -> Progress {
 ///
 /// Every open step either advances or says what it waits for, and none waits for a silent node longer than `dead_after`
 /// at each stage.
-pub fn next_steps(event: &Event, cluster: Surroundings<'_>, reports: &Reports) -> Next {
-    let mut next = Next::default();
+pub fn next_steps(event: &ClusterEvent, cluster: ClusterView<'_>, reports: &RequestTracker) -> NextSteps {
+    let mut next = NextSteps::default();
     // For each source: the number of its moves so far, and the wave of the first open one.
     let mut sources: BTreeMap<GroupId, (usize, Option<usize>)> = BTreeMap::new();
     let mut is_first = true;
@@ -171,29 +173,30 @@ pub fn next_steps(event: &Event, cluster: Surroundings<'_>, reports: &Reports) -
         only_moves_so_far &= goal.is_move();
         let is_in_wave = *current.get_or_insert(wave) == wave;
         let has_turn = std::mem::take(&mut is_first) || only_moves_so_far && is_in_wave;
-        if step.stage == Stage::PLANNED && !(has_turn && event.state == EventState::Running) {
+        if step.stage == StepStage::PLANNED && !(has_turn && event.state == EventState::Running) {
             continue;
         }
 
-        let earlier_requests = next.asks.len();
-        let mut cx = Context { event, around: cluster, reports, asks: &mut next.asks, status: None };
+        let earlier_requests = next.requests.len();
+        let mut cx = StepContext { event, cluster, reports, requests: &mut next.requests, status: None };
         let progress = decide(goal, &step.stage, &mut cx).unwrap_or_else(|early| early);
         // A successor knows only the logged stages, so it could not cancel an order that was sent before its stage.
         assert!(
-            step.stage != Stage::PLANNED || !cx.asks[earlier_requests..].iter().any(|request| request.call.is_change()),
+            step.stage != StepStage::PLANNED
+                || !cx.requests[earlier_requests..].iter().any(|request| request.call.is_change()),
             "a step sends an order that is not logged"
         );
 
         let status = cx.status;
         let is_overdue = reports.silences.get(&index).is_some_and(|silence| *silence >= cluster.dead_after);
         match progress {
-            Progress::To(stage) => {
+            Progress::Enter(stage) => {
                 // The same order may be needed again later, and must then get a new answer.
-                next.asks.truncate(earlier_requests);
+                next.requests.truncate(earlier_requests);
                 next.stages.push((index, stage));
             }
-            Progress::Silence(text) if is_overdue => next.stages.push((index, give_up(&step.stage, text))),
-            Progress::Silence(text) => {
+            Progress::Unresponsive(text) if is_overdue => next.stages.push((index, give_up(&step.stage, text))),
+            Progress::Unresponsive(text) => {
                 next.silent.push(index);
                 next.waits.push(StepWait { step: index, text, status });
             }
@@ -203,22 +206,22 @@ pub fn next_steps(event: &Event, cluster: Surroundings<'_>, reports: &Reports) -
     next
 }
 
-fn decide(goal: &Goal, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+fn decide(goal: &Goal, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision {
     assert!(!stage.has_ended(), "a step that has ended is run again");
     match stage {
-        Stage::Planned(_) => {
-            if let Some(text) = (cx.around.veto)(cx.event, goal, false) {
+        StepStage::Planned(_) => {
+            if let Some(text) = (cx.cluster.veto)(cx.event, goal, false) {
                 return Ok(Progress::refused(text));
             }
         }
         // An order that is being sent is settled first. Otherwise it might take effect after its cancellation.
-        Stage::Running(order) => {
+        StepStage::Running(order) => {
             let skip = match cx.event.state {
-                EventState::Cancelling => Some(Skip::new(SkipCause::Cancelled, "cancelled by an operator")),
-                _ => (cx.around.veto)(cx.event, goal, true).map(|text| Skip::new(SkipCause::Refused, text)),
+                EventState::Cancelling => Some(StepSkip::new(SkipCause::Cancelled, "cancelled by an operator")),
+                _ => (cx.cluster.veto)(cx.event, goal, true).map(|text| StepSkip::new(SkipCause::Refused, text)),
             };
             if let Some(skip) = skip {
-                return Ok(Progress::To(Stage::Cancelling((*order, skip))));
+                return Ok(Progress::Enter(StepStage::Cancelling((*order, skip))));
             }
         }
         _ => {}
@@ -227,19 +230,19 @@ fn decide(goal: &Goal, stage: &Stage, cx: &mut Context<'_>) -> Decision {
         Goal::Move(goal) => moves::decide(*goal, stage, cx),
         Goal::Accounts(goal) => accounts::decide(goal, stage, cx),
         Goal::Members(goal) => members::decide(goal, stage, cx),
-        Goal::Found(fact) => groups::found(fact, stage, cx),
+        Goal::Bootstrap(fact) => groups::bootstrap(fact, stage, cx),
         Goal::Close(group) => groups::close(*group, stage, cx),
         Goal::Abandon(group) => groups::abandon(*group, stage, cx),
-        Goal::Leader((group, node)) => groups::transfer(*group, *node, stage, cx),
+        Goal::Leader((group, node)) => groups::transfer_leadership(*group, *node, stage, cx),
     }
 }
 
 /// The stage after a step has waited too long for a silent node or group.
-fn give_up(stage: &Stage, text: String) -> Stage {
-    let skip = |more| Skip::new(SkipCause::Silent, format!("gave up: {text}{more}"));
+fn give_up(stage: &StepStage, text: String) -> StepStage {
+    let skip = |more| StepSkip::new(SkipCause::Silent, format!("gave up: {text}{more}"));
     match stage {
-        Stage::Running(order) => Stage::Cancelling((*order, skip(""))),
-        Stage::Planned(_) => Stage::Skipped(skip("")),
-        _ => Stage::Skipped(skip("; the order may still take effect")),
+        StepStage::Running(order) => StepStage::Cancelling((*order, skip(""))),
+        StepStage::Planned(_) => StepStage::Skipped(skip("")),
+        _ => StepStage::Skipped(skip("; the order may still take effect")),
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::ids::AccountId;
-use crate::message::moves::{AccountMove, AccountOrder, Skip};
+use crate::message::moves::{AccountMove, AccountOrder, AccountSkipReason};
 use crate::message::operator::AccountMoveStatus;
 use crate::placement::event::AccountsGoal;
 
@@ -11,7 +11,7 @@ fn account(id: u128) -> Goal {
     Goal::Accounts(AccountsGoal { from: G1, to: G2, accounts })
 }
 
-impl World {
+impl PlacerFixture {
     pub(super) fn account_order(&mut self, AccountOrder { number, action, .. }: AccountOrder) -> OrderResult {
         let new = AccountOrderStatus {
             target: G2,
@@ -35,7 +35,7 @@ impl World {
         let open =
             self.accounts.iter().filter(|(_, state)| matches!(state.phase, MovePhase::Copying | MovePhase::Paused));
         let status = |(order, state): (&u64, &AccountOrderStatus)| {
-            let progress = MoveStatus { phase: state.phase, ..copying(ShardId::NONE, Term(0), G2) };
+            let progress = MoveStatus { phase: state.phase, ..copying(ShardId::NONE, ShardGeneration(0), G2) };
             AccountMoveStatus { order: *order, accounts: state.accounts, progress }
         };
         open.map(status).collect()
@@ -48,12 +48,12 @@ impl World {
 
 #[test]
 fn a_move_of_accounts_is_ordered_once_and_follows_its_event() {
-    let mut world = World::new();
-    world.submit(EventKind::Reshard, vec![account(1), account(2)]);
+    let mut world = PlacerFixture::new();
+    world.submit(ClusterEventKind::Reshard, vec![account(1), account(2)]);
     world.fail_over();
     world.order(CatalogOrder::Pause(1));
     assert_eq!(world.account_phases(), [MovePhase::Paused; 2]);
-    world.submit(EventKind::Reshard, vec![account(1), account(2)]);
+    world.submit(ClusterEventKind::Reshard, vec![account(1), account(2)]);
     assert_eq!(world.account_phases(), [MovePhase::Copying; 2]);
     world.accounts.first_entry().unwrap().get_mut().phase = MovePhase::Done;
     world.order(CatalogOrder::Cancel(1));
@@ -63,9 +63,9 @@ fn a_move_of_accounts_is_ordered_once_and_follows_its_event() {
 
 #[test]
 fn a_reshard_names_the_accounts_that_stay_and_moves_the_others() {
-    let mut world = World::new();
-    world.submit(EventKind::Reshard, (0..=MOVES_LIMIT as u128).map(account).collect());
-    world.accounts.first_entry().unwrap().get_mut().skipped.push((AccountId(7), Skip::Missing));
+    let mut world = PlacerFixture::new();
+    world.submit(ClusterEventKind::Reshard, (0..=MOVES_LIMIT as u128).map(account).collect());
+    world.accounts.first_entry().unwrap().get_mut().skipped.push((AccountId(7), AccountSkipReason::Missing));
     for _ in 0..2 {
         for order_status in world.accounts.values_mut() {
             order_status.phase = MovePhase::Done;

@@ -26,7 +26,7 @@ pub(super) struct AttemptState {
     /// The replies from participants that have voted yes.
     pub(super) answers: Vec<OperationReply>,
     /// When preparing ends.
-    pub(super) give_up: Time,
+    pub(super) deadline: Time,
     /// Whether preparing has ended, so that further votes are not awaited.
     pub(super) given_up: bool,
     /// The proposed verdict. The actual decision comes from applied state only.
@@ -35,9 +35,9 @@ pub(super) struct AttemptState {
 
 /// The reason for aborting an attempt, which determines what happens next.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Cause {
+pub(super) enum AbortCause {
     /// A group voted `die`, or preparing ended: retry if a client still waits.
-    Again,
+    Retry,
     /// A group does not own the data of the transaction.
     Moved,
     /// A queue was full, or the prepare expired in it.
@@ -48,7 +48,7 @@ pub(super) enum Cause {
 
 /// Adds a group's replies to those of others. For a swap between groups, each one only knows its own side; `left`
 /// determines whether that is the left one.
-pub(crate) fn merge(known: &mut Vec<OperationReply>, answers: Vec<OperationReply>, left: impl Fn(u32) -> bool) {
+pub(crate) fn merge_replies(known: &mut Vec<OperationReply>, answers: Vec<OperationReply>, left: impl Fn(u32) -> bool) {
     for new in answers {
         let Some(before) = known.iter_mut().find(|before| before.operation == new.operation) else {
             known.push(new);
@@ -73,7 +73,7 @@ impl AttemptState {
             votes: smallvec![None; participants],
             at: Moment::default(),
             answers: Vec::new(),
-            give_up: deadline,
+            deadline,
             given_up: false,
             proposed: None,
         }
@@ -86,14 +86,14 @@ impl AttemptState {
     }
 
     /// Adds the replies in a yes vote, once per participant.
-    pub(super) fn answer(&mut self, participant: usize, answers: Vec<OperationReply>, left: impl Fn(u32) -> bool) {
+    pub(super) fn add_replies(&mut self, participant: usize, answers: Vec<OperationReply>, left: impl Fn(u32) -> bool) {
         if self.votes[participant].is_none() {
-            merge(&mut self.answers, answers, left);
+            merge_replies(&mut self.answers, answers, left);
         }
     }
 
     /// The verdict that follows from the votes, if any.
-    pub(super) fn judge(&self) -> Option<Verdict> {
+    pub(super) fn verdict(&self) -> Option<Verdict> {
         // A `Decide` that is applied before its `Begin` would have no effect.
         if !self.begun {
             return None;
@@ -112,11 +112,11 @@ impl AttemptState {
         if aborted {
             return Some(Verdict::Abort);
         }
-        self.given_up.then(|| self.last_word())
+        self.given_up.then(|| self.verdict_at_deadline())
     }
 
     /// The verdict when preparing ends with votes missing: a rejection if one is known, and otherwise an abort.
-    fn last_word(&self) -> Verdict {
+    fn verdict_at_deadline(&self) -> Verdict {
         let rejection = self.votes.iter().flatten().find_map(|vote| match vote {
             VoteKind::No(rejection) => Some(*rejection),
             _ => None,
@@ -125,16 +125,16 @@ impl AttemptState {
     }
 
     /// The reason for the abort.
-    pub(super) fn cause(&self) -> Cause {
+    pub(super) fn cause(&self) -> AbortCause {
         let any = |kind| self.votes.contains(&Some(kind));
         if any(VoteKind::Denied) {
-            Cause::Denied
+            AbortCause::Denied
         } else if any(VoteKind::Moved) {
-            Cause::Moved
+            AbortCause::Moved
         } else if any(VoteKind::Expired) || any(VoteKind::AlreadyCommitted) {
-            Cause::Busy
+            AbortCause::Busy
         } else {
-            Cause::Again
+            AbortCause::Retry
         }
     }
 }
@@ -149,70 +149,70 @@ mod tests {
     const POOR: Option<VoteKind> = Some(VoteKind::No(Rejection::new(Reason::ExceedsCredits)));
     const DIE: Option<VoteKind> = Some(VoteKind::Die);
 
-    fn a_try(votes: &[Option<VoteKind>]) -> AttemptState {
+    fn attempt_with(votes: &[Option<VoteKind>]) -> AttemptState {
         AttemptState { begun: true, votes: votes.into(), ..AttemptState::new(Attempt::default(), votes.len(), Time(0)) }
     }
 
-    fn judge(votes: &[Option<VoteKind>]) -> Option<Verdict> {
-        a_try(votes).judge()
+    fn verdict(votes: &[Option<VoteKind>]) -> Option<Verdict> {
+        attempt_with(votes).verdict()
     }
 
     #[test]
     fn only_all_votes_commit() {
-        assert_eq!(judge(&[YES, YES]), Some(Verdict::Commit));
-        assert_eq!(judge(&[YES]), Some(Verdict::Commit));
-        assert_eq!(judge(&[YES, None]), None);
-        assert_eq!(judge(&[None, YES]), None);
+        assert_eq!(verdict(&[YES, YES]), Some(Verdict::Commit));
+        assert_eq!(verdict(&[YES]), Some(Verdict::Commit));
+        assert_eq!(verdict(&[YES, None]), None);
+        assert_eq!(verdict(&[None, YES]), None);
     }
 
     #[test]
     fn nothing_is_decided_before_begin_is_applied() {
         for votes in [[YES, YES], [CLOSED, YES], [YES, DIE]] {
-            assert_eq!(AttemptState { begun: false, ..a_try(&votes) }.judge(), None);
-            assert_eq!(AttemptState { begun: false, given_up: true, ..a_try(&votes) }.judge(), None);
+            assert_eq!(AttemptState { begun: false, ..attempt_with(&votes) }.verdict(), None);
+            assert_eq!(AttemptState { begun: false, given_up: true, ..attempt_with(&votes) }.verdict(), None);
         }
     }
 
     #[test]
     fn the_rejection_is_the_first_in_the_transactions_order() {
-        assert_eq!(judge(&[POOR, CLOSED]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
-        assert_eq!(judge(&[POOR, None]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
-        assert_eq!(judge(&[None, CLOSED]), None);
-        assert_eq!(judge(&[YES, CLOSED]), Some(Verdict::Reject(Reason::Closed.into())));
+        assert_eq!(verdict(&[POOR, CLOSED]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
+        assert_eq!(verdict(&[POOR, None]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
+        assert_eq!(verdict(&[None, CLOSED]), None);
+        assert_eq!(verdict(&[YES, CLOSED]), Some(Verdict::Reject(Reason::Closed.into())));
     }
 
     #[test]
     fn what_is_no_vote_on_the_content_aborts_at_once() {
         for vote in [VoteKind::Die, VoteKind::Expired, VoteKind::Moved, VoteKind::AlreadyCommitted, VoteKind::Denied] {
-            assert_eq!(judge(&[None, Some(vote)]), Some(Verdict::Abort));
-            assert_eq!(judge(&[Some(vote), None]), Some(Verdict::Abort));
-            assert_eq!(judge(&[Some(vote), YES]), Some(Verdict::Abort));
+            assert_eq!(verdict(&[None, Some(vote)]), Some(Verdict::Abort));
+            assert_eq!(verdict(&[Some(vote), None]), Some(Verdict::Abort));
+            assert_eq!(verdict(&[Some(vote), YES]), Some(Verdict::Abort));
         }
-        assert_eq!(judge(&[DIE, CLOSED]), Some(Verdict::Abort));
-        assert_eq!(judge(&[CLOSED, DIE]), Some(Verdict::Reject(Reason::Closed.into())));
+        assert_eq!(verdict(&[DIE, CLOSED]), Some(Verdict::Abort));
+        assert_eq!(verdict(&[CLOSED, DIE]), Some(Verdict::Reject(Reason::Closed.into())));
     }
 
     #[test]
     fn the_end_of_preparing_aborts_unless_a_rejection_is_known() {
-        let end = |votes: &[Option<VoteKind>]| AttemptState { given_up: true, ..a_try(votes) }.judge();
+        let end = |votes: &[Option<VoteKind>]| AttemptState { given_up: true, ..attempt_with(votes) }.verdict();
         assert_eq!(end(&[YES, None]), Some(Verdict::Abort));
         assert_eq!(end(&[None, CLOSED]), Some(Verdict::Reject(Reason::Closed.into())));
     }
 
     #[test]
     fn the_first_vote_of_a_group_counts() {
-        let mut attempt = a_try(&[YES, None]);
+        let mut attempt = attempt_with(&[YES, None]);
         attempt.vote(1, VoteKind::Die);
         attempt.vote(1, VoteKind::Yes);
-        assert_eq!(attempt.judge(), Some(Verdict::Abort));
-        assert_eq!(attempt.cause(), Cause::Again);
+        assert_eq!(attempt.verdict(), Some(Verdict::Abort));
+        assert_eq!(attempt.cause(), AbortCause::Retry);
     }
 
     #[test]
     fn the_cause_of_an_abort_says_what_follows() {
-        assert_eq!(a_try(&[YES, Some(VoteKind::Moved)]).cause(), Cause::Moved);
-        assert_eq!(a_try(&[YES, Some(VoteKind::Expired)]).cause(), Cause::Busy);
-        assert_eq!(a_try(&[YES, Some(VoteKind::AlreadyCommitted)]).cause(), Cause::Busy);
-        assert_eq!(a_try(&[YES, None]).cause(), Cause::Again);
+        assert_eq!(attempt_with(&[YES, Some(VoteKind::Moved)]).cause(), AbortCause::Moved);
+        assert_eq!(attempt_with(&[YES, Some(VoteKind::Expired)]).cause(), AbortCause::Busy);
+        assert_eq!(attempt_with(&[YES, Some(VoteKind::AlreadyCommitted)]).cause(), AbortCause::Busy);
+        assert_eq!(attempt_with(&[YES, None]).cause(), AbortCause::Retry);
     }
 }

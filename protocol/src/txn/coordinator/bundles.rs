@@ -25,12 +25,12 @@ use crate::ids::{AccountId, Ballot, BundleId, GroupId};
 use crate::message::client::TransactionDone;
 use crate::message::command::{BUNDLE_LIMIT, BUNDLES_PER_TARGET, Bundle, BundleEnd, BundleGrants, Command, Verdict};
 use crate::message::local::Serve;
-use crate::message::txn::{BundleVote, Probe, Refusal, Refusals, TxnMessage};
-use crate::model::{Action, Blame, Outcome, Reason, Rejection, Transfer, TransferResult};
+use crate::message::txn::{BundleRefusal, BundleRefusals, BundleVote, Probe, TxnMessage};
+use crate::model::{Action, Outcome, Reason, Rejection, RejectionCause, Transfer, TransferResult};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
 use crate::time::{Moment, Time};
-use crate::txn::ends::Ends;
+use crate::txn::bundle_ends::PendingBundleEnds;
 use crate::txn::role::Context;
 use crate::wire::codec::{Encode, encode_array_len, from_slice};
 
@@ -39,16 +39,16 @@ type Item = (RequestItem, Transfer);
 
 /// All bundles of a coordinator, and the transfers for the next ones.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Bundles {
-    gathered: BTreeMap<GroupId, Gathered>,
-    progress: BTreeMap<BundleId, Progress>,
-    ends: Ends,
+pub(super) struct CoordinatorBundles {
+    gathered: BTreeMap<GroupId, BundleQueue>,
+    progress: BTreeMap<BundleId, BundlePhase>,
+    ends: PendingBundleEnds,
     // Transfers whose id was in progress, with the bundle that refused them.
     busy: Vec<(BundleId, Item)>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Gathered {
+struct BundleQueue {
     items: VecDeque<Item>,
     // When the wait for a silent target ends. Meanwhile it counts as a peer with work, and so is probed.
     waits_until: Option<Time>,
@@ -56,13 +56,13 @@ struct Gathered {
     until: Option<Time>,
 }
 
-impl Gathered {
+impl BundleQueue {
     /// Begins, continues or ends the wait for a message from a silent target. Returns whether the transfers wait.
     ///
     /// A bundle cannot be aborted, so none begins with a group that may be down. But a target that is only slow must
     /// not get separate transactions: they cost it five times as much, so it would fall further behind. Transfers to a
     /// group that is known to be unavailable do not wait.
-    fn await_sign(&mut self, target: GroupId, is_silent: bool, peers: &mut Peers, cx: &mut Context<'_>) -> bool {
+    fn await_target(&mut self, target: GroupId, is_silent: bool, peers: &mut Peers, cx: &mut Context<'_>) -> bool {
         let has_time = self.waits_until.is_none_or(|until| cx.now < until);
         let waits = is_silent && has_time && !cx.shared.leaders.unavailable(target);
         if waits && self.waits_until.is_none() {
@@ -70,16 +70,16 @@ impl Gathered {
             peers.add([target], cx.now + cx.shared.probe_after);
             cx.send(target, None, TxnMessage::Probe(Probe { group: cx.shared.me.group, ..Probe::default() }));
         } else if !waits && self.waits_until.take().is_some() {
-            peers.sub([target]);
+            peers.remove([target]);
         }
         waits
     }
 }
 
 #[derive(Clone, Debug)]
-enum Progress {
+enum BundlePhase {
     /// Votes are missing.
-    Voting(Box<Voting>),
+    Voting(Box<BundleVoting>),
     /// The end is being logged.
     Ending,
     /// The end is applied here, and the target has not acknowledged it.
@@ -87,23 +87,23 @@ enum Progress {
 }
 
 #[derive(Clone, Debug)]
-struct Voting {
+struct BundleVoting {
     bundle: Bundle,
     // Empty if another leader began the bundle. Clients that no longer wait have no item.
     items: Vec<(Option<RequestItem>, Transfer)>,
-    own: Option<(Moment, Refusals)>,
-    other: Option<(Moment, Refusals)>,
+    own: Option<(Moment, BundleRefusals)>,
+    other: Option<(Moment, BundleRefusals)>,
     // The earliest deadline of a waiting client.
     until: Option<Time>,
 }
 
 /// Merges the refusals of both groups. The home's takes precedence: otherwise a duplicate of a transfer in progress
 /// could be rejected because of the amount that the original has reserved.
-fn merge(own: Refusals, other: Refusals) -> Refusals {
+fn merge(own: BundleRefusals, other: BundleRefusals) -> BundleRefusals {
     if own.is_empty() || other.is_empty() {
         return if own.is_empty() { other } else { own };
     }
-    let mut all: BTreeMap<u32, Refusal> = other.into_iter().collect();
+    let mut all: BTreeMap<u32, BundleRefusal> = other.into_iter().collect();
     all.extend(own);
     all.into_iter().collect()
 }
@@ -115,8 +115,8 @@ fn late_result(target: GroupId, cx: &Context<'_>) -> TransactionDone {
 }
 
 /// The verdicts on the refused transfers of a bundle. `own` are the refusals of the home, which has the debit accounts.
-fn verdicts(bundle: &Bundle, refusals: &Refusals, own: &Refusals) -> Vec<(u32, Verdict)> {
-    let has_rejection = refusals.iter().any(|(_, refusal)| matches!(refusal, Refusal::No(_)));
+fn verdicts(bundle: &Bundle, refusals: &BundleRefusals, own: &BundleRefusals) -> Vec<(u32, Verdict)> {
+    let has_rejection = refusals.iter().any(|(_, refusal)| matches!(refusal, BundleRefusal::No(_)));
     let transfers: Vec<Transfer> =
         if has_rejection { from_slice(&bundle.body).unwrap_or_default() } else { Vec::new() };
     let account = |index: u32| {
@@ -127,22 +127,26 @@ fn verdicts(bundle: &Bundle, refusals: &Refusals, own: &Refusals) -> Vec<(u32, V
 }
 
 /// The verdicts that follow from the refusals of a bundle's home and target. All other transfers commit.
-pub(crate) fn bundle_verdicts(bundle: &Bundle, home: &Refusals, target: &Refusals) -> Vec<(u32, Verdict)> {
+pub(crate) fn bundle_verdicts(bundle: &Bundle, home: &BundleRefusals, target: &BundleRefusals) -> Vec<(u32, Verdict)> {
     verdicts(bundle, &merge(home.clone(), target.clone()), home)
 }
 
 /// The verdict on a refused transfer. `account` is that of the group that has refused it.
-fn verdict(refusal: Refusal, account: Option<AccountId>) -> Verdict {
+fn verdict(refusal: BundleRefusal, account: Option<AccountId>) -> Verdict {
     match refusal {
-        Refusal::No(reason @ (Reason::ZeroAmount | Reason::SameAccount | Reason::IdConflict | Reason::ZeroId)) => {
-            Verdict::Reject(reason.into())
-        }
-        Refusal::No(reason) => Verdict::Reject(Rejection { reason, blame: account.map(Blame::Account) }),
-        Refusal::Known(_) | Refusal::Busy | Refusal::Later | Refusal::Moved | Refusal::Denied => Verdict::Abort,
+        BundleRefusal::No(
+            reason @ (Reason::ZeroAmount | Reason::SameAccount | Reason::IdConflict | Reason::ZeroId),
+        ) => Verdict::Reject(reason.into()),
+        BundleRefusal::No(reason) => Verdict::Reject(Rejection { reason, blame: account.map(RejectionCause::Account) }),
+        BundleRefusal::Known(_)
+        | BundleRefusal::Busy
+        | BundleRefusal::Later
+        | BundleRefusal::Moved
+        | BundleRefusal::Denied => Verdict::Abort,
     }
 }
 
-impl Bundles {
+impl CoordinatorBundles {
     /// Adds a transfer to another group.
     pub(super) fn gather(&mut self, target: GroupId, item: RequestItem, transfer: Transfer) {
         self.gathered.entry(target).or_default().items.push_back((item, transfer));
@@ -155,13 +159,13 @@ impl Bundles {
             let id = prepared.bundle.id;
             let own = Some((prepared.vote.at, prepared.vote.refused));
             peers.add([id.target], cx.now);
-            let voting = Voting { bundle: prepared.bundle, items: Vec::new(), own, other: None, until: None };
-            self.progress.insert(id, Progress::Voting(Box::new(voting)));
+            let voting = BundleVoting { bundle: prepared.bundle, items: Vec::new(), own, other: None, until: None };
+            self.progress.insert(id, BundlePhase::Voting(Box::new(voting)));
             planted!(Bug::BundleAborted => self.abort(id, cx.now), else {});
         }
         for end in std::mem::take(&mut serve.bundle_ends) {
             peers.add([end.id.target], cx.now);
-            self.progress.insert(end.id, Progress::Ended(end));
+            self.progress.insert(end.id, BundlePhase::Ended(end));
         }
     }
 
@@ -177,32 +181,32 @@ impl Bundles {
         for (target, gathered) in &mut self.gathered {
             let late = late_result(*target, cx);
             while let Some((item, _)) = gathered.items.front()
-                && requests.give_up(*item) <= cx.now
+                && requests.deadline(*item) <= cx.now
             {
                 requests.finish(*item, &late, cx.effects);
                 gathered.items.pop_front();
             }
 
             let is_silent = !gathered.items.is_empty() && !cx.shared.leaders.responds(*target, cx.now);
-            if !gathered.await_sign(*target, is_silent, peers, cx) && is_silent {
+            if !gathered.await_target(*target, is_silent, peers, cx) && is_silent {
                 alone.extend(gathered.items.drain(..).map(|(item, transfer)| (item, Action::from(transfer))));
             } else if !is_silent && !gathered.items.is_empty() {
                 let with_target = || self.progress.iter().filter(|(id, _)| id.target == *target);
-                let voting = with_target().filter(|(_, progress)| matches!(progress, Progress::Voting(_))).count();
+                let voting = with_target().filter(|(_, progress)| matches!(progress, BundlePhase::Voting(_))).count();
                 let capacity = BUNDLES_PER_TARGET.saturating_sub(with_target().count());
                 for _ in 0..cx.shared.limits.bundles.saturating_sub(voting).min(capacity) {
                     if gathered.items.is_empty() {
                         break;
                     }
-                    let voting = Voting::new(ballot, *target, &mut gathered.items, requests, cx);
+                    let voting = BundleVoting::new(ballot, *target, &mut gathered.items, requests, cx);
                     let bundle = voting.bundle.clone();
                     peers.add([*target], cx.now + cx.shared.probe_after);
-                    self.progress.insert(bundle.id, Progress::Voting(Box::new(voting)));
+                    self.progress.insert(bundle.id, BundlePhase::Voting(Box::new(voting)));
                     proposals.push(Command::Bundle(bundle.clone()));
                     cx.send(*target, None, TxnMessage::Bundle(bundle));
                 }
             }
-            gathered.until = gathered.items.front().map(|(item, _)| requests.give_up(*item));
+            gathered.until = gathered.items.front().map(|(item, _)| requests.deadline(*item));
         }
         alone
     }
@@ -219,7 +223,7 @@ impl Bundles {
         requests: &mut Requests,
         cx: &mut Context<'_>,
     ) -> Vec<(RequestItem, Action)> {
-        if let Some(Progress::Voting(voting)) = self.progress.get_mut(&vote.id) {
+        if let Some(BundlePhase::Voting(voting)) = self.progress.get_mut(&vote.id) {
             voting.own.get_or_insert((vote.at, vote.refused));
         }
         self.decide(vote.id, requests, cx)
@@ -235,12 +239,12 @@ impl Bundles {
     ) -> Vec<(RequestItem, Action)> {
         let id = vote.id;
         let (row, end) = match self.progress.get_mut(&id) {
-            Some(Progress::Voting(voting)) => {
+            Some(BundlePhase::Voting(voting)) => {
                 voting.other.get_or_insert((vote.at, vote.refused));
                 return self.decide(id, requests, cx);
             }
-            Some(Progress::Ending) => return Vec::new(),
-            Some(Progress::Ended(end)) => ("I3", BundleEnd { body: Bytes::new(), ..end.clone() }),
+            Some(BundlePhase::Ending) => return Vec::new(),
+            Some(BundlePhase::Ended(end)) => ("I3", BundleEnd { body: Bytes::new(), ..end.clone() }),
             // A newer leader began this bundle, so this one cannot know its state.
             None if id.ballot > serving => return Vec::new(),
             // The bundle had no effect here, or the target has already applied its end and this vote is a late copy.
@@ -255,12 +259,14 @@ impl Bundles {
     /// Ends a bundle if all votes are there: answers the clients, and prepares the end for the log. Returns transfers
     /// that have to continue separately.
     fn decide(&mut self, id: BundleId, requests: &mut Requests, cx: &mut Context<'_>) -> Vec<(RequestItem, Action)> {
-        let Some(Progress::Voting(voting)) = self.progress.get_mut(&id) else { return Vec::new() };
+        let Some(BundlePhase::Voting(voting)) = self.progress.get_mut(&id) else { return Vec::new() };
         if voting.own.is_none() || voting.other.is_none() {
             return Vec::new();
         }
-        let Some(Progress::Voting(voting)) = self.progress.insert(id, Progress::Ending) else { return Vec::new() };
-        let Voting { bundle, items, own: Some(own), other: Some(other), .. } = *voting else { return Vec::new() };
+        let Some(BundlePhase::Voting(voting)) = self.progress.insert(id, BundlePhase::Ending) else {
+            return Vec::new();
+        };
+        let BundleVoting { bundle, items, own: Some(own), other: Some(other), .. } = *voting else { return Vec::new() };
         let at = own.0.latest(other.0);
         let refusals = merge(own.1.clone(), other.1);
         let verdicts = verdicts(&bundle, &refusals, &own.1);
@@ -278,17 +284,17 @@ impl Bundles {
                     requests.finish(item, &committed, cx.effects);
                     continue;
                 }
-                Some(Refusal::Known(outcome)) => {
+                Some(BundleRefusal::Known(outcome)) => {
                     TransactionDone { replayed: true, ..TransferResult::Done(outcome).into() }
                 }
-                Some(Refusal::No(reason)) => TransferResult::Done(Outcome::Rejected(reason)).into(),
-                Some(Refusal::Moved) => TransferResult::Moved.into(),
-                Some(Refusal::Denied) => TransferResult::Denied.into(),
-                Some(Refusal::Busy) => {
+                Some(BundleRefusal::No(reason)) => TransferResult::Done(Outcome::Rejected(reason)).into(),
+                Some(BundleRefusal::Moved) => TransferResult::Moved.into(),
+                Some(BundleRefusal::Denied) => TransferResult::Denied.into(),
+                Some(BundleRefusal::Busy) => {
                     self.busy.push((id, (item, transfer)));
                     continue;
                 }
-                Some(Refusal::Later) => {
+                Some(BundleRefusal::Later) => {
                     alone.push((item, Action::from(transfer)));
                     continue;
                 }
@@ -307,7 +313,7 @@ impl Bundles {
     /// Ends a bundle without its votes.
     #[cfg(any(feature = "planted", debug_assertions))]
     fn abort(&mut self, id: BundleId, now: Time) {
-        if let Some(Progress::Voting(voting)) = self.progress.insert(id, Progress::Ending) {
+        if let Some(BundlePhase::Voting(voting)) = self.progress.insert(id, BundlePhase::Ending) {
             let count = voting.bundle.count;
             let refused = (0..count).map(|index| (index, Verdict::Abort)).collect();
             self.ends.push(BundleEnd { id, count, at: Some(Moment::default()), refused, body: Bytes::new() }, now);
@@ -318,9 +324,9 @@ impl Bundles {
     pub(super) fn on_ended_here(&mut self, end: BundleEnd, cx: &mut Context<'_>) -> Vec<(RequestItem, Action)> {
         let id = end.id;
         cx.send(id.target, None, TxnMessage::BundleEnd(BundleEnd { body: Bytes::new(), ..end.clone() }));
-        self.progress.insert(id, Progress::Ended(end));
+        self.progress.insert(id, BundlePhase::Ended(end));
 
-        let open = self.progress.iter().filter(|(_, progress)| !matches!(progress, Progress::Ended(_)));
+        let open = self.progress.iter().filter(|(_, progress)| !matches!(progress, BundlePhase::Ended(_)));
         let oldest = open.map(|(open, _)| if open.ballot == id.ballot { open.number } else { 0 }).min();
         let over = |(newest, _): &mut (BundleId, Item)| oldest.is_none_or(|oldest| newest.number < oldest);
         let mut alone = Vec::new();
@@ -338,22 +344,22 @@ impl Bundles {
 
     /// Handles an acknowledgement. Returns whether it is the first one.
     pub(super) fn on_ended_there(&mut self, id: BundleId, peers: &mut Peers) -> bool {
-        let is_first = matches!(self.progress.get(&id), Some(Progress::Ended(_)));
+        let is_first = matches!(self.progress.get(&id), Some(BundlePhase::Ended(_)));
         if is_first {
             self.progress.remove(&id);
-            peers.sub([id.target]);
+            peers.remove([id.target]);
         }
         is_first
     }
 
     /// The bundles for which a target owes a vote or an acknowledgement.
     pub(super) fn owed(&self, target: GroupId) -> Vec<BundleId> {
-        let is_owed = |(id, progress): &(&BundleId, &Progress)| {
+        let is_owed = |(id, progress): &(&BundleId, &BundlePhase)| {
             id.target == target
                 && match progress {
-                    Progress::Voting(voting) => voting.other.is_none(),
-                    Progress::Ending => false,
-                    Progress::Ended(_) => true,
+                    BundlePhase::Voting(voting) => voting.other.is_none(),
+                    BundlePhase::Ending => false,
+                    BundlePhase::Ended(_) => true,
                 }
         };
         self.progress.iter().filter(is_owed).map(|(id, _)| *id).collect()
@@ -365,15 +371,17 @@ impl Bundles {
         let first = BundleId { home: id.home, target: id.target, ..BundleId::default() };
         self.progress
             .range(first..id)
-            .any(|(_, phase)| matches!(phase, Progress::Voting(voting) if voting.other.is_none()))
+            .any(|(_, phase)| matches!(phase, BundlePhase::Voting(voting) if voting.other.is_none()))
     }
 
     /// Resends what a target lacks.
     pub(super) fn resend(&self, target: GroupId, missing: &[BundleId], cx: &mut Context<'_>) {
         for id in missing.iter().filter(|id| id.target == target) {
             let message = match self.progress.get(id) {
-                Some(Progress::Voting(voting)) if voting.other.is_none() => TxnMessage::Bundle(voting.bundle.clone()),
-                Some(Progress::Ended(end)) => TxnMessage::BundleEnd(end.clone()),
+                Some(BundlePhase::Voting(voting)) if voting.other.is_none() => {
+                    TxnMessage::Bundle(voting.bundle.clone())
+                }
+                Some(BundlePhase::Ended(end)) => TxnMessage::BundleEnd(end.clone()),
                 _ => continue,
             };
             cx.effects.trace(Event::SentAgain, || format!("{id}"));
@@ -384,18 +392,18 @@ impl Bundles {
     /// Responds to clients whose deadline has passed. Their transfers continue, and may commit.
     pub(super) fn on_timer(&mut self, requests: &mut Requests, cx: &mut Context<'_>) {
         for (id, progress) in &mut self.progress {
-            let Progress::Voting(voting) = progress else { continue };
+            let BundlePhase::Voting(voting) = progress else { continue };
             if voting.until.is_none_or(|until| until > cx.now) {
                 continue;
             }
             cx.effects.timer(Timer::CoordinatorDeadline);
             let late = late_result(id.target, cx);
             for (item, _) in &mut voting.items {
-                if let Some(item) = item.take_if(|item| requests.give_up(*item) <= cx.now) {
+                if let Some(item) = item.take_if(|item| requests.deadline(*item) <= cx.now) {
                     requests.finish(item, &late, cx.effects);
                 }
             }
-            voting.until = voting.items.iter().filter_map(|(item, _)| *item).map(|item| requests.give_up(item)).min();
+            voting.until = voting.items.iter().filter_map(|(item, _)| *item).map(|item| requests.deadline(item)).min();
         }
     }
 
@@ -404,14 +412,14 @@ impl Bundles {
         let gathered = || self.gathered.values();
         let asked = gathered().filter_map(|gathered| gathered.waits_until);
         let until = self.progress.values().filter_map(|progress| match progress {
-            Progress::Voting(voting) => voting.until,
-            Progress::Ending | Progress::Ended(_) => None,
+            BundlePhase::Voting(voting) => voting.until,
+            BundlePhase::Ending | BundlePhase::Ended(_) => None,
         });
         asked.chain(gathered().filter_map(|gathered| gathered.until)).chain(until).chain(self.ends.deadline()).min()
     }
 
     /// A readable summary.
-    pub(super) fn shown(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         let gathered: usize = self.gathered.values().map(|gathered| gathered.items.len()).sum();
         format!("{} in progress, {gathered} transfers for the next ones", self.progress.len())
     }
@@ -422,7 +430,7 @@ impl Bundles {
     }
 }
 
-impl Voting {
+impl BundleVoting {
     /// Makes a bundle of as many gathered transfers as fit.
     fn new(
         ballot: Ballot,
@@ -430,9 +438,9 @@ impl Voting {
         gathered: &mut VecDeque<Item>,
         requests: &Requests,
         cx: &mut Context<'_>,
-    ) -> Voting {
-        cx.shared.number += 1;
-        let id = BundleId { home: cx.shared.me.group, target, ballot, number: cx.shared.number };
+    ) -> BundleVoting {
+        cx.shared.last_number += 1;
+        let id = BundleId { home: cx.shared.me.group, target, ballot, number: cx.shared.last_number };
         let mut by = BundleGrants::default();
         let mut count = 0;
         let mut until = None::<Time>;
@@ -440,10 +448,10 @@ impl Voting {
         for (item, _) in gathered.iter().take(BUNDLE_LIMIT) {
             if request.replace(item.request) != Some(item.request) {
                 let user_of = planted!(Bug::BundleHasOneUser => gathered[0].0, else *item);
-                if !by.set(count as u32, requests.by(user_of)) {
+                if !by.set(count as u32, requests.grant(user_of)) {
                     break;
                 }
-                let give_up = requests.give_up(*item);
+                let give_up = requests.deadline(*item);
                 until = Some(until.map_or(give_up, |until| until.min(give_up)));
             }
             count += 1;
@@ -457,6 +465,6 @@ impl Voting {
         }
         let items = gathered.drain(..count).map(|(item, transfer)| (Some(item), transfer)).collect();
         let bundle = Bundle { id, count: count as u32, body: Bytes::from(body), by };
-        Voting { bundle, items, own: None, other: None, until }
+        BundleVoting { bundle, items, own: None, other: None, until }
     }
 }

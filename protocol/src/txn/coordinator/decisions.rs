@@ -17,10 +17,10 @@ use crate::planted::{Bug, planted};
 use crate::role::{Effects, Timer};
 use crate::time::{Moment, Span, Time};
 use crate::txn::role::Context;
-use crate::txn::{label, shown};
+use crate::txn::{label, summarise};
 
 /// A transaction and one of its attempts.
-pub(super) type Key = (TxnId, Attempt);
+pub(super) type AttemptKey = (TxnId, Attempt);
 
 /// The other groups of a transaction.
 pub(super) type Groups = SmallVec<[GroupId; 8]>;
@@ -34,15 +34,15 @@ const FORGET_DELAY: Span = Span::from_millis(100);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Decisions {
     // An id has several only after conflicts, which leave it free.
-    open: DenseMap<TxnId, SmallVec<[Ending; 1]>>,
-    ended: Vec<Key>,
+    open: DenseMap<TxnId, SmallVec<[OpenDecision; 1]>>,
+    ended: Vec<AttemptKey>,
     ended_bundles: Vec<BundleId>,
     forget_at: Option<Time>,
 }
 
 /// A decision with its data.
 #[derive(Clone, Debug)]
-pub(super) struct Decided {
+pub(super) struct AppliedDecision {
     pub(super) verdict: Verdict,
     /// Its date and timestamp.
     pub(super) at: Moment,
@@ -52,7 +52,7 @@ pub(super) struct Decided {
     pub(super) swapped: Vec<OperationReply>,
 }
 
-impl Decided {
+impl AppliedDecision {
     /// The decision that clients of a named transaction get.
     pub(super) fn decision(&self) -> Option<Decision> {
         let is_named = self.action.transaction().is_some_and(|transaction| transaction.naming.is_some());
@@ -61,9 +61,9 @@ impl Decided {
 }
 
 #[derive(Clone, Debug)]
-struct Ending {
+struct OpenDecision {
     attempt: Attempt,
-    decided: Decided,
+    decided: AppliedDecision,
     unacknowledged: Groups,
 }
 
@@ -83,8 +83,8 @@ impl Decisions {
     }
 
     /// A readable summary of the unacknowledged decisions.
-    pub(super) fn shown(&self) -> String {
-        let line = |(txn, ending): (&TxnId, &Ending)| {
+    pub(super) fn summary(&self) -> String {
+        let line = |(txn, ending): (&TxnId, &OpenDecision)| {
             let waits_for: Vec<String> = ending.unacknowledged.iter().map(GroupId::to_string).collect();
             format!(
                 "{}: {:?}, not yet by {}",
@@ -94,7 +94,7 @@ impl Decisions {
             )
         };
         let all = self.open.iter().flat_map(|(txn, endings)| endings.iter().map(move |ending| (txn, ending)));
-        shown(self.open.len(), all.map(line))
+        summarise(self.open.len(), all.map(line))
     }
 
     /// Adds a decision that is applied now, and sends it to the participants in `others`. An abort is sent only once,
@@ -102,8 +102,15 @@ impl Decisions {
     ///
     /// # Panics
     /// If the attempt is present already, because an attempt is decided only once.
-    pub(super) fn tell(&mut self, key: Key, decided: Decided, others: Groups, peers: &mut Peers, cx: &mut Context<'_>) {
-        let ending = Ending { attempt: key.1, decided, unacknowledged: others };
+    pub(super) fn announce(
+        &mut self,
+        key: AttemptKey,
+        decided: AppliedDecision,
+        others: Groups,
+        peers: &mut Peers,
+        cx: &mut Context<'_>,
+    ) {
+        let ending = OpenDecision { attempt: key.1, decided, unacknowledged: others };
         for group in &ending.unacknowledged {
             cx.send(*group, None, ending.message(key));
         }
@@ -120,12 +127,19 @@ impl Decisions {
     ///
     /// # Panics
     /// If the attempt is present already, because an attempt is decided only once.
-    pub(super) fn recover(&mut self, key: Key, decided: Decided, others: Groups, peers: &mut Peers, now: Time) {
+    pub(super) fn recover(
+        &mut self,
+        key: AttemptKey,
+        decided: AppliedDecision,
+        others: Groups,
+        peers: &mut Peers,
+        now: Time,
+    ) {
         peers.add(others.iter().copied(), now);
-        self.insert(key, Ending { attempt: key.1, decided, unacknowledged: others }, now);
+        self.insert(key, OpenDecision { attempt: key.1, decided, unacknowledged: others }, now);
     }
 
-    fn insert(&mut self, key: Key, ending: Ending, now: Time) {
+    fn insert(&mut self, key: AttemptKey, ending: OpenDecision, now: Time) {
         if ending.unacknowledged.is_empty() {
             return self.end(key, now);
         }
@@ -135,12 +149,12 @@ impl Decisions {
     }
 
     /// Handles a participant's acknowledgement.
-    pub(super) fn acknowledged(&mut self, key: Key, group: GroupId, peers: &mut Peers, now: Time) {
+    pub(super) fn acknowledged(&mut self, key: AttemptKey, group: GroupId, peers: &mut Peers, now: Time) {
         let Some((index, _, endings)) = self.open.get_full_mut(&key.0) else { return };
         let Some(ending) = endings.iter_mut().find(|ending| ending.attempt == key.1) else { return };
         let Some(position) = ending.unacknowledged.iter().position(|other| *other == group) else { return };
         ending.unacknowledged.swap_remove(position);
-        peers.sub([group]);
+        peers.remove([group]);
         if ending.unacknowledged.is_empty() {
             endings.retain(|ending| ending.attempt != key.1);
             if endings.is_empty() {
@@ -150,14 +164,14 @@ impl Decisions {
         }
     }
 
-    fn end(&mut self, key: Key, now: Time) {
+    fn end(&mut self, key: AttemptKey, now: Time) {
         self.ended.push(key);
         self.forget_at.get_or_insert(now + FORGET_DELAY);
     }
 
     /// The decisions that a group has not acknowledged among `limit` transactions before a position, and the position
     /// of the first.
-    pub(super) fn owed(&self, group: GroupId, before: usize, limit: usize) -> (Vec<Key>, usize) {
+    pub(super) fn owed(&self, group: GroupId, before: usize, limit: usize) -> (Vec<AttemptKey>, usize) {
         let end = before.min(self.open.len());
         let start = end.saturating_sub(limit);
         let all =
@@ -168,7 +182,7 @@ impl Decisions {
     }
 
     /// The message that informs a participant of the decision, if it has not acknowledged it.
-    pub(super) fn owed_message(&self, key: Key, group: GroupId) -> Option<TxnMessage> {
+    pub(super) fn owed_message(&self, key: AttemptKey, group: GroupId) -> Option<TxnMessage> {
         let ending = self.get(key).filter(|ending| ending.unacknowledged.contains(&group))?;
         Some(ending.message(key))
     }
@@ -180,7 +194,7 @@ impl Decisions {
     }
 
     /// Adds the `Forget` commands that are due to the proposals.
-    pub(super) fn forgets(&mut self, now: Time, proposals: &mut Vec<Command>, effects: &mut Effects) {
+    pub(super) fn propose_forgets(&mut self, now: Time, proposals: &mut Vec<Command>, effects: &mut Effects) {
         let late = self.forget_at.is_some_and(|at| at <= now);
         if late {
             effects.timer(Timer::CoordinatorForget);
@@ -201,17 +215,17 @@ impl Decisions {
     }
 
     /// The decision on an attempt.
-    pub(super) fn verdict(&self, key: Key) -> Option<Verdict> {
+    pub(super) fn verdict(&self, key: AttemptKey) -> Option<Verdict> {
         self.get(key).map(|ending| ending.decided.verdict)
     }
 
     /// Whether a decision on the attempt was sent to all participants a moment ago, or is not acknowledged.
-    pub(super) fn was_told(&self, key: Key) -> bool {
+    pub(super) fn was_announced(&self, key: AttemptKey) -> bool {
         self.get(key).is_some() || self.ended.contains(&key)
     }
 
     /// The message that informs a participant of the decision.
-    pub(super) fn message(&self, key: Key) -> Option<TxnMessage> {
+    pub(super) fn message(&self, key: AttemptKey) -> Option<TxnMessage> {
         self.get(key).map(|ending| ending.message(key))
     }
 
@@ -221,23 +235,23 @@ impl Decisions {
     }
 
     /// The outcome of the transaction, if it has one, and its decision.
-    pub(super) fn outcome(&self, txn: TxnId) -> Option<(Outcome, &Decided)> {
+    pub(super) fn outcome(&self, txn: TxnId) -> Option<(Outcome, &AppliedDecision)> {
         let decided = self.of(txn).map(|ending| &ending.decided).find(|decided| decided.verdict.is_final())?;
         Some((decided.verdict.outcome()?, decided))
     }
 
-    fn of(&self, txn: TxnId) -> impl Iterator<Item = &Ending> {
+    fn of(&self, txn: TxnId) -> impl Iterator<Item = &OpenDecision> {
         self.open.get(&txn).into_iter().flatten()
     }
 
-    fn get(&self, (txn, attempt): Key) -> Option<&Ending> {
+    fn get(&self, (txn, attempt): AttemptKey) -> Option<&OpenDecision> {
         self.of(txn).find(|ending| ending.attempt == attempt)
     }
 }
 
-impl Ending {
-    fn message(&self, (txn, attempt): Key) -> TxnMessage {
-        let Decided { verdict, at, ref swapped, .. } = self.decided;
+impl OpenDecision {
+    fn message(&self, (txn, attempt): AttemptKey) -> TxnMessage {
+        let AppliedDecision { verdict, at, ref swapped, .. } = self.decided;
         TxnMessage::Resolve(Resolve { txn, attempt, verdict, at, values: swapped.clone() })
     }
 }

@@ -4,18 +4,18 @@
 //! may be dropped. But it does so only every few seconds, and any number of holds may expire at once. So they are
 //! queued here, and an attempt that meets another operation in progress is soon repeated.
 
-use super::serving::{Serving, Waiters, term_of};
+use super::serving::{ServingCoordinator, Waiters, home_generation};
 use crate::model::{Action, Expire};
 use crate::role::Event;
 use crate::time::Span;
 use crate::txn::role::Context;
 
 /// Maximum duration of one attempt.
-pub(super) const PATIENCE: Span = Span::from_millis(5_000);
+pub(super) const EXPIRY_TIMEOUT: Span = Span::from_millis(5_000);
 /// Maximum number of attempts, until the ledger reports the transfer again.
-pub(super) const TRIES: u32 = 10;
+pub(super) const MAX_EXPIRY_ATTEMPTS: u32 = 10;
 
-impl Serving {
+impl ServingCoordinator {
     /// Handles an expired hold, which a separate transaction of the coordinator has to end.
     pub(super) fn on_due(&mut self, expire: Expire, cx: &Context<'_>) {
         let participants = cx.shared.participants(&Action::from(expire));
@@ -33,7 +33,7 @@ impl Serving {
     pub(super) fn expire(&mut self, expire: Expire, cx: &mut Context<'_>) {
         let action = Action::from(expire);
         let id = action.txn(&cx.shared.map);
-        if self.txns.contains_key(&id) || term_of(id, cx).is_none() {
+        if self.txns.contains_key(&id) || home_generation(id, cx).is_none() {
             self.queues.expiring.remove(&expire.named().txn);
             return;
         }

@@ -1,10 +1,10 @@
 //! Decodes and admits clients' commands across groups.
 
-use super::large::{Holder, has_memory};
+use super::large::{MemoryOwner, has_memory};
 use super::requests::RequestItem;
-use super::serving::Serving;
+use super::serving::ServingCoordinator;
 use crate::ids::{Origin, TransferId, TxnId};
-use crate::message::client::{DEADLINE_LIMIT, LOCKING_DEADLINE_LIMIT, Refused, Response, Why};
+use crate::message::client::{DEADLINE_LIMIT, LOCKING_DEADLINE_LIMIT, RefusalReason, Refused, Response};
 use crate::message::command::{ClientCommand, CommandKind};
 use crate::message::memory::Pressure;
 use crate::model::{Action, BATCH_LIMIT, Grant, SMALL_TRANSACTIONS_LIMIT, Transaction, Transfer, TransferResult};
@@ -17,25 +17,25 @@ use crate::wire::codec::{Decode, Reader, from_slice};
 const OVERLOADED_FOR: Span = Span::from_millis(50);
 
 /// The content of a request.
-enum Asked {
+enum CommandBody {
     Transactions(Vec<Transaction>),
     Transfers(Vec<Transfer>),
 }
 
-impl Asked {
+impl CommandBody {
     /// Whether the whole request is refused under this memory or disk pressure.
     fn is_refused_at(&self, pressure: Pressure) -> bool {
         match self {
-            Asked::Transactions(all) => all.iter().all(|transaction| pressure.refuses(transaction)),
-            Asked::Transfers(_) => pressure.is_full(),
+            CommandBody::Transactions(all) => all.iter().all(|transaction| pressure.refuses(transaction)),
+            CommandBody::Transfers(_) => pressure.is_full(),
         }
     }
 
     /// Decodes a request; `None` if the number of items differs from the envelope's or exceeds the limit. That is
     /// checked before decoding, because a body of small items takes many times its size when decoded.
-    fn of(command: &ClientCommand) -> Option<Asked> {
+    fn decode(command: &ClientCommand) -> Option<CommandBody> {
         if command.kind == CommandKind::TransactionAcross {
-            return from_slice(&command.body).ok().map(|transaction| Asked::Transactions(vec![transaction]));
+            return from_slice(&command.body).ok().map(|transaction| CommandBody::Transactions(vec![transaction]));
         }
         let mut reader = Reader::new(&command.body);
         let count = reader.array_len().ok().filter(|count| *count == command.count)? as usize;
@@ -43,7 +43,7 @@ impl Asked {
             if !(1..=BATCH_LIMIT).contains(&count) {
                 return None;
             }
-            return from_slice(&command.body).ok().map(Asked::Transfers);
+            return from_slice(&command.body).ok().map(CommandBody::Transfers);
         }
 
         if !(1..=SMALL_TRANSACTIONS_LIMIT).contains(&count) {
@@ -51,33 +51,34 @@ impl Asked {
         }
         let next = |_| Transaction::decode(&mut reader).ok().filter(Transaction::is_small);
         let all = (0..count).map(next).collect::<Option<_>>()?;
-        reader.finish().ok().map(|()| Asked::Transactions(all))
+        reader.finish().ok().map(|()| CommandBody::Transactions(all))
     }
 }
 
 /// Handles a client's transactions, or a batch of transfers to other groups, each of which is a transaction.
 pub(super) fn on_command(
-    serving: &mut Serving,
+    serving: &mut ServingCoordinator,
     origin: Origin,
     command: &ClientCommand,
     by: Grant,
     cx: &mut Context<'_>,
 ) {
-    let Some(body) = Asked::of(command) else {
-        return cx.effects.reply(origin, Response::refused(Why::Malformed));
+    let Some(body) = CommandBody::decode(command) else {
+        return cx.effects.reply(origin, Response::refused(RefusalReason::Malformed));
     };
     let (count, memory, limit) = match &body {
-        Asked::Transactions(all) if command.kind == CommandKind::TransactionAcross => {
+        CommandBody::Transactions(all) if command.kind == CommandKind::TransactionAcross => {
             (1, all[0].memory(), LOCKING_DEADLINE_LIMIT)
         }
-        Asked::Transactions(all) => (all.len(), 0, LOCKING_DEADLINE_LIMIT),
-        Asked::Transfers(all) => (all.len(), 0, DEADLINE_LIMIT),
+        CommandBody::Transactions(all) => (all.len(), 0, LOCKING_DEADLINE_LIMIT),
+        CommandBody::Transfers(all) => (all.len(), 0, DEADLINE_LIMIT),
     };
-    let is_admitted = has_places(serving, &by, count, cx.shared.limits.in_progress)
+    let is_admitted = has_capacity(serving, &by, count, cx.shared.limits.in_progress)
         && !body.is_refused_at(cx.shared.limits.pressure)
         && has_memory(serving, &by, memory);
     if !is_admitted {
-        let refused = Refused { why: Why::Overloaded, leader: Some(cx.shared.me.node), after: OVERLOADED_FOR };
+        let refused =
+            Refused { why: RefusalReason::Overloaded, leader: Some(cx.shared.me.node), after: OVERLOADED_FOR };
         return cx.effects.reply(origin, Response::Refused(refused));
     }
 
@@ -87,12 +88,12 @@ pub(super) fn on_command(
     let review = cx.now + cx.shared.inquire_after;
     let items = serving.requests.open(origin, by.clone(), (prepare_deadline, review), command);
     match body {
-        Asked::Transactions(all) => {
+        CommandBody::Transactions(all) => {
             for (item, transaction) in items.zip(all) {
                 admit(serving, item, (transaction, memory), &by, cx);
             }
         }
-        Asked::Transfers(all) => {
+        CommandBody::Transfers(all) => {
             for (item, transfer) in items.zip(all) {
                 admit_transfer(serving, item, transfer, &by, cx);
             }
@@ -101,7 +102,7 @@ pub(super) fn on_command(
 }
 
 /// Whether a user may begin `count` more transactions.
-fn has_places(serving: &Serving, by: &Grant, count: usize, limit: usize) -> bool {
+fn has_capacity(serving: &ServingCoordinator, by: &Grant, count: usize, limit: usize) -> bool {
     let used = serving.requests.waiting().max(serving.txns.len());
     let pool = Pool { limit, used, own: Some(serving.requests.of_user(by)) };
     if limit < 2 * BATCH_LIMIT && count > 1 {
@@ -113,14 +114,14 @@ fn has_places(serving: &Serving, by: &Grant, count: usize, limit: usize) -> bool
 
 /// Queues a transaction, unless it is denied or refused. `memory` is its size, or 0 if it is small.
 fn admit(
-    serving: &mut Serving,
+    serving: &mut ServingCoordinator,
     item: RequestItem,
     (mut transaction, memory): (Transaction, usize),
     by: &Grant,
     cx: &mut Context<'_>,
 ) {
     // Otherwise all its groups would log it before they deny it.
-    if !transaction.is_within(by) {
+    if !transaction.is_allowed_by(by) {
         return serving.requests.finish(item, &TransferResult::Denied.into(), cx.effects);
     }
     if cx.shared.limits.pressure.refuses(&transaction) {
@@ -130,12 +131,18 @@ fn admit(
         transaction.id = TransferId(cx.shared.rng.next_u128());
     }
     if memory > 0 {
-        serving.queues.large.add(Holder::Request(item), transaction.txn(&cx.shared.map), by, memory);
+        serving.queues.large.add(MemoryOwner::Request(item), transaction.txn(&cx.shared.map), by, memory);
     }
     serving.backlog.push_back((item, transaction.into()));
 }
 
-fn admit_transfer(serving: &mut Serving, item: RequestItem, transfer: Transfer, by: &Grant, cx: &mut Context<'_>) {
+fn admit_transfer(
+    serving: &mut ServingCoordinator,
+    item: RequestItem,
+    transfer: Transfer,
+    by: &Grant,
+    cx: &mut Context<'_>,
+) {
     if !by.may_move(transfer.amount) {
         return serving.requests.finish(item, &TransferResult::Denied.into(), cx.effects);
     }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::requests::RequestItem;
-use super::serving::Serving;
+use super::serving::ServingCoordinator;
 use crate::ids::{Attempt, GroupId, TxnId};
 use crate::message::command::Verdict;
 use crate::model::{Grant, OperationReply, SMALL_MEMORY, UserName};
@@ -23,14 +23,14 @@ const EXAMINED: usize = 128;
 /// The large transactions and votes that may still be in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LargeTransactions {
-    entries: VecDeque<Large>,
+    entries: VecDeque<Allocation>,
     bytes: usize,
     bytes_of: BTreeMap<Option<UserName>, usize>,
 }
 
 #[derive(Clone, Debug)]
-struct Large {
-    holder: Holder,
+struct Allocation {
+    holder: MemoryOwner,
     txn: TxnId,
     user: Option<UserName>,
     bytes: usize,
@@ -38,7 +38,7 @@ struct Large {
 
 /// What keeps the memory of an entry in use.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Holder {
+pub(super) enum MemoryOwner {
     /// A transaction: its request, and all its attempts.
     Request(RequestItem),
     /// A vote: only its attempt. Otherwise the aborted attempts of one id would add up, and refuse all later ones.
@@ -47,7 +47,7 @@ pub(super) enum Holder {
 
 impl LargeTransactions {
     /// Whether a user may add this many bytes. Forgets entries that are no longer in progress.
-    fn has_room(&mut self, by: &Grant, bytes: usize, is_in_progress: impl Fn(&Large) -> bool) -> bool {
+    fn has_capacity(&mut self, by: &Grant, bytes: usize, is_in_progress: impl Fn(&Allocation) -> bool) -> bool {
         let user = by.user().cloned();
         let fits = |all: &LargeTransactions| {
             let own = all.bytes_of.get(&user).copied().unwrap_or(0);
@@ -71,34 +71,39 @@ impl LargeTransactions {
     }
 
     /// Counts a transaction or a vote that has been admitted.
-    pub(super) fn add(&mut self, holder: Holder, txn: TxnId, by: &Grant, bytes: usize) {
+    pub(super) fn add(&mut self, holder: MemoryOwner, txn: TxnId, by: &Grant, bytes: usize) {
         if bytes >= LARGE {
             self.bytes += bytes;
             *self.bytes_of.entry(by.user().cloned()).or_default() += bytes;
-            self.entries.push_back(Large { holder, txn, user: by.user().cloned(), bytes });
+            self.entries.push_back(Allocation { holder, txn, user: by.user().cloned(), bytes });
         }
     }
 }
 
 /// Whether a user may add a transaction or a vote of this size.
-pub(super) fn has_memory(serving: &mut Serving, by: &Grant, bytes: usize) -> bool {
-    let is_in_progress = |entry: &Large| match entry.holder {
-        Holder::Request(request) => {
+pub(super) fn has_memory(serving: &mut ServingCoordinator, by: &Grant, bytes: usize) -> bool {
+    let is_in_progress = |entry: &Allocation| match entry.holder {
+        MemoryOwner::Request(request) => {
             serving.requests.is_open(request)
                 || serving.txns.contains_key(&entry.txn)
                 || serving.decisions.has(entry.txn)
         }
-        Holder::Vote(attempt) => {
+        MemoryOwner::Vote(attempt) => {
             let current = serving.txns.get(&entry.txn).and_then(|txn| txn.current.as_ref());
             current.is_some_and(|current| current.attempt == attempt)
                 || serving.decisions.verdict((entry.txn, attempt)) == Some(Verdict::Commit)
         }
     };
-    bytes < LARGE || serving.queues.large.has_room(by, bytes, is_in_progress)
+    bytes < LARGE || serving.queues.large.has_capacity(by, bytes, is_in_progress)
 }
 
 /// Whether there is memory for the replies in a group's vote. Counts them if so.
-pub(super) fn keeps_replies(serving: &mut Serving, id: TxnId, group: GroupId, values: &[OperationReply]) -> bool {
+pub(super) fn reserve_reply_memory(
+    serving: &mut ServingCoordinator,
+    id: TxnId,
+    group: GroupId,
+    values: &[OperationReply],
+) -> bool {
     let bytes = values.iter().map(|value| value.reply.bytes()).sum();
     if bytes < LARGE {
         return true;
@@ -108,7 +113,7 @@ pub(super) fn keeps_replies(serving: &mut Serving, id: TxnId, group: GroupId, va
     };
     let fits = has_memory(serving, &by, bytes);
     if fits {
-        serving.queues.large.add(Holder::Vote(attempt), id, &by, bytes);
+        serving.queues.large.add(MemoryOwner::Vote(attempt), id, &by, bytes);
     }
     fits
 }

@@ -27,19 +27,19 @@ struct Peer {
     // The earliest time at which a change of its leader causes a round.
     if_new_leader: Time,
     // Where the current round continues after the next response.
-    next: Option<Place>,
+    next: Option<ProbeCursor>,
 }
 
 /// A position in a round: first the undecided transactions, then the decisions, each from the end of their table. A
 /// removal only moves the last row, to an earlier position, so a round misses none that stays.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Place {
+pub(super) enum ProbeCursor {
     Undecided(usize),
     Decided(usize),
 }
 
-impl Place {
-    pub(super) const FIRST: Place = Place::Undecided(usize::MAX);
+impl ProbeCursor {
+    pub(super) const FIRST: ProbeCursor = ProbeCursor::Undecided(usize::MAX);
 }
 
 impl Peers {
@@ -61,7 +61,7 @@ impl Peers {
     ///
     /// # Panics
     /// If it was not counted.
-    pub(super) fn sub(&mut self, groups: impl IntoIterator<Item = GroupId>) {
+    pub(super) fn remove(&mut self, groups: impl IntoIterator<Item = GroupId>) {
         for group in groups {
             let peer = self.0.get_mut(&group).expect("only counted transactions are removed");
             peer.load = peer.load.checked_sub(1).expect("only counted transactions are removed");
@@ -69,7 +69,7 @@ impl Peers {
     }
 
     /// The first of these groups that has `limit` transactions or more.
-    pub(super) fn full(&self, mut groups: impl Iterator<Item = GroupId>, limit: usize) -> Option<GroupId> {
+    pub(super) fn first_at_limit(&self, mut groups: impl Iterator<Item = GroupId>, limit: usize) -> Option<GroupId> {
         groups.find(|group| self.0.get(group).is_some_and(|peer| peer.load >= limit))
     }
 
@@ -122,19 +122,19 @@ impl Peers {
         let due = self.0.iter_mut().filter(|(_, peer)| is_due(peer));
         due.map(|(group, peer)| {
             peer.at_latest = now + INTERVAL;
-            peer.next = Some(Place::FIRST);
+            peer.next = Some(ProbeCursor::FIRST);
             *group
         })
         .collect()
     }
 
     /// Where the round of a group continues; `None` if it has ended.
-    pub(super) fn place(&self, group: GroupId) -> Option<Place> {
+    pub(super) fn cursor(&self, group: GroupId) -> Option<ProbeCursor> {
         self.0.get(&group)?.next
     }
 
     /// Records that a part of the round was sent, and where the round continues.
-    pub(super) fn probed(&mut self, group: GroupId, next: Option<Place>, cx: &Context<'_>) {
+    pub(super) fn probed(&mut self, group: GroupId, next: Option<ProbeCursor>, cx: &Context<'_>) {
         if let Some(peer) = self.0.get_mut(&group) {
             peer.next = next;
             peer.if_silent = cx.now + cx.shared.probe_after;

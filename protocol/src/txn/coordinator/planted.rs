@@ -1,7 +1,7 @@
 //! Functions for planted bugs of the coordinator. Not part of other builds.
 
 use super::requests::Requests;
-use super::serving::{Serving, Txns};
+use super::serving::{ServingCoordinator, Txns};
 use crate::ids::TxnId;
 use crate::message::TxnMessage;
 use crate::message::command::{Command, Decide, Resolve, Verdict};
@@ -36,8 +36,8 @@ pub(super) fn commit_early(proposals: &[Command], txns: &Txns, cx: &mut Context<
 }
 
 /// Whether a transaction that began with this one, and so has the same deadline, still waits for votes.
-pub(super) fn awaits_others(serving: &Serving, id: TxnId) -> bool {
+pub(super) fn awaits_others(serving: &ServingCoordinator, id: TxnId) -> bool {
     let Some(own) = serving.txns.get(&id).and_then(|txn| txn.current.as_ref()) else { return false };
     let mut all = serving.txns.values().filter_map(|txn| txn.current.as_ref());
-    all.any(|other| other.give_up == own.give_up && !other.given_up && other.votes.contains(&None))
+    all.any(|other| other.deadline == own.deadline && !other.given_up && other.votes.contains(&None))
 }

@@ -13,8 +13,8 @@
 //! messages.
 
 use super::decisions::Decisions;
-use super::peers::Place;
-use super::serving::{Serving, Txns, send_prepare};
+use super::peers::ProbeCursor;
+use super::serving::{ServingCoordinator, Txns, send_prepare};
 use crate::ids::GroupId;
 use crate::message::TxnMessage;
 use crate::message::address::Address;
@@ -24,7 +24,7 @@ use crate::role::{Event, Timer};
 use crate::txn::label;
 use crate::txn::role::Context;
 
-impl Serving {
+impl ServingCoordinator {
     /// Begins the rounds that are due.
     pub(super) fn probe(&mut self, cx: &mut Context<'_>) {
         if self.peers.deadline().is_none_or(|due| due > cx.now) {
@@ -38,9 +38,9 @@ impl Serving {
 
     // Sends the next part of a round, if there is one.
     fn send_probe(&mut self, group: GroupId, cx: &mut Context<'_>) {
-        let Some(cursor) = self.peers.place(group) else { return };
+        let Some(cursor) = self.peers.cursor(group) else { return };
         let (mut probe, next) = owed(&self.txns, &self.decisions, group, cursor);
-        if cursor == Place::FIRST {
+        if cursor == ProbeCursor::FIRST {
             probe.bundles = self.bundles.owed(group);
         }
         self.peers.probed(group, next, cx);
@@ -66,20 +66,20 @@ impl Serving {
 }
 
 /// The responses that a group owes from `cursor` on, and where to continue. Looks at a limited number of transactions.
-fn owed(txns: &Txns, decisions: &Decisions, group: GroupId, mut cursor: Place) -> (Probe, Option<Place>) {
+fn owed(txns: &Txns, decisions: &Decisions, group: GroupId, mut cursor: ProbeCursor) -> (Probe, Option<ProbeCursor>) {
     let mut probe = Probe { group, ..Probe::default() };
     let mut left = PROBE_LIMIT;
-    if let Place::Undecided(before) = cursor {
+    if let ProbeCursor::Undecided(before) = cursor {
         let end = before.min(txns.len());
         let start = end.saturating_sub(left);
         probe.undecided.extend(txns[start..end].iter().filter_map(|(id, txn)| Some((*id, txn.awaits(group)?))));
         left -= end - start;
-        cursor = if start > 0 { Place::Undecided(start) } else { Place::Decided(usize::MAX) };
+        cursor = if start > 0 { ProbeCursor::Undecided(start) } else { ProbeCursor::Decided(usize::MAX) };
     }
-    if let Place::Decided(before) = cursor {
+    if let ProbeCursor::Decided(before) = cursor {
         let start;
         (probe.decided, start) = decisions.owed(group, before, left);
-        cursor = Place::Decided(start);
+        cursor = ProbeCursor::Decided(start);
     }
-    (probe, Some(cursor).filter(|cursor| *cursor != Place::Decided(0)))
+    (probe, Some(cursor).filter(|cursor| *cursor != ProbeCursor::Decided(0)))
 }

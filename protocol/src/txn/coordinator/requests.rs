@@ -24,7 +24,7 @@ pub(super) struct RequestItem {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Requests {
     last: u64,
-    open: BTreeMap<u64, Open>,
+    open: BTreeMap<u64, OpenRequest>,
     waiting: usize,
     // The number of transfers in the open requests of each user.
     of_users: BTreeMap<UserName, usize>,
@@ -33,13 +33,13 @@ pub(super) struct Requests {
 }
 
 #[derive(Clone, Debug)]
-struct Open {
+struct OpenRequest {
     origin: Origin,
     by: Grant,
-    give_up: Time,
+    deadline: Time,
     count: usize,
     remaining: usize,
-    form: Form,
+    form: ResponseMode,
     items: Vec<TransactionItem>,
     // The transfers without a result for which the response does not wait.
     deferred: BTreeSet<u32>,
@@ -50,9 +50,9 @@ struct Open {
 
 /// How a request is answered.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Form {
+enum ResponseMode {
     /// A single transaction.
-    Alone,
+    Single,
     /// A batch, in one response.
     Whole,
     /// A batch whose response may leave out deferred transfers.
@@ -63,7 +63,7 @@ enum Form {
     Late,
 }
 
-impl Open {
+impl OpenRequest {
     /// Sends the response of a batch if it waits for nothing more.
     fn respond_if_ready(&mut self, effects: &mut Effects) {
         if self.remaining > self.deferred.len() {
@@ -76,11 +76,11 @@ impl Open {
         let plain =
             |TransactionItem { index, done }| ItemResult { index, result: done.result, replayed: done.replayed };
         let response = match self.form {
-            Form::Transactions => Response::Transactions(TransactionsDone { items }),
+            ResponseMode::Transactions => Response::Transactions(TransactionsDone { items }),
             _ => Response::Transfers(TransfersDone { items: items.into_iter().map(plain).collect() }),
         };
         effects.reply(self.origin, response);
-        self.form = Form::Late;
+        self.form = ResponseMode::Late;
     }
 }
 
@@ -95,16 +95,23 @@ impl Requests {
         command: &ClientCommand,
     ) -> impl Iterator<Item = RequestItem> + use<> {
         let (form, count) = match command.kind {
-            CommandKind::TransactionAcross => (Form::Alone, 1),
-            CommandKind::TransactionsAcrossAtOnce => (Form::Transactions, command.count),
-            CommandKind::TransfersAcrossAtOnce => (Form::AtOnce, command.count),
-            _ => (Form::Whole, command.count),
+            CommandKind::TransactionAcross => (ResponseMode::Single, 1),
+            CommandKind::TransactionsAcrossAtOnce => (ResponseMode::Transactions, command.count),
+            CommandKind::TransfersAcrossAtOnce => (ResponseMode::AtOnce, command.count),
+            _ => (ResponseMode::Whole, command.count),
         };
         let request = self.insert(origin, by, (deadline, review), count as usize, form);
         (0..count).map(move |index| RequestItem { request, index, was_busy: false })
     }
 
-    fn insert(&mut self, origin: Origin, by: Grant, (deadline, review): (Time, Time), count: usize, form: Form) -> u64 {
+    fn insert(
+        &mut self,
+        origin: Origin,
+        by: Grant,
+        (deadline, review): (Time, Time),
+        count: usize,
+        form: ResponseMode,
+    ) -> u64 {
         assert!(count > 0, "a request has transfers");
         self.last += 1;
         self.waiting += count;
@@ -114,17 +121,17 @@ impl Requests {
         let items = Vec::new();
         let deferred = BTreeSet::new();
         let mut has_result = Vec::new();
-        if form == Form::Transactions {
+        if form == ResponseMode::Transactions {
             has_result = vec![false; count];
             self.reviews.insert((review, self.last));
         }
         let open =
-            Open { origin, by, give_up: deadline, count, remaining: count, form, items, deferred, has_result, review };
+            OpenRequest { origin, by, deadline, count, remaining: count, form, items, deferred, has_result, review };
         self.open.insert(self.last, open);
         self.last
     }
 
-    fn remove(&mut self, request: u64) -> Option<Open> {
+    fn remove(&mut self, request: u64) -> Option<OpenRequest> {
         let open = self.open.remove(&request)?;
         self.reviews.remove(&(open.review, request));
         if let Some(user) = open.by.user() {
@@ -139,7 +146,7 @@ impl Requests {
     }
 
     /// The user of a transfer that has no result yet.
-    pub(super) fn by(&self, waiter: RequestItem) -> &Grant {
+    pub(super) fn grant(&self, waiter: RequestItem) -> &Grant {
         &self.open.get(&waiter.request).expect("a request exists until all its transfers have results").by
     }
 
@@ -149,8 +156,8 @@ impl Requests {
     }
 
     /// When preparing of the transfer ends.
-    pub(super) fn give_up(&self, waiter: RequestItem) -> Time {
-        self.open.get(&waiter.request).map_or(Time(0), |open| open.give_up)
+    pub(super) fn deadline(&self, waiter: RequestItem) -> Time {
+        self.open.get(&waiter.request).map_or(Time(0), |open| open.deadline)
     }
 
     /// Records the result of a transfer. The last one completes the request.
@@ -169,9 +176,9 @@ impl Requests {
             *has_result = true;
         }
         match open.form {
-            Form::Alone => effects.reply(open.origin, Response::Transaction(done.clone())),
-            Form::Late => effects.reply(open.origin, Response::Late(item())),
-            Form::Whole | Form::AtOnce | Form::Transactions => {
+            ResponseMode::Single => effects.reply(open.origin, Response::Transaction(done.clone())),
+            ResponseMode::Late => effects.reply(open.origin, Response::Late(item())),
+            ResponseMode::Whole | ResponseMode::AtOnce | ResponseMode::Transactions => {
                 if replayed || decision.is_some() || result != TransferResult::Done(Outcome::Committed) {
                     open.items.push(item());
                 }
@@ -187,8 +194,10 @@ impl Requests {
     /// Records that a transfer without a result may take long, so that it delays no others of a request that is
     /// answered at once.
     pub(super) fn defer(&mut self, waiter: RequestItem, effects: &mut Effects) {
-        if let Some(open) =
-            self.open.get_mut(&waiter.request).filter(|open| matches!(open.form, Form::AtOnce | Form::Transactions))
+        if let Some(open) = self
+            .open
+            .get_mut(&waiter.request)
+            .filter(|open| matches!(open.form, ResponseMode::AtOnce | ResponseMode::Transactions))
         {
             open.deferred.insert(waiter.index);
             open.respond_if_ready(effects);
@@ -205,7 +214,7 @@ impl Requests {
             && let Some((_, request)) = self.reviews.pop_first()
         {
             let open = self.open.get_mut(&request).expect("only open requests are reviewed");
-            if open.form == Form::Late {
+            if open.form == ResponseMode::Late {
                 continue;
             }
             if is_silent || open.remaining < open.count {
@@ -240,6 +249,6 @@ impl Requests {
         self.of_users.clear();
         self.reviews.clear();
         let open = std::mem::take(&mut self.open).into_values();
-        answers.tell(open.map(|open| (open.origin, Response::Refused(refused.clone()))), effects);
+        answers.send(open.map(|open| (open.origin, Response::Refused(refused.clone()))), effects);
     }
 }

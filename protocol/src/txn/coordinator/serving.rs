@@ -13,41 +13,41 @@ use std::collections::{BTreeSet, VecDeque};
 
 use smallvec::{SmallVec, smallvec};
 
-use super::attempt::{AttemptState, Cause};
-use super::bundles::Bundles;
-use super::decisions::{Decided, Decisions, Groups, Key};
-use super::expiry::{PATIENCE, TRIES};
+use super::attempt::{AbortCause, AttemptState};
+use super::bundles::CoordinatorBundles;
+use super::decisions::{AppliedDecision, AttemptKey, Decisions, Groups};
+use super::expiry::{EXPIRY_TIMEOUT, MAX_EXPIRY_ATTEMPTS};
 use super::intake;
-use super::large::keeps_replies;
+use super::large::reserve_reply_memory;
 use super::peers::Peers;
-use super::places::Queues;
+use super::queues::Queues;
 use super::requests::{RequestItem, Requests};
 use crate::collections::{DenseMap, dense_map};
-use crate::ids::{Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardId, Term, TransferId, TxnId};
-use crate::ledger::{replies_of, swapped_of};
+use crate::ids::{Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardGeneration, ShardId, TransferId, TxnId};
+use crate::ledger::{merge_replies, swap_replies};
 use crate::message::address::{Address, RoleKind};
 use crate::message::bundle::{STEPS_LIMIT, TxnBundleReply};
-use crate::message::client::{Call, Refused, Request, Response, TransactionDone, Why};
+use crate::message::client::{Call, RefusalReason, Refused, Request, Response, TransactionDone};
 use crate::message::command::{Begin, Command, Decide, Prepare, Resolve, Verdict};
 use crate::message::local::{Follow, Serve};
-use crate::message::output::{Coordinated, TxnOutput};
+use crate::message::output::{CoordinatedTxn, TxnOutput};
 use crate::message::txn::{BundleEnded, Inquire, Resolved, TxnMessage, Vote, VoteKind};
 use crate::model::{
     Action, EncodedAction, Grant, Operation, OperationReply, Outcome, REPLIES_LIMIT, REQUESTERS_LIMIT, Reason, Reply,
     Transfer, TransferResult,
 };
 use crate::placement::Participants;
-use crate::placement::guests::Hosts;
+use crate::placement::account_locations::AccountLocator;
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
-use crate::role::{Effect, Event, Summary, Timer};
+use crate::role::{Effect, Event, RoleSummary, Timer};
 use crate::time::{LogTime, Moment, Span, Time};
-use crate::txn::recovery::{self, Answer, Known, RecoveryAction};
-use crate::txn::role::{Context, Phase, Service, ignore, refused};
-use crate::txn::{label, shown};
+use crate::txn::recovery::{self, AttemptStatus, InquiryAnswer, RecoveryAction};
+use crate::txn::role::{Context, RolePhase, ServingRole, ignore, refused};
+use crate::txn::{label, summarise};
 
 /// Maximum number of transactions that are begun or ended in one step.
-pub(super) const SLICE: usize = 512;
+pub(super) const MAX_PER_STEP: usize = 512;
 /// First pause before retrying a transaction that got a `die` vote. It doubles a few times, with jitter.
 const BACKOFF: Span = Span::from_millis(2);
 const BACKOFF_DOUBLINGS: u32 = 5;
@@ -59,7 +59,7 @@ const BACKOFF_DOUBLINGS: u32 = 5;
 ///   in progress, and cannot resume.
 /// - A transaction is removed from `txns` only when an output of the ledger shows that its last attempt has ended.
 #[derive(Clone, Debug)]
-pub struct Serving {
+pub struct ServingCoordinator {
     ballot: Ballot,
 
     // The age counter: the last value assigned or received.
@@ -71,7 +71,7 @@ pub struct Serving {
     pub(super) queues: Queues,
     timers: BTreeSet<(Time, TxnId)>,
     pub(super) decisions: Decisions,
-    pub(super) bundles: Bundles,
+    pub(super) bundles: CoordinatorBundles,
     pub(super) peers: Peers,
     proposals: Vec<Command>,
 }
@@ -101,7 +101,7 @@ pub(super) struct Txn {
 }
 
 /// What a new request finds under its id.
-enum Attached {
+enum AttachResult {
     /// Nothing: it begins a transaction.
     No,
     /// The same transaction in progress: the request waits for its result.
@@ -115,7 +115,7 @@ impl Txn {
         self.participants.others()
     }
 
-    fn trying(&mut self, attempt: Attempt) -> Option<&mut AttemptState> {
+    fn current_attempt(&mut self, attempt: Attempt) -> Option<&mut AttemptState> {
         self.current.as_mut().filter(|current| current.attempt == attempt)
     }
 
@@ -127,9 +127,9 @@ impl Txn {
     }
 }
 
-impl Serving {
-    fn new(ballot: Ballot, counter: u64, seed: u64) -> Serving {
-        Serving {
+impl ServingCoordinator {
+    fn new(ballot: Ballot, counter: u64, seed: u64) -> ServingCoordinator {
+        ServingCoordinator {
             ballot,
             counter,
             requests: Requests::default(),
@@ -138,15 +138,15 @@ impl Serving {
             queues: Queues::default(),
             timers: BTreeSet::new(),
             decisions: Decisions::new(seed),
-            bundles: Bundles::default(),
+            bundles: CoordinatorBundles::default(),
             peers: Peers::default(),
             proposals: Vec::new(),
         }
     }
 
     /// Takes over a record of the previous leader, by the table in `txn/recovery.rs`.
-    fn recover(&mut self, record: Coordinated, log_time: LogTime, cx: &mut Context<'_>) {
-        let Coordinated { txn, attempt, age, participants, action, deadline, vote, values, verdict, .. } = record;
+    fn recover(&mut self, record: CoordinatedTxn, log_time: LogTime, cx: &mut Context<'_>) {
+        let CoordinatedTxn { txn, attempt, age, participants, action, deadline, vote, values, verdict, .. } = record;
         let at = record.at;
         let swapped = record.swapped;
         let by = record.by;
@@ -164,15 +164,15 @@ impl Serving {
         );
 
         let (mut current, is_overdue) = match next {
-            RecoveryAction::Tell(verdict) => {
-                let decided = Decided { verdict, at, action, by, swapped };
+            RecoveryAction::Announce(verdict) => {
+                let decided = AppliedDecision { verdict, at, action, by, swapped };
                 return self.decisions.recover(key, decided, others, &mut self.peers, cx.now);
             }
             RecoveryAction::Forget => {
-                let decided = Decided { verdict: Verdict::Abort, at, action, by, swapped: Vec::new() };
+                let decided = AppliedDecision { verdict: Verdict::Abort, at, action, by, swapped: Vec::new() };
                 return self.decisions.recover(key, decided, Groups::new(), &mut self.peers, cx.now);
             }
-            RecoveryAction::AskAgain(rest) => {
+            RecoveryAction::RequestVotes(rest) => {
                 (AttemptState::new(attempt, participants.groups().len(), cx.now + rest), false)
             }
             RecoveryAction::Abort => (AttemptState::new(attempt, participants.groups().len(), cx.now), true),
@@ -181,14 +181,14 @@ impl Serving {
         current.given_up = is_overdue;
         current.answers = values;
         if let Some(vote) = vote {
-            current.vote(0, cx.shared.readable(vote));
+            current.vote(0, cx.shared.compatible_vote(vote));
         }
 
         self.peers.add(others, cx.now);
         if let Action::Expire(expire) = &action {
             self.queues.expiring.insert(expire.named().txn);
         }
-        let prepare_deadline = current.give_up;
+        let prepare_deadline = current.deadline;
         let encoded = EncodedAction::from(action.clone());
         let recovered = Txn {
             action,
@@ -206,7 +206,7 @@ impl Serving {
             "a transaction has at most one undecided attempt"
         );
         self.propose_decision(txn);
-        self.arm(txn, Some(prepare_deadline));
+        self.set_timer(txn, Some(prepare_deadline));
     }
 
     /// Begins a client's transaction, unless its result is known, or it has to wait.
@@ -220,7 +220,7 @@ impl Serving {
         if id.first.is_name_home() && action.transaction().is_none_or(|transaction| transaction.naming.is_none()) {
             return self.requests.finish(waiter, &TransferResult::Denied.into(), cx.effects);
         }
-        if self.requests.give_up(waiter) <= cx.now {
+        if self.requests.deadline(waiter) <= cx.now {
             return self.requests.finish(waiter, &TransferResult::Unknown.into(), cx.effects);
         }
 
@@ -229,24 +229,24 @@ impl Serving {
         // An account without an owner does not exist. Any participant rejects the transaction and records that.
         let participants = cx.shared.participants(&action);
         // Only `Moved` tells a client that account moves have brought all its accounts into one group.
-        let is_together = !participants.are_several() && !participants.share(own).relocated.is_empty();
+        let is_together = !participants.is_cross_group() && !participants.share(own).relocated.is_empty();
         let is_local = match &action {
             Action::Transfer(transfer) => within(transfer),
             _ => is_together,
         };
-        if term_of(id, cx).is_none() || is_local {
+        if home_generation(id, cx).is_none() || is_local {
             return self.requests.finish(waiter, &TransferResult::Moved.into(), cx.effects);
         }
 
         match self.attach(id, waiter, &action) {
             // A transfer only comes here if it has to wait.
-            Attached::No if action.transaction().is_none() => self.requests.defer(waiter, cx.effects),
-            Attached::No => {}
-            Attached::Waiting => return self.requests.defer(waiter, cx.effects),
-            Attached::Decided(done) => return self.requests.finish(waiter, &done, cx.effects),
+            AttachResult::No if action.transaction().is_none() => self.requests.defer(waiter, cx.effects),
+            AttachResult::No => {}
+            AttachResult::Waiting => return self.requests.defer(waiter, cx.effects),
+            AttachResult::Decided(done) => return self.requests.finish(waiter, &done, cx.effects),
         }
 
-        if let Some(group) = self.peers.full(participants.others(), cx.shared.limits.per_peer) {
+        if let Some(group) = self.peers.first_at_limit(participants.others(), cx.shared.limits.per_peer) {
             return self.queue_request(group, waiter, action, cx);
         }
         self.open(id, (action, participants), smallvec![waiter], cx);
@@ -267,7 +267,7 @@ impl Serving {
         self.peers.add(participants.others(), cx.now + cx.shared.probe_after);
         let encoded = EncodedAction::from(action.clone());
         // Without a request, it is the coordinator's own work.
-        let by = waiters.first().map_or(Grant::UNRESTRICTED, |waiter| self.requests.by(*waiter).clone());
+        let by = waiters.first().map_or(Grant::UNRESTRICTED, |waiter| self.requests.grant(*waiter).clone());
         let txn = Txn { action, encoded, by, age, participants, waiters, tries: 0, due: None, current: None };
         assert!(
             self.txns.insert(id, Box::new(txn)).is_none(),
@@ -278,28 +278,28 @@ impl Serving {
 
     // Attaches a request to the transaction in progress under its id, or finds a recent decision. Both only count for
     // the same grant: a user must get neither the replies nor the denial of another one.
-    fn attach(&mut self, id: TxnId, waiter: RequestItem, action: &Action) -> Attached {
-        let by = self.requests.by(waiter);
+    fn attach(&mut self, id: TxnId, waiter: RequestItem, action: &Action) -> AttachResult {
+        let by = self.requests.grant(waiter);
         if let Some(txn) = self.txns.get_mut(&id) {
             // The same content in progress: this request gets the same result. Different content: the
             // ledger compares it with the record, once there is one.
             let is_crowded = action.transaction().is_some() && txn.waiters.len() >= REQUESTERS_LIMIT;
             if txn.action == *action && txn.by == *by && !is_crowded {
                 txn.waiters.push(waiter);
-                return Attached::Waiting;
+                return AttachResult::Waiting;
             }
-            return Attached::Decided(TransferResult::Retry.into());
+            return AttachResult::Decided(TransferResult::Retry.into());
         }
 
-        let Some((outcome, decided)) = self.decisions.outcome(id) else { return Attached::No };
+        let Some((outcome, decided)) = self.decisions.outcome(id) else { return AttachResult::No };
         // A cancel holds for any content.
         let same = decided.action == *action || outcome == Outcome::Rejected(Reason::Cancelled);
         if decided.by != *by || (same && outcome == Outcome::Committed && action.transaction().is_some()) {
-            return Attached::Decided(TransferResult::Retry.into()); // The ledger has the rights and the replies.
+            return AttachResult::Decided(TransferResult::Retry.into()); // The ledger has the rights and the replies.
         }
         let outcome = if same { outcome } else { Outcome::Rejected(Reason::IdConflict) };
         let decision = decided.decision().filter(|_| same);
-        Attached::Decided(TransactionDone {
+        AttachResult::Decided(TransactionDone {
             result: TransferResult::Done(outcome),
             replayed: same,
             replies: None,
@@ -309,7 +309,7 @@ impl Serving {
 
     // Begins a new attempt. Applied state shows that all earlier ones have ended.
     pub(super) fn begin(&mut self, id: TxnId, cx: &mut Context<'_>) {
-        let Some(generation) = term_of(id, cx) else {
+        let Some(generation) = home_generation(id, cx) else {
             return self.finish(id, &TransferResult::Moved.into(), cx);
         };
         let Some(txn) = self.txns.get_mut(&id) else { return };
@@ -317,17 +317,17 @@ impl Serving {
 
         // Shards and accounts may have moved since the last attempt.
         if txn.tries > 0 && cx.shared.map.epoch > Epoch(1) {
-            self.peers.sub(txn.others());
+            self.peers.remove(txn.others());
             txn.participants = cx.shared.participants(&txn.action);
             self.peers.add(txn.others(), cx.now + cx.shared.probe_after);
         }
-        let expiry_deadline = matches!(txn.action, Action::Expire(_)).then_some(cx.now + PATIENCE);
-        let latest = txn.waiters.iter().map(|waiter| self.requests.give_up(*waiter)).chain(expiry_deadline).max();
+        let expiry_deadline = matches!(txn.action, Action::Expire(_)).then_some(cx.now + EXPIRY_TIMEOUT);
+        let latest = txn.waiters.iter().map(|waiter| self.requests.deadline(*waiter)).chain(expiry_deadline).max();
         let prepare_deadline = latest.unwrap_or(cx.now);
 
-        cx.shared.number += 1;
-        let number = planted!(Bug::SameAttempt => 1, else cx.shared.number);
-        let attempt = Attempt { term: generation, home: cx.shared.me.group, ballot: self.ballot, number };
+        cx.shared.last_number += 1;
+        let number = planted!(Bug::SameAttempt => 1, else cx.shared.last_number);
+        let attempt = Attempt { generation, home: cx.shared.me.group, ballot: self.ballot, number };
         let current = AttemptState::new(attempt, txn.participants.groups().len(), prepare_deadline);
         self.proposals.push(Command::Begin(Begin {
             txn: id,
@@ -345,18 +345,18 @@ impl Serving {
         for group in txn.others() {
             send_prepare(id, txn, group, cx);
         }
-        self.arm(id, Some(prepare_deadline));
+        self.set_timer(id, Some(prepare_deadline));
     }
 
-    fn trying(&mut self, txn: TxnId, attempt: Attempt) -> Option<&mut AttemptState> {
-        self.txns.get_mut(&txn)?.trying(attempt)
+    fn current_attempt(&mut self, txn: TxnId, attempt: Attempt) -> Option<&mut AttemptState> {
+        self.txns.get_mut(&txn)?.current_attempt(attempt)
     }
 
     // Handles an attempt whose `Begin` had no effect. Tells participants to release it at once; if the message is lost,
     // they will inquire.
-    fn void(&mut self, id: TxnId, attempt: Attempt, cx: &mut Context<'_>) -> Option<AttemptState> {
+    fn abandon_attempt(&mut self, id: TxnId, attempt: Attempt, cx: &mut Context<'_>) -> Option<AttemptState> {
         let txn = self.txns.get_mut(&id)?;
-        txn.trying(attempt)?;
+        txn.current_attempt(attempt)?;
         for group in txn.others() {
             let resolve =
                 Resolve { txn: id, attempt, verdict: Verdict::Abort, at: Moment::default(), values: Vec::new() };
@@ -374,14 +374,14 @@ impl Serving {
         cx: &mut Context<'_>,
     ) {
         // An attempt may be aborted at any time before its decision, whatever the votes are.
-        let vote = if keeps_replies(self, id, group, &values) { vote } else { VoteKind::Expired };
+        let vote = if reserve_reply_memory(self, id, group, &values) { vote } else { VoteKind::Expired };
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let Some(current) = &mut txn.current else { return };
         let Some(position) = txn.participants.groups().position(|other| other == group) else { return };
         if vote == VoteKind::Yes && !values.is_empty() {
             let action = &txn.action;
             let shards = txn.participants.shards_of(group);
-            current.answer(position, values, |operation| has_left(action, operation, shards, &cx.shared.map));
+            current.add_replies(position, values, |operation| owns_left_key(action, operation, shards, &cx.shared.map));
         }
         current.vote(position, vote);
         current.at = current.at.latest(at);
@@ -396,15 +396,15 @@ impl Serving {
         if current.proposed.is_some() {
             return;
         }
-        let Some(mut verdict) = current.judge() else { return };
+        let Some(mut verdict) = current.verdict() else { return };
         assert!(current.begun, "a decision never overtakes its Begin");
 
         let mut replies = Vec::new();
         let with_replies =
             txn.action.transaction().filter(|transaction| transaction.operations.iter().any(Operation::has_reply));
         if let (Verdict::Commit, Some(transaction)) = (verdict, with_replies) {
-            replies = replies_of(transaction, std::mem::take(&mut current.answers));
-            if !transaction.takes(&replies) {
+            replies = merge_replies(transaction, std::mem::take(&mut current.answers));
+            if !transaction.matches_replies(&replies) {
                 verdict = Verdict::Abort; // A participant's replies are incomplete.
             } else if replies.iter().map(Reply::bytes).sum::<usize>() > REPLIES_LIMIT {
                 verdict = Verdict::Reject(Reason::TooLarge.into());
@@ -427,28 +427,33 @@ impl Serving {
     // Handles an applied decision. Only the first one counts, whatever this leader has proposed.
     fn on_decided(
         &mut self,
-        key: Key,
+        key: AttemptKey,
         (verdict, leader, at): (Verdict, Ballot, Moment),
         replies: Vec<Reply>,
         cx: &mut Context<'_>,
     ) {
         let (id, attempt) = key;
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        if txn.trying(attempt).is_none() {
+        if txn.current_attempt(attempt).is_none() {
             return;
         }
         let Some(ended) = txn.current.take() else { return };
         let is_expiry = matches!(txn.action, Action::Expire(_));
         let had_committed = ended.votes.contains(&Some(VoteKind::AlreadyCommitted));
         if had_committed {
-            cx.effects.note(Event::CommittedWithoutRecord, label(id, attempt));
+            cx.effects.notice(Event::CommittedWithoutRecord, label(id, attempt));
         }
 
         // The decision is in the replicated log, so no later leader can change it, and others may act on it.
-        let decided =
-            Decided { verdict, at, action: txn.action.clone(), by: txn.by.clone(), swapped: swapped_of(&replies) };
+        let decided = AppliedDecision {
+            verdict,
+            at,
+            action: txn.action.clone(),
+            by: txn.by.clone(),
+            swapped: swap_replies(&replies),
+        };
         let decision = decided.decision();
-        self.decisions.tell(key, decided, txn.others().collect(), &mut self.peers, cx);
+        self.decisions.announce(key, decided, txn.others().collect(), &mut self.peers, cx);
 
         let reported = planted!(
             Bug::AbortIsFinal =>
@@ -459,10 +464,10 @@ impl Serving {
         let result = match (reported, ended.cause()) {
             (Verdict::Commit, _) => TransferResult::Done(Outcome::Committed),
             (Verdict::Reject(rejection), _) => TransferResult::Done(Outcome::Rejected(rejection.reason)),
-            (Verdict::Abort, Cause::Denied) => TransferResult::Denied,
-            (Verdict::Abort, Cause::Moved) => TransferResult::Moved,
-            (Verdict::Abort, Cause::Busy) if !is_expiry => TransferResult::Retry,
-            (Verdict::Abort, Cause::Busy | Cause::Again) => return self.rest(id, &ended, cx),
+            (Verdict::Abort, AbortCause::Denied) => TransferResult::Denied,
+            (Verdict::Abort, AbortCause::Moved) => TransferResult::Moved,
+            (Verdict::Abort, AbortCause::Busy) if !is_expiry => TransferResult::Retry,
+            (Verdict::Abort, AbortCause::Busy | AbortCause::Retry) => return self.schedule_retry(id, &ended, cx),
         };
         let replies = Some(replies).filter(|_| verdict == Verdict::Commit);
         // The leader that proposed the decision reports the outcome as new.
@@ -472,10 +477,10 @@ impl Serving {
 
     // Ends a transaction: all waiting requests get the same result, but only the first one gets it as new.
     fn finish(&mut self, id: TxnId, done: &TransactionDone, cx: &mut Context<'_>) {
-        self.arm(id, None);
+        self.set_timer(id, None);
         let Some(txn) = self.txns.swap_remove(&id) else { return };
         assert!(txn.current.is_none(), "a transaction ends after its last attempt");
-        self.peers.sub(txn.others());
+        self.peers.remove(txn.others());
         if let Action::Expire(expire) = &txn.action {
             self.queues.expiring.remove(&expire.named().txn);
         }
@@ -492,10 +497,10 @@ impl Serving {
     }
 
     // Handles the end of an attempt without an outcome: retry for clients that still wait, with the same age.
-    fn rest(&mut self, id: TxnId, ended: &AttemptState, cx: &mut Context<'_>) {
+    fn schedule_retry(&mut self, id: TxnId, ended: &AttemptState, cx: &mut Context<'_>) {
         self.answer_late(id, cx);
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        let is_due = matches!(txn.action, Action::Expire(_)) && !ended.given_up && txn.tries < TRIES;
+        let is_due = matches!(txn.action, Action::Expire(_)) && !ended.given_up && txn.tries < MAX_EXPIRY_ATTEMPTS;
         if txn.waiters.is_empty() && !is_due {
             return self.finish(id, &TransferResult::Unknown.into(), cx);
         }
@@ -505,7 +510,7 @@ impl Serving {
         let pause = BACKOFF.0 << txn.tries.min(BACKOFF_DOUBLINGS);
         txn.tries += 1;
         let pause = Span(pause / 2 + cx.shared.rng.below(pause));
-        self.arm(id, Some(cx.now + pause));
+        self.set_timer(id, Some(cx.now + pause));
     }
 
     // Responds to the clients for whom preparing has ended.
@@ -514,7 +519,7 @@ impl Serving {
         let unavailable = txn.others().any(|group| cx.shared.leaders.unavailable(group));
         let result = if unavailable { TransferResult::Unavailable } else { TransferResult::Unknown };
         let late: Waiters;
-        (late, txn.waiters) = txn.waiters.drain(..).partition(|waiter| self.requests.give_up(*waiter) <= cx.now);
+        (late, txn.waiters) = txn.waiters.drain(..).partition(|waiter| self.requests.deadline(*waiter) <= cx.now);
         for waiter in late {
             self.requests.finish(waiter, &result.into(), cx.effects);
         }
@@ -540,7 +545,7 @@ impl Serving {
     /// Handles the votes and acknowledgements that a group has bundled.
     fn on_bundle_reply(&mut self, from: Address, reply: &TxnBundleReply, cx: &mut Context<'_>) {
         if reply.count() > STEPS_LIMIT {
-            return ignore::<Serving>("a bundle with too many steps", cx);
+            return ignore::<ServingCoordinator>("a bundle with too many steps", cx);
         }
         self.peers.heard(reply.group, from.node, cx);
         for vote in reply.votes() {
@@ -557,7 +562,7 @@ impl Serving {
     // Handles a vote on an attempt that is not in progress. A yes vote counts as an inquiry, unless the decision is on
     // its way.
     fn on_stray_vote(&mut self, from: Address, vote: &Vote, cx: &mut Context<'_>) {
-        if vote.vote == VoteKind::Yes && !self.decisions.was_told((vote.txn, vote.attempt)) {
+        if vote.vote == VoteKind::Yes && !self.decisions.was_announced((vote.txn, vote.attempt)) {
             let inquire = Inquire { txn: vote.txn, attempt: vote.attempt, group: vote.group };
             self.on_inquire(from, &inquire, cx);
         }
@@ -569,7 +574,7 @@ impl Serving {
         let known = self.known(txn, attempt);
         let (row, answer) = recovery::answer(self.ballot, attempt.ballot, known);
         cx.effects.trace(Event::Inquiry, || format!("{row} {}", label(txn, attempt)));
-        if let Answer::Resolve(verdict) = answer {
+        if let InquiryAnswer::Resolve(verdict) = answer {
             let presumed =
                 || TxnMessage::Resolve(Resolve { txn, attempt, verdict, at: Moment::default(), values: Vec::new() });
             let resolve = self.decisions.message((txn, attempt)).unwrap_or_else(presumed);
@@ -577,21 +582,21 @@ impl Serving {
         }
     }
 
-    fn known(&self, txn: TxnId, attempt: Attempt) -> Known {
+    fn known(&self, txn: TxnId, attempt: Attempt) -> AttemptStatus {
         let current = self.txns.get(&txn).and_then(|txn| txn.current.as_ref());
         if current.is_some_and(|current| current.attempt == attempt) {
-            Known::UnderWay
+            AttemptStatus::InProgress
         } else if let Some(verdict) = self.decisions.verdict((txn, attempt)) {
-            Known::Decided(verdict)
+            AttemptStatus::Decided(verdict)
         } else if self.txns.contains_key(&txn) || self.decisions.has(txn) {
-            Known::Replaced
+            AttemptStatus::Replaced
         } else {
-            Known::Nothing
+            AttemptStatus::Unknown
         }
     }
 
     fn on_timer_of(&mut self, id: TxnId, cx: &mut Context<'_>) {
-        self.arm(id, None);
+        self.set_timer(id, None);
         let Some(txn) = self.txns.get(&id) else { return };
         let Some(current) = &txn.current else {
             cx.effects.timer(Timer::CoordinatorRetry);
@@ -620,7 +625,7 @@ impl Serving {
     }
 
     // Changes the time of a transaction's timer.
-    fn arm(&mut self, id: TxnId, due: Option<Time>) {
+    fn set_timer(&mut self, id: TxnId, due: Option<Time>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         if let Some(old) = std::mem::replace(&mut txn.due, due) {
             self.timers.remove(&(old, id));
@@ -631,13 +636,13 @@ impl Serving {
     }
 }
 
-impl Service for Serving {
+impl ServingRole for ServingCoordinator {
     const ROLE: RoleKind = RoleKind::Coordinator;
     const IGNORED: Event = Event::CoordinatorIgnored;
 
-    fn begin(mut serve: Serve, cx: &mut Context<'_>) -> Serving {
+    fn begin(mut serve: Serve, cx: &mut Context<'_>) -> ServingCoordinator {
         let coordinated = std::mem::take(&mut serve.coordinated);
-        let mut serving = Serving::new(serve.ballot, serve.counter, cx.shared.limits.seed);
+        let mut serving = ServingCoordinator::new(serve.ballot, serve.counter, cx.shared.limits.seed);
         serving.bundles.recover(&mut serve, &mut serving.peers, cx);
         for record in coordinated {
             serving.recover(record, serve.time, cx);
@@ -648,21 +653,21 @@ impl Service for Serving {
 
     // Refuses all waiting requests, because another leader will know their results.
     fn end(&mut self, follow: &Follow, cx: &mut Context<'_>) {
-        let deposed = Refused { why: Why::Deposed, ..refused(follow) };
+        let deposed = Refused { why: RefusalReason::Deposed, ..refused(follow) };
         self.requests.refuse_all(&deposed, &mut cx.shared.answers, cx.effects);
     }
 
     fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>) {
         match event {
             TxnOutput::Begun { txn, attempt } => {
-                if let Some(current) = self.trying(txn, attempt) {
+                if let Some(current) = self.current_attempt(txn, attempt) {
                     current.begun = true;
                     self.propose_decision(txn);
                 }
             }
             TxnOutput::Voted { txn, attempt, vote, counter, at, values } if attempt.home == cx.shared.me.group => {
                 self.counter = self.counter.max(counter);
-                if self.trying(txn, attempt).is_some() {
+                if self.current_attempt(txn, attempt).is_some() {
                     self.take_vote(txn, attempt.home, (vote, at), values, cx);
                 }
             }
@@ -670,19 +675,19 @@ impl Service for Serving {
                 self.on_decided((txn, attempt), (verdict, leader, at), replies, cx);
             }
             TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision } => {
-                if self.void(txn, attempt, cx).is_some() {
+                if self.abandon_attempt(txn, attempt, cx).is_some() {
                     let result = TransferResult::Done(outcome);
                     self.finish(txn, &TransactionDone { result, replayed, replies, decision }, cx);
                 }
             }
             TxnOutput::Denied { txn, attempt } => {
-                if self.void(txn, attempt, cx).is_some() {
+                if self.abandon_attempt(txn, attempt, cx).is_some() {
                     self.finish(txn, &TransferResult::Denied.into(), cx);
                 }
             }
             TxnOutput::Void { txn, attempt } => {
-                if let Some(over) = self.void(txn, attempt, cx) {
-                    self.rest(txn, &over, cx);
+                if let Some(over) = self.abandon_attempt(txn, attempt, cx) {
+                    self.schedule_retry(txn, &over, cx);
                 }
             }
             TxnOutput::Queued { txn, attempt } if attempt.home == cx.shared.me.group => defer(self, txn, cx),
@@ -755,23 +760,29 @@ impl Service for Serving {
         }
     }
 
-    fn on_request(phase: &mut Phase<Serving>, origin: Origin, request: Request, by: Grant, cx: &mut Context<'_>) {
+    fn on_request(
+        phase: &mut RolePhase<ServingCoordinator>,
+        origin: Origin,
+        request: Request,
+        by: Grant,
+        cx: &mut Context<'_>,
+    ) {
         let command = match request.call {
             _ if request.group != cx.shared.me.group => {
-                return cx.effects.reply(origin, Response::refused(Why::WrongNode));
+                return cx.effects.reply(origin, Response::refused(RefusalReason::WrongNode));
             }
             Call::Command(command) if command.kind.is_coordinated() => command,
-            _ => return cx.effects.reply(origin, Response::refused(Why::Malformed)),
+            _ => return cx.effects.reply(origin, Response::refused(RefusalReason::Malformed)),
         };
         match phase {
-            Phase::Following(follow) => cx.effects.reply(origin, Response::Refused(refused(follow))),
-            Phase::Serving(serving) => intake::on_command(serving, origin, &command, by, cx),
+            RolePhase::Following(follow) => cx.effects.reply(origin, Response::Refused(refused(follow))),
+            RolePhase::Serving(serving) => intake::on_command(serving, origin, &command, by, cx),
         }
     }
 
     // Handles a slice of what is due.
     fn on_timer(&mut self, cx: &mut Context<'_>) {
-        for _ in 0..SLICE {
+        for _ in 0..MAX_PER_STEP {
             match self.timers.first() {
                 Some((due, id)) if *due <= cx.now => self.on_timer_of(*id, cx),
                 _ => break,
@@ -801,11 +812,11 @@ impl Service for Serving {
         let shared = (&mut self.requests, &mut self.peers);
         let alone = self.bundles.begin(self.ballot, shared, &mut self.proposals, cx);
         self.backlog.extend(alone);
-        for _ in 0..SLICE {
+        for _ in 0..MAX_PER_STEP {
             let Some((waiter, action)) = self.backlog.pop_front() else { break };
             self.start(waiter, action, cx);
         }
-        self.decisions.forgets(cx.now, &mut self.proposals, cx.effects);
+        self.decisions.propose_forgets(cx.now, &mut self.proposals, cx.effects);
         self.bundles.propose_ends(&mut self.proposals, cx.now);
         planted!(
             Bug::AnsweredOnProposal =>
@@ -825,12 +836,12 @@ impl Service for Serving {
         others.into_iter().chain([next, self.requests.next_review()]).flatten().min()
     }
 
-    fn shown(&self) -> Summary {
-        let undecided = shown(self.txns.len(), self.txns.iter().map(|(id, txn)| undecided((id, txn))));
+    fn summary(&self) -> RoleSummary {
+        let undecided = summarise(self.txns.len(), self.txns.iter().map(|(id, txn)| undecided((id, txn))));
         vec![
             ("undecided", undecided),
-            ("to be acknowledged", self.decisions.shown()),
-            ("bundles", self.bundles.shown()),
+            ("to be acknowledged", self.decisions.summary()),
+            ("bundles", self.bundles.summary()),
         ]
     }
 
@@ -843,7 +854,7 @@ impl Service for Serving {
 }
 
 /// Lets the responses to a waiting transaction's requests leave without it.
-fn defer(serving: &mut Serving, id: TxnId, cx: &mut Context<'_>) {
+fn defer(serving: &mut ServingCoordinator, id: TxnId, cx: &mut Context<'_>) {
     for waiter in serving.txns.get(&id).into_iter().flat_map(|txn| &txn.waiters) {
         serving.requests.defer(*waiter, cx.effects);
     }
@@ -860,13 +871,13 @@ fn undecided((txn, open): (&TxnId, &Txn)) -> String {
 }
 
 /// The generation of a transaction's home shard; `None` if the shard is not in this group.
-pub(super) fn term_of(id: TxnId, cx: &Context<'_>) -> Option<Term> {
-    let home = cx.shared.map.ownership(cx.shared.guests.directory.shard_of(&cx.shared.map, id.first)?)?;
-    (home.owner == cx.shared.me.group).then_some(home.term)
+pub(super) fn home_generation(id: TxnId, cx: &Context<'_>) -> Option<ShardGeneration> {
+    let home = cx.shared.map.ownership(cx.shared.locations.directory.shard_of(&cx.shared.map, id.first)?)?;
+    (home.owner == cx.shared.me.group).then_some(home.generation)
 }
 
 /// Whether the left key of a swap is in one of these shards.
-pub(crate) fn has_left(action: &Action, operation: u32, shards: &[ShardId], map: &ShardMap) -> bool {
+pub(crate) fn owns_left_key(action: &Action, operation: u32, shards: &[ShardId], map: &ShardMap) -> bool {
     match action.transaction().and_then(|transaction| transaction.operations.get(operation as usize)) {
         Some(Operation::Swap(swap)) => shards.contains(&map.shard_of_key(&swap.left)),
         _ => false,
@@ -886,7 +897,7 @@ pub(super) fn send_prepare(id: TxnId, txn: &Txn, group: GroupId, cx: &mut Contex
         participants: txn.participants.clone(),
         action: txn.encoded.clone(),
         by: txn.by.clone(),
-        deadline: current.give_up.since(cx.now),
+        deadline: current.deadline.since(cx.now),
     };
     cx.send(group, None, TxnMessage::Prepare(prepare));
 }

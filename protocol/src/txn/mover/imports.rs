@@ -22,7 +22,7 @@ impl Imports {
 
     /// Forgets a move, and the cancelled ones of its shard, whose ends may never come.
     pub(super) fn on_ended(&mut self, id: MoveId) {
-        self.0.retain(|other, _| *other != id && (id.is_of_accounts() || other.shard != id.shard));
+        self.0.retain(|other, _| *other != id && (id.is_account_move() || other.shard != id.shard));
     }
 
     /// Whether this leader has applied an offer or a piece of a move.

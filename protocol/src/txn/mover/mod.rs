@@ -74,28 +74,28 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use super::role::{Context, GroupRole, Phase, Service, ignore, refused};
-use super::shown;
+use super::role::{Context, GroupRole, RolePhase, ServingRole, ignore, refused};
+use super::summarise;
 use crate::ids::{Ballot, GroupId, MoveId, NodeId, Origin, ShardId};
 use crate::message::address::{Address, RoleKind};
-use crate::message::client::{Call, Request, Response, Why};
+use crate::message::client::{Call, RefusalReason, Request, Response};
 use crate::message::command::Command;
 use crate::message::local::{Follow, Serve};
 use crate::message::members::CloseDone;
 use crate::message::moves::{
-    AccountOrder, CopyProgress, CopyState, HistoryCursor, MOVED_ACCOUNTS_LIMIT, MoveAction, MoveCommand, MoveMessage,
-    MoveOrder, MoveOutput, OrderResult, Pulled, StreamId,
+    ACCOUNTS_PER_MOVE_LIMIT, AccountOrder, CopyProgress, CopyState, HistoryCursor, MoveAction, MoveCommand,
+    MoveMessage, MoveOrder, MoveOutput, OrderResult, PieceResponse, StreamId,
 };
 use crate::message::operator::{MoveDone, MoveStatus, MovesPage, OperatorAnswer, OperatorCall};
 use crate::message::output::TxnOutput;
 use crate::message::{LocalMessage, TxnMessage};
 use crate::model::Grant;
 use crate::planted::{Bug, planted};
-use crate::role::{Event, Summary};
+use crate::role::{Event, RoleSummary};
 use crate::time::Time;
 use imports::Imports;
-use restore::Restoring;
-use source::Source;
+use restore::RestoreState;
+use source::OutgoingMove;
 use stream::{GroupPace, gentle_window};
 
 /// Maximum number of orders that wait for the log.
@@ -105,16 +105,16 @@ const ORDERS_LIMIT: usize = 1024;
 const COPIES_ON_DISK: u64 = 3;
 
 /// The mover of a group, on one node. Active only while its node leads the group.
-pub type Mover = GroupRole<Serving>;
+pub type Mover = GroupRole<ServingMover>;
 
 /// The state of a mover while its node leads. As a target it proposes what is new, and reports the results.
 #[derive(Clone, Debug)]
-pub struct Serving {
+pub struct ServingMover {
     ballot: Ballot,
     /// The format version of the group.
-    level: u8,
+    format_version: u8,
     /// One for each record in the applied state.
-    sources: BTreeMap<MoveId, Source>,
+    sources: BTreeMap<MoveId, OutgoingMove>,
     /// The last move of each shard whose record is deleted.
     ended: BTreeMap<ShardId, MoveStatus>,
     /// The operators who wait, by the number of their order.
@@ -123,9 +123,9 @@ pub struct Serving {
     open: Vec<ShardId>,
     proposals: Vec<MoveCommand>,
     imports: Imports,
-    restoring: Restoring,
+    restoring: RestoreState,
     /// The bytes that copies may still take on the fullest disk of this group.
-    room: u64,
+    free_space: u64,
     /// The pace of its moves, and when a piece that waits for it is due.
     pace: (GroupPace, Option<Time>),
 }
@@ -152,10 +152,10 @@ fn respond(source: GroupId, message: MoveMessage, cx: &mut Context<'_>) {
     cx.send(source, cx.shared.leaders.rotate(source, 0), TxnMessage::Move(message));
 }
 
-impl Serving {
+impl ServingMover {
     /// Whether every disk of this group can take this many bytes of rows.
-    fn has_room(&self, bytes: u64) -> bool {
-        planted!(Bug::FullDiskTakesCopy => true, else bytes.saturating_mul(COPIES_ON_DISK) < self.room)
+    fn has_space(&self, bytes: u64) -> bool {
+        planted!(Bug::FullDiskTakesCopy => true, else bytes.saturating_mul(COPIES_ON_DISK) < self.free_space)
     }
 
     fn on_order(&mut self, origin: Origin, order: MoveOrder, cx: &mut Context<'_>) {
@@ -166,9 +166,9 @@ impl Serving {
     }
 
     fn on_account_order(&mut self, origin: Origin, order: AccountOrder, cx: &mut Context<'_>) {
-        let is_new = !self.sources.keys().any(|id| id.is_of_accounts() && id.order == order.number);
+        let is_new = !self.sources.keys().any(|id| id.is_account_move() && id.order == order.number);
         let refusal = match order.action {
-            _ if order.accounts.len() > MOVED_ACCOUNTS_LIMIT => OrderResult::Invalid,
+            _ if order.accounts.len() > ACCOUNTS_PER_MOVE_LIMIT => OrderResult::Invalid,
             MoveAction::Start(to) if !cx.shared.leaders.has(to.target) => OrderResult::NoSuchGroup,
             MoveAction::Start(to) if is_new && cx.shared.leaders.unavailable(to.target) => OrderResult::TargetDown,
             _ => return self.propose_order(origin, |number| MoveCommand::OrderAccounts((number, order)), cx),
@@ -179,16 +179,16 @@ impl Serving {
     /// Proposes the command for an order. The operator gets its result when it is applied.
     fn propose_order(&mut self, origin: Origin, command: impl FnOnce(u64) -> MoveCommand, cx: &mut Context<'_>) {
         if self.orders.len() >= ORDERS_LIMIT {
-            return cx.effects.reply(origin, Response::refused(Why::Overloaded));
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Overloaded));
         }
-        cx.shared.number += 1;
-        self.orders.insert(cx.shared.number, origin);
-        self.proposals.push(command(cx.shared.number));
+        cx.shared.last_number += 1;
+        self.orders.insert(cx.shared.last_number, origin);
+        self.proposals.push(command(cx.shared.last_number));
     }
 
     fn page(&self, cx: &Context<'_>) -> MovesPage {
         let mut moves = self.ended.clone();
-        let (accounts, shards): (Vec<_>, Vec<_>) = self.sources.iter().partition(|(id, _)| id.is_of_accounts());
+        let (accounts, shards): (Vec<_>, Vec<_>) = self.sources.iter().partition(|(id, _)| id.is_account_move());
         moves.extend(shards.into_iter().map(|(id, source)| (id.shard, source.status(cx))));
         let accounts = accounts.into_iter().map(|(_, source)| source.account_status(cx)).collect();
         MovesPage { moves: moves.into_values().collect(), accounts, owners: cx.shared.map.moved() }
@@ -200,18 +200,18 @@ impl Serving {
             // An offer is repeated during the copy, which has used some of the space by then. Its pieces are checked
             // instead.
             MoveMessage::Offer(offer)
-                if !self.imports.has_begun(offer.stream.id) && !self.has_room(offer.size.disk_bytes()) =>
+                if !self.imports.has_begun(offer.stream.id) && !self.has_space(offer.size.disk_bytes()) =>
             {
                 refuse(offer.stream, cx)
             }
-            MoveMessage::Piece(piece) if !self.has_room(piece.rows.len() as u64) => refuse(piece.stream, cx),
+            MoveMessage::Piece(piece) if !self.has_space(piece.rows.len() as u64) => refuse(piece.stream, cx),
             // The source sends them again.
             MoveMessage::Offer(_) | MoveMessage::Piece(_) if cx.shared.limits.pressure.is_full() => {}
             MoveMessage::Offer(offer) => self.proposals.push(MoveCommand::Expect(offer)),
             MoveMessage::Piece(piece) => {
                 if self.imports.admit(piece.stream, piece.number) {
                     // The next measurement may come after many more pieces.
-                    self.room = self.room.saturating_sub(COPIES_ON_DISK * piece.rows.len() as u64);
+                    self.free_space = self.free_space.saturating_sub(COPIES_ON_DISK * piece.rows.len() as u64);
                     self.proposals.push(MoveCommand::Import(piece));
                 }
             }
@@ -230,17 +230,17 @@ impl Serving {
             }
         }
         if is_new_leader {
-            self.hurry(|target| target == from.group, cx.now);
+            self.probe_now(|target| target == from.group, cx.now);
         }
     }
 
     /// Sends the waiting pieces, oldest first, as far as the group's rate and the window of each target allow.
     fn send_held(&mut self, cx: &mut Context<'_>) {
-        let rate = self.sources.values().map(Source::rate).max().unwrap_or(0);
+        let rate = self.sources.values().map(OutgoingMove::rate).max().unwrap_or(0);
         self.pace.1 = None;
         loop {
             let in_flight = |target| -> u64 {
-                self.sources.values().filter(|source| source.target() == target).map(Source::in_flight).sum()
+                self.sources.values().filter(|source| source.target() == target).map(OutgoingMove::in_flight).sum()
             };
             let held = self.sources.iter().filter_map(|(id, source)| {
                 let held = source
@@ -261,19 +261,19 @@ impl Serving {
     }
 
     /// Messages to these targets may be lost: asks them at once.
-    fn hurry(&mut self, is_lost: impl Fn(GroupId) -> bool, now: Time) {
+    fn probe_now(&mut self, is_lost: impl Fn(GroupId) -> bool, now: Time) {
         for source in self.sources.values_mut().filter(|source| is_lost(source.target())) {
-            source.hurry(now);
+            source.probe_now(now);
         }
     }
 
     /// Tells the leader which shards accept every write. It must know before it gets the command that closes one, or it
     /// could acknowledge a write at level `any` that the frozen shard then drops.
-    fn tell_open(&mut self, cx: &mut Context<'_>) {
+    fn report_open_shards(&mut self, cx: &mut Context<'_>) {
         let mut open = cx.shared.map.plain_shards_of(cx.shared.me.group);
         open.retain(|shard| !self.restoring.awaited.contains(shard));
         for (id, _) in self.sources.iter().filter(|(_, source)| source.is_closing()) {
-            open.retain(|shard| *shard != id.shard && !id.is_of_accounts()); // Accounts may be in any shard.
+            open.retain(|shard| *shard != id.shard && !id.is_account_move()); // Accounts may be in any shard.
         }
         if open != self.open {
             self.open.clone_from(&open);
@@ -282,22 +282,26 @@ impl Serving {
     }
 }
 
-impl Service for Serving {
+impl ServingRole for ServingMover {
     const ROLE: RoleKind = RoleKind::Mover;
     const IGNORED: Event = Event::MoverIgnored;
 
-    fn begin(serve: Serve, cx: &mut Context<'_>) -> Serving {
-        Serving {
+    fn begin(serve: Serve, cx: &mut Context<'_>) -> ServingMover {
+        ServingMover {
             ballot: serve.ballot,
-            level: serve.level,
-            sources: serve.departures.into_iter().map(|record| (record.id, Source::new(record, cx.now))).collect(),
+            format_version: serve.format_version,
+            sources: serve
+                .departures
+                .into_iter()
+                .map(|record| (record.id, OutgoingMove::new(record, cx.now)))
+                .collect(),
             ended: BTreeMap::new(),
             orders: BTreeMap::new(),
             open: serve.map.plain_shards_of(cx.shared.me.group),
             proposals: Vec::new(),
             imports: Imports::default(),
-            restoring: Restoring::new(&serve.map),
-            room: u64::MAX,
+            restoring: RestoreState::new(&serve.map),
+            free_space: u64::MAX,
             pace: Default::default(),
         }
     }
@@ -309,7 +313,7 @@ impl Service for Serving {
             .into_values()
             .chain(restores)
             .map(|origin| (origin, Response::Refused(refused(follow))));
-        cx.shared.answers.tell(refusals, cx.effects);
+        cx.shared.answers.send(refusals, cx.effects);
     }
 
     fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>) {
@@ -331,18 +335,18 @@ impl Service for Serving {
                     cx.effects.reply(origin, Response::Operator(OperatorAnswer::Close(CloseDone { result })));
                 }
             }
-            MoveOutput::Raised(version) => {
-                self.level = version;
+            MoveOutput::Upgraded(version) => {
+                self.format_version = version;
                 for source in self.sources.values_mut() {
-                    source.on_raised(version, cx);
+                    source.on_upgrade_finalized(version, cx);
                 }
             }
             MoveOutput::Changed(record) => {
-                let source = self.sources.entry(record.id).or_insert_with(|| Source::new(record, cx.now));
+                let source = self.sources.entry(record.id).or_insert_with(|| OutgoingMove::new(record, cx.now));
                 source.on_record(record, cx);
             }
             MoveOutput::Forgotten(id) => {
-                let of_shard = self.sources.remove(&id).filter(|_| !id.is_of_accounts());
+                let of_shard = self.sources.remove(&id).filter(|_| !id.is_account_move());
                 self.ended.extend(of_shard.map(|source| (id.shard, source.last_status(cx))));
             }
             MoveOutput::Progress(progress) if progress.stream.id.source == GroupId::NONE => {
@@ -361,14 +365,14 @@ impl Service for Serving {
         }
     }
 
-    fn on_pulled(&mut self, pulled: Pulled, cx: &mut Context<'_>) {
+    fn on_pulled(&mut self, pulled: PieceResponse, cx: &mut Context<'_>) {
         if let Some(source) = self.sources.get_mut(&pulled.piece.stream.id) {
             source.on_pulled(pulled, cx);
         }
     }
 
-    fn on_room(&mut self, free_space: u64) {
-        self.room = free_space;
+    fn on_free_space(&mut self, free_space: u64) {
+        self.free_space = free_space;
     }
 
     fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>) {
@@ -376,52 +380,58 @@ impl Service for Serving {
             TxnMessage::Move(message) => self.on_move(from, message, cx),
             TxnMessage::Redirect(redirect) => {
                 if cx.shared.leaders.redirected(from.node, &redirect, cx.now) {
-                    self.hurry(|target| target == redirect.group, cx.now);
+                    self.probe_now(|target| target == redirect.group, cx.now);
                 }
             }
-            _ => ignore::<Serving>("a message for another role", cx),
+            _ => ignore::<ServingMover>("a message for another role", cx),
         }
     }
 
-    fn on_request(phase: &mut Phase<Serving>, origin: Origin, request: Request, by: Grant, cx: &mut Context<'_>) {
+    fn on_request(
+        phase: &mut RolePhase<ServingMover>,
+        origin: Origin,
+        request: Request,
+        by: Grant,
+        cx: &mut Context<'_>,
+    ) {
         let response = match (phase, request.call) {
-            _ if request.group != cx.shared.me.group => Response::refused(Why::WrongNode),
-            (Phase::Following(follow), _) => Response::Refused(refused(follow)),
-            (Phase::Serving(serving), Call::Operator(OperatorCall::Move(call))) => {
+            _ if request.group != cx.shared.me.group => Response::refused(RefusalReason::WrongNode),
+            (RolePhase::Following(follow), _) => Response::Refused(refused(follow)),
+            (RolePhase::Serving(serving), Call::Operator(OperatorCall::Move(call))) => {
                 return serving.on_order(origin, call.order, cx);
             }
-            (Phase::Serving(serving), Call::Operator(OperatorCall::MoveAccounts(call))) => {
+            (RolePhase::Serving(serving), Call::Operator(OperatorCall::MoveAccounts(call))) => {
                 return serving.on_account_order(origin, call.order, cx);
             }
-            (Phase::Serving(serving), Call::Operator(OperatorCall::Restore(call))) => {
+            (RolePhase::Serving(serving), Call::Operator(OperatorCall::Restore(call))) => {
                 return serving.on_restore(origin, &call, &by, cx);
             }
-            (Phase::Serving(serving), Call::Operator(OperatorCall::Close(_))) => {
+            (RolePhase::Serving(serving), Call::Operator(OperatorCall::Close(_))) => {
                 return serving.propose_order(origin, MoveCommand::Close, cx);
             }
-            (Phase::Serving(serving), Call::Operator(OperatorCall::Moves(_))) => {
+            (RolePhase::Serving(serving), Call::Operator(OperatorCall::Moves(_))) => {
                 Response::Operator(OperatorAnswer::Moves(serving.page(cx)))
             }
-            _ => Response::refused(Why::Malformed),
+            _ => Response::refused(RefusalReason::Malformed),
         };
         cx.effects.reply(origin, response);
     }
 
     fn on_link_lost(&mut self, node: NodeId, cx: &mut Context<'_>) {
-        self.hurry(|target| cx.shared.leaders.has_asked(target, node), cx.now);
+        self.probe_now(|target| cx.shared.leaders.has_asked(target, node), cx.now);
     }
 
     fn on_timer(&mut self, cx: &mut Context<'_>) {
         self.send_held(cx);
-        let mut may_close = !self.sources.values().any(Source::is_closing);
+        let mut may_close = !self.sources.values().any(OutgoingMove::is_closing);
         for source in self.sources.values_mut() {
-            source.go_on((self.ballot, self.level), may_close, &mut self.proposals, cx);
+            source.advance((self.ballot, self.format_version), may_close, &mut self.proposals, cx);
             may_close &= !source.is_closing();
         }
     }
 
     fn on_turn(&mut self, cx: &mut Context<'_>) {
-        self.tell_open(cx);
+        self.report_open_shards(cx);
         if !self.proposals.is_empty() {
             let proposals = self.proposals.drain(..).map(Command::Move).collect();
             cx.effects.send_local(RoleKind::Leader, LocalMessage::Propose(proposals));
@@ -429,11 +439,11 @@ impl Service for Serving {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.sources.values().filter_map(Source::deadline).chain(self.pace.1).min()
+        self.sources.values().filter_map(OutgoingMove::deadline).chain(self.pace.1).min()
     }
 
-    fn shown(&self) -> Summary {
-        vec![("moves", shown(self.sources.len(), self.sources.values().map(Source::shown)))]
+    fn summary(&self) -> RoleSummary {
+        vec![("moves", summarise(self.sources.len(), self.sources.values().map(OutgoingMove::summary)))]
     }
 
     fn check(&self) {

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{ORDERS_LIMIT, Serving};
-use crate::ids::{GroupId, MoveId, Origin, ShardId, Term};
-use crate::message::client::{Response, Why};
+use super::{ORDERS_LIMIT, ServingMover};
+use crate::ids::{GroupId, MoveId, Origin, ShardGeneration, ShardId};
+use crate::message::client::{RefusalReason, Response};
 use crate::message::moves::{CopyProgress, CopyState, HistoryCursor, MoveCommand, MoveEnd, MoveMessage};
 use crate::message::operator::{OperatorAnswer, RestoreCall, RestoreDone};
 use crate::model::{Grant, UserRole};
@@ -18,7 +18,7 @@ use crate::wire::codec::from_slice;
 /// The state of a restore. Empty unless the cluster was bootstrapped for one, and shards of the group are still
 /// missing.
 #[derive(Clone, Debug)]
-pub(super) struct Restoring {
+pub(super) struct RestoreState {
     /// The shards that the group waits for.
     pub(super) awaited: BTreeSet<ShardId>,
     /// The calls that wait, each with its shard, and the number of applied pieces that answers it.
@@ -29,10 +29,10 @@ fn answer(origin: Origin, progress: Option<CopyProgress>, cx: &mut Context<'_>) 
     cx.effects.reply(origin, Response::Operator(OperatorAnswer::Restore(RestoreDone::new(progress))));
 }
 
-impl Restoring {
+impl RestoreState {
     /// `map` is that of the group's applied state.
-    pub(super) fn new(map: &ShardMap) -> Restoring {
-        Restoring { awaited: map.shards_of(GroupId::NONE).into_iter().collect(), calls: Vec::new() }
+    pub(super) fn new(map: &ShardMap) -> RestoreState {
+        RestoreState { awaited: map.shards_of(GroupId::NONE).into_iter().collect(), calls: Vec::new() }
     }
 
     pub(super) fn on_progress(&mut self, progress: CopyProgress, cx: &mut Context<'_>) {
@@ -53,11 +53,11 @@ impl Restoring {
     }
 }
 
-impl Serving {
+impl ServingMover {
     pub(super) fn on_restore(&mut self, origin: Origin, call: &RestoreCall, by: &Grant, cx: &mut Context<'_>) {
         // It writes balances, keys and the outcomes of names.
         if !by.has(UserRole::Operator) || !by.has_everywhere(UserRole::Manager) || by.names().is_some() {
-            return cx.effects.reply(origin, Response::refused(Why::Denied));
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Denied));
         }
         let (id, pieces, command) = match from_slice(&call.message) {
             Ok(MoveMessage::Offer(offer)) => (offer.stream.id, 0, MoveCommand::Expect(offer)),
@@ -65,10 +65,10 @@ impl Serving {
                 (piece.stream.id, piece.number.saturating_add(1), MoveCommand::Import(piece))
             }
             Ok(MoveMessage::End(end @ MoveEnd { committed: Some(_), .. })) => (end.id, u64::MAX, MoveCommand::End(end)),
-            _ => return cx.effects.reply(origin, Response::refused(Why::Malformed)),
+            _ => return cx.effects.reply(origin, Response::refused(RefusalReason::Malformed)),
         };
-        if (id.source, id.term) != (GroupId::NONE, Term(1)) {
-            return cx.effects.reply(origin, Response::refused(Why::Malformed));
+        if (id.source, id.generation) != (GroupId::NONE, ShardGeneration(1)) {
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Malformed));
         }
         if !self.restoring.awaited.contains(&id.shard) {
             return answer(origin, None, cx);
@@ -76,12 +76,12 @@ impl Serving {
 
         // A full disk has its own answer below, which tells the operator what to do.
         let lacks_memory =
-            cx.shared.limits.pressure.is_full() && self.room > 0 && matches!(command, MoveCommand::Import(_));
+            cx.shared.limits.pressure.is_full() && self.free_space > 0 && matches!(command, MoveCommand::Import(_));
         if self.restoring.calls.len() >= ORDERS_LIMIT || lacks_memory {
-            return cx.effects.reply(origin, Response::refused(Why::Overloaded));
+            return cx.effects.reply(origin, Response::refused(RefusalReason::Overloaded));
         }
         if let MoveCommand::Import(piece) = &command {
-            if !self.has_room(piece.rows.len() as u64) {
+            if !self.has_space(piece.rows.len() as u64) {
                 let stream = piece.stream;
                 let target = cx.shared.me.group;
                 let history = HistoryCursor::default();
@@ -92,7 +92,7 @@ impl Serving {
                     cx,
                 );
             }
-            self.room = self.room.saturating_sub(super::COPIES_ON_DISK * piece.rows.len() as u64);
+            self.free_space = self.free_space.saturating_sub(super::COPIES_ON_DISK * piece.rows.len() as u64);
         }
         self.restoring.calls.push((origin, id.shard, pieces));
         self.proposals.push(command);

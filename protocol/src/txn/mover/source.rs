@@ -7,12 +7,12 @@
 //! - The target only hears of a decision that is applied here, and the record stays until the target has acknowledged
 //!   it.
 
-use super::stream::{Held, Need, Repeat, Stream, URGENT};
+use super::stream::{CopyStream, HeldPiece, RetryTimer, URGENT_RETRY, Urgency};
 use crate::ids::{Ballot, GroupId};
 use crate::message::address::RoleKind;
 use crate::message::moves::{
     CancelReason, CopyProgress, CopyState, Departure, DeparturePhase, Handover, MoveCommand, MoveEnd, MoveMessage,
-    Pulled, StreamId,
+    PieceResponse, StreamId,
 };
 use crate::message::operator::{AccountMoveStatus, MovePhase, MoveStatus};
 use crate::message::{LocalMessage, TxnMessage};
@@ -25,15 +25,15 @@ use crate::txn::role::Context;
 const FIRST_LIMIT: Span = Span::from_millis(45);
 
 /// The pause after an attempt that has failed because of the dates.
-const FOR_DATES: Span = Span::from_millis(1_000);
+const DATE_MISMATCH_PAUSE: Span = Span::from_millis(1_000);
 
 /// A move of which this group is the source.
 #[derive(Clone, Debug)]
-pub(super) struct Source {
+pub(super) struct OutgoingMove {
     /// The move's record in the applied state.
     record: Departure,
-    stream: Option<Stream>,
-    attempt: Option<Attempt>,
+    stream: Option<CopyStream>,
+    attempt: Option<HandoverAttempt>,
     /// The last attempt whose end this mover has proposed.
     reopened: Option<u64>,
     attempts: u32,
@@ -41,15 +41,15 @@ pub(super) struct Source {
     /// How long the last attempt has kept writes out.
     pause: Span,
     dates_differ: bool,
-    levels_differ: bool,
+    formats_differ: bool,
     /// When to send the decision to the target; `None` once a command that ends the move or its record is proposed.
-    tell: Option<Repeat>,
+    announce: Option<RetryTimer>,
     due: Option<Time>,
 }
 
 /// An attempt of this mover, from its proposal on.
 #[derive(Clone, Copy, Debug)]
-struct Attempt {
+struct HandoverAttempt {
     number: u64,
     /// When the shard began to drain.
     closed: Option<Time>,
@@ -59,9 +59,9 @@ struct Attempt {
     is_committing: bool,
 }
 
-impl Source {
-    pub(super) fn new(record: Departure, now: Time) -> Source {
-        Source {
+impl OutgoingMove {
+    pub(super) fn new(record: Departure, now: Time) -> OutgoingMove {
+        OutgoingMove {
             record,
             stream: None,
             attempt: None,
@@ -70,8 +70,8 @@ impl Source {
 
             pause: Span(0),
             dates_differ: false,
-            levels_differ: false,
-            tell: Some(Repeat::at(now)),
+            formats_differ: false,
+            announce: Some(RetryTimer::at(now)),
             due: None,
         }
     }
@@ -90,11 +90,11 @@ impl Source {
     }
 
     /// Repeats unanswered messages at once, because they may be lost.
-    pub(super) fn hurry(&mut self, now: Time) {
+    pub(super) fn probe_now(&mut self, now: Time) {
         if let Some(stream) = &mut self.stream {
-            stream.hurry(now);
+            stream.probe_now(now);
         }
-        if let Some(timer) = &mut self.tell {
+        if let Some(timer) = &mut self.announce {
             timer.at = now;
         }
     }
@@ -104,12 +104,14 @@ impl Source {
         Span(FIRST_LIMIT.0 << self.attempts.saturating_sub(1).min(20)).min(self.record.to.longest_pause)
     }
 
-    fn need(&self) -> Need {
+    fn urgency(&self) -> Urgency {
         match (self.record.phase, self.attempt) {
-            (DeparturePhase::Paused(_), _) => Need::Paused,
-            (DeparturePhase::Frozen(frozen), Some(Attempt { number, .. })) if frozen == number => Need::Seal(number),
-            (_, Some(_)) => Need::Fast,
-            (_, None) => Need::Paced,
+            (DeparturePhase::Paused(_), _) => Urgency::Paused,
+            (DeparturePhase::Frozen(frozen), Some(HandoverAttempt { number, .. })) if frozen == number => {
+                Urgency::Seal(number)
+            }
+            (_, Some(_)) => Urgency::Fast,
+            (_, None) => Urgency::Paced,
         }
     }
 
@@ -120,7 +122,7 @@ impl Source {
         let detail = format!("{} to {}: {}", record.id, record.to.target, record.phase.kind());
         match record.phase {
             DeparturePhase::Draining(_) | DeparturePhase::Frozen(_) => cx.effects.trace(Event::Move, || detail),
-            _ => cx.effects.note(Event::Move, detail),
+            _ => cx.effects.notice(Event::Move, detail),
         }
 
         if before.to != record.to {
@@ -131,7 +133,7 @@ impl Source {
         if matches!(before.phase, DeparturePhase::Paused(_)) {
             // The last round says nothing about what was written during the pause.
             if let Some(stream) = &mut self.stream {
-                stream.rounds.rest(cx.now);
+                stream.rounds.delay_attempt(cx.now);
             }
         }
 
@@ -151,17 +153,20 @@ impl Source {
         }
 
         if record.phase.is_decided() {
-            self.tell = Some(Repeat::at(cx.now));
+            self.announce = Some(RetryTimer::at(cx.now));
             cx.effects.send_local(RoleKind::Replica, LocalMessage::Release(record.id));
         }
     }
 
     /// Replaces the stream by one of the new format version. Finalizing the upgrade has ended every attempt that could
     /// be committed.
-    pub(super) fn on_raised(&mut self, version: u8, cx: &mut Context<'_>) {
-        if let Some(before) = self.copying().map(Stream::id) {
-            cx.shared.number += 1;
-            self.stream = Some(Stream::new(StreamId { number: cx.shared.number, level: version, ..before }, cx.now));
+    pub(super) fn on_upgrade_finalized(&mut self, version: u8, cx: &mut Context<'_>) {
+        if let Some(before) = self.copying().map(CopyStream::id) {
+            cx.shared.last_number += 1;
+            self.stream = Some(CopyStream::new(
+                StreamId { number: cx.shared.last_number, format_version: version, ..before },
+                cx.now,
+            ));
         }
     }
 
@@ -174,12 +179,12 @@ impl Source {
     fn fail_attempt(&mut self, delay: Span, now: Time) {
         self.end_attempt(now);
         if let Some(stream) = &mut self.stream {
-            stream.rounds.rest(now + delay);
+            stream.rounds.delay_attempt(now + delay);
         }
     }
 
     /// Handles a piece from the replica.
-    pub(super) fn on_pulled(&mut self, pulled: Pulled, cx: &mut Context<'_>) {
+    pub(super) fn on_pulled(&mut self, pulled: PieceResponse, cx: &mut Context<'_>) {
         let is_decided = self.record.phase.is_decided();
         if let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == pulled.piece.stream && !is_decided) {
             assert!(self.attempt.is_none_or(|attempt| !attempt.is_committing), "nothing follows the seal of a commit");
@@ -188,28 +193,28 @@ impl Source {
     }
 
     /// Its stream, until the move is decided.
-    fn copying(&self) -> Option<&Stream> {
+    fn copying(&self) -> Option<&CopyStream> {
         self.stream.as_ref().filter(|_| !self.record.phase.is_decided())
     }
 
     /// The ordered rate in bytes per second; 0 unless it copies.
     pub(super) fn rate(&self) -> u64 {
-        if self.copying().is_some() && self.need() != Need::Paused { self.record.to.bytes_per_second } else { 0 }
+        if self.copying().is_some() && self.urgency() != Urgency::Paused { self.record.to.bytes_per_second } else { 0 }
     }
 
     /// Its next piece, if that waits for the group's pace.
-    pub(super) fn held(&self) -> Option<Held> {
-        self.copying()?.held(self.need())
+    pub(super) fn held(&self) -> Option<HeldPiece> {
+        self.copying()?.held(self.urgency())
     }
 
     /// The pieces that the target is working on.
     pub(super) fn in_flight(&self) -> u64 {
-        self.copying().map_or(0, Stream::in_flight)
+        self.copying().map_or(0, CopyStream::in_flight)
     }
 
     /// Sends the piece that has waited.
     pub(super) fn send_held(&mut self, cx: &mut Context<'_>) {
-        let urgency = self.need();
+        let urgency = self.urgency();
         if let Some(stream) = &mut self.stream {
             stream.send(&self.record, urgency, cx);
         }
@@ -222,14 +227,14 @@ impl Source {
         proposals: &mut Vec<MoveCommand>,
         cx: &mut Context<'_>,
     ) {
-        let urgency = self.need();
+        let urgency = self.urgency();
         let is_decided = self.record.phase.is_decided();
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == progress.stream && !is_decided) else {
             return;
         };
         // A refusal is repeated with each piece, until the source has applied it.
         proposals.extend(progress.refusal.map(|refusal| MoveCommand::Skip((self.record.id, refusal))));
-        self.levels_differ = progress.state == CopyState::LevelsDiffer;
+        self.formats_differ = progress.state == CopyState::LevelsDiffer;
         let reason = match progress.state {
             CopyState::LevelsDiffer => return, // The offer is repeated, as if there were no response.
             CopyState::NoRoom => CancelReason::TargetFull,
@@ -240,25 +245,25 @@ impl Source {
                 self.dates_differ = progress.state == CopyState::DatesDiffer;
                 stream.on_progress(progress, urgency, cx);
                 if self.dates_differ && self.attempt.is_some_and(|attempt| !attempt.is_committing) {
-                    self.fail_attempt(FOR_DATES, cx.now);
+                    self.fail_attempt(DATE_MISMATCH_PAUSE, cx.now);
                 }
                 return;
             }
         };
-        if self.tell.take().is_some() {
+        if self.announce.take().is_some() {
             proposals.push(MoveCommand::GiveUp((self.record.id, reason)));
         }
     }
 
     /// The target has applied the decision.
     pub(super) fn on_ended(&mut self, proposals: &mut Vec<MoveCommand>) {
-        if self.record.phase.is_decided() && self.tell.take().is_some() {
+        if self.record.phase.is_decided() && self.announce.take().is_some() {
             proposals.push(MoveCommand::Forget(self.record.id));
         }
     }
 
     /// Does everything that is due. An attempt begins only if it `may_close`.
-    pub(super) fn go_on(
+    pub(super) fn advance(
         &mut self,
         (ballot, version): (Ballot, u8),
         may_close: bool,
@@ -268,12 +273,13 @@ impl Source {
         let Departure { id, phase, .. } = self.record;
         self.due = None;
         if phase.is_decided() {
-            self.tell_target(cx);
+            self.announce_decision(cx);
             planted!(Bug::MoveForgottenEarly => self.on_ended(proposals), else {});
             return;
         }
         if cx.shared.leaders.is_closed(self.target()) {
-            return proposals.extend(self.tell.take().map(|_| MoveCommand::GiveUp((id, CancelReason::TargetClosed))));
+            return proposals
+                .extend(self.announce.take().map(|_| MoveCommand::GiveUp((id, CancelReason::TargetClosed))));
         }
         if may_close || self.attempt.is_some() {
             self.advance_attempt(proposals, cx);
@@ -287,12 +293,15 @@ impl Source {
         }
         // A new stream empties the copy, so no commit may be on its way.
         if self.stream.is_none() && matches!(phase, DeparturePhase::Copying(_)) {
-            cx.shared.number += 1;
-            self.stream = Some(Stream::new(StreamId { id, ballot, number: cx.shared.number, level: version }, cx.now));
+            cx.shared.last_number += 1;
+            self.stream = Some(CopyStream::new(
+                StreamId { id, ballot, number: cx.shared.last_number, format_version: version },
+                cx.now,
+            ));
         }
-        let urgency = self.need();
+        let urgency = self.urgency();
         if self.attempt.is_none_or(|attempt| !attempt.is_committing) {
-            let next = self.stream.as_mut().and_then(|stream| stream.go_on(&self.record, urgency, cx));
+            let next = self.stream.as_mut().and_then(|stream| stream.advance(&self.record, urgency, cx));
             self.due = next.into_iter().chain(self.attempt.and_then(|attempt| attempt.until)).min();
         }
     }
@@ -301,13 +310,13 @@ impl Source {
     fn advance_attempt(&mut self, proposals: &mut Vec<MoveCommand>, cx: &mut Context<'_>) {
         let Some(stream) = &self.stream else { return };
         let id = self.record.id;
-        let urgency = self.need();
+        let urgency = self.urgency();
         let Some(attempt) = &mut self.attempt else {
             let is_open = matches!(self.record.phase, DeparturePhase::Copying(_));
             if is_open && stream.rounds.is_ready() {
-                cx.shared.number += 1;
-                let number = cx.shared.number;
-                self.attempt = Some(Attempt { number, closed: None, until: None, is_committing: false });
+                cx.shared.last_number += 1;
+                let number = cx.shared.last_number;
+                self.attempt = Some(HandoverAttempt { number, closed: None, until: None, is_committing: false });
                 self.attempts = self.attempts.saturating_add(1);
                 proposals.push(MoveCommand::Drain(Handover { id, number }));
             }
@@ -319,7 +328,7 @@ impl Source {
 
         // Only the seal of this attempt counts. The shard was open between attempts, so an earlier copy may lack
         // writes.
-        if let Some(summary) = stream.complete(attempt.number).filter(|_| urgency == Need::Seal(attempt.number)) {
+        if let Some(summary) = stream.complete(attempt.number).filter(|_| urgency == Urgency::Seal(attempt.number)) {
             attempt.is_committing = true;
             proposals.push(MoveCommand::Commit((Handover { id, number: attempt.number }, summary.clone())));
         } else if attempt.until.is_some_and(|until| until <= cx.now) {
@@ -330,11 +339,11 @@ impl Source {
         }
     }
 
-    fn tell_target(&mut self, cx: &mut Context<'_>) {
-        let Some(timer) = &mut self.tell else { return };
-        if timer.is_due(URGENT, cx.now) {
+    fn announce_decision(&mut self, cx: &mut Context<'_>) {
+        let Some(timer) = &mut self.announce else { return };
+        if timer.is_due(URGENT_RETRY, cx.now) {
             let committed = if let DeparturePhase::Committed(at) = self.record.phase { Some(at) } else { None };
-            let end = MoveEnd { id: self.record.id, committed, term: self.record.term };
+            let end = MoveEnd { id: self.record.id, committed, generation: self.record.generation };
             cx.send(self.record.to.target, None, TxnMessage::Move(MoveMessage::End(end)));
         }
         self.due = Some(timer.at);
@@ -344,10 +353,10 @@ impl Source {
     pub(super) fn status(&self, cx: &Context<'_>) -> MoveStatus {
         let Departure { id, to, phase, .. } = self.record;
         let rounds = self.stream.as_ref().map(|stream| &stream.rounds);
-        let is_silent =
-            self.stream.as_ref().is_some_and(Stream::awaits_target) && !cx.shared.leaders.responds(to.target, cx.now);
+        let is_silent = self.stream.as_ref().is_some_and(CopyStream::awaits_target)
+            && !cx.shared.leaders.responds(to.target, cx.now);
         let waits_for =
-            (is_silent || self.levels_differ).then_some(to.target).or(rounds.and_then(|rounds| rounds.waits_for));
+            (is_silent || self.formats_differ).then_some(to.target).or(rounds.and_then(|rounds| rounds.waits_for));
         let (phase, waits_for, cancelled) = match MovePhase::of(phase) {
             (MovePhase::Copying, _) if waits_for.is_some() => (MovePhase::Waiting, waits_for, None),
             (MovePhase::Copying, _) if self.dates_differ => (MovePhase::DatesDiffer, None, None),
@@ -355,10 +364,10 @@ impl Source {
         };
         MoveStatus {
             shard: id.shard,
-            term: id.term,
+            generation: id.generation,
             target: to.target,
             phase,
-            bytes: self.stream.as_ref().map_or(0, Stream::bytes),
+            bytes: self.stream.as_ref().map_or(0, CopyStream::bytes),
             bytes_per_second: rounds.map_or(0, |rounds| rounds.rate(cx.now)),
             rounds: rounds.map_or(0, |rounds| rounds.count),
             rows_left: rounds.map_or(0, |rounds| rounds.rows_left),
@@ -388,7 +397,7 @@ impl Source {
     }
 
     /// A readable summary.
-    pub(super) fn shown(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         format!("{} to {}: {:?}, {} attempts", self.record.id, self.target(), self.record.phase, self.attempts)
     }
 }

@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 use crate::ids::GroupId;
 use crate::message::address::RoleKind;
 use crate::message::moves::{
-    CopyProgress, CopyState, Departure, HistoryCursor, MoveMessage, Offer, Piece, Pull, Pulled, ShardSummary, StreamId,
+    CopyProgress, CopyState, Departure, HistoryCursor, MoveMessage, MoveOffer, MovePiece, PieceRequest, PieceResponse,
+    ShardSummary, StreamId,
 };
 use crate::message::{LocalMessage, TxnMessage};
 use crate::planted::{Bug, planted};
@@ -38,19 +39,19 @@ const STALLS: u32 = 3;
 const SMALL_ROUND: u64 = 1 << 20;
 
 /// The first interval for repeating a message on which writes wait, and the longest for any message.
-pub(super) const URGENT: Span = Span::from_millis(10);
-const LONGEST: Span = Span::from_millis(1_000);
+pub(super) const URGENT_RETRY: Span = Span::from_millis(10);
+const MAX_RETRY_INTERVAL: Span = Span::from_millis(1_000);
 
 /// When a message without a response is repeated.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Repeat {
+pub(super) struct RetryTimer {
     pub(super) at: Time,
     times: u32,
 }
 
-impl Repeat {
-    pub(super) fn at(at: Time) -> Repeat {
-        Repeat { at, times: 0 }
+impl RetryTimer {
+    pub(super) fn at(at: Time) -> RetryTimer {
+        RetryTimer { at, times: 0 }
     }
 
     /// Whether it is due. If so, the next interval begins, which doubles each time from `first` on.
@@ -58,7 +59,7 @@ impl Repeat {
         if now < self.at {
             return false;
         }
-        self.at = now + Span(first.0 << self.times.min(8)).min(LONGEST);
+        self.at = now + Span(first.0 << self.times.min(8)).min(MAX_RETRY_INTERVAL);
         self.times = self.times.saturating_add(1);
         true
     }
@@ -90,7 +91,7 @@ impl GroupPace {
 
 /// A piece that waits for the group's pace.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Held {
+pub(super) struct HeldPiece {
     pub(super) since: Time,
     pub(super) bytes: u64,
     /// Whether it also waits for the target's window.
@@ -107,7 +108,7 @@ pub(super) struct Rounds {
     /// The bytes of the largest one.
     largest: u64,
     /// Rounds that end before this time lead to no attempt.
-    rest_until: Time,
+    no_attempt_before: Time,
     ended: Time,
     stalls: u32,
     pub(super) count: u64,
@@ -138,21 +139,22 @@ impl Rounds {
     }
 
     /// The next attempt follows a round that ends at `until` or later.
-    pub(super) fn rest(&mut self, until: Time) {
-        self.rest_until = until;
+    pub(super) fn delay_attempt(&mut self, until: Time) {
+        self.no_attempt_before = until;
     }
 
     /// When the next round should begin, unless it is urgent. While the copy keeps up, none is needed before the next
     /// attempt.
     fn next(&self) -> Time {
         let is_short = self.last.is_some_and(|(took, _)| took <= SHORT_ROUND);
-        if is_short { self.rest_until } else { Time(0) }
+        if is_short { self.no_attempt_before } else { Time(0) }
     }
 
     /// Whether a round has just ended after which an attempt is worthwhile.
     pub(super) fn is_ready(&self) -> bool {
-        let Some((took, bytes)) =
-            self.last.filter(|_| self.current.is_none() && self.waits_for.is_none() && self.ended >= self.rest_until)
+        let Some((took, bytes)) = self
+            .last
+            .filter(|_| self.current.is_none() && self.waits_for.is_none() && self.ended >= self.no_attempt_before)
         else {
             return false;
         };
@@ -169,7 +171,7 @@ impl Rounds {
 
 /// How urgently pieces are needed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Need {
+pub(super) enum Urgency {
     /// Not at all.
     Paused,
     /// At the ordered rate.
@@ -182,31 +184,31 @@ pub(super) enum Need {
 
 /// A stream at the source.
 #[derive(Clone, Debug)]
-pub(super) struct Stream {
+pub(super) struct CopyStream {
     id: StreamId,
     /// Where its history begins; `None` until the target has responded to the offer.
     start: Option<HistoryCursor>,
-    unacknowledged: VecDeque<Piece>,
+    unacknowledged: VecDeque<MovePiece>,
     /// The pieces and bytes that the target has acknowledged.
     acknowledged: (u64, u64),
     /// From the request for a piece until it is sent.
     is_pulling: bool,
     /// The piece that the replica has made, and when.
-    held: Option<(Pulled, Time)>,
+    held: Option<(PieceResponse, Time)>,
     /// The earliest time for the next pull, unless it is urgent.
     next_pull: Time,
     /// While a response is missing: when to ask.
-    probe: Option<Repeat>,
+    probe: Option<RetryTimer>,
     is_probed: bool,
     /// The attempt and summary of the last piece, if it has a seal, and whether the target has confirmed it.
     seal: Option<(u64, ShardSummary, bool)>,
     pub(super) rounds: Rounds,
 }
 
-impl Stream {
+impl CopyStream {
     /// A stream that is offered at once.
-    pub(super) fn new(id: StreamId, now: Time) -> Stream {
-        Stream {
+    pub(super) fn new(id: StreamId, now: Time) -> CopyStream {
+        CopyStream {
             id,
             start: None,
             unacknowledged: VecDeque::new(),
@@ -214,7 +216,7 @@ impl Stream {
             is_pulling: false,
             held: None,
             next_pull: now,
-            probe: Some(Repeat::at(now)),
+            probe: Some(RetryTimer::at(now)),
             is_probed: false,
             seal: None,
             rounds: Rounds::default(),
@@ -242,7 +244,7 @@ impl Stream {
     }
 
     /// Asks the target at once, if it owes a response.
-    pub(super) fn hurry(&mut self, now: Time) {
+    pub(super) fn probe_now(&mut self, now: Time) {
         if let Some(probe) = &mut self.probe {
             probe.at = now;
         }
@@ -253,21 +255,22 @@ impl Stream {
         self.next_pull = self.next_pull.min(now);
     }
 
-    fn patience(urgency: Need, cx: &Context<'_>) -> Span {
-        if matches!(urgency, Need::Seal(_)) { URGENT } else { cx.shared.probe_after }
+    fn probe_delay(urgency: Urgency, cx: &Context<'_>) -> Span {
+        if matches!(urgency, Urgency::Seal(_)) { URGENT_RETRY } else { cx.shared.probe_after }
     }
 
-    /// Keeps a piece that the replica has made until it is [sent](Stream::send).
-    pub(super) fn on_pulled(&mut self, pulled: Pulled, now: Time) {
+    /// Keeps a piece that the replica has made until it is [sent](CopyStream::send).
+    pub(super) fn on_pulled(&mut self, pulled: PieceResponse, now: Time) {
         assert!(self.held.replace((pulled, now)).is_none(), "the replica makes each piece once, on request");
     }
 
     /// Its next piece, if that waits for the group's pace. The end of a later round does not, so that rounds can become
     /// short.
-    pub(super) fn held(&self, urgency: Need) -> Option<Held> {
+    pub(super) fn held(&self, urgency: Urgency) -> Option<HeldPiece> {
         let (pulled, since) = self.held.as_ref()?;
-        let is_paced = urgency == Need::Paced && self.rounds.stalls < STALLS;
-        let held = Held { since: *since, bytes: pulled.piece.rows.len() as u64, is_gentle: self.rounds.stalls == 0 };
+        let is_paced = urgency == Urgency::Paced && self.rounds.stalls < STALLS;
+        let held =
+            HeldPiece { since: *since, bytes: pulled.piece.rows.len() as u64, is_gentle: self.rounds.stalls == 0 };
         (is_paced && (pulled.rows_left > 0 || self.rounds.count == 0)).then_some(held)
     }
 
@@ -277,8 +280,8 @@ impl Stream {
     }
 
     /// Sends the piece that the replica has made, if there is one.
-    pub(super) fn send(&mut self, record: &Departure, urgency: Need, cx: &mut Context<'_>) {
-        let Some((Pulled { piece, rows_left, waits_for }, _)) = self.held.take() else { return };
+    pub(super) fn send(&mut self, record: &Departure, urgency: Urgency, cx: &mut Context<'_>) {
+        let Some((PieceResponse { piece, rows_left, waits_for }, _)) = self.held.take() else { return };
         let next = self.acknowledged.0 + self.unacknowledged.len() as u64;
         assert!(self.is_pulling && piece.number == next, "the replica makes each piece once, on request");
         let bytes = piece.rows.len() as u64;
@@ -289,13 +292,13 @@ impl Stream {
         self.rounds.add(bytes, cx.now);
         let seal = piece.seal.as_ref().map(|seal| (seal.attempt, seal.summary.clone(), false));
         self.seal = planted!(Bug::OlderSealCounted => seal.or(self.seal.take()), else seal);
-        self.probe.get_or_insert(Repeat::at(cx.now + Stream::patience(urgency, cx)));
+        self.probe.get_or_insert(RetryTimer::at(cx.now + CopyStream::probe_delay(urgency, cx)));
         cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
         self.unacknowledged.push_back(piece);
     }
 
     /// Handles a report of the target on this stream.
-    pub(super) fn on_progress(&mut self, progress: &CopyProgress, urgency: Need, cx: &mut Context<'_>) {
+    pub(super) fn on_progress(&mut self, progress: &CopyProgress, urgency: Urgency, cx: &mut Context<'_>) {
         let Some(new) = progress.pieces.checked_sub(self.acknowledged.0) else { return };
         if new > self.unacknowledged.len() as u64 || (new == 0 && !self.is_probed) {
             return;
@@ -309,7 +312,7 @@ impl Stream {
             cx.send(progress.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
         }
         if !self.unacknowledged.is_empty() {
-            self.probe = Some(Repeat::at(cx.now + Stream::patience(urgency, cx)));
+            self.probe = Some(RetryTimer::at(cx.now + CopyStream::probe_delay(urgency, cx)));
             return;
         }
         self.probe = None;
@@ -324,20 +327,20 @@ impl Stream {
     }
 
     /// Asks a silent target, and pulls the next piece if it may. Returns when it has to be called again.
-    pub(super) fn go_on(&mut self, record: &Departure, urgency: Need, cx: &mut Context<'_>) -> Option<Time> {
+    pub(super) fn advance(&mut self, record: &Departure, urgency: Urgency, cx: &mut Context<'_>) -> Option<Time> {
         if self.held(urgency).is_none() {
             self.send(record, urgency, cx);
         }
-        let probe_delay = Stream::patience(urgency, cx);
+        let probe_delay = CopyStream::probe_delay(urgency, cx);
         if self.probe.as_mut().is_some_and(|probe| probe.is_due(probe_delay, cx.now)) {
             cx.effects.timer(Timer::MoverResend);
             self.is_probed = true;
-            let offer = Offer { stream: self.id, size: record.size };
+            let offer = MoveOffer { stream: self.id, size: record.size };
             cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Offer(offer)));
         }
 
         let probe = self.probe.map(|probe| probe.at);
-        let is_gentle = urgency == Need::Paced && self.rounds.stalls == 0;
+        let is_gentle = urgency == Urgency::Paced && self.rounds.stalls == 0;
         let window = if is_gentle { gentle_window(record.to.bytes_per_second) } else { WINDOW };
         let Some(history) = self.start.filter(|_| !self.is_pulling && (self.unacknowledged.len() as u64) < window)
         else {
@@ -347,14 +350,16 @@ impl Stream {
         // Decide when the next piece may be pulled.
         let is_in_round = self.rounds.rows_left > 0;
         let at = match urgency {
-            Need::Paused => return probe,
-            Need::Seal(attempt) if self.seal.as_ref().is_some_and(|(sealed, ..)| *sealed == attempt) => return probe,
-            Need::Seal(_) => cx.now,
+            Urgency::Paused => return probe,
+            Urgency::Seal(attempt) if self.seal.as_ref().is_some_and(|(sealed, ..)| *sealed == attempt) => {
+                return probe;
+            }
+            Urgency::Seal(_) => cx.now,
             _ if !is_in_round && !self.unacknowledged.is_empty() => return probe,
-            Need::Fast if is_in_round => cx.now,
-            Need::Paced if is_in_round && self.rounds.stalls >= STALLS => cx.now,
-            Need::Paced if !is_in_round => self.next_pull.max(self.rounds.next()),
-            Need::Fast | Need::Paced => self.next_pull,
+            Urgency::Fast if is_in_round => cx.now,
+            Urgency::Paced if is_in_round && self.rounds.stalls >= STALLS => cx.now,
+            Urgency::Paced if !is_in_round => self.next_pull.max(self.rounds.next()),
+            Urgency::Fast | Urgency::Paced => self.next_pull,
         };
         if cx.now < at {
             return probe.into_iter().chain([at]).min();
@@ -364,7 +369,7 @@ impl Stream {
         self.next_pull = self.next_pull.clamp(Time(cx.now.0.saturating_sub(BETWEEN_ROUNDS.0)), cx.now);
         self.is_pulling = true;
         self.rounds.current.get_or_insert((cx.now, 0));
-        cx.effects.send_local(RoleKind::Replica, LocalMessage::Pull(Pull { stream: self.id, history }));
+        cx.effects.send_local(RoleKind::Replica, LocalMessage::Pull(PieceRequest { stream: self.id, history }));
         probe
     }
 }

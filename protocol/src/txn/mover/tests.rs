@@ -27,21 +27,21 @@ use std::collections::{BTreeMap, VecDeque};
 use super::Mover;
 use crate::format::NEXT;
 use crate::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardId, Term, TransferId,
-    TxnId,
+    AccountId, Age, Attempt, Ballot, Epoch, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardGeneration, ShardId,
+    TransferId, TxnId,
 };
-use crate::ledger::{Export, Genesis, Ledger, Limits};
+use crate::ledger::{Genesis, Ledger, LedgerLimits, MoveExport};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Request, Response};
 use crate::message::command::{
-    Capacity, ClientCommand, Command, CommandKind, Content, Entry, FORMAT, LeaderStart, Prepare, Resolve, Verdict,
+    Capacity, ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT, LeaderStart, Prepare, Resolve, Verdict,
 };
 use crate::message::local::Serve;
 use crate::message::moves::{
-    AccountMove, AccountOrder, Destination, MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, Pull,
+    AccountMove, AccountOrder, Destination, MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, PieceRequest,
 };
 use crate::message::operator::{MoveAccountsCall, MoveCall, NoArguments, OperatorAnswer, OperatorCall};
-use crate::message::output::{Output, TxnOutput};
+use crate::message::output::{ApplyOutput, TxnOutput};
 use crate::message::{LocalMessage, Message, TxnMessage};
 use crate::model::{Action, Grant, Members, Transfer};
 use crate::placement::cluster::{GroupFact, GroupStage};
@@ -74,7 +74,7 @@ fn transfer(id: u128, debit: u128, credit: u128) -> Transfer {
 struct Group {
     ledger: Ledger,
     mover: Mover,
-    exports: BTreeMap<MoveId, Export>,
+    exports: BTreeMap<MoveId, MoveExport>,
 }
 
 struct World {
@@ -98,7 +98,7 @@ impl World {
                 map: map.clone(),
                 accounts: 30,
                 initial_balance: 10,
-                limits: Limits::default(),
+                limits: LedgerLimits::default(),
                 ancestors: Vec::new(),
             };
             let mover =
@@ -135,7 +135,7 @@ impl World {
         self.inputs.push_back((group, Input::Message { from: address(group), message: Message::Local(message) }));
     }
 
-    fn apply(&mut self, group: usize, content: Content) {
+    fn apply(&mut self, group: usize, content: EntryContent) {
         let ledger = &mut self.groups[group].ledger;
         let mut outputs = Vec::new();
         let epoch = ledger.view().map().epoch;
@@ -146,11 +146,11 @@ impl World {
         while !ledger.apply(512, &mut outputs) {}
         let map = ledger.view().map().clone();
         if map.epoch != epoch {
-            self.say(group, &format!("has s0 at {} in {}", map.terms[0], map.owners[0]));
+            self.say(group, &format!("has s0 at {} in {}", map.generations[0], map.owners[0]));
             self.local(group, LocalMessage::Owners(map.moved()));
         }
         for output in outputs {
-            let Output::Txn(event @ TxnOutput::Move(_)) = output else { continue };
+            let ApplyOutput::Txn(event @ TxnOutput::Move(_)) = output else { continue };
             if let TxnOutput::Move(MoveOutput::Changed(record)) = &event {
                 self.say(group, &format!("is {}", record.phase.kind().to_lowercase()));
             }
@@ -160,7 +160,10 @@ impl World {
 
     fn lead(&mut self, group: usize) {
         let ballot = Ballot { round: self.groups[group].ledger.view().leader().round + 1, replica: ReplicaId(1) };
-        self.apply(group, Content::LeaderStart(LeaderStart { ballot, members: None, capacity: Capacity::default() }));
+        self.apply(
+            group,
+            EntryContent::LeaderStart(LeaderStart { ballot, members: None, capacity: Capacity::default() }),
+        );
         let Group { ledger, exports, .. } = &mut self.groups[group];
         exports.clear();
         let serve = Serve {
@@ -174,21 +177,21 @@ impl World {
             bundles: Vec::new(),
             bundle_ends: Vec::new(),
             departures: ledger.view().departures(),
-            level: ledger.level(),
+            format_version: ledger.format_version(),
         };
         self.local(group, LocalMessage::Serve(serve));
     }
 
-    fn pull(&mut self, group: usize, pull: Pull) {
+    fn pull(&mut self, group: usize, pull: PieceRequest) {
         let Group { ledger, exports, .. } = &mut self.groups[group];
-        let export = exports.entry(pull.stream.id).or_insert_with(|| Export::new(pull, 1));
+        let export = exports.entry(pull.stream.id).or_insert_with(|| MoveExport::new(pull, 1));
         if !export.is_wanted(ledger) {
             return;
         }
         if !export.is_in_round() {
             ledger.begin_round(export);
         }
-        let pulled = export.go_on(ledger, 1 << 20).expect("a small shard");
+        let pulled = export.advance(ledger, 1 << 20).expect("a small shard");
         self.local(group, LocalMessage::Pulled(pulled));
     }
 
@@ -238,7 +241,7 @@ impl World {
                         other => panic!("{other:?}"),
                     }
                 }
-                self.apply(group, Content::Commands(commands));
+                self.apply(group, EntryContent::Commands(commands));
             }
             Effect::Reply { response: Response::Operator(OperatorAnswer::Moves(page)), .. } => {
                 for status in page.accounts {
@@ -317,7 +320,9 @@ impl World {
     }
 
     fn order(&mut self, shard: u16, action: MoveAction) {
-        self.call(OperatorCall::Move(MoveCall { order: MoveOrder { shard: ShardId(shard), term: Term(1), action } }));
+        self.call(OperatorCall::Move(MoveCall {
+            order: MoveOrder { shard: ShardId(shard), generation: ShardGeneration(1), action },
+        }));
     }
 
     fn order_accounts(&mut self, number: u64, host: ShardId) {
@@ -330,7 +335,7 @@ impl World {
     fn hold(&mut self, is_held: bool) {
         let action = Action::from(transfer(1, 11, 1));
         let txn = TxnId { id: TransferId(1), first: AccountId(11) };
-        let attempt = Attempt { term: Term(1), home: GroupId(2), ..Attempt::default() };
+        let attempt = Attempt { generation: ShardGeneration(1), home: GroupId(2), ..Attempt::default() };
         let participants = action.participants(&map());
         let age = Age::default();
         let deadline = Span(1);
@@ -346,7 +351,7 @@ impl World {
                 values: Vec::new(),
             })
         };
-        self.apply(0, Content::Commands(vec![command]));
+        self.apply(0, EntryContent::Commands(vec![command]));
     }
 
     fn write(&mut self, shard: u16, count: u32) {
@@ -358,7 +363,7 @@ impl World {
         let kind = CommandKind::Transfers;
         let command =
             ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count, body };
-        self.apply(0, Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]));
+        self.apply(0, EntryContent::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]));
     }
 
     fn load(&mut self, count: u32, span: Span) {
@@ -394,7 +399,7 @@ impl World {
             "status" => self.call(OperatorCall::Moves(NoArguments {})),
             "close" => self.call(OperatorCall::Close(NoArguments {})),
             "closed" => {
-                let open = GroupFact::founding(words[1].parse().unwrap(), Vec::new(), Vec::new());
+                let open = GroupFact::bootstrap(words[1].parse().unwrap(), Vec::new(), Vec::new());
                 let other = 2 - usize::from(open.group.0);
                 self.inputs.push_back((other, Input::Groups(vec![GroupFact { stage: GroupStage::Closed, ..open }])));
             }
@@ -413,7 +418,7 @@ impl World {
             "raise" => {
                 let group = index(words[1]);
                 self.groups[group].exports.clear(); // A replica replaces them when the next stream pulls.
-                self.apply(group, Content::Members(Members { level: NEXT, ..Members::default() }));
+                self.apply(group, EntryContent::Members(Members { format_version: NEXT, ..Members::default() }));
             }
             "owner" => {
                 let group = index(words[1]);
@@ -434,8 +439,12 @@ fn the_silence_after_a_response_does_not_count_against_a_leader() {
     for line in ["lead g2", "move", "wait 1000", "owner g2"] {
         world.command(line);
     }
-    let back = MoveOrder { shard: ShardId(0), term: Term(2), action: MoveAction::Start(Destination::new(GroupId(1))) };
-    world.apply(1, Content::Commands(vec![Command::Move(MoveCommand::Order((1, back)))]));
+    let back = MoveOrder {
+        shard: ShardId(0),
+        generation: ShardGeneration(2),
+        action: MoveAction::Start(Destination::new(GroupId(1))),
+    };
+    world.apply(1, EntryContent::Commands(vec![Command::Move(MoveCommand::Order((1, back)))]));
     world.settle();
     world.command("wait 40");
     world.command("owner g1");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{AT_WORK, DOUBLINGS, IN_LOG};
+use super::{ACTIVE_COORDINATOR_FACTOR, APPLY_TIMEOUT_FACTOR, DOUBLINGS};
 use crate::ids::{BundleId, GroupId, NodeId};
 use crate::message::address::Address;
 use crate::message::command::{BUNDLES_PER_TARGET, Bundle, BundleEnd, Command};
@@ -11,25 +11,25 @@ use crate::message::txn::{BundleEnded, BundleVote, TxnMessage};
 use crate::planted::{Bug, planted};
 use crate::role::Timer;
 use crate::time::{Span, Time};
-use crate::txn::ends::Ends;
+use crate::txn::bundle_ends::PendingBundleEnds;
 use crate::txn::role::Context;
 
 /// The bundles of other groups that are in progress here.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Bundles {
-    entries: BTreeMap<BundleId, Entry>,
-    ends: Ends,
+pub(super) struct ParticipantBundles {
+    entries: BTreeMap<BundleId, BundleState>,
+    ends: PendingBundleEnds,
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct BundleState {
     // The node that last sent a message about it.
     node: Option<NodeId>,
     // `None` while the bundle is in the log or in the queue.
     vote: Option<BundleVote>,
     // Its end is in the log or in the queue.
     ending: bool,
-    asked: u32,
+    inquiries: u32,
     // The node that was asked last, until it has named the leader.
     awaited: Option<NodeId>,
     // When the home last sent something about it, or was asked.
@@ -37,13 +37,13 @@ struct Entry {
     due: Time,
 }
 
-impl Entry {
-    fn new(node: Option<NodeId>, vote: Option<BundleVote>, cx: &Context<'_>) -> Entry {
-        Entry {
+impl BundleState {
+    fn new(node: Option<NodeId>, vote: Option<BundleVote>, cx: &Context<'_>) -> BundleState {
+        BundleState {
             node,
             vote,
             ending: false,
-            asked: 0,
+            inquiries: 0,
             awaited: None,
             since: cx.now,
             due: cx.now + cx.shared.inquire_after,
@@ -52,23 +52,23 @@ impl Entry {
 
     /// Records the leader of the bundle's home. Returns whether it may lack the vote: it is another node, or `node` was
     /// only the guess of an inquiry.
-    fn turn_to(&mut self, leader: NodeId) -> bool {
+    fn set_leader(&mut self, leader: NodeId) -> bool {
         self.awaited = None;
-        let has_asked = std::mem::take(&mut self.asked) > 0;
+        let has_asked = std::mem::take(&mut self.inquiries) > 0;
         self.node.replace(leader) != Some(leader) || has_asked
     }
 
-    fn tell(&self, cx: &mut Context<'_>) {
+    fn send_vote(&self, cx: &mut Context<'_>) {
         if let Some(vote) = &self.vote {
             cx.send(vote.id.home, self.node, TxnMessage::BundleVote(vote.clone()));
         }
     }
 }
 
-impl Bundles {
+impl ParticipantBundles {
     /// Takes over the bundles of the previous leader.
     pub(super) fn recover(&mut self, prepared: Vec<PreparedBundle>, cx: &Context<'_>) {
-        let entry = |PreparedBundle { bundle, vote }| (bundle.id, Entry::new(None, Some(vote), cx));
+        let entry = |PreparedBundle { bundle, vote }| (bundle.id, BundleState::new(None, Some(vote), cx));
         self.entries = prepared.into_iter().map(entry).collect();
     }
 
@@ -81,13 +81,13 @@ impl Bundles {
         cx: &mut Context<'_>,
     ) {
         if let Some(entry) = self.entries.get_mut(&bundle.id) {
-            entry.turn_to(from.node);
+            entry.set_leader(from.node);
             if !entry.ending {
-                entry.tell(cx);
+                entry.send_vote(cx);
             }
         } else if self.unended(bundle.id.home) < BUNDLES_PER_TARGET && !cx.shared.limits.pressure.is_full() {
             // Further ones are dropped. The coordinator finds out when it probes.
-            self.entries.insert(bundle.id, Entry::new(Some(from.node), None, cx));
+            self.entries.insert(bundle.id, BundleState::new(Some(from.node), None, cx));
             proposals.push(Command::Bundle(bundle));
         }
     }
@@ -101,7 +101,7 @@ impl Bundles {
 
     /// Handles the end of a bundle.
     pub(super) fn on_end(&mut self, from: Address, end: BundleEnd, cx: &Context<'_>) {
-        let entry = self.entries.entry(end.id).or_insert_with(|| Entry::new(Some(from.node), None, cx));
+        let entry = self.entries.entry(end.id).or_insert_with(|| BundleState::new(Some(from.node), None, cx));
         entry.node = Some(from.node);
         if !entry.ending {
             entry.ending = true;
@@ -112,10 +112,10 @@ impl Bundles {
 
     /// Sends a home's new leader the votes on the bundles that it has not mentioned. It ends those that it does not
     /// know.
-    pub(super) fn follow(&mut self, leader: Address, cx: &mut Context<'_>) {
+    pub(super) fn on_new_leader(&mut self, leader: Address, cx: &mut Context<'_>) {
         for (_, entry) in self.entries.iter_mut().filter(|(id, entry)| id.home == leader.group && !entry.ending) {
-            if entry.turn_to(leader.node) {
-                entry.tell(cx);
+            if entry.set_leader(leader.node) {
+                entry.send_vote(cx);
             }
         }
     }
@@ -125,7 +125,7 @@ impl Bundles {
         for (_, entry) in self.entries.iter_mut().filter(|(id, entry)| id.home == from.group && !entry.ending) {
             if entry.awaited.take_if(|node| *node == from.node).is_some() {
                 entry.node = Some(leader);
-                entry.tell(cx);
+                entry.send_vote(cx);
             }
         }
     }
@@ -138,9 +138,9 @@ impl Bundles {
     /// Handles the votes of this group.
     pub(super) fn on_voted(&mut self, vote: BundleVote, cx: &mut Context<'_>) {
         let id = vote.id;
-        let entry = self.entries.entry(id).or_insert_with(|| Entry::new(None, None, cx));
+        let entry = self.entries.entry(id).or_insert_with(|| BundleState::new(None, None, cx));
         entry.vote = Some(vote);
-        entry.tell(cx);
+        entry.send_vote(cx);
         if planted!(Bug::VotesForgotten => entry.vote.iter().any(|vote| !vote.refused.is_empty()), else false) {
             self.entries.remove(&id);
         }
@@ -161,12 +161,12 @@ impl Bundles {
                 missing.push(id);
                 continue;
             };
-            entry.turn_to(from.node);
+            entry.set_leader(from.node);
             // An end that lacks the transfers cannot be acknowledged once the bundle has ended here. Such an entry is
             // left to time out. The next probe then reports it missing, and the home sends the end in full.
             if !entry.ending && entry.vote.is_some() {
                 entry.since = cx.now;
-                entry.tell(cx);
+                entry.send_vote(cx);
             }
         }
         missing
@@ -175,7 +175,7 @@ impl Bundles {
     /// Asks the homes of bundles that have been in doubt for long, by repeating the votes.
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
         let interval = cx.shared.inquire_after;
-        let apply_timeout = Span(interval.0 * IN_LOG);
+        let apply_timeout = Span(interval.0 * APPLY_TIMEOUT_FACTOR);
         self.entries.retain(|id, entry| {
             if entry.due > cx.now {
                 return true;
@@ -189,20 +189,23 @@ impl Bundles {
                 cx.effects.timer(Timer::ParticipantDrop);
                 return false; // If the message is repeated, it is proposed again, and the ledger responds.
             }
-            let later = entry.since + Span(interval.0 * AT_WORK);
-            if !entry.ending && cx.now < later && cx.shared.leaders.is_at_work(id.home, entry.node, interval, cx.now) {
+            let later = entry.since + Span(interval.0 * ACTIVE_COORDINATOR_FACTOR);
+            if !entry.ending
+                && cx.now < later
+                && cx.shared.leaders.is_active_leader(id.home, entry.node, interval, cx.now)
+            {
                 entry.due = later;
                 return true;
             }
 
             cx.effects.timer(Timer::ParticipantInquire);
-            entry.node = cx.shared.leaders.inquire_at(id.home, entry.asked, entry.since);
+            entry.node = cx.shared.leaders.inquire_at(id.home, entry.inquiries, entry.since);
             entry.awaited = entry.node;
-            entry.due = cx.now + Span(interval.0 << entry.asked.min(DOUBLINGS));
+            entry.due = cx.now + Span(interval.0 << entry.inquiries.min(DOUBLINGS));
             entry.ending = false;
-            entry.asked = entry.asked.saturating_add(1);
+            entry.inquiries = entry.inquiries.saturating_add(1);
             entry.since = cx.now;
-            entry.tell(cx);
+            entry.send_vote(cx);
             true
         });
     }
@@ -213,7 +216,7 @@ impl Bundles {
     }
 
     /// A readable summary.
-    pub(super) fn shown(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         format!("{} in progress", self.entries.len())
     }
 

@@ -1,6 +1,6 @@
 //! Functions for planted bugs of the participant. Not part of other builds.
 
-use super::{Entry, Key};
+use super::{AttemptKey, OpenAttempt};
 use crate::ids::Age;
 use crate::message::address::Address;
 use crate::message::command::Resolve;
@@ -8,11 +8,11 @@ use crate::message::txn::{Resolved, TxnMessage, VoteKind};
 use crate::time::Moment;
 use crate::txn::role::Context;
 
-impl Entry {
+impl OpenAttempt {
     /// Votes yes on an attempt whose `Prepare` is not applied.
-    pub(super) fn voted(mut self, key: Key, age: Age, cx: &mut Context<'_>) -> Entry {
+    pub(super) fn voted(mut self, key: AttemptKey, age: Age, cx: &mut Context<'_>) -> OpenAttempt {
         self.vote = Some((VoteKind::Yes, age.counter, Moment::default()));
-        self.tell(key, cx);
+        self.send_vote(key, cx);
         self
     }
 }

@@ -1,4 +1,4 @@
-//! Bundles in scripts: `BALLOT#NUMBER` names one from g1 to g2, and `INDEX:REFUSAL` says what was refused.
+//! Bundles in scripts: `BALLOT#NUMBER` names one from g1 to g2, and `INDEX_PAGE:REFUSAL` says what was refused.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::parse::{Words, reason, round};
 use crate::ids::{BundleId, GroupId};
 use crate::message::command::{Bundle, BundleEnd, Verdict};
 use crate::message::output::PreparedBundle;
-use crate::message::txn::{BundleEnded, BundleVote, Refusal, Refusals, TxnMessage};
+use crate::message::txn::{BundleEnded, BundleRefusal, BundleRefusals, BundleVote, TxnMessage};
 use crate::model::{Outcome, Transfer};
 use crate::wire::codec::{from_slice, to_vec};
 
@@ -24,7 +24,7 @@ impl Words<'_> {
         Bundle { id, count: transfers.len() as u32, body: to_vec(&transfers).into(), by: Default::default() }
     }
 
-    fn refusals(&mut self) -> Refusals {
+    fn refusals(&mut self) -> BundleRefusals {
         let refusal = |word: &str| {
             let (index, refusal) = word.split_once(':').filter(|_| !word.contains("->"))?;
             Some((index.parse().ok()?, self::refusal(refusal)))
@@ -39,7 +39,7 @@ impl Words<'_> {
     fn bundle_end(&mut self) -> BundleEnd {
         let id = self.bundle_id();
         let verdict = |refusal| match refusal {
-            Refusal::No(reason) => Verdict::Reject(reason.into()),
+            BundleRefusal::No(reason) => Verdict::Reject(reason.into()),
             _ => Verdict::Abort,
         };
         let refused = self.refusals().into_iter().map(|(index, refusal)| (index, verdict(refusal))).collect();
@@ -47,7 +47,7 @@ impl Words<'_> {
         BundleEnd { id, count: self.key("count").unwrap_or(1), at, refused, body: Bytes::new() }
     }
 
-    /// `bundles ID...`: those that a group lacks.
+    /// `bundles ID_BYTES...`: those that a group lacks.
     pub(super) fn bundles(&mut self) -> Vec<BundleId> {
         let mut bundles = Vec::new();
         while self.rest().next().is_some_and(|word| word.contains('#')) {
@@ -56,31 +56,32 @@ impl Words<'_> {
         bundles
     }
 
-    /// `open_bundle ID TRANSFER... INDEX:REFUSAL...`
+    /// `open_bundle ID_BYTES TRANSFER... INDEX_PAGE:REFUSAL...`
     pub(super) fn prepared(&mut self) -> PreparedBundle {
         let bundle = self.bundle();
         let vote = BundleVote { id: bundle.id, at: self.date().into(), refused: self.refusals() };
         PreparedBundle { bundle, vote }
     }
 
-    /// `ended_bundle ID TRANSFER...`
+    /// `ended_bundle ID_BYTES TRANSFER...`
     pub(super) fn ended(&mut self) -> BundleEnd {
         let Bundle { id, count, body, .. } = self.bundle();
         BundleEnd { id, count, at: Some(self.date().into()), refused: Vec::new(), body }
     }
 }
 
-fn refusal(word: &str) -> Refusal {
+fn refusal(word: &str) -> BundleRefusal {
     match word {
-        "busy" => Refusal::Busy,
-        "later" => Refusal::Later,
-        "moved" => Refusal::Moved,
-        "committed" => Refusal::Known(Outcome::Committed),
-        word => Refusal::No(reason(word)),
+        "busy" => BundleRefusal::Busy,
+        "later" => BundleRefusal::Later,
+        "moved" => BundleRefusal::Moved,
+        "committed" => BundleRefusal::Known(Outcome::Committed),
+        word => BundleRefusal::No(reason(word)),
     }
 }
 
-/// `bundle ID TRANSFER...`, `bundle_vote ID INDEX:REFUSAL...`, `bundle_end ID ... [count=N] [void]`, `bundle_ended ID`.
+/// `bundle ID_BYTES TRANSFER...`, `bundle_vote ID_BYTES INDEX_PAGE:REFUSAL...`,
+/// `bundle_end ID_BYTES ... [count=N] [void]`, `bundle_ended ID_BYTES`.
 pub(super) fn message(verb: &str, words: &mut Words<'_>) -> Option<TxnMessage> {
     Some(match verb {
         "bundle" => TxnMessage::Bundle(words.bundle()),
@@ -91,7 +92,7 @@ pub(super) fn message(verb: &str, words: &mut Words<'_>) -> Option<TxnMessage> {
     })
 }
 
-/// `own_vote ID ...`, `own_end ID ...`: outputs of this group's log.
+/// `own_vote ID_BYTES ...`, `own_end ID_BYTES ...`: outputs of this group's log.
 pub(super) fn event(verb: &str, words: &mut Words<'_>) -> crate::message::output::TxnOutput {
     use crate::message::output::TxnOutput;
     match verb {

@@ -2,17 +2,17 @@
 
 use super::*;
 use crate::format::{FORMAT, NEXT};
-use crate::message::client::{Response, Why};
+use crate::message::client::{RefusalReason, Response};
 use crate::message::memory::Pressure;
-use crate::model::{Action, Pend, Transfer, TransferResult, VoidPending};
+use crate::model::{Action, PlaceHold, ReleaseHold, Transfer, TransferResult};
 use crate::placement::cluster::GroupFact;
 
 /// A serving role, with the effects of its inputs.
-struct Serving(Bench);
+struct Serving(RoleFixture);
 
 impl Serving {
     fn new(kind: &str) -> Serving {
-        let mut bench = Bench::new(kind);
+        let mut bench = RoleFixture::new(kind);
         bench.run(true, "serve ballot=5");
         Serving(bench)
     }
@@ -52,8 +52,8 @@ fn hold_and_release() -> [Transaction; 2] {
     let debit = AccountId(1);
     let credit = AccountId(101);
     let transfer = Transfer { id: TransferId(1), debit, credit, amount: 1, ..Transfer::default() };
-    let void = VoidPending { id: TransferId(2), pending: TransferId(9), debit, credit };
-    [Operation::Pend(Pend { transfer, timeout: None }), Operation::Void(void)]
+    let void = ReleaseHold { id: TransferId(2), pending: TransferId(9), debit, credit };
+    [Operation::Hold(PlaceHold { transfer, timeout: None }), Operation::Release(void)]
         .map(|operation| Transaction::of_chain(vec![operation]))
 }
 
@@ -95,7 +95,10 @@ fn a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
     };
     let batch = hold_and_release();
     let refused = send(&batch[..1]);
-    assert!(!proposes(&refused) && format!("{refused:?}").contains(&format!("{:?}", Why::Overloaded)), "{refused:?}");
+    assert!(
+        !proposes(&refused) && format!("{refused:?}").contains(&format!("{:?}", RefusalReason::Overloaded)),
+        "{refused:?}"
+    );
     let begun: Vec<_> = send(&batch)
         .into_iter()
         .flat_map(|effect| match effect {
@@ -118,8 +121,8 @@ fn a_vote_has_a_new_reason_only_once_all_groups_know_it() {
     for (level, reason) in [(FORMAT, Reason::HoldsLimit), (NEXT, Reason::Other)] {
         let mut role = Serving::new("participant");
         let fact = |group: u16| GroupFact {
-            level: if group == 1 { level } else { NEXT },
-            ..GroupFact::founding(GroupId(group), (3 * group - 2..=3 * group).map(NodeId).collect(), Vec::new())
+            format_version: if group == 1 { level } else { NEXT },
+            ..GroupFact::bootstrap(GroupId(group), (3 * group - 2..=3 * group).map(NodeId).collect(), Vec::new())
         };
         role.step(Input::Groups((1..=3).map(fact).collect()));
         role.0.run(true, "prepare n1 1:1->101:1 5#1");

@@ -15,11 +15,11 @@ use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Request, Response};
 use crate::message::command::{Begin, ClientCommand, Command, CommandKind, Decide, Prepare, Resolve, Verdict};
 use crate::message::local::{Follow, LocalMessage, Serve};
-use crate::message::output::{Coordinated, InDoubt, TxnOutput};
+use crate::message::output::{CoordinatedTxn, InDoubt, TxnOutput};
 use crate::message::txn::VoteKind;
 use crate::message::{Message, TxnMessage};
 use crate::model::{Grant, Outcome, Reason, Rejection, Transfer, TransferResult};
-use crate::rng::{Rng, rounds};
+use crate::rng::{Rng, test_rounds};
 use crate::role::{Effect, Effects, Input, Role};
 use crate::time::{Date, LogTime, Moment, Span, Time};
 use crate::txn::{Coordinator, Participant};
@@ -35,7 +35,7 @@ const WINDOW: u64 = 8;
 #[derive(Default)]
 struct Ledger {
     ballot: Ballot,
-    records: BTreeMap<(TxnId, Attempt), (Coordinated, Option<VoteKind>)>,
+    records: BTreeMap<(TxnId, Attempt), (CoordinatedTxn, Option<VoteKind>)>,
     // Attempts of other groups: true if prepared, false if waiting.
     held: BTreeMap<TxnId, (Attempt, bool)>,
     outcomes: BTreeMap<TxnId, Outcome>,
@@ -86,7 +86,7 @@ impl Ledger {
         let values = Vec::new();
         let verdict = None;
         let swapped = Vec::new();
-        let record = Coordinated {
+        let record = CoordinatedTxn {
             txn,
             attempt,
             age,
@@ -406,13 +406,13 @@ impl World {
                     txn: *txn,
                     attempt: *attempt,
                     since: Moment::default(),
-                    yields: false,
+                    has_values: false,
                     waiting: !yes,
                 })
                 .collect(),
             bundles: Vec::new(),
             bundle_ends: Vec::new(),
-            level: FORMAT,
+            format_version: FORMAT,
         };
         for kind in [RoleKind::Coordinator, RoleKind::Participant] {
             let at = address(old, kind);
@@ -495,9 +495,9 @@ fn run(seed: u64) -> usize {
 #[test]
 fn both_groups_end_with_one_outcome_under_every_seed() {
     let mut commits = 0;
-    for seed in 0..rounds(200) {
+    for seed in 0..test_rounds(200) {
         let result = std::panic::catch_unwind(|| run(seed));
         commits += result.unwrap_or_else(|_| panic!("seed {seed} fails"));
     }
-    assert!(commits as u64 > rounds(10_000), "only {commits} commits in all runs");
+    assert!(commits as u64 > test_rounds(10_000), "only {commits} commits in all runs");
 }

@@ -6,14 +6,15 @@ use bytes::Bytes;
 
 use crate::format::FORMAT;
 use crate::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ReplicaId, ShardId, Term, TransferId, TxnId,
+    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ReplicaId, ShardGeneration, ShardId, TransferId,
+    TxnId,
 };
 use crate::message::Message;
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Request};
 use crate::message::command::{BundleEnd, ClientCommand, CommandKind, Prepare, Resolve, Verdict};
 use crate::message::local::{Follow, LocalMessage, Serve};
-use crate::message::output::{Coordinated, InDoubt, PreparedBundle, TxnOutput};
+use crate::message::output::{CoordinatedTxn, InDoubt, PreparedBundle, TxnOutput};
 use crate::message::txn::{Inquire, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
 use crate::model::{Action, Expire, Grant, Outcome, Reason, Transfer, TransferResult, UserRole};
 use crate::placement::Participant;
@@ -36,7 +37,7 @@ const HOME: GroupId = GroupId(1);
 /// The records for the next `serve`.
 #[derive(Default)]
 pub(super) struct Records {
-    pub(super) coordinated: Vec<Coordinated>,
+    pub(super) coordinated: Vec<CoordinatedTxn>,
     pub(super) in_doubt: Vec<InDoubt>,
     pub(super) bundles: Vec<PreparedBundle>,
     pub(super) bundle_ends: Vec<BundleEnd>,
@@ -91,7 +92,7 @@ impl<'a> Words<'a> {
 
     fn attempt(&mut self, home: GroupId) -> Attempt {
         let (ballot, number) = self.next().split_once('#').expect("BALLOT#NUMBER");
-        Attempt { term: Term(1), home, ballot: round(self.parse(ballot)), number: self.parse(number) }
+        Attempt { generation: ShardGeneration(1), home, ballot: round(self.parse(ballot)), number: self.parse(number) }
     }
 
     /// Pairs of a transaction and an attempt, up to the first flag.
@@ -127,9 +128,9 @@ impl<'a> Words<'a> {
     }
 
     /// `record TRANSFER ATTEMPT age=N deadline=MS [vote=V] [verdict=V]`
-    pub(super) fn record(&mut self) -> Coordinated {
+    pub(super) fn record(&mut self) -> CoordinatedTxn {
         let transfer = self.transfer();
-        Coordinated {
+        CoordinatedTxn {
             txn: TxnId::from(&transfer),
             attempt: self.attempt(HOME),
             age: Age { counter: self.key("age").unwrap_or(1), id: transfer.id },
@@ -152,7 +153,7 @@ impl<'a> Words<'a> {
             attempt: self.attempt(HOME),
             since: self.date().into(),
             waiting: self.flag("waiting"),
-            yields: self.flag("yields"),
+            has_values: self.flag("yields"),
         }
     }
 
@@ -218,9 +219,9 @@ pub(super) fn input(me: Address, command: &str, records: &mut Records) -> Input 
         "group" => Input::Groups(vec![group(&mut words)]),
         "owner" => Input::Owners(vec![Ownership {
             shard: words.number(),
-            term: words.number(),
+            generation: words.number(),
             owner: words.number(),
-            guests: Default::default(),
+            moved_accounts: Default::default(),
         }]),
         "request" => request(me, &mut words),
         verb @ ("serve" | "follow") => local(me, serving(verb, &words, records)),
@@ -239,7 +240,7 @@ fn group(words: &mut Words<'_>) -> GroupFact {
     GroupFact {
         stage: if words.flag("closed") { GroupStage::Closed } else { GroupStage::Open },
         joining: words.key("joining").into_iter().collect(),
-        ..GroupFact::founding(group, voters, words.key("witness").into_iter().collect())
+        ..GroupFact::bootstrap(group, voters, words.key("witness").into_iter().collect())
     }
 }
 
@@ -291,12 +292,12 @@ fn serving(verb: &str, words: &Words<'_>, records: &mut Records) -> LocalMessage
         in_doubt,
         bundles,
         bundle_ends,
-        level: FORMAT,
+        format_version: FORMAT,
     })
 }
 
 // `begun|void TXN ATTEMPT`, `known ... committed|REASON`, `voted ... VOTE [counter=N]`, `decided ... VERDICT`,
-// `resolved ...`, each with `home=G`; `due TXN PENDING:DEBIT->CREDIT:AMOUNT`
+// `resolved ...`, each with `home=G`; `due TXN IN_DOUBT_ROWS:DEBIT->CREDIT:AMOUNT`
 fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
     if verb == "due" {
         let id = words.txn().id;

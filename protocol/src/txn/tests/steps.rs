@@ -2,11 +2,11 @@
 //! millisecond.
 
 use super::*;
-use crate::ledger::{Genesis, Ledger, Limits};
+use crate::ledger::{Genesis, Ledger, LedgerLimits};
 use crate::message::bundle::TxnBundle;
 use crate::message::client::{Response, TransactionItem, TransactionsDone};
-use crate::message::command::{Capacity, Content, Entry, FORMAT, LeaderStart};
-use crate::message::output::Output;
+use crate::message::command::{Capacity, Entry, EntryContent, FORMAT, LeaderStart};
+use crate::message::output::ApplyOutput;
 use crate::model::{Outcome, Transfer, TransferResult};
 use crate::time::{Date, LogTime};
 
@@ -41,12 +41,12 @@ impl Cluster {
         let mut cluster = Cluster::default();
         for (number, counter) in [(1, 0), (2, 0), (3, 100)] {
             let group = GroupId(number);
-            let limits = Limits::default();
+            let limits = LedgerLimits::default();
             let ancestors = Vec::new();
             let genesis = Genesis { group, map: map(), accounts: 300, initial_balance: 10, limits, ancestors };
             cluster.ledgers.insert(group, Ledger::new(7, &genesis));
             let start = LeaderStart { ballot: parse::round(5), members: None, capacity: Capacity::default() };
-            cluster.apply(group, Content::LeaderStart(start));
+            cluster.apply(group, EntryContent::LeaderStart(start));
             let [coordinator, participant] = ROLES.map(|role| leader(number, role));
             let config = |me| TxnConfig { limit: 100, peer_limit: 100, bundles: 4, ..config(me) };
             cluster.roles.insert(coordinator, Box::new(Coordinator::new(config(coordinator))));
@@ -117,7 +117,7 @@ impl Cluster {
             }
             Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
                 self.logged.extend(commands.iter().map(|command| (from.group, command.clone())));
-                let events = self.apply(from.group, Content::Commands(commands));
+                let events = self.apply(from.group, EntryContent::Commands(commands));
                 for role in ROLES {
                     let input = Input::Message { from, message: Message::Local(LocalMessage::Events(events.clone())) };
                     self.inputs.entry(Address { role, ..from }).or_default().push(input);
@@ -128,7 +128,7 @@ impl Cluster {
         }
     }
 
-    fn apply(&mut self, group: GroupId, content: Content) -> Vec<TxnOutput> {
+    fn apply(&mut self, group: GroupId, content: EntryContent) -> Vec<TxnOutput> {
         let ledger = self.ledgers.get_mut(&group).expect("a group");
         let mut outputs = Vec::new();
         let entry = Entry { format: FORMAT, time: LogTime(self.now.0), date: Date(self.now.0), content };
@@ -136,7 +136,7 @@ impl Cluster {
         while !ledger.apply(512, &mut outputs) {}
         outputs
             .into_iter()
-            .filter_map(|output| if let Output::Txn(event) = output { Some(event) } else { None })
+            .filter_map(|output| if let ApplyOutput::Txn(event) = output { Some(event) } else { None })
             .collect()
     }
 

@@ -2,15 +2,15 @@
 
 use drachma_protocol::ids::{ClusterId, Epoch, ShardId};
 use drachma_protocol::message::changes::{
-    ChangesAnswer, ChangesCall, KeysQuestion, ListedRecord, RecordsPage, RecordsQuestion, ReplicaMark, RowsPage,
-    RowsQuestion, ShardKeys, StreamOrigin,
+    ChangesAnswer, ChangesCall, KeysRequest, ListedRecord, RecordsPage, RecordsRequest, ReplicaWatermark, RowsPage,
+    RowsRequest, ShardKeys, StreamOrigin,
 };
 use drachma_protocol::model::{
-    Change, ChangeFilter, Changed, Decided, KeyParts, Posting, PostingKind, RecordFilter, Sides, Switch, Tag,
-    Transition,
+    AccountClosure, Change, ChangeContent, ChangeFilter, KeyParts, OutcomeChange, Posting, PostingKind, RecordFilter,
+    Sides, Tag, Transition,
 };
 use drachma_protocol::placement::layout::Layout;
-use drachma_protocol::time::{Date, Dated};
+use drachma_protocol::time::{Date, DateBasis};
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
@@ -39,7 +39,7 @@ prop_compose! {
         is_committed in option::of(any::<bool>()),
         since in option::of(u64s().prop_map(Date)),
         until in option::of(u64s().prop_map(Date)),
-        dated in one_of(Dated::ALL),
+        dated in one_of(DateBasis::ALL),
         amounts in option::of((u128s(), u128s())),
     ) -> RecordFilter {
         RecordFilter { ledger, tags, is_committed, since, until, dated, amounts }
@@ -51,14 +51,14 @@ pub(crate) fn call() -> BoxedStrategy<ChangesCall> {
     let keys = (u16s().prop_map(ShardId), option::of(key()), timestamp());
     prop_oneof![
         Just(ChangesCall::Origin(Nothing {})),
-        Just(ChangesCall::Mark(Nothing {})),
+        Just(ChangesCall::Watermark(Nothing {})),
         rows.prop_map(|(epoch, since, until, filter, position, needs_all_rights)| {
-            ChangesCall::Rows(RowsQuestion { epoch, since, until, filter, position, needs_all_rights })
+            ChangesCall::Rows(RowsRequest { epoch, since, until, filter, position, needs_all_rights })
         }),
-        keys.prop_map(|(shard, from, mark)| ChangesCall::Keys(KeysQuestion { shard, from, mark })),
+        keys.prop_map(|(shard, from, mark)| ChangesCall::Keys(KeysRequest { shard, from, watermark: mark })),
         (u64s().prop_map(Epoch), timestamp(), timestamp(), record_filter(), u32s(), option::of(cursor())).prop_map(
             |(epoch, since, until, filter, limit, position)| {
-                ChangesCall::Records(RecordsQuestion { epoch, since, until, filter, limit, position })
+                ChangesCall::Records(RecordsRequest { epoch, since, until, filter, limit, position })
             }
         ),
     ]
@@ -68,16 +68,22 @@ pub(crate) fn call() -> BoxedStrategy<ChangesCall> {
 fn change() -> BoxedStrategy<Change> {
     let what = prop_oneof![
         (transfer(), one_of(Sides::ALL), one_of(PostingKind::ALL))
-            .prop_map(|(transfer, sides, kind)| Changed::Posted(Posting { transfer, sides, kind })),
+            .prop_map(|(transfer, sides, kind)| ChangeContent::Posted(Posting { transfer, sides, kind })),
         (txn(), decision(), option::of(transfer()), option::of(bytes())).prop_map(|(id, decided, content, record)| {
             let digest = content.map(|content| content.digest());
-            Changed::Outcome(Box::new(Decided { id, outcome: decided.outcome, digest, blame: decided.blame, record }))
+            ChangeContent::Outcome(Box::new(OutcomeChange {
+                id,
+                outcome: decided.outcome,
+                digest,
+                blame: decided.blame,
+                record,
+            }))
         }),
         (account_id(), u32s(), any::<bool>()).prop_map(|(account, ledger, is_closed)| {
-            Changed::Transition(Box::new(Transition::Switched(Switch { account, ledger, is_closed })))
+            ChangeContent::Transition(Box::new(Transition::Switched(AccountClosure { account, ledger, is_closed })))
         }),
-        updated().prop_map(|update| Changed::Transition(Box::new(Transition::Updated(update)))),
-        (row(), any::<bool>()).prop_map(|((key, value), is_set)| Changed::Key((key, is_set.then_some(value)))),
+        updated().prop_map(|update| ChangeContent::Transition(Box::new(Transition::Updated(update)))),
+        (row(), any::<bool>()).prop_map(|((key, value), is_set)| ChangeContent::Key((key, is_set.then_some(value)))),
     ];
     let by = option::of(Just("shop".parse().unwrap()));
     (moment(), txn(), by, what).prop_map(|(at, txn, by, what)| Change { at, txn, by, what }).boxed()
@@ -94,7 +100,13 @@ pub(crate) fn answer() -> BoxedStrategy<ChangesAnswer> {
             ChangesAnswer::Origin(StreamOrigin { layout, accounts, initial_balance, ancestors })
         }),
         mark.prop_map(|(level, epoch, holdings, mark, last)| {
-            ChangesAnswer::Mark(ReplicaMark { level, epoch, holdings, mark, last })
+            ChangesAnswer::Watermark(ReplicaWatermark {
+                format_version: level,
+                epoch,
+                ownership_checksum: holdings,
+                watermark: mark,
+                last,
+            })
         }),
         (vec(change(), 0..4), cursor(), any::<bool>(), option::of(timestamp()), timestamp(), option::of(key()))
             .prop_map(|(rows, position, is_last, trimmed, examined, lost)| ChangesAnswer::Rows(RowsPage {

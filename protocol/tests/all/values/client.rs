@@ -1,10 +1,10 @@
 //! Arbitrary client requests and responses.
 
-use drachma_protocol::ids::Term;
+use drachma_protocol::ids::ShardGeneration;
 use drachma_protocol::message::client::{
-    Call, CancelCall, CreatedDone, Found, GroupNodes, LeaderCall, LeaderDone, MapCall, MapDone, NodeAddress,
-    OutcomeDone, PingCall, PingDone, QueryCall, QueryDone, ReadCall, ReadDone, Refused, Request, Response,
-    TransactionDone, TransactionItem, TransactionsDone, TransfersDone, Why,
+    Call, CancelCall, CreatedDone, GroupNodes, LeaderCall, LeaderDone, MapCall, MapDone, NodeAddress, OutcomeDone,
+    PingCall, PingDone, QueryCall, QueryDone, ReadCall, ReadDone, RefusalReason, Refused, Request, Response,
+    TransactionDone, TransactionItem, TransactionsDone, TransfersDone, VersionedReply,
 };
 use drachma_protocol::message::damage::{DamageStatus, Hole};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall, FaultsDone, LinkFaults};
@@ -12,13 +12,13 @@ use drachma_protocol::message::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
 use drachma_protocol::message::operator::{
-    AccountsCall, AccountsPage, ActorStatus, ClockStatus, ClocksStatus, Counter, Founding, InDoubtPage, InDoubtRow,
-    KeysCall, KeysPage, KindPerformance, LeaderPhase, LeaderStatus, LeaderTransferCall, LeaderTransferDone,
-    LeaderTransferEnd, LedgerTotals, LogPage, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall,
-    OutcomesPage, PageCall, Performance, PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd,
+    AccountsCall, AccountsPage, ActorStatus, BootstrapInfo, ClockStatus, ClocksStatus, Counter, InDoubtPage,
+    InDoubtRow, KeysCall, KeysPage, KindPerformance, LeaderPhase, LeaderStatus, LeaderTransferCall, LeaderTransferDone,
+    LeaderTransferResult, LedgerTotals, LogPage, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall,
+    OutcomesPage, PageCall, Performance, PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult,
     ReplicaStatus, Totals,
 };
-use drachma_protocol::model::{Account, CreateResult, ItemResult, NewAccount, Posted, Sides, TransferResult};
+use drachma_protocol::model::{Account, CreateResult, ItemResult, NewAccount, PostedTransfer, Sides, TransferResult};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::Nothing;
@@ -137,11 +137,8 @@ pub(crate) fn response() -> impl Strategy<Value = Response> {
         (option::of(account()), slot()).prop_map(|(account, slot)| Response::Read(ReadDone { account, slot })),
         option::of(outcome()).prop_map(|outcome| Response::Outcome(OutcomeDone { outcome })),
         map_done().prop_map(|done| Response::Map(done.into())),
-        (one_of(Why::ALL), option::of(node()), span()).prop_map(|(why, leader, after)| Response::Refused(Refused {
-            why,
-            leader,
-            after
-        })),
+        (one_of(RefusalReason::ALL), option::of(node()), span())
+            .prop_map(|(why, leader, after)| Response::Refused(Refused { why, leader, after })),
         operator_answer().prop_map(Response::Operator),
         transaction_done().prop_map(Response::Transaction),
         vec(transaction_item(), 0..5).prop_map(|items| Response::Transactions(TransactionsDone { items })),
@@ -168,8 +165,8 @@ fn transaction_item() -> impl Strategy<Value = TransactionItem> {
     (u32s(), transaction_done()).prop_map(|(index, done)| TransactionItem { index, done })
 }
 
-fn found() -> impl Strategy<Value = Option<Vec<Found>>> {
-    option::of(vec((reply(), slot()).prop_map(|(reply, version)| Found { reply, version }), 0..5))
+fn found() -> impl Strategy<Value = Option<Vec<VersionedReply>>> {
+    option::of(vec((reply(), slot()).prop_map(|(reply, version)| VersionedReply { reply, version }), 0..5))
 }
 
 fn transaction_done() -> impl Strategy<Value = TransactionDone> {
@@ -219,7 +216,7 @@ prop_compose! {
         credits_posted in u128s(), terms in option::of(operations::terms()),
     ) -> Account {
         let terms = terms.unwrap_or_default();
-        Account { debits_pending, debits_posted, credits_pending, credits_posted, terms, ..new.into() }
+        Account { debits_pending, debits_posted, credits_pending, credits_posted, controls: terms, ..new.into() }
     }
 }
 
@@ -228,9 +225,20 @@ pub(crate) fn map_done() -> impl Strategy<Value = MapDone> {
     let hash = (any::<u16>(), any::<u8>())
         .prop_map(|(shards, locality_bits)| Layout::Hash(HashLayout { shards, locality_bits }));
     let layout = prop_oneof![vec(range, 0..20).prop_map(Layout::Range), hash];
-    let map =
-        (epoch(), layout, vec(group_id(), 0..20), vec(u64s().prop_map(Term), 0..20), vec(super::moves::tally(), 0..20))
-            .prop_map(|(epoch, layout, owners, terms, guests)| ShardMap { epoch, layout, owners, terms, guests });
+    let map = (
+        epoch(),
+        layout,
+        vec(group_id(), 0..20),
+        vec(u64s().prop_map(ShardGeneration), 0..20),
+        vec(super::moves::tally(), 0..20),
+    )
+        .prop_map(|(epoch, layout, owners, terms, guests)| ShardMap {
+            epoch,
+            layout,
+            owners,
+            generations: terms,
+            moved_accounts: guests,
+        });
     let some = || vec(node(), 0..7);
     let groups = (group_id(), some(), some(), some(), any::<u32>().prop_map(ReplicaId)).prop_map(
         |(group, nodes, witnesses, read_only, version)| GroupNodes { group, nodes, witnesses, read_only, version },
@@ -278,26 +286,25 @@ pub(crate) fn operator_answer() -> impl Strategy<Value = OperatorAnswer> {
         )),
         (u64s(), vec(kind_performance(), 0..5))
             .prop_map(|(window, kinds)| OperatorAnswer::Performance(Performance { window, kinds })),
-        (one_of(LeaderTransferEnd::ALL), node(), ballot()).prop_map(|(end, leader, ballot)| {
+        (one_of(LeaderTransferResult::ALL), node(), ballot()).prop_map(|(end, leader, ballot)| {
             OperatorAnswer::LeaderTransfer(LeaderTransferDone { end, leader, ballot })
         }),
-        (one_of(ReplaceDiskEnd::ALL), option::of(replica()), node(), ballot()).prop_map(
+        (one_of(ReplaceDiskResult::ALL), option::of(replica()), node(), ballot()).prop_map(
             |(end, replica, leader, ballot)| {
                 OperatorAnswer::ReplaceDisk(ReplaceDiskDone { end, replica, leader, ballot })
             }
         ),
         any::<bool>().prop_map(|allowed| OperatorAnswer::Faults(FaultsDone { allowed })),
-        (text(), text(), text()).prop_map(|(configuration, settings, access)| OperatorAnswer::Founding(Founding {
-            configuration,
-            settings,
-            access
-        })),
+        (text(), text(), text()).prop_map(|(configuration, settings, access)| OperatorAnswer::Bootstrap(
+            BootstrapInfo { configuration, settings, access }
+        )),
     ]
 }
 
-fn posted() -> impl Strategy<Value = Posted> {
-    (transfer(), one_of(Sides::ALL), date(), option::of(txn()))
-        .prop_map(|(transfer, sides, posted_at, transaction)| Posted { transfer, sides, posted_at, transaction })
+fn posted() -> impl Strategy<Value = PostedTransfer> {
+    (transfer(), one_of(Sides::ALL), date(), option::of(txn())).prop_map(|(transfer, sides, posted_at, transaction)| {
+        PostedTransfer { transfer, sides, posted_at, transaction }
+    })
 }
 
 prop_compose! {
@@ -368,10 +375,10 @@ prop_compose! {
             history: drachma_protocol::message::operator::HistoryStatus {
                 disk_bytes: length.0,
                 rows_read: chosen.0,
-                is_cleaning: foreign,
+                is_collecting_garbage: foreign,
             }.into(),
-            known_level: start.0 as u8,
-            stored_level: chosen.0 as u8,
+            supported_format: start.0 as u8,
+            snapshot_format: chosen.0 as u8,
             damage: damage(start.0, foreign).into(),
             is_restoring: witness,
             retention: Box::new(drachma_protocol::message::erasure::RetentionStatus {
@@ -396,7 +403,7 @@ prop_compose! {
             actors,
             counters,
             version: uptime.to_string(),
-            known_level: process as u8,
+            supported_format: process as u8,
             memory: Box::new(drachma_protocol::message::memory::MemoryStatus {
                 budget: uptime,
                 resident: process.into(),

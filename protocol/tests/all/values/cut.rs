@@ -1,10 +1,10 @@
 //! Questions about cuts, and their answers.
 
 use drachma_protocol::message::cut::{
-    Check, CheckQuestion, CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, KeysCheck,
-    SumsQuestion, TrialBalance, Unfenced,
+    CheckRequest, CodeTotals, CompletenessRequest, CutAnswer, CutCall, CutRequest, FenceRefusal, GroupPosition,
+    KeysCheck, StateCheck, TrialBalance, TrialBalanceRequest,
 };
-use drachma_protocol::model::{Checksums, Fence, Total};
+use drachma_protocol::model::{Checksums, PeriodFence, Total};
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
@@ -18,23 +18,24 @@ pub(crate) fn timestamp() -> impl Strategy<Value = Timestamp> {
     u64s().prop_map(Timestamp)
 }
 
-pub(crate) fn fence() -> impl Strategy<Value = Fence> {
-    (u32s(), date()).prop_map(|(ledger, before)| Fence { ledger, before })
+pub(crate) fn fence() -> impl Strategy<Value = PeriodFence> {
+    (u32s(), date()).prop_map(|(ledger, before)| PeriodFence { ledger, before })
 }
 
 pub(crate) fn call() -> impl Strategy<Value = CutCall> {
     let question = prop_oneof![
-        Just(CutQuestion::Now(Nothing {})),
-        Just(CutQuestion::AwaitsRestore(Nothing {})),
-        fence().prop_map(CutQuestion::Fence),
-        super::moment().prop_map(CutQuestion::Reach),
-        (timestamp(), cursor()).prop_map(|(cut, bookmark)| CutQuestion::Check(CheckQuestion { cut, bookmark })),
-        (u32s(), timestamp(), cursor()).prop_map(|(ledger, cut, bookmark)| CutQuestion::Sums(SumsQuestion {
+        Just(CutRequest::Now(Nothing {})),
+        Just(CutRequest::AwaitsRestore(Nothing {})),
+        fence().prop_map(CutRequest::Fence),
+        super::moment().prop_map(CutRequest::Reach),
+        (timestamp(), cursor()).prop_map(|(cut, bookmark)| CutRequest::Check(CheckRequest { cut, bookmark })),
+        (u32s(), timestamp(), cursor()).prop_map(|(ledger, cut, bookmark)| CutRequest::Sums(TrialBalanceRequest {
             ledger,
             cut,
             bookmark
         })),
-        (account_id(), date()).prop_map(|(account, until)| CutQuestion::Complete(CompleteQuestion { account, until })),
+        (account_id(), date())
+            .prop_map(|(account, until)| CutRequest::Complete(CompletenessRequest { account, until })),
     ];
     (question, span()).prop_map(|(question, deadline)| CutCall { question, deadline })
 }
@@ -44,13 +45,10 @@ pub(crate) fn answer() -> impl Strategy<Value = CutAnswer> {
     let row = (any::<u16>(), u64s(), total(), total());
     let row = row.prop_map(|(code, accounts, debits, credits)| CodeTotals { code, accounts, debits, credits });
     prop_oneof![
-        (timestamp(), vec(ownership(), 0..4), cursor()).prop_map(|(last, shards, bookmark)| CutAnswer::Now(GroupNow {
-            last,
-            shards,
-            bookmark
-        })),
+        (timestamp(), vec(ownership(), 0..4), cursor())
+            .prop_map(|(last, shards, bookmark)| CutAnswer::Now(GroupPosition { last, shards, bookmark })),
         (timestamp(), vec(row, 0..4)).prop_map(|(cut, codes)| CutAnswer::Sums(TrialBalance { cut, codes })),
-        Just(Unfenced::Full).prop_map(CutAnswer::Unfenced),
+        Just(FenceRefusal::Full).prop_map(CutAnswer::Unfenced),
         any::<bool>().prop_map(CutAnswer::Complete),
         any::<bool>().prop_map(CutAnswer::AwaitsRestore),
         (
@@ -60,7 +58,7 @@ pub(crate) fn answer() -> impl Strategy<Value = CutAnswer> {
         )
             .prop_map(|(cut, [accounts, holds, outcomes], keys)| {
                 let keys = keys.map(|(digest, changed)| KeysCheck { digest, changed });
-                CutAnswer::Check(Check { cut, sums: Checksums { accounts, holds, outcomes }, keys })
+                CutAnswer::Check(StateCheck { cut, sums: Checksums { accounts, holds, outcomes }, keys })
             }),
     ]
 }

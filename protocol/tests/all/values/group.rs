@@ -5,21 +5,21 @@ use drachma_protocol::ids::{Attempt, BundleId, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::bundle::{TxnBundle, TxnBundleReply};
 use drachma_protocol::message::command::{
-    Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Entry, Forget, LeaderStart,
-    Prepare, ReadCommand, Resolve, Verdict,
+    Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, Forget,
+    LeaderStart, Prepare, ReadCommand, Resolve, Verdict,
 };
 use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::paxos::{self, PaxosMessage};
 use drachma_protocol::message::txn::{
-    BundleEnded, BundleVote, Inquire, Ping, Probe, ProbeReply, Redirect, Refusal, Relay, Resolved, TxnMessage, Vote,
-    VoteKind,
+    BundleEnded, BundleRefusal, BundleVote, Inquire, Ping, Probe, ProbeReply, Redirect, Relay, Resolved, TxnMessage,
+    Vote, VoteKind,
 };
 use drachma_protocol::model::{Grant, Member, Outcome};
 use drachma_protocol::placement::Participant;
 use drachma_protocol::time::Time;
 use drachma_protocol::wal::claim::{Claim, ClaimSource, Claims, Dismissal};
 use drachma_protocol::wal::lineage::{Leadership, Lineage, LogMark};
-use drachma_protocol::wal::record::Remembered;
+use drachma_protocol::wal::record::RememberedAck;
 use drachma_protocol::wire::codec::{Encode, from_slice, to_vec};
 use proptest::collection::vec;
 use proptest::option;
@@ -45,7 +45,7 @@ prop_compose! {
 }
 
 // Boxed, here and below, because a strategy contains all its parts, which would overflow the stack in debug builds.
-fn content() -> BoxedStrategy<Content> {
+fn content() -> BoxedStrategy<EntryContent> {
     let member = || {
         (replica(), node(), incarnation()).prop_map(|(replica, node, incarnation)| Member {
             replica,
@@ -54,10 +54,11 @@ fn content() -> BoxedStrategy<Content> {
         })
     };
     prop_oneof![
-        members::members().prop_map(Content::Members).boxed(),
-        (ballot(), option::of(vec(member(), 0..7)), capacity())
-            .prop_map(|(ballot, members, capacity)| Content::LeaderStart(LeaderStart { ballot, members, capacity })),
-        vec(command(), 0..5).prop_map(Content::Commands).boxed(),
+        members::members().prop_map(EntryContent::Members).boxed(),
+        (ballot(), option::of(vec(member(), 0..7)), capacity()).prop_map(|(ballot, members, capacity)| {
+            EntryContent::LeaderStart(LeaderStart { ballot, members, capacity })
+        }),
+        vec(command(), 0..5).prop_map(EntryContent::Commands).boxed(),
     ]
     .boxed()
 }
@@ -221,15 +222,15 @@ prop_compose! {
     }
 }
 
-fn refusal() -> impl Strategy<Value = Refusal> {
+fn refusal() -> impl Strategy<Value = BundleRefusal> {
     prop_oneof![
-        Just(Refusal::Busy),
-        Just(Refusal::Later),
-        Just(Refusal::Moved),
-        Just(Refusal::Denied),
-        Just(Refusal::Known(Outcome::Committed)),
-        reason().prop_map(Refusal::No),
-        reason().prop_map(|reason| Refusal::Known(Outcome::Rejected(reason))),
+        Just(BundleRefusal::Busy),
+        Just(BundleRefusal::Later),
+        Just(BundleRefusal::Moved),
+        Just(BundleRefusal::Denied),
+        Just(BundleRefusal::Known(Outcome::Committed)),
+        reason().prop_map(BundleRefusal::No),
+        reason().prop_map(|reason| BundleRefusal::Known(Outcome::Rejected(reason))),
     ]
 }
 
@@ -277,14 +278,22 @@ fn election() -> impl Strategy<Value = PaxosMessage> {
         })),
         (ballot(), ballot(), slot(), slot(), incarnation(), option::of(slot()), u64s()).prop_map(
             |(ballot, accepted, length, chosen, incarnation, reached, question)| {
-                PaxosMessage::Prepare(Prepare { ballot, accepted, length, chosen, incarnation, reached, question })
+                PaxosMessage::Prepare(Prepare {
+                    ballot,
+                    accepted,
+                    length,
+                    chosen,
+                    incarnation,
+                    reached,
+                    request_number: question,
+                })
             }
         ),
         promise().prop_map(|promise| PaxosMessage::Promise(durable(&promise))),
         ballot().prop_map(|ballot| PaxosMessage::StartElection(StartElection { ballot })),
-        (u64s(), u64s()).prop_map(|(nonce, asked)| PaxosMessage::ReadIndex(ReadIndex { nonce, asked: Time(asked) })),
+        (u64s(), u64s()).prop_map(|(nonce, asked)| PaxosMessage::ReadIndex(ReadIndex { nonce, sent_at: Time(asked) })),
         (u64s(), u64s(), slot()).prop_map(|(nonce, asked, chosen)| {
-            PaxosMessage::ReadIndexReply(ReadIndexReply { question: ReadIndex { nonce, asked: Time(asked) }, chosen })
+            PaxosMessage::ReadIndexReply(ReadIndexReply { request: ReadIndex { nonce, sent_at: Time(asked) }, chosen })
         }),
     ]
 }
@@ -312,8 +321,8 @@ prop_compose! {
             incarnation,
             clock,
             reached,
-            question,
-            life, recovered, evidence: Box::new(evidence), lost_tail,
+            request_number: question,
+            process_nonce: life, recovered, evidence: Box::new(evidence), lost_tail,
         }
     }
 }
@@ -349,13 +358,13 @@ prop_compose! {
     fn evidence()(
         is_unchecked in any::<bool>(), rows in vec((replica(), ballot(), slot()), 0..4), mark in option::of(mark()),
         lineage in lineage(), claims in claims(),
-    ) -> paxos::Evidence {
-        let remembered = rows.into_iter().map(|(replica, ballot, length)| Remembered {
+    ) -> paxos::RollbackEvidence {
+        let remembered = rows.into_iter().map(|(replica, ballot, length)| RememberedAck {
             replica,
             ballot,
             length,
         }).collect();
-        paxos::Evidence { is_unchecked, remembered, mark, lineage, claims }
+        paxos::RollbackEvidence { is_unchecked, remembered, mark, lineage, claims }
     }
 }
 
@@ -365,15 +374,24 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
     prop_oneof![
         (ballot(), slot(), slot(), entries(), any::<bool>(), slot(), u64s()).prop_map(
             |(ballot, from, start, entries, last, chosen, life)| {
-                PaxosMessage::Synchronise(Synchronise { ballot, from, start, entries, last, chosen, life })
+                PaxosMessage::Synchronise(Synchronise {
+                    ballot,
+                    from,
+                    start,
+                    entries,
+                    last,
+                    chosen,
+                    process_nonce: life,
+                })
             }
         ),
         (ballot(), slot(), slot(), bytes())
             .prop_map(|(ballot, slot, chosen, entry)| { PaxosMessage::Accept(Accept { ballot, slot, chosen, entry }) }),
-        (ballot(), slot(), u64s())
-            .prop_map(|(ballot, length, life)| { PaxosMessage::Accepted(durable(&Accepted { ballot, length, life })) }),
+        (ballot(), slot(), u64s()).prop_map(|(ballot, length, life)| {
+            PaxosMessage::Accepted(durable(&Accepted { ballot, length, process_nonce: life }))
+        }),
         (claims(), vec(mark(), 0..3))
-            .prop_map(|(claims, met)| PaxosMessage::Claims(paxos::ClaimsUpdate { claims, met })),
+            .prop_map(|(claims, met)| PaxosMessage::Claims(paxos::ClaimsUpdate { claims, satisfied: met })),
         (ballot(), slot()).prop_map(|(ballot, chosen)| PaxosMessage::Commit(Commit { ballot, chosen })),
         (ballot(), u64s(), slot(), slot(), vec(replica(), 0..7), vec((replica(), slot()), 0..7)).prop_map(
             |(ballot, round, length, chosen, succession, acknowledged)| {
@@ -386,7 +404,7 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
                     chosen,
                     succession,
                     acknowledged,
-                    kept: Slot(0),
+                    chosen_on_all_disks: Slot(0),
                     excuses_exhausted: round % 2 == 1,
                 })
             }
@@ -398,13 +416,13 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
                     ballot,
                     round,
                     chosen,
-                    life,
+                    process_nonce: life,
                     clock,
                     digest,
                     members: Default::default(),
-                    room: round,
-                    known_level: round as u8,
-                    stored_level: life as u8,
+                    free_space: round,
+                    supported_format: round as u8,
+                    snapshot_format: life as u8,
                     is_memory_full: life % 2 == 1,
                     has_hole: life % 3 == 1,
                     disk: [Pressure::None, Pressure::Full, Pressure::Exhausted][(round % 3) as usize],
@@ -428,7 +446,7 @@ fn catching_up() -> impl Strategy<Value = PaxosMessage> {
             }
         ),
         (ballot(), any::<bool>(), slot(), u64s()).prop_map(|(ballot, synchronised, from, life)| {
-            PaxosMessage::Missing(Missing { ballot, synchronised, from, life })
+            PaxosMessage::Missing(Missing { ballot, synchronised, from, process_nonce: life })
         }),
         (slot(), option::of(mark())).prop_map(|(from, mark)| PaxosMessage::FetchChosen(FetchChosen { from, mark })),
         (slot(), entries(), slot()).prop_map(|(start, entries, chosen)| {
@@ -436,8 +454,9 @@ fn catching_up() -> impl Strategy<Value = PaxosMessage> {
         }),
         (0..5u8, u64s(), option::of(mark()), option::of(slot()))
             .prop_map(|(log, first, mark, snapshot)| PaxosMessage::FetchRows(FetchRows { log, first, mark, snapshot })),
-        (0..5u8, u64s(), entries(), slot())
-            .prop_map(|(log, first, pages, swept)| PaxosMessage::HistoryRows(HistoryRows { log, first, pages, swept })),
+        (0..5u8, u64s(), entries(), slot()).prop_map(|(log, first, pages, swept)| PaxosMessage::HistoryRows(
+            HistoryRows { log, first, pages, collected_at: swept }
+        )),
         (slot(), u64s()).prop_map(|(slot, offset)| PaxosMessage::FetchSnapshot(FetchSnapshot {
             slot,
             offset,

@@ -3,8 +3,8 @@
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
 use drachma_protocol::message::members::{
-    ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
-    MembersDone, MembersResult, RaiseCall, RaiseDone, RaiseResult,
+    ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FinalizeUpgradeCall,
+    FinalizeUpgradeDone, FinalizeUpgradeResult, FollowerStatus, MembersCall, MembersDone, MembersResult,
 };
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{Member, MemberChange, Members};
@@ -40,7 +40,7 @@ pub(super) fn members() -> BoxedStrategy<Members> {
             read_only,
             change,
             retired,
-            level,
+            format_version: level,
         })
         .boxed()
 }
@@ -59,7 +59,19 @@ fn group() -> BoxedStrategy<GroupFact> {
     let head = (group_id(), one_of(GroupStage::ALL), replica(), one_of(GroupKind::ALL), any::<u8>());
     (head, nodes(), nodes(), nodes(), nodes(), nodes(), nodes())
         .prop_map(|((group, stage, version, kind, level), founders, voters, joining, witnesses, read_only, retired)| {
-            GroupFact { group, stage, version, founders, voters, joining, witnesses, read_only, retired, kind, level }
+            GroupFact {
+                group,
+                stage,
+                version,
+                founders,
+                voters,
+                joining,
+                witnesses,
+                read_only,
+                retired,
+                kind,
+                format_version: level,
+            }
         })
         .boxed()
 }
@@ -89,7 +101,7 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         (node(), text(), directory()).prop_map(ClusterOrder::Join),
         node().prop_map(ClusterOrder::RemoveNode),
         group().prop_map(ClusterOrder::ReserveGroup),
-        group().prop_map(ClusterOrder::FoundGroup),
+        group().prop_map(ClusterOrder::BootstrapGroup),
         map().prop_map(ClusterOrder::AdoptMap),
         group_id().prop_map(ClusterOrder::AbandonGroup),
     ];
@@ -109,7 +121,7 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         order.prop_map(|order| OperatorCall::ChangeCluster(ClusterCall { order })),
         Just(OperatorCall::Cluster(NoArguments {})),
         Just(OperatorCall::Close(NoArguments {})),
-        any::<u8>().prop_map(|level| OperatorCall::Raise(RaiseCall { level })),
+        any::<u8>().prop_map(|level| OperatorCall::FinalizeUpgrade(FinalizeUpgradeCall { format_version: level })),
         Just(OperatorCall::Problems(NoArguments {})),
         (option::of(super::group::mark()), super::group::claims()).prop_map(|(of_backup, dismiss)| {
             OperatorCall::Claims(ClaimsCall { of_backup, dismiss, reason: "forged".to_owned() })
@@ -149,8 +161,9 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         result.prop_map(|result| OperatorAnswer::ChangeCluster(ClusterDone { result })),
         one_of(CloseResult::ALL).prop_map(|result| OperatorAnswer::Close(CloseDone { result })),
         Just(OperatorAnswer::Resume(NoArguments {})),
-        (one_of(RaiseResult::ALL), any::<u8>(), option::of(node()))
-            .prop_map(|(result, level, node)| OperatorAnswer::Raise(RaiseDone { result, level, node })),
+        (one_of(FinalizeUpgradeResult::ALL), any::<u8>(), option::of(node())).prop_map(|(result, level, node)| {
+            OperatorAnswer::FinalizeUpgrade(FinalizeUpgradeDone { result, format_version: level, node })
+        }),
     ]
     .boxed()
 }

@@ -13,10 +13,10 @@ mod report;
 use bytes::Bytes;
 use drachma_protocol::ids::{
     AccountId, Age, Attempt, Ballot, ClusterId, DirectoryId, Epoch, GroupId, Incarnation, NodeId, ProcessId, ReplicaId,
-    Session, SessionId, ShardId, Slot, Term, TransferId, TxnId,
+    Session, SessionId, ShardGeneration, ShardId, Slot, TransferId, TxnId,
 };
 use drachma_protocol::message::command::Capacity;
-use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
+use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Goodbye, Hello, Welcome};
 use drachma_protocol::model::{Flags, Grant, Outcome, Reason, Transfer, UserName, UserRole};
 use drachma_protocol::time::{Date, LogTime, Moment, Span, Timestamp};
 use proptest::collection::vec;
@@ -121,7 +121,7 @@ prop_compose! {
 
 prop_compose! {
     pub(crate) fn attempt()(term in u64s(), home in group_id(), ballot in ballot(), number in u64s()) -> Attempt {
-        Attempt { term: Term(term), home, ballot, number }
+        Attempt { generation: ShardGeneration(term), home, ballot, number }
     }
 }
 
@@ -188,7 +188,7 @@ prop_compose! {
 }
 
 prop_compose! {
-    pub(crate) fn goodbye()(refusal in one_of(Refusal::ALL), text in text()) -> Goodbye {
+    pub(crate) fn goodbye()(refusal in one_of(ConnectionRefusal::ALL), text in text()) -> Goodbye {
         Goodbye { refusal, text }
     }
 }
@@ -199,11 +199,11 @@ fn users() -> impl Strategy<Value = Vec<Option<UserName>>> {
 }
 
 fn grant() -> impl Strategy<Value = Grant> {
-    let rights = (any::<u16>(), 0..=UserRole::OF_DATA.len(), any::<Option<[u32; 2]>>(), any::<Option<u8>>());
+    let rights = (any::<u16>(), 0..=UserRole::DATA_ROLES.len(), any::<Option<[u32; 2]>>(), any::<Option<u8>>());
     let of_user = rights.prop_map(|(user, roles, ledgers, part)| {
         let user = format!("u{user}").parse().unwrap();
         let keys = part.map(|part| vec![part.to_string()]);
-        Grant::new(user, &UserRole::OF_DATA[..roles], ledgers.map(Vec::from), keys.clone())
+        Grant::new(user, &UserRole::DATA_ROLES[..roles], ledgers.map(Vec::from), keys.clone())
             .unwrap()
             .with_names(keys.filter(|_| roles > 2))
             .unwrap()

@@ -1,20 +1,21 @@
 //! Arbitrary commands, messages and operator calls for shard moves.
 
-use drachma_protocol::ids::{MoveId, Term};
+use drachma_protocol::ids::{MoveId, ShardGeneration};
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::moves::{
-    AccountMove, AccountOrder, CancelReason, CopyProgress, CopyState, Destination, Handover, HistoryCursor,
-    HostRefusal, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOrder, Offer, OrderResult, Piece, Seal,
-    ShardSummary, Skip, StreamId,
+    AccountMove, AccountOrder, AccountSkipReason, CancelReason, CopyProgress, CopyState, Destination, Handover,
+    HistoryCursor, HostRefusal, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOffer, MoveOrder, MovePiece,
+    MoveSeal, OrderResult, ShardSummary, StreamId,
 };
 use drachma_protocol::message::operator::{
-    AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
-    MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage, NoArguments, OperatorAnswer, OperatorCall,
-    RestoreCall, RestoreDone, ShardStatus, ShardsPage, Whereabouts, WhereaboutsCall, WhereaboutsPage,
+    AccountLocation, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, LocateAccountsCall,
+    LocateAccountsPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovedAccountsCall,
+    MovedAccountsPage, MovesPage, NoArguments, OperatorAnswer, OperatorCall, RestoreCall, RestoreDone, ShardStatus,
+    ShardsPage,
 };
-use drachma_protocol::message::txn::{AskGuests, LogPosition, Reminder};
-use drachma_protocol::placement::guests::{GuestList, Location};
-use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
+use drachma_protocol::message::txn::{LogPosition, MovedAccountsRequest, Reminder};
+use drachma_protocol::placement::account_locations::{Location, MovedAccountList};
+use drachma_protocol::placement::map::{MovedAccountTally, Ownership, ShardMap};
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
@@ -24,36 +25,40 @@ use super::{
     account_id, ballot, bytes, capacity, date, epoch, group_id, moment, one_of, shard, slot, span, u32s, u64s, u128s,
 };
 
-fn term() -> impl Strategy<Value = Term> {
-    u64s().prop_map(Term)
+fn term() -> impl Strategy<Value = ShardGeneration> {
+    u64s().prop_map(ShardGeneration)
 }
 
 fn id() -> BoxedStrategy<MoveId> {
     (shard(), term(), group_id(), slot(), u64s())
-        .prop_map(|(shard, term, source, slot, order)| MoveId { shard, term, source, slot, order })
+        .prop_map(|(shard, term, source, slot, order)| MoveId { shard, generation: term, source, slot, order })
         .boxed()
 }
 
-pub(super) fn tally() -> impl Strategy<Value = GuestTally> {
-    (u32s(), u64s()).prop_map(|(count, crossings)| GuestTally { count, crossings })
+pub(super) fn tally() -> impl Strategy<Value = MovedAccountTally> {
+    (u32s(), u64s()).prop_map(|(count, crossings)| MovedAccountTally { count, crossings })
 }
 
 pub(super) fn ownership() -> BoxedStrategy<Ownership> {
     (shard(), term(), group_id(), tally())
-        .prop_map(|(shard, term, owner, guests)| Ownership { shard, term, owner, guests })
+        .prop_map(|(shard, term, owner, guests)| Ownership { shard, generation: term, owner, moved_accounts: guests })
         .boxed()
 }
 
 pub(super) fn location() -> impl Strategy<Value = Location> {
-    (account_id(), shard(), term()).prop_map(|(account, shard, term)| Location { account, shard, term })
+    (account_id(), shard(), term()).prop_map(|(account, shard, term)| Location { account, shard, generation: term })
 }
 
-fn guests() -> impl Strategy<Value = GuestList> {
-    (ownership(), vec(account_id(), 0..4)).prop_map(|(of, accounts)| GuestList { of, accounts: accounts.into() })
+fn guests() -> impl Strategy<Value = MovedAccountList> {
+    (ownership(), vec(account_id(), 0..4)).prop_map(|(of, accounts)| MovedAccountList { of, accounts: accounts.into() })
 }
 
 fn refusal() -> impl Strategy<Value = HostRefusal> {
-    (shard(), one_of(Skip::ALL), u32s()).prop_map(|(host, why, room)| HostRefusal { host, why, room })
+    (shard(), one_of(AccountSkipReason::ALL), u32s()).prop_map(|(host, why, room)| HostRefusal {
+        host,
+        reason: why,
+        capacity: room,
+    })
 }
 
 pub(super) fn account_order() -> BoxedStrategy<AccountOrder> {
@@ -69,7 +74,7 @@ fn order() -> BoxedStrategy<MoveOrder> {
         MoveAction::Start(Destination { target, bytes_per_second, longest_pause })
     });
     let action = prop_oneof![start, Just(MoveAction::Pause(Nothing {})), Just(MoveAction::Cancel(Nothing {}))];
-    (shard(), term(), action).prop_map(|(shard, term, action)| MoveOrder { shard, term, action }).boxed()
+    (shard(), term(), action).prop_map(|(shard, term, action)| MoveOrder { shard, generation: term, action }).boxed()
 }
 
 fn handover() -> impl Strategy<Value = Handover> {
@@ -78,7 +83,12 @@ fn handover() -> impl Strategy<Value = Handover> {
 
 fn stream() -> BoxedStrategy<StreamId> {
     (id(), ballot(), u64s())
-        .prop_map(|(id, ballot, number)| StreamId { id, ballot, number, level: drachma_protocol::format::FORMAT })
+        .prop_map(|(id, ballot, number)| StreamId {
+            id,
+            ballot,
+            number,
+            format_version: drachma_protocol::format::FORMAT,
+        })
         .boxed()
 }
 
@@ -103,15 +113,15 @@ fn summary() -> BoxedStrategy<ShardSummary> {
     .boxed()
 }
 
-fn offer() -> impl Strategy<Value = Offer> {
-    (stream(), capacity()).prop_map(|(stream, size)| Offer { stream, size })
+fn offer() -> impl Strategy<Value = MoveOffer> {
+    (stream(), capacity()).prop_map(|(stream, size)| MoveOffer { stream, size })
 }
 
-fn piece() -> BoxedStrategy<Piece> {
+fn piece() -> BoxedStrategy<MovePiece> {
     let seal = (u64s(), date(), summary(), vec(super::cut::fence(), 0..3))
-        .prop_map(|(attempt, date, summary, fences)| Seal { attempt, date, summary, fences });
+        .prop_map(|(attempt, date, summary, fences)| MoveSeal { attempt, date, summary, fences });
     let all = (stream(), u64s(), bytes(), history(), option::of(seal));
-    all.prop_map(|(stream, number, rows, history, seal)| Piece {
+    all.prop_map(|(stream, number, rows, history, seal)| MovePiece {
         stream,
         number,
         rows,
@@ -122,7 +132,7 @@ fn piece() -> BoxedStrategy<Piece> {
 }
 
 fn end() -> impl Strategy<Value = MoveEnd> {
-    (id(), option::of(moment()), term()).prop_map(|(id, committed, term)| MoveEnd { id, committed, term })
+    (id(), option::of(moment()), term()).prop_map(|(id, committed, term)| MoveEnd { id, committed, generation: term })
 }
 
 pub(super) fn command() -> BoxedStrategy<MoveCommand> {
@@ -161,13 +171,15 @@ pub(super) fn message() -> BoxedStrategy<TxnMessage> {
         (id(), group_id()).prop_map(MoveMessage::Ended),
     ];
     let ask = (group_id(), vec((shard(), term()), 0..4))
-        .prop_map(|(group, shards)| TxnMessage::AskGuests(AskGuests { group, shards }));
+        .prop_map(|(group, shards)| TxnMessage::AskGuests(MovedAccountsRequest { group, shards }));
     let position = (group_id(), super::group::lineage(), slot(), date()).prop_map(|(group, lineage, applied, date)| {
         let dismissed = lineage.mark(applied).into_iter().collect();
         TxnMessage::LogPosition(LogPosition { group, lineage, applied, date, last: date.into(), dismissed })
     });
-    let reminder = (group_id(), option::of(super::group::mark()), any::<bool>())
-        .prop_map(|(group, mark, is_question)| TxnMessage::Reminder(Reminder { group, mark, is_question }));
+    let reminder =
+        (group_id(), option::of(super::group::mark()), any::<bool>()).prop_map(|(group, mark, is_question)| {
+            TxnMessage::Reminder(Reminder { group, mark, wants_reply: is_question })
+        });
     prop_oneof![of_move.prop_map(TxnMessage::Move), position, reminder, ask, guests().prop_map(TxnMessage::Guests)]
         .boxed()
 }
@@ -180,8 +192,8 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         Just(OperatorCall::Moves(NoArguments {})),
         account_order().prop_map(|order| OperatorCall::MoveAccounts(MoveAccountsCall { order })),
         u64s().prop_map(|number| OperatorCall::AccountOrder(AccountOrderCall { number })),
-        shard().prop_map(|from| OperatorCall::Guests(GuestsCall { from })),
-        vec(account_id(), 0..4).prop_map(|accounts| OperatorCall::Whereabouts(WhereaboutsCall { accounts })),
+        shard().prop_map(|from| OperatorCall::MovedAccounts(MovedAccountsCall { from })),
+        vec(account_id(), 0..4).prop_map(|accounts| OperatorCall::LocateAccounts(LocateAccountsCall { accounts })),
         piece().prop_map(|piece| OperatorCall::Restore(RestoreCall::new(&MoveMessage::Piece(piece)))),
     ]
     .boxed()
@@ -196,7 +208,7 @@ prop_compose! {
     ) -> MoveStatus {
         MoveStatus {
             shard,
-            term,
+            generation: term,
             target,
             phase,
             bytes,
@@ -220,7 +232,7 @@ pub(super) fn answer(map: impl Strategy<Value = ShardMap> + 'static) -> BoxedStr
     let size = (shard(), term(), u64s(), u64s(), u64s());
     let size = size.prop_map(|(shard, term, accounts, keys, key_bytes)| ShardStatus {
         shard,
-        term,
+        generation: term,
         accounts,
         keys,
         key_bytes,
@@ -245,7 +257,7 @@ pub(super) fn answer(map: impl Strategy<Value = ShardMap> + 'static) -> BoxedStr
 }
 
 fn account_answer() -> BoxedStrategy<OperatorAnswer> {
-    let order = (status(), u64s(), vec((account_id(), one_of(Skip::ALL)), 0..3));
+    let order = (status(), u64s(), vec((account_id(), one_of(AccountSkipReason::ALL)), 0..3));
     let order = order.prop_map(|(MoveStatus { target, phase, cancelled, .. }, accounts, skipped)| AccountOrderStatus {
         target,
         phase,
@@ -253,9 +265,9 @@ fn account_answer() -> BoxedStrategy<OperatorAnswer> {
         accounts,
         skipped,
     });
-    let found = (option::of(shard()), u32s(), option::of(one_of(Skip::ALL)));
-    let found = found.prop_map(|(shard, holds, obstacle)| Whereabouts { shard, holds, obstacle });
-    let page = (vec(guests(), 0..3), option::of(shard()), epoch()).prop_map(|(lists, next, epoch)| GuestsPage {
+    let found = (option::of(shard()), u32s(), option::of(one_of(AccountSkipReason::ALL)));
+    let found = found.prop_map(|(shard, holds, obstacle)| AccountLocation { shard, holds, obstacle });
+    let page = (vec(guests(), 0..3), option::of(shard()), epoch()).prop_map(|(lists, next, epoch)| MovedAccountsPage {
         lists,
         next,
         epoch,
@@ -263,8 +275,8 @@ fn account_answer() -> BoxedStrategy<OperatorAnswer> {
     prop_oneof![
         one_of(OrderResult::ALL).prop_map(|result| OperatorAnswer::MoveAccounts(MoveDone { result })),
         option::of(order).prop_map(|order| OperatorAnswer::AccountOrder(AccountOrderPage { order })),
-        page.prop_map(OperatorAnswer::Guests),
-        vec(found, 0..3).prop_map(|accounts| OperatorAnswer::Whereabouts(WhereaboutsPage { accounts })),
+        page.prop_map(OperatorAnswer::MovedAccounts),
+        vec(found, 0..3).prop_map(|accounts| OperatorAnswer::LocateAccounts(LocateAccountsPage { accounts })),
         Just(OperatorAnswer::Restore(RestoreDone::new(None))),
     ]
     .boxed()

@@ -2,13 +2,14 @@
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{
-    Account, Action, Add, Balance, BalanceIs, BalancesAt, Blame, Condition, Cursor, Decision, Entry, Expire, Filter,
-    Freeze, HeldIs, Key, KeyIs, Label, LedgerDefinition, List, ListOf, Listed, ListedRows, Naming, Operation,
-    OperationReply, Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, Reason, Record,
-    RecordReply, Recorded, Rejection, Reply, Rows, Scan, Sides, Swap, Swapped, Terms, Transaction, TxnName, Update,
-    Updated, UpdatedAt, Value, VoidPending,
+    Account, AccountControls, Action, Add, AppliedUpdate, Balance, BalanceCondition, BalancesAt, CaptureHold,
+    Condition, Decision, Expire, Freeze, HeldCondition, IdRecord, Key, KeyCondition, Label, LedgerDefinition, List,
+    ListCursor, ListFilter, ListOf, ListPage, ListedRows, Naming, Operation, OperationReply, Outcome, PendingState,
+    PendingTransfer, PlaceHold, PostedTransfer, Put, Reason, Record, RecordReply, Rejection, RejectionCause,
+    ReleaseHold, Reply, Scan, ScanRows, Sides, StatementEntry, Swap, SwappedValues, Transaction, TxnName, Update,
+    UpdateRecord, Value,
 };
-use drachma_protocol::time::{Date, Dated, Span};
+use drachma_protocol::time::{Date, DateBasis, Span};
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
@@ -40,9 +41,9 @@ fn balance() -> impl Strategy<Value = Balance> {
 }
 
 fn condition() -> BoxedStrategy<Condition> {
-    let of_key = || (key(), option::of(value())).prop_map(|(key, value)| KeyIs { key, value });
-    let of_balance = || (account_id(), balance()).prop_map(|(account, balance)| BalanceIs { account, balance });
-    let of_held = || (account_id(), u128s()).prop_map(|(account, amount)| HeldIs { account, amount });
+    let of_key = || (key(), option::of(value())).prop_map(|(key, value)| KeyCondition { key, value });
+    let of_balance = || (account_id(), balance()).prop_map(|(account, balance)| BalanceCondition { account, balance });
+    let of_held = || (account_id(), u128s()).prop_map(|(account, amount)| HeldCondition { account, amount });
     prop_oneof![
         of_key().prop_map(Condition::Is),
         of_key().prop_map(Condition::IsNot),
@@ -81,9 +82,9 @@ fn label() -> BoxedStrategy<Label> {
 
 pub(crate) fn rejection() -> BoxedStrategy<Rejection> {
     let blame = prop_oneof![
-        account_id().prop_map(Blame::Account),
-        u32s().prop_map(Blame::Condition),
-        u32s().prop_map(Blame::Operation),
+        account_id().prop_map(RejectionCause::Account),
+        u32s().prop_map(RejectionCause::Condition),
+        u32s().prop_map(RejectionCause::Operation),
     ];
     (one_of(Reason::ALL), option::of(blame)).prop_map(|(reason, blame)| Rejection { reason, blame }).boxed()
 }
@@ -93,8 +94,8 @@ pub(crate) fn decision() -> BoxedStrategy<Decision> {
 }
 
 prop_compose! {
-    pub(super) fn terms()(overdraft_limit in u128s(), frozen in one_of(Freeze::ALL), closed_before in date()) -> Terms {
-        Terms { overdraft_limit, frozen, closed_before }
+    pub(super) fn terms()(overdraft_limit in u128s(), frozen in one_of(Freeze::ALL), closed_before in date()) -> AccountControls {
+        AccountControls { overdraft_limit, frozen, closed_before }
     }
 }
 
@@ -109,7 +110,7 @@ fn update() -> BoxedStrategy<Update> {
     update.boxed()
 }
 
-pub(super) fn updated() -> BoxedStrategy<Updated> {
+pub(super) fn updated() -> BoxedStrategy<AppliedUpdate> {
     (update(), terms()).prop_map(|(update, before)| update.applied_to(before)).boxed()
 }
 
@@ -125,9 +126,14 @@ pub(crate) fn operation() -> BoxedStrategy<Operation> {
         (key(), option::of(key()), u32s()).prop_map(|(from, to, limit)| Operation::Scan(Scan { from, to, limit })),
         account_id().prop_map(Operation::Read),
         (transfer(), option::of(u64s().prop_map(Span)))
-            .prop_map(|(transfer, timeout)| Operation::Pend(Pend { transfer, timeout })),
-        post().prop_map(Operation::Post),
-        ending().prop_map(|(id, pending, debit, credit)| Operation::Void(VoidPending { id, pending, debit, credit })),
+            .prop_map(|(transfer, timeout)| Operation::Hold(PlaceHold { transfer, timeout })),
+        post().prop_map(Operation::Capture),
+        ending().prop_map(|(id, pending, debit, credit)| Operation::Release(ReleaseHold {
+            id,
+            pending,
+            debit,
+            credit
+        })),
         account_id().prop_map(Operation::Close),
         account_id().prop_map(Operation::Open),
         update().prop_map(Operation::Update),
@@ -135,7 +141,7 @@ pub(crate) fn operation() -> BoxedStrategy<Operation> {
         new_account().prop_map(Operation::Create),
         (transfer_id(), account_id(), 0..4).prop_map(|(id, first, kind)| match kind {
             0 => Operation::Record(TxnId { id, first }),
-            1 => Operation::Hold(TxnId { id, first }),
+            1 => Operation::ReadHold(TxnId { id, first }),
             2 => Operation::Outcome(TxnId { id, first }),
             _ => Operation::Label(first),
         }),
@@ -143,16 +149,16 @@ pub(crate) fn operation() -> BoxedStrategy<Operation> {
     .boxed()
 }
 
-fn post() -> impl Strategy<Value = PostPending> {
+fn post() -> impl Strategy<Value = CaptureHold> {
     let data = (option::of(any::<u16>()), option::of(u128s()), option::of(u64s()), option::of(u32s()));
     (ending(), option::of(u128s()), data).prop_map(|((id, pending, debit, credit), amount, data)| {
         let (code, user_data_128, user_data_64, user_data_32) = data;
-        PostPending { id, pending, debit, credit, amount, code, user_data_128, user_data_64, user_data_32 }
+        CaptureHold { id, pending, debit, credit, amount, code, user_data_128, user_data_64, user_data_32 }
     })
 }
 
-pub(crate) fn cursor() -> impl Strategy<Value = Cursor> {
-    vec(any::<u8>(), 1..=Cursor::LIMIT).prop_map(|bytes| Cursor::new(&bytes).unwrap())
+pub(crate) fn cursor() -> impl Strategy<Value = ListCursor> {
+    vec(any::<u8>(), 1..=ListCursor::LIMIT).prop_map(|bytes| ListCursor::new(&bytes).unwrap())
 }
 
 fn list() -> BoxedStrategy<List> {
@@ -166,7 +172,7 @@ fn list() -> BoxedStrategy<List> {
         account_id().prop_map(ListOf::Balances),
         account_id().prop_map(ListOf::Updates),
         transfer_id().prop_map(ListOf::Id),
-        (account_id(), one_of(Dated::ALL), u32s(), any::<Option<u16>>(), 0..7).prop_map(
+        (account_id(), one_of(DateBasis::ALL), u32s(), any::<Option<u16>>(), 0..7).prop_map(
             |(account, dated, ledger, code, kind)| {
                 match kind {
                     0 => ListOf::Entries((account, dated)),
@@ -175,7 +181,7 @@ fn list() -> BoxedStrategy<List> {
                     3 => ListOf::PendingWith(account.0),
                     4 => ListOf::Accounts((ledger, code)),
                     5 => ListOf::Ledgers(Nothing {}),
-                    _ => ListOf::Effective(Filter { account: Some(account), code, ..Filter::default() }),
+                    _ => ListOf::Effective(ListFilter { account: Some(account), code, ..ListFilter::default() }),
                 }
             }
         ),
@@ -183,7 +189,7 @@ fn list() -> BoxedStrategy<List> {
             let code = Some(like.code);
             let user_data_128 = like.user_data_128;
             let user_data_64 = like.user_data_64;
-            ListOf::Matching(Filter {
+            ListOf::Matching(ListFilter {
                 account,
                 ledger,
                 code,
@@ -199,7 +205,7 @@ fn list() -> BoxedStrategy<List> {
         .boxed()
 }
 
-fn listed() -> BoxedStrategy<Listed> {
+fn listed() -> BoxedStrategy<ListPage> {
     let pending = (transfer(), u64s(), u128s()).prop_map(|(transfer, timeout, posted)| PendingTransfer {
         transfer,
         sides: Sides::Credit,
@@ -212,7 +218,7 @@ fn listed() -> BoxedStrategy<Listed> {
         begun_by: TxnId::from(&transfer),
         ended_by: (posted > 0).then_some(TxnId::default()),
     });
-    let posted = (transfer(), u64s()).prop_map(|(transfer, at)| Posted {
+    let posted = (transfer(), u64s()).prop_map(|(transfer, at)| PostedTransfer {
         transfer,
         sides: Sides::Both,
         posted_at: Date(at),
@@ -231,7 +237,7 @@ fn listed() -> BoxedStrategy<Listed> {
     let kept = option::of(transfer());
     let states = option::of(one_of(PendingState::ALL));
     let recorded =
-        (transfer_id(), account_id(), u64s(), kept, states).prop_map(|(id, first, at, transfer, state)| Recorded {
+        (transfer_id(), account_id(), u64s(), kept, states).prop_map(|(id, first, at, transfer, state)| IdRecord {
             txn: TxnId { id, first },
             outcome: Outcome::Committed,
             at: Date(at),
@@ -240,7 +246,7 @@ fn listed() -> BoxedStrategy<Listed> {
             blame: None,
             transaction: None,
         });
-    let entry = (transfer(), date(), any::<bool>()).prop_map(|(posted, at, is_debit)| Entry {
+    let entry = (transfer(), date(), any::<bool>()).prop_map(|(posted, at, is_debit)| StatementEntry {
         at,
         effective_at: posted.effective_at,
         transfer: posted.id,
@@ -253,7 +259,7 @@ fn listed() -> BoxedStrategy<Listed> {
         credits_posted: posted.amount,
     });
     let definition = |label| if let Label::Ledger(definition) = label { Some(definition) } else { None };
-    let updated = (updated(), date(), super::txn(), users()).prop_map(|(updated, at, transaction, by)| UpdatedAt {
+    let updated = (updated(), date(), super::txn(), users()).prop_map(|(updated, at, transaction, by)| UpdateRecord {
         updated,
         at,
         transaction,
@@ -271,7 +277,7 @@ fn listed() -> BoxedStrategy<Listed> {
         vec(balances, 0..4).prop_map(ListedRows::Balances).boxed(),
         vec(recorded, 0..4).prop_map(ListedRows::Recorded).boxed(),
     ];
-    (rows, option::of(cursor()), users()).prop_map(|(rows, next, by)| Listed { rows, next, by }).boxed()
+    (rows, option::of(cursor()), users()).prop_map(|(rows, next, by)| ListPage { rows, next, by }).boxed()
 }
 
 fn ending() -> impl Strategy<Value = (TransferId, TransferId, AccountId, AccountId)> {
@@ -291,7 +297,7 @@ pub(crate) fn transaction() -> BoxedStrategy<Transaction> {
         .prop_filter_map("a transaction with a fault", |(id, conditions, operations, labels, naming)| {
             let raw = Transaction { labels, ..Transaction::new(id, conditions, operations) };
             let transaction = naming.into_iter().fold(raw, Transaction::named);
-            transaction.fault().is_none().then_some(transaction)
+            transaction.validation_error().is_none().then_some(transaction)
         })
         .boxed()
 }
@@ -313,10 +319,11 @@ pub(crate) fn reply() -> BoxedStrategy<Reply> {
         Just(Reply::Done(Nothing {})),
         option::of(value()).prop_map(Reply::Value),
         account.prop_map(Reply::Account),
-        (vec(row(), 0..4), option::of(key())).prop_map(|(rows, next)| Reply::Rows(Rows { rows, next })),
+        (vec(row(), 0..4), option::of(key())).prop_map(|(rows, next)| Reply::Rows(ScanRows { rows, next })),
         delta().prop_map(Reply::Number),
         u64s().prop_map(Reply::Length),
-        (option::of(value()), option::of(value())).prop_map(|(left, right)| Reply::Swapped(Swapped { left, right })),
+        (option::of(value()), option::of(value()))
+            .prop_map(|(left, right)| Reply::Swapped(SwappedValues { left, right })),
         listed().prop_map(Reply::Listed),
         listed().prop_map(|listed| match listed.rows {
             ListedRows::Pending(rows) => Reply::Hold(rows.first().copied().map(Box::new)),

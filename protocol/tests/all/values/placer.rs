@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
-use drachma_protocol::message::activity::{ActivityCall, ActivityPage, Period};
-use drachma_protocol::message::client::{Response, Why};
+use drachma_protocol::message::activity::{ActivityCall, ActivityInterval, ActivityPage};
+use drachma_protocol::message::client::{RefusalReason, Response};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::load::{
-    Advice, Crowding, DeadNode, DiskUse, GroupFigures, GroupLoad, GroupReport, Measurement, NodeReport, Outlook,
-    ShardSize,
+    BalanceAdvice, DeadNode, DiskUse, GroupLoad, GroupLoadStatus, GroupReport, Measurement, NodeReport,
+    PlacementStatus, ShardSize, ZoneRisk,
 };
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::{
@@ -18,12 +18,12 @@ use drachma_protocol::message::placer::{
 };
 use drachma_protocol::model::MemberRole;
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
-use drachma_protocol::placement::catalog::{Advance, CatalogCommand, CatalogOrder, CatalogResult, Mark};
+use drachma_protocol::placement::catalog::{CatalogCommand, CatalogOrder, CatalogResult, EventAdvance, NodeMarker};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::configuration::Configuration;
 use drachma_protocol::placement::event::{
-    AccountsGoal, Author, Event, EventKind, EventRequest, EventState, Figures, Goal, MembersGoal, MoveGoal, Order,
-    Pace, Skip, SkipCause, Stage, Step, Verb,
+    AccountsGoal, ClusterEvent, ClusterEventKind, EventAuthor, EventRequest, EventState, EventStep, Goal, MembersGoal,
+    MoveGoal, MovePace, MoveStats, OrderKind, SkipCause, StepOrder, StepSkip, StepStage,
 };
 use drachma_protocol::placement::policy::{Policy, Setting};
 use drachma_protocol::wire::codec::Nothing;
@@ -31,7 +31,7 @@ use drachma_protocol::wire::codec::Nothing;
 use super::*;
 
 fn fact() -> impl Strategy<Value = GroupFact> {
-    (group_id(), vec(node(), 0..3)).prop_map(|(group, nodes)| GroupFact::founding(group, nodes, Vec::new()))
+    (group_id(), vec(node(), 0..3)).prop_map(|(group, nodes)| GroupFact::bootstrap(group, nodes, Vec::new()))
 }
 
 fn request() -> BoxedStrategy<EventRequest> {
@@ -44,32 +44,37 @@ fn request() -> BoxedStrategy<EventRequest> {
                 roles,
                 even
             })),
-            fact().prop_map(|fact| Goal::Found(fact.into())),
+            fact().prop_map(|fact| Goal::Bootstrap(fact.into())),
             group_id().prop_map(Goal::Close),
             group_id().prop_map(Goal::Abandon),
             (group_id(), node()).prop_map(Goal::Leader),
             (group_id(), group_id(), moves::account_order())
                 .prop_map(|(from, to, order)| Goal::Accounts(AccountsGoal { from, to, accounts: order.accounts })),
         ];
-    let all = (u128s(), one_of(EventKind::ALL), text(), vec(goal, 0..3), option::of(u64s()));
+    let all = (u128s(), one_of(ClusterEventKind::ALL), text(), vec(goal, 0..3), option::of(u64s()));
     all.prop_map(|(id, kind, subject, goals, rate)| {
-        let pace = Pace { bytes_per_second: rate, longest_pause: rate.map(Span) };
+        let pace = MovePace { bytes_per_second: rate, longest_pause: rate.map(Span) };
         EventRequest { pace, ..EventRequest::new(id, kind, subject, goals) }
     })
     .boxed()
 }
 
-fn stage() -> BoxedStrategy<Stage> {
-    let order =
-        || (one_of(Verb::ALL), group_id(), u64s()).prop_map(|(verb, group, version)| Order { verb, group, version });
-    let skip = || (one_of(SkipCause::ALL), text()).prop_map(|(cause, text)| Skip { cause, text });
+fn stage() -> BoxedStrategy<StepStage> {
+    let order = || {
+        (one_of(OrderKind::ALL), group_id(), u64s()).prop_map(|(verb, group, version)| StepOrder {
+            verb,
+            group,
+            version,
+        })
+    };
+    let skip = || (one_of(SkipCause::ALL), text()).prop_map(|(cause, text)| StepSkip { cause, text });
     prop_oneof![
-        Just(Stage::PLANNED),
-        order().prop_map(Stage::Sending),
-        order().prop_map(Stage::Running),
-        (order(), skip()).prop_map(Stage::Cancelling),
-        u64s().prop_map(|bytes| Stage::Done(Figures { bytes, ..Figures::default() })),
-        skip().prop_map(Stage::Skipped),
+        Just(StepStage::PLANNED),
+        order().prop_map(StepStage::Sending),
+        order().prop_map(StepStage::Running),
+        (order(), skip()).prop_map(StepStage::Cancelling),
+        u64s().prop_map(|bytes| StepStage::Done(MoveStats { bytes, ..MoveStats::default() })),
+        skip().prop_map(StepStage::Skipped),
     ]
     .boxed()
 }
@@ -81,7 +86,7 @@ fn order() -> BoxedStrategy<CatalogOrder> {
         u64s().prop_map(CatalogOrder::Resume),
         u64s().prop_map(CatalogOrder::Cancel),
         vec((one_of(Setting::ALL), u64s()), 0..3).prop_map(CatalogOrder::Set),
-        vec((node(), option::of(one_of(Mark::ALL))), 0..3).prop_map(CatalogOrder::Mark),
+        vec((node(), option::of(one_of(NodeMarker::ALL))), 0..3).prop_map(CatalogOrder::Mark),
         group_id().prop_map(CatalogOrder::KeepLeader),
     ]
     .boxed()
@@ -102,13 +107,13 @@ fn access_version() -> impl Strategy<Value = AccessVersion> {
 
 pub(super) fn command() -> BoxedStrategy<Command> {
     let command = prop_oneof![
-        order().prop_map(|order| CatalogCommand::Order((order, Author::Placer(Nothing {})))),
+        order().prop_map(|order| CatalogCommand::Order((order, EventAuthor::Placer(Nothing {})))),
         (u64s(), u64s(), vec((u32s(), stage()), 0..3))
-            .prop_map(|(event, version, stages)| CatalogCommand::Advance(Advance { event, version, stages })),
+            .prop_map(|(event, version, stages)| CatalogCommand::Advance(EventAdvance { event, version, stages })),
         configuration().prop_map(CatalogCommand::Configure),
         (access_version(), text()).prop_map(|(version, text)| CatalogCommand::Access((
             AccessList { version, text }.into(),
-            Author::User(None)
+            EventAuthor::User(None)
         ))),
     ];
     (u64s(), command).prop_map(|numbered| Command::Catalog(numbered.into())).boxed()
@@ -119,7 +124,9 @@ pub(super) fn message() -> BoxedStrategy<TxnMessage> {
         if is_call {
             TxnMessage::Call(PlacerCall { group, number, call: OperatorCall::Moves(NoArguments {}) }.into())
         } else {
-            TxnMessage::Answer(PlacerAnswer { group, number, response: Response::refused(Why::NotLeader) }.into())
+            TxnMessage::Answer(
+                PlacerAnswer { group, number, response: Response::refused(RefusalReason::NotLeader) }.into(),
+            )
         }
     });
     both.boxed()
@@ -150,11 +157,11 @@ prop_compose! {
         number in u64s(),
         at in date(),
         stages in vec(stage(), 0..3),
-    ) -> Event {
-        let steps = stages.into_iter().map(|stage| Step { stage, started: at, took: Span(number) }).collect();
-        let by = Author::User(None);
+    ) -> ClusterEvent {
+        let steps = stages.into_iter().map(|stage| EventStep { stage, started: at, took: Span(number) }).collect();
+        let by = EventAuthor::User(None);
         let waits_for = number.checked_sub(1);
-        Event {
+        ClusterEvent {
             number,
             request,
             by,
@@ -177,7 +184,7 @@ prop_compose! {
     ) -> GroupLoad {
         let shards = pairs.iter().map(|(shard, _)| ShardSize {
             shard: *shard,
-            term: Term(number),
+            generation: ShardGeneration(number),
             bytes: number,
         }).collect();
         GroupLoad { span: Span(number), operations: number, pairs, hottest, shards }
@@ -201,23 +208,23 @@ prop_compose! {
             uptime: Span(free.unwrap_or_default()),
             disk,
             groups: groups.collect(),
-            known_level: free.unwrap_or_default() as u8,
+            supported_format: free.unwrap_or_default() as u8,
             is_disk_failing: free.is_some(),
         }
     }
 }
 
 prop_compose! {
-    fn outlook()(group in group_id(), node in node(), load in u64s(), words in option::of(text())) -> Outlook {
-        Outlook {
-            groups: vec![GroupFigures { group, leader: node, busy: load as u8, load, of_mean: load }],
+    fn outlook()(group in group_id(), node in node(), load in u64s(), words in option::of(text())) -> PlacementStatus {
+        PlacementStatus {
+            groups: vec![GroupLoadStatus { group, leader: node, busy: load as u8, load, of_mean: load }],
             overloaded: words.as_ref().map(|_| group),
-            advice: words.clone().map(|reason| Advice { commands: vec![reason.clone()], reason }),
+            advice: words.clone().map(|reason| BalanceAdvice { commands: vec![reason.clone()], reason }),
             obstacle: words.clone(),
             failing: vec![DeadNode { node, obstacle: None }],
             dead: vec![DeadNode { node, obstacle: words.clone() }],
             spares: vec![node],
-            crowded: words.into_iter().map(|zone| Crowding { group, zone }).collect(),
+            crowded: words.into_iter().map(|zone| ZoneRisk { group, zone }).collect(),
         }
     }
 }
@@ -228,8 +235,14 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         one_of(EventState::ALL).prop_map(CatalogResult::TooLate)
     ];
     let summary = (event(), u32s(), text()).prop_map(|(event, steps, detail)| {
-        let Event {
-            number, request: EventRequest { kind, subject, reason, .. }, by, state, submitted, changed, ..
+        let ClusterEvent {
+            number,
+            request: EventRequest { kind, subject, reason, .. },
+            by,
+            state,
+            submitted,
+            changed,
+            ..
         } = event;
         EventSummary {
             number,
@@ -248,9 +261,10 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         }
     });
     let wait = (u32s(), text()).prop_map(|(step, text)| StepWait { step, text, status: None });
-    let marks = vec((node(), one_of(Mark::ALL)), 0..3);
-    let period = (u64s(), u64s(), u64s(), vec((any::<u8>(), u64s()), 0..3))
-        .prop_map(|(number, committed, rejected, latencies)| Period { number, committed, rejected, latencies });
+    let marks = vec((node(), one_of(NodeMarker::ALL)), 0..3);
+    let period = (u64s(), u64s(), u64s(), vec((any::<u8>(), u64s()), 0..3)).prop_map(
+        |(number, committed, rejected, latencies)| ActivityInterval { number, committed, rejected, latencies },
+    );
     prop_oneof![
         (date(), vec(period, 0..3))
             .prop_map(|(date, periods)| OperatorAnswer::Activity(ActivityPage { date, periods })),
@@ -270,7 +284,8 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
             .prop_map(|(load, partners)| OperatorAnswer::Measure(Measurement { load, partners })),
         (marks, u64s(), option::of(configuration()), outlook()).prop_map(|(marks, newest, configuration, outlook)| {
             OperatorAnswer::Placement(
-                PlacementPage { policy: Policy::default(), marks, oldest: 1, newest, configuration, outlook }.into(),
+                PlacementPage { policy: Policy::default(), marks, oldest: 1, newest, configuration, status: outlook }
+                    .into(),
             )
         }),
     ]

@@ -1,11 +1,11 @@
 //! The calls of reports, and their answers.
 
 use drachma_protocol::message::report::{
-    BeyondPass, LinesPage, PageLine, PostingsPass, ReportAnswer, ReportCall, ReportPass, ReportQuestion, SortedPage,
+    BeyondPass, LinesPage, PageLine, PostingsPass, ReportAnswer, ReportCall, ReportPageRequest, ReportPass, SortedPage,
     SortedPass,
 };
-use drachma_protocol::model::{AccountName, By, Grouping, LineKey, Selector, Total, Turnover};
-use drachma_protocol::time::Dated;
+use drachma_protocol::model::{AccountName, AccountSelector, GroupBy, Grouping, LineKey, Total, Turnover};
+use drachma_protocol::time::DateBasis;
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
@@ -20,15 +20,15 @@ fn name() -> impl Strategy<Value = AccountName> {
     u16s().prop_map(|number| format!("-a:{number}").parse().unwrap())
 }
 
-fn selector() -> impl Strategy<Value = Selector> {
+fn selector() -> impl Strategy<Value = AccountSelector> {
     (option::of(Just("a:*".parse().unwrap())), option::of(u16s()))
-        .prop_map(|(pattern, code)| Selector { pattern, code })
+        .prop_map(|(pattern, code)| AccountSelector { pattern, code })
 }
 
 fn grouping() -> BoxedStrategy<Grouping> {
-    let by = prop_oneof![Just(By::Chart), Just(By::Code), (1..=u8::MAX).prop_map(By::Name)];
+    let by = prop_oneof![Just(GroupBy::Chart), Just(GroupBy::Code), (1..=u8::MAX).prop_map(GroupBy::Name)];
     (by, selector(), vec(selector(), 0..3), option::of(any::<u8>()))
-        .prop_map(|(by, Selector { pattern, .. }, chart, only)| Grouping { by, pattern, chart, only })
+        .prop_map(|(by, AccountSelector { pattern, .. }, chart, only)| Grouping { by, pattern, chart, only })
         .boxed()
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn call() -> BoxedStrategy<ReportCall> {
         grouping().prop_map(ReportPass::Accounts),
         (grouping(), vec((u64s(), u64s()), 0..3))
             .prop_map(|(grouping, readings)| ReportPass::Beyond(BeyondPass { grouping, readings })),
-        (grouping(), one_of(Dated::ALL), date(), option::of(date()), any::<bool>()).prop_map(
+        (grouping(), one_of(DateBasis::ALL), date(), option::of(date()), any::<bool>()).prop_map(
             |(grouping, dated, since, until, with_later)| {
                 ReportPass::Postings(PostingsPass { grouping, dated, since, until, with_later })
             }
@@ -47,7 +47,7 @@ pub(crate) fn call() -> BoxedStrategy<ReportCall> {
         }),
     ];
     let page = (u32s(), timestamp(), cursor(), pass, u64s()).prop_map(|(ledger, cut, bookmark, pass, from)| {
-        ReportCall::Page(Box::new(ReportQuestion { ledger, cut, bookmark, pass, from }))
+        ReportCall::Page(Box::new(ReportPageRequest { ledger, cut, bookmark, pass, from }))
     });
     prop_oneof![u32s().prop_map(ReportCall::Names), page].boxed()
 }

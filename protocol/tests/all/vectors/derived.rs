@@ -23,7 +23,7 @@ pub(super) fn vectors() -> Vec<Value> {
     let due = Date(1_800_000_000_000_000);
     let naming = Naming { name: "order-4711".parse().unwrap(), ledgers: vec![840], note: "note".into() };
     let named = Transaction::new(TransferId(0), Vec::new(), vec![Operation::Transfer(plain)]).named(naming);
-    let expire = || Expire { id: txn.expiry(due), pending: plain.id, debit: plain.debit, credit: plain.credit };
+    let expire = || Expire { id: txn.expiry_id(due), pending: plain.id, debit: plain.debit, credit: plain.credit };
     let chain = vec![Operation::Transfer(plain), Operation::Transfer(largest())];
     vec![
         digest("a transfer", &plain, plain.digest()),
@@ -32,8 +32,8 @@ pub(super) fn vectors() -> Vec<Value> {
         digest("a named transaction", &named, named.digest()),
         digest("an expiry", &expire(), Action::from(expire()).digest()),
         id("a chain of operations", &chain, Transaction::of_chain(chain.clone()).id),
-        id("the first operation of a transaction", &(txn, 0u64), txn.posting(0)),
-        id("a later operation of a transaction", &(txn, 300u64), txn.posting(300)),
-        id("the expiry of a pending transfer", &(txn, due), txn.expiry(due)),
+        id("the first operation of a transaction", &(txn, 0u64), txn.posting_id(0)),
+        id("a later operation of a transaction", &(txn, 300u64), txn.posting_id(300)),
+        id("the expiry of a pending transfer", &(txn, due), txn.expiry_id(due)),
     ]
 }

@@ -3,8 +3,9 @@
 use drachma_protocol::ids::{AccountId, GroupId, TransferId};
 use drachma_protocol::message::client::{CancelCall, TransactionDone};
 use drachma_protocol::model::{
-    AccountName, Balance, BalanceIs, Blame, Condition, Decision, HeldIs, Label, LedgerDefinition, Naming, NewAccount,
-    Operation, Outcome, Reason, Record, RecordReply, Rejection, Reply, Transaction, Transfer, TransferResult, TxnName,
+    AccountName, Balance, BalanceCondition, Condition, Decision, HeldCondition, Label, LedgerDefinition, Naming,
+    NewAccount, Operation, Outcome, Reason, Record, RecordReply, Rejection, RejectionCause, Reply, Transaction,
+    Transfer, TransferResult, TxnName,
 };
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
@@ -58,10 +59,10 @@ pub(super) fn values() -> Vec<Value> {
     let account = name.account(978);
     let balance = Balance { negative: false, magnitude: 5 };
     let conditions = vec![
-        Condition::AvailableAtLeast(BalanceIs { account, balance }),
-        Condition::AvailableAtMost(BalanceIs { account, balance }),
-        Condition::HeldAtLeast(HeldIs { account, amount: 1 }),
-        Condition::HeldAtMost(HeldIs { account, amount: 2 }),
+        Condition::AvailableAtLeast(BalanceCondition { account, balance }),
+        Condition::AvailableAtMost(BalanceCondition { account, balance }),
+        Condition::HeldAtLeast(HeldCondition { account, amount: 1 }),
+        Condition::HeldAtMost(HeldCondition { account, amount: 2 }),
         Condition::NoHolds(account),
         Condition::Committed("auth-9".parse().unwrap()),
         Condition::Never(Reason::NotAHold),
@@ -72,7 +73,7 @@ pub(super) fn values() -> Vec<Value> {
     let labels = vec![Label::Account { ledger: 978, name }];
     let naming = Naming { name: order(), ledgers: vec![840], note: "note".into() };
     let named = Transaction { labels, ..Transaction::new(TransferId(0), conditions, operations) }.named(naming);
-    let decision = Decision::of(Some(Rejection::new(Reason::NotAHold).or(Blame::Condition(6))), Date(9));
+    let decision = Decision::of(Some(Rejection::new(Reason::NotAHold).or(RejectionCause::Condition(6))), Date(9));
     let rejected = TransferResult::Done(Outcome::Rejected(Reason::NotAHold));
     let record = RecordReply::Found(Box::new(Record::of(&named, decision).unwrap()), "shop".parse().ok());
     let cancel = CancelCall { txn: order().txn(&map()), deadline: Span(1), name: Some(order()) };

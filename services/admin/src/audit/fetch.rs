@@ -8,13 +8,13 @@ use drachma_protocol::ids::{Epoch, GroupId, NodeId, TxnId};
 use drachma_protocol::message::operator::{
     AccountsCall, NoArguments, OperatorAnswer, OperatorCall, OutcomesCall, PageCall, PostedDigest, ShardsPage, Totals,
 };
-use drachma_protocol::model::{Account, Outcome, Posted};
+use drachma_protocol::model::{Account, Outcome, PostedTransfer};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::placement::Listed;
+use super::placement::ShardListing;
 use super::totals::{GroupView, ReplicaView};
-use crate::{FullReplicas, guests};
+use crate::{FullReplicas, account_locations};
 
 /// Factor on the timeout for totals: a replica goes through all of its accounts for them, in the background.
 const TOTALS_TIMEOUT_FACTOR: u32 = 10;
@@ -25,26 +25,26 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Reads the state of single replicas. Cheap to clone.
 #[derive(Clone)]
-pub struct Fetch {
+pub struct ReplicaReader {
     client: Client,
     timeout: Duration,
 }
 
 /// A replica that did not respond, or not with what was requested.
 #[derive(Debug)]
-pub struct Silent {
+pub struct ReplicaError {
     /// Its node.
     pub node: NodeId,
     /// Its group.
     pub group: GroupId,
     /// The reason.
-    pub why: String,
+    pub reason: String,
 }
 
-impl Fetch {
+impl ReplicaReader {
     /// `timeout` applies to each response.
-    pub fn new(client: Client, timeout: Duration) -> Fetch {
-        Fetch { client, timeout }
+    pub fn new(client: Client, timeout: Duration) -> ReplicaReader {
+        ReplicaReader { client, timeout }
     }
 
     /// The cluster's present groups, each with the replicas that have its state. Witnesses have none, and learners may
@@ -87,9 +87,9 @@ impl Fetch {
     }
 
     /// Whether in every group the replicas that respond have applied the same entries, and hold nothing in doubt.
-    pub async fn is_level(&self, groups: &[FullReplicas]) -> bool {
+    pub async fn is_converged(&self, groups: &[FullReplicas]) -> bool {
         let is_converged = |view: &GroupView| {
-            let mut applied = view.seen().map(|(_, totals)| (totals.applied, totals.in_doubt));
+            let mut applied = view.responding().map(|(_, totals)| (totals.applied, totals.in_doubt));
             applied.next().is_none_or(|first| first.1 == 0 && applied.all(|other| other == first))
         };
         self.totals(groups).await.iter().all(is_converged)
@@ -99,13 +99,13 @@ impl Fetch {
     ///
     /// # Errors
     /// If the replica does not respond to three attempts.
-    pub async fn changed(&self, node: NodeId, group: GroupId) -> Result<Vec<Account>, Silent> {
+    pub async fn changed_accounts(&self, node: NodeId, group: GroupId) -> Result<Vec<Account>, ReplicaError> {
         let mut accounts = Vec::new();
         let mut from = 0;
         loop {
             let call = AccountsCall { from, limit: PAGE, changed: true, reserved: false };
             let answer = self.ask(node, group, OperatorCall::Accounts(call)).await?;
-            let OperatorAnswer::Accounts(page) = answer else { return Err(stray(node, group)) };
+            let OperatorAnswer::Accounts(page) = answer else { return Err(unexpected_response(node, group)) };
             accounts.extend(page.accounts);
             match page.next {
                 Some(next) if next > from => from = next,
@@ -115,17 +115,17 @@ impl Fetch {
     }
 
     /// The shards of a replica.
-    pub(super) async fn shards(&self, node: NodeId, group: GroupId) -> Result<ShardsPage, Silent> {
+    pub(super) async fn shards(&self, node: NodeId, group: GroupId) -> Result<ShardsPage, ReplicaError> {
         match self.ask(node, group, OperatorCall::Shards(NoArguments {})).await? {
             OperatorAnswer::Shards(page) => Ok(page),
-            _ => Err(stray(node, group)),
+            _ => Err(unexpected_response(node, group)),
         }
     }
 
     /// The shards of a replica and the accounts that have moved into them; `None` unless it has them at this epoch.
-    pub(super) async fn listed(&self, node: NodeId, group: GroupId, epoch: Epoch) -> Option<Listed> {
+    pub(super) async fn shard_listing(&self, node: NodeId, group: GroupId, epoch: Epoch) -> Option<ShardListing> {
         // First, so that the epoch of the shards covers them.
-        let locations = guests::lists(&self.client, (node, group), self.timeout).await.ok()?;
+        let locations = account_locations::lists(&self.client, (node, group), self.timeout).await.ok()?;
         let page =
             self.shards(node, group).await.ok().filter(|page| page.map.epoch == epoch && page.map.check().is_ok())?;
         Some((page.shards.iter().filter_map(|status| page.map.ownership(status.shard)).collect(), locations))
@@ -138,12 +138,12 @@ impl Fetch {
         node: NodeId,
         group: GroupId,
         positions: Range<u64>,
-    ) -> Result<(Vec<Posted>, u64), Silent> {
+    ) -> Result<(Vec<PostedTransfer>, u64), ReplicaError> {
         let from = positions.start;
         let limit = u32::try_from(positions.end.saturating_sub(from)).unwrap_or(PAGE).min(PAGE);
         match self.ask(node, group, OperatorCall::Posted(PageCall { from, limit })).await? {
             OperatorAnswer::Posted(page) => Ok((page.rows, page.next.max(from))),
-            _ => Err(stray(node, group)),
+            _ => Err(unexpected_response(node, group)),
         }
     }
 
@@ -154,10 +154,10 @@ impl Fetch {
         group: GroupId,
         from: u64,
         limit: u32,
-    ) -> Result<PostedDigest, Silent> {
+    ) -> Result<PostedDigest, ReplicaError> {
         match self.ask(node, group, OperatorCall::PostedDigest(PageCall { from, limit })).await? {
             OperatorAnswer::PostedDigest(digest) => Ok(digest),
-            _ => Err(stray(node, group)),
+            _ => Err(unexpected_response(node, group)),
         }
     }
 
@@ -167,20 +167,20 @@ impl Fetch {
         node: NodeId,
         group: GroupId,
         ids: Vec<TxnId>,
-    ) -> Result<Vec<Option<Outcome>>, Silent> {
+    ) -> Result<Vec<Option<Outcome>>, ReplicaError> {
         let count = ids.len();
         match self.ask(node, group, OperatorCall::Outcomes(OutcomesCall { ids })).await? {
             OperatorAnswer::Outcomes(page) if page.outcomes.len() == count => Ok(page.outcomes),
-            _ => Err(stray(node, group)),
+            _ => Err(unexpected_response(node, group)),
         }
     }
 
-    async fn ask(&self, node: NodeId, group: GroupId, call: OperatorCall) -> Result<OperatorAnswer, Silent> {
+    async fn ask(&self, node: NodeId, group: GroupId, call: OperatorCall) -> Result<OperatorAnswer, ReplicaError> {
         let mut tries = 1;
         loop {
             match self.client.operator(node, group, call.clone(), self.timeout).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) if tries == TRIES => return Err(Silent { node, group, why: error.to_string() }),
+                Err(error) if tries == TRIES => return Err(ReplicaError { node, group, reason: error.to_string() }),
                 Err(_) => tries += 1,
             }
             sleep(PAUSE).await;
@@ -188,6 +188,6 @@ impl Fetch {
     }
 }
 
-fn stray(node: NodeId, group: GroupId) -> Silent {
-    Silent { node, group, why: "unexpected response".to_owned() }
+fn unexpected_response(node: NodeId, group: GroupId) -> ReplicaError {
+    ReplicaError { node, group, reason: "unexpected response".to_owned() }
 }

@@ -23,7 +23,7 @@
 //! The verdict is `incomplete` if something could not be checked, and `violated` if something is wrong.
 
 mod fetch;
-mod judgement;
+mod findings;
 mod placement;
 mod postings;
 mod report;
@@ -38,32 +38,32 @@ use drachma_client::Client;
 use drachma_protocol::ids::{Epoch, GroupId, NodeId, TxnId};
 use drachma_protocol::message::client::MapDone;
 use drachma_protocol::message::operator::Totals;
-use drachma_protocol::model::{Outcome, Posted, Transfer};
+use drachma_protocol::model::{Outcome, PostedTransfer, Transfer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-pub use fetch::{Fetch, Silent};
-pub use postings::Opening;
-pub use report::{AuditReport, FINDINGS_LIMIT, Verdict};
+pub use fetch::{ReplicaError, ReplicaReader};
+pub use postings::OpeningBalances;
+pub use report::{AuditReport, AuditVerdict, FINDINGS_LIMIT};
 
-use judgement::Judgement;
+use findings::AuditFindings;
 use placement::Placement;
-use postings::{Comparison, Matching, Recomputed};
+use postings::{Comparison, PostingMatcher, RecomputedTotals};
 use totals::GroupView;
 
 /// Maximum number of postings that are matched individually between groups.
 pub const MATCH_LIMIT: u64 = 200_000;
 /// The higher limit that applies if the sums do not agree. More postings would not fit in memory.
-const NAME_LIMIT: u64 = 10_000_000;
+const MISMATCH_SEARCH_LIMIT: u64 = 10_000_000;
 /// Number of acknowledged transfers per request: a replica does nothing else while it reads their rows.
-pub(crate) const ASKED: usize = 512;
+pub(crate) const OUTCOMES_PER_REQUEST: usize = 512;
 /// Timeout of a response.
-const ANSWER: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the replicas may take without getting closer to the same position.
-pub const SETTLE: Duration = Duration::from_secs(10);
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of times that the audit begins, if shards or accounts move meanwhile.
-const PASSES: u32 = 3;
-const ROUND: Duration = Duration::from_millis(50);
+const MAX_PASSES: u32 = 3;
+const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
 /// Audits every replica that has state: voters and read-only members, but not witnesses or learners.
 ///
@@ -72,78 +72,78 @@ const ROUND: Duration = Duration::from_millis(50);
 /// `settle`.
 pub async fn audit(
     client: &Client,
-    opening: Option<Opening>,
+    opening: Option<OpeningBalances>,
     acknowledged: impl Iterator<Item = Transfer>,
     settle: Duration,
 ) -> AuditReport {
-    let audit = Audit { fetch: Fetch::new(client.clone(), ANSWER), map: client.map(), opening };
+    let audit = Audit { reader: ReplicaReader::new(client.clone(), RESPONSE_TIMEOUT), map: client.map(), opening };
     let mut passes = 1;
     let (round, mut findings) = loop {
         let round = audit.settle(settle).await;
-        let findings = audit.judge(&round).await;
+        let findings = audit.check(&round).await;
         let Some(group) = audit.moved_since(&round).await else { break (round, findings) };
-        if passes == PASSES {
-            let mut findings = Judgement::default();
+        if passes == MAX_PASSES {
+            let mut findings = AuditFindings::default();
             findings.report.incomplete(keeps_moving(group));
-            totals::judge(&round.groups, false, &mut findings.report);
+            totals::check(&round.groups, false, &mut findings.report);
             break (round, findings);
         }
         passes += 1;
     };
-    audit.look_for(round, acknowledged, settle, &mut findings).await;
+    audit.check_acknowledged(round, acknowledged, settle, &mut findings).await;
     findings.finish()
 }
 
 /// A replica, the indices of some transfers in a batch, and their outcomes there.
-type Outcomes = (GroupId, NodeId, Vec<usize>, Result<Vec<Option<Outcome>>, Silent>);
+type Outcomes = (GroupId, NodeId, Vec<usize>, Result<Vec<Option<Outcome>>, ReplicaError>);
 
 fn keeps_moving(group: GroupId) -> String {
     format!("{group}: shards or accounts keep moving; audit when the moves have ended")
 }
 
-fn unseen(silent: &Silent) -> String {
-    format!("{}: {} does not respond: {}", silent.group, silent.node, silent.why)
+fn no_response(silent: &ReplicaError) -> String {
+    format!("{}: {} does not respond: {}", silent.group, silent.node, silent.reason)
 }
 
 /// A replica that has restarted since it reported its totals may not have applied all its postings again.
-fn fewer_postings(node: NodeId, group: GroupId, read: u64, reported: u64) -> Silent {
-    Silent { node, group, why: format!("it returned only {read} of its {reported} postings") }
+fn fewer_postings(node: NodeId, group: GroupId, read: u64, reported: u64) -> ReplicaError {
+    ReplicaError { node, group, reason: format!("it returned only {read} of its {reported} postings") }
 }
 
 struct Audit {
-    fetch: Fetch,
+    reader: ReplicaReader,
     map: MapDone,
-    opening: Option<Opening>,
+    opening: Option<OpeningBalances>,
 }
 
 /// The last round of requests for totals.
 struct Round {
     groups: Vec<GroupView>,
     /// Whether the round before was the same.
-    still: bool,
+    is_stable: bool,
     placement: Placement,
 }
 
 impl Audit {
     /// Checks everything but the acknowledged transfers.
-    async fn judge(&self, Round { groups, still: is_stable, placement }: &Round) -> Judgement {
-        let mut findings = Judgement::default();
+    async fn check(&self, Round { groups, is_stable, placement }: &Round) -> AuditFindings {
+        let mut findings = AuditFindings::default();
         // The totals of a single group are always those of one moment.
-        let is_cut = placement.is_whole() && (*is_stable || groups.len() == 1);
-        placement.judge(*is_stable && totals::is_quiet(groups), &mut findings.report);
-        if !placement.is_whole() && totals::is_quiet(groups) {
+        let is_cut = placement.is_consistent() && (*is_stable || groups.len() == 1);
+        placement.check(*is_stable && totals::is_quiet(groups), &mut findings.report);
+        if !placement.is_consistent() && totals::is_quiet(groups) {
             findings.report.skipped("not every group has listed its shards");
         }
-        totals::judge(groups, is_cut, &mut findings.report);
+        totals::check(groups, is_cut, &mut findings.report);
         for group in groups {
             if let Err(silent) = self.compare_group(group, &mut findings).await {
-                findings.report.incomplete(unseen(&silent));
+                findings.report.incomplete(no_response(&silent));
             }
         }
         if !is_cut || !totals::is_quiet(groups) {
             findings.report.skipped("the groups did not come to rest, so their postings were not matched");
         } else if let Err(silent) = self.match_groups(groups, &mut findings).await {
-            findings.report.incomplete(unseen(&silent));
+            findings.report.incomplete(no_response(&silent));
         }
         findings
     }
@@ -153,7 +153,7 @@ impl Audit {
         let mut listed = Vec::new();
         for view in groups {
             let page = match view.reference() {
-                Some((node, totals)) => self.fetch.listed(node, view.group, totals.epoch).await,
+                Some((node, totals)) => self.reader.shard_listing(node, view.group, totals.epoch).await,
                 None => None,
             };
             listed.push((view.group, page));
@@ -164,8 +164,8 @@ impl Audit {
     /// A group that has got or lost a shard or an account since a round.
     async fn moved_since(&self, round: &Round) -> Option<GroupId> {
         for view in &round.groups {
-            for (node, totals) in view.seen() {
-                if self.fetch.shards(node, view.group).await.is_ok_and(|page| page.map.epoch != totals.epoch) {
+            for (node, totals) in view.responding() {
+                if self.reader.shards(node, view.group).await.is_ok_and(|page| page.map.epoch != totals.epoch) {
                     return Some(view.group);
                 }
             }
@@ -181,10 +181,10 @@ impl Audit {
         let mut least_lag = u64::MAX;
         let mut last: Option<Vec<GroupView>> = None;
         loop {
-            let groups = self.fetch.totals(&self.fetch.groups().await).await;
+            let groups = self.reader.totals(&self.reader.groups().await).await;
             let lag = groups.iter().map(GroupView::lag).sum();
             // The lag of a group without any response is unknown.
-            if lag < least_lag && groups.iter().all(|group| group.seen().next().is_some()) {
+            if lag < least_lag && groups.iter().all(|group| group.responding().next().is_some()) {
                 end = Instant::now() + limit;
                 least_lag = lag;
             }
@@ -192,27 +192,27 @@ impl Audit {
             let is_over = Instant::now() >= end;
             if same && totals::is_quiet(&groups) || is_over {
                 let placement = self.placement(&groups).await;
-                if placement.is_whole() || is_over {
-                    return Round { groups, still: same, placement };
+                if placement.is_consistent() || is_over {
+                    return Round { groups, is_stable: same, placement };
                 }
             }
             last = Some(groups);
-            sleep(ROUND).await;
+            sleep(ROUND_PAUSE).await;
         }
     }
 
     /// Compares the postings of a group's replicas, and recomputes the accounts of those that differ.
-    async fn compare_group(&self, view: &GroupView, findings: &mut Judgement) -> Result<(), Silent> {
+    async fn compare_group(&self, view: &GroupView, findings: &mut AuditFindings) -> Result<(), ReplicaError> {
         let Some((reference, expected)) = view.reference() else { return Ok(()) };
         let ranges = self.ranges(reference, view.group, expected.posted).await?;
         let mut suspects = BTreeSet::new();
-        for (node, totals) in view.seen().filter(|(node, _)| *node != reference) {
+        for (node, totals) in view.responding().filter(|(node, _)| *node != reference) {
             let same = totals.applied == expected.applied && totals.digest == expected.digest;
             let from = self.first_difference(node, view.group, &ranges, totals, expected).await?;
             match from {
                 Some(from) if totals.applied == expected.applied => {
                     let counts = (expected.posted, totals.posted);
-                    self.name_differences(view.group, (reference, node), from, counts, findings).await?;
+                    self.report_differences(view.group, (reference, node), from, counts, findings).await?;
                 }
                 // Postings that a lagging replica has not applied yet are not missing.
                 Some(from) => findings.report.violated(format!(
@@ -232,12 +232,12 @@ impl Audit {
     }
 
     /// The digests of the reference's postings: start, length and digest of each range.
-    async fn ranges(&self, node: NodeId, group: GroupId, total: u64) -> Result<Vec<(u64, u32, u128)>, Silent> {
+    async fn ranges(&self, node: NodeId, group: GroupId, total: u64) -> Result<Vec<(u64, u32, u128)>, ReplicaError> {
         let mut ranges = Vec::new();
         let mut from = 0;
         while from < total {
-            let limit = u32::try_from(total - from).unwrap_or(u32::MAX).min(RANGE);
-            let digest = self.fetch.digest(node, group, from, limit).await?;
+            let limit = u32::try_from(total - from).unwrap_or(u32::MAX).min(POSTINGS_PER_RANGE);
+            let digest = self.reader.digest(node, group, from, limit).await?;
             let rows = u32::try_from(digest.rows).unwrap_or(u32::MAX).min(limit);
             if rows == 0 {
                 return Err(fewer_postings(node, group, from, total));
@@ -257,7 +257,7 @@ impl Audit {
         ranges: &[(u64, u32, u128)],
         totals: &Totals,
         expected: &Totals,
-    ) -> Result<Option<u64>, Silent> {
+    ) -> Result<Option<u64>, ReplicaError> {
         if totals.applied != expected.applied && totals.epoch != expected.epoch {
             return Ok(None); // A move lies between them, so other postings count.
         }
@@ -266,7 +266,7 @@ impl Audit {
             if totals.posted < end && totals.applied < expected.applied {
                 return Ok(None);
             }
-            let found = self.fetch.digest(node, group, from, rows).await?;
+            let found = self.reader.digest(node, group, from, rows).await?;
             if found.rows != u64::from(rows) || found.digest != digest {
                 return Ok(Some(from));
             }
@@ -277,30 +277,30 @@ impl Audit {
 
     /// Reports the postings, from an index on, that only one of two replicas at the same position has. `counts` are the
     /// numbers of postings of both.
-    async fn name_differences(
+    async fn report_differences(
         &self,
         group: GroupId,
         (reference, other): (NodeId, NodeId),
         start: u64,
         counts: (u64, u64),
-        findings: &mut Judgement,
-    ) -> Result<(), Silent> {
+        findings: &mut AuditFindings,
+    ) -> Result<(), ReplicaError> {
         let mut comparison = Comparison::default();
         let mut reference_from = start;
         let mut other_from = start;
         loop {
-            let (rows, next) = self.fetch.posted(reference, group, reference_from..counts.0).await?;
-            let (others, other_next) = self.fetch.posted(other, group, other_from..counts.1).await?;
+            let (rows, next) = self.reader.posted(reference, group, reference_from..counts.0).await?;
+            let (others, other_next) = self.reader.posted(other, group, other_from..counts.1).await?;
             if (next, other_next) == (reference_from, other_from) {
                 break;
             }
             reference_from = next;
             other_from = other_next;
             for row in rows {
-                comparison.reference(row);
+                comparison.add_reference(row);
             }
             for row in others {
-                comparison.other(row);
+                comparison.add_other(row);
             }
         }
         let differences = comparison.differences();
@@ -310,17 +310,17 @@ impl Audit {
                  different order or at different times"
             ));
         }
-        findings.differences(group, (reference, other), differences);
+        findings.add_differences(group, (reference, other), differences);
         Ok(())
     }
 
     /// Recomputes the accounts of one replica from its postings.
-    async fn recompute(&self, node: NodeId, group: GroupId, findings: &mut Judgement) -> Result<(), Silent> {
+    async fn recompute(&self, node: NodeId, group: GroupId, findings: &mut AuditFindings) -> Result<(), ReplicaError> {
         let Some(opening) = self.opening else { return Ok(()) };
-        let mut recomputed = Recomputed::default();
-        let end = self.each_posting(node, group, u64::MAX, |row| recomputed.posted(&row)).await?;
-        let changed = self.fetch.changed(node, group).await?;
-        if self.fetch.digest(node, group, end, 1).await?.rows > 0 {
+        let mut recomputed = RecomputedTotals::default();
+        let end = self.each_posting(node, group, u64::MAX, |row| recomputed.add(&row)).await?;
+        let changed = self.reader.changed_accounts(node, group).await?;
+        if self.reader.digest(node, group, end, 1).await?.rows > 0 {
             findings.report.incomplete(format!("{group}: {node} kept posting, so its accounts were not recomputed"));
             return Ok(());
         }
@@ -336,11 +336,11 @@ impl Audit {
         node: NodeId,
         group: GroupId,
         end: u64,
-        mut visit: impl FnMut(Posted),
-    ) -> Result<u64, Silent> {
+        mut visit: impl FnMut(PostedTransfer),
+    ) -> Result<u64, ReplicaError> {
         let mut from = 0;
         loop {
-            let (rows, next) = self.fetch.posted(node, group, from..end).await?;
+            let (rows, next) = self.reader.posted(node, group, from..end).await?;
             if next == from {
                 return Ok(from);
             }
@@ -353,39 +353,39 @@ impl Audit {
 
     /// Matches the postings of all groups with each other. Their totals must be of one moment without transactions in
     /// progress. Later postings are left out, because a group that is read earlier would lack their other sides.
-    async fn match_groups(&self, groups: &[GroupView], findings: &mut Judgement) -> Result<(), Silent> {
+    async fn match_groups(&self, groups: &[GroupView], findings: &mut AuditFindings) -> Result<(), ReplicaError> {
         let references: Vec<(GroupId, NodeId, u64)> =
             groups.iter().filter_map(|view| view.reference().map(|(node, t)| (view.group, node, t.posted))).collect();
         let total: u64 = references.iter().map(|(_, _, posted)| posted).sum();
-        let limit = if totals::sums_differ(groups) { NAME_LIMIT } else { MATCH_LIMIT };
+        let limit = if totals::sums_differ(groups) { MISMATCH_SEARCH_LIMIT } else { MATCH_LIMIT };
         if total > limit {
-            findings.report.find(format!(
+            findings.report.add_finding(format!(
                 "{total} postings are too many to match one by one, so only their digests and sums were compared"
             ));
             return Ok(());
         }
-        let mut matching = Matching::default();
+        let mut matching = PostingMatcher::default();
         for (group, node, end) in references {
-            let read = self.each_posting(node, group, end, |row| matching.posted(group, row)).await?;
+            let read = self.each_posting(node, group, end, |row| matching.add(group, row)).await?;
             if read < end {
                 return Err(fewer_postings(node, group, read, end));
             }
         }
-        matching.judge(findings);
+        matching.report(findings);
         Ok(())
     }
 
     /// Checks that every replica that must have an acknowledged transfer has it.
-    async fn look_for(
+    async fn check_acknowledged(
         &self,
         mut round: Round,
         mut acknowledged: impl Iterator<Item = Transfer>,
         settle: Duration,
-        findings: &mut Judgement,
+        findings: &mut AuditFindings,
     ) {
         let mut passes = 1;
         loop {
-            let batch: Vec<Transfer> = acknowledged.by_ref().take(ASKED).collect();
+            let batch: Vec<Transfer> = acknowledged.by_ref().take(OUTCOMES_PER_REQUEST).collect();
             if batch.is_empty() {
                 return;
             }
@@ -395,14 +395,14 @@ impl Audit {
                 let lacks = answers.iter().any(|(.., found)| found.as_ref().is_ok_and(|found| found.contains(&None)));
                 let moved = if lacks { self.moved_since(&round).await } else { None };
                 let Some(group) = moved else { break answers };
-                if passes == PASSES {
+                if passes == MAX_PASSES {
                     return findings.report.incomplete(keeps_moving(group));
                 }
                 round = self.settle(settle).await;
                 passes += 1;
                 // Otherwise some replicas would not be asked, and the verdict is from a round in which all were there.
-                let is_silent = |view: &GroupView| view.seen().count() < view.replicas.len();
-                if !round.placement.is_whole() || round.groups.iter().any(is_silent) {
+                let is_silent = |view: &GroupView| view.responding().count() < view.replicas.len();
+                if !round.placement.is_consistent() || round.groups.iter().any(is_silent) {
                     return findings.report.incomplete(keeps_moving(group));
                 }
             };
@@ -412,9 +412,9 @@ impl Audit {
                     Ok(outcomes) => {
                         checked.extend(indexes.iter().copied());
                         let found = indexes.into_iter().zip(outcomes);
-                        findings.outcomes(group, node, &batch, found);
+                        findings.check_outcomes(group, node, &batch, found);
                     }
-                    Err(silent) => findings.report.incomplete(unseen(&silent)),
+                    Err(silent) => findings.report.incomplete(no_response(&silent)),
                 }
             }
             findings.report.acknowledged += checked.len() as u64;
@@ -427,9 +427,9 @@ impl Audit {
     /// Asks for the outcomes of a batch, all replicas in parallel.
     async fn outcomes(&self, round: &Round, batch: &[Transfer]) -> Vec<Outcomes> {
         let mut requests = JoinSet::new();
-        for (group, node, indexes) in self.askings(round, batch) {
+        for (group, node, indexes) in self.outcome_requests(round, batch) {
             let ids = indexes.iter().map(|index| TxnId::from(&batch[*index])).collect();
-            let fetch = self.fetch.clone();
+            let fetch = self.reader.clone();
             requests.spawn(async move { (group, node, indexes, fetch.outcomes(node, group, ids).await) });
         }
         requests.join_all().await
@@ -437,23 +437,24 @@ impl Audit {
 
     /// The requests for a batch: for every replica that responds, the indices of the transfers that its group must
     /// know.
-    fn askings(&self, round: &Round, batch: &[Transfer]) -> Vec<(GroupId, NodeId, Vec<usize>)> {
+    fn outcome_requests(&self, round: &Round, batch: &[Transfer]) -> Vec<(GroupId, NodeId, Vec<usize>)> {
         let mut indexes: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
-        let is_unmoved = |view: &&GroupView| view.seen().all(|(_, totals)| totals.epoch == Epoch(1));
+        let is_unmoved = |view: &&GroupView| view.responding().all(|(_, totals)| totals.epoch == Epoch(1));
         let unmoved: BTreeSet<GroupId> = round.groups.iter().filter(is_unmoved).map(|view| view.group).collect();
         let groups_of = |account| round.placement.groups_of(account).iter().copied();
         for (index, transfer) in batch.iter().enumerate() {
-            let has_stayed = round.placement.has_stayed(transfer.debit) && round.placement.has_stayed(transfer.credit);
+            let has_stayed =
+                round.placement.has_never_moved(transfer.debit) && round.placement.has_never_moved(transfer.credit);
             let of_credit = groups_of(transfer.credit).filter(|group| has_stayed || unmoved.contains(group));
             let owners: BTreeSet<GroupId> = groups_of(transfer.debit).chain(of_credit).collect();
             for group in owners {
                 indexes.entry(group).or_default().push(index);
             }
         }
-        let seen = round.groups.iter().flat_map(|view| view.seen().map(|(node, _)| (view.group, node)));
+        let seen = round.groups.iter().flat_map(|view| view.responding().map(|(node, _)| (view.group, node)));
         seen.filter_map(|(group, node)| Some((group, node, indexes.get(&group)?.clone()))).collect()
     }
 }
 
 /// Postings per range; a node may return fewer.
-const RANGE: u32 = 65_536;
+const POSTINGS_PER_RANGE: u32 = 65_536;

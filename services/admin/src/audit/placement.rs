@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{AccountId, GroupId, ShardId, Term};
-use drachma_protocol::placement::guests::{GuestList, Hosts};
+use drachma_protocol::ids::{AccountId, GroupId, ShardGeneration, ShardId};
+use drachma_protocol::placement::account_locations::{AccountLocator, MovedAccountList};
 use drachma_protocol::placement::map::{Ownership, ShardMap};
 
 use super::report::AuditReport;
-use crate::guests;
+use crate::account_locations;
 
 /// The groups that have each shard.
 #[derive(Debug)]
@@ -22,12 +22,12 @@ pub(super) struct Placement {
 }
 
 /// The shards of one replica, and the accounts that have moved into them.
-pub(super) type Listed = (Vec<Ownership>, Vec<GuestList>);
+pub(super) type ShardListing = (Vec<Ownership>, Vec<MovedAccountList>);
 
 impl Placement {
     /// From the shards that each group has, in a cluster with the layout of `map`. `None` for a group whose shards are
     /// unknown.
-    pub(super) fn new(map: &ShardMap, listed: Vec<(GroupId, Option<Listed>)>) -> Placement {
+    pub(super) fn new(map: &ShardMap, listed: Vec<(GroupId, Option<ShardListing>)>) -> Placement {
         let mut groups: BTreeMap<_, _> =
             (0..).map(ShardId).take(map.owners.len()).map(|shard| (shard, Vec::new())).collect();
         let is_complete = listed.iter().all(|(_, own)| own.is_some());
@@ -41,11 +41,11 @@ impl Placement {
             map.learn(shards);
             lists.extend(locations);
         }
-        Placement { groups, is_complete, hosts: guests::hosts(&map, lists), map }
+        Placement { groups, is_complete, hosts: account_locations::hosts(&map, lists), map }
     }
 
     /// Whether each shard and each account is in exactly one group. Otherwise the sums over all groups mean nothing.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_consistent(&self) -> bool {
         self.has_each_shard_once() && self.map.has_each_account_once()
     }
 
@@ -60,17 +60,17 @@ impl Placement {
     }
 
     /// Whether an account has certainly never changed its group: no move has affected its original shard.
-    pub(super) fn has_stayed(&self, account: AccountId) -> bool {
+    pub(super) fn has_never_moved(&self, account: AccountId) -> bool {
         self.map
             .shard_of(account)
             .and_then(|shard| self.map.ownership(shard))
-            .is_some_and(|ownership| ownership.term == Term(1))
+            .is_some_and(|ownership| ownership.generation == ShardGeneration(1))
     }
 
     /// Reports the shards that are not in exactly one group. Two owners are a violation only if they were seen
     /// `at_one_moment`.
-    pub(super) fn judge(&self, at_one_moment: bool, report: &mut AuditReport) {
-        if self.has_each_shard_once() && !self.is_whole() {
+    pub(super) fn check(&self, at_one_moment: bool, report: &mut AuditReport) {
+        if self.has_each_shard_once() && !self.is_consistent() {
             report.incomplete("accounts are between two groups: their move has not ended".to_owned());
         }
         for (shard, groups) in &self.groups {

@@ -4,19 +4,19 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use drachma_protocol::ids::{AccountId, GroupId, TransferId, TxnId};
-use drachma_protocol::model::{Account, Posted, Sides, Transfer};
+use drachma_protocol::model::{Account, PostedTransfer, Sides, Transfer};
 use drachma_protocol::time::Date;
 
-use super::judgement::Judgement;
+use super::findings::AuditFindings;
 use super::report::name;
 
 type Key = (TransferId, AccountId);
 
-fn key(row: &Posted) -> Key {
+fn key(row: &PostedTransfer) -> Key {
     (row.transfer.id, row.transfer.debit)
 }
 
-fn same(left: &Posted, right: &Posted) -> bool {
+fn same(left: &PostedTransfer, right: &PostedTransfer) -> bool {
     (left.transfer, left.sides) == (right.transfer, right.sides)
 }
 
@@ -29,38 +29,42 @@ pub(super) struct Comparison {
 
 #[derive(Debug, Default)]
 struct Pair {
-    reference: Vec<Posted>,
-    other: Vec<Posted>,
+    reference: Vec<PostedTransfer>,
+    other: Vec<PostedTransfer>,
 }
 
 /// A difference between the postings of a replica and those of the reference.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Difference {
     /// The reference has it once more than the replica.
-    Missing(Posted),
+    Missing(PostedTransfer),
     /// The replica has it once more than the reference.
-    Extra(Posted),
+    Extra(PostedTransfer),
     /// Both have it, with different content.
     Changed {
         /// The reference's.
-        reference: Posted,
+        reference: PostedTransfer,
         /// The replica's.
-        other: Posted,
+        other: PostedTransfer,
     },
 }
 
 impl Comparison {
     /// Adds a posting of the reference.
-    pub(super) fn reference(&mut self, row: Posted) {
+    pub(super) fn add_reference(&mut self, row: PostedTransfer) {
         self.take(row, |pair| (&mut pair.other, &mut pair.reference));
     }
 
     /// Adds a posting of the other replica.
-    pub(super) fn other(&mut self, row: Posted) {
+    pub(super) fn add_other(&mut self, row: PostedTransfer) {
         self.take(row, |pair| (&mut pair.reference, &mut pair.other));
     }
 
-    fn take(&mut self, row: Posted, sides: fn(&mut Pair) -> (&mut Vec<Posted>, &mut Vec<Posted>)) {
+    fn take(
+        &mut self,
+        row: PostedTransfer,
+        sides: fn(&mut Pair) -> (&mut Vec<PostedTransfer>, &mut Vec<PostedTransfer>),
+    ) {
         let mut entry = match self.open.entry(key(&row)) {
             Entry::Occupied(entry) => entry,
             Entry::Vacant(entry) => entry.insert_entry(Pair::default()),
@@ -93,7 +97,7 @@ impl Comparison {
 
 /// The initial balances of the accounts in the data set.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Opening {
+pub struct OpeningBalances {
     /// Accounts 1 to this number exist from the start.
     pub accounts: u64,
     /// The balance of each of them.
@@ -102,13 +106,13 @@ pub struct Opening {
 
 /// Account totals recomputed from postings: debits and credits beyond the opening ones, modulo 2^128.
 #[derive(Debug, Default)]
-pub(super) struct Recomputed {
+pub(super) struct RecomputedTotals {
     moved: BTreeMap<AccountId, (u128, u128)>,
 }
 
-impl Recomputed {
+impl RecomputedTotals {
     /// Adds a posting of the replica.
-    pub(super) fn posted(&mut self, row: &Posted) {
+    pub(super) fn add(&mut self, row: &PostedTransfer) {
         let Transfer { debit, credit, amount, .. } = row.transfer;
         if row.sides != Sides::Credit {
             let debits = &mut self.moved.entry(debit).or_default().0;
@@ -122,7 +126,7 @@ impl Recomputed {
 
     /// The accounts whose totals do not match the opening balances plus the postings. `changed` are all accounts that
     /// the replica reports as changed.
-    pub(super) fn contradictions(mut self, opening: Opening, changed: &[Account]) -> Vec<String> {
+    pub(super) fn contradictions(mut self, opening: OpeningBalances, changed: &[Account]) -> Vec<String> {
         let mut found = Vec::new();
         for account in changed {
             let (debits, credits) = self.moved.remove(&account.id).unwrap_or_default();
@@ -149,19 +153,19 @@ type Counts = [u16; 2];
 /// move, one group may have the two sides as two rows. An id that a transaction derives may also be used once by a
 /// client.
 #[derive(Debug, Default)]
-pub(super) struct Matching {
+pub(super) struct PostingMatcher {
     // The separate transfers, and the postings of transactions with their dates.
-    alone: HashMap<Key, Counts>,
-    within: HashMap<Key, Vec<(TxnId, Date, Counts)>>,
+    standalone: HashMap<Key, Counts>,
+    in_transactions: HashMap<Key, Vec<(TxnId, Date, Counts)>>,
     // The sides whose partners were not seen: the group and the posting.
-    half: HashMap<Key, Vec<(GroupId, Posted)>>,
-    doubled: Vec<(GroupId, Posted)>,
+    unpaired: HashMap<Key, Vec<(GroupId, PostedTransfer)>>,
+    doubled: Vec<(GroupId, PostedTransfer)>,
 }
 
-impl Matching {
-    fn counts(&mut self, row: &Posted) -> &mut Counts {
-        let Some(txn) = row.transaction else { return self.alone.entry(key(row)).or_default() };
-        let all = self.within.entry(key(row)).or_insert_with(|| Vec::with_capacity(1));
+impl PostingMatcher {
+    fn counts(&mut self, row: &PostedTransfer) -> &mut Counts {
+        let Some(txn) = row.transaction else { return self.standalone.entry(key(row)).or_default() };
+        let all = self.in_transactions.entry(key(row)).or_insert_with(|| Vec::with_capacity(1));
         let index = all.iter().position(|(other, at, _)| (*other, *at) == (txn, row.posted_at)).unwrap_or_else(|| {
             all.push((txn, row.posted_at, Counts::default()));
             all.len() - 1
@@ -171,9 +175,13 @@ impl Matching {
 
     /// Whether a side, given as an index of [`Counts`], was seen more often than its id allows.
     fn is_doubled(&self, key: Key, side: usize) -> bool {
-        let alone = self.alone.get(&key).map_or(0, |counts| usize::from(counts[side]));
-        let within =
-            self.within.get(&key).into_iter().flatten().map(|(txn, _, counts)| (*txn, usize::from(counts[side])));
+        let alone = self.standalone.get(&key).map_or(0, |counts| usize::from(counts[side]));
+        let within = self
+            .in_transactions
+            .get(&key)
+            .into_iter()
+            .flatten()
+            .map(|(txn, _, counts)| (*txn, usize::from(counts[side])));
         let within = within.filter(|(_, count)| *count > 0);
         if alone + within.clone().map(|(_, count)| count).sum::<usize>() <= 1 {
             return false;
@@ -185,7 +193,7 @@ impl Matching {
     }
 
     /// Adds a posting of a group.
-    pub(super) fn posted(&mut self, group: GroupId, row: Posted) {
+    pub(super) fn add(&mut self, group: GroupId, row: PostedTransfer) {
         let has = [row.sides != Sides::Credit, row.sides != Sides::Debit];
         let counts = self.counts(&row);
         let key = key(&row);
@@ -200,9 +208,9 @@ impl Matching {
         }
 
         // Pair this side with the opposite side of the same transfer, or keep it until that is added.
-        let halves = self.half.entry(key).or_default();
+        let halves = self.unpaired.entry(key).or_default();
         match halves.iter().position(|(_, half)| half.sides != row.sides && half.transfer == row.transfer) {
-            Some(_) if halves.len() == 1 => drop(self.half.remove(&key)),
+            Some(_) if halves.len() == 1 => drop(self.unpaired.remove(&key)),
             Some(index) => drop(halves.remove(index)),
             None => {
                 halves.reserve_exact(1);
@@ -212,13 +220,13 @@ impl Matching {
     }
 
     /// Reports what is wrong after all postings were added.
-    pub(super) fn judge(self, findings: &mut Judgement) {
+    pub(super) fn report(self, findings: &mut AuditFindings) {
         for (group, row) in self.doubled {
             let finding = format!("{group} has posted {} twice", name(&row.transfer));
             findings.posted_twice(&row.transfer, finding);
         }
-        let side = |row: &Posted| format!("the {} side of {}", side(row), name(&row.transfer));
-        for halves in self.half.into_iter().collect::<BTreeMap<_, _>>().into_values() {
+        let side = |row: &PostedTransfer| format!("the {} side of {}", side(row), name(&row.transfer));
+        for halves in self.unpaired.into_iter().collect::<BTreeMap<_, _>>().into_values() {
             match &halves[..] {
                 [(first, half), (group, row)] if half.sides != row.sides => {
                     findings.report.violated(format!("{first} has posted {}, but {group} {}", side(half), side(row)));
@@ -233,6 +241,6 @@ impl Matching {
     }
 }
 
-fn side(row: &Posted) -> &'static str {
+fn side(row: &PostedTransfer) -> &'static str {
     if row.sides == Sides::Credit { "credit" } else { "debit" }
 }

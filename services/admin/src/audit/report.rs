@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The worst finding.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub enum AuditVerdict {
     /// Everything was checked, and is correct.
     #[default]
     Clean,
@@ -20,7 +20,7 @@ pub enum Verdict {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AuditReport {
     /// The worst finding.
-    pub verdict: Verdict,
+    pub verdict: AuditVerdict,
     /// No money was created or lost, in each group and over all of them. `None` if that could not be checked.
     pub conserved: Option<bool>,
     /// Acknowledged transfers that were checked.
@@ -43,7 +43,7 @@ pub const FINDINGS_LIMIT: usize = 100;
 impl Default for AuditReport {
     fn default() -> AuditReport {
         AuditReport {
-            verdict: Verdict::Clean,
+            verdict: AuditVerdict::Clean,
             conserved: Some(true),
             acknowledged: 0,
             missing: 0,
@@ -58,21 +58,21 @@ impl Default for AuditReport {
 impl AuditReport {
     /// Adds an error.
     pub fn violated(&mut self, finding: String) {
-        self.verdict = Verdict::Violated;
-        self.find(finding);
+        self.verdict = AuditVerdict::Violated;
+        self.add_finding(finding);
     }
 
     /// Adds something that could not be checked.
     pub fn incomplete(&mut self, finding: String) {
-        self.verdict = self.verdict.max(Verdict::Incomplete);
+        self.verdict = self.verdict.max(AuditVerdict::Incomplete);
         self.merge_conserved(None);
-        self.find(finding);
+        self.add_finding(finding);
     }
 
     /// Records that a check did not run. The reason is only added if no finding explains the verdict yet.
     pub(super) fn skipped(&mut self, reason: &str) {
         self.merge_conserved(None);
-        if self.verdict == Verdict::Clean {
+        if self.verdict == AuditVerdict::Clean {
             self.incomplete(reason.to_owned());
         }
     }
@@ -94,12 +94,12 @@ impl AuditReport {
         self.in_doubt += other.in_doubt;
         self.replicas += other.replicas;
         for finding in other.findings {
-            self.find(finding);
+            self.add_finding(finding);
         }
     }
 
     /// Adds a finding without changing the verdict.
-    pub(super) fn find(&mut self, finding: String) {
+    pub(super) fn add_finding(&mut self, finding: String) {
         match self.findings.len() {
             length if length < FINDINGS_LIMIT => self.findings.push(finding),
             FINDINGS_LIMIT => self.findings.push("more findings exist".to_owned()),

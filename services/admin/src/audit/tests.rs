@@ -1,19 +1,19 @@
 //! Tests the audit on constructed replica states.
 
-use drachma_protocol::ids::Term;
+use drachma_protocol::ids::ShardGeneration;
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId};
 use drachma_protocol::message::operator::{LedgerTotals, Totals};
-use drachma_protocol::model::{Account, Outcome, Posted, Reason, Sides, Transfer};
-use drachma_protocol::placement::guests::GuestList;
+use drachma_protocol::model::{Account, Outcome, PostedTransfer, Reason, Sides, Transfer};
+use drachma_protocol::placement::account_locations::MovedAccountList;
 use drachma_protocol::placement::layout::Layout;
-use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
+use drachma_protocol::placement::map::{MovedAccountTally, Ownership, ShardMap};
 use drachma_protocol::time::Date;
 
-use super::judgement::Judgement;
+use super::findings::AuditFindings;
 use super::placement::Placement;
-use super::postings::{Comparison, Difference, Matching, Opening, Recomputed};
-use super::report::{AuditReport, FINDINGS_LIMIT, Verdict};
-use super::totals::{GroupView, ReplicaView, is_quiet, judge, sums_differ};
+use super::postings::{Comparison, Difference, OpeningBalances, PostingMatcher, RecomputedTotals};
+use super::report::{AuditReport, AuditVerdict, FINDINGS_LIMIT};
+use super::totals::{GroupView, ReplicaView, check, is_quiet, sums_differ};
 
 fn totals(sent: u128, received: u128) -> Totals {
     // Sent amounts are debits, received ones credits.
@@ -52,43 +52,43 @@ fn change(groups: &mut [GroupView], group: usize, replica: usize, change: impl F
     change(groups[group].replicas[replica].totals.as_mut().expect("it answered"));
 }
 
-fn judged(groups: &[GroupView]) -> AuditReport {
+fn check_totals(groups: &[GroupView]) -> AuditReport {
     let mut report = AuditReport::default();
-    judge(groups, true, &mut report);
+    check(groups, true, &mut report);
     report
 }
 
-fn posted(id: u128, debit: u128, credit: u128, amount: u128, sides: Sides) -> Posted {
+fn posted(id: u128, debit: u128, credit: u128, amount: u128, sides: Sides) -> PostedTransfer {
     let debit = AccountId(debit);
     let credit = AccountId(credit);
     let transfer = Transfer { id: TransferId(id), debit, credit, amount, ledger: 1, code: 1, ..Transfer::default() };
-    Posted { transfer, sides, posted_at: Date(id as u64), transaction: None }
+    PostedTransfer { transfer, sides, posted_at: Date(id as u64), transaction: None }
 }
 
-fn rows() -> Vec<Posted> {
+fn rows() -> Vec<PostedTransfer> {
     (1..=9).map(|id| posted(id, id, id + 1, 2, Sides::Both)).collect()
 }
 
-fn compared(reference: &[Posted], other: &[Posted]) -> Vec<Difference> {
+fn compared(reference: &[PostedTransfer], other: &[PostedTransfer]) -> Vec<Difference> {
     let mut comparison = Comparison::default();
     for row in reference.iter() {
-        comparison.reference(*row);
+        comparison.add_reference(*row);
     }
     for row in other.iter() {
-        comparison.other(*row);
+        comparison.add_other(*row);
     }
     comparison.differences()
 }
 
-fn named(differences: Vec<Difference>) -> AuditReport {
-    let mut judgement = Judgement::default();
-    judgement.differences(GroupId(1), (NodeId(1), NodeId(2)), differences);
+fn report_of(differences: Vec<Difference>) -> AuditReport {
+    let mut judgement = AuditFindings::default();
+    judgement.add_differences(GroupId(1), (NodeId(1), NodeId(2)), differences);
     judgement.finish()
 }
 
 #[test]
 fn an_undamaged_cluster_is_clean() {
-    let report = judged(&cluster());
+    let report = check_totals(&cluster());
     assert_eq!(report, AuditReport { replicas: 6, ..AuditReport::default() });
     assert!(is_quiet(&cluster()) && !sums_differ(&cluster()));
 }
@@ -98,8 +98,8 @@ fn a_wrong_digest_at_the_same_position_names_the_replica_that_stands_alone() {
     for replica in 0..3 {
         let mut groups = cluster();
         change(&mut groups, 1, replica, |totals| totals.digest = 0xbad);
-        let report = judged(&groups);
-        assert_eq!((report.verdict, report.findings.len()), (Verdict::Violated, 1));
+        let report = check_totals(&groups);
+        assert_eq!((report.verdict, report.findings.len()), (AuditVerdict::Violated, 1));
         assert!(report.findings[0].starts_with(&format!("g2: n{} differs from n", 4 + replica)), "{report:?}");
     }
 }
@@ -112,8 +112,8 @@ fn another_position_is_no_difference_but_not_everything_is_seen() {
         totals.digest = 0xa9;
     });
     assert!(!is_quiet(&groups));
-    let report = judged(&groups);
-    assert_eq!(report.verdict, Verdict::Incomplete);
+    let report = check_totals(&groups);
+    assert_eq!(report.verdict, AuditVerdict::Incomplete);
     assert_eq!(report.findings, ["g1: the replicas are at different positions: n3 at 39; n1, n2 at 40"]);
 }
 
@@ -122,8 +122,8 @@ fn a_replica_that_does_not_answer_makes_the_audit_incomplete() {
     let mut groups = cluster();
     groups[1].replicas[0].totals = None;
     assert!(!is_quiet(&groups));
-    let report = judged(&groups);
-    assert_eq!((report.verdict, report.replicas, report.conserved), (Verdict::Incomplete, 5, None));
+    let report = check_totals(&groups);
+    assert_eq!((report.verdict, report.replicas, report.conserved), (AuditVerdict::Incomplete, 5, None));
     assert_eq!(report.findings, ["g2: n4 does not respond"]);
 }
 
@@ -131,8 +131,8 @@ fn a_replica_that_does_not_answer_makes_the_audit_incomplete() {
 fn a_waiting_transaction_makes_the_audit_incomplete() {
     let mut groups = cluster();
     change(&mut groups, 0, 0, |totals| totals.waiting = 2);
-    let report = judged(&groups);
-    assert_eq!(report.verdict, Verdict::Incomplete);
+    let report = check_totals(&groups);
+    assert_eq!(report.verdict, AuditVerdict::Incomplete);
     assert_eq!(report.findings, ["g1: 2 transactions are waiting to be prepared"]);
 }
 
@@ -142,8 +142,8 @@ fn without_a_group_the_sums_say_nothing() {
     for replica in groups[1].replicas.iter_mut() {
         replica.totals = None;
     }
-    let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved, report.findings.len()), (Verdict::Incomplete, None, 3));
+    let report = check_totals(&groups);
+    assert_eq!((report.verdict, report.conserved, report.findings.len()), (AuditVerdict::Incomplete, None, 3));
     assert!(!sums_differ(&groups));
 }
 
@@ -151,8 +151,8 @@ fn without_a_group_the_sums_say_nothing() {
 fn money_from_nowhere_in_a_group_is_a_violation() {
     let mut groups = cluster();
     change(&mut groups, 0, 1, |totals| totals.ledgers[0].credits += 1);
-    let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved), (Verdict::Violated, Some(false)));
+    let report = check_totals(&groups);
+    assert_eq!((report.verdict, report.conserved), (AuditVerdict::Violated, Some(false)));
     assert!(report.findings[0].starts_with("g1: n2 does not conserve ledger 1"), "{report:?}");
 }
 
@@ -160,8 +160,8 @@ fn money_from_nowhere_in_a_group_is_a_violation() {
 fn money_from_a_reserved_account_is_a_violation_though_debits_equal_credits() {
     let mut groups = cluster();
     change(&mut groups, 0, 1, |totals| totals.reserved_moved = 1);
-    let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved, report.findings.len()), (Verdict::Violated, Some(false), 1));
+    let report = check_totals(&groups);
+    assert_eq!((report.verdict, report.conserved, report.findings.len()), (AuditVerdict::Violated, Some(false), 1));
     assert!(report.findings[0].starts_with("g1: n2 has moved money to or from 1 reserved account"), "{report:?}");
 }
 
@@ -178,7 +178,7 @@ fn conservation_is_modulo_2_to_the_128() {
         let mirror = LedgerTotals { sent: ledger.received, received: ledger.sent, debits: 0, credits: 4, ..ledger };
         change(&mut groups, 1, replica, |totals| totals.ledgers.push(mirror));
     }
-    assert_eq!(judged(&groups).verdict, Verdict::Clean);
+    assert_eq!(check_totals(&groups).verdict, AuditVerdict::Clean);
 }
 
 #[test]
@@ -189,21 +189,21 @@ fn what_was_sent_must_have_been_received_once_nothing_is_under_way() {
         change(&mut groups, 1, replica, |totals| totals.ledgers.clone_from(&ledger));
     }
     assert!(sums_differ(&groups));
-    let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved), (Verdict::Violated, Some(false)));
+    let report = check_totals(&groups);
+    assert_eq!((report.verdict, report.conserved), (AuditVerdict::Violated, Some(false)));
     assert_eq!(report.findings, ["ledger 1: 5 were sent between groups, but 4 were received"]);
     let mut moving = AuditReport::default();
-    judge(&groups, false, &mut moving);
+    check(&groups, false, &mut moving);
     assert_eq!(
         (moving.verdict, moving.conserved),
-        (Verdict::Incomplete, None),
+        (AuditVerdict::Incomplete, None),
         "sums of different moments say nothing"
     );
     for replica in 0..3 {
         change(&mut groups, 1, replica, |totals| totals.in_doubt = 1);
     }
-    let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved), (Verdict::Incomplete, None));
+    let report = check_totals(&groups);
+    assert_eq!((report.verdict, report.conserved), (AuditVerdict::Incomplete, None));
 }
 
 #[test]
@@ -213,12 +213,12 @@ fn what_is_pending_as_debits_must_be_pending_as_credits() {
         change(&mut groups, 0, replica, |totals| totals.ledgers[0].debits_pending = 7);
         change(&mut groups, 1, replica, |totals| totals.ledgers[0].credits_pending = 7);
     }
-    assert_eq!(judged(&groups).verdict, Verdict::Clean);
+    assert_eq!(check_totals(&groups).verdict, AuditVerdict::Clean);
     for replica in 0..3 {
         change(&mut groups, 1, replica, |totals| totals.ledgers[0].credits_pending = 3);
     }
-    let report = judged(&groups);
-    assert_eq!((report.verdict, report.conserved), (Verdict::Violated, Some(false)));
+    let report = check_totals(&groups);
+    assert_eq!((report.verdict, report.conserved), (AuditVerdict::Violated, Some(false)));
     assert_eq!(report.findings, ["ledger 1: 7 are pending as debits, but 3 as credits"]);
 }
 
@@ -229,8 +229,8 @@ fn something_in_doubt_is_counted_once_a_group_and_keeps_the_audit_incomplete() {
         change(&mut groups, 1, replica, |totals| totals.in_doubt = 2);
     }
     assert!(!is_quiet(&groups));
-    let report = judged(&groups);
-    assert_eq!((report.verdict, report.in_doubt), (Verdict::Incomplete, 2));
+    let report = check_totals(&groups);
+    assert_eq!((report.verdict, report.in_doubt), (AuditVerdict::Incomplete, 2));
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn a_transaction_may_post_more_than_one_transfer_under_its_id() {
     for replica in 0..3 {
         change(&mut groups, 0, replica, |totals| totals.posted = totals.ids + 5);
     }
-    assert_eq!(judged(&groups).verdict, Verdict::Clean);
+    assert_eq!(check_totals(&groups).verdict, AuditVerdict::Clean);
 }
 
 #[test]
@@ -254,8 +254,8 @@ fn a_planted_loss_is_named_with_its_node() {
     let mut other = rows();
     let lost = other.remove(3);
     assert_eq!(compared(&rows(), &other), [Difference::Missing(lost)]);
-    let report = named(compared(&rows(), &other));
-    assert_eq!((report.verdict, report.missing, report.doubled), (Verdict::Violated, 1, 0));
+    let report = report_of(compared(&rows(), &other));
+    assert_eq!((report.verdict, report.missing, report.doubled), (AuditVerdict::Violated, 1, 0));
     let id = "00000000000000000000000000000004";
     assert_eq!(report.findings, [format!("g1: n2 is missing transfer {id} of 2 from 4 to 5, which n1 has posted")]);
 }
@@ -265,8 +265,8 @@ fn a_planted_double_is_named_with_its_node() {
     let mut other = rows();
     other.insert(6, other[1]);
     assert_eq!(compared(&rows(), &other), [Difference::Extra(rows()[1])]);
-    let report = named(compared(&rows(), &other));
-    assert_eq!((report.verdict, report.missing, report.doubled), (Verdict::Violated, 0, 1));
+    let report = report_of(compared(&rows(), &other));
+    assert_eq!((report.verdict, report.missing, report.doubled), (AuditVerdict::Violated, 0, 1));
     let id = "00000000000000000000000000000002";
     assert_eq!(report.findings, [format!("g1: n2 has posted transfer {id} of 2 from 2 to 3 more often than n1")]);
 }
@@ -275,14 +275,14 @@ fn a_planted_double_is_named_with_its_node() {
 fn a_planted_change_of_an_amount_is_named_with_both_contents() {
     let mut other = rows();
     other[4].transfer.amount = 3;
-    let report = named(compared(&rows(), &other));
-    assert_eq!((report.verdict, report.missing, report.doubled), (Verdict::Violated, 0, 0));
+    let report = report_of(compared(&rows(), &other));
+    assert_eq!((report.verdict, report.missing, report.doubled), (AuditVerdict::Violated, 0, 0));
     assert!(report.findings[0].contains("of 3 from 5 to 6, but n1"), "{report:?}");
 }
 
 #[test]
 fn accounts_follow_from_the_opening_balances_and_the_postings() {
-    let opening = Opening { accounts: 100, balance: 10 };
+    let opening = OpeningBalances { accounts: 100, balance: 10 };
     let account = |id: u128, debits: u128, credits: u128| Account {
         id: AccountId(id),
         debits_posted: debits,
@@ -290,10 +290,10 @@ fn accounts_follow_from_the_opening_balances_and_the_postings() {
         ..Account::default()
     };
     let recomputed = || {
-        let mut recomputed = Recomputed::default();
-        recomputed.posted(&posted(1, 1, 2, 4, Sides::Both));
-        recomputed.posted(&posted(2, 2, 777, 1, Sides::Debit));
-        recomputed.posted(&posted(3, 888, 200, 6, Sides::Credit));
+        let mut recomputed = RecomputedTotals::default();
+        recomputed.add(&posted(1, 1, 2, 4, Sides::Both));
+        recomputed.add(&posted(2, 2, 777, 1, Sides::Debit));
+        recomputed.add(&posted(3, 888, 200, 6, Sides::Credit));
         recomputed
     };
     let right = [account(1, 4, 10), account(2, 1, 14), account(200, 0, 6)];
@@ -306,13 +306,13 @@ fn accounts_follow_from_the_opening_balances_and_the_postings() {
     assert!(found[2].starts_with("account 200: unchanged, but"));
 }
 
-fn matched(rows: &[(u16, Posted)]) -> AuditReport {
-    let mut matching = Matching::default();
+fn matched(rows: &[(u16, PostedTransfer)]) -> AuditReport {
+    let mut matching = PostingMatcher::default();
     for (group, row) in rows.iter() {
-        matching.posted(GroupId(*group), *row);
+        matching.add(GroupId(*group), *row);
     }
-    let mut judgement = Judgement::default();
-    matching.judge(&mut judgement);
+    let mut judgement = AuditFindings::default();
+    matching.report(&mut judgement);
     judgement.finish()
 }
 
@@ -323,11 +323,11 @@ fn every_debit_side_has_its_credit_side_in_another_group() {
     let inside = posted(2, 1, 2, 1, Sides::Both);
     assert_eq!(matched(&[(1, debit), (1, inside), (2, credit)]), AuditReport::default());
     let half = matched(&[(1, debit), (1, inside)]);
-    assert_eq!((half.verdict, half.missing), (Verdict::Violated, 1));
+    assert_eq!((half.verdict, half.missing), (AuditVerdict::Violated, 1));
     assert!(half.findings[0].starts_with("g1 has posted the debit side of transfer 0"), "{half:?}");
     let other_amount = posted(1, 1, 5, 3, Sides::Credit);
-    assert_eq!(matched(&[(1, debit), (2, other_amount)]).verdict, Verdict::Violated);
-    assert_eq!(matched(&[(1, debit), (2, debit)]).verdict, Verdict::Violated);
+    assert_eq!(matched(&[(1, debit), (2, other_amount)]).verdict, AuditVerdict::Violated);
+    assert_eq!(matched(&[(1, debit), (2, debit)]).verdict, AuditVerdict::Violated);
 }
 
 #[test]
@@ -347,13 +347,13 @@ fn a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
         };
         let placement = Placement::new(&map, vec![(GroupId(1), own(first)), (GroupId(2), own(second))]);
         let mut report = AuditReport::default();
-        placement.judge(at_one_moment, &mut report);
-        (placement.is_whole(), report.verdict)
+        placement.check(at_one_moment, &mut report);
+        (placement.is_consistent(), report.verdict)
     };
-    assert_eq!(judged(&[], &[0, 1], true), (true, Verdict::Clean));
-    assert_eq!(judged(&[], &[1], true), (false, Verdict::Incomplete));
-    assert_eq!(judged(&[0], &[0, 1], false), (false, Verdict::Incomplete));
-    assert_eq!(judged(&[0], &[0, 1], true), (false, Verdict::Violated));
+    assert_eq!(judged(&[], &[0, 1], true), (true, AuditVerdict::Clean));
+    assert_eq!(judged(&[], &[1], true), (false, AuditVerdict::Incomplete));
+    assert_eq!(judged(&[0], &[0, 1], false), (false, AuditVerdict::Incomplete));
+    assert_eq!(judged(&[0], &[0, 1], true), (false, AuditVerdict::Violated));
 }
 
 #[test]
@@ -361,36 +361,39 @@ fn an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
     let map = ShardMap::new(Layout::hash(2), vec![GroupId(1), GroupId(2)]);
     let account = (1..).map(AccountId).find(|account| map.shard_of(*account) == Some(ShardId(0))).unwrap();
     let judged = |has_left: bool, has_arrived: bool| {
-        let listed = |shard: u16, has_changed: bool, guests: GuestTally| {
+        let listed = |shard: u16, has_changed: bool, guests: MovedAccountTally| {
             let before = map.ownership(ShardId(shard)).unwrap();
-            let of =
-                if has_changed { Ownership { term: Term(2 + u64::from(shard)), guests, ..before } } else { before };
-            let list = GuestList { of, accounts: vec![account; of.guests.count as usize].into() };
+            let of = if has_changed {
+                Ownership { generation: ShardGeneration(2 + u64::from(shard)), moved_accounts: guests, ..before }
+            } else {
+                before
+            };
+            let list = MovedAccountList { of, accounts: vec![account; of.moved_accounts.count as usize].into() };
             (of.owner, Some((vec![of], vec![list])))
         };
-        let source = listed(0, has_left, GuestTally { count: 0, crossings: 77 });
-        let target = listed(1, has_arrived, GuestTally { count: 1, crossings: 77_u64.wrapping_neg() });
+        let source = listed(0, has_left, MovedAccountTally { count: 0, crossings: 77 });
+        let target = listed(1, has_arrived, MovedAccountTally { count: 1, crossings: 77_u64.wrapping_neg() });
         let placement = Placement::new(&map, vec![source, target]);
         let mut report = AuditReport::default();
-        placement.judge(true, &mut report);
-        (placement.is_whole(), report.verdict, placement.groups_of(account).to_vec())
+        placement.check(true, &mut report);
+        (placement.is_consistent(), report.verdict, placement.groups_of(account).to_vec())
     };
-    assert_eq!(judged(false, false), (true, Verdict::Clean, vec![GroupId(1)]));
-    assert_eq!(judged(true, true), (true, Verdict::Clean, vec![GroupId(2)]));
+    assert_eq!(judged(false, false), (true, AuditVerdict::Clean, vec![GroupId(1)]));
+    assert_eq!(judged(true, true), (true, AuditVerdict::Clean, vec![GroupId(2)]));
     // In neither group, and in both.
-    assert_eq!(judged(true, false), (false, Verdict::Incomplete, Vec::new()));
-    assert_eq!(judged(false, true), (false, Verdict::Incomplete, Vec::new()));
+    assert_eq!(judged(true, false), (false, AuditVerdict::Incomplete, Vec::new()));
+    assert_eq!(judged(false, true), (false, AuditVerdict::Incomplete, Vec::new()));
 }
 
 #[test]
 fn the_move_of_a_shard_leaves_the_accounts_of_other_shards_unaffected() {
     let map = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
     let [stayed, moved] = [0, 1].map(|shard| map.ownership(ShardId(shard)).unwrap());
-    let moved = Ownership { term: Term(2), owner: GroupId(2), ..moved };
+    let moved = Ownership { generation: ShardGeneration(2), owner: GroupId(2), ..moved };
     let listed = [stayed, moved].map(|of| (of.owner, Some((vec![of], Vec::new()))));
     let placement = Placement::new(&map, listed.into());
     for account in (1..=20).map(AccountId) {
-        assert_eq!(placement.has_stayed(account), map.shard_of(account) == Some(ShardId(0)));
+        assert_eq!(placement.has_never_moved(account), map.shard_of(account) == Some(ShardId(0)));
     }
 }
 
@@ -399,25 +402,25 @@ fn a_double_that_all_replicas_share_is_found_by_matching() {
     let debit = posted(1, 1, 5, 2, Sides::Debit);
     let credit = posted(1, 1, 5, 2, Sides::Credit);
     let report = matched(&[(1, debit), (2, credit), (2, credit)]);
-    assert_eq!((report.verdict, report.doubled, report.missing), (Verdict::Violated, 1, 0));
+    assert_eq!((report.verdict, report.doubled, report.missing), (AuditVerdict::Violated, 1, 0));
     // The same id under a different debit account is a different transfer.
     let other = posted(1, 2, 3, 2, Sides::Both);
-    assert_eq!(matched(&[(1, debit), (1, other), (2, credit)]).verdict, Verdict::Clean);
+    assert_eq!(matched(&[(1, debit), (1, other), (2, credit)]).verdict, AuditVerdict::Clean);
 }
 
 #[test]
 fn an_acknowledged_transfer_must_be_committed_everywhere_and_counts_once() {
     let batch: Vec<Transfer> = rows().iter().map(|row| row.transfer).collect();
-    let mut judgement = Judgement::default();
+    let mut judgement = AuditFindings::default();
     let committed = |place| (place, Some(Outcome::Committed));
-    judgement.outcomes(GroupId(1), NodeId(1), &batch, [committed(0), committed(1)].into_iter());
-    assert_eq!(judgement.report.verdict, Verdict::Clean);
+    judgement.check_outcomes(GroupId(1), NodeId(1), &batch, [committed(0), committed(1)].into_iter());
+    assert_eq!(judgement.report.verdict, AuditVerdict::Clean);
     for node in [2, 3] {
         let found = [(0, None), committed(1), (2, Some(Outcome::Rejected(Reason::Cancelled)))];
-        judgement.outcomes(GroupId(1), NodeId(node), &batch, found.into_iter());
+        judgement.check_outcomes(GroupId(1), NodeId(node), &batch, found.into_iter());
     }
     let report = judgement.finish();
-    assert_eq!((report.verdict, report.missing, report.findings.len()), (Verdict::Violated, 2, 4));
+    assert_eq!((report.verdict, report.missing, report.findings.len()), (AuditVerdict::Violated, 2, 4));
     assert!(report.findings[0].starts_with("g1: n2 does not know transfer 0"), "{report:?}");
     assert!(report.findings[1].starts_with("g1: n2 says `cancelled` of transfer 0"), "{report:?}");
 }
@@ -428,9 +431,14 @@ fn audits_are_summed_and_the_worst_verdict_stays() {
     let mut violated = AuditReport { missing: 1, conserved: Some(false), ..AuditReport::default() };
     violated.violated("x".to_owned());
     sum.merge(violated);
-    sum.merge(AuditReport { acknowledged: 4, replicas: 9, verdict: Verdict::Incomplete, ..AuditReport::default() });
+    sum.merge(AuditReport {
+        acknowledged: 4,
+        replicas: 9,
+        verdict: AuditVerdict::Incomplete,
+        ..AuditReport::default()
+    });
     let expected = AuditReport {
-        verdict: Verdict::Violated,
+        verdict: AuditVerdict::Violated,
         conserved: Some(false),
         acknowledged: 7,
         missing: 1,
@@ -460,10 +468,10 @@ fn the_report_has_the_fields_of_the_summary() {
 #[test]
 fn a_client_may_use_a_derived_id_once() {
     let txn = drachma_protocol::ids::TxnId { id: TransferId(7), first: AccountId(1) };
-    let alone = |amount, sides| posted(txn.posting(0).0, 1, 5, amount, sides);
-    let within = |amount, sides| Posted { transaction: Some(txn), ..alone(amount, sides) };
-    let across = |rows: &[Posted]| {
-        let side = |group, sides| rows.iter().map(move |row| (group, Posted { sides, ..*row }));
+    let alone = |amount, sides| posted(txn.posting_id(0).0, 1, 5, amount, sides);
+    let within = |amount, sides| PostedTransfer { transaction: Some(txn), ..alone(amount, sides) };
+    let across = |rows: &[PostedTransfer]| {
+        let side = |group, sides| rows.iter().map(move |row| (group, PostedTransfer { sides, ..*row }));
         matched(&side(1, Sides::Debit).chain(side(2, Sides::Credit).rev()).collect::<Vec<_>>())
     };
     let derived = within(1, Sides::Both);
@@ -472,8 +480,8 @@ fn a_client_may_use_a_derived_id_once() {
     for rows in [[derived, separate], [separate, derived], [derived, twin], [derived, derived]] {
         assert_eq!((matched(&rows.map(|row| (1, row))), across(&rows)), Default::default(), "{rows:?}");
     }
-    let again = Posted { posted_at: Date(0), ..derived };
-    let own = Posted { transaction: Some(txn), ..rows()[0] };
+    let again = PostedTransfer { posted_at: Date(0), ..derived };
+    let own = PostedTransfer { transaction: Some(txn), ..rows()[0] };
     for rows in [&[derived, twin, separate][..], &[derived, separate, separate], &[derived, again], &[own, own]] {
         assert_eq!(across(rows).doubled, 1, "{rows:?}");
     }

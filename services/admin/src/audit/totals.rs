@@ -23,31 +23,33 @@ pub(super) struct GroupView {
 
 impl GroupView {
     /// The replicas that responded.
-    pub(super) fn seen(&self) -> impl Iterator<Item = (NodeId, &Totals)> {
+    pub(super) fn responding(&self) -> impl Iterator<Item = (NodeId, &Totals)> {
         self.replicas.iter().filter_map(|replica| Some((replica.node, replica.totals.as_ref()?)))
     }
 
     /// The sum over all replicas of the entries that they have not applied yet but another one has.
     pub(super) fn lag(&self) -> u64 {
-        let most = self.seen().map(|(_, totals)| totals.applied.0).max().unwrap_or_default();
-        self.seen().map(|(_, totals)| most - totals.applied.0).sum()
+        let most = self.responding().map(|(_, totals)| totals.applied.0).max().unwrap_or_default();
+        self.responding().map(|(_, totals)| most - totals.applied.0).sum()
     }
 
     /// The replica that the others are compared with: one that the most others agree with; among those the one that has
     /// applied the most, then the first.
     pub(super) fn reference(&self) -> Option<(NodeId, &Totals)> {
         let alike = |totals: &Totals| {
-            self.seen().filter(|(_, other)| (other.applied, other.digest) == (totals.applied, totals.digest)).count()
+            self.responding()
+                .filter(|(_, other)| (other.applied, other.digest) == (totals.applied, totals.digest))
+                .count()
         };
-        self.seen().max_by_key(|(node, totals)| (alike(totals), totals.applied, std::cmp::Reverse(*node)))
+        self.responding().max_by_key(|(node, totals)| (alike(totals), totals.applied, std::cmp::Reverse(*node)))
     }
 
     /// Whether every replica responded, all at the same position, with no transaction in progress.
     fn is_quiet(&self) -> bool {
         let idle = |totals: &Totals| totals.in_doubt == 0 && totals.waiting == 0;
-        let first = self.seen().next().map(|(_, totals)| totals.applied);
-        self.seen().count() == self.replicas.len()
-            && self.seen().all(|(_, totals)| Some(totals.applied) == first && idle(totals))
+        let first = self.responding().next().map(|(_, totals)| totals.applied);
+        self.responding().count() == self.replicas.len()
+            && self.responding().all(|(_, totals)| Some(totals.applied) == first && idle(totals))
     }
 }
 
@@ -58,39 +60,40 @@ pub(super) fn is_quiet(groups: &[GroupView]) -> bool {
 
 /// Checks each group, and all of them together if they did not change during the requests (`is_stable`); otherwise
 /// their sums belong to different moments.
-pub(super) fn judge(groups: &[GroupView], is_stable: bool, report: &mut AuditReport) {
+pub(super) fn check(groups: &[GroupView], is_stable: bool, report: &mut AuditReport) {
     for group in groups {
-        report.replicas += group.seen().count() as u64;
-        judge_visibility(group, report);
-        judge_digests(group, report);
-        for (node, totals) in group.seen() {
-            judge_replica(group.group, node, totals, report);
+        report.replicas += group.responding().count() as u64;
+        check_visibility(group, report);
+        check_digests(group, report);
+        for (node, totals) in group.responding() {
+            check_replica(group.group, node, totals, report);
         }
-        let in_doubt = group.seen().map(|(_, totals)| totals.in_doubt).max().unwrap_or(0);
+        let in_doubt = group.responding().map(|(_, totals)| totals.in_doubt).max().unwrap_or(0);
         if in_doubt > 0 {
             report.in_doubt += in_doubt;
             report.incomplete(format!("{}: {in_doubt} transactions are in doubt", group.group));
         }
-        let waiting = group.seen().map(|(_, totals)| totals.waiting).max().unwrap_or(0);
+        let waiting = group.responding().map(|(_, totals)| totals.waiting).max().unwrap_or(0);
         if waiting > 0 && in_doubt == 0 {
             report.incomplete(format!("{}: {waiting} transactions are waiting to be prepared", group.group));
         }
     }
     if is_stable {
-        judge_sums(groups, report);
+        check_sums(groups, report);
     } else {
         report.skipped("the groups kept changing, so their sums were not compared");
     }
 }
 
-fn judge_visibility(group: &GroupView, report: &mut AuditReport) {
+fn check_visibility(group: &GroupView, report: &mut AuditReport) {
     for replica in group.replicas.iter().filter(|replica| replica.totals.is_none()) {
         report.incomplete(format!("{}: {} does not respond", group.group, replica.node));
     }
-    let positions: BTreeMap<_, Vec<String>> = group.seen().fold(BTreeMap::new(), |mut positions, (node, totals)| {
-        positions.entry(totals.applied).or_insert_with(Vec::new).push(node.to_string());
-        positions
-    });
+    let positions: BTreeMap<_, Vec<String>> =
+        group.responding().fold(BTreeMap::new(), |mut positions, (node, totals)| {
+            positions.entry(totals.applied).or_insert_with(Vec::new).push(node.to_string());
+            positions
+        });
     if positions.len() > 1 {
         let list: Vec<String> = positions.iter().map(|(at, nodes)| format!("{} at {at}", nodes.join(", "))).collect();
         report.incomplete(format!("{}: the replicas are at different positions: {}", group.group, list.join("; ")));
@@ -98,9 +101,9 @@ fn judge_visibility(group: &GroupView, report: &mut AuditReport) {
 }
 
 /// Replicas at the same position must have the same state.
-fn judge_digests(group: &GroupView, report: &mut AuditReport) {
+fn check_digests(group: &GroupView, report: &mut AuditReport) {
     let Some((reference, expected)) = group.reference() else { return };
-    for (node, totals) in group.seen() {
+    for (node, totals) in group.responding() {
         if totals.applied == expected.applied && totals.digest != expected.digest {
             report.violated(format!(
                 "{}: {node} differs from {reference} after {} entries: digest {:032x}, not {:032x}",
@@ -110,7 +113,7 @@ fn judge_digests(group: &GroupView, report: &mut AuditReport) {
     }
 }
 
-fn judge_replica(group: GroupId, node: NodeId, totals: &Totals, report: &mut AuditReport) {
+fn check_replica(group: GroupId, node: NodeId, totals: &Totals, report: &mut AuditReport) {
     if totals.reserved_moved > 0 {
         report.conserved = Some(false);
         report.violated(format!(
@@ -131,7 +134,7 @@ fn judge_replica(group: GroupId, node: NodeId, totals: &Totals, report: &mut Aud
 }
 
 /// Everything sent must have been received, if all groups responded and no transaction between them is in progress.
-fn judge_sums(groups: &[GroupView], report: &mut AuditReport) {
+fn check_sums(groups: &[GroupView], report: &mut AuditReport) {
     if !has_sums(groups) {
         return report.skipped("not every group has final sums, so they were not compared");
     }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::placer::EventPage;
 use drachma_protocol::placement::catalog::{Catalog, CatalogCommand, CatalogOrder};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::placement::event::{Author, EventRequest};
-use drachma_protocol::placer::{Driver, Outgoing, Work};
+use drachma_protocol::placement::event::{EventAuthor, EventRequest};
+use drachma_protocol::placer::{DriverOutput, EventDriver, OutgoingCall};
 use drachma_protocol::time::{Date, Time};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -21,10 +21,10 @@ const MAP_PAUSE: Duration = Duration::from_millis(200);
 /// The number of the only event.
 const EVENT: u64 = 1;
 
-pub(super) struct Direct {
-    driver: Driver,
+pub(super) struct DirectRunner {
+    driver: EventDriver,
     catalog: Catalog,
-    begun: Instant,
+    started_at: Instant,
     /// The unanswered requests. One of them is always for the cluster map.
     requests: JoinSet<Arrival>,
 }
@@ -34,13 +34,13 @@ enum Arrival {
     Map(Option<ClusterMap>),
 }
 
-impl Direct {
-    pub(super) async fn new(admin: &Admin, request: EventRequest) -> Result<Direct, Error> {
+impl DirectRunner {
+    pub(super) async fn new(admin: &Admin, request: EventRequest) -> Result<DirectRunner, Error> {
         let map = Arc::new(admin.cluster_map().await?);
-        let driver = Driver::new(map, admin.client.map().map, super::random() / 2);
+        let driver = EventDriver::new(map, admin.client.map().map, super::random() / 2);
         let mut direct =
-            Direct { driver, catalog: Catalog::default(), begun: Instant::now(), requests: JoinSet::new() };
-        direct.apply(CatalogCommand::Order((CatalogOrder::Submit(Box::new(request)), Author::User(None))));
+            DirectRunner { driver, catalog: Catalog::default(), started_at: Instant::now(), requests: JoinSet::new() };
+        direct.apply(CatalogCommand::Order((CatalogOrder::Submit(Box::new(request)), EventAuthor::User(None))));
         direct.fetch_map(admin.clone());
         Ok(direct)
     }
@@ -51,14 +51,14 @@ impl Direct {
 
     /// Advances the event, or else waits for the next response or timeout.
     pub(super) async fn step(&mut self, admin: &Admin) -> EventPage {
-        let Work { advances, calls } = self.driver.run(self.now(), &self.catalog, &|_, _, _| None);
+        let DriverOutput { advances, calls } = self.driver.run(self.now(), &self.catalog, &|_, _, _| None);
         for call in calls {
             self.send(admin.clone(), call);
         }
         if advances.is_empty() {
-            let deadline = self.driver.deadline().map(|at| self.begun + Duration::from_micros(at.0));
+            let deadline = self.driver.deadline().map(|at| self.started_at + Duration::from_micros(at.0));
             tokio::select! {
-                Some(Ok(arrival)) = self.requests.join_next() => self.take(admin, arrival),
+                Some(Ok(arrival)) = self.requests.join_next() => self.on_arrival(admin, arrival),
                 () = sleep_until(deadline.unwrap_or_else(|| Instant::now() + MAP_PAUSE)) => {}
             }
         }
@@ -68,7 +68,7 @@ impl Direct {
         self.page()
     }
 
-    fn take(&mut self, admin: &Admin, arrival: Arrival) {
+    fn on_arrival(&mut self, admin: &Admin, arrival: Arrival) {
         match arrival {
             Arrival::Response(node, number, response) => self.driver.on_response(self.now(), node, number, *response),
             Arrival::Map(map) => {
@@ -80,12 +80,12 @@ impl Direct {
         }
     }
 
-    fn send(&mut self, admin: Admin, Outgoing { node, group, number, call }: Outgoing) {
+    fn send(&mut self, admin: Admin, OutgoingCall { node, group, number, call }: OutgoingCall) {
         self.requests.spawn(async move {
             let response =
                 admin.client.request(node, &Request { group, call: Call::Operator(call) }, admin.timeout).await;
             // The driver then tries another node.
-            Arrival::Response(node, number, Box::new(response.unwrap_or(Response::refused(Why::WrongNode))))
+            Arrival::Response(node, number, Box::new(response.unwrap_or(Response::refused(RefusalReason::WrongNode))))
         });
     }
 
@@ -102,6 +102,6 @@ impl Direct {
     }
 
     fn now(&self) -> Time {
-        Time(self.begun.elapsed().as_micros() as u64)
+        Time(self.started_at.elapsed().as_micros() as u64)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every change of groups, members or shard owners is an event. The plans in [`member`](crate::member),
 //! [`shard`](crate::shard) and [`group`](crate::group) return an [`EventRequest`]. Once it is
-//! [submitted](Following::submit), the cluster executes it without the caller.
+//! [submitted](EventWatcher::submit), the cluster executes it without the caller.
 
 mod direct;
 
@@ -14,12 +14,14 @@ use drachma_protocol::message::operator::{MovePhase, MoveStatus, OperatorAnswer,
 use drachma_protocol::message::placer::{EventCall, EventPage, EventsCall};
 pub use drachma_protocol::message::placer::{EventSummary, StepWait};
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult};
-pub use drachma_protocol::placement::event::{Event, EventKind, EventRequest, EventState, Goal, Stage};
+pub use drachma_protocol::placement::event::{
+    ClusterEvent, ClusterEventKind, EventRequest, EventState, Goal, StepStage,
+};
 use tokio::time::{Instant, sleep};
 
-use crate::service::Service;
+use crate::placement_client::PlacementClient;
 use crate::{Admin, Error};
-use direct::Direct;
+use direct::DirectRunner;
 
 /// The polling interval is a tenth of the time since the event last changed, within these limits.
 const SHORTEST_POLL: Duration = Duration::from_millis(10);
@@ -28,7 +30,7 @@ const LONGEST_POLL: Duration = Duration::from_millis(250);
 const FIRST_RESPONSE: Duration = Duration::from_secs(2);
 
 /// A request with a new id.
-pub fn request(kind: EventKind, subject: String, goals: Vec<Goal>) -> EventRequest {
+pub fn request(kind: ClusterEventKind, subject: String, goals: Vec<Goal>) -> EventRequest {
     EventRequest::new(u128::from(random()) << 64 | u128::from(random()), kind, subject, goals)
 }
 
@@ -38,7 +40,7 @@ fn random() -> u64 {
 
 /// How long to follow an event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Until {
+pub enum FollowUntil {
     /// Until it has ended. There is no deadline, and the loss of the placement group's leader is no error.
     Ended,
     /// Until the groups have accepted its first steps, or it waits for another event; at most for the timeout.
@@ -46,9 +48,9 @@ pub enum Until {
 }
 
 /// An event with its last known progress.
-pub struct Following {
+pub struct EventWatcher {
     source: Source,
-    event: Arc<Event>,
+    event: Arc<ClusterEvent>,
     waits: Vec<StepWait>,
     is_repeated: bool,
     /// Whether the last question got no answer.
@@ -56,29 +58,29 @@ pub struct Following {
 }
 
 enum Source {
-    Placer(Service),
-    Direct(Box<Direct>),
+    Placer(PlacementClient),
+    Direct(Box<DirectRunner>),
 }
 
-impl Following {
+impl EventWatcher {
     /// Submits an event. If it repeats an open one, that one is resumed and followed instead.
     ///
     /// # Errors
     /// If the placement group is down, too many events are open, or the request exceeds a limit.
-    pub async fn submit(admin: &Admin, request: EventRequest) -> Result<Following, Error> {
+    pub async fn submit(admin: &Admin, request: EventRequest) -> Result<EventWatcher, Error> {
         check(&request)?;
-        let mut service = Service::find(admin).await?;
+        let mut service = PlacementClient::find(admin).await?;
         let (number, is_repeated) = match service.order(admin, CatalogOrder::Submit(Box::new(request.clone()))).await? {
             CatalogResult::Submitted(number) => (number, false),
             CatalogResult::Repeated(number) => (number, true),
             CatalogResult::Full(_) => return Err(Error::TooManyEvents),
             _ => return Err(Error::EventInvalid),
         };
-        let watcher = Following::find(admin, service, number).await.map_err(|error| match error {
+        let watcher = EventWatcher::find(admin, service, number).await.map_err(|error| match error {
             Error::PlacementDown(group) => Error::PlacementUnconfirmed(group),
             error => error,
         })?;
-        Ok(Following { is_repeated: is_repeated && watcher.event.request.id != request.id, ..watcher })
+        Ok(EventWatcher { is_repeated: is_repeated && watcher.event.request.id != request.id, ..watcher })
     }
 
     /// An event that runs in this process while it is followed, without the placement group. No other event waits for
@@ -86,34 +88,34 @@ impl Following {
     ///
     /// # Errors
     /// If no node responds, or the request exceeds a limit.
-    pub async fn direct(admin: &Admin, request: EventRequest) -> Result<Following, Error> {
+    pub async fn direct(admin: &Admin, request: EventRequest) -> Result<EventWatcher, Error> {
         check(&request)?;
-        let direct = Direct::new(admin, request).await?;
+        let direct = DirectRunner::new(admin, request).await?;
         let event = direct.page().event.ok_or(Error::EventInvalid)?;
         let source = Source::Direct(Box::new(direct));
-        Ok(Following { source, event, waits: Vec::new(), is_repeated: false, is_stale: false })
+        Ok(EventWatcher { source, event, waits: Vec::new(), is_repeated: false, is_stale: false })
     }
 
     /// An event that was submitted earlier.
     ///
     /// # Errors
     /// If the placement group is down, or does not keep the event.
-    pub async fn get(admin: &Admin, number: u64) -> Result<Following, Error> {
-        Following::find(admin, Service::find(admin).await?, number).await
+    pub async fn get(admin: &Admin, number: u64) -> Result<EventWatcher, Error> {
+        EventWatcher::find(admin, PlacementClient::find(admin).await?, number).await
     }
 
-    async fn find(admin: &Admin, mut service: Service, number: u64) -> Result<Following, Error> {
+    async fn find(admin: &Admin, mut service: PlacementClient, number: u64) -> Result<EventWatcher, Error> {
         let EventPage { event, waits } = page(admin, &mut service, number).await?;
         let event = event.ok_or(Error::NoSuchEvent(number))?;
-        Ok(Following { source: Source::Placer(service), event, waits, is_repeated: false, is_stale: false })
+        Ok(EventWatcher { source: Source::Placer(service), event, waits, is_repeated: false, is_stale: false })
     }
 
     /// The event.
-    pub fn event(&self) -> &Event {
+    pub fn event(&self) -> &ClusterEvent {
         &self.event
     }
 
-    /// Its number; `None` if it is [direct](Following::direct).
+    /// Its number; `None` if it is [direct](EventWatcher::direct).
     pub fn number(&self) -> Option<u64> {
         matches!(self.source, Source::Placer(_)).then_some(self.event.number)
     }
@@ -140,15 +142,15 @@ impl Following {
     pub async fn follow(
         &mut self,
         admin: &Admin,
-        until: Until,
-        mut progress: impl FnMut(&Following),
+        until: FollowUntil,
+        mut progress: impl FnMut(&EventWatcher),
     ) -> Result<(), Error> {
         let begun = Instant::now();
         let mut changed = Instant::now();
         loop {
             progress(self);
             let waited = begun.elapsed();
-            let is_enough = until == Until::Started && (self.has_started(waited) || waited >= admin.timeout);
+            let is_enough = until == FollowUntil::Started && (self.has_started(waited) || waited >= admin.timeout);
             if is_enough || self.event.state.has_ended() {
                 return self.event.first_skip().map_or(Ok(()), |skip| {
                     Err(match self.event.state {
@@ -191,7 +193,7 @@ impl Following {
         };
         let is_accepted = |wait: &StepWait| {
             self.event.goals().nth(wait.step as usize).is_some_and(|(goal, step)| {
-                matches!(step.stage, Stage::Running(_)) && (!goal.is_move() || wait.status.is_some_and(is_taken))
+                matches!(step.stage, StepStage::Running(_)) && (!goal.is_move() || wait.status.is_some_and(is_taken))
             })
         };
         self.event.state != EventState::Running || !self.waits.is_empty() && self.waits.iter().all(is_accepted)
@@ -199,10 +201,10 @@ impl Following {
 }
 
 fn check(request: &EventRequest) -> Result<(), Error> {
-    if request.is_sound() { Ok(()) } else { Err(Error::EventInvalid) }
+    if request.is_valid() { Ok(()) } else { Err(Error::EventInvalid) }
 }
 
-async fn page(admin: &Admin, service: &mut Service, number: u64) -> Result<EventPage, Error> {
+async fn page(admin: &Admin, service: &mut PlacementClient, number: u64) -> Result<EventPage, Error> {
     match service.ask(admin, OperatorCall::Event(EventCall { number })).await? {
         OperatorAnswer::Event(page) => Ok(page),
         other => Err(Error::unexpected(&other)),
@@ -214,7 +216,7 @@ async fn page(admin: &Admin, service: &mut Service, number: u64) -> Result<Event
 /// # Errors
 /// If the placement group is down.
 pub async fn list(admin: &Admin, ended: u32) -> Result<Vec<EventSummary>, Error> {
-    match Service::find(admin).await?.ask(admin, OperatorCall::Events(EventsCall { ended })).await? {
+    match PlacementClient::find(admin).await?.ask(admin, OperatorCall::Events(EventsCall { ended })).await? {
         OperatorAnswer::Events(page) => Ok(page.events),
         other => Err(Error::unexpected(&other)),
     }
@@ -222,7 +224,7 @@ pub async fn list(admin: &Admin, ended: u32) -> Result<Vec<EventSummary>, Error>
 
 /// What to do with an open event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Control {
+pub enum EventControl {
     /// Pause its moves, and begin no further step. A change of members that has begun completes.
     Pause,
     /// Continue it.
@@ -235,15 +237,15 @@ pub enum Control {
 ///
 /// # Errors
 /// If the placement group is down, or the event has ended or is not kept.
-pub async fn control(admin: &Admin, number: u64, control: Control) -> Result<Following, Error> {
+pub async fn control(admin: &Admin, number: u64, control: EventControl) -> Result<EventWatcher, Error> {
     let order = match control {
-        Control::Pause => CatalogOrder::Pause(number),
-        Control::Resume => CatalogOrder::Resume(number),
-        Control::Cancel => CatalogOrder::Cancel(number),
+        EventControl::Pause => CatalogOrder::Pause(number),
+        EventControl::Resume => CatalogOrder::Resume(number),
+        EventControl::Cancel => CatalogOrder::Cancel(number),
     };
-    let mut service = Service::find(admin).await?;
+    let mut service = PlacementClient::find(admin).await?;
     match service.order(admin, order).await? {
-        CatalogResult::Done(_) => Following::find(admin, service, number).await,
+        CatalogResult::Done(_) => EventWatcher::find(admin, service, number).await,
         CatalogResult::TooLate(state) => Err(Error::EventEnded { number, state }),
         _ => Err(Error::NoSuchEvent(number)),
     }

@@ -7,7 +7,7 @@ use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorC
 use drachma_protocol::quorum::Quorum;
 use drachma_protocol::wal::claim::{ClaimSource, Claims};
 
-use crate::shard::Survey;
+use crate::shard::ShardSurvey;
 use crate::{Admin, Error, checks};
 
 /// The claims that the voters of a group have stored.
@@ -41,7 +41,7 @@ pub async fn dismiss(
         return Err(Error::NoClaim { group, claimant: source.to_string() });
     }
     if !is_during_move && !admin.cluster_map().await?.is_placement(group) {
-        let shards = Survey::take(admin).await.misplaced_by(group).ok_or(Error::NoLeader(group))?;
+        let shards = ShardSurvey::take(admin).await.misplaced_by(group).ok_or(Error::NoLeader(group))?;
         if !shards.is_empty() {
             return Err(Error::MovesLost { group, shards });
         }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::message::moves::Destination;
 use drachma_protocol::message::operator::{PageCall, PostedPage, ShardStatus};
-use drachma_protocol::model::{Posted, Sides};
-use drachma_protocol::placement::guests::Hosts;
+use drachma_protocol::model::{PostedTransfer, Sides};
+use drachma_protocol::placement::account_locations::AccountLocator;
 use drachma_protocol::placement::plan::balance::choose_by_traffic;
-use drachma_protocol::placement::plan::capacity::{KINDS, Kind, Load, Traffic};
-use drachma_protocol::placement::plan::reshard::Present;
+use drachma_protocol::placement::plan::capacity::{GroupTraffic, KINDS, Traffic, WorkloadKind};
+use drachma_protocol::placement::plan::reshard::CurrentPlacement;
 
-use crate::shard::{self, Pace, Step, Survey, Targets};
+use crate::shard::{self, MovePace, ShardMoveStep, ShardSurvey, Targets};
 use crate::{Admin, Error, estimate, reshard};
 
 /// The number of each group's newest transfers that are examined.
@@ -19,13 +19,13 @@ const SAMPLE: u32 = 4000;
 /// Fewer transfers say too little about the traffic.
 const SMALLEST_SAMPLE: usize = 500;
 /// The time that even the move of an empty shard takes, in seconds.
-const HANDOVER: f64 = 0.1;
+const HANDOVER_SECONDS: f64 = 0.1;
 
 /// The estimated cost and gain of a set of moves.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Forecast {
     /// The moves, by source and target.
-    pub routes: BTreeMap<(GroupId, GroupId), Route>,
+    pub routes: BTreeMap<(GroupId, GroupId), MoveEstimate>,
     /// The duration of all moves. Sources work in parallel; the moves of each share its rate.
     pub seconds: f64,
     /// The number of recent transfers that the figures below rest on; `None` if there were too few, so that they assume
@@ -37,12 +37,12 @@ pub struct Forecast {
     pub across_after: f64,
     /// For each of the [`KINDS`] of payments between the same accounts: the capacity after the moves, relative to the
     /// present one, if each group has its own machines.
-    pub gains: [(Kind, f64); KINDS.len()],
+    pub gains: [(WorkloadKind, f64); KINDS.len()],
 }
 
 /// The moves from one group to another.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Route {
+pub struct MoveEstimate {
     /// The shards, ascending.
     pub shards: Vec<ShardId>,
     /// Their accounts.
@@ -57,9 +57,9 @@ pub struct Route {
 
 pub(super) async fn forecast(
     admin: &Admin,
-    survey: &Survey,
+    survey: &ShardSurvey,
     targets: &Targets,
-    pace: Pace,
+    pace: MovePace,
 ) -> Result<Option<Forecast>, Error> {
     let steps = shard::steps(survey, targets)?;
     if steps.is_empty() {
@@ -72,18 +72,22 @@ pub(super) async fn forecast(
     let seconds = routes.keys().map(|(from, _)| of_source(*from)).fold(0.0, f64::max);
 
     // Compare the load under the present owners with that under the planned ones.
-    let owners: Vec<GroupId> =
-        survey.ids().map(|shard| targets.get(&shard).copied().unwrap_or_else(|| survey.heading(shard))).collect();
+    let owners: Vec<GroupId> = survey
+        .ids()
+        .map(|shard| targets.get(&shard).copied().unwrap_or_else(|| survey.eventual_owner(shard)))
+        .collect();
     let sample = sample(&reshard::locate(admin, survey).await?, newest.values());
     let load = |owners| {
-        sample
-            .as_ref()
-            .map_or_else(|| Traffic::Random.load(owners), |transfers| Load::of(transfers.iter().copied(), owners))
+        sample.as_ref().map_or_else(
+            || Traffic::Random.load(owners),
+            |transfers| GroupTraffic::of(transfers.iter().copied(), owners),
+        )
     };
     let now = load(&survey.map().owners);
     let after = load(&owners);
     let traffic = traffic(sample.as_deref());
-    let gain = |kind: Kind| (kind, kind.capacity(&traffic, &owners) / kind.capacity(&traffic, &survey.map().owners));
+    let gain =
+        |kind: WorkloadKind| (kind, kind.capacity(&traffic, &owners) / kind.capacity(&traffic, &survey.map().owners));
     Ok(Some(Forecast {
         routes,
         seconds,
@@ -95,12 +99,12 @@ pub(super) async fn forecast(
 }
 
 /// Exchanges shards in a plan for others of the same groups, if the recent transfers favour them.
-pub(super) async fn improve(admin: &Admin, survey: &Survey, targets: &mut Targets) -> Result<(), Error> {
-    let owners: Vec<GroupId> = survey.ids().map(|shard| survey.heading(shard)).collect();
+pub(super) async fn improve(admin: &Admin, survey: &ShardSurvey, targets: &mut Targets) -> Result<(), Error> {
+    let owners: Vec<GroupId> = survey.ids().map(|shard| survey.eventual_owner(shard)).collect();
     let planned: Vec<GroupId> =
         survey.ids().zip(&owners).map(|(shard, now)| *targets.get(&shard).unwrap_or(now)).collect();
     // A shard that is on its way cannot be given another target.
-    if planned != owners && survey.ids().all(|shard| survey.undecided(shard).is_none()) {
+    if planned != owners && survey.ids().all(|shard| survey.undecided_move(shard).is_none()) {
         let sample = sample(&reshard::locate(admin, survey).await?, newest(admin, survey).await?.values());
         *targets = survey.ids().zip(choose_by_traffic(&owners, planned, &traffic(sample.as_deref()))).collect();
     }
@@ -114,7 +118,7 @@ fn traffic(sample: Option<&[[ShardId; 3]]>) -> Traffic {
 }
 
 /// The newest transfers of each group that has shards and a leader.
-async fn newest(admin: &Admin, survey: &Survey) -> Result<BTreeMap<GroupId, PostedPage>, Error> {
+async fn newest(admin: &Admin, survey: &ShardSurvey) -> Result<BTreeMap<GroupId, PostedPage>, Error> {
     let mut pages = BTreeMap::new();
     for group in survey.map().owners.iter().copied().collect::<BTreeSet<_>>() {
         let Some(leader) = survey.leader(group) else { continue };
@@ -125,9 +129,9 @@ async fn newest(admin: &Admin, survey: &Survey) -> Result<BTreeMap<GroupId, Post
     Ok(pages)
 }
 
-fn routes(survey: &Survey, steps: &[Step], pace: Pace) -> BTreeMap<(GroupId, GroupId), Route> {
-    let mut routes: BTreeMap<_, Route> = BTreeMap::new();
-    for Step { shard, from, to, .. } in steps.iter().copied() {
+fn routes(survey: &ShardSurvey, steps: &[ShardMoveStep], pace: MovePace) -> BTreeMap<(GroupId, GroupId), MoveEstimate> {
+    let mut routes: BTreeMap<_, MoveEstimate> = BTreeMap::new();
+    for ShardMoveStep { shard, from, to, .. } in steps.iter().copied() {
         let size = |status: &ShardStatus| (status.accounts, estimate::shard_bytes(status), status.disk_bytes);
         let (accounts, bytes, disk_bytes) = survey.size(shard).map(size).unwrap_or_default();
         let route = routes.entry((from, to)).or_default();
@@ -135,7 +139,7 @@ fn routes(survey: &Survey, steps: &[Step], pace: Pace) -> BTreeMap<(GroupId, Gro
         route.accounts = route.accounts.saturating_add(accounts);
         route.bytes = route.bytes.saturating_add(bytes);
         route.disk_bytes = route.disk_bytes.saturating_add(disk_bytes);
-        route.seconds += HANDOVER + bytes as f64 / Destination::at(to, pace).bytes_per_second as f64;
+        route.seconds += HANDOVER_SECONDS + bytes as f64 / Destination::at(to, pace).bytes_per_second as f64;
     }
     routes
 }
@@ -144,14 +148,14 @@ fn routes(survey: &Survey, steps: &[Step], pace: Pace) -> BTreeMap<(GroupId, Gro
 /// they are too few. Each has the shards of its debit account, its credit account, and its name or else its debit
 /// account.
 fn sample<'a>(
-    Present { map, hosts }: &Present,
+    CurrentPlacement { map, hosts }: &CurrentPlacement,
     pages: impl Iterator<Item = &'a PostedPage> + Clone,
 ) -> Option<Vec<[ShardId; 3]>> {
     let partial = pages.clone().filter(|page| page.total > SAMPLE.into());
     let since = partial.filter_map(|page| page.rows.iter().map(|row| row.posted_at).min()).max();
     // A transfer across groups has a row in each of them.
-    let counts = |row: &&Posted| row.sides != Sides::Credit && since.is_none_or(|since| row.posted_at >= since);
-    let shards = |Posted { transfer, transaction, .. }: &Posted| {
+    let counts = |row: &&PostedTransfer| row.sides != Sides::Credit && since.is_none_or(|since| row.posted_at >= since);
+    let shards = |PostedTransfer { transfer, transaction, .. }: &PostedTransfer| {
         let home = transaction.map(|txn| txn.first).filter(|first| first.is_name_home()).unwrap_or(transfer.debit);
         Some([hosts.shard_of(map, transfer.debit)?, hosts.shard_of(map, transfer.credit)?, hosts.shard_of(map, home)?])
     };

@@ -1,11 +1,11 @@
 //! Adds, removes, relocates and repairs groups.
 //!
-//! An [`Addition`] creates a group, and then moves shards to it. A [`Removal`] moves its shards away, and then closes
-//! it. Each plan contains only what is not done yet, so all of it can be repeated.
+//! An [`AdditionPlan`] creates a group, and then moves shards to it. A [`RemovalPlan`] moves its shards away, and then
+//! closes it. Each plan contains only what is not done yet, so all of it can be repeated.
 
 mod claims;
 mod forecast;
-mod life;
+mod lifecycle;
 mod resume;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,19 +15,19 @@ use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage};
 use drachma_protocol::placement::event::MembersGoal;
-use drachma_protocol::placer::{GoalRefusal, judge_members};
+use drachma_protocol::placer::{GoalRefusal, check_members};
 
 pub use claims::{claims, dismiss};
-pub use forecast::{Forecast, Route};
+pub use forecast::{Forecast, MoveEstimate};
 pub use resume::{ResumeEvent, resume};
 
-use crate::event::{self, EventKind, EventRequest, Goal};
-use crate::shard::{self, Pace, Survey, Targets};
+use crate::event::{self, ClusterEventKind, EventRequest, Goal};
+use crate::shard::{self, MovePace, ShardSurvey, Targets};
 use crate::{Admin, Error, Role, checks, member, replicas};
 
 /// A group with its wanted voters.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct GroupSpec {
     /// The group.
     pub group: GroupId,
     /// The nodes with a full replica.
@@ -38,7 +38,7 @@ pub struct Place {
     pub even: bool,
 }
 
-impl Place {
+impl GroupSpec {
     fn roles(&self, map: &ClusterMap) -> Result<BTreeMap<NodeId, Role>, Error> {
         checks::nodes(map, &[&self.nodes[..], &self.witnesses].concat())?;
         let full = self.nodes.iter().map(|node| (*node, Role::Voter));
@@ -46,18 +46,18 @@ impl Place {
     }
 
     /// The order that bootstraps the group. It does not depend on the sequence in which the nodes were given.
-    fn founding(&self) -> GroupFact {
+    fn bootstrap_order(&self) -> GroupFact {
         let [full, witnesses] =
             [&self.nodes, &self.witnesses].map(|nodes| nodes.iter().copied().collect::<BTreeSet<_>>());
         let founders = full.iter().chain(&witnesses).copied().collect();
-        GroupFact::founding(self.group, founders, witnesses.into_iter().collect())
+        GroupFact::bootstrap(self.group, founders, witnesses.into_iter().collect())
     }
 }
 
 /// The shards that move when a group is added or removed.
 #[derive(Debug)]
 pub struct Rebalance {
-    survey: Survey,
+    survey: ShardSurvey,
     /// The group that each of them goes to.
     pub targets: Targets,
     /// The targets that have fewer voters than a group whose shards they get, and so survive fewer failures.
@@ -65,7 +65,7 @@ pub struct Rebalance {
 }
 
 impl Rebalance {
-    fn new<'a>(groups: impl Iterator<Item = &'a GroupFact>, survey: Survey, targets: Targets) -> Rebalance {
+    fn new<'a>(groups: impl Iterator<Item = &'a GroupFact>, survey: ShardSurvey, targets: Targets) -> Rebalance {
         let voters: BTreeMap<GroupId, usize> = groups.map(|fact| (fact.group, fact.voters.len())).collect();
         let is_weaker = |(shard, to): &(&ShardId, &GroupId)| voters.get(to) < voters.get(&survey.owner(**shard).owner);
         let weaker = targets.iter().filter(is_weaker).map(|(_, to)| *to).collect();
@@ -76,18 +76,18 @@ impl Rebalance {
     ///
     /// # Errors
     /// If a shard is moving to another group, or a leader does not respond.
-    pub async fn forecast(&self, admin: &Admin, pace: Pace) -> Result<Option<Forecast>, Error> {
+    pub async fn forecast(&self, admin: &Admin, pace: MovePace) -> Result<Option<Forecast>, Error> {
         forecast::forecast(admin, &self.survey, &self.targets, pace).await
     }
 
     fn goals(&self) -> Result<Vec<Goal>, Error> {
-        Ok(shard::steps(&self.survey, &self.targets)?.iter().map(shard::Step::goal).collect())
+        Ok(shard::steps(&self.survey, &self.targets)?.iter().map(shard::ShardMoveStep::goal).collect())
     }
 }
 
 /// The plan for a new group.
 #[derive(Debug)]
-pub struct Addition {
+pub struct AdditionPlan {
     map: ClusterMap,
     order: GroupFact,
     /// Whether the group exists already, on the same nodes.
@@ -96,45 +96,45 @@ pub struct Addition {
     pub rebalance: Option<Rebalance>,
 }
 
-impl Addition {
+impl AdditionPlan {
     /// Plans a group. If it is `empty`, it gets no shards.
     ///
     /// # Errors
     /// If its id is taken, it could not work with these nodes, one of them is down or too old, or another group has no
     /// leader.
-    pub async fn plan(admin: &Admin, spec: &Place, empty: bool) -> Result<Addition, Error> {
+    pub async fn plan(admin: &Admin, spec: &GroupSpec, empty: bool) -> Result<AdditionPlan, Error> {
         let map = admin.cluster_map().await?;
         let group = spec.group;
-        let order = spec.founding();
-        judge_members(&spec.roles(&map)?, spec.even, |_| true)
+        let order = spec.bootstrap_order();
+        check_members(&spec.roles(&map)?, spec.even, |_| true)
             .map_err(|result| member::refusal(group, &Members::default(), GoalRefusal::Members(result)))?;
-        let exists = life::is_founded(&map, &order)?;
+        let exists = lifecycle::is_bootstrapped(&map, &order)?;
         if !exists {
-            let version = map.founding_level();
+            let version = map.bootstrap_format_version();
             checks::can_host(admin, &map, &order.founders.iter().map(|node| (*node, version)).collect::<Vec<_>>())
                 .await?;
             checks::majority(admin, &map, group).await?;
         }
         if empty {
-            return Ok(Addition { map, order, exists, rebalance: None });
+            return Ok(AdditionPlan { map, order, exists, rebalance: None });
         }
 
         // Spread the shards evenly over the working groups and the new one.
-        let mut survey = Survey::take(admin).await;
-        let mut groups = working(&map, &survey);
+        let mut survey = ShardSurvey::take(admin).await;
+        let mut groups = working_groups(&map, &survey);
         groups.remove(&group);
         survey.await_leaders(admin, groups.clone()).await.map_err(Error::NoLeader)?;
         groups.insert(group);
-        let mut targets = shard::even(&survey, &groups).unwrap_or_default();
+        let mut targets = shard::even_targets(&survey, &groups).unwrap_or_default();
         forecast::improve(admin, &survey, &mut targets).await?;
         // Moves between other groups keep their rate, or stay paused.
-        targets.retain(|shard, to| *to == group || survey.undecided(*shard).is_none());
+        targets.retain(|shard, to| *to == group || survey.undecided_move(*shard).is_none());
         let rebalance = Some(Rebalance::new(map.data_groups().chain([&order]), survey, targets));
-        Ok(Addition { map, order, exists, rebalance })
+        Ok(AdditionPlan { map, order, exists, rebalance })
     }
 
     /// Why the group would violate the zone rule, if it would. Its event must then be forced.
-    pub fn crowding(&self) -> Option<String> {
+    pub fn zone_risk(&self) -> Option<String> {
         check_zones(&self.map, self.order.group, &[], &self.order.voters).err().filter(|_| !self.exists)
     }
 
@@ -152,17 +152,17 @@ impl Addition {
         // Repeat the order while the group has not started: it may have reached only nodes that the others do not
         // trust.
         let is_needed = !self.exists || self.map.group(self.order.group) == Some(&self.order);
-        let mut goals: Vec<_> = is_needed.then(|| Goal::Found(Box::new(self.order.clone()))).into_iter().collect();
+        let mut goals: Vec<_> = is_needed.then(|| Goal::Bootstrap(Box::new(self.order.clone()))).into_iter().collect();
         goals.extend(self.rebalance.as_ref().map(Rebalance::goals).transpose()?.into_iter().flatten());
         let empty = if self.rebalance.is_none() { " (empty)" } else { "" };
         let subject = format!("{} on {}{empty}", self.order.group, member::sorted(self.nodes()));
-        Ok((!goals.is_empty()).then(|| event::request(EventKind::ScaleUp, subject, goals)))
+        Ok((!goals.is_empty()).then(|| event::request(ClusterEventKind::ScaleUp, subject, goals)))
     }
 }
 
 /// The plan for removing a group. Its id is never used again.
 #[derive(Debug)]
-pub enum Removal {
+pub enum RemovalPlan {
     /// There is nothing to do.
     AlreadyRemoved,
     /// The group has never had a leader, and can be abandoned.
@@ -176,30 +176,30 @@ pub enum Removal {
     },
 }
 
-impl Removal {
+impl RemovalPlan {
     /// Plans to remove a group.
     ///
     /// # Errors
     /// If it has never existed or is the only one, or a group has no leader.
-    pub async fn plan(admin: &Admin, group: GroupId) -> Result<Removal, Error> {
+    pub async fn plan(admin: &Admin, group: GroupId) -> Result<RemovalPlan, Error> {
         let map = admin.cluster_map().await?;
         if map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed && fact.is_data()) {
-            return Ok(Removal::AlreadyRemoved);
+            return Ok(RemovalPlan::AlreadyRemoved);
         }
         let fact = checks::data_group(&map, group)?;
-        let mut survey = Survey::take(admin).await;
-        let mut groups = working(&map, &survey);
+        let mut survey = ShardSurvey::take(admin).await;
+        let mut groups = working_groups(&map, &survey);
         if !groups.contains(&group) && survey.leader(group).is_none() {
-            return life::check_unborn(admin, fact).await.map(|()| Removal::NeverLed);
+            return lifecycle::check_never_started(admin, fact).await.map(|()| RemovalPlan::NeverLed);
         }
         groups.insert(group);
         survey.await_leaders(admin, groups.clone()).await.map_err(Error::NoLeader)?;
         groups.remove(&group);
-        let mut targets = shard::even(&survey, &groups).ok_or(Error::OnlyGroup(group))?;
+        let mut targets = shard::even_targets(&survey, &groups).ok_or(Error::OnlyGroup(group))?;
         // The shards of other groups stay, however they are spread.
-        targets.retain(|shard, _| [survey.owner(*shard).owner, survey.heading(*shard)].contains(&group));
+        targets.retain(|shard, _| [survey.owner(*shard).owner, survey.eventual_owner(*shard)].contains(&group));
         let freed = fact.nodes().filter(|node| checks::hosted(&map, *node).all(|hosted| hosted == group)).collect();
-        Ok(Removal::Working { rebalance: Rebalance::new(map.data_groups(), survey, targets), freed })
+        Ok(RemovalPlan::Working { rebalance: Rebalance::new(map.data_groups(), survey, targets), freed })
     }
 
     /// The event that removes the group for which this was planned, unless that is done.
@@ -208,34 +208,34 @@ impl Removal {
     /// If one of its shards is moving to another group than planned.
     pub fn event(&self, group: GroupId) -> Result<Option<EventRequest>, Error> {
         let goals = match self {
-            Removal::AlreadyRemoved => return Ok(None),
-            Removal::NeverLed => vec![Goal::Abandon(group)],
-            Removal::Working { rebalance, .. } => [rebalance.goals()?, vec![Goal::Close(group)]].concat(),
+            RemovalPlan::AlreadyRemoved => return Ok(None),
+            RemovalPlan::NeverLed => vec![Goal::Abandon(group)],
+            RemovalPlan::Working { rebalance, .. } => [rebalance.goals()?, vec![Goal::Close(group)]].concat(),
         };
-        Ok(Some(event::request(EventKind::ScaleDown, group.to_string(), goals)))
+        Ok(Some(event::request(ClusterEventKind::ScaleDown, group.to_string(), goals)))
     }
 }
 
 /// The groups that may get or give shards. Omits those that have no shards and have never had a leader.
-fn working(map: &ClusterMap, survey: &Survey) -> BTreeSet<GroupId> {
-    let works = |fact: &&GroupFact| !fact.may_found() || survey.map().owners.contains(&fact.group);
+fn working_groups(map: &ClusterMap, survey: &ShardSurvey) -> BTreeSet<GroupId> {
+    let works = |fact: &&GroupFact| !fact.may_bootstrap() || survey.map().owners.contains(&fact.group);
     map.data_groups().filter(works).map(|fact| fact.group).collect()
 }
 
 /// Plans to move a group to other nodes. Its shards and read-only members stay.
 ///
 /// # Errors
-/// Those of [`member::Plan::add`].
-pub async fn relocate(admin: &Admin, spec: &Place) -> Result<member::Plan, Error> {
+/// Those of [`member::MembershipPlan::add`].
+pub async fn relocate(admin: &Admin, spec: &GroupSpec) -> Result<member::MembershipPlan, Error> {
     let map = admin.cluster_map().await?;
     checks::group(&map, spec.group)?;
     let wanted = spec.roles(&map)?;
-    let view = replicas::led(admin, spec.group).await?;
+    let view = replicas::leader_view(admin, spec.group).await?;
     let mut roles: BTreeMap<NodeId, Option<Role>> =
         view.members.nodes().filter(|node| !view.members.read_only.contains(node)).map(|node| (node, None)).collect();
     roles.extend(wanted.into_iter().map(|(node, role)| (node, Some(role))));
     let goal = MembersGoal { group: spec.group, roles: roles.into_iter().collect(), even: spec.even };
     let witnesses = spec.witnesses.iter().map(|node| format!(", {node} (witness)"));
     let subject = format!("{} to {}{}", spec.group, member::sorted(&spec.nodes), witnesses.collect::<String>());
-    member::Plan::new(admin, &map, (EventKind::Relocate, subject), vec![(view, goal)]).await
+    member::MembershipPlan::new(admin, &map, (ClusterEventKind::Relocate, subject), vec![(view, goal)]).await
 }

@@ -11,7 +11,7 @@ use crate::{Admin, Error, checks};
 /// Interval between requests to a replica that is not ready.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long a node may be silent before its replica counts as having panicked again.
-const SILENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The progress of [`resume`].
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub async fn resume(
 
 async fn status(admin: &Admin, node: NodeId, group: GroupId) -> Option<ReplicaStatus> {
     let call = OperatorCall::ReplicaStatus(NoArguments {});
-    match admin.client.operator(node, group, call, admin.timeout.max(SILENCE)).await {
+    match admin.client.operator(node, group, call, admin.timeout.max(RESPONSE_TIMEOUT)).await {
         Ok(OperatorAnswer::ReplicaStatus(status)) => Some(status),
         _ => None,
     }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{
-    OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd,
+    OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::health::{self, Health};
-use crate::replicas::{self, Group};
+use crate::replicas::{self, SurveyedGroup};
 use crate::{Admin, Error, checks};
 
 /// Interval between requests to a group that is not ready.
@@ -32,11 +32,12 @@ pub async fn groups(admin: &Admin, node: NodeId) -> Result<Vec<GroupId>, Error> 
     if groups.is_empty() {
         // The map may not have the last change of members yet.
         let all = replicas::of_all_groups(admin).await;
-        let votes = |group: &&Group| group.members.as_ref().is_some_and(|members| members.voter(node).is_some());
+        let votes =
+            |group: &&SurveyedGroup| group.members.as_ref().is_some_and(|members| members.voter(node).is_some());
         groups = all.iter().filter(votes).map(|group| group.id).collect();
     }
     for group in &groups {
-        admin.elected(*group).await.ok_or(Error::DiskNeeded { node, group: *group })?;
+        admin.await_leader(*group).await.ok_or(Error::DiskNeeded { node, group: *group })?;
     }
     Ok(groups)
 }
@@ -50,12 +51,12 @@ pub async fn check_dispensable(admin: &Admin, node: NodeId) -> Result<(), Error>
     let end = Instant::now() + admin.timeout;
     loop {
         let survey = Health::take(admin).await;
-        let needs_disk = |group: &&Group| {
+        let needs_disk = |group: &&SurveyedGroup| {
             // Their problems do not count: discarding this disk may be the cure.
             let followers = group.leader().into_iter().flat_map(|(_, leader)| &leader.followers);
             let mut others: Vec<NodeId> = followers.filter(|other| other.votes).map(|other| other.node).collect();
             others.retain(|other| *other != node && survey.reports.0.contains_key(other));
-            health::voters(group).any(|voter| voter == node) && !health::suffice(group, &others)
+            health::voters(group).any(|voter| voter == node) && !health::can_serve(group, &others)
         };
         match survey.groups.iter().chain(&survey.placement).find(needs_disk) {
             None => return Ok(()),
@@ -77,7 +78,7 @@ pub fn placement_group(admin: &Admin, node: NodeId) -> Option<GroupId> {
 /// If the node is too old for the group, that has not happened by the deadline, or the leader has not heard from the
 /// node for 5 s.
 pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instant) -> Result<ReplaceDiskDone, Error> {
-    let version = admin.cluster_map().await?.group(group).map_or(0, |fact| fact.level);
+    let version = admin.cluster_map().await?.group(group).map_or(0, |fact| fact.format_version);
     checks::upgraded(admin, &[node], version).await?;
     // The leader that does not hear the node, and since when. A new leader needs time, too.
     let mut unheard = None;
@@ -91,7 +92,7 @@ pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instan
                 Ok(OperatorAnswer::ReplaceDisk(done)) => {
                     last = Error::DiskNotAdmitted { node, group, end: done.end };
                     let same = unheard.filter(|(before, _)| *before == leader);
-                    unheard = (done.end == ReplaceDiskEnd::Down).then(|| same.unwrap_or((leader, Instant::now())));
+                    unheard = (done.end == ReplaceDiskResult::Down).then(|| same.unwrap_or((leader, Instant::now())));
                     if unheard.is_some_and(|(_, since)| since.elapsed() >= CONTACT_TIMEOUT) {
                         break;
                     }

@@ -1,7 +1,7 @@
 //! Changes which nodes have replicas of which groups, while the cluster serves.
 //!
-//! Each constructor of [`Plan`] states a goal for some groups, and compares it with their present members. So an
-//! interrupted change can be planned again: the new plan finds its order in the log, or nothing to do.
+//! Each constructor of [`MembershipPlan`] states a goal for some groups, and compares it with their present members. So
+//! an interrupted change can be planned again: the new plan finds its order in the log, or nothing to do.
 
 pub mod disk;
 mod plan;
@@ -14,29 +14,35 @@ use drachma_protocol::placement::event::MembersGoal;
 use drachma_protocol::placer::check_members_zones;
 
 pub(crate) use plan::refusal;
-pub use plan::{Estimate, Plan, Step, cancel};
+pub use plan::{CopyEstimate, MembershipPlan, MembershipStep, cancel};
 
-use crate::event::EventKind;
+use crate::event::ClusterEventKind;
 use crate::replicas::LeaderView;
 use crate::text::list;
-use crate::{Admin, Error, Role, Standing, checks, replicas};
+use crate::{Admin, Error, MemberState, Role, checks, replicas};
 
-impl Plan {
+impl MembershipPlan {
     /// Plans to give nodes a role in a group. `even` allows an even number of voters.
     ///
     /// # Errors
     /// If a node or the group does not exist, the group has no leader or could not work with these members, or a new
     /// member is down or too old.
-    pub async fn add(admin: &Admin, group: GroupId, nodes: &[NodeId], role: Role, even: bool) -> Result<Plan, Error> {
+    pub async fn add(
+        admin: &Admin,
+        group: GroupId,
+        nodes: &[NodeId],
+        role: Role,
+        even: bool,
+    ) -> Result<MembershipPlan, Error> {
         let map = admin.cluster_map().await?;
         checks::group(&map, group)?;
         checks::nodes(&map, nodes)?;
         let goal = MembersGoal { group, roles: nodes.iter().map(|node| (*node, Some(role))).collect(), even };
-        let view = replicas::led(admin, group).await?;
-        Plan::new(
+        let view = replicas::leader_view(admin, group).await?;
+        MembershipPlan::new(
             admin,
             &map,
-            (EventKind::Relocate, format!("{group}: add {} ({role})", sorted(nodes))),
+            (ClusterEventKind::Relocate, format!("{group}: add {} ({role})", sorted(nodes))),
             vec![(view, goal)],
         )
         .await
@@ -45,36 +51,42 @@ impl Plan {
     /// Plans to take nodes out of a group. `even` allows an even number of voters.
     ///
     /// # Errors
-    /// Those of [`Plan::add`]; also if only some of the nodes are members.
-    pub async fn remove(admin: &Admin, group: GroupId, nodes: &[NodeId], even: bool) -> Result<Plan, Error> {
+    /// Those of [`MembershipPlan::add`]; also if only some of the nodes are members.
+    pub async fn remove(admin: &Admin, group: GroupId, nodes: &[NodeId], even: bool) -> Result<MembershipPlan, Error> {
         let map = admin.cluster_map().await?;
         checks::group(&map, group)?;
         checks::nodes(&map, nodes)?;
-        let view = replicas::led(admin, group).await?;
-        let non_members: Vec<_> = nodes.iter().filter(|node| Standing::of(&view.members, **node).is_none()).collect();
+        let view = replicas::leader_view(admin, group).await?;
+        let non_members: Vec<_> =
+            nodes.iter().filter(|node| MemberState::of(&view.members, **node).is_none()).collect();
         // If none of them is a member, the change was repeated.
         if let Some(node) = non_members.first().filter(|_| non_members.len() < nodes.len()) {
             return Err(Error::NotMember { node: **node, group, members: view.members.nodes().collect() });
         }
-        let goal = MembersGoal { even, ..without(group, nodes) };
-        Plan::new(admin, &map, (EventKind::Relocate, format!("{group}: remove {}", sorted(nodes))), vec![(view, goal)])
-            .await
+        let goal = MembersGoal { even, ..removal_goal(group, nodes) };
+        MembershipPlan::new(
+            admin,
+            &map,
+            (ClusterEventKind::Relocate, format!("{group}: remove {}", sorted(nodes))),
+            vec![(view, goal)],
+        )
+        .await
     }
 
     /// Plans to replace a node, dead or alive, in all its groups.
     ///
     /// # Errors
-    /// Those of [`Plan::add`]; also if `new` is in one of these data groups. If it is in the placement group, that gets
-    /// another node.
-    pub async fn replace(admin: &Admin, old: NodeId, new: NodeId) -> Result<Plan, Error> {
+    /// Those of [`MembershipPlan::add`]; also if `new` is in one of these data groups. If it is in the placement group,
+    /// that gets another node.
+    pub async fn replace(admin: &Admin, old: NodeId, new: NodeId) -> Result<MembershipPlan, Error> {
         let map = admin.cluster_map().await?;
         checks::nodes(&map, &[old, new])?;
         let (groups, omitted) = affected(admin, &map, &[old]).await?;
         let mut changes = Vec::new();
         for view in groups {
-            let mut goal = without(view.group, &[old]);
-            match Standing::of(&view.members, old) {
-                Some(Standing::Member(_))
+            let mut goal = removal_goal(view.group, &[old]);
+            match MemberState::of(&view.members, old) {
+                Some(MemberState::Member(_))
                     if view.members.nodes().any(|node| node == new) && map.is_placement(view.group) =>
                 {
                     let mut others = checks::present(&map);
@@ -82,17 +94,18 @@ impl Plan {
                     let up = checks::eligible(admin, &map, &others).await;
                     goal = leave_placement(&map, &view, &[old], &up)?;
                 }
-                Some(Standing::Member(_)) if view.members.nodes().any(|node| node == new) => {
+                Some(MemberState::Member(_)) if view.members.nodes().any(|node| node == new) => {
                     return Err(Error::SuccessorIsMember { old, new, group: view.group });
                 }
-                Some(Standing::Member(role) | Standing::Joining(role) | Standing::Leaving(role)) => {
+                Some(MemberState::Member(role) | MemberState::Joining(role) | MemberState::Leaving(role)) => {
                     goal.roles.push((new, Some(role)));
                 }
-                Some(Standing::Retired) | None => {}
+                Some(MemberState::Retired) | None => {}
             }
             changes.push((view, goal));
         }
-        let mut plan = Plan::new(admin, &map, (EventKind::Replace, format!("{old} with {new}")), changes).await?;
+        let mut plan =
+            MembershipPlan::new(admin, &map, (ClusterEventKind::Replace, format!("{old} with {new}")), changes).await?;
         plan.omitted = omitted;
         Ok(plan)
     }
@@ -101,13 +114,13 @@ impl Plan {
     /// majority if possible, and have the fewest replicas. An empty `to` stands for all nodes.
     ///
     /// # Errors
-    /// Those of [`Plan::add`]; also if no node can take over a replica.
-    pub async fn drain(admin: &Admin, nodes: &[NodeId], to: &[NodeId]) -> Result<Plan, Error> {
+    /// Those of [`MembershipPlan::add`]; also if no node can take over a replica.
+    pub async fn drain(admin: &Admin, nodes: &[NodeId], to: &[NodeId]) -> Result<MembershipPlan, Error> {
         let map = admin.cluster_map().await?;
         checks::nodes(&map, &[nodes, to].concat())?;
         let mut allowed = checks::present(&map);
         allowed.retain(|node| !nodes.contains(node) && (to.is_empty() || to.contains(node)));
-        checks::upgraded(admin, to, checks::highest_level(&map)).await?;
+        checks::upgraded(admin, to, checks::highest_format_version(&map)).await?;
         let up = checks::eligible(admin, &map, &allowed).await;
         let mut loads: BTreeMap<NodeId, usize> =
             up.iter().map(|node| (*node, checks::hosted(&map, *node).count())).collect();
@@ -119,12 +132,14 @@ impl Plan {
                 changes.push((view, goal));
                 continue;
             }
-            let mut goal = without(view.group, nodes);
+            let mut goal = removal_goal(view.group, nodes);
             for old in nodes {
                 // A node that is leaving has its successor already.
-                let Some(role) = Standing::of(&view.members, *old).and_then(Standing::future) else { continue };
+                let Some(role) = MemberState::of(&view.members, *old).and_then(MemberState::future_role) else {
+                    continue;
+                };
                 let is_free = |node| {
-                    Standing::of(&view.members, node).is_none() && goal.roles.iter().all(|(named, _)| *named != node)
+                    MemberState::of(&view.members, node).is_none() && goal.roles.iter().all(|(named, _)| *named != node)
                 };
                 let keeps_zones = |node| {
                     let roles = [&goal.roles[..], &[(node, Some(role))]].concat();
@@ -137,7 +152,7 @@ impl Plan {
             }
             changes.push((view, goal));
         }
-        let mut plan = Plan::new(admin, &map, (EventKind::Drain, sorted(nodes)), changes).await?;
+        let mut plan = MembershipPlan::new(admin, &map, (ClusterEventKind::Drain, sorted(nodes)), changes).await?;
         plan.omitted = omitted;
         Ok(plan)
     }
@@ -161,7 +176,7 @@ async fn affected(
 }
 
 /// The goal that takes nodes out of a group.
-fn without(group: GroupId, nodes: &[NodeId]) -> MembersGoal {
+fn removal_goal(group: GroupId, nodes: &[NodeId]) -> MembersGoal {
     MembersGoal { group, roles: nodes.iter().map(|node| (*node, None)).collect(), even: false }
 }
 
@@ -178,8 +193,8 @@ fn leave_placement(
     old: &[NodeId],
     up: &BTreeSet<NodeId>,
 ) -> Result<MembersGoal, Error> {
-    let future = |node: &NodeId| Standing::of(&view.members, *node).and_then(Standing::future);
-    let is_free = |node: &NodeId| Standing::of(&view.members, *node).is_none() && !old.contains(node);
+    let future = |node: &NodeId| MemberState::of(&view.members, *node).and_then(MemberState::future_role);
+    let is_free = |node: &NodeId| MemberState::of(&view.members, *node).is_none() && !old.contains(node);
     let staying: Vec<_> = view.members.nodes().filter(|node| future(node).is_some() && !old.contains(node)).collect();
     let roles: Vec<Role> = old.iter().filter_map(future).collect();
     let new = map.complete_placement(&staying, &up.iter().copied().filter(is_free).collect::<Vec<_>>(), roles.len());

@@ -11,9 +11,9 @@ use drachma_protocol::placement::event::MembersGoal;
 use drachma_protocol::placer::{GoalRefusal, check_members_zones, members_order};
 use tokio::time::{Instant, sleep};
 
-use crate::admin::ELECTION;
+use crate::admin::ELECTION_TIMEOUT;
 use crate::estimate::{self, SNAPSHOT_RATE};
-use crate::event::{self, EventKind, EventRequest, Goal};
+use crate::event::{self, ClusterEventKind, EventRequest, Goal};
 use crate::replicas::{self, LeaderView};
 use crate::{Admin, Error, Role, checks};
 
@@ -22,27 +22,27 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Changes to the members of one or more groups.
 #[derive(Debug)]
-pub struct Plan {
-    kind: EventKind,
+pub struct MembershipPlan {
+    kind: ClusterEventKind,
     subject: String,
-    steps: Vec<Step>,
+    steps: Vec<MembershipStep>,
     unchanged: Vec<(GroupId, Members)>,
     pub(super) omitted: Option<GroupId>,
 }
 
 /// The change of one group.
 #[derive(Debug)]
-pub struct Step {
+pub struct MembershipStep {
     /// The nodes that have not reached their roles yet.
     pub goal: MembersGoal,
     /// Why the step would violate the zone rule, if it would. Its event must then be forced.
-    pub crowding: Option<String>,
+    pub zone_risk: Option<String>,
     leader: NodeId,
 }
 
 /// An estimate of what the new replicas of a group must copy.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Estimate {
+pub struct CopyEstimate {
     /// The nodes that copy the state. Witnesses do not.
     pub nodes: Vec<NodeId>,
     /// The size of one copy; 0 if there is none.
@@ -51,28 +51,28 @@ pub struct Estimate {
     pub seconds: u64,
 }
 
-impl Step {
+impl MembershipStep {
     /// Estimates what the new replicas must copy.
     ///
     /// # Errors
     /// If the leader does not respond.
-    pub async fn estimate(&self, admin: &Admin) -> Result<Estimate, Error> {
+    pub async fn estimate(&self, admin: &Admin) -> Result<CopyEstimate, Error> {
         let copying = self.goal.roles.iter().filter(|(_, role)| role.is_some_and(|role| role != Role::Witness));
         let nodes: Vec<NodeId> = copying.map(|(node, _)| *node).collect();
         let bytes =
             if nodes.is_empty() { 0 } else { estimate::group_bytes(admin, self.goal.group, self.leader).await? };
-        Ok(Estimate { nodes, bytes, seconds: bytes.div_ceil(SNAPSHOT_RATE).max(1) })
+        Ok(CopyEstimate { nodes, bytes, seconds: bytes.div_ceil(SNAPSHOT_RATE).max(1) })
     }
 }
 
-impl Plan {
+impl MembershipPlan {
     /// A step for each group that has not reached its goal. Fails if one of the goals is refused.
     pub(crate) async fn new(
         admin: &Admin,
         map: &ClusterMap,
-        (kind, subject): (EventKind, String),
+        (kind, subject): (ClusterEventKind, String),
         goals: Vec<(LeaderView, MembersGoal)>,
-    ) -> Result<Plan, Error> {
+    ) -> Result<MembershipPlan, Error> {
         let old = goals.iter().flat_map(|(view, _)| view.members.nodes()).collect();
         let up = checks::responding(admin, &old).await;
         let mut steps = Vec::new();
@@ -88,17 +88,17 @@ impl Plan {
             let call = members_order(&goal, &members, |node| up.contains(&node) || !old.contains(&node));
             let call = call.map_err(|why| refusal(group, &members, why))?;
             let added = call.iter().flat_map(|call| [&call.add, &call.add_witnesses, &call.add_read_only]).flatten();
-            new.extend(added.map(|node| (*node, members.level)));
+            new.extend(added.map(|node| (*node, members.format_version)));
             roles.sort_by_key(|(node, _)| *node);
             let zone_violation = check_members_zones(&goal, &members, map).err();
-            steps.push(Step { goal: MembersGoal { roles, ..goal }, crowding: zone_violation, leader });
+            steps.push(MembershipStep { goal: MembersGoal { roles, ..goal }, zone_risk: zone_violation, leader });
         }
         checks::can_host(admin, map, &new).await?;
-        Ok(Plan { kind, subject, steps, unchanged, omitted: None })
+        Ok(MembershipPlan { kind, subject, steps, unchanged, omitted: None })
     }
 
     /// A step for each group that changes.
-    pub fn steps(&self) -> &[Step] {
+    pub fn steps(&self) -> &[MembershipStep] {
         &self.steps
     }
 
@@ -123,7 +123,7 @@ impl Plan {
 /// The error for an order that a group with these members refuses.
 pub(crate) fn refusal(group: GroupId, members: &Members, why: GoalRefusal) -> Error {
     match why {
-        GoalRefusal::Members(result) => Error::MembersRefused { group, result, change: members.in_progress() },
+        GoalRefusal::Members(result) => Error::MembersRefused { group, result, change: members.describe_change() },
         GoalRefusal::OtherRole(node, role, wanted) => Error::OtherRole { node, group, role, wanted },
     }
 }
@@ -136,15 +136,15 @@ pub(crate) fn refusal(group: GroupId, members: &Members, why: GoalRefusal) -> Er
 /// If the group does not exist or has no leader, or the change has ended meanwhile.
 pub async fn cancel(admin: &Admin, group: GroupId) -> Result<Option<Members>, Error> {
     checks::group(&admin.cluster_map().await?, group)?;
-    let base = replicas::led(admin, group).await?.members;
+    let base = replicas::leader_view(admin, group).await?.members;
     if base.change.is_empty() {
         return Ok(None);
     }
     // The order names the membership for which it was made, so a retry can never cancel a later change.
     let call = MembersCall { after: base.last, cancel: true, ..MembersCall::default() };
-    let end = Instant::now() + admin.timeout + ELECTION;
+    let end = Instant::now() + admin.timeout + ELECTION_TIMEOUT;
     loop {
-        let leader = replicas::led(admin, group).await?.leader;
+        let leader = replicas::leader_view(admin, group).await?.leader;
         let error = match admin.ask(leader, group, OperatorCall::ChangeMembers(call.clone())).await {
             Ok(OperatorAnswer::ChangeMembers(MembersDone { result, members })) => {
                 let error = refusal(group, &members, GoalRefusal::Members(result));

@@ -1,26 +1,26 @@
 //! Turns a log into transaction records. Entries are applied again, to determine outcomes, new balances and new values.
 //!
-//! A [`Reader`] does that for a running replica; [`LogReplay`] for entries from any source.
+//! A [`ReplicaLogReader`] does that for a running replica; [`LogReplay`] for entries from any source.
 
 mod arrivals;
 mod reader;
-mod rest;
+mod suffix;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, Attempt, CommandRef, ShardId, Slot, TxnId};
-use drachma_protocol::ledger::{Genesis, Ledger, QueryState};
-use drachma_protocol::message::client::{Found, TransactionDone, TransactionItem};
-use drachma_protocol::message::command::{Begin, Command, CommandKind, Content, Entry, Resolve, Verdict};
-use drachma_protocol::message::output::{ClientOutput, CommandResult, Output, TxnOutput};
+use drachma_protocol::ledger::{Genesis, Ledger, LedgerQueryResult};
+use drachma_protocol::message::client::{TransactionDone, TransactionItem, VersionedReply};
+use drachma_protocol::message::command::{Begin, Command, CommandKind, Entry, EntryContent, Resolve, Verdict};
+use drachma_protocol::message::output::{ApplyOutput, ClientOutput, CommandResult, TxnOutput};
 use drachma_protocol::model::{
-    Account, Action, Balance, Grant, ItemResult, Key, Operation, Outcome, Reason, Reply, Swap, Swapped, Transaction,
-    Transfer, TransferResult, UserName, Value,
+    Account, Action, Balance, Grant, ItemResult, Key, Operation, Outcome, Reason, Reply, Swap, SwappedValues,
+    Transaction, Transfer, TransferResult, UserName, Value,
 };
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{from_slice, from_stored};
 
-pub use reader::{Item, Reader};
+pub use reader::{LogItem, ReplicaLogReader};
 
 use crate::Error;
 
@@ -34,14 +34,14 @@ pub struct LogRecord {
     /// The transaction.
     pub txn: TxnId,
     /// The event.
-    pub event: Event,
+    pub event: RecordEvent,
     /// For a start or a cancel: the user, if there is one.
     pub by: Option<UserName>,
 }
 
 /// An event of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Event {
+pub enum RecordEvent {
     /// It has started.
     Start,
     /// It has changed an account's balance to this.
@@ -61,7 +61,7 @@ pub struct LogReplay {
     accounts: BTreeMap<AccountId, Account>,
     keys: BTreeMap<Key, Value>,
     // The holds. A capture only names its hold, so the accounts and the amount are looked up here.
-    pendings: BTreeMap<TxnId, Transfer>,
+    holds: BTreeMap<TxnId, Transfer>,
     // Started but not ended, with the slot of the start.
     open: BTreeMap<TxnId, (Action, Slot)>,
     // The slot at which each shard from another group has last arrived.
@@ -93,14 +93,17 @@ struct EntryRecords<'a> {
 }
 
 impl EntryRecords<'_> {
-    fn push(&mut self, txn: TxnId, event: Event) {
-        let by = self.by.clone().filter(|_| matches!(event, Event::Start | Event::Abort(Some(Reason::Cancelled))));
+    fn push(&mut self, txn: TxnId, event: RecordEvent) {
+        let by = self
+            .by
+            .clone()
+            .filter(|_| matches!(event, RecordEvent::Start | RecordEvent::Abort(Some(Reason::Cancelled))));
         self.list.push(LogRecord { slot: self.slot, date: self.date, txn, event, by });
     }
 
     /// Attributes the following records to the user of a client's command. A command of an earlier entry has its start
     /// record there.
-    fn turn_to(&mut self, at: CommandRef) {
+    fn attribute_to(&mut self, at: CommandRef) {
         let command = self.commands.get(at.index as usize).filter(|_| at.slot == self.slot);
         self.by = command.and_then(|command| command.user(0)).cloned();
     }
@@ -118,7 +121,7 @@ impl EntryRecords<'_> {
 }
 
 /// For swaps with keys in other groups: the values of those keys, by the index of the operation.
-type Elsewhere = BTreeMap<usize, Swapped>;
+type RemoteSwaps = BTreeMap<usize, SwappedValues>;
 
 impl LogReplay {
     /// The state before the first entry.
@@ -129,7 +132,7 @@ impl LogReplay {
             ledger,
             accounts: BTreeMap::new(),
             keys: BTreeMap::new(),
-            pendings: BTreeMap::new(),
+            holds: BTreeMap::new(),
             open: BTreeMap::new(),
             arrived: BTreeMap::new(),
             arrived_accounts: BTreeMap::new(),
@@ -139,7 +142,7 @@ impl LogReplay {
     }
 
     /// The next slot.
-    pub fn next(&self) -> Slot {
+    pub fn next_slot(&self) -> Slot {
         self.ledger.applied()
     }
 
@@ -148,12 +151,12 @@ impl LogReplay {
     /// # Errors
     /// If it is not a valid entry.
     pub fn apply(&mut self, entry: &[u8]) -> Result<Vec<LogRecord>, Error> {
-        let slot = self.next();
+        let slot = self.next_slot();
         let decoded = decode(slot, entry)?;
-        self.take_arrivals(&decoded);
+        self.load_arrivals(&decoded);
         let commands = match decoded.content {
-            Content::LeaderStart(_) | Content::Members(_) => Vec::new(),
-            Content::Commands(commands) => commands,
+            EntryContent::LeaderStart(_) | EntryContent::Members(_) => Vec::new(),
+            EntryContent::Commands(commands) => commands,
         };
 
         // Before applying, note which transactions already have an outcome, because their retries get no records. Also
@@ -173,9 +176,11 @@ impl LogReplay {
             }
         }
 
-        let outputs = step(&mut self.ledger, entry.to_vec());
+        let outputs = apply_entry(&mut self.ledger, entry.to_vec());
         let late = outputs.iter().filter_map(|output| match output {
-            Output::Client(ClientOutput { command, result: CommandResult::Late(item) }) => Some((*command, item.index)),
+            ApplyOutput::Client(ClientOutput { command, result: CommandResult::Late(item) }) => {
+                Some((*command, item.index))
+            }
             _ => None,
         });
         let late = late.collect();
@@ -194,14 +199,14 @@ impl LogReplay {
         // In the order of the outputs, because values depend on it.
         for output in outputs {
             match output {
-                Output::Client(output) => self.client(output, &mut records),
-                Output::Txn(output) => self.txn(output, &mut records),
-                Output::Read(..) | Output::ReadExpired(_) | Output::Catalog(..) => {}
+                ApplyOutput::Client(output) => self.on_client_output(output, &mut records),
+                ApplyOutput::Txn(output) => self.on_txn_output(output, &mut records),
+                ApplyOutput::Read(..) | ApplyOutput::ReadExpired(_) | ApplyOutput::Catalog(..) => {}
             }
         }
 
-        self.begin_what_waits(&mut records);
-        self.look_at_keys(&records);
+        self.begin_waiting(&mut records);
+        self.refresh_keys(&records);
         let open = &self.open;
         let map = &self.genesis.map;
         self.waiting.retain(|_, actions| actions.iter().any(|action| open.contains_key(&action.txn(map))));
@@ -214,11 +219,12 @@ impl LogReplay {
 
     /// Updates the known values of keys. Transactions that were waiting are reported before those that released them in
     /// the same entry, so the last reported value of a key may not be its current one.
-    fn look_at_keys(&mut self, records: &EntryRecords<'_>) {
+    fn refresh_keys(&mut self, records: &EntryRecords<'_>) {
         for record in &records.list {
-            let Event::Set(key, _) = &record.event else { continue };
-            if let QueryState::Ready(found) = self.ledger.peek(&[Operation::Get(key.clone())], &Grant::UNRESTRICTED)
-                && let [Found { reply: Reply::Value(value), .. }] = &found[..]
+            let RecordEvent::Set(key, _) = &record.event else { continue };
+            if let LedgerQueryResult::Ready(found) =
+                self.ledger.peek(&[Operation::Get(key.clone())], &Grant::UNRESTRICTED)
+                && let [VersionedReply { reply: Reply::Value(value), .. }] = &found[..]
             {
                 match value {
                     Some(value) => self.keys.insert(key.clone(), value.clone()),
@@ -229,42 +235,44 @@ impl LogReplay {
     }
 
     /// The actions requested by a client's command, of this entry or an earlier one that was waiting.
-    fn asked(&self, at: CommandRef, records: &EntryRecords<'_>) -> Vec<Action> {
+    fn requested_actions(&self, at: CommandRef, records: &EntryRecords<'_>) -> Vec<Action> {
         if at.slot != records.slot {
             return self.waiting.get(&at).cloned().unwrap_or_default();
         }
         records.commands.get(at.index as usize).map(actions).unwrap_or_default()
     }
 
-    fn client(&mut self, ClientOutput { command, result }: ClientOutput, records: &mut EntryRecords<'_>) {
-        records.turn_to(command);
+    fn on_client_output(&mut self, ClientOutput { command, result }: ClientOutput, records: &mut EntryRecords<'_>) {
+        records.attribute_to(command);
         match result {
             CommandResult::Transfers { mut items, waiting } => {
-                let batch = self.asked(command, records);
+                let batch = self.requested_actions(command, records);
                 items.retain(|item| item.result != TransferResult::Waiting);
-                self.batch(command, &batch, &items, waiting > 0, records);
+                self.record_batch(command, &batch, &items, waiting > 0, records);
                 if waiting > 0 {
                     self.waiting.insert(command, batch);
                 }
             }
             CommandResult::Late(item) => {
-                let Some(action) = self.asked(command, records).into_iter().nth(item.index as usize) else { return };
-                self.end(action.txn(&self.genesis.map), ending(item.done.result), &Elsewhere::new(), records);
+                let Some(action) = self.requested_actions(command, records).into_iter().nth(item.index as usize) else {
+                    return;
+                };
+                self.end(action.txn(&self.genesis.map), verdict_of(item.done.result), &RemoteSwaps::new(), records);
             }
             // It says nothing about another user's transaction under the same id.
             CommandResult::Transaction(done) if done.result == TransferResult::Denied => {
                 records.denied.insert(command);
             }
             CommandResult::Transaction(result) => {
-                if let Some(action) = self.asked(command, records).into_iter().next() {
-                    self.transaction(action, &result, records);
+                if let Some(action) = self.requested_actions(command, records).into_iter().next() {
+                    self.record_transaction(action, &result, records);
                 }
             }
             CommandResult::Transactions(items) => {
                 let results: BTreeMap<u32, TransactionDone> =
                     items.into_iter().map(|TransactionItem { index, done }| (index, done)).collect();
                 let committed = TransactionDone::from(TransferResult::Done(Outcome::Committed));
-                let batch = self.asked(command, records);
+                let batch = self.requested_actions(command, records);
                 for (index, action) in (0..).zip(&batch) {
                     let txn = action.txn(&self.genesis.map);
                     let done = results.get(&index).unwrap_or(&committed);
@@ -273,7 +281,7 @@ impl LogReplay {
                         self.waiting.insert(command, batch.clone());
                     } else if !self.open.contains_key(&txn) {
                         // Otherwise it is a copy that found no place in the queue, which is not the end of the first.
-                        self.transaction(action.clone(), done, records);
+                        self.record_transaction(action.clone(), done, records);
                     }
                 }
             }
@@ -282,14 +290,14 @@ impl LogReplay {
                 let txn = cancel.txn;
                 if records.seen.insert(txn) {
                     self.open.remove(&txn);
-                    records.push(txn, Event::Abort(Some(Reason::Cancelled)));
+                    records.push(txn, RecordEvent::Abort(Some(Reason::Cancelled)));
                 }
             }
             _ => {}
         }
     }
 
-    fn txn(&mut self, output: TxnOutput, records: &mut EntryRecords<'_>) {
+    fn on_txn_output(&mut self, output: TxnOutput, records: &mut EntryRecords<'_>) {
         records.by = None;
         match output {
             TxnOutput::Begun { txn, attempt } => {
@@ -344,7 +352,7 @@ impl LogReplay {
                         self.begin(txn, transfer.into(), records);
                     }
                     let verdict = if end.at.is_none() { Verdict::Abort } else { verdict.unwrap_or(Verdict::Commit) };
-                    self.end(txn, Some(verdict), &Elsewhere::new(), records);
+                    self.end(txn, Some(verdict), &RemoteSwaps::new(), records);
                 }
             }
             TxnOutput::Queued { .. }
@@ -355,7 +363,7 @@ impl LogReplay {
         }
     }
 
-    fn batch(
+    fn record_batch(
         &mut self,
         at: CommandRef,
         batch: &[Action],
@@ -376,13 +384,13 @@ impl LogReplay {
             let waits = some_wait && item.is_none() && not_yet;
             if !waits {
                 let result = item.map_or(TransferResult::Done(Outcome::Committed), |item| item.result);
-                self.end(txn, ending(result), &Elsewhere::new(), records);
+                self.end(txn, verdict_of(result), &RemoteSwaps::new(), records);
             }
         }
     }
 
     /// Records the end of a transaction within this group, and its start if that is missing.
-    fn transaction(&mut self, action: Action, result: &TransactionDone, records: &mut EntryRecords<'_>) {
+    fn record_transaction(&mut self, action: Action, result: &TransactionDone, records: &mut EntryRecords<'_>) {
         let txn = action.txn(&self.genesis.map);
         if !self.open.contains_key(&txn) {
             if is_nothing_new(result.result, result.replayed) || !records.seen.insert(txn) {
@@ -390,18 +398,18 @@ impl LogReplay {
             }
             self.begin_unseen(txn, action, records);
         }
-        self.end(txn, ending(result.result), &Elsewhere::new(), records);
+        self.end(txn, verdict_of(result.result), &RemoteSwaps::new(), records);
     }
 
     /// Records the start of this entry's single transactions that are still waiting.
-    fn begin_what_waits(&mut self, records: &mut EntryRecords<'_>) {
+    fn begin_waiting(&mut self, records: &mut EntryRecords<'_>) {
         for (index, command) in (0..).zip(records.commands) {
             let at = CommandRef { slot: records.slot, index };
             if records.denied.contains(&at) {
                 continue;
             }
-            records.turn_to(at);
-            let waits = |action: &Action| self.ledger.is_under_way(action.txn(&self.genesis.map));
+            records.attribute_to(at);
+            let waits = |action: &Action| self.ledger.is_in_progress(action.txn(&self.genesis.map));
             if let Some(action) = actions(command).into_iter().find(|action| is_transaction(command) && waits(action)) {
                 self.waiting.insert(at, vec![action.clone()]);
                 self.begin(action.txn(&self.genesis.map), action, records);
@@ -417,11 +425,11 @@ impl LogReplay {
 
     fn begin_unseen(&mut self, txn: TxnId, action: Action, records: &mut EntryRecords<'_>) {
         self.open.insert(txn, (action, records.slot));
-        records.push(txn, Event::Start);
+        records.push(txn, RecordEvent::Start);
     }
 
     /// Ends an open transaction. Without a verdict, only its waiting ends.
-    fn end(&mut self, txn: TxnId, verdict: Option<Verdict>, elsewhere: &Elsewhere, records: &mut EntryRecords<'_>) {
+    fn end(&mut self, txn: TxnId, verdict: Option<Verdict>, elsewhere: &RemoteSwaps, records: &mut EntryRecords<'_>) {
         let Some((action, begun)) = self.open.remove(&txn) else { return };
         if matches!(verdict, Some(Verdict::Commit | Verdict::Reject(_))) {
             // It is answered to every request, but happened once.
@@ -438,10 +446,10 @@ impl LogReplay {
                         self.write_all((txn, begun), transaction, elsewhere, records);
                     }
                 }
-                records.push(txn, Event::Commit);
+                records.push(txn, RecordEvent::Commit);
             }
-            Some(Verdict::Reject(rejection)) => records.push(txn, Event::Abort(Some(rejection.reason))),
-            Some(Verdict::Abort) | None => records.push(txn, Event::Abort(None)),
+            Some(Verdict::Reject(rejection)) => records.push(txn, RecordEvent::Abort(Some(rejection.reason))),
+            Some(Verdict::Abort) | None => records.push(txn, RecordEvent::Abort(None)),
         }
     }
 
@@ -451,11 +459,11 @@ impl LogReplay {
         for operation in &transaction.operations {
             match operation {
                 Operation::Transfer(transfer) => transfers.push(*transfer),
-                Operation::Pend(hold) => {
-                    self.pendings.insert(TxnId::from(&hold.transfer), hold.transfer);
+                Operation::Hold(hold) => {
+                    self.holds.insert(TxnId::from(&hold.transfer), hold.transfer);
                 }
-                Operation::Post(capture) => {
-                    let held = self.pendings.get(&TxnId { id: capture.pending, first: capture.debit });
+                Operation::Capture(capture) => {
+                    let held = self.holds.get(&TxnId { id: capture.pending, first: capture.debit });
                     transfers
                         .extend(held.map(|held| Transfer { amount: capture.amount.unwrap_or(held.amount), ..*held }));
                 }
@@ -476,7 +484,7 @@ impl LogReplay {
         for transfer in transfers {
             for (account, debit) in [(transfer.debit, true), (transfer.credit, false)] {
                 let is_older = self.arrived_accounts.get(&account).is_none_or(|arrived| *arrived <= begun);
-                if is_older && self.ledger.tenancy().shard_of(account).is_some() {
+                if is_older && self.ledger.locations().shard_of(account).is_some() {
                     let balance = self.post(account, transfer.amount, debit);
                     match balances.iter_mut().find(|(known, _)| *known == account) {
                         Some(known) => known.1 = balance,
@@ -486,7 +494,7 @@ impl LogReplay {
             }
         }
         for (account, balance) in balances {
-            records.push(txn, Event::Update(account, balance));
+            records.push(txn, RecordEvent::Update(account, balance));
         }
     }
 
@@ -505,7 +513,7 @@ impl LogReplay {
         &mut self,
         (txn, begun): (TxnId, Slot),
         transaction: &Transaction,
-        elsewhere: &Elsewhere,
+        elsewhere: &RemoteSwaps,
         records: &mut EntryRecords<'_>,
     ) {
         let mut written: Vec<&Key> = Vec::new();
@@ -528,9 +536,11 @@ impl LogReplay {
                     vec![(left, side(right, there.right)), (right, side(left, there.left))]
                 }
                 Operation::Transfer(_) | Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) => Vec::new(),
-                Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) | Operation::Update(_) => Vec::new(),
+                Operation::Hold(_) | Operation::Capture(_) | Operation::Release(_) | Operation::Update(_) => Vec::new(),
                 Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::List(_) => Vec::new(),
-                Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) | Operation::Outcome(_) => Vec::new(),
+                Operation::Record(_) | Operation::Label(_) | Operation::ReadHold(_) | Operation::Outcome(_) => {
+                    Vec::new()
+                }
             };
             for (key, value) in values {
                 if !self.owns(key, begun) {
@@ -546,17 +556,17 @@ impl LogReplay {
             }
         }
         for key in written {
-            records.push(txn, Event::Set(key.clone(), self.keys.get(key).cloned()));
+            records.push(txn, RecordEvent::Set(key.clone(), self.keys.get(key).cloned()));
         }
     }
 
     fn owns(&self, key: &Key, begun: Slot) -> bool {
-        self.has(self.genesis.map.shard_of_key(key), begun)
+        self.executes_part(self.genesis.map.shard_of_key(key), begun)
     }
 
     /// Whether this group executes a shard's part of a transaction that began at this slot. It does not if the shard
     /// has arrived since, because the former owner has already executed that part.
-    fn has(&self, shard: ShardId, begun: Slot) -> bool {
+    fn executes_part(&self, shard: ShardId, begun: Slot) -> bool {
         let is_here = self.ledger.view().map().owner(shard) == self.genesis.group;
         is_here && self.arrived.get(&shard).is_none_or(|arrived| *arrived <= begun)
     }
@@ -577,7 +587,7 @@ fn decode(slot: Slot, entry: &[u8]) -> Result<Entry, Error> {
 }
 
 /// Applies the entry of the next slot.
-fn step(ledger: &mut Ledger, entry: Vec<u8>) -> Vec<Output> {
+fn apply_entry(ledger: &mut Ledger, entry: Vec<u8>) -> Vec<ApplyOutput> {
     const BUDGET: usize = 512;
     let mut outputs = Vec::new();
     ledger.begin(ledger.applied(), entry);
@@ -603,7 +613,7 @@ fn is_transaction(command: &Command) -> bool {
     matches!(command, Command::Client(client) if client.command.kind == CommandKind::Transaction)
 }
 
-fn swapped(index: usize, reply: Reply) -> Option<(usize, Swapped)> {
+fn swapped(index: usize, reply: Reply) -> Option<(usize, SwappedValues)> {
     match reply {
         Reply::Swapped(swapped) => Some((index, swapped)),
         _ => None,
@@ -617,7 +627,7 @@ fn is_nothing_new(result: TransferResult, replayed: bool) -> bool {
     }
 }
 
-fn ending(result: TransferResult) -> Option<Verdict> {
+fn verdict_of(result: TransferResult) -> Option<Verdict> {
     match result {
         TransferResult::Done(Outcome::Committed) => Some(Verdict::Commit),
         TransferResult::Done(Outcome::Rejected(reason)) => Some(Verdict::Reject(reason.into())),

@@ -9,21 +9,21 @@ use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, OutcomesCall, PageCall};
 use drachma_protocol::model::{Outcome, UserName};
 
-use super::rest::Rest;
+use super::suffix::SuffixReplay;
 use super::{LogRecord, LogReplay};
-use crate::audit::ASKED;
+use crate::audit::OUTCOMES_PER_REQUEST;
 use crate::{Admin, Error};
 
 /// Entries per request.
 const PAGE: u32 = 256;
 
 /// Reads the applied entries of one replica from the beginning of its log.
-pub struct Reader {
+pub struct ReplicaLogReader {
     node: NodeId,
-    known_level: u8,
+    supported_format: u8,
     replay: LogReplay,
     /// Replaces `replay` if the beginning of the log has been deleted.
-    rest: Option<Rest>,
+    suffix: Option<SuffixReplay>,
     /// The unread part of the last page.
     entries: VecDeque<Bytes>,
     /// Whether that page ended at the chosen length.
@@ -34,22 +34,22 @@ pub struct Reader {
 
 /// The next part of a log.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Item {
+pub enum LogItem {
     /// The records of an entry.
     Entry(Vec<LogRecord>),
     /// The entries before this slot are only in a snapshot. From here on, records have no balances and values.
     Gap(Slot),
 }
 
-impl Reader {
+impl ReplicaLogReader {
     /// A reader for the node's replica of the group of `genesis`, which must be the one that the cluster was
     /// bootstrapped with. It stops at an entry whose format version is above `known_version`.
-    pub fn new(node: NodeId, genesis: Genesis, known_version: u8) -> Reader {
-        Reader {
+    pub fn new(node: NodeId, genesis: Genesis, known_version: u8) -> ReplicaLogReader {
+        ReplicaLogReader {
             node,
-            known_level: known_version,
+            supported_format: known_version,
             replay: LogReplay::new(genesis),
-            rest: None,
+            suffix: None,
             entries: VecDeque::new(),
             is_last_page: false,
             applied: Slot(0),
@@ -68,7 +68,7 @@ impl Reader {
 
     /// The slot of the next entry.
     fn position(&self) -> Slot {
-        self.rest.as_ref().map_or_else(|| self.replay.next(), Rest::next)
+        self.suffix.as_ref().map_or_else(|| self.replay.next_slot(), SuffixReplay::next_slot)
     }
 
     /// The next item; `None` at the present end of the log. Call it again to follow the log, or to retry after an
@@ -77,7 +77,7 @@ impl Reader {
     /// # Errors
     /// If the node does not respond, or an entry is invalid, of a newer version, or the one at which the replica is
     /// quarantined.
-    pub async fn next(&mut self, admin: &Admin) -> Result<Option<Item>, Error> {
+    pub async fn next(&mut self, admin: &Admin) -> Result<Option<LogItem>, Error> {
         if self.entries.is_empty() && !self.is_last_page {
             let from = self.position();
             let call = OperatorCall::Log(PageCall { from: from.0, limit: PAGE });
@@ -89,8 +89,8 @@ impl Reader {
             self.is_last_page = page.entries.is_empty() || end >= page.chosen;
             self.entries = page.entries.into();
             if page.from != from {
-                self.rest = Some(Rest::new(self.replay.genesis.map.clone(), page.from));
-                return Ok(Some(Item::Gap(page.from)));
+                self.suffix = Some(SuffixReplay::new(self.replay.genesis.map.clone(), page.from));
+                return Ok(Some(LogItem::Gap(page.from)));
             }
         }
 
@@ -98,7 +98,7 @@ impl Reader {
             self.is_last_page = false;
             return Ok(None);
         };
-        if let Some(level) = Entry::level(&entry).filter(|level| *level > self.known_level) {
+        if let Some(level) = Entry::format_version(&entry).filter(|level| *level > self.supported_format) {
             return Err(Error::NewerEntry { slot: self.position(), level });
         }
         if !self.is_next_applied(admin).await? {
@@ -107,16 +107,16 @@ impl Reader {
 
         let node = self.node;
         let group = self.group();
-        let records = match &mut self.rest {
+        let records = match &mut self.suffix {
             None => self.replay.apply(&entry)?,
             Some(suffix) => {
                 let page = suffix.read(&entry)?;
-                let outcomes = outcomes(admin, node, group, &page.alone).await?;
+                let outcomes = outcomes(admin, node, group, &page.local_txns).await?;
                 suffix.records(&page, &outcomes)
             }
         };
         self.entries.pop_front();
-        Ok(Some(Item::Entry(records)))
+        Ok(Some(LogItem::Entry(records)))
     }
 
     /// Whether the replica has applied the next entry. One that panics there would do so in this process, too.
@@ -152,7 +152,7 @@ async fn outcomes(
     ids: &[TxnId],
 ) -> Result<BTreeMap<TxnId, (Outcome, Option<UserName>)>, Error> {
     let mut known = BTreeMap::new();
-    for ids in ids.chunks(ASKED) {
+    for ids in ids.chunks(OUTCOMES_PER_REQUEST) {
         match ask(admin, node, group, OperatorCall::Outcomes(OutcomesCall { ids: ids.to_vec() })).await? {
             OperatorAnswer::Outcomes(page) => {
                 let pairs = ids.iter().zip(page.outcomes).zip(page.by);

@@ -3,18 +3,18 @@
 use super::*;
 use bytes::Bytes;
 use drachma_config::Settings;
-use drachma_protocol::ids::{Age, Ballot, GroupId, NodeId, ReplicaId, Session, SessionId, Term, TransferId};
-use drachma_protocol::message::bundle::bundled;
+use drachma_protocol::ids::{Age, Ballot, GroupId, NodeId, ReplicaId, Session, SessionId, ShardGeneration, TransferId};
+use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::{Cancel, ClientCommand, Decide, FORMAT, LeaderStart, Prepare};
 use drachma_protocol::model::{Add, Grant, Member, OperationReply, Put, UserRole};
 use drachma_protocol::placement::Participants;
 use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::rest::Rest;
+use super::suffix::SuffixReplay;
 
 const BALLOT: Ballot = Ballot { round: 1, replica: ReplicaId(1) };
-const ATTEMPT: Attempt = Attempt { term: Term(1), home: GroupId(1), ballot: BALLOT, number: 1 };
+const ATTEMPT: Attempt = Attempt { generation: ShardGeneration(1), home: GroupId(1), ballot: BALLOT, number: 1 };
 
 fn transfer(id: u128, debit: u128, credit: u128, amount: u128) -> Transfer {
     let id = TransferId(id);
@@ -36,7 +36,7 @@ fn log(group: u16) -> LogReplay {
         members: Some((1..=3).map(member).collect()),
         capacity: drachma_protocol::message::command::Capacity::default(),
     };
-    assert_eq!(replay.apply(&entry(Content::LeaderStart(start))).unwrap(), []);
+    assert_eq!(replay.apply(&entry(EntryContent::LeaderStart(start))).unwrap(), []);
     let client = ClientCommand {
         kind: CommandKind::Register,
         session: None,
@@ -44,7 +44,7 @@ fn log(group: u16) -> LogReplay {
         body: to_vec(&SessionId(7)).into(),
         ..empty()
     };
-    assert_eq!(told(&mut replay, vec![Command::client(client, Grant::UNRESTRICTED)]), Vec::<String>::new());
+    assert_eq!(record_lines(&mut replay, vec![Command::client(client, Grant::UNRESTRICTED)]), Vec::<String>::new());
     replay
 }
 
@@ -65,25 +65,25 @@ fn batch(sequence: u64, transfers: &[Transfer]) -> Command {
     Command::client(ClientCommand { sequence, count: transfers.len() as u32, body, ..empty() }, Grant::UNRESTRICTED)
 }
 
-fn entry(content: Content) -> Vec<u8> {
+fn entry(content: EntryContent) -> Vec<u8> {
     to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content })
 }
 
 /// The records of one entry, with ids shortened to their last digits.
-fn told(replay: &mut LogReplay, commands: Vec<Command>) -> Vec<String> {
-    let records = replay.apply(&entry(Content::Commands(commands))).unwrap();
+fn record_lines(replay: &mut LogReplay, commands: Vec<Command>) -> Vec<String> {
+    let records = replay.apply(&entry(EntryContent::Commands(commands))).unwrap();
     records.iter().map(|record| line(record).replace(&"0".repeat(31), "")).collect()
 }
 
 fn line(LogRecord { txn, event, by, .. }: &LogRecord) -> String {
     let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
     let event = match event {
-        Event::Start => "Start".to_owned(),
-        Event::Update(account, balance) => format!("Update, {account}, {balance}"),
-        Event::Set(key, None) => format!("Update, {}, (none)", text(key.as_bytes())),
-        Event::Set(key, Some(value)) => format!("Update, {}, {}", text(key.as_bytes()), text(value.as_bytes())),
-        Event::Commit => "Commit".to_owned(),
-        Event::Abort(_) => "Abort".to_owned(),
+        RecordEvent::Start => "Start".to_owned(),
+        RecordEvent::Update(account, balance) => format!("Update, {account}, {balance}"),
+        RecordEvent::Set(key, None) => format!("Update, {}, (none)", text(key.as_bytes())),
+        RecordEvent::Set(key, Some(value)) => format!("Update, {}, {}", text(key.as_bytes()), text(value.as_bytes())),
+        RecordEvent::Commit => "Commit".to_owned(),
+        RecordEvent::Abort(_) => "Abort".to_owned(),
     };
     format!("<{}, {event}>{}", txn.id, by.as_ref().map_or_else(String::new, |user| format!(" by {user}")))
 }
@@ -104,17 +104,17 @@ fn a_batch_is_told_transfer_by_transfer_with_new_balances() {
         "<3, Update, 6, 20>",
         "<3, Commit>",
     ];
-    assert_eq!(told(&mut replay, commands), expected);
+    assert_eq!(record_lines(&mut replay, commands), expected);
 }
 
 #[test]
 fn what_is_sent_again_is_told_once() {
     let mut replay = log(1);
     let once = [transfer(1, 5, 6, 4)];
-    assert_eq!(told(&mut replay, vec![batch(1, &once), batch(2, &once)]).len(), 4);
-    assert_eq!(told(&mut replay, vec![batch(3, &once)]), Vec::<String>::new());
+    assert_eq!(record_lines(&mut replay, vec![batch(1, &once), batch(2, &once)]).len(), 4);
+    assert_eq!(record_lines(&mut replay, vec![batch(3, &once)]), Vec::<String>::new());
     let other = [transfer(1, 5, 6, 3)];
-    assert_eq!(told(&mut replay, vec![batch(4, &other)]), Vec::<String>::new(), "a conflict is no record");
+    assert_eq!(record_lines(&mut replay, vec![batch(4, &other)]), Vec::<String>::new(), "a conflict is no record");
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn each_group_tells_its_own_side_of_a_transaction() {
         deadline,
         by: Grant::UNRESTRICTED,
     };
-    assert_eq!(told(&mut coordinator, vec![Command::Begin(begin)]), ["<1, Start>"]);
+    assert_eq!(record_lines(&mut coordinator, vec![Command::Begin(begin)]), ["<1, Start>"]);
     let decide = || {
         vec![Command::Decide(Decide {
             txn,
@@ -144,8 +144,8 @@ fn each_group_tells_its_own_side_of_a_transaction() {
             replies: vec![],
         })]
     };
-    assert_eq!(told(&mut coordinator, decide()), ["<1, Update, 5, 6>", "<1, Commit>"]);
-    assert_eq!(told(&mut coordinator, decide()), Vec::<String>::new());
+    assert_eq!(record_lines(&mut coordinator, decide()), ["<1, Update, 5, 6>", "<1, Commit>"]);
+    assert_eq!(record_lines(&mut coordinator, decide()), Vec::<String>::new());
 
     let mut participant = log(2);
     let prepare = Prepare {
@@ -157,7 +157,7 @@ fn each_group_tells_its_own_side_of_a_transaction() {
         deadline,
         by: Grant::UNRESTRICTED,
     };
-    assert_eq!(told(&mut participant, vec![Command::Prepare(prepare)]), ["<1, Start>"]);
+    assert_eq!(record_lines(&mut participant, vec![Command::Prepare(prepare)]), ["<1, Start>"]);
     let resolve = || {
         vec![Command::Resolve(Resolve {
             txn,
@@ -167,8 +167,8 @@ fn each_group_tells_its_own_side_of_a_transaction() {
             values: vec![],
         })]
     };
-    assert_eq!(told(&mut participant, resolve()), ["<1, Update, 3005, 14>", "<1, Commit>"]);
-    assert_eq!(told(&mut participant, resolve()), Vec::<String>::new());
+    assert_eq!(record_lines(&mut participant, resolve()), ["<1, Update, 3005, 14>", "<1, Commit>"]);
+    assert_eq!(record_lines(&mut participant, resolve()), Vec::<String>::new());
 }
 
 #[test]
@@ -181,11 +181,11 @@ fn a_debit_that_waits_is_ended_by_what_it_waited_for() {
     let mut replay = log(1);
     let begin =
         Begin { txn, attempt: ATTEMPT, age, participants, action: out.into(), deadline, by: Grant::UNRESTRICTED };
-    assert_eq!(told(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
-    assert_eq!(told(&mut replay, vec![batch(1, &[transfer(2, 5, 6, 7)])]), ["<2, Start>"]);
+    assert_eq!(record_lines(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
+    assert_eq!(record_lines(&mut replay, vec![batch(1, &[transfer(2, 5, 6, 7)])]), ["<2, Start>"]);
     let decide = Decide { txn, attempt: ATTEMPT, verdict: Verdict::Abort, at: Date(1).into(), replies: vec![] };
     let expected = ["<1, Abort>", "<2, Update, 5, 3>", "<2, Update, 6, 17>", "<2, Commit>"];
-    assert_eq!(told(&mut replay, vec![Command::Decide(decide)]), expected);
+    assert_eq!(record_lines(&mut replay, vec![Command::Decide(decide)]), expected);
 }
 
 #[test]
@@ -193,11 +193,11 @@ fn a_cancel_ends_an_id_that_nobody_has_used() {
     let mut replay = log(1);
     let txn = TxnId { id: TransferId(9), first: AccountId(5) };
     assert_eq!(
-        told(&mut replay, vec![Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None })]),
+        record_lines(&mut replay, vec![Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None })]),
         ["<9, Abort>"]
     );
     assert_eq!(
-        told(&mut replay, vec![Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None })]),
+        record_lines(&mut replay, vec![Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None })]),
         Vec::<String>::new()
     );
 }
@@ -240,9 +240,9 @@ fn at_once(batch: &[Transaction]) -> Command {
 }
 
 /// The records of a group, with the key's name shortened.
-fn told_of(key: &Key, replay: &mut LogReplay, commands: Vec<Command>) -> Vec<String> {
+fn record_lines_for_key(key: &Key, replay: &mut LogReplay, commands: Vec<Command>) -> Vec<String> {
     let name = key.as_bytes().escape_ascii();
-    told(replay, commands).into_iter().map(|record| record.replace(&format!(" {name},"), " k,")).collect()
+    record_lines(replay, commands).into_iter().map(|record| record.replace(&format!(" {name},"), " k,")).collect()
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn transactions_that_came_together_are_told_one_by_one() {
         "<3, Update, 6, 20>",
         "<3, Commit>",
     ];
-    assert_eq!(told_of(&key, &mut replay, vec![command]), expected);
+    assert_eq!(record_lines_for_key(&key, &mut replay, vec![command]), expected);
 }
 
 #[test]
@@ -274,14 +274,14 @@ fn a_transaction_of_one_group_tells_each_new_value_and_balance_once() {
     let pay = |amount| Operation::Transfer(transfer(0, 5, 6, amount));
     let first = transaction(1, vec![put(&key, "4"), add(2), pay(3), pay(1)]);
     let expected = ["<1, Start>", "<1, Update, 5, 6>", "<1, Update, 6, 14>", "<1, Update, k, 6>", "<1, Commit>"];
-    assert_eq!(told_of(&key, &mut replay, vec![alone(&first)]), expected);
-    assert_eq!(told_of(&key, &mut replay, vec![alone(&first)]), Vec::<String>::new(), "it is told once");
+    assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&first)]), expected);
+    assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&first)]), Vec::<String>::new(), "it is told once");
     let second = transaction(2, vec![Operation::Append(Put { key: key.clone(), value: value("x") })]);
-    assert_eq!(told_of(&key, &mut replay, vec![alone(&second)])[1], "<2, Update, k, 6x>");
+    assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&second)])[1], "<2, Update, k, 6x>");
     let wrong = transaction(3, vec![add(1)]);
-    assert_eq!(told_of(&key, &mut replay, vec![alone(&wrong)]), ["<3, Start>", "<3, Abort>"]);
+    assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&wrong)]), ["<3, Start>", "<3, Abort>"]);
     let gone = transaction(4, vec![Operation::Delete(key.clone())]);
-    assert_eq!(told_of(&key, &mut replay, vec![alone(&gone)])[1], "<4, Update, k, (none)>");
+    assert_eq!(record_lines_for_key(&key, &mut replay, vec![alone(&gone)])[1], "<4, Update, k, (none)>");
 }
 
 #[test]
@@ -295,10 +295,10 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
     let action = Action::from(swap);
     let age = Age { counter: 1, id: TransferId(1) };
     let deadline = Span::from_millis(2000);
-    let held = Swapped { left: Some(value("l")), right: Some(value("r")) };
+    let held = SwappedValues { left: Some(value("l")), right: Some(value("r")) };
 
     let mut coordinator = log(1);
-    told(&mut coordinator, vec![alone(&transaction(8, vec![put(&left, "l")]))]);
+    record_lines(&mut coordinator, vec![alone(&transaction(8, vec![put(&left, "l")]))]);
     let of = participants.clone();
     let deciding = action.clone();
     let begin = Begin {
@@ -310,21 +310,21 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
         deadline,
         by: Grant::UNRESTRICTED,
     };
-    assert_eq!(told(&mut coordinator, vec![Command::Begin(begin)]), ["<1, Start>"]);
+    assert_eq!(record_lines(&mut coordinator, vec![Command::Begin(begin)]), ["<1, Start>"]);
     let replies = vec![Reply::Swapped(held.clone())];
     let decide = Decide { txn, attempt: ATTEMPT, verdict: Verdict::Commit, at: Date(1).into(), replies };
     let expected = ["<1, Update, k, r>", "<1, Commit>"];
-    assert_eq!(told_of(&left, &mut coordinator, vec![Command::Decide(decide)]), expected);
+    assert_eq!(record_lines_for_key(&left, &mut coordinator, vec![Command::Decide(decide)]), expected);
 
     let mut participant = log(2);
-    told(&mut participant, vec![alone(&transaction(9, vec![put(&right, "r")]))]);
+    record_lines(&mut participant, vec![alone(&transaction(9, vec![put(&right, "r")]))]);
     let prepare =
         Prepare { txn, attempt: ATTEMPT, age, participants, action: action.into(), deadline, by: Grant::UNRESTRICTED };
-    assert_eq!(told(&mut participant, vec![Command::Prepare(prepare)]), ["<1, Start>"]);
-    let values = vec![OperationReply { operation: 0, reply: Reply::Swapped(Swapped { right: None, ..held }) }];
+    assert_eq!(record_lines(&mut participant, vec![Command::Prepare(prepare)]), ["<1, Start>"]);
+    let values = vec![OperationReply { operation: 0, reply: Reply::Swapped(SwappedValues { right: None, ..held }) }];
     let resolve = Resolve { txn, attempt: ATTEMPT, verdict: Verdict::Commit, at: Date(1).into(), values };
     let expected = ["<1, Update, k, l>", "<1, Commit>"];
-    assert_eq!(told_of(&right, &mut participant, vec![Command::Resolve(resolve)]), expected);
+    assert_eq!(record_lines_for_key(&right, &mut participant, vec![Command::Resolve(resolve)]), expected);
 }
 
 #[test]
@@ -347,12 +347,16 @@ fn what_waited_is_told_after_what_it_waited_for() {
         deadline,
         by: Grant::UNRESTRICTED,
     };
-    assert_eq!(told(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
+    assert_eq!(record_lines(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
     let early = alone(&transaction(2, vec![put(&here, "second")]));
-    assert_eq!(told(&mut replay, vec![early.clone()]), ["<2, Start>"], "it waits");
-    assert_eq!(told(&mut replay, vec![early]), Vec::<String>::new(), "and is told once, however often it is sent");
+    assert_eq!(record_lines(&mut replay, vec![early.clone()]), ["<2, Start>"], "it waits");
+    assert_eq!(
+        record_lines(&mut replay, vec![early]),
+        Vec::<String>::new(),
+        "and is told once, however often it is sent"
+    );
     let again = at_once(&[transaction(2, vec![put(&here, "second")])]);
-    assert_eq!(told(&mut replay, vec![again]), Vec::<String>::new(), "that it is to try again is not its end");
+    assert_eq!(record_lines(&mut replay, vec![again]), Vec::<String>::new(), "that it is to try again is not its end");
     let replies = vec![Reply::Done(drachma_protocol::wire::codec::Nothing {}); 2];
     let decide =
         Command::Decide(Decide { txn, attempt: ATTEMPT, verdict: Verdict::Commit, at: Date(1).into(), replies });
@@ -366,16 +370,16 @@ fn what_waited_is_told_after_what_it_waited_for() {
         "<3, Update, k, third>",
         "<3, Commit>",
     ];
-    assert_eq!(told_of(&here, &mut replay, vec![late, decide]), expected);
+    assert_eq!(record_lines_for_key(&here, &mut replay, vec![late, decide]), expected);
 }
 
 #[test]
 fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
-    let mut rest = Rest::new(Settings::by_range().shard_map(), Slot(40));
+    let mut rest = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));
     let transfers = [transfer(1, 1, 2, 5), transfer(2, 1, 2, 5), transfer(3, 1, 2, 5)];
     let commands = vec![batch(1, &transfers), batch(2, &transfers[..1])];
-    let page = rest.read(&entry(Content::Commands(commands))).unwrap();
-    let [one, two, three] = page.alone[..] else { panic!("{:?}", page.alone) };
+    let page = rest.read(&entry(EntryContent::Commands(commands))).unwrap();
+    let [one, two, three] = page.local_txns[..] else { panic!("{:?}", page.local_txns) };
     let outcomes = BTreeMap::from(
         [(one, Outcome::Committed), (two, Outcome::Rejected(Reason::ExceedsCredits))]
             .map(|(txn, outcome)| (txn, (outcome, None))),
@@ -383,11 +387,11 @@ fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
     let told: Vec<_> =
         rest.records(&page, &outcomes).into_iter().map(|record| (record.slot.0, record.txn, record.event)).collect();
     let expected = [
-        (40, one, Event::Start),
-        (40, one, Event::Commit),
-        (40, two, Event::Start),
-        (40, two, Event::Abort(Some(Reason::ExceedsCredits))),
-        (40, three, Event::Start),
+        (40, one, RecordEvent::Start),
+        (40, one, RecordEvent::Commit),
+        (40, two, RecordEvent::Start),
+        (40, two, RecordEvent::Abort(Some(Reason::ExceedsCredits))),
+        (40, three, RecordEvent::Start),
     ];
     assert_eq!(told, expected);
     // An aborted attempt may be followed by another one; an ended transaction may not.
@@ -395,10 +399,10 @@ fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
         Command::Decide(Decide { txn, attempt: ATTEMPT, verdict, at: Date(1).into(), replies: Vec::new() })
     };
     for (verdict, count) in [(Verdict::Abort, 1), (Verdict::Commit, 1), (Verdict::Commit, 0)] {
-        let page = rest.read(&entry(Content::Commands(vec![decide(three, verdict)]))).unwrap();
+        let page = rest.read(&entry(EntryContent::Commands(vec![decide(three, verdict)]))).unwrap();
         assert_eq!(rest.records(&page, &BTreeMap::new()).len(), count, "{verdict:?}");
     }
-    assert_eq!(rest.next(), Slot(44));
+    assert_eq!(rest.next_slot(), Slot(44));
     assert!(rest.read(b"no entry").is_err());
 }
 
@@ -426,16 +430,16 @@ fn the_steps_of_a_bundle_are_told_one_by_one_with_their_users() {
                 commits.push(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
             }
         }
-        let [prepares, commits] = [prepares, commits].map(|steps| bundled(steps, GroupId(group)));
+        let [prepares, commits] = [prepares, commits].map(|steps| bundle_commands(steps, GroupId(group)));
         assert_eq!((prepares.len(), commits.len()), (1, 1));
         let mut replay = log(group);
-        assert_eq!(told(&mut replay, prepares.clone()), ["<1, Start> by ann", "<2, Start> by ben"]);
+        assert_eq!(record_lines(&mut replay, prepares.clone()), ["<1, Start> by ann", "<2, Start> by ben"]);
         let ended = |id| [format!("<{id}, Update, {}, {balance}>", account + id), format!("<{id}, Commit>")];
-        assert_eq!(told(&mut replay, commits.clone()), [1, 2].map(ended).concat());
+        assert_eq!(record_lines(&mut replay, commits.clone()), [1, 2].map(ended).concat());
 
-        let mut rest = Rest::new(Settings::by_range().shard_map(), Slot(40));
-        let page = rest.read(&entry(Content::Commands([prepares, commits].concat()))).unwrap();
+        let mut rest = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));
+        let page = rest.read(&entry(EntryContent::Commands([prepares, commits].concat()))).unwrap();
         let events: Vec<_> = rest.records(&page, &BTreeMap::new()).into_iter().map(|record| record.event).collect();
-        assert_eq!(events, [Event::Start, Event::Start, Event::Commit, Event::Commit]);
+        assert_eq!(events, [RecordEvent::Start, RecordEvent::Start, RecordEvent::Commit, RecordEvent::Commit]);
     }
 }

@@ -1,8 +1,8 @@
 //! Plans and executes moves of single accounts.
 //!
 //! To make a plan, pass [`present`] and a [`sample()`] to the [planner](drachma_protocol::placement::plan::reshard). To
-//! apply one, [`check`] it, take a [`Review`], and submit its [event](Review::event). The next review shows what has
-//! moved, and why the rest has not.
+//! apply one, [`check`] it, take a [`PlanReview`], and submit its [event](PlanReview::event). The next review shows
+//! what has moved, and why the rest has not.
 
 mod review;
 mod sample;
@@ -12,43 +12,44 @@ use std::collections::BTreeSet;
 
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::message::client::MapDone;
-use drachma_protocol::placement::plan::reshard::{PlannedMove, Present};
+use drachma_protocol::placement::plan::reshard::{CurrentPlacement, PlannedMove};
 
-pub use review::{Review, Stay};
+pub use review::{PlanReview, StayReason};
 pub use sample::sample;
 pub use stop::{stop, stop_waiting};
 
-use crate::shard::Survey;
+use crate::shard::ShardSurvey;
 use crate::text::list;
-use crate::{Admin, Error, guests};
+use crate::{Admin, Error, account_locations};
 
 /// Where all accounts are.
 ///
 /// # Errors
 /// If a group with shards has no leader.
-pub async fn present(admin: &Admin) -> Result<Present, Error> {
-    let mut survey = Survey::take(admin).await;
+pub async fn present(admin: &Admin) -> Result<CurrentPlacement, Error> {
+    let mut survey = ShardSurvey::take(admin).await;
     let owners = survey.map().owners.iter().copied().collect();
     survey.await_leaders(admin, owners).await.map_err(Error::NoLeader)?;
     locate(admin, &survey).await
 }
 
 /// The locations of all accounts, except for those that have moved into a group without a leader.
-pub(crate) async fn locate(admin: &Admin, survey: &Survey) -> Result<Present, Error> {
+pub(crate) async fn locate(admin: &Admin, survey: &ShardSurvey) -> Result<CurrentPlacement, Error> {
     let map = survey.map().clone();
     let mut lists = Vec::new();
-    let hosting = map.owners.iter().zip(&map.guests).filter(|(_, tally)| tally.count > 0).map(|(group, _)| *group);
+    let hosting =
+        map.owners.iter().zip(&map.moved_accounts).filter(|(_, tally)| tally.count > 0).map(|(group, _)| *group);
     for group in hosting.collect::<BTreeSet<_>>() {
         if let Some(leader) = survey.leader(group) {
-            lists.extend(guests::lists(&admin.client, (leader, group), admin.timeout).await?);
+            lists.extend(account_locations::lists(&admin.client, (leader, group), admin.timeout).await?);
         }
     }
-    Ok(Present { hosts: guests::hosts(&map, lists), map })
+    Ok(CurrentPlacement { hosts: account_locations::hosts(&map, lists), map })
 }
 
 /// A field of a planned move.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Part {
+pub enum MoveField {
     /// The account.
     Account,
     /// Its present group.
@@ -62,11 +63,11 @@ pub enum Part {
 /// A move that cannot work in this cluster, wherever its account is.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{message}")]
-pub struct Mistake {
+pub struct InvalidMove {
     /// Its index in the plan.
     pub index: usize,
     /// Where it is wrong.
-    pub part: Part,
+    pub part: MoveField,
     /// What is wrong.
     pub message: String,
 }
@@ -75,7 +76,7 @@ pub struct Mistake {
 ///
 /// # Errors
 /// The first mistake.
-pub fn check(map: &MapDone, moves: &[PlannedMove]) -> Result<(), Mistake> {
+pub fn check(map: &MapDone, moves: &[PlannedMove]) -> Result<(), InvalidMove> {
     let groups: BTreeSet<GroupId> = map.groups.iter().map(|members| members.group).collect();
     let shards = &map.map;
     let owners: BTreeSet<_> = map.map.owners.iter().collect();
@@ -83,24 +84,24 @@ pub fn check(map: &MapDone, moves: &[PlannedMove]) -> Result<(), Mistake> {
     for (index, PlannedMove { account, from, to, host }) in moves.iter().copied().enumerate() {
         let (part, message) = match host {
             _ if shards.shard_of(account).is_none() => {
-                (Part::Account, format!("{account} is outside the configured ranges"))
+                (MoveField::Account, format!("{account} is outside the configured ranges"))
             }
             _ if shards.layout.is_reserved(account) => {
-                (Part::Account, "a shard's reserved account cannot move".to_owned())
+                (MoveField::Account, "a shard's reserved account cannot move".to_owned())
             }
-            _ if !groups.contains(&to) => (Part::To, unknown(to)),
+            _ if !groups.contains(&to) => (MoveField::To, unknown(to)),
             // A source that was removed only makes the line stale.
-            _ if !groups.contains(&from) && !map.closed.contains(&from) => (Part::From, unknown(from)),
+            _ if !groups.contains(&from) && !map.closed.contains(&from) => (MoveField::From, unknown(from)),
             _ if !owners.contains(&to) => {
-                (Part::To, format!("{to} has no shard that could take an account; move one there first"))
+                (MoveField::To, format!("{to} has no shard that could take an account; move one there first"))
             }
             Some(host) if shards.ownership(host).is_none() => {
                 let last = ShardId(shards.owners.len() as u16 - 1);
-                (Part::Host, Error::NoSuchShard { shard: host, last }.to_string())
+                (MoveField::Host, Error::NoSuchShard { shard: host, last }.to_string())
             }
             _ => continue,
         };
-        return Err(Mistake { index, part, message });
+        return Err(InvalidMove { index, part, message });
     }
     Ok(())
 }

@@ -5,99 +5,103 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use drachma_protocol::ids::{AccountId, GroupId};
-use drachma_protocol::message::moves::{MOVED_ACCOUNTS_LIMIT, MOVED_HOLDS_LIMIT, Skip};
-use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, Whereabouts, WhereaboutsCall};
+use drachma_protocol::message::moves::{ACCOUNTS_PER_MOVE_LIMIT, AccountSkipReason, MOVED_HOLDS_LIMIT};
+use drachma_protocol::message::operator::{AccountLocation, LocateAccountsCall, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::account_locations::{AccountMove, MOVED_PER_CLUSTER_LIMIT};
 use drachma_protocol::placement::event::{AccountsGoal, REQUEST_BYTES, STEPS_LIMIT, TEXT_LIMIT};
-use drachma_protocol::placement::guests::{AccountMove, CLUSTER_GUESTS_LIMIT};
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::placement::plan::reshard::{PlannedMove, Vacancies};
+use drachma_protocol::placement::plan::reshard::{HostCapacity, PlannedMove};
 use drachma_protocol::placer::skip_reason;
 use drachma_protocol::wire::codec::Encode;
 use tokio::time::{Instant, sleep};
 
-use crate::admin::{ELECTION, PAUSE};
-use crate::event::{Event, EventKind, EventRequest, Goal, request};
-use crate::shard::Survey;
+use crate::admin::{ELECTION_TIMEOUT, RETRY_PAUSE};
+use crate::event::{ClusterEvent, ClusterEventKind, EventRequest, Goal, request};
+use crate::shard::ShardSurvey;
 use crate::{Admin, Error};
 
 /// Why an account cannot move.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Stay {
+pub enum StayReason {
     /// The plan is stale: the account is in this third group.
     Elsewhere(GroupId),
     /// The cluster has reached its limit of moved accounts.
     ClusterFull,
     /// Its source or its target would skip it.
-    Skipped(Skip),
+    Skipped(AccountSkipReason),
     /// It could move, but its order was refused or cancelled, with this explanation.
     NotMoved(String),
 }
 
-impl Stay {
+impl StayReason {
     /// Its name for programs.
     pub fn name(&self) -> &'static str {
         match self {
-            Stay::Elsewhere(_) => "elsewhere",
-            Stay::ClusterFull => "cluster_full",
-            Stay::Skipped(Skip::Missing) => "no_such_account",
-            Stay::Skipped(Skip::Reserved) => "reserved",
-            Stay::Skipped(Skip::TooManyHolds | Skip::OrderFull) => "too_many_holds",
-            Stay::Skipped(Skip::NotHere | Skip::Moving | Skip::HostMoving) => "moving",
-            Stay::Skipped(Skip::NoHost) => "no_host",
-            Stay::Skipped(Skip::HostFull) => "host_full",
-            Stay::NotMoved(_) => "not_moved",
+            StayReason::Elsewhere(_) => "elsewhere",
+            StayReason::ClusterFull => "cluster_full",
+            StayReason::Skipped(AccountSkipReason::Missing) => "no_such_account",
+            StayReason::Skipped(AccountSkipReason::Reserved) => "reserved",
+            StayReason::Skipped(AccountSkipReason::TooManyHolds | AccountSkipReason::OrderFull) => "too_many_holds",
+            StayReason::Skipped(
+                AccountSkipReason::NotHere | AccountSkipReason::Moving | AccountSkipReason::HostMoving,
+            ) => "moving",
+            StayReason::Skipped(AccountSkipReason::NoHost) => "no_host",
+            StayReason::Skipped(AccountSkipReason::HostFull) => "host_full",
+            StayReason::NotMoved(_) => "not_moved",
         }
     }
 }
 
-impl fmt::Display for Stay {
+impl fmt::Display for StayReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Stay::Elsewhere(group) => write!(f, "it is in {group} now"),
-            Stay::ClusterFull => write!(f, "the cluster has {CLUSTER_GUESTS_LIMIT} moved accounts, which is the limit"),
-            Stay::Skipped(skip) => f.write_str(&skip_reason(*skip)),
-            Stay::NotMoved(text) => f.write_str(text),
+            StayReason::Elsewhere(group) => write!(f, "it is in {group} now"),
+            StayReason::ClusterFull => {
+                write!(f, "the cluster has {MOVED_PER_CLUSTER_LIMIT} moved accounts, which is the limit")
+            }
+            StayReason::Skipped(skip) => f.write_str(&skip_reason(*skip)),
+            StayReason::NotMoved(text) => f.write_str(text),
         }
     }
 }
 
 /// The state of a plan's accounts.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Review {
+pub struct PlanReview {
     /// The number of those that are in their target groups.
     pub arrived: usize,
     /// The moves of those that can move, each within the limits of one order.
     pub moves: Vec<AccountsGoal>,
     /// The others.
-    pub stays: Vec<(PlannedMove, Stay)>,
+    pub stays: Vec<(PlannedMove, StayReason)>,
     /// Those that are in a move already, which may be this plan's.
     moving: BTreeSet<AccountId>,
 }
 
 /// An account's group, and the account's state according to that group.
-type Found = (GroupId, Whereabouts);
+type LocatedAccount = (GroupId, AccountLocation);
 
-impl Review {
+impl PlanReview {
     /// Asks the groups about the accounts of a [checked](super::check) plan. Waits for elections, and for accounts that
     /// are being handed over, at most for the timeout.
     ///
     /// # Errors
     /// If a group that has one of the accounts, or shall get one, has no leader or does not respond.
-    pub async fn take(admin: &Admin, plan: &[PlannedMove]) -> Result<Review, Error> {
-        let end = Instant::now() + admin.timeout.min(ELECTION);
+    pub async fn take(admin: &Admin, plan: &[PlannedMove]) -> Result<PlanReview, Error> {
+        let end = Instant::now() + admin.timeout.min(ELECTION_TIMEOUT);
         loop {
             let found = find(admin, plan).await;
-            let is_between = |(_, state): &Found| state.obstacle == Some(Skip::NotHere);
+            let is_between = |(_, state): &LocatedAccount| state.obstacle == Some(AccountSkipReason::NotHere);
             if found.as_ref().is_ok_and(|(_, found)| !found.values().any(is_between)) || Instant::now() >= end {
-                return found.map(|(map, found)| Review::new(plan, &map, &found));
+                return found.map(|(map, found)| PlanReview::new(plan, &map, &found));
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 
-    fn new(plan: &[PlannedMove], map: &ShardMap, found: &BTreeMap<AccountId, Found>) -> Review {
-        let mut review = Review::default();
-        let mut vacancies = Vacancies::new(map);
+    fn new(plan: &[PlannedMove], map: &ShardMap, found: &BTreeMap<AccountId, LocatedAccount>) -> PlanReview {
+        let mut review = PlanReview::default();
+        let mut vacancies = HostCapacity::new(map);
         // For each source and target: the move that is being filled, and its holds.
         let mut open: BTreeMap<(GroupId, GroupId), (usize, usize)> = BTreeMap::new();
         for planned in plan {
@@ -105,14 +109,14 @@ impl Review {
             let from = planned.from;
             let to = planned.to;
             let holds = whereabouts.holds as usize;
-            review.moving.extend((whereabouts.obstacle == Some(Skip::Moving)).then_some(planned.account));
-            match place(planned, (*group, *whereabouts), map, &mut vacancies) {
+            review.moving.extend((whereabouts.obstacle == Some(AccountSkipReason::Moving)).then_some(planned.account));
+            match plan_account_move(planned, (*group, *whereabouts), map, &mut vacancies) {
                 Err(stay) => review.stays.push((*planned, stay)),
                 Ok(None) => review.arrived += 1,
                 Ok(Some(account)) => {
                     let (at, held) = open.entry((from, to)).or_insert((usize::MAX, 0));
                     let is_full = |goal: &AccountsGoal| {
-                        goal.accounts.len() == MOVED_ACCOUNTS_LIMIT || *held + holds > MOVED_HOLDS_LIMIT
+                        goal.accounts.len() == ACCOUNTS_PER_MOVE_LIMIT || *held + holds > MOVED_HOLDS_LIMIT
                     };
                     if review.moves.get(*at).is_none_or(is_full) {
                         *at = review.moves.len();
@@ -147,11 +151,11 @@ impl Review {
         }
         let name: String = name.chars().filter(|character| !character.is_control()).take(TEXT_LIMIT / 8).collect();
         let subject = format!("{name} #{:08x}", digest.finish() as u32);
-        (!goals.is_empty()).then(|| request(EventKind::Reshard, subject, goals))
+        (!goals.is_empty()).then(|| request(ClusterEventKind::Reshard, subject, goals))
     }
 
     /// Counts the accounts that could still move as staying, for the reasons in the event that should have moved them.
-    pub fn give_up(&mut self, event: &Event) {
+    pub fn give_up(&mut self, event: &ClusterEvent) {
         let mut reasons = BTreeMap::new();
         for (goal, step) in event.goals() {
             if let (Goal::Accounts(goal), Some(skip)) = (goal, step.stage.skip()) {
@@ -162,9 +166,9 @@ impl Review {
             self.stays.extend(accounts.into_iter().map(|AccountMove { account, host, .. }| {
                 let reason = reasons.get(&account).copied().unwrap_or("the event has ended without it");
                 let stay = if self.moving.contains(&account) {
-                    Stay::Skipped(Skip::Moving)
+                    StayReason::Skipped(AccountSkipReason::Moving)
                 } else {
-                    Stay::NotMoved(reason.to_owned())
+                    StayReason::NotMoved(reason.to_owned())
                 };
                 (PlannedMove { account, from, to, host: Some(host) }, stay)
             }));
@@ -173,41 +177,43 @@ impl Review {
 }
 
 /// The move of one account; `None` if it has arrived.
-fn place(
+fn plan_account_move(
     planned: &PlannedMove,
-    (group, whereabouts): Found,
+    (group, whereabouts): LocatedAccount,
     map: &ShardMap,
-    vacancies: &mut Vacancies<'_>,
-) -> Result<Option<AccountMove>, Stay> {
+    vacancies: &mut HostCapacity<'_>,
+) -> Result<Option<AccountMove>, StayReason> {
     let account = planned.account;
     let Some(from) = whereabouts.shard else {
-        return Err(Stay::Skipped(whereabouts.obstacle.unwrap_or(Skip::NotHere)));
+        return Err(StayReason::Skipped(whereabouts.obstacle.unwrap_or(AccountSkipReason::NotHere)));
     };
     match whereabouts.obstacle {
         _ if group == planned.to => return Ok(None),
-        _ if group != planned.from => return Err(Stay::Elsewhere(group)),
-        _ if whereabouts.holds as usize > MOVED_HOLDS_LIMIT => return Err(Stay::Skipped(Skip::TooManyHolds)),
+        _ if group != planned.from => return Err(StayReason::Elsewhere(group)),
+        _ if whereabouts.holds as usize > MOVED_HOLDS_LIMIT => {
+            return Err(StayReason::Skipped(AccountSkipReason::TooManyHolds));
+        }
         // That move may be this plan's, paused. If it is another one, the source skips the account.
-        None | Some(Skip::Moving) => {}
-        Some(skip) => return Err(Stay::Skipped(skip)),
+        None | Some(AccountSkipReason::Moving) => {}
+        Some(skip) => return Err(StayReason::Skipped(skip)),
     }
     let host = planned.host.or_else(|| vacancies.emptiest(account, planned.to));
     let host = host
         .filter(|host| map.ownership(*host).is_some_and(|ownership| ownership.owner == planned.to))
-        .ok_or(Stay::Skipped(Skip::NoHost))?;
+        .ok_or(StayReason::Skipped(AccountSkipReason::NoHost))?;
     if map.shard_of(account) == Some(from) && vacancies.in_cluster() == 0 {
-        return Err(Stay::ClusterFull);
+        return Err(StayReason::ClusterFull);
     }
     if vacancies.take(account, host) {
         Ok(Some(AccountMove { account, from, host }))
     } else {
-        Err(Stay::Skipped(Skip::HostFull))
+        Err(StayReason::Skipped(AccountSkipReason::HostFull))
     }
 }
 
 /// The shard map, and the state of each account according to the leader of its group.
-async fn find(admin: &Admin, plan: &[PlannedMove]) -> Result<(ShardMap, BTreeMap<AccountId, Found>), Error> {
-    let survey = Survey::take(admin).await;
+async fn find(admin: &Admin, plan: &[PlannedMove]) -> Result<(ShardMap, BTreeMap<AccountId, LocatedAccount>), Error> {
+    let survey = ShardSurvey::take(admin).await;
     let present = super::locate(admin, &survey).await?;
     let mut by_group: BTreeMap<GroupId, Vec<AccountId>> = BTreeMap::new();
     for PlannedMove { account, to, .. } in plan {
@@ -219,12 +225,12 @@ async fn find(admin: &Admin, plan: &[PlannedMove]) -> Result<(ShardMap, BTreeMap
     let mut found = BTreeMap::new();
     for (group, accounts) in by_group {
         let leader = survey.leader(group).ok_or(Error::NoLeader(group))?;
-        for accounts in accounts.chunks(MOVED_ACCOUNTS_LIMIT) {
+        for accounts in accounts.chunks(ACCOUNTS_PER_MOVE_LIMIT) {
             match admin
-                .ask(leader, group, OperatorCall::Whereabouts(WhereaboutsCall { accounts: accounts.to_vec() }))
+                .ask(leader, group, OperatorCall::LocateAccounts(LocateAccountsCall { accounts: accounts.to_vec() }))
                 .await?
             {
-                OperatorAnswer::Whereabouts(page) if page.accounts.len() == accounts.len() => {
+                OperatorAnswer::LocateAccounts(page) if page.accounts.len() == accounts.len() => {
                     found.extend(accounts.iter().zip(page.accounts).map(|(account, state)| (*account, (group, state))));
                 }
                 other => return Err(Error::unexpected(&other)),
@@ -237,9 +243,9 @@ async fn find(admin: &Admin, plan: &[PlannedMove]) -> Result<(ShardMap, BTreeMap
 #[cfg(test)]
 mod tests {
     use drachma_protocol::ids::ShardId;
-    use drachma_protocol::placement::catalog::{Advance, Catalog, CatalogCommand, CatalogOrder};
-    use drachma_protocol::placement::event::{self, Stage};
-    use drachma_protocol::placement::guests::GUESTS_LIMIT;
+    use drachma_protocol::placement::account_locations::MOVED_PER_SHARD_LIMIT;
+    use drachma_protocol::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, EventAdvance};
+    use drachma_protocol::placement::event::{self, StepStage};
     use drachma_protocol::placement::layout::{AccountRange, Layout};
     use drachma_protocol::time::Date;
 
@@ -259,31 +265,36 @@ mod tests {
         )
     }
 
-    fn live(group: GroupId, holds: u32) -> Found {
-        (group, Whereabouts { shard: Some(ShardId(0)), holds, obstacle: None })
+    fn live(group: GroupId, holds: u32) -> LocatedAccount {
+        (group, AccountLocation { shard: Some(ShardId(0)), holds, obstacle: None })
     }
 
     /// Reviews moves from g1 to g2, each with its host and its account's state.
-    fn review(map: &ShardMap, lines: impl IntoIterator<Item = (Option<u16>, Found)>) -> Review {
-        let line = |(id, (host, found)): (u128, (Option<u16>, Found))| {
+    fn review(map: &ShardMap, lines: impl IntoIterator<Item = (Option<u16>, LocatedAccount)>) -> PlanReview {
+        let line = |(id, (host, found)): (u128, (Option<u16>, LocatedAccount))| {
             let account = AccountId(id);
             (PlannedMove { account, from: G1, to: G2, host: host.map(ShardId) }, (account, found))
         };
         let (plan, found): (Vec<_>, BTreeMap<_, _>) = (FIRST..).zip(lines).map(line).unzip();
-        Review::new(&plan, map, &found)
+        PlanReview::new(&plan, map, &found)
     }
 
-    fn names(review: &Review) -> Vec<&str> {
+    fn names(review: &PlanReview) -> Vec<&str> {
         review.stays.iter().map(|(_, stay)| stay.name()).collect()
     }
 
     #[test]
     fn each_account_that_cannot_move_is_named_with_its_reason() {
         let mut map = map(3);
-        map.guests[1].count = GUESTS_LIMIT as u32 - 1;
-        let absent = |skip| (G1, Whereabouts { shard: None, holds: 0, obstacle: Some(skip) });
-        let states =
-            [live(G2, 9999), live(GroupId(3), 0), absent(Skip::Missing), absent(Skip::NotHere), live(G1, 2049)];
+        map.moved_accounts[1].count = MOVED_PER_SHARD_LIMIT as u32 - 1;
+        let absent = |skip| (G1, AccountLocation { shard: None, holds: 0, obstacle: Some(skip) });
+        let states = [
+            live(G2, 9999),
+            live(GroupId(3), 0),
+            absent(AccountSkipReason::Missing),
+            absent(AccountSkipReason::NotHere),
+            live(G1, 2049),
+        ];
         let hosted = [Some(0), Some(1), Some(1), None].map(|host| (host, live(G1, 0)));
         let review = review(&map, states.map(|found| (None, found)).into_iter().chain(hosted));
         assert_eq!(
@@ -304,25 +315,25 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_takes_no_more_guests_than_its_limit() {
+    fn the_cluster_takes_no_more_moved_accounts_than_its_limit() {
         let mut map = map(34);
-        map.guests[0].count = (CLUSTER_GUESTS_LIMIT - 120_000) as u32;
+        map.moved_accounts[0].count = (MOVED_PER_CLUSTER_LIMIT - 120_000) as u32;
         let review = review(&map, (0..=120_000).map(|n| (Some((n % 33 + 1) as u16), live(G1, 0))));
         assert_eq!((review.movable(), names(&review)), (120_000, vec!["cluster_full"]));
-        assert!(review.event(&"\n\u{10000}".repeat(TEXT_LIMIT), &[]).unwrap().is_sound(), "it is cut to the limits");
+        assert!(review.event(&"\n\u{10000}".repeat(TEXT_LIMIT), &[]).unwrap().is_valid(), "it is cut to the limits");
     }
 
     #[test]
     fn an_account_that_was_ordered_in_vain_gets_the_reason_of_its_step() {
-        let moving = (G1, Whereabouts { obstacle: Some(Skip::Moving), ..live(G1, 0).1 });
+        let moving = (G1, AccountLocation { obstacle: Some(AccountSkipReason::Moving), ..live(G1, 0).1 });
         let mut review = review(&map(2), [(None, live(G1, 0)), (None, moving)]);
         let submit = CatalogOrder::Submit(Box::new(review.event("plan", &[]).unwrap()));
-        let stages = vec![(0, Stage::Skipped(event::Skip::new(event::SkipCause::Refused, "no room")))];
+        let stages = vec![(0, StepStage::Skipped(event::StepSkip::new(event::SkipCause::Refused, "no room")))];
         let mut catalog = Catalog::default();
-        catalog.apply(CatalogCommand::Order((submit, event::Author::User(None))), Date(1));
-        catalog.apply(CatalogCommand::Advance(Advance { event: 1, version: 0, stages }), Date(1));
+        catalog.apply(CatalogCommand::Order((submit, event::EventAuthor::User(None))), Date(1));
+        catalog.apply(CatalogCommand::Advance(EventAdvance { event: 1, version: 0, stages }), Date(1));
         review.give_up(catalog.event(1).unwrap());
-        assert_eq!((review.movable(), &review.stays[0].1), (0, &Stay::NotMoved("no room".to_owned())));
+        assert_eq!((review.movable(), &review.stays[0].1), (0, &StayReason::NotMoved("no room".to_owned())));
         assert_eq!(names(&review), ["not_moved", "moving"]);
     }
 }

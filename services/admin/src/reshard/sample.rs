@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TxnId};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, PageCall, PostedPage};
-use drachma_protocol::model::{Posted, Sides};
-use drachma_protocol::placement::plan::reshard::{SAMPLE_LIMIT, Sample};
+use drachma_protocol::model::{PostedTransfer, Sides};
+use drachma_protocol::placement::plan::reshard::{SAMPLE_LIMIT, TrafficSample};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Date;
 
@@ -26,7 +26,7 @@ const PAGES_LIMIT: usize = 4 * SAMPLE_LIMIT / PAGE as usize;
 ///
 /// # Errors
 /// If a group has no replica that responds.
-pub async fn sample(admin: &Admin, since: Date, mut progress: impl FnMut(usize)) -> Result<Sample, Error> {
+pub async fn sample(admin: &Admin, since: Date, mut progress: impl FnMut(usize)) -> Result<TrafficSample, Error> {
     let mut pages = Vec::new();
     for group in admin.client.map().map.owners.into_iter().collect::<BTreeSet<_>>() {
         let (node, total) = reader(admin, group).await?;
@@ -92,7 +92,7 @@ impl Transactions {
         self.transfers.len() + self.chains.len()
     }
 
-    fn add(&mut self, row: &Posted) {
+    fn add(&mut self, row: &PostedTransfer) {
         // A transfer across groups has a row in each of them.
         if row.sides == Sides::Credit || self.len() == SAMPLE_LIMIT {
             return;
@@ -105,12 +105,12 @@ impl Transactions {
         }
     }
 
-    fn into_sample(self) -> Sample {
+    fn into_sample(self) -> TrafficSample {
         let transfers = self.transfers.iter().map(|(date, accounts)| (*date, &accounts[..]));
         let mut all: Vec<_> =
             transfers.chain(self.chains.values().map(|(date, accounts)| (*date, &accounts[..]))).collect();
         all.sort_by_key(|(date, _)| *date);
-        let mut sample = Sample::default();
+        let mut sample = TrafficSample::default();
         for (_, accounts) in all {
             sample.push(accounts.iter().copied());
         }

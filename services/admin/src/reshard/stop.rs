@@ -10,9 +10,9 @@ use drachma_protocol::message::operator::{
 };
 use drachma_protocol::wire::codec::Nothing;
 
-use crate::event::{self, Control, EventKind, EventState};
-use crate::placement::Overview;
-use crate::shard::{Stop, is_in_progress};
+use crate::event::{self, ClusterEventKind, EventControl, EventState};
+use crate::placement::PlacementOverview;
+use crate::shard::{StopAction, is_in_progress};
 use crate::{Admin, Error};
 
 /// The groups that have a leader: that node, and its moves of accounts in progress.
@@ -36,12 +36,13 @@ async fn sources(admin: &Admin) -> Sources {
 ///
 /// # Errors
 /// If the placement group does not confirm an order.
-pub async fn stop_waiting(admin: &Admin, how: Stop, mut stopped: impl FnMut(u64)) -> Result<(), Error> {
-    let control = if how == Stop::Pause { Control::Pause } else { Control::Cancel };
+pub async fn stop_waiting(admin: &Admin, how: StopAction, mut stopped: impl FnMut(u64)) -> Result<(), Error> {
+    let control = if how == StopAction::Pause { EventControl::Pause } else { EventControl::Cancel };
     // The newest first, so that none gets its turn.
-    for open in Overview::take(admin).await.map(|overview| overview.events).unwrap_or_default() {
-        let is_later = open.state == EventState::Waiting || (open.state, how) == (EventState::Paused, Stop::Cancel);
-        if open.kind == EventKind::Reshard && is_later {
+    for open in PlacementOverview::take(admin).await.map(|overview| overview.events).unwrap_or_default() {
+        let is_later =
+            open.state == EventState::Waiting || (open.state, how) == (EventState::Paused, StopAction::Cancel);
+        if open.kind == ClusterEventKind::Reshard && is_later {
             match event::control(admin, open.number, control).await {
                 Ok(_) => stopped(open.number),
                 Err(Error::EventEnded { .. }) => {}
@@ -56,11 +57,15 @@ pub async fn stop_waiting(admin: &Admin, how: Stop, mut stopped: impl FnMut(u64)
 ///
 /// # Errors
 /// If a group has no leader or does not confirm an order. The moves out of the other groups are still stopped.
-pub async fn stop(admin: &Admin, how: Stop, mut stopped: impl FnMut(GroupId, &AccountMoveStatus)) -> Result<(), Error> {
+pub async fn stop(
+    admin: &Admin,
+    how: StopAction,
+    mut stopped: impl FnMut(GroupId, &AccountMoveStatus),
+) -> Result<(), Error> {
     let sources = sources(admin).await;
     let leaderless = admin.client.map().map.owners.into_iter().find(|group| !sources.contains_key(group));
     let mut result = leaderless.map_or(Ok(()), |group| Err(Error::NoLeader(group)));
-    let action = if how == Stop::Pause { MoveAction::Pause(Nothing {}) } else { MoveAction::Cancel(Nothing {}) };
+    let action = if how == StopAction::Pause { MoveAction::Pause(Nothing {}) } else { MoveAction::Cancel(Nothing {}) };
     for (group, (leader, moves)) in sources {
         for status in moves.into_iter().filter(|status| status.progress.phase != MovePhase::Committed) {
             let order = AccountOrder { number: status.order, action, accounts: Vec::new() };

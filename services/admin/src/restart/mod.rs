@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::health::Health;
 use crate::{Admin, Error, leader};
-use view::View;
+use view::RestartView;
 
 /// The pause between two surveys doubles from the first to the longest. The first exceeds the usual interval of
 /// heartbeats, which tell followers what is chosen.
@@ -24,15 +24,15 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// How long a new process must respond before the next node stops. Clients and other groups reconnect within half of
 /// that; until then they could not follow a leadership to it.
-const STEADY: Duration = Duration::from_secs(1);
+const MIN_UPTIME: Duration = Duration::from_secs(1);
 /// How long the old process may still respond, because a restart command may return before it has had its effect.
-const LINGER: Duration = Duration::from_secs(30);
+const OLD_PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Attempts to transfer a node's leaderships. Each failure may pause a group's writes for an election timeout.
 const TRANSFER_ROUNDS: u32 = 3;
 
 /// The restart of one node, as planned.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Step {
+pub struct RestartStep {
     /// The node.
     pub node: NodeId,
     /// Its address, `host:port`.
@@ -54,8 +54,8 @@ pub struct Step {
 ///
 /// # Errors
 /// If a node does not exist; or if a group cannot serve without one of them, unless downtime is allowed.
-pub async fn plan(admin: &Admin, nodes: &[NodeId], allow_downtime: bool) -> Result<Vec<Step>, Error> {
-    Watch::begin(admin).await.view.plan(nodes, allow_downtime)
+pub async fn plan(admin: &Admin, nodes: &[NodeId], allow_downtime: bool) -> Result<Vec<RestartStep>, Error> {
+    HealthPoller::begin(admin).await.view.plan(nodes, allow_downtime)
 }
 
 /// Waits until every group keeps a caught-up majority without the node, except for those with planned downtime. Then
@@ -66,14 +66,14 @@ pub async fn plan(admin: &Admin, nodes: &[NodeId], allow_downtime: bool) -> Resu
 /// If a group still needs the node after `wait`, or a leadership cannot be transferred.
 pub async fn prepare(
     admin: &Admin,
-    step: &Step,
+    step: &RestartStep,
     restarted: &[NodeId],
     wait: Duration,
     mut on_wait: impl FnMut(&str),
 ) -> Result<Vec<GroupId>, Error> {
     let node = step.node;
     let started_at = Instant::now();
-    let mut poller = Watch::begin(admin).await;
+    let mut poller = HealthPoller::begin(admin).await;
     let mut transferred = Vec::new();
     let mut rounds = 0;
     loop {
@@ -115,7 +115,7 @@ pub async fn await_return(
     mut on_wait: impl FnMut(&str),
 ) -> Result<(), Error> {
     let started_at = Instant::now();
-    let mut poller = Watch::begin(admin).await;
+    let mut poller = HealthPoller::begin(admin).await;
     let mut process = Process::Silent;
     loop {
         // Before the request, so that a slow response cannot make an old process look new.
@@ -127,10 +127,12 @@ pub async fn await_return(
         process = process.next(uptime, passed);
         let why = match process {
             Process::Silent => "it does not respond".to_owned(),
-            Process::Old if started_at.elapsed() >= wait.min(LINGER) => return Err(Error::NotRestarted(node)),
+            Process::Old if started_at.elapsed() >= wait.min(OLD_PROCESS_TIMEOUT) => {
+                return Err(Error::NotRestarted(node));
+            }
             Process::Old => "its old process still responds".to_owned(),
-            Process::New { first, last } if last - first < STEADY => "it has only just started".to_owned(),
-            Process::New { .. } => match poller.view.lack(node) {
+            Process::New { first, last } if last - first < MIN_UPTIME => "it has only just started".to_owned(),
+            Process::New { .. } => match poller.view.not_back_reason(node) {
                 Some(why) => why,
                 None => return Ok(()),
             },
@@ -169,15 +171,15 @@ impl Process {
 }
 
 /// A series of surveys.
-struct Watch {
-    view: View,
+struct HealthPoller {
+    view: RestartView,
     pause: Duration,
 }
 
-impl Watch {
+impl HealthPoller {
     /// Takes two surveys, because one cannot tell which replicas keep up.
-    async fn begin(admin: &Admin) -> Watch {
-        let mut poller = Watch { view: View::new(survey(admin).await), pause: FIRST_PAUSE };
+    async fn begin(admin: &Admin) -> HealthPoller {
+        let mut poller = HealthPoller { view: RestartView::new(survey(admin).await), pause: FIRST_PAUSE };
         poller.next(admin).await;
         poller
     }

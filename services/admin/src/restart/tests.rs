@@ -10,18 +10,18 @@ use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStat
 use drachma_protocol::model::Members;
 
 use super::Process;
-use super::view::View;
-use crate::health::{Health, Reports};
-use crate::replicas::{Group, Replica};
-use crate::{Error, Role, Standing};
+use super::view::RestartView;
+use crate::health::{Health, ProblemReports};
+use crate::replicas::{SurveyedGroup, SurveyedReplica};
+use crate::{Error, MemberState, Role};
 
 const G1: GroupId = GroupId(1);
-const VOTER: Standing = Standing::Member(Role::Voter);
-const WITNESS: Standing = Standing::Member(Role::Witness);
-const READER: Standing = Standing::Member(Role::ReadOnly);
-const LEARNER: Standing = Standing::Joining(Role::Voter);
+const VOTER: MemberState = MemberState::Member(Role::Voter);
+const WITNESS: MemberState = MemberState::Member(Role::Witness);
+const READER: MemberState = MemberState::Member(Role::ReadOnly);
+const LEARNER: MemberState = MemberState::Joining(Role::Voter);
 
-fn status(standing: Standing) -> ReplicaStatus {
+fn status(standing: MemberState) -> ReplicaStatus {
     let end = Slot(100);
     let nothing = Capacity::ZERO;
     ReplicaStatus {
@@ -38,8 +38,8 @@ fn status(standing: Standing) -> ReplicaStatus {
         announced: Some(end),
         witness: standing == WITNESS,
         start: Slot(0),
-        known_level: 1,
-        stored_level: 1,
+        supported_format: 1,
+        snapshot_format: 1,
         read_only: standing == READER,
         lacks_space: 0,
         claims: Box::default(),
@@ -71,7 +71,7 @@ fn serving(followers: Vec<FollowerStatus>) -> LeaderStatus {
 }
 
 /// Five healthy nodes. g1 has these replicas on n1, n2 and so on, and n1 leads it.
-fn cluster(standings: &[Standing]) -> Health {
+fn cluster(standings: &[MemberState]) -> Health {
     let placed = || (1..).map(NodeId).zip(standings.iter().copied());
     let follower = |(node, standing)| FollowerStatus {
         node,
@@ -80,23 +80,24 @@ fn cluster(standings: &[Standing]) -> Health {
         lag: 0,
         has_hole: false,
     };
-    let replica = |(node, standing)| Replica { node, standing, status: Some(status(standing)), leader: None };
-    let mut replicas: Vec<Replica> = placed().map(replica).collect();
+    let replica =
+        |(node, standing)| SurveyedReplica { node, state: standing, status: Some(status(standing)), leader: None };
+    let mut replicas: Vec<SurveyedReplica> = placed().map(replica).collect();
     replicas[0].leader = Some(serving(placed().map(follower).collect()));
     let nodes = || (1..=5).map(NodeId);
     Health {
         nodes: nodes().map(|node| (node, format!("{node}:7101"))).collect(),
-        groups: vec![Group { id: G1, is_placement: false, members: None, replicas }],
+        groups: vec![SurveyedGroup { id: G1, is_placement: false, members: None, replicas }],
         placement: None,
-        reports: Reports(nodes().map(|node| (node, Vec::new())).collect()),
+        reports: ProblemReports(nodes().map(|node| (node, Vec::new())).collect()),
     }
 }
 
 /// Two equal surveys of that cluster, after a change.
-fn view(standings: &[Standing], change: impl FnOnce(&mut Health)) -> View {
+fn view(standings: &[MemberState], change: impl FnOnce(&mut Health)) -> RestartView {
     let mut health = cluster(standings);
     change(&mut health);
-    let mut view = View::new(health.clone());
+    let mut view = RestartView::new(health.clone());
     view.advance(health);
     view
 }
@@ -117,7 +118,7 @@ fn replay(health: &mut Health, node: usize) {
 }
 
 /// The nodes that may stop.
-fn free(view: &View) -> Vec<u16> {
+fn free(view: &RestartView) -> Vec<u16> {
     (1..=5).filter(|node| view.obstacle(NodeId(*node), &[]).is_none()).collect()
 }
 
@@ -131,7 +132,7 @@ fn a_node_stops_only_if_a_caught_up_majority_remains() {
     assert_eq!(free(&view(&[VOTER, VOTER, WITNESS, READER], |health| stop(health, 3))), [3, 4, 5]);
     let replaying = view(&[VOTER; 3], |health| replay(health, 3));
     assert_eq!(replaying.obstacle(NodeId(2), &[]).unwrap(), "g1: it would have 1 of 3 voters, without n2, n3");
-    assert_eq!(free(&View::new(cluster(&[VOTER; 3]))), [4, 5], "one survey proves nothing");
+    assert_eq!(free(&RestartView::new(cluster(&[VOTER; 3]))), [4, 5], "one survey proves nothing");
 }
 
 #[test]
@@ -198,7 +199,7 @@ fn a_group_that_cannot_spare_a_node_needs_permission() {
 
 #[test]
 fn a_successor_is_a_caught_up_full_voter_and_preferably_restarted() {
-    let successors = |view: View, restarted: &[u16]| {
+    let successors = |view: RestartView, restarted: &[u16]| {
         let restarted: Vec<NodeId> = restarted.iter().copied().map(NodeId).collect();
         view.transfers(NodeId(1), &[], &restarted).iter().map(|(_, successor)| successor.0).collect::<Vec<_>>()
     };
@@ -206,7 +207,7 @@ fn a_successor_is_a_caught_up_full_voter_and_preferably_restarted() {
     assert_eq!(successors(view(&[VOTER; 5], |health| replay(health, 3)), &[3]), [2]);
     assert_eq!(successors(view(&[VOTER, WITNESS, READER, VOTER], |_| {}), &[2, 3]), [4]);
     let two_groups = view(&[VOTER; 3], |health| {
-        let second = Group { id: GroupId(2), ..health.groups[0].clone() };
+        let second = SurveyedGroup { id: GroupId(2), ..health.groups[0].clone() };
         health.groups.push(second);
     });
     assert_eq!(successors(two_groups, &[]), [2, 3]);
@@ -215,7 +216,7 @@ fn a_successor_is_a_caught_up_full_voter_and_preferably_restarted() {
 #[test]
 fn a_node_is_back_when_it_votes_and_has_caught_up() {
     let standings = [VOTER, VOTER, WITNESS, READER, LEARNER];
-    let lack = |node: u16, change: fn(&mut Health)| view(&standings, change).lack(NodeId(node));
+    let lack = |node: u16, change: fn(&mut Health)| view(&standings, change).not_back_reason(NodeId(node));
     assert!((1..=5).all(|node| lack(node, |_| {}).is_none()));
     assert_eq!(lack(2, |health| replay(health, 2)).unwrap(), "g1: its replica has not caught up");
     assert_eq!(lack(4, |health| replay(health, 4)).unwrap(), "g1: its replica has not caught up");

@@ -51,7 +51,7 @@ pub fn detail(status: &MoveStatus) -> Option<String> {
 }
 
 /// A move in one line, if it is in progress.
-pub fn remark(status: &MoveStatus) -> Option<String> {
+pub fn summary(status: &MoveStatus) -> Option<String> {
     let detail = detail(status).filter(|_| is_in_progress(status))?;
     let subject = if status.shard == ShardId::NONE { "accounts".to_owned() } else { status.shard.to_string() };
     Some(format!("{subject} to {}: {} ({detail})", status.target, phase(status.phase)))

@@ -1,7 +1,7 @@
 //! Lists shards, and moves them between groups while the cluster serves.
 //!
-//! A [`Survey`] shows where shards are. A [`Plan`] compares that with where they should be, and returns an event for
-//! the difference. [`stop`] pauses or cancels moves.
+//! A [`ShardSurvey`] shows where shards are. A [`ShardMovePlan`] compares that with where they should be, and returns
+//! an event for the difference. [`stop`] pauses or cancels moves.
 
 pub mod describe;
 mod plan;
@@ -13,14 +13,14 @@ use std::str::FromStr;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::moves::{MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall};
-pub use drachma_protocol::placement::event::Pace;
+pub use drachma_protocol::placement::event::MovePace;
 pub use drachma_protocol::placer::cancel_reason;
 use drachma_protocol::wire::codec::Nothing;
 
 pub use crate::text::ranges;
-pub use plan::{Plan, Step};
-pub(crate) use plan::{even, steps};
-pub use survey::{Shard, Survey};
+pub use plan::{ShardMovePlan, ShardMoveStep};
+pub(crate) use plan::{even_targets, steps};
+pub use survey::{ShardSurvey, SurveyedShard};
 
 use crate::{Admin, Error};
 
@@ -29,35 +29,35 @@ pub type Targets = BTreeMap<ShardId, GroupId>;
 
 /// Some shards. Parses from `s5`, `s5-s9` or `all`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Selection {
+pub enum ShardSelection {
     /// Every shard.
     All,
     /// From the first to the last, inclusive.
     Range(ShardId, ShardId),
 }
 
-impl FromStr for Selection {
+impl FromStr for ShardSelection {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Selection, String> {
+    fn from_str(text: &str) -> Result<ShardSelection, String> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         match (first.parse(), last.parse()) {
-            (Ok(first), Ok(last)) if first <= last => Ok(Selection::Range(first, last)),
-            _ if text == "all" => Ok(Selection::All),
+            (Ok(first), Ok(last)) if first <= last => Ok(ShardSelection::Range(first, last)),
+            _ if text == "all" => Ok(ShardSelection::All),
             _ => Err("expected a shard such as s5, an ascending range such as s5-s9, or `all`".to_owned()),
         }
     }
 }
 
 /// The selected shards, each once.
-fn selected(admin: &Admin, selections: &[Selection]) -> Result<BTreeSet<ShardId>, Error> {
+fn selected(admin: &Admin, selections: &[ShardSelection]) -> Result<BTreeSet<ShardId>, Error> {
     let last = ShardId(admin.client.map().map.owners.len().saturating_sub(1) as u16);
     let mut shards = BTreeSet::new();
     for selection in selections {
         let range = match *selection {
-            Selection::All => 0..=last.0,
-            Selection::Range(_, shard) if shard > last => return Err(Error::NoSuchShard { shard, last }),
-            Selection::Range(from, to) => from.0..=to.0,
+            ShardSelection::All => 0..=last.0,
+            ShardSelection::Range(_, shard) if shard > last => return Err(Error::NoSuchShard { shard, last }),
+            ShardSelection::Range(from, to) => from.0..=to.0,
         };
         shards.extend(range.map(ShardId));
     }
@@ -83,7 +83,7 @@ pub async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<MoveStatus>
 
 /// How to stop a move.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Stop {
+pub enum StopAction {
     /// Stop copying, and keep the copy. A new plan with the same target resumes the move.
     Pause,
     /// End the move; the shard stays where it is.
@@ -100,53 +100,53 @@ pub struct StoppedMove {
     /// The target.
     pub to: GroupId,
     /// How it has stopped; `None` if it was too late, and the shard has moved.
-    pub result: Option<Stop>,
+    pub result: Option<StopAction>,
 }
 
 /// The result of [`stop`].
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Stopped {
+pub struct StopReport {
     /// The moves that were found.
     pub moves: Vec<StoppedMove>,
     /// A group without a leader, which may have further moves.
     pub leaderless: Option<GroupId>,
 }
 
-/// Pauses or cancels the moves of the selected shards, and reports each to `progress`. [`Selection::All`] stands for
-/// those that are moving. It needs no placement group. An event waits for a move that is paused, and begins no more
+/// Pauses or cancels the moves of the selected shards, and reports each to `progress`. [`ShardSelection::All`] stands
+/// for those that are moving. It needs no placement group. An event waits for a move that is paused, and begins no more
 /// after one is cancelled.
 ///
 /// # Errors
 /// If a shard that is named does not exist or is not moving, or a group does not confirm an order.
 pub async fn stop(
     admin: &Admin,
-    selections: &[Selection],
-    how: Stop,
+    selections: &[ShardSelection],
+    how: StopAction,
     mut progress: impl FnMut(&StoppedMove),
-) -> Result<Stopped, Error> {
+) -> Result<StopReport, Error> {
     let mut shards = selected(admin, selections)?;
-    let mut survey = Survey::take(admin).await;
+    let mut survey = ShardSurvey::take(admin).await;
     let leaderless = survey.await_leaders(admin, survey.owners(&shards)).await.err();
-    let idle: Vec<ShardId> = shards.extract_if(.., |shard| survey.undecided(*shard).is_none()).collect();
-    if !selections.contains(&Selection::All) && !idle.is_empty() {
+    let idle: Vec<ShardId> = shards.extract_if(.., |shard| survey.undecided_move(*shard).is_none()).collect();
+    if !selections.contains(&ShardSelection::All) && !idle.is_empty() {
         return Err(leaderless.map_or(Error::NotMoving(idle), Error::NoLeader));
     }
     if let Some(group) = leaderless.filter(|_| shards.is_empty()) {
         return Err(Error::NoLeader(group));
     }
     let found: Vec<_> =
-        shards.iter().filter_map(|shard| Some((survey.owner(*shard).owner, *survey.undecided(*shard)?))).collect();
-    let action = if how == Stop::Pause { MoveAction::Pause(Nothing {}) } else { MoveAction::Cancel(Nothing {}) };
+        shards.iter().filter_map(|shard| Some((survey.owner(*shard).owner, *survey.undecided_move(*shard)?))).collect();
+    let action = if how == StopAction::Pause { MoveAction::Pause(Nothing {}) } else { MoveAction::Cancel(Nothing {}) };
     let mut moves = Vec::new();
-    for (from, MoveStatus { shard, term, target: to, .. }) in found {
-        let result = match survey.order(admin, from, MoveOrder { shard, term, action }).await? {
+    for (from, MoveStatus { shard, generation: term, target: to, .. }) in found {
+        let result = match survey.order(admin, from, MoveOrder { shard, generation: term, action }).await? {
             OrderResult::Accepted => Some(how),
-            OrderResult::NotMoving => Some(Stop::Cancel),
+            OrderResult::NotMoving => Some(StopAction::Cancel),
             _ => None,
         };
         let stopped = StoppedMove { shard, from, to, result };
         progress(&stopped);
         moves.push(stopped);
     }
-    Ok(Stopped { moves, leaderless })
+    Ok(StopReport { moves, leaderless })
 }

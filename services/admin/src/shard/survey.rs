@@ -12,7 +12,7 @@ use drachma_protocol::placement::map::{Ownership, ShardMap};
 use tokio::time::{Instant, sleep};
 
 use super::is_in_progress;
-use crate::admin::ELECTION;
+use crate::admin::ELECTION_TIMEOUT;
 use crate::{Admin, Error};
 
 /// Interval between requests to a group without a leader.
@@ -20,14 +20,14 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// The last report of every group.
 #[derive(Debug)]
-pub struct Survey {
+pub struct ShardSurvey {
     map: ShardMap,
     groups: BTreeMap<GroupId, Report>,
 }
 
 /// A shard in a survey.
 #[derive(Clone, Copy, Debug)]
-pub struct Shard<'a> {
+pub struct SurveyedShard<'a> {
     /// Its id.
     pub id: ShardId,
     /// The group that has it, or is about to get it.
@@ -46,10 +46,10 @@ struct Report {
     leader: Option<(NodeId, Vec<MoveStatus>)>,
 }
 
-impl Survey {
+impl ShardSurvey {
     /// Asks all groups. The report of a group that does not respond is missing.
-    pub async fn take(admin: &Admin) -> Survey {
-        let mut survey = Survey { map: admin.client.map().map, groups: BTreeMap::new() };
+    pub async fn take(admin: &Admin) -> ShardSurvey {
+        let mut survey = ShardSurvey { map: admin.client.map().map, groups: BTreeMap::new() };
         survey.update(admin, |_| true).await;
         survey
     }
@@ -60,8 +60,13 @@ impl Survey {
     }
 
     /// All shards, by id.
-    pub fn shards(&self) -> impl Iterator<Item = Shard<'_>> {
-        self.ids().map(|id| Shard { id, ownership: self.owner(id), size: self.size(id), last_move: self.last_move(id) })
+    pub fn shards(&self) -> impl Iterator<Item = SurveyedShard<'_>> {
+        self.ids().map(|id| SurveyedShard {
+            id,
+            ownership: self.owner(id),
+            size: self.size(id),
+            last_move: self.last_move(id),
+        })
     }
 
     /// Asks some groups again.
@@ -92,7 +97,7 @@ impl Survey {
     /// Waits until these groups have leaders: at most for the response timeout, and no longer than an election takes.
     /// The error is a group that has none.
     pub(crate) async fn await_leaders(&mut self, admin: &Admin, groups: BTreeSet<GroupId>) -> Result<(), GroupId> {
-        let end = Instant::now() + admin.timeout.min(ELECTION);
+        let end = Instant::now() + admin.timeout.min(ELECTION_TIMEOUT);
         loop {
             let found = groups.iter().try_for_each(|group| self.leader(*group).map(drop).ok_or(*group));
             if found.is_ok() || Instant::now() >= end {
@@ -106,7 +111,7 @@ impl Survey {
     /// The shards that a group wrongly takes for its own, or for another group's; `None` if it does not respond.
     pub(crate) fn misplaced_by(&self, group: GroupId) -> Option<Vec<ShardId>> {
         let own = &self.groups.get(&group)?.page.map;
-        let generation = |ownership: Ownership| (ownership.owner == group).then_some(ownership.term);
+        let generation = |ownership: Ownership| (ownership.owner == group).then_some(ownership.generation);
         Some(
             self.ids()
                 .filter(|shard| own.ownership(*shard).and_then(generation) != generation(self.owner(*shard)))
@@ -130,8 +135,8 @@ impl Survey {
 
     /// The size of a shard; `None` if its owner does not respond, or does not serve it yet.
     pub(crate) fn size(&self, shard: ShardId) -> Option<&ShardStatus> {
-        let Ownership { term, owner, .. } = self.owner(shard);
-        self.groups.get(&owner)?.page.shards.iter().find(|status| (status.shard, status.term) == (shard, term))
+        let Ownership { generation: term, owner, .. } = self.owner(shard);
+        self.groups.get(&owner)?.page.shards.iter().find(|status| (status.shard, status.generation) == (shard, term))
     }
 
     /// The leader of a group; `None` if it has none, so that its moves are unknown.
@@ -146,22 +151,22 @@ impl Survey {
 
     /// The move of a shard that is in progress, or was cancelled since the shard came to its group.
     pub(crate) fn last_move(&self, shard: ShardId) -> Option<&MoveStatus> {
-        let Ownership { term, owner, .. } = self.owner(shard);
-        let leaving = self.moves(owner).find(|status| (status.shard, status.term) == (shard, term));
+        let Ownership { generation: term, owner, .. } = self.owner(shard);
+        let leaving = self.moves(owner).find(|status| (status.shard, status.generation) == (shard, term));
         let is_arriving = |status: &&MoveStatus| {
-            (status.shard, status.term.0 + 1, status.phase) == (shard, term.0, MovePhase::Committed)
+            (status.shard, status.generation.0 + 1, status.phase) == (shard, term.0, MovePhase::Committed)
         };
         leaving.or_else(|| self.groups.keys().flat_map(|group| self.moves(*group)).find(is_arriving))
     }
 
     /// The move of a shard that can still be paused or cancelled.
-    pub(crate) fn undecided(&self, shard: ShardId) -> Option<&MoveStatus> {
+    pub(crate) fn undecided_move(&self, shard: ShardId) -> Option<&MoveStatus> {
         self.last_move(shard).filter(|status| is_in_progress(status) && status.phase != MovePhase::Committed)
     }
 
     /// The group in which a shard will be when its move in progress, if any, has ended.
-    pub(crate) fn heading(&self, shard: ShardId) -> GroupId {
-        self.undecided(shard).map_or(self.owner(shard).owner, |status| status.target)
+    pub(crate) fn eventual_owner(&self, shard: ShardId) -> GroupId {
+        self.undecided_move(shard).map_or(self.owner(shard).owner, |status| status.target)
     }
 
     /// Sends an order to the leader of a group, until one reports the result.

@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 
 use drachma_client::books::Rule;
 use drachma_formats::json::{Cell, Object, Table};
-use drachma_types::model::{ChangeFilter, Flags, PendingTransfer, Transfer, Updated};
+use drachma_types::model::{AppliedUpdate, ChangeFilter, Flags, PendingTransfer, Transfer};
 use drachma_types::time::Date;
 use tempfile::TempDir;
 
 use super::error::ExportError;
-use super::sheet::{FileFormat, Sheet};
-use super::source::Source;
-use super::tally::{End, Event, Naming, Tally};
+use super::source::ExportSource;
+use super::table_writer::{FileFormat, TableWriter};
+use super::tally::{Cutoff, ExportRow, ExportTally, TxnDescription};
 
-const SUMMARY: [&str; 7] = ["ledgers", "accounts", "transfers", "holds", "updates", "at", "cursor"];
-const LEDGER: [&str; 3] = ["ledger", "name", "scale"];
-const ACCOUNT: [&str; 18] = [
+const SUMMARY_COLUMNS: [&str; 7] = ["ledgers", "accounts", "transfers", "holds", "updates", "at", "cursor"];
+const LEDGER_COLUMNS: [&str; 3] = ["ledger", "name", "scale"];
+const ACCOUNT_COLUMNS: [&str; 18] = [
     "id",
     "name",
     "ledger",
@@ -39,7 +39,7 @@ const ACCOUNT: [&str; 18] = [
     "user_data_32",
 ];
 /// The columns that transfers and holds share.
-const MOVEMENT: [&str; 16] = [
+const MOVEMENT_COLUMNS: [&str; 16] = [
     "id",
     "transaction",
     "name",
@@ -57,9 +57,9 @@ const MOVEMENT: [&str; 16] = [
     "user_data_64",
     "user_data_32",
 ];
-const TRANSFER: [&str; 1] = ["posted_at"];
-const HOLD: [&str; 6] = ["state", "made_at", "expires_at", "ended_at", "ended_by", "posted"];
-const UPDATE: [&str; 15] = [
+const TRANSFER_COLUMNS: [&str; 1] = ["posted_at"];
+const HOLD_COLUMNS: [&str; 6] = ["state", "made_at", "expires_at", "ended_at", "ended_by", "posted"];
+const UPDATE_COLUMNS: [&str; 15] = [
     "transaction",
     "name",
     "reference",
@@ -104,7 +104,7 @@ impl Destination {
     /// Writes the summary, and atomically and durably renames the partial directory to the destination.
     fn publish(&self, mut partial: TempDir, summary: &[Cell]) -> io::Result<()> {
         let mut file = create_private(&partial.path().join("export.json"))?;
-        writeln!(file, "{}", serde_json::to_string(&Object(SUMMARY.iter().zip(summary).collect()))?)?;
+        writeln!(file, "{}", serde_json::to_string(&Object(SUMMARY_COLUMNS.iter().zip(summary).collect()))?)?;
         file.sync_all()?;
         File::open(partial.path())?.sync_all()?;
         // If the destination has appeared meanwhile, this fails unless it is an empty directory.
@@ -118,7 +118,7 @@ fn create_private(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
-impl Source<'_> {
+impl ExportSource<'_> {
     /// Writes the books to files, and returns the row of `export.json`: the moment, and the size of each file in rows.
     /// An error, or dropping the call, removes the unfinished files.
     ///
@@ -132,48 +132,48 @@ impl Source<'_> {
             self.read(ChangeFilter::LEDGER, |tally, event| files.add(tally, event).map_err(cannot_write)).await?;
         let mut summary = Vec::from(files.finish(&tally).map_err(cannot_write)?.map(Cell::number));
         summary.extend(match self.end {
-            End::Date(date) => [Cell::moment(date), Cell::None],
-            End::Cursor(cursor) => [Cell::None, Cell::text(cursor)],
-            End::Effective(date, cursor) => [Cell::moment(date), Cell::text(cursor)],
+            Cutoff::Date(date) => [Cell::moment(date), Cell::None],
+            Cutoff::Cursor(cursor) => [Cell::None, Cell::text(cursor)],
+            Cutoff::Effective(date, cursor) => [Cell::moment(date), Cell::text(cursor)],
         });
         destination.publish(partial, &summary).map_err(cannot_write)?;
-        Ok(Table { headers: SUMMARY.to_vec(), rows: vec![summary] })
+        Ok(Table { headers: SUMMARY_COLUMNS.to_vec(), rows: vec![summary] })
     }
 }
 
 /// The files of an export.
 struct Files {
-    ledgers: Sheet<File>,
-    accounts: Sheet<File>,
-    transfers: Sheet<File>,
-    holds: Sheet<File>,
-    updates: Sheet<File>,
+    ledgers: TableWriter<File>,
+    accounts: TableWriter<File>,
+    transfers: TableWriter<File>,
+    holds: TableWriter<File>,
+    updates: TableWriter<File>,
 }
 
 impl Files {
     fn create(directory: &Path, format: FileFormat) -> io::Result<Files> {
         let sheet = |name: &str, headers: &[&[&'static str]]| {
             let file = create_private(&directory.join(name).with_extension(format.extension()))?;
-            Sheet::new(file, format, headers.concat())
+            TableWriter::new(file, format, headers.concat())
         };
         Ok(Files {
-            ledgers: sheet("ledgers", &[&LEDGER])?,
-            accounts: sheet("accounts", &[&ACCOUNT])?,
-            transfers: sheet("transfers", &[&MOVEMENT, &TRANSFER])?,
-            holds: sheet("holds", &[&MOVEMENT, &HOLD])?,
-            updates: sheet("updates", &[&UPDATE])?,
+            ledgers: sheet("ledgers", &[&LEDGER_COLUMNS])?,
+            accounts: sheet("accounts", &[&ACCOUNT_COLUMNS])?,
+            transfers: sheet("transfers", &[&MOVEMENT_COLUMNS, &TRANSFER_COLUMNS])?,
+            holds: sheet("holds", &[&MOVEMENT_COLUMNS, &HOLD_COLUMNS])?,
+            updates: sheet("updates", &[&UPDATE_COLUMNS])?,
         })
     }
 
-    fn add(&mut self, tally: &Tally, event: Event<'_>) -> io::Result<()> {
+    fn add(&mut self, tally: &ExportTally, event: ExportRow<'_>) -> io::Result<()> {
         match event {
-            Event::Posted(transfer, at, naming) => {
-                self.transfers.add(movement(tally, transfer, naming).into_iter().chain([Cell::moment(at)]))
+            ExportRow::Posted(transfer, at, naming) => {
+                self.transfers.add(movement_cells(tally, transfer, naming).into_iter().chain([Cell::moment(at)]))
             }
-            Event::Updated(updated, at, naming) => self.updates.add(update(tally, updated, at, naming)),
-            Event::Hold(hold, naming) => {
+            ExportRow::Updated(updated, at, naming) => self.updates.add(update_cells(tally, updated, at, naming)),
+            ExportRow::Hold(hold, naming) => {
                 let PendingTransfer { transfer, state, made_at, expires_at, ended_at, ended_by, posted, .. } = *hold;
-                let own: [Cell; HOLD.len()] = [
+                let own: [Cell; HOLD_COLUMNS.len()] = [
                     Cell::text(state),
                     Cell::moment(made_at),
                     moment(expires_at),
@@ -181,22 +181,22 @@ impl Files {
                     Cell::maybe(ended_by),
                     Cell::number(posted),
                 ];
-                self.holds.add(movement(tally, &transfer, naming).into_iter().chain(own))
+                self.holds.add(movement_cells(tally, &transfer, naming).into_iter().chain(own))
             }
         }
     }
 
     /// Writes the rows that are known only at the end, and returns the number of rows in each file.
-    fn finish(mut self, tally: &Tally) -> io::Result<[u64; 5]> {
+    fn finish(mut self, tally: &ExportTally) -> io::Result<[u64; 5]> {
         for (hold, naming) in tally.open_holds() {
-            self.add(tally, Event::Hold(hold, naming))?;
+            self.add(tally, ExportRow::Hold(hold, naming))?;
         }
         for ledger in tally.ledgers() {
             self.ledgers.add([Cell::number(ledger.number), Cell::maybe(ledger.name), Cell::number(ledger.scale)])?;
         }
         for entry in tally.accounts() {
             let account = &entry.account;
-            let cells: [Cell; ACCOUNT.len()] = [
+            let cells: [Cell; ACCOUNT_COLUMNS.len()] = [
                 Cell::number(account.id),
                 Cell::maybe(entry.name.as_ref()),
                 Cell::number(account.ledger),
@@ -218,7 +218,7 @@ impl Files {
             ];
             self.accounts.add(cells)?;
         }
-        let close = |sheet: Sheet<File>| sheet.finish().and_then(|(file, rows)| file.sync_all().map(|()| rows));
+        let close = |sheet: TableWriter<File>| sheet.finish().and_then(|(file, rows)| file.sync_all().map(|()| rows));
         Ok([
             close(self.ledgers)?,
             close(self.accounts)?,
@@ -233,7 +233,12 @@ fn moment(date: Option<Date>) -> Cell {
     date.map_or(Cell::None, Cell::moment)
 }
 
-fn update(tally: &Tally, updated: &Updated, at: Date, naming: &Naming) -> [Cell; UPDATE.len()] {
+fn update_cells(
+    tally: &ExportTally,
+    updated: &AppliedUpdate,
+    at: Date,
+    naming: &TxnDescription,
+) -> [Cell; UPDATE_COLUMNS.len()] {
     let is_closing = updated.account.is_definition();
     [
         Cell::text(naming.txn),
@@ -254,7 +259,7 @@ fn update(tally: &Tally, updated: &Updated, at: Date, naming: &Naming) -> [Cell;
     ]
 }
 
-fn movement(tally: &Tally, transfer: &Transfer, naming: &Naming) -> [Cell; MOVEMENT.len()] {
+fn movement_cells(tally: &ExportTally, transfer: &Transfer, naming: &TxnDescription) -> [Cell; MOVEMENT_COLUMNS.len()] {
     [
         Cell::text(transfer.id),
         Cell::text(naming.txn),

@@ -2,28 +2,28 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use drachma_client::books::{By, Figures, LedgerRef, Report, ReportRequest, Sum, Sums, TrialBalance};
+use drachma_client::books::{Figures, GroupBy, LedgerRef, Report, ReportRequest, Sum, Sums, TrialBalance};
 use drachma_formats::date;
 use drachma_types::ids::AccountId;
 use drachma_types::model::{AccountName, ChangeFilter, Chart, LineKey, LineSums, Total, Transfer, Turnover};
-use drachma_types::time::{Date, Dated};
+use drachma_types::time::{Date, DateBasis};
 
 use super::error::ExportError;
-use super::source::{AsOf, Source};
-use super::tally::{End, Entry, Event, Tally};
+use super::source::{AsOf, ExportSource};
+use super::tally::{AccountEntry, Cutoff, ExportRow, ExportTally};
 
 impl AsOf {
     /// The changes that a report needs.
     pub fn of_report(request: &ReportRequest) -> AsOf {
         match request.until.filter(|until| until.0 <= date::now()) {
-            Some(until) if request.dates == Dated::Effective => AsOf::Effective(until, None),
+            Some(until) if request.dates == DateBasis::Effective => AsOf::Effective(until, None),
             Some(until) => AsOf::Date(until),
             None => AsOf::Cursor(None),
         }
     }
 }
 
-impl Source<'_> {
+impl ExportSource<'_> {
     /// A report with any number of lines, from a source that was opened with [`AsOf::of_report`]. Without `chart`, it
     /// uses the ledger's latest one.
     ///
@@ -43,7 +43,7 @@ impl Source<'_> {
     /// # Errors
     /// If the changes cannot be read, or no ledger has that name.
     pub async fn trial_balance(&mut self, ledger: &LedgerRef) -> Result<TrialBalance, ExportError> {
-        let (report, tally) = self.add_up(ledger, &ReportRequest::new(By::Code), None).await?;
+        let (report, tally) = self.add_up(ledger, &ReportRequest::new(GroupBy::Code), None).await?;
         let lines: HashMap<_, _> = report.lines.iter().map(|line| (line.selector.code, line.figures)).collect();
         let zero = Sum { units: Total::ZERO, scale: report.ledger.scale, is_negative: false };
         let sums = |accounts, figures: Option<&Figures>| match figures {
@@ -64,12 +64,12 @@ impl Source<'_> {
         ledger: &LedgerRef,
         request: &ReportRequest,
         chart: Option<Chart>,
-    ) -> Result<(Report, Tally), ExportError> {
+    ) -> Result<(Report, ExportTally), ExportError> {
         let known = self.known_ledger(ledger).await?;
         let filter = ChangeFilter { ledger: known.as_ref().map(|ledger| ledger.number), ..ChangeFilter::LEDGER };
         let mut accounts = HashMap::new();
-        let each = |_: &Tally, event: Event<'_>| {
-            if let Event::Posted(transfer, posted_at, _) = event {
+        let each = |_: &ExportTally, event: ExportRow<'_>| {
+            if let ExportRow::Posted(transfer, posted_at, _) = event {
                 add_posting(&mut accounts, request, transfer, posted_at);
             }
             Ok(())
@@ -84,7 +84,7 @@ impl Source<'_> {
         };
         let grouping = request.grouping(chart.as_ref())?;
         let mut lines = BTreeMap::<LineKey, LineSums>::new();
-        for Entry { account, name, .. } in tally.entries(ledger.number) {
+        for AccountEntry { account, name, .. } in tally.entries(ledger.number) {
             let line = grouping.line_of(name.as_ref().map(AccountName::as_str), account.code);
             if let Some((line, sums)) = line.zip(accounts.get(&account.id)) {
                 *lines.entry(line.owned()).or_default() += *sums;
@@ -92,9 +92,9 @@ impl Source<'_> {
         }
 
         let is_complete = match self.end {
-            End::Date(_) => true,
-            End::Effective(end, _) => Some(end) <= tally.closed_before(ledger.number),
-            End::Cursor(_) => false,
+            Cutoff::Date(_) => true,
+            Cutoff::Effective(end, _) => Some(end) <= tally.closed_before(ledger.number),
+            Cutoff::Cursor(_) => false,
         };
         Ok((Report::of(ledger, request, chart.as_ref(), lines, is_complete), tally))
     }
@@ -106,7 +106,7 @@ fn add_posting(
     transfer: &Transfer,
     posted_at: Date,
 ) {
-    let date = if request.dates == Dated::Effective { transfer.effective_date(posted_at) } else { posted_at };
+    let date = if request.dates == DateBasis::Effective { transfer.effective_date(posted_at) } else { posted_at };
     if request.until.is_some_and(|until| date >= until) {
         return;
     }

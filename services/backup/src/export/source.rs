@@ -6,15 +6,15 @@ use drachma_client::books::{Books, Ledger, LedgerRef};
 use drachma_client::{ChangesError, Status};
 use drachma_formats::date;
 use drachma_types::message::changes::StreamOrigin;
-use drachma_types::model::{Change, ChangeFilter, Changed, Chart};
-use drachma_types::stream::{ChangeCursor, CursorError, LatePostings, Opening, Window};
+use drachma_types::model::{Change, ChangeContent, ChangeFilter, Chart};
+use drachma_types::stream::{ChangeCursor, ChangeWindow, CursorError, LatePostings, OpeningWindows};
 use drachma_types::time::{Date, Timestamp};
 use tokio::sync::watch;
 
 use super::error::ExportError;
-use super::tally::{End, Event, Tally};
+use super::tally::{Cutoff, ExportRow, ExportTally};
 use crate::read::Backup;
-use crate::store::Activity;
+use crate::store::BackupActivity;
 
 /// If a date finds nothing, this many later postings are searched for an import. An import usually comes first.
 const LOOK_AHEAD: usize = 100_000;
@@ -39,21 +39,21 @@ impl AsOf {
 
 /// Detects that an export by posting date is empty only because the history was imported after that date.
 #[derive(Default)]
-struct Imports {
+struct ImportDetector {
     has_postings: bool,
     is_imported: bool,
-    later: usize,
+    later_postings: usize,
 }
 
-impl Imports {
-    fn add(&mut self, end: End, filter: &ChangeFilter, rows: &[Change]) {
-        let End::Date(date) = end else { return };
+impl ImportDetector {
+    fn add(&mut self, end: Cutoff, filter: &ChangeFilter, rows: &[Change]) {
+        let Cutoff::Date(date) = end else { return };
         // The opening balances of a generated data set do not count as history.
         for row in rows.iter().filter(|row| row.at.timestamp > Timestamp(0) && filter.selects(&row.what)) {
             match &row.what {
-                Changed::Posted(_) if end.has(row) => self.has_postings = true,
-                Changed::Posted(posting) => {
-                    self.later += 1;
+                ChangeContent::Posted(_) if end.includes(row) => self.has_postings = true,
+                ChangeContent::Posted(posting) => {
+                    self.later_postings += 1;
                     self.is_imported |= posting.transfer.effective_date(row.at.date) < date;
                 }
                 _ => {}
@@ -62,21 +62,21 @@ impl Imports {
     }
 
     fn is_settled(&self) -> bool {
-        self.has_postings || self.is_imported || self.later >= LOOK_AHEAD
+        self.has_postings || self.is_imported || self.later_postings >= LOOK_AHEAD
     }
 }
 
 /// Where the changes are read from.
-enum Place<'a> {
+enum Backend<'a> {
     Cluster { books: &'a Books, timeout: Duration },
     Backup(Box<Backup>),
 }
 
-impl Place<'_> {
+impl Backend<'_> {
     fn start(&self) -> ChangeCursor {
         ChangeCursor::start(match self {
-            Place::Cluster { books, .. } => books.client().cluster(),
-            Place::Backup(backup) => backup.cluster(),
+            Backend::Cluster { books, .. } => books.client().cluster(),
+            Backend::Backup(backup) => backup.cluster(),
         })
     }
 
@@ -90,16 +90,16 @@ impl Place<'_> {
     ) -> Result<(ChangeCursor, Timestamp), ExportError> {
         let Some(cursor) = cursor else {
             let last = match self {
-                Place::Cluster { books, timeout } => books.client().cursor_at(cut, Some(*timeout)).await?,
-                Place::Backup(backup) => backup.cursor(),
+                Backend::Cluster { books, timeout } => books.client().cursor_at(cut, Some(*timeout)).await?,
+                Backend::Backup(backup) => backup.cursor(),
             };
             return Ok((last, cut));
         };
         let cursor = cursor.in_stream(self.start().cluster, origin).map_err(ChangesError::Cursor)?;
         let limit = Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into()));
         match self {
-            Place::Cluster { books, timeout } => books.client().prove(cursor, Some(*timeout)).await?,
-            Place::Backup(backup) => {
+            Backend::Cluster { books, timeout } => books.client().prove(cursor, Some(*timeout)).await?,
+            Backend::Backup(backup) => {
                 if limit > cut {
                     return Err(ExportError::CursorAfterBackup(ChangeCursor::before(backup.cluster(), cut)));
                 }
@@ -113,72 +113,72 @@ impl Place<'_> {
 }
 
 /// A cluster or a backup that has all changes up to a moment.
-pub struct Source<'a> {
-    place: Place<'a>,
+pub struct ExportSource<'a> {
+    backend: Backend<'a>,
     origin: StreamOrigin,
-    pub(super) end: End,
+    pub(super) end: Cutoff,
     /// All rows that count are below it.
     limit: Timestamp,
-    activity: watch::Sender<Activity>,
+    activity: watch::Sender<BackupActivity>,
     late_postings: Option<LatePostings>,
     is_imported_later: bool,
 }
 
-impl<'a> Source<'a> {
+impl<'a> ExportSource<'a> {
     /// Reads from a running cluster. The timeout applies to each request.
     ///
     /// # Errors
     /// If the cluster does not have that moment, a right is missing, or a group does not respond.
-    pub async fn of_cluster(books: &'a Books, timeout: Duration, as_of: AsOf) -> Result<Source<'a>, ExportError> {
+    pub async fn of_cluster(books: &'a Books, timeout: Duration, as_of: AsOf) -> Result<ExportSource<'a>, ExportError> {
         let at = as_of.checked_date()?;
         let origin = books.client().origin(Some(timeout)).await?;
         let cut = books.client().cut(at, Some(timeout)).await.map_err(|status| match status {
             Status::Denied => ExportError::Changes(ChangesError::Denied),
             _ => ExportError::NoCut,
         })?;
-        Source::open(Place::Cluster { books, timeout }, origin, cut.max(Timestamp(1)), as_of).await
+        ExportSource::open(Backend::Cluster { books, timeout }, origin, cut.max(Timestamp(1)), as_of).await
     }
 
     /// Reads from a backup, after verifying all of it.
     ///
     /// # Errors
     /// If the backup does not have that moment, or is damaged.
-    pub async fn of_backup(backup: Backup, as_of: AsOf) -> Result<Source<'a>, ExportError> {
+    pub async fn of_backup(backup: Backup, as_of: AsOf) -> Result<ExportSource<'a>, ExportError> {
         if let Some(at) = as_of.checked_date()?.filter(|at| *at > backup.complete()) {
             return Err(ExportError::DateAfterBackup { at, complete: backup.complete() });
         }
         let origin = backup.origin().clone();
         let cut = backup.end();
-        Source::open(Place::Backup(Box::new(backup)), origin, cut, as_of).await
+        ExportSource::open(Backend::Backup(Box::new(backup)), origin, cut, as_of).await
     }
 
     async fn open(
-        backend: Place<'a>,
+        backend: Backend<'a>,
         origin: StreamOrigin,
         cut: Timestamp,
         as_of: AsOf,
-    ) -> Result<Source<'a>, ExportError> {
+    ) -> Result<ExportSource<'a>, ExportError> {
         let (end, limit) = match as_of {
-            AsOf::Date(date) => (End::Date(date), cut),
+            AsOf::Date(date) => (Cutoff::Date(date), cut),
             AsOf::Cursor(cursor) => {
                 let (cursor, limit) = backend.resolve(cursor, &origin, cut).await?;
-                (End::Cursor(cursor), limit)
+                (Cutoff::Cursor(cursor), limit)
             }
             AsOf::Effective(date, cursor) => {
                 let (cursor, limit) = backend.resolve(cursor, &origin, cut).await?;
-                (End::Effective(date, cursor), limit)
+                (Cutoff::Effective(date, cursor), limit)
             }
         };
         let (activity, late_postings) = match &backend {
-            Place::Cluster { .. } => (watch::Sender::default(), None),
+            Backend::Cluster { .. } => (watch::Sender::default(), None),
             // Only the checks after the moment prove that nothing before it is missing.
-            Place::Backup(backup) => (backup.store.activity.clone(), backup.verify().await?.late),
+            Backend::Backup(backup) => (backup.store.activity.clone(), backup.verify().await?.late),
         };
-        Ok(Source { place: backend, origin, end, limit, activity, late_postings, is_imported_later: false })
+        Ok(ExportSource { backend, origin, end, limit, activity, late_postings, is_imported_later: false })
     }
 
     /// The progress of reading.
-    pub fn activity(&self) -> watch::Receiver<Activity> {
+    pub fn activity(&self) -> watch::Receiver<BackupActivity> {
         self.activity.subscribe()
     }
 
@@ -194,17 +194,17 @@ impl<'a> Source<'a> {
 
     /// A ledger of a cluster. Those of a backup are known only after reading its changes.
     pub(super) async fn known_ledger(&self, ledger: &LedgerRef) -> Result<Option<Ledger>, ExportError> {
-        let Place::Cluster { books, timeout } = self.place else { return Ok(None) };
+        let Backend::Cluster { books, timeout } = self.backend else { return Ok(None) };
         Ok(Some(books.ledger(ledger, Some(timeout)).await?))
     }
 
     /// The latest chart of a ledger.
     pub(super) async fn chart(&self, ledger: u32) -> Result<Option<Chart>, ExportError> {
-        let backup = match &self.place {
-            Place::Cluster { books, timeout } => {
+        let backup = match &self.backend {
+            Backend::Cluster { books, timeout } => {
                 return Ok(books.chart(&LedgerRef::Number(ledger), Some(*timeout)).await?);
             }
-            Place::Backup(backup) => backup,
+            Backend::Backup(backup) => backup,
         };
         let (mut books, lost) =
             backup.replay_without_lost_keys::<crate::Error>(backup.end(), async |_, _| Ok(())).await?;
@@ -212,7 +212,7 @@ impl<'a> Source<'a> {
         if lost.is_some_and(|lost| lost.has(&key)) {
             return Err(ExportError::LostChart);
         }
-        books.remove_planted_keys();
+        books.remove_forged_keys();
         Ok(books.keys.get(&key).and_then(Chart::from_value))
     }
 
@@ -221,22 +221,22 @@ impl<'a> Source<'a> {
     pub(super) async fn read(
         &mut self,
         filter: ChangeFilter,
-        mut each: impl FnMut(&Tally, Event<'_>) -> Result<(), ExportError>,
-    ) -> Result<Tally, ExportError> {
-        self.activity.send_replace(Activity::default());
-        let mut tally = Tally::new(self.origin.layout.clone(), self.end);
-        let mut imports = Imports::default();
-        let take = |window: &Window| {
+        mut each: impl FnMut(&ExportTally, ExportRow<'_>) -> Result<(), ExportError>,
+    ) -> Result<ExportTally, ExportError> {
+        self.activity.send_replace(BackupActivity::default());
+        let mut tally = ExportTally::new(self.origin.layout.clone(), self.end);
+        let mut imports = ImportDetector::default();
+        let take = |window: &ChangeWindow| {
             for rows in window.transactions() {
                 tally.add(rows, &mut each)?;
             }
             imports.add(self.end, &filter, &window.rows);
-            let has_all = matches!(self.end, End::Date(date) if date.0 > 0 && window.complete >= date);
+            let has_all = matches!(self.end, Cutoff::Date(date) if date.0 > 0 && window.complete >= date);
             Ok(window.until >= self.limit || (has_all && imports.is_settled()))
         };
-        match &self.place {
-            Place::Cluster { books, timeout } => self.read_cluster(books, *timeout, filter.clone(), take).await?,
-            Place::Backup(backup) => self.read_backup(backup, take).await?,
+        match &self.backend {
+            Backend::Cluster { books, timeout } => self.read_cluster(books, *timeout, filter.clone(), take).await?,
+            Backend::Backup(backup) => self.read_backup(backup, take).await?,
         }
         self.is_imported_later = imports.is_imported && !imports.has_postings;
         tally.finish()
@@ -246,9 +246,9 @@ impl<'a> Source<'a> {
     async fn read_backup(
         &self,
         backup: &Backup,
-        mut take: impl FnMut(&Window) -> Result<bool, ExportError>,
+        mut take: impl FnMut(&ChangeWindow) -> Result<bool, ExportError>,
     ) -> Result<(), ExportError> {
-        for window in Opening::new(&self.origin, &self.place.start()) {
+        for window in OpeningWindows::new(&self.origin, &self.backend.start()) {
             take(&window)?;
         }
         let mut windows = backup.windows(Timestamp(1));
@@ -266,9 +266,9 @@ impl<'a> Source<'a> {
         books: &Books,
         timeout: Duration,
         filter: ChangeFilter,
-        mut take: impl FnMut(&Window) -> Result<bool, ExportError>,
+        mut take: impl FnMut(&ChangeWindow) -> Result<bool, ExportError>,
     ) -> Result<(), ExportError> {
-        let mut changes = books.client().changes(self.place.start(), filter, Some(timeout)).await?.read_ahead();
+        let mut changes = books.client().changes(self.backend.start(), filter, Some(timeout)).await?.read_ahead();
         changes.stop_at(Some(self.limit));
         let mut first = None;
         let mut current_since = None;

@@ -10,8 +10,8 @@ use drachma_client::books::{self, Ledger, LedgerRef};
 use drachma_types::ids::{AccountId, TxnId};
 use drachma_types::message::changes::StreamOrigin;
 use drachma_types::model::{
-    Account, AccountName, Change, Changed, Fence, Flags, Label, LedgerDefinition, PendingState, PendingTransfer,
-    Posting, Transfer, Transition, TxnName, Updated, UserName,
+    Account, AccountName, AppliedUpdate, Change, ChangeContent, Flags, Label, LedgerDefinition, PendingState,
+    PendingTransfer, PeriodFence, Posting, Transfer, Transition, TxnName, UserName,
 };
 use drachma_types::placement::layout::Layout;
 use drachma_types::stream::{ChangeCursor, Replay};
@@ -21,7 +21,7 @@ use super::error::ExportError;
 
 /// The point in the history up to which a report includes rows.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum End {
+pub(super) enum Cutoff {
     /// Includes the rows with an earlier date, as statements do.
     Date(Date),
     /// Includes the rows before this cursor, which gives a state that the cluster really had.
@@ -31,24 +31,24 @@ pub(super) enum End {
     Effective(Date, ChangeCursor),
 }
 
-impl End {
+impl Cutoff {
     /// Whether the report has a row. The opening accounts are older than any date.
-    pub(super) fn has(&self, row: &Change) -> bool {
+    pub(super) fn includes(&self, row: &Change) -> bool {
         let is_before = |date: Date, end: &Date| date < *end || row.at.timestamp == Timestamp(0);
         match (self, &row.what) {
-            (End::Date(end), _) => is_before(row.at.date, end),
-            (End::Cursor(cursor), _) => cursor.has_passed(row),
-            (End::Effective(end, cursor), Changed::Posted(posting)) => {
+            (Cutoff::Date(end), _) => is_before(row.at.date, end),
+            (Cutoff::Cursor(cursor), _) => cursor.has_passed(row),
+            (Cutoff::Effective(end, cursor), ChangeContent::Posted(posting)) => {
                 cursor.has_passed(row) && is_before(posting.transfer.effective_date(row.at.date), end)
             }
-            (End::Effective(end, cursor), _) => cursor.has_passed(row) && is_before(row.at.date, end),
+            (Cutoff::Effective(end, cursor), _) => cursor.has_passed(row) && is_before(row.at.date, end),
         }
     }
 }
 
 /// The human-readable identity of a transaction.
 #[derive(Clone)]
-pub(super) struct Naming {
+pub(super) struct TxnDescription {
     pub(super) txn: TxnId,
     pub(super) name: Option<TxnName>,
     pub(super) reference: Option<String>,
@@ -56,16 +56,16 @@ pub(super) struct Naming {
 }
 
 /// A row that no later change alters.
-pub(super) enum Event<'a> {
-    Posted(&'a Transfer, Date, &'a Naming),
+pub(super) enum ExportRow<'a> {
+    Posted(&'a Transfer, Date, &'a TxnDescription),
     /// A hold, with the transaction that began it.
-    Hold(&'a PendingTransfer, &'a Naming),
+    Hold(&'a PendingTransfer, &'a TxnDescription),
     /// An update of an account, a forced debit, or the closing of a period.
-    Updated(&'a Updated, Date, &'a Naming),
+    Updated(&'a AppliedUpdate, Date, &'a TxnDescription),
 }
 
 /// An account with the sums of the report's rows.
-pub(super) struct Entry {
+pub(super) struct AccountEntry {
     pub(super) account: Account,
     pub(super) name: Option<AccountName>,
     pub(super) created_at: Date,
@@ -75,21 +75,21 @@ pub(super) struct Entry {
 }
 
 /// The accounts and open holds at the moment of a report.
-pub(super) struct Tally {
+pub(super) struct ExportTally {
     layout: Layout,
-    end: End,
-    accounts: HashMap<AccountId, Entry>,
+    end: Cutoff,
+    accounts: HashMap<AccountId, AccountEntry>,
     /// Here and in `holds`, the flag says whether the report has the row.
     definitions: BTreeMap<u32, (LedgerDefinition, bool)>,
-    holds: BTreeMap<TxnId, (PendingTransfer, Naming, bool)>,
+    holds: BTreeMap<TxnId, (PendingTransfer, TxnDescription, bool)>,
     /// The last closing date of each ledger. It is removed if a later posting falls into the closed period, whose
     /// figures are then not final. A closing follows the transfers of its period, so it counts whatever its own date
     /// is.
     closings: BTreeMap<u32, Date>,
 }
 
-impl Tally {
-    pub(super) fn new(layout: Layout, end: End) -> Tally {
+impl ExportTally {
+    pub(super) fn new(layout: Layout, end: Cutoff) -> ExportTally {
         // The stream creates the reserved accounts only if there are opening ones, but every cluster has them.
         let empty = Replay::new(&StreamOrigin {
             layout: layout.clone(),
@@ -97,36 +97,48 @@ impl Tally {
             initial_balance: 0,
             ancestors: Vec::new(),
         });
-        let reserved = |account| Entry { account, name: None, created_at: Date(0), is_reserved: true, exists: true };
+        let reserved =
+            |account| AccountEntry { account, name: None, created_at: Date(0), is_reserved: true, exists: true };
         let accounts = empty.accounts().map(|account| (account.id, reserved(*account))).collect();
-        Tally { layout, end, accounts, definitions: BTreeMap::new(), holds: BTreeMap::new(), closings: BTreeMap::new() }
+        ExportTally {
+            layout,
+            end,
+            accounts,
+            definitions: BTreeMap::new(),
+            holds: BTreeMap::new(),
+            closings: BTreeMap::new(),
+        }
     }
 
     /// Adds a transaction, and passes its postings, updates and ended holds to `each` if the report has it.
     pub(super) fn add(
         &mut self,
         rows: &[Change],
-        each: &mut impl FnMut(&Tally, Event<'_>) -> Result<(), ExportError>,
+        each: &mut impl FnMut(&ExportTally, ExportRow<'_>) -> Result<(), ExportError>,
     ) -> Result<(), ExportError> {
         let Some(first) = rows.first() else { return Ok(()) };
         let record = rows.iter().find_map(|row| match &row.what {
-            Changed::Outcome(outcome) => outcome.decoded(),
+            ChangeContent::Outcome(outcome) => outcome.decode_record(),
             _ => None,
         });
         let name = record.as_ref().map(|record| record.name.clone());
-        let naming =
-            Naming { txn: first.txn, name, reference: record.and_then(books::reference), author: first.by.clone() };
+        let naming = TxnDescription {
+            txn: first.txn,
+            name,
+            reference: record.and_then(books::reference),
+            author: first.by.clone(),
+        };
         for row in rows {
-            let is_included = self.end.has(row);
+            let is_included = self.end.includes(row);
             self.follow_closings(row);
             match &row.what {
-                Changed::Posted(posting) if is_included => {
+                ChangeContent::Posted(posting) if is_included => {
                     let transfer = &posting.transfer;
                     self.book(transfer.debit, transfer.amount, |account| &mut account.debits_posted)?;
                     self.book(transfer.credit, transfer.amount, |account| &mut account.credits_posted)?;
-                    each(self, Event::Posted(transfer, row.at.date, &naming))?;
+                    each(self, ExportRow::Posted(transfer, row.at.date, &naming))?;
                 }
-                Changed::Transition(transition) => match &**transition {
+                ChangeContent::Transition(transition) => match &**transition {
                     Transition::Created((_, Some(Label::Ledger(definition)))) => {
                         self.definitions.insert(definition.number, (definition.clone(), is_included));
                     }
@@ -137,11 +149,11 @@ impl Tally {
                         let is_reserved = self.layout.is_reserved(new.id);
                         let created_at = row.at.date;
                         let entry =
-                            Entry { account: (*new).into(), name, created_at, is_reserved, exists: is_included };
+                            AccountEntry { account: (*new).into(), name, created_at, is_reserved, exists: is_included };
                         self.accounts.insert(new.id, entry);
                     }
                     Transition::Switched(switch) if is_included => {
-                        let flags = &mut self.mention(switch.account)?.flags;
+                        let flags = &mut self.include_account(switch.account)?.flags;
                         *flags =
                             if switch.is_closed { flags.with(Flags::CLOSED) } else { flags.without(Flags::CLOSED) };
                     }
@@ -150,14 +162,14 @@ impl Tally {
                     }
                     Transition::Hold(hold) if is_included => {
                         let begun = self.holds.remove(&TxnId::from(&hold.transfer));
-                        self.mention(hold.transfer.debit)?;
-                        self.mention(hold.transfer.credit)?;
-                        each(self, Event::Hold(hold, begun.as_ref().map_or(&naming, |(_, naming, _)| naming)))?;
+                        self.include_account(hold.transfer.debit)?;
+                        self.include_account(hold.transfer.credit)?;
+                        each(self, ExportRow::Hold(hold, begun.as_ref().map_or(&naming, |(_, naming, _)| naming)))?;
                     }
                     Transition::Updated(updated) if is_included => {
                         // A manager gets the author of this row, but not that of the transaction's others.
-                        let naming = Naming { author: row.by.clone(), ..naming.clone() };
-                        each(self, Event::Updated(updated, row.at.date, &naming))?;
+                        let naming = TxnDescription { author: row.by.clone(), ..naming.clone() };
+                        each(self, ExportRow::Updated(updated, row.at.date, &naming))?;
                     }
                     Transition::Switched(_) | Transition::Hold(_) | Transition::Updated(_) => {}
                 },
@@ -168,8 +180,8 @@ impl Tally {
     }
 
     fn follow_closings(&mut self, row: &Change) {
-        self.closings.extend(row.what.updated().and_then(Fence::of).map(|fence| (fence.ledger, fence.before)));
-        if let Changed::Posted(Posting { transfer, .. }) = &row.what
+        self.closings.extend(row.what.updated().and_then(PeriodFence::of).map(|fence| (fence.ledger, fence.before)));
+        if let ChangeContent::Posted(Posting { transfer, .. }) = &row.what
             && self.closings.get(&transfer.ledger).is_some_and(|closed| transfer.effective_date(row.at.date) < *closed)
         {
             self.closings.remove(&transfer.ledger);
@@ -177,7 +189,7 @@ impl Tally {
     }
 
     /// Adds the holds that are still open to their accounts.
-    pub(super) fn finish(mut self) -> Result<Tally, ExportError> {
+    pub(super) fn finish(mut self) -> Result<ExportTally, ExportError> {
         let held: Vec<Transfer> = self.open_holds().map(|(hold, _)| hold.transfer).collect();
         for transfer in held {
             self.book(transfer.debit, transfer.amount, |account| &mut account.debits_pending)?;
@@ -187,14 +199,14 @@ impl Tally {
     }
 
     /// Includes an account in the report, even if its creation is dated later.
-    fn mention(&mut self, id: AccountId) -> Result<&mut Account, ExportError> {
+    fn include_account(&mut self, id: AccountId) -> Result<&mut Account, ExportError> {
         let entry = self.accounts.get_mut(&id).ok_or(ExportError::UnknownAccount(id))?;
         entry.exists = true;
         Ok(&mut entry.account)
     }
 
     fn book(&mut self, id: AccountId, amount: u128, side: fn(&mut Account) -> &mut u128) -> Result<(), ExportError> {
-        let sum = side(self.mention(id)?);
+        let sum = side(self.include_account(id)?);
         *sum = sum.checked_add(amount).ok_or(ExportError::Overflow(id))?;
         Ok(())
     }
@@ -203,12 +215,12 @@ impl Tally {
         self.accounts.get(&account)?.name.as_ref()
     }
 
-    pub(super) fn open_holds(&self) -> impl Iterator<Item = (&PendingTransfer, &Naming)> {
+    pub(super) fn open_holds(&self) -> impl Iterator<Item = (&PendingTransfer, &TxnDescription)> {
         self.holds.values().filter(|(_, _, counts)| *counts).map(|(hold, naming, _)| (hold, naming))
     }
 
     /// The accounts by ledger, name and number. Reserved ones are included only if the sums need them.
-    pub(super) fn accounts(&self) -> Vec<&Entry> {
+    pub(super) fn accounts(&self) -> Vec<&AccountEntry> {
         let is_used = |account: &Account| {
             account.debits_posted | account.credits_posted | account.debits_pending | account.credits_pending != 0
         };
@@ -227,7 +239,7 @@ impl Tally {
         let mut has_name: BTreeMap<_, _> = defined.map(|(number, _)| (*number, true)).collect();
         for entry in self.accounts() {
             *has_name.entry(entry.account.ledger).or_default() |=
-                entry.name.is_some() || matches!(self.end, End::Effective(..));
+                entry.name.is_some() || matches!(self.end, Cutoff::Effective(..));
         }
         has_name.into_iter().map(|(number, has_name)| match self.definitions.get(&number) {
             Some((definition, _)) if has_name => definition.clone().into(),
@@ -236,7 +248,7 @@ impl Tally {
     }
 
     /// All accounts of a ledger that have been read, even those created after the moment.
-    pub(super) fn entries(&self, ledger: u32) -> impl Iterator<Item = &Entry> {
+    pub(super) fn entries(&self, ledger: u32) -> impl Iterator<Item = &AccountEntry> {
         self.accounts.values().filter(move |entry| entry.account.ledger == ledger)
     }
 
@@ -276,7 +288,7 @@ impl Tally {
 #[cfg(test)]
 mod tests {
     use drachma_types::ids::TransferId;
-    use drachma_types::model::{NewAccount, PostingKind, Sides, Terms, Update};
+    use drachma_types::model::{AccountControls, NewAccount, PostingKind, Sides, Update};
     use drachma_types::time::Moment;
 
     use super::*;
@@ -284,21 +296,21 @@ mod tests {
     #[test]
     fn dates_decide_what_counts_even_if_an_effect_is_dated_before_its_cause() {
         let created =
-            |id| Changed::Transition(Box::new(Transition::Created((NewAccount::new(AccountId(id), 1), None))));
+            |id| ChangeContent::Transition(Box::new(Transition::Created((NewAccount::new(AccountId(id), 1), None))));
         let paid = |debit, credit, amount| {
             let debit = AccountId(debit);
             let credit = AccountId(credit);
             let transfer = Transfer { debit, credit, amount, ledger: 1, ..Transfer::default() };
-            Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
+            ChangeContent::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
         };
         let rows = [(1, created(1)), (10, created(2)), (10, created(3)), (10, paid(1, 2, 7)), (9, paid(2, 1, 5))];
-        let mut tally = Tally::new(Layout::hash(1), End::Date(Date(10)));
+        let mut tally = ExportTally::new(Layout::hash(1), Cutoff::Date(Date(10)));
         let mut posted = Vec::new();
         for (timestamp, (date, what)) in (1..).zip(rows) {
             let at = Moment { date: Date(date), timestamp: Timestamp(timestamp) };
             let row = Change { at, txn: TxnId { id: TransferId(1), first: AccountId(1) }, by: None, what };
-            let mut each = |_: &Tally, event: Event<'_>| {
-                if let Event::Posted(transfer, ..) = event {
+            let mut each = |_: &ExportTally, event: ExportRow<'_>| {
+                if let ExportRow::Posted(transfer, ..) = event {
                     posted.push(transfer.amount);
                 }
                 Ok(())
@@ -317,14 +329,14 @@ mod tests {
     fn a_closing_that_a_posting_has_passed_makes_nothing_final_until_the_next_one() {
         let closed = |before| {
             let update = Update { closed_before: Some(Date(before)), ..Update::of(AccountId::of_ledger(1), 1) };
-            Changed::Transition(Box::new(Transition::Updated(update.applied_to(Terms::default()))))
+            ChangeContent::Transition(Box::new(Transition::Updated(update.applied_to(AccountControls::default()))))
         };
         let paid = |ledger, date| {
             let transfer = Transfer { ledger, effective_at: Date(date), ..Transfer::default() };
-            Changed::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
+            ChangeContent::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone })
         };
         // No row is before this date, so the postings need no accounts.
-        let mut tally = Tally::new(Layout::hash(1), End::Date(Date(1)));
+        let mut tally = ExportTally::new(Layout::hash(1), Cutoff::Date(Date(1)));
         let closings = [closed(50), paid(1, 50), paid(1, 0), paid(2, 49), paid(1, 49), closed(60)].map(|what| {
             let at = Moment { date: Date(100), timestamp: Timestamp(1) };
             let row = Change { at, txn: TxnId { id: TransferId(1), first: AccountId(1) }, by: None, what };

@@ -1,11 +1,11 @@
 //! Accounts, their statements, updates and holds, and consistent reads.
 
 use axum::http::{HeaderName, HeaderValue};
-use drachma_client::books::{Found, Of, Period, Read};
+use drachma_client::books::{CursorKind, Period, Read, ReadValue};
 use serde::Deserialize;
 
-use super::{csv, made};
-use crate::call::{Answer, Call, Nothing, With, memory_of_records};
+use super::{csv, put_status};
+use crate::call::{Call, CallWith, HandlerResult, Nothing, memory_of_records};
 use crate::json::requests::{AccountChange, AccountRequest, ReadsRequest};
 use crate::json::responses::{
     Account, AccountPage, HoldPage, KeyValue, ReadsResponse, ScanPage, Statement, UpdatePage,
@@ -18,7 +18,7 @@ const NEXT: HeaderName = HeaderName::from_static("drachma-next");
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Named {
+pub(crate) struct AccountPath {
     ledger: LedgerName,
     name: AccountName,
 }
@@ -27,7 +27,7 @@ pub(crate) struct Named {
 ///
 /// May be repeated. Needs the role `manager`.
 #[cfg_attr(test, utoipa::path(
-    put, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(Named),
+    put, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(AccountPath),
     request_body = Option<AccountRequest>,
     responses(
         (status = 201, description = "It was created.", body = Account),
@@ -35,23 +35,27 @@ pub(crate) struct Named {
         (status = 409, description = "It exists with other content, or its group has no room."),
     ),
 ))]
-pub(crate) async fn create_account(With(call, Named { ledger, name }): With<Named>) -> Answer {
+pub(crate) async fn create_account(
+    CallWith(call, AccountPath { ledger, name }): CallWith<AccountPath>,
+) -> HandlerResult {
     let create = call.optional_body::<AccountRequest>()?.create(ledger, name);
     let account = call.books().await?.create(&create, Some(call.time_left())).await?;
-    call.json(made(account.is_new), &Account::from(account.value))
+    call.json(put_status(account.is_new), &Account::from(account.value))
 }
 
 /// Close or reopen an account
 ///
 /// Needs the role `manager`. A freeze, an overdraft limit and metadata are set by `update` in `POST /v1/transactions`.
 #[cfg_attr(test, utoipa::path(
-    patch, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(Named), request_body = AccountChange,
+    patch, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(AccountPath), request_body = AccountChange,
     responses(
         (status = 200, description = "The account afterwards.", body = Account),
         (status = 409, description = "It has a balance or holds."),
     ),
 ))]
-pub(crate) async fn update_account(With(call, Named { ledger, name }): With<Named>) -> Answer {
+pub(crate) async fn update_account(
+    CallWith(call, AccountPath { ledger, name }): CallWith<AccountPath>,
+) -> HandlerResult {
     let AccountChange { closed } = call.body()?;
     let account = call.books().await?.set_closed(&ledger.0.into(), &name.0, closed, Some(call.time_left())).await?;
     call.ok(&Account::from(account))
@@ -60,7 +64,7 @@ pub(crate) async fn update_account(With(call, Named { ledger, name }): With<Name
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Dated {
+pub(crate) struct AccountParams {
     ledger: LedgerId,
     name: AccountName,
     /// Returns the balance of everything that was posted before this date.
@@ -78,10 +82,12 @@ pub(crate) enum Include {
 
 /// Get an account
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(Dated),
+    get, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(AccountParams),
     responses((status = 200, description = "The account.", body = Account)),
 ))]
-pub(crate) async fn get_account(With(mut call, Dated { ledger, name, at, include }): With<Dated>) -> Answer {
+pub(crate) async fn get_account(
+    CallWith(mut call, AccountParams { ledger, name, at, include }): CallWith<AccountParams>,
+) -> HandlerResult {
     if include.is_some() {
         call.reserve(VALUES_MEMORY)?;
     }
@@ -92,7 +98,9 @@ pub(crate) async fn get_account(With(mut call, Dated { ledger, name, at, include
         None => Account::from(books.account(&ledger.0, &name.0, deadline).await?),
     };
     let account = match include {
-        Some(Include::Metadata) => account.with(books.metadata(&ledger.0, &name.0, Some(call.time_left())).await?),
+        Some(Include::Metadata) => {
+            account.with_metadata(books.metadata(&ledger.0, &name.0, Some(call.time_left())).await?)
+        }
         None => account,
     };
     call.ok(&account)
@@ -127,7 +135,7 @@ pub(crate) struct Listing {
     get, path = "/v1/ledgers/{ledger}/accounts", tag = "accounts", params(Listing),
     responses((status = 200, description = "A page.", body = AccountPage)),
 ))]
-pub(crate) async fn list_accounts(With(call, params): With<Listing>) -> Answer {
+pub(crate) async fn list_accounts(CallWith(call, params): CallWith<Listing>) -> HandlerResult {
     let Listing { ledger, code, order, pattern, cursor, limit } = params;
     let code = code.map(|code| code.0);
     let pattern = pattern.map(|pattern| pattern.0);
@@ -136,7 +144,7 @@ pub(crate) async fn list_accounts(With(call, params): With<Listing>) -> Answer {
     let deadline = Some(call.time_left());
     let page = if order.is_some()
         || pattern.is_some()
-        || paging.cursor.as_ref().is_some_and(|cursor| cursor.is_of(Of::Sorted))
+        || paging.cursor.as_ref().is_some_and(|cursor| cursor.has_kind(CursorKind::Sorted))
     {
         books.accounts_by_name(&ledger.0, pattern.as_ref(), code, &paging, deadline).await?
     } else {
@@ -162,7 +170,9 @@ pub(crate) struct Holds {
     get, path = "/v1/ledgers/{ledger}/accounts/{name}/holds", tag = "accounts", params(Holds),
     responses((status = 200, description = "A page.", body = HoldPage)),
 ))]
-pub(crate) async fn list_holds(With(mut call, Holds { ledger, name, cursor, limit }): With<Holds>) -> Answer {
+pub(crate) async fn list_holds(
+    CallWith(mut call, Holds { ledger, name, cursor, limit }): CallWith<Holds>,
+) -> HandlerResult {
     let paging = paging(cursor, limit);
     call.reserve_records(paging.limit)?;
     let page = call.books().await?.holds(&ledger.0, &name.0, &paging, Some(call.time_left())).await?;
@@ -231,7 +241,7 @@ pub(crate) struct Entries {
         headers(("Drachma-Next" = String, description = "With CSV: the cursor for the next page, unless this is the last.")),
     )),
 ))]
-pub(crate) async fn list_entries(With(mut call, params): With<Entries>) -> Answer {
+pub(crate) async fn list_entries(CallWith(mut call, params): CallWith<Entries>) -> HandlerResult {
     let Entries { ledger, name, since, until, dates, order, format, cursor, limit } = params;
     let period = Period {
         since: since.map(|since| since.0),
@@ -245,7 +255,8 @@ pub(crate) async fn list_entries(With(mut call, params): With<Entries>) -> Answe
     if !Format::is_csv(format, &call) {
         return call.ok(&Statement::from(statement));
     }
-    let mut response = csv::respond(call, "attachment; filename=statement.csv", csv::of(&statement.page.rows))?;
+    let mut response =
+        csv::respond(call, "attachment; filename=statement.csv", csv::of_statement(&statement.page.rows))?;
     if let Some(next) = statement.page.next {
         response.headers_mut().insert(NEXT, HeaderValue::try_from(next.to_string()).expect("a cursor is ASCII"));
     }
@@ -280,7 +291,7 @@ pub(crate) struct Updates {
     get, path = "/v1/ledgers/{ledger}/accounts/{name}/updates", tag = "accounts", params(Updates),
     responses((status = 200, description = "A page.", body = UpdatePage)),
 ))]
-pub(crate) async fn list_updates(With(mut call, params): With<Updates>) -> Answer {
+pub(crate) async fn list_updates(CallWith(mut call, params): CallWith<Updates>) -> HandlerResult {
     let Updates { ledger, name, since, until, order, cursor, limit } = params;
     let since = since.map(|since| since.0);
     let until = until.map(|until| until.0);
@@ -302,7 +313,7 @@ const VALUES_MEMORY: usize = 4 << 20;
     post, path = "/v1/reads", tag = "accounts", request_body = ReadsRequest,
     responses((status = 200, description = "The snapshot.", body = ReadsResponse)),
 ))]
-pub(crate) async fn read(With(mut call, Nothing {}): With<Nothing>) -> Answer {
+pub(crate) async fn read(CallWith(mut call, Nothing {}): CallWith<Nothing>) -> HandlerResult {
     let (reads, wants_hex) = call.body::<ReadsRequest>()?.reads()?;
     if !reads.iter().all(|read| matches!(read, Read::Account(..))) {
         call.reserve(VALUES_MEMORY)?;
@@ -313,9 +324,11 @@ pub(crate) async fn read(With(mut call, Nothing {}): With<Nothing>) -> Answer {
     let mut response = ReadsResponse::default();
     for ((read, found), wants_hex) in reads.iter().zip(found).zip(wants_hex) {
         match (read, found) {
-            (_, Found::Account(Some(account))) => response.accounts.push(Account::from(*account)),
-            (Read::Key(key), Found::Value(value)) => response.keys.push(KeyValue::new(key, value.as_ref(), wants_hex)),
-            (_, Found::Rows(rows)) => response.scans.push(ScanPage::new(&rows, wants_hex)),
+            (_, ReadValue::Account(Some(account))) => response.accounts.push(Account::from(*account)),
+            (Read::Key(key), ReadValue::Value(value)) => {
+                response.keys.push(KeyValue::new(key, value.as_ref(), wants_hex))
+            }
+            (_, ReadValue::Rows(rows)) => response.scans.push(ScanPage::new(&rows, wants_hex)),
             _ => return Err(kinds::NO_SUCH_ACCOUNT.problem().at(&format!("/accounts/{}", response.accounts.len()))),
         }
     }

@@ -3,8 +3,8 @@
 use drachma_client::{Change, ChangeCursor};
 use serde::Deserialize;
 
-use super::stream::{AccountFilter, End, Items, LIMIT, Query, read};
-use crate::call::{Answer, With};
+use super::stream::{AccountFilter, DEFAULT_LIMIT, PageCollector, PageEnd, StreamQuery, read};
+use crate::call::{CallWith, HandlerResult};
 use crate::json::changes::{ChangePage, ChangeTransaction};
 use crate::json::text::{ChangeLimit, CodeFilter, LedgerId};
 
@@ -44,17 +44,17 @@ pub(crate) struct Listing {
         (status = 410, description = "Changes of keys after the cursor are no longer kept."),
     ),
 ))]
-pub(crate) async fn list_changes(With(mut call, listing): With<Listing>) -> Answer {
+pub(crate) async fn list_changes(CallWith(mut call, listing): CallWith<Listing>) -> HandlerResult {
     let Listing { from, limit, ledger, account, code, keys } = listing;
-    let limit = limit.map_or(LIMIT, |limit| limit.0 as usize);
+    let limit = limit.map_or(DEFAULT_LIMIT, |limit| limit.0 as usize);
     let account = account.map(AccountFilter::Text);
-    let query = Query { from, limit, bytes: limit * BYTES_PER_TRANSACTION, ledger, account, code, keys };
+    let query = StreamQuery { from, limit, bytes: limit * BYTES_PER_TRANSACTION, ledger, account, code, keys };
     let mut transactions: Vec<ChangeTransaction> = Vec::new();
-    let End { cursor, has_more, .. } = read(&mut call, &query, &mut transactions).await?;
+    let PageEnd { cursor, has_more, .. } = read(&mut call, &query, &mut transactions).await?;
     call.ok(&ChangePage { transactions, cursor: cursor.to_string(), has_more })
 }
 
-impl Items for Vec<ChangeTransaction> {
+impl PageCollector for Vec<ChangeTransaction> {
     fn add(&mut self, before: ChangeCursor, rows: &[Change]) {
         self.extend(ChangeTransaction::new(before.cluster, rows));
     }

@@ -4,13 +4,13 @@ use axum::http::header::CONTENT_DISPOSITION;
 use axum::http::{HeaderValue, StatusCode};
 use drachma_client::books::{AccountType, Entry, Figures, ReportLine};
 use drachma_formats::date;
-use drachma_formats::escape::{csv_quoted, defuse, escape};
+use drachma_formats::escape::{csv_quoted, escape, escape_formulas};
 
-use crate::call::{Answer, Call};
+use crate::call::{Call, HandlerResult};
 
 const HEADER: &str = "at,effective_at,transaction,other,amount,balance,code,reference\r\n";
 
-pub(super) fn of(entries: &[Entry]) -> String {
+pub(super) fn of_statement(entries: &[Entry]) -> String {
     let row = |Entry { at, effective_at, transaction, other, amount, balance, code, reference, .. }: &Entry| {
         let at = date::show(at.0);
         let effective_at = effective_at.map(|at| date::show(at.0)).unwrap_or_default();
@@ -36,7 +36,7 @@ pub(super) fn of_report(lines: &[ReportLine]) -> String {
         .fold("label,type,opening,debits,credits,change,closing\r\n".to_owned(), |text, row| text + &row)
 }
 
-pub(super) fn respond(call: Call, disposition: &'static str, text: String) -> Answer {
+pub(super) fn respond(call: Call, disposition: &'static str, text: String) -> HandlerResult {
     let mut response = call.respond(StatusCode::OK, "text/csv; charset=utf-8", text.into())?;
     response.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static(disposition));
     Ok(response)
@@ -51,7 +51,7 @@ fn name(name: &impl ToString) -> String {
 /// Free text as a cell that no spreadsheet evaluates as a formula.
 fn cell(text: &str) -> String {
     let text = escape(text, |character| character.is_control() && !matches!(character, '\t' | '\r' | '\n'));
-    csv_quoted(&defuse(&text))
+    csv_quoted(&escape_formulas(&text))
 }
 
 #[cfg(test)]

@@ -4,12 +4,12 @@ use drachma_client::books::EventBatch;
 use drachma_client::{Change, ChangeCursor, ChangeFilter};
 use serde::Deserialize;
 
-use super::stream::{AccountFilter, End, Items, LIMIT, MEMORY_PER_BYTE, Query, read};
-use crate::call::{Answer, With, memory_of_records};
+use super::stream::{AccountFilter, DEFAULT_LIMIT, MEMORY_PER_BYTE, PageCollector, PageEnd, StreamQuery, read};
+use crate::call::{CallWith, HandlerResult, memory_of_records};
 use crate::json::events::{Event, EventPage};
 use crate::json::responses::Account;
 use crate::json::text::{AccountName, CodeFilter, EventLimit, EventTypes, LedgerId, Pattern};
-use crate::tail::STALL;
+use crate::tail::STALL_TIMEOUT;
 
 /// An estimate of the rows of a named payment.
 const BYTES_PER_EVENT: usize = 1024;
@@ -33,7 +33,7 @@ pub(crate) struct Listing {
     balances: Option<Pattern>,
 }
 
-impl Items for EventBatch {
+impl PageCollector for EventBatch {
     fn start(&self, from: ChangeCursor) -> ChangeCursor {
         EventBatch::start(from)
     }
@@ -67,19 +67,19 @@ impl Items for EventBatch {
         (status = 409, description = "The cluster has lost changes before the cursor, or the next transaction is unreadable."),
     ),
 ))]
-pub(crate) async fn list_events(With(mut call, listing): With<Listing>) -> Answer {
+pub(crate) async fn list_events(CallWith(mut call, listing): CallWith<Listing>) -> HandlerResult {
     let Listing { from, limit, ledger, account, code, kinds, balances } = listing;
-    let limit = limit.map_or(LIMIT, |limit| limit.0 as usize);
+    let limit = limit.map_or(DEFAULT_LIMIT, |limit| limit.0 as usize);
     let account = account.map(|name| AccountFilter::Named(name.0));
-    let query = Query { from, limit, bytes: limit * BYTES_PER_EVENT, ledger, account, code, keys: None };
+    let query = StreamQuery { from, limit, bytes: limit * BYTES_PER_EVENT, ledger, account, code, keys: None };
     let mut batch = EventBatch::new(call.grant().await?).only(&kinds.map(|kinds| kinds.0).unwrap_or_default());
-    let End { cursor, has_more, bytes } = read(&mut call, &query, &mut batch).await?;
+    let PageEnd { cursor, has_more, bytes } = read(&mut call, &query, &mut batch).await?;
 
-    let needs = batch.needs();
+    let needs = batch.lookups();
     call.reserve(MEMORY_PER_BYTE * bytes + memory_of_records(needs.records.len() as u32))?;
     // Reading may have used up the request's time. Without more, a slow reader would never get past this page.
     let books = call.books().await?;
-    let deadline = Some(call.time_left().max(STALL));
+    let deadline = Some(call.time_left().max(STALL_TIMEOUT));
     let known = Box::pin(books.look_up_all(&needs, deadline)).await?;
     let events = batch.finish(&known);
     let accounts = match balances {

@@ -7,8 +7,8 @@ use drachma_client::books::LedgerDefinition;
 use serde::Deserialize;
 use tokio::time::timeout_at;
 
-use super::made;
-use crate::call::{Answer, LONGEST_WAIT, With};
+use super::put_status;
+use crate::call::{CallWith, HandlerResult, MAX_WAIT_SECS};
 use crate::json::requests::LedgerRequest;
 use crate::json::responses::{Ledger, LedgerPage, TrialBalance};
 use crate::json::text::{Cursor, LedgerId, LedgerName, Limit, paging};
@@ -17,7 +17,7 @@ use crate::problem::kinds;
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Named {
+pub(crate) struct LedgerNamePath {
     pub(super) ledger: LedgerName,
 }
 
@@ -25,14 +25,16 @@ pub(crate) struct Named {
 ///
 /// A definition never changes, and may be repeated. Needs the role `manager` for all ledgers.
 #[cfg_attr(test, utoipa::path(
-    put, path = "/v1/ledgers/{ledger}", tag = "ledgers", params(Named), request_body = LedgerRequest,
+    put, path = "/v1/ledgers/{ledger}", tag = "ledgers", params(LedgerNamePath), request_body = LedgerRequest,
     responses(
         (status = 201, description = "It was defined.", body = Ledger),
         (status = 200, description = "It existed with the same content.", body = Ledger),
         (status = 409, description = "The name or the number has another definition."),
     ),
 ))]
-pub(crate) async fn define_ledger(With(call, Named { ledger }): With<Named>) -> Answer {
+pub(crate) async fn define_ledger(
+    CallWith(call, LedgerNamePath { ledger }): CallWith<LedgerNamePath>,
+) -> HandlerResult {
     let LedgerRequest { number, scale } = call.body()?;
     let books = call.books().await?;
     let deadline = Some(call.time_left());
@@ -40,22 +42,22 @@ pub(crate) async fn define_ledger(With(call, Named { ledger }): With<Named>) -> 
         Some(number) => books.define(&LedgerDefinition { name: ledger.0, number, scale }, deadline).await?,
         None => books.define_ledger(&ledger.0, scale, deadline).await?,
     };
-    call.json(made(ledger.is_new), &Ledger::from(ledger.value))
+    call.json(put_status(ledger.is_new), &Ledger::from(ledger.value))
 }
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Selected {
+pub(crate) struct LedgerPath {
     pub(super) ledger: LedgerId,
 }
 
 /// Get a ledger
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}", tag = "ledgers", params(Selected),
+    get, path = "/v1/ledgers/{ledger}", tag = "ledgers", params(LedgerPath),
     responses((status = 200, description = "The ledger.", body = Ledger)),
 ))]
-pub(crate) async fn get_ledger(With(call, Selected { ledger }): With<Selected>) -> Answer {
+pub(crate) async fn get_ledger(CallWith(call, LedgerPath { ledger }): CallWith<LedgerPath>) -> HandlerResult {
     let ledger = call.books().await?.ledger(&ledger.0, Some(call.time_left())).await?;
     call.ok(&Ledger::from(ledger))
 }
@@ -75,7 +77,7 @@ pub(crate) struct Listing {
     get, path = "/v1/ledgers", tag = "ledgers", params(Listing),
     responses((status = 200, description = "A page.", body = LedgerPage)),
 ))]
-pub(crate) async fn list_ledgers(With(call, Listing { cursor, limit }): With<Listing>) -> Answer {
+pub(crate) async fn list_ledgers(CallWith(call, Listing { cursor, limit }): CallWith<Listing>) -> HandlerResult {
     let page = call.books().await?.ledgers(&paging(cursor, limit), Some(call.time_left())).await?;
     call.ok(&LedgerPage::from(page))
 }
@@ -85,17 +87,17 @@ pub(crate) async fn list_ledgers(With(call, Listing { cursor, limit }): With<Lis
 /// Adds up the ledger's accounts by code, at one moment in all groups. A user gets one at a time. For a large ledger,
 /// send `Prefer: wait=30`.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}/trial-balance", tag = "ledgers", params(Selected),
+    get, path = "/v1/ledgers/{ledger}/trial-balance", tag = "ledgers", params(LedgerPath),
     responses((status = 200, description = "The sums.", body = TrialBalance)),
 ))]
-pub(crate) async fn get_trial_balance(With(call, Selected { ledger }): With<Selected>) -> Answer {
+pub(crate) async fn get_trial_balance(CallWith(call, LedgerPath { ledger }): CallWith<LedgerPath>) -> HandlerResult {
     let books = call.books().await?.clone();
     let permit = timeout_at(call.until, Arc::clone(&call.session().share.trial_balance).acquire_owned()).await;
     let permit =
         permit.map_err(|_| kinds::OVERLOADED.because("a node computes one trial balance at a time for each user"))?;
     // The groups continue to compute after the caller has gone, so the permit is held until they have answered.
     let adding = tokio::spawn(async move {
-        let sums = books.trial_balance(&ledger.0, Some(Duration::from_secs(LONGEST_WAIT))).await;
+        let sums = books.trial_balance(&ledger.0, Some(Duration::from_secs(MAX_WAIT_SECS))).await;
         drop(permit);
         sums
     });

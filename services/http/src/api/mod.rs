@@ -19,11 +19,11 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 
-use crate::Shared;
+use crate::ServiceState;
 
 pub(crate) const TRANSACTIONS: &str = "/v1/transactions";
 
-pub(crate) fn routes() -> Router<Arc<Shared>> {
+pub(crate) fn routes() -> Router<Arc<ServiceState>> {
     Router::new()
         .route(TRANSACTIONS, post(transactions::pay).get(search::search_transactions))
         .route("/v1/transactions/{id}", get(transactions::get_transaction))
@@ -59,6 +59,6 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
 }
 
 /// The status of a `PUT`.
-fn made(is_new: bool) -> StatusCode {
+fn put_status(is_new: bool) -> StatusCode {
     if is_new { StatusCode::CREATED } else { StatusCode::OK }
 }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderName, HeaderValue};
-use drachma_client::books::{Books, By, Dated, Error, LedgerRef, ReportRequest};
+use drachma_client::books::{Books, DateBasis, Error, GroupBy, LedgerRef, ReportRequest};
 use serde::Deserialize;
 use tokio::time::timeout_at;
 
 use super::accounts::{Dates, Format};
 use super::csv;
-use super::ledgers::{Named, Selected};
-use crate::call::{Answer, Call, With};
+use super::ledgers::{LedgerNamePath, LedgerPath};
+use crate::call::{Call, CallWith, HandlerResult};
 use crate::json::reports::{Chart, ClosePeriodRequest, ClosedPeriod, Closing, Report};
 use crate::json::text::{DateTime, Depth, Flag, LedgerId, Pattern};
 use crate::problem::{Problem, kinds};
@@ -19,10 +19,10 @@ use crate::problem::{Problem, kinds};
 const COMPLETE: HeaderName = HeaderName::from_static("drachma-complete");
 
 /// The longest `Prefer: wait` for a report or a closing, in seconds.
-const LONGEST_WAIT: u64 = 900;
-const LATE: &str = "The report did not finish in time. A large one needs `Prefer: wait=900`, and every move of a shard or an \
+const MAX_REPORT_WAIT_SECS: u64 = 900;
+const REPORT_TIMED_OUT: &str = "The report did not finish in time. A large one needs `Prefer: wait=900`, and every move of a shard or an \
     account restarts it.";
-const UNFINISHED: &str = "The closing did not finish in time. Repeat it; until then, some groups may reject late transfers, and \
+const CLOSING_TIMED_OUT: &str = "The closing did not finish in time. Repeat it; until then, some groups may reject late transfers, and \
     reports may not be complete. It needs every group, and waits for transactions in doubt.";
 
 /// Set a chart of accounts
@@ -30,10 +30,10 @@ const UNFINISHED: &str = "The closing did not finish in time. Repeat it; until t
 /// Replaces the ledger's chart, which regroups all reports, also those of the past. Needs the role `manager` for the
 /// ledger.
 #[cfg_attr(test, utoipa::path(
-    put, path = "/v1/ledgers/{ledger}/chart", tag = "reports", params(Named), request_body = Chart,
+    put, path = "/v1/ledgers/{ledger}/chart", tag = "reports", params(LedgerNamePath), request_body = Chart,
     responses((status = 200, description = "The chart.", body = Chart)),
 ))]
-pub(crate) async fn set_chart(With(call, Named { ledger }): With<Named>) -> Answer {
+pub(crate) async fn set_chart(CallWith(call, LedgerNamePath { ledger }): CallWith<LedgerNamePath>) -> HandlerResult {
     let chart = call.body::<Chart>()?.checked()?;
     call.books().await?.set_chart(&ledger.0.into(), &chart, Some(call.time_left())).await?;
     call.ok(&Chart::from(&chart))
@@ -41,10 +41,10 @@ pub(crate) async fn set_chart(With(call, Named { ledger }): With<Named>) -> Answ
 
 /// Get a chart of accounts
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}/chart", tag = "reports", params(Selected),
+    get, path = "/v1/ledgers/{ledger}/chart", tag = "reports", params(LedgerPath),
     responses((status = 200, description = "The chart.", body = Chart)),
 ))]
-pub(crate) async fn get_chart(With(call, Selected { ledger }): With<Selected>) -> Answer {
+pub(crate) async fn get_chart(CallWith(call, LedgerPath { ledger }): CallWith<LedgerPath>) -> HandlerResult {
     let chart = call.books().await?.chart(&ledger.0, Some(call.time_left())).await?;
     call.ok(&Chart::from(&chart.ok_or_else(|| kinds::NO_SUCH_CHART.problem())?))
 }
@@ -63,7 +63,7 @@ pub(crate) enum ReportBy {
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Asked {
+pub(crate) struct ReportParams {
     ledger: LedgerId,
     by: Option<ReportBy>,
     depth: Option<Depth>,
@@ -90,19 +90,19 @@ pub(crate) struct Asked {
 /// sheet, and the changes are the income statement. It has at most 10,000 lines. A user gets one at a time, and
 /// `Prefer: wait` may be up to 900.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}/report", tag = "reports", params(Asked),
+    get, path = "/v1/ledgers/{ledger}/report", tag = "reports", params(ReportParams),
     responses((
         status = 200, description = "The report.",
         content((Report = "application/json"), (String = "text/csv")),
         headers(("Drachma-Complete" = String, description = "With CSV: `true` or `false`, like `complete` in JSON.")),
     )),
 ))]
-pub(crate) async fn get_report(With(mut call, params): With<Asked>) -> Answer {
-    let Asked { ledger, by, depth, pattern, line, since, until, dates, balances, recompute, format } = params;
+pub(crate) async fn get_report(CallWith(mut call, params): CallWith<ReportParams>) -> HandlerResult {
+    let ReportParams { ledger, by, depth, pattern, line, since, until, dates, balances, recompute, format } = params;
     let by = match (by, depth) {
-        (None | Some(ReportBy::Chart), None) => By::Chart,
-        (Some(ReportBy::Code), None) => By::Code,
-        (None | Some(ReportBy::Name), depth) => By::Name(depth.map_or(u8::MAX, |depth| depth.0)),
+        (None | Some(ReportBy::Chart), None) => GroupBy::Chart,
+        (Some(ReportBy::Code), None) => GroupBy::Code,
+        (None | Some(ReportBy::Name), depth) => GroupBy::Name(depth.map_or(u8::MAX, |depth| depth.0)),
         (Some(_), Some(_)) => {
             return Err(kinds::INVALID_REQUEST.because("`depth` needs by=name").in_parameter("depth"));
         }
@@ -113,12 +113,14 @@ pub(crate) async fn get_report(With(mut call, params): With<Asked>) -> Answer {
         line,
         since: since.map(|since| since.0),
         until: until.map(|until| until.0),
-        dates: if dates == Some(Dates::Effective) { Dated::Effective } else { Dated::Posted },
+        dates: if dates == Some(Dates::Effective) { DateBasis::Effective } else { DateBasis::Posted },
         balances: balances.is_none_or(|flag| flag.0),
         recompute: recompute.is_some_and(|flag| flag.0),
     };
-    call.allow_wait(LONGEST_WAIT);
-    let report = in_turn(&mut call, |books, left| async move { books.report(&ledger.0, &request, left).await }).await?;
+    call.allow_wait(MAX_REPORT_WAIT_SECS);
+    let report =
+        with_report_permit(&mut call, |books, left| async move { books.report(&ledger.0, &request, left).await })
+            .await?;
     if Format::is_csv(format, &call) {
         let mut response = csv::respond(call, "attachment; filename=report.csv", csv::of_report(&report.lines))?;
         let complete = if report.complete { "true" } else { "false" };
@@ -129,7 +131,7 @@ pub(crate) async fn get_report(With(mut call, params): With<Asked>) -> Answer {
 }
 
 /// Runs a computation that reads a whole ledger, once it is the user's turn. `work` gets the time that is left.
-async fn in_turn<T, F: Future<Output = Result<T, Error>>>(
+async fn with_report_permit<T, F: Future<Output = Result<T, Error>>>(
     call: &mut Call,
     work: impl FnOnce(Books, Option<Duration>) -> F,
 ) -> Result<T, Problem> {
@@ -143,7 +145,9 @@ async fn in_turn<T, F: Future<Output = Result<T, Error>>>(
         let _memory = memory.map_err(|_| kinds::OVERLOADED.because("other requests use the memory for reports"))?;
         let books = call.books().await?.clone();
         work(books, Some(call.time_left())).await.map_err(|error| match error {
-            Error::Unknown(_) if call.time_left().is_zero() => kinds::UNAVAILABLE.with_detail(LATE.to_owned()),
+            Error::Unknown(_) if call.time_left().is_zero() => {
+                kinds::UNAVAILABLE.with_detail(REPORT_TIMED_OUT.to_owned())
+            }
             error => error.into(),
         })
     };
@@ -158,25 +162,27 @@ async fn in_turn<T, F: Future<Output = Result<T, Error>>>(
 /// chart, for which `Prefer: wait` may be up to 900. Needs the role `manager` for the ledger. After a 503, repeat it;
 /// that is always safe.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/ledgers/{ledger}/close-period", tag = "reports", params(Named), request_body = ClosePeriodRequest,
+    post, path = "/v1/ledgers/{ledger}/close-period", tag = "reports", params(LedgerNamePath), request_body = ClosePeriodRequest,
     responses(
         (status = 200, description = "The period is closed, by this request or an earlier one.", body = ClosedPeriod),
         (status = 409, description = "The ledger is closed up to a later date."),
     ),
 ))]
-pub(crate) async fn close_period(With(mut call, Named { ledger }): With<Named>) -> Answer {
+pub(crate) async fn close_period(
+    CallWith(mut call, LedgerNamePath { ledger }): CallWith<LedgerNamePath>,
+) -> HandlerResult {
     let ClosePeriodRequest { before, keep_totals } = call.body()?;
     let ledger = LedgerRef::from(ledger.0);
-    call.allow_wait(LONGEST_WAIT);
+    call.allow_wait(MAX_REPORT_WAIT_SECS);
     let closing = call.books().await?.close_period(&ledger, before.0, Some(call.time_left()));
     match call.shared.stopping.run_until_cancelled(closing).await {
         Some(Ok(_)) => {}
-        None | Some(Err(Error::Unknown(_))) => return Err(kinds::UNAVAILABLE.with_detail(UNFINISHED.to_owned())),
+        None | Some(Err(Error::Unknown(_))) => return Err(kinds::UNAVAILABLE.with_detail(CLOSING_TIMED_OUT.to_owned())),
         Some(Err(error)) => return Err(error.into()),
     }
     // The period is closed whatever becomes of its totals, and an error would say otherwise.
     let totals_kept = keep_totals != Some(false)
-        && in_turn(&mut call, |books, left| async move { books.keep_totals(&ledger, left).await })
+        && with_report_permit(&mut call, |books, left| async move { books.keep_totals(&ledger, left).await })
             .await
             .unwrap_or(false);
     call.ok(&ClosedPeriod { closed_before: before, totals_kept })
@@ -184,10 +190,10 @@ pub(crate) async fn close_period(With(mut call, Named { ledger }): With<Named>) 
 
 /// Get the closing date
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/ledgers/{ledger}/closing", tag = "reports", params(Selected),
+    get, path = "/v1/ledgers/{ledger}/closing", tag = "reports", params(LedgerPath),
     responses((status = 200, description = "How far the ledger is closed.", body = Closing)),
 ))]
-pub(crate) async fn get_closing(With(call, Selected { ledger }): With<Selected>) -> Answer {
+pub(crate) async fn get_closing(CallWith(call, LedgerPath { ledger }): CallWith<LedgerPath>) -> HandlerResult {
     let closed_before = call.books().await?.closed_before(&ledger.0, Some(call.time_left())).await?;
     call.ok(&Closing { closed_before: closed_before.map(DateTime) })
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use drachma_client::books::{Error, Of, Outcomes, TransactionFilter, Transactions};
+use drachma_client::books::{CursorKind, Error, Outcomes, TransactionFilter, Transactions};
 use serde::Deserialize;
 
 use super::accounts::Dates;
-use crate::call::{Answer, WithPairs};
+use crate::call::{HandlerResult, WithPairs};
 use crate::json::responses::TransactionPage;
 use crate::json::text::{AccountName, Amount, Cursor, DateTime, LedgerId, Limit, Reference, paging};
 use crate::problem::{Problem, kinds};
@@ -68,7 +68,7 @@ pub(crate) struct Search {
     )),
     responses((status = 200, description = "A page.", body = TransactionPage)),
 ))]
-pub(crate) async fn search_transactions(WithPairs(mut call, mut pairs): WithPairs) -> Answer {
+pub(crate) async fn search_transactions(WithPairs(mut call, mut pairs): WithPairs) -> HandlerResult {
     let metadata = take_metadata(&mut pairs)?;
     let has_filter = !metadata.is_empty()
         || pairs.iter().any(|(name, _)| !matches!(name.as_str(), "reference" | "cursor" | "limit"));
@@ -80,7 +80,8 @@ pub(crate) async fn search_transactions(WithPairs(mut call, mut pairs): WithPair
     let deadline = Some(call.time_left());
     // A reference alone searches only for transactions that have moved money, because callers treat a hit as proof of
     // payment. The general list also has others, such as payments of zero.
-    let is_by_reference = paging.cursor.as_ref().map_or(filter.reference.is_some(), |cursor| cursor.is_of(Of::Search));
+    let is_by_reference =
+        paging.cursor.as_ref().map_or(filter.reference.is_some(), |cursor| cursor.has_kind(CursorKind::Search));
     let found = if is_by_reference && !has_filter {
         Transactions { page: books.search(filter.reference.as_deref(), &paging, deadline).await?, searched_to: None }
     } else {

@@ -11,10 +11,10 @@ use axum::response::Response;
 use drachma_client::UserRole;
 use serde::Deserialize;
 
-use crate::Shared;
-use crate::call::{self, Answer, JSON, Nothing, With, response, to_json};
+use crate::ServiceState;
+use crate::call::{self, CallWith, HandlerResult, JSON, Nothing, response, to_json};
 use crate::cluster::{self, ClusterReport};
-use crate::guard::last;
+use crate::guard::closing_response;
 use crate::json::requests::SessionRequest;
 use crate::json::responses::{Health, Session, Whoami};
 use crate::json::text::Seconds;
@@ -26,7 +26,7 @@ const SESSION_LIMIT: usize = 1024;
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Recent {
+pub(crate) struct ClusterParams {
     /// How many seconds of rates and latencies to return; 60 by default.
     activity: Option<Seconds>,
 }
@@ -36,10 +36,10 @@ pub(crate) struct Recent {
 /// Nodes, groups, shards, moves, problems and transactions in doubt. Needs the role `operator`, but no quorum: what a
 /// node or a group cannot tell is left out.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/cluster", tag = "service", params(Recent),
+    get, path = "/v1/cluster", tag = "service", params(ClusterParams),
     responses((status = 200, description = "What the nodes report.", body = ClusterReport)),
 ))]
-pub(crate) async fn get_cluster(With(call, Recent { activity }): With<Recent>) -> Answer {
+pub(crate) async fn get_cluster(CallWith(call, ClusterParams { activity }): CallWith<ClusterParams>) -> HandlerResult {
     if !call.grant().await?.has(UserRole::Operator) {
         return Err(kinds::DENIED.because("this needs the role `operator`"));
     }
@@ -56,7 +56,7 @@ pub(crate) async fn get_cluster(With(call, Recent { activity }): With<Recent>) -
     get, path = "/v1/whoami", tag = "service",
     responses((status = 200, description = "The token's user.", body = Whoami)),
 ))]
-pub(crate) async fn whoami(With(call, Nothing {}): With<Nothing>) -> Answer {
+pub(crate) async fn whoami(CallWith(call, Nothing {}): CallWith<Nothing>) -> HandlerResult {
     let cluster = call.shared.cluster.clone();
     let is_read_only = call.shared.users.is_read_only();
     let whoami = Whoami::new(&call.grant().await?, cluster, is_read_only);
@@ -73,10 +73,14 @@ pub(crate) async fn whoami(With(call, Nothing {}): With<Nothing>) -> Answer {
         (status = 401, description = "The code is wrong or used up."),
     ),
 ))]
-pub(crate) async fn create_session(State(shared): State<Arc<Shared>>, headers: HeaderMap, body: Body) -> Answer {
-    let body = match call::read(body, SESSION_LIMIT, |_| true).await {
+pub(crate) async fn create_session(
+    State(shared): State<Arc<ServiceState>>,
+    headers: HeaderMap,
+    body: Body,
+) -> HandlerResult {
+    let body = match call::read_body(body, SESSION_LIMIT, |_| true).await {
         Ok(body) => body,
-        Err(problem) => return Ok(last(problem)),
+        Err(problem) => return Ok(closing_response(problem)),
     };
     let SessionRequest { code } = call::parse(&headers, &body)?;
     let token = shared.users.exchange(&code)?.as_str().to_owned();
@@ -94,7 +98,7 @@ pub(crate) async fn create_session(State(shared): State<Arc<Shared>>, headers: H
         (status = 503, description = "It is cut off from the cluster, or all groups are down."),
     ),
 ))]
-pub(crate) async fn health(State(shared): State<Arc<Shared>>) -> Answer {
+pub(crate) async fn health(State(shared): State<Arc<ServiceState>>) -> HandlerResult {
     if shared.is_cut_off.load(Ordering::Relaxed) {
         return Err(kinds::UNAVAILABLE.because("this node reaches no group's majority; use another node"));
     }
@@ -111,7 +115,7 @@ pub(crate) async fn get_openapi() -> Response {
 }
 
 /// The page that a problem's `type` names.
-pub(super) async fn explain(code: Result<Path<String>, PathRejection>) -> Answer {
+pub(super) async fn explain(code: Result<Path<String>, PathRejection>) -> HandlerResult {
     let page = code.ok().and_then(|code| kinds::page(&code)).ok_or_else(|| kinds::NOT_FOUND.problem())?;
     Ok(response(StatusCode::OK, "text/plain; charset=utf-8", page))
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use drachma_client::books::{AccountRef, Books, LedgerRef};
 use drachma_client::{
-    AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, Client, CursorError, Timestamp, Window,
+    AccountId, Change, ChangeCursor, ChangeFilter, ChangeWindow, Changes, ChangesError, Client, CursorError, Timestamp,
 };
 use drachma_types::message::changes::PAGE_BYTES;
 use tokio::time::Instant;
@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use crate::call::Call;
 use crate::json::text::{CodeFilter, LedgerId};
 use crate::problem::{Problem, kinds};
-use crate::tail::{Place, STALL, Wake};
+use crate::tail::{PollPosition, STALL_TIMEOUT, WakeReason};
 
 /// The default of `limit`.
-pub(super) const LIMIT: usize = 1000;
+pub(super) const DEFAULT_LIMIT: usize = 1000;
 /// The bounds of a window, in bytes.
 const SMALLEST_WINDOW: usize = 64 << 10;
 const LARGEST_WINDOW: usize = 4 << 20;
@@ -26,10 +26,10 @@ pub(super) const MEMORY_PER_BYTE: usize = 6;
 /// A long poll that had caught up this recently when its time ends has still caught up.
 const CURRENT_FOR: Duration = Duration::from_secs(2);
 /// A response ends after this many windows, or after a long one, so that no request costs the whole history.
-const WINDOWS: usize = 64;
+const MAX_WINDOWS_PER_PAGE: usize = 64;
 
 /// A request for changes or events.
-pub(super) struct Query {
+pub(super) struct StreamQuery {
     pub(super) from: Option<String>,
     /// A page ends with the transaction that brings it to this many items.
     pub(super) limit: usize,
@@ -50,7 +50,7 @@ pub(super) enum AccountFilter {
 }
 
 /// Collects the items of a page.
-pub(super) trait Items: Send {
+pub(super) trait PageCollector: Send {
     /// Where to read for the items after a cursor.
     fn start(&self, from: ChangeCursor) -> ChangeCursor {
         from
@@ -68,7 +68,7 @@ pub(super) trait Items: Send {
 }
 
 /// Where a page ends.
-pub(super) struct End {
+pub(super) struct PageEnd {
     pub(super) cursor: ChangeCursor,
     pub(super) has_more: bool,
     /// The memory of the rows behind its items.
@@ -76,7 +76,11 @@ pub(super) struct End {
 }
 
 /// Reads the items of one page.
-pub(super) async fn read(call: &mut Call, query: &Query, items: &mut dyn Items) -> Result<End, Problem> {
+pub(super) async fn read(
+    call: &mut Call,
+    query: &StreamQuery,
+    items: &mut dyn PageCollector,
+) -> Result<PageEnd, Problem> {
     let stopping = call.shared.stopping.clone();
     let mut reached = None;
     match stopping.run_until_cancelled(follow(call, query, items, &mut reached)).await {
@@ -90,10 +94,10 @@ pub(super) async fn read(call: &mut Call, query: &Query, items: &mut dyn Items) 
 /// again; meanwhile `reached` has its cursor. Readers are boxed, so that a waiting poll stays small.
 async fn follow(
     call: &mut Call,
-    query: &Query,
-    items: &mut dyn Items,
+    query: &StreamQuery,
+    items: &mut dyn PageCollector,
     reached: &mut Option<ChangeCursor>,
-) -> Result<End, Problem> {
+) -> Result<PageEnd, Problem> {
     let bytes = query.bytes.clamp(SMALLEST_WINDOW, LARGEST_WINDOW);
     let books = call.books().await?.clone();
     let session = call.session();
@@ -106,7 +110,7 @@ async fn follow(
     loop {
         let read = Box::pin(async {
             let busy = || kinds::UNAVAILABLE.because("the token's earlier requests for changes have not ended");
-            let _turn = session.tail.turn(memory, call.until).await.ok_or_else(busy)?;
+            let _turn = session.tail.acquire(memory, call.until).await.ok_or_else(busy)?;
             call.reserve(memory)?;
             let from = match *reached {
                 Some(cursor) => cursor,
@@ -121,42 +125,42 @@ async fn follow(
             }
             first.get_or_insert(changes.cursor());
             if !call.prefers_to_wait() {
-                changes.stop_at(Some(now(client, call).await?));
+                changes.stop_at(Some(current_cut(client, call).await?));
             }
             page(changes, call, items, query.limit, bytes).await
         });
         let position = match (read.await, *reached) {
-            (Ok(Read::Page(end)), _) => return Ok(end),
-            (Ok(Read::Idle(position)), _) => position,
+            (Ok(ReadOutcome::Page(end)), _) => return Ok(end),
+            (Ok(ReadOutcome::Idle(position)), _) => position,
             // It was woken too late to read.
             (Err(_), Some(cursor)) if call.time_left().is_zero() => return Ok(empty(cursor, true)),
             (Err(problem), _) => return Err(problem),
         };
         call.reserve(0)?;
         *reached = Some(position.cursor);
-        let (Place { cursor, current_at }, wake) =
+        let (PollPosition { cursor, current_at }, wake) =
             session.tail.wait(client, (&filter, source), position, call.until).await;
         *reached = Some(cursor);
         match wake {
-            Wake::Read => {}
+            WakeReason::Read => {}
             _ if current_at.is_some_and(|at| at.elapsed() < CURRENT_FOR) => return Ok(empty(cursor, false)),
-            Wake::Stalled(error) if first == Some(cursor) => return Err(error.into()),
-            Wake::Time if first == Some(cursor) => {
+            WakeReason::Stalled(error) if first == Some(cursor) => return Err(error.into()),
+            WakeReason::TimedOut if first == Some(cursor) => {
                 return Err(kinds::UNAVAILABLE.because("the cluster did not answer in time"));
             }
             // Without the leaders' confirmation, the page must not claim to be current. If the problem lasts, the next
             // request reports it.
-            Wake::Stalled(_) | Wake::Time => return Ok(empty(cursor, true)),
+            WakeReason::Stalled(_) | WakeReason::TimedOut => return Ok(empty(cursor, true)),
         }
     }
 }
 
-fn empty(cursor: ChangeCursor, has_more: bool) -> End {
-    End { cursor, has_more, bytes: 0 }
+fn empty(cursor: ChangeCursor, has_more: bool) -> PageEnd {
+    PageEnd { cursor, has_more, bytes: 0 }
 }
 
 /// A timestamp above all that is acknowledged.
-async fn now(client: &Client, call: &Call) -> Result<Timestamp, Problem> {
+async fn current_cut(client: &Client, call: &Call) -> Result<Timestamp, Problem> {
     let cut = client.cut(None, Some(call.time_left())).await;
     cut.map_err(|status| Problem::from(drachma_client::books::Error::Unknown(status)))
 }
@@ -166,11 +170,11 @@ fn clock() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-impl Query {
+impl StreamQuery {
     async fn start(&self, client: &Client, call: &Call) -> Result<ChangeCursor, Problem> {
         let from = match self.from.as_deref() {
             None | Some("start") => ChangeCursor::start(client.cluster()),
-            Some("now") => client.cursor_at(now(client, call).await?, Some(call.time_left())).await?,
+            Some("now") => client.cursor_at(current_cut(client, call).await?, Some(call.time_left())).await?,
             Some(cursor) => cursor.parse().map_err(ChangesError::Cursor)?,
         };
         client.require_past(from, Some(call.time_left())).await?;
@@ -211,14 +215,14 @@ impl Query {
 }
 
 /// The result of a request's own reader.
-enum Read {
-    Page(End),
+enum ReadOutcome {
+    Page(PageEnd),
     /// A long poll has reached the present without an item.
-    Idle(Place),
+    Idle(PollPosition),
 }
 
 /// Whether a window ends at the present. In a busy cluster, few are current.
-fn is_recent(window: &Window) -> bool {
+fn is_recent(window: &ChangeWindow) -> bool {
     window.is_current || Duration::from_nanos(window.until.0) + CURRENT_FOR >= clock()
 }
 
@@ -227,10 +231,10 @@ fn is_recent(window: &Window) -> bool {
 async fn page(
     mut changes: Changes,
     call: &Call,
-    items: &mut dyn Items,
+    items: &mut dyn PageCollector,
     limit: usize,
     bytes: usize,
-) -> Result<Read, Problem> {
+) -> Result<ReadOutcome, Problem> {
     let from = changes.cursor();
     let is_poll = call.prefers_to_wait();
     let mut cursor = from;
@@ -238,7 +242,7 @@ async fn page(
     let mut windows = 0;
     let may_wait = || !call.time_left().is_zero() && !call.shared.is_cut_off.load(Ordering::Relaxed);
     let has_more = 'windows: loop {
-        let window = match changes.next(Some(call.time_left().min(STALL))).await {
+        let window = match changes.next(Some(call.time_left().min(STALL_TIMEOUT))).await {
             Ok(Some(window)) => window,
             Ok(None) => break false,
             Err(ChangesError::Waiting(_)) if may_wait() => continue,
@@ -263,16 +267,16 @@ async fn page(
             break !window.is_current;
         }
         if is_poll && is_recent(&window) {
-            return Ok(Read::Idle(Place { cursor, current_at: window.is_current.then(Instant::now) }));
+            return Ok(ReadOutcome::Idle(PollPosition { cursor, current_at: window.is_current.then(Instant::now) }));
         }
         windows += 1;
-        if cursor != from && (call.time_left().is_zero() || window.is_long || windows >= WINDOWS) {
+        if cursor != from && (call.time_left().is_zero() || window.is_long || windows >= MAX_WINDOWS_PER_PAGE) {
             break true;
         }
         // The windows of the opening accounts need no I/O, and a narrow filter may pass over millions of them.
         tokio::task::yield_now().await;
     };
-    Ok(Read::Page(End { cursor, has_more, bytes: used }))
+    Ok(ReadOutcome::Page(PageEnd { cursor, has_more, bytes: used }))
 }
 
 impl From<ChangesError> for Problem {

@@ -8,7 +8,7 @@ use drachma_client::books::{Action, Amounts, Error, Payment, Receipt, TxnName};
 use serde::Deserialize;
 
 use super::TRANSACTIONS;
-use crate::call::{Answer, Call, Nothing, With, to_json};
+use crate::call::{Call, CallWith, HandlerResult, Nothing, to_json};
 use crate::json::requests::{AmountsRequest, BatchRequest, TransactionRequest};
 use crate::json::responses::{BatchResponse, Cancellation, Transaction};
 use crate::json::text::TransactionId;
@@ -19,7 +19,7 @@ const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Named {
+pub(crate) struct TransactionPath {
     id: TransactionId,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Named {
     post, path = "/v1/transactions", tag = "payments", request_body = TransactionRequest,
     responses((status = 201, description = "It has committed.", body = Transaction)),
 ))]
-pub(crate) async fn pay(With(call, Nothing {}): With<Nothing>) -> Answer {
+pub(crate) async fn pay(CallWith(call, Nothing {}): CallWith<Nothing>) -> HandlerResult {
     execute(call, |call| call.body::<TransactionRequest>()?.payment(Action::Pay)).await
 }
 
@@ -40,10 +40,10 @@ pub(crate) async fn pay(With(call, Nothing {}): With<Nothing>) -> Answer {
 /// Posts the held transfers, in `full` or by `amounts`, and releases the rest. To capture in parts, reserve the rest
 /// again with `transfers` and `hold`.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/transactions/{id}/capture", tag = "payments", params(Named), request_body = Option<AmountsRequest>,
+    post, path = "/v1/transactions/{id}/capture", tag = "payments", params(TransactionPath), request_body = Option<AmountsRequest>,
     responses((status = 201, description = "The capture has committed.", body = Transaction)),
 ))]
-pub(crate) async fn capture(With(call, Named { id }): With<Named>) -> Answer {
+pub(crate) async fn capture(CallWith(call, TransactionPath { id }): CallWith<TransactionPath>) -> HandlerResult {
     execute(call, |call| with_amounts(call, |amounts| Action::Capture { of: id.0, amounts })).await
 }
 
@@ -51,11 +51,11 @@ pub(crate) async fn capture(With(call, Named { id }): With<Named>) -> Answer {
 ///
 /// Frees the held amounts. To raise a hold, reserve the new amount with `transfers` and `hold`.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/transactions/{id}/release", tag = "payments", params(Named),
+    post, path = "/v1/transactions/{id}/release", tag = "payments", params(TransactionPath),
     request_body = Option<TransactionRequest>,
     responses((status = 201, description = "The release has committed.", body = Transaction)),
 ))]
-pub(crate) async fn release(With(call, Named { id }): With<Named>) -> Answer {
+pub(crate) async fn release(CallWith(call, TransactionPath { id }): CallWith<TransactionPath>) -> HandlerResult {
     execute(call, |call| call.optional_body::<TransactionRequest>()?.payment(Action::Release { of: id.0 })).await
 }
 
@@ -63,10 +63,10 @@ pub(crate) async fn release(With(call, Named { id }): With<Named>) -> Answer {
 ///
 /// Pays back posted transfers, in `full` or by `amounts`. All reversals of a transfer together never exceed it.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/transactions/{id}/reverse", tag = "payments", params(Named), request_body = Option<AmountsRequest>,
+    post, path = "/v1/transactions/{id}/reverse", tag = "payments", params(TransactionPath), request_body = Option<AmountsRequest>,
     responses((status = 201, description = "The reversal has committed.", body = Transaction)),
 ))]
-pub(crate) async fn reverse(With(call, Named { id }): With<Named>) -> Answer {
+pub(crate) async fn reverse(CallWith(call, TransactionPath { id }): CallWith<TransactionPath>) -> HandlerResult {
     execute(call, |call| with_amounts(call, |amounts| Action::Reverse { of: id.0, amounts })).await
 }
 
@@ -93,8 +93,8 @@ fn location(name: &TxnName) -> HeaderValue {
     HeaderValue::from_maybe_shared(Bytes::from(path)).expect("names are ASCII")
 }
 
-async fn execute(call: Call, parse: impl FnOnce(&Call) -> Result<Payment, Problem>) -> Answer {
-    let name = call.name()?;
+async fn execute(call: Call, parse: impl FnOnce(&Call) -> Result<Payment, Problem>) -> HandlerResult {
+    let name = call.idempotency_key()?;
     let about = |problem: Problem| problem.about(&name);
     let payment = parse(&call).map_err(about)?;
     let result = call.books().await.map_err(about)?.pay(&name, &payment, Some(call.time_left())).await;
@@ -135,7 +135,7 @@ fn render(name: &TxnName, result: Result<Receipt, Error>) -> (Result<Transaction
     post, path = "/v1/batch", tag = "transactions", request_body = BatchRequest,
     responses((status = 200, description = "A result for each transaction.", body = BatchResponse)),
 ))]
-pub(crate) async fn batch(With(call, Nothing {}): With<Nothing>) -> Answer {
+pub(crate) async fn batch(CallWith(call, Nothing {}): CallWith<Nothing>) -> HandlerResult {
     let named = |problem: Problem| problem.in_batch(|index| call.name_in_batch(index));
     let items = call.body::<BatchRequest>().map_err(named)?.transactions;
     let mut payments = Vec::with_capacity(items.len());
@@ -157,13 +157,13 @@ pub(crate) async fn batch(With(call, Nothing {}): With<Nothing>) -> Answer {
 /// Blocks the name for good, unless it has an outcome. **This is not a refund:** if a request under the name has
 /// committed, the answer is 409, and nothing is undone.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/transactions/{id}/cancel", tag = "transactions", params(Named),
+    post, path = "/v1/transactions/{id}/cancel", tag = "transactions", params(TransactionPath),
     responses(
         (status = 200, description = "The name will never commit.", body = Cancellation),
         (status = 409, description = "A request under this name has committed."),
     ),
 ))]
-pub(crate) async fn cancel(With(call, Named { id }): With<Named>) -> Answer {
+pub(crate) async fn cancel(CallWith(call, TransactionPath { id }): CallWith<TransactionPath>) -> HandlerResult {
     let about = |problem: Problem| problem.about(&id.0);
     let Nothing {} = call.optional_body().map_err(about)?;
     let result = call.books().await.map_err(about)?.cancel(&id.0, Some(call.time_left())).await;
@@ -175,10 +175,12 @@ pub(crate) async fn cancel(With(call, Named { id }): With<Named>) -> Answer {
 /// Returns the record, also of a rejected or cancelled name, so check `outcome`. A 404 is not final: a request may
 /// still be on its way.
 #[cfg_attr(test, utoipa::path(
-    get, path = "/v1/transactions/{id}", tag = "transactions", params(Named),
+    get, path = "/v1/transactions/{id}", tag = "transactions", params(TransactionPath),
     responses((status = 200, description = "The record, and what has happened since.", body = Transaction)),
 ))]
-pub(crate) async fn get_transaction(With(mut call, Named { id }): With<Named>) -> Answer {
+pub(crate) async fn get_transaction(
+    CallWith(mut call, TransactionPath { id }): CallWith<TransactionPath>,
+) -> HandlerResult {
     // Its own record, and those of its reversals.
     call.reserve_records(16).map_err(|problem| problem.about(&id.0))?;
     let details = call.books().await?.get(&id.0, Some(call.time_left())).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use drachma_admin::Admin;
 use drachma_admin::health::Health;
-use drachma_admin::in_doubt::{InDoubt, Survey};
+use drachma_admin::in_doubt::{InDoubt, InDoubtSurvey};
 use drachma_client::books::{AccountRef, Books, Effect, Ledger, LedgerRef, Line};
 use drachma_formats::date;
 use drachma_types::ids::GroupId;
@@ -16,17 +16,17 @@ use futures_util::future::join_all;
 use super::report::{InDoubtList, InDoubtTransaction};
 
 /// The number of transactions in a report.
-const LISTED: usize = 100;
+const MAX_LISTED: usize = 100;
 /// The number of ledgers whose definitions are read for one report.
-const LEDGERS: usize = 16;
+const MAX_LEDGERS: usize = 16;
 /// A definition may be in the very group that is down.
 const DEFINITION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The oldest transactions in doubt, as `GET /v1/cluster` has them. It needs the role `operator`, but no quorum.
 pub async fn list(admin: &Admin, books: &Books, health: &Health) -> InDoubtList {
-    let Survey { mut transactions, omitted, silent } = Survey::take(admin, health).await;
+    let InDoubtSurvey { mut transactions, omitted, silent } = InDoubtSurvey::take(admin, health).await;
     let total = omitted.saturating_add(transactions.len() as u64);
-    transactions.truncate(LISTED);
+    transactions.truncate(MAX_LISTED);
     let lines = |txn: &InDoubt, ledgers: &_| {
         txn.action.as_ref().map(|action| lines_of(action, books, ledgers)).unwrap_or_default()
     };
@@ -34,7 +34,7 @@ pub async fn list(admin: &Admin, books: &Books, health: &Health) -> InDoubtList 
     let numbers: BTreeSet<u32> =
         transactions.iter().flat_map(|txn| lines(txn, &none)).map(|line| line.ledger.number).collect();
     let read = |number| async move { books.ledger(&LedgerRef::Number(number), Some(DEFINITION_TIMEOUT)).await };
-    let found = join_all(numbers.into_iter().take(LEDGERS).map(read)).await;
+    let found = join_all(numbers.into_iter().take(MAX_LEDGERS).map(read)).await;
     let ledgers = found.into_iter().flatten().map(|ledger| (ledger.number, ledger)).collect();
     let describe = |in_doubt: &InDoubt| {
         let name = in_doubt.action.as_ref().and_then(|action| action.transaction()?.name());
@@ -66,7 +66,7 @@ fn lines_of(action: &Action, books: &Books, ledgers: &BTreeMap<u32, Ledger>) -> 
     };
     let of_operation = |operation: &Operation| match operation {
         Operation::Transfer(transfer) => Some(line(transfer, Effect::Posted)),
-        Operation::Pend(hold) => Some(line(&hold.transfer, Effect::Held)),
+        Operation::Hold(hold) => Some(line(&hold.transfer, Effect::Held)),
         _ => None,
     };
     match action {

@@ -7,20 +7,20 @@ pub(crate) mod report;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use drachma_admin::event::{self, EventState, EventSummary, Following, Goal};
-use drachma_admin::health::{Finding, Health};
-use drachma_admin::placement::{Outlook, Overview};
-use drachma_admin::replicas::{self, Absence, Group, Replica};
+use drachma_admin::event::{self, EventState, EventSummary, EventWatcher, Goal};
+use drachma_admin::health::{Health, HealthFinding};
+use drachma_admin::placement::{PlacementOverview, PlacementStatus};
+use drachma_admin::replicas::{self, Absence, SurveyedGroup, SurveyedReplica};
 use drachma_admin::shard::{self, describe};
 use drachma_admin::{Admin, node};
 use drachma_client::Client;
 use drachma_client::books::Books;
 use drachma_formats::date;
 use drachma_types::ids::{GroupId, NodeId, ShardId};
-use drachma_types::message::activity::{PERIOD, Period};
+use drachma_types::message::activity::{ActivityInterval, PERIOD};
 use drachma_types::message::operator::{MoveStatus, NodeStatus};
 use drachma_types::placement::cluster::ClusterMap;
-use drachma_types::placement::event::Author;
+use drachma_types::placement::event::EventAuthor;
 use drachma_types::time::Date;
 
 pub(crate) use report::ClusterReport;
@@ -49,13 +49,13 @@ pub(crate) async fn survey(client: &Client, books: &Books, activity_seconds: u32
         with_health,
         client.cluster_map(TIMEOUT),
         node::statuses(admin),
-        shard::Survey::take(admin),
+        shard::ShardSurvey::take(admin),
         shard::moves(admin),
         node::activity(admin, now, activity_seconds.div_ceil(PERIOD_SECONDS as u32)),
     );
-    let groups: Vec<Group> = health.groups.iter().chain(&health.placement).cloned().collect();
+    let groups: Vec<SurveyedGroup> = health.groups.iter().chain(&health.placement).cloned().collect();
     let nodes = health.nodes.iter().map(|(id, address)| node_of(*id, address, map.as_ref().ok(), &statuses, &groups));
-    let shard = |shard: shard::Shard<'_>| ClusterShard {
+    let shard = |shard: shard::SurveyedShard<'_>| ClusterShard {
         id: shard.id.to_string(),
         group: shard.ownership.owner.to_string(),
         accounts: shard.size.map(|size| size.accounts),
@@ -66,7 +66,7 @@ pub(crate) async fn survey(client: &Client, books: &Books, activity_seconds: u32
         name: client.map().name,
         at: date::show(now.0),
         nodes: nodes.collect(),
-        groups: groups.iter().map(|group| group_of(group, &health, &placement.outlook)).collect(),
+        groups: groups.iter().map(|group| group_of(group, &health, &placement.status)).collect(),
         shards: shards.shards().map(shard).collect(),
         moves: moves_of(&moves, &placement.planned, &shards),
         events: placement.events.map(|events| events.into_iter().map(event_of).collect()),
@@ -79,7 +79,7 @@ pub(crate) async fn survey(client: &Client, books: &Books, activity_seconds: u32
 /// What only the leader of the placement group knows.
 #[derive(Default)]
 struct Placement {
-    outlook: Outlook,
+    status: PlacementStatus,
     events: Option<Vec<EventSummary>>,
     /// The target of each shard that the running event has yet to move.
     planned: BTreeMap<ShardId, GroupId>,
@@ -90,10 +90,10 @@ impl Placement {
         if health.placement_outage().is_some() {
             return Placement::default();
         }
-        let (overview, events) = tokio::join!(Overview::take(admin), event::list(admin, ENDED_EVENTS));
+        let (overview, events) = tokio::join!(PlacementOverview::take(admin), event::list(admin, ENDED_EVENTS));
         let mut planned = BTreeMap::new();
         if let Some(running) = events.iter().flatten().find(|summary| summary.state == EventState::Running)
-            && let Ok(following) = Following::get(admin, running.number).await
+            && let Ok(following) = EventWatcher::get(admin, running.number).await
         {
             let open = following.event().goals().filter(|(_, step)| !step.stage.has_ended());
             for (goal, _) in open {
@@ -103,7 +103,7 @@ impl Placement {
             }
         }
         Placement {
-            outlook: overview.map(|overview| overview.page.outlook).unwrap_or_default(),
+            status: overview.map(|overview| overview.page.status).unwrap_or_default(),
             events: events.ok(),
             planned,
         }
@@ -115,7 +115,7 @@ fn node_of(
     address: &str,
     map: Option<&ClusterMap>,
     statuses: &BTreeMap<NodeId, NodeStatus>,
-    groups: &[Group],
+    groups: &[SurveyedGroup],
 ) -> ClusterNode {
     let erasure = statuses.get(&id).and_then(|status| status.erasure.as_ref());
     ClusterNode {
@@ -132,14 +132,14 @@ fn node_of(
     }
 }
 
-fn group_of(group: &Group, health: &Health, placement_status: &Outlook) -> ClusterGroup {
+fn group_of(group: &SurveyedGroup, health: &Health, placement_status: &PlacementStatus) -> ClusterGroup {
     let figures = placement_status.groups.iter().find(|figures| figures.group == group.id);
-    let replica = |replica: &Replica| ClusterReplica {
+    let replica = |replica: &SurveyedReplica| ClusterReplica {
         node: replica.node.to_string(),
-        role: replica.standing.role(),
+        role: replica.state.role(),
         responds: replica.status.is_some(),
         lag: group.lag(replica.node),
-        change: replica.standing.change(),
+        change: replica.state.describe_change(),
     };
     ClusterGroup {
         id: group.id.to_string(),
@@ -147,7 +147,7 @@ fn group_of(group: &Group, health: &Health, placement_status: &Outlook) -> Clust
         outage: health.outage(group),
         leader: group.leader().map(|(node, _)| node.to_string()),
         tolerates: health.tolerance(group) as u64,
-        change: group.members.as_ref().and_then(|members| members.in_progress()),
+        change: group.members.as_ref().and_then(|members| members.describe_change()),
         replicas: group.replicas.iter().map(replica).collect(),
         load: figures.map(|figures| figures.load),
         busy_percent: figures.map(|figures| figures.busy),
@@ -158,7 +158,7 @@ fn group_of(group: &Group, health: &Health, placement_status: &Outlook) -> Clust
 fn moves_of(
     reported: &BTreeMap<(NodeId, GroupId), Vec<MoveStatus>>,
     planned: &BTreeMap<ShardId, GroupId>,
-    shards: &shard::Survey,
+    shards: &shard::ShardSurvey,
 ) -> Vec<ClusterMove> {
     let all = reported.iter().flat_map(|((_, group), moves)| moves.iter().map(move |status| (*group, status)));
     let begun: Vec<_> = all.filter(|(_, status)| shard::is_in_progress(status)).collect();
@@ -191,8 +191,8 @@ fn event_of(event: EventSummary) -> ClusterEvent {
         kind: event.kind.to_string(),
         state: event.state.to_string(),
         by: match event.by {
-            Author::User(user) => user.map(|user| user.as_str().to_owned()),
-            Author::Placer(_) => Some("placer".to_owned()),
+            EventAuthor::User(user) => user.map(|user| user.as_str().to_owned()),
+            EventAuthor::Placer(_) => Some("placer".to_owned()),
         },
         subject: event.subject,
         reason: event.reason,
@@ -204,7 +204,7 @@ fn event_of(event: EventSummary) -> ClusterEvent {
     }
 }
 
-fn problem_of(finding: Finding) -> ClusterProblem {
+fn problem_of(finding: HealthFinding) -> ClusterProblem {
     ClusterProblem {
         outage: finding.is_outage(),
         kind: finding.kind,
@@ -215,7 +215,7 @@ fn problem_of(finding: Finding) -> ClusterProblem {
     }
 }
 
-fn period_of(period: &Period) -> ActivityPeriod {
+fn period_of(period: &ActivityInterval) -> ActivityPeriod {
     let [p50_us, p99_us] = [50, 99].map(|percent| period.percentile(percent).map(|latency| latency.0));
     ActivityPeriod {
         at: date::show(period.end().0),

@@ -4,9 +4,9 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use drachma_client::{
-    AccountId, ChangeCursor, Changed, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, Transfer,
+    AccountId, ChangeContent, ChangeCursor, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, Transfer,
 };
-use drachma_types::model::{self, Fence, Label, Transition, Updated};
+use drachma_types::model::{self, AppliedUpdate, Label, PeriodFence, Transition};
 use serde::Serialize;
 
 use super::requests::Freeze;
@@ -35,8 +35,8 @@ pub struct ChangeTransaction {
     timestamp: String,
     /// When it was decided. Dates may go back if the clocks of nodes differ.
     date: DateTime,
-    /// `ID@FIRST`: its hexadecimal id, and the account under which that is unique. Only `cursor` identifies it in the
-    /// stream.
+    /// `ID_BYTES@FIRST`: its hexadecimal id, and the account under which that is unique. Only `cursor` identifies it in
+    /// the stream.
     id: String,
     /// Its name, if it has one that the user may see.
     #[cfg_attr(test, schema(required))]
@@ -53,7 +53,7 @@ impl ChangeTransaction {
     pub fn new(cluster: ClusterId, rows: &[model::Change]) -> Option<ChangeTransaction> {
         let first = rows.first()?;
         let record = rows.iter().find_map(|row| match &row.what {
-            Changed::Outcome(decided) if decided.id == row.txn => decided.decoded(),
+            ChangeContent::Outcome(decided) if decided.id == row.txn => decided.decode_record(),
             _ => None,
         });
         Some(ChangeTransaction {
@@ -102,7 +102,8 @@ enum ChangeType {
 struct Change {
     #[serde(rename = "type")]
     kind: ChangeType,
-    /// Of a transfer or hold: its hexadecimal id, which another transfer may have, too. Of a rejection: `ID@FIRST`.
+    /// Of a transfer or hold: its hexadecimal id, which another transfer may have, too. Of a rejection:
+    /// `ID_BYTES@FIRST`.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
     /// The number of the account that was created, updated, forced to pay, closed or opened.
@@ -191,18 +192,18 @@ fn text(value: impl ToString) -> Option<String> {
 }
 
 impl Change {
-    fn new(row: &Changed) -> Option<Change> {
+    fn new(row: &ChangeContent) -> Option<Change> {
         match row {
-            Changed::Posted(posting) => Some(Change::of_transfer(ChangeType::TransferPosted, &posting.transfer)),
-            Changed::Transition(transition) => Change::of_transition(transition),
-            Changed::Key((key, _)) if key.is_reserved() => None,
-            Changed::Key((key, value)) => Some(Change {
+            ChangeContent::Posted(posting) => Some(Change::of_transfer(ChangeType::TransferPosted, &posting.transfer)),
+            ChangeContent::Transition(transition) => Change::of_transition(transition),
+            ChangeContent::Key((key, _)) if key.is_reserved() => None,
+            ChangeContent::Key((key, value)) => Some(Change {
                 kind: if value.is_some() { ChangeType::KeySet } else { ChangeType::KeyDeleted },
                 key: Some(BASE64_STANDARD.encode(key.as_bytes())),
                 value: value.as_ref().map(|value| BASE64_STANDARD.encode(value.as_bytes())),
                 ..Change::default()
             }),
-            Changed::Outcome(decided) => {
+            ChangeContent::Outcome(decided) => {
                 let Outcome::Rejected(reason) = decided.outcome else { return None };
                 Some(Change {
                     kind: ChangeType::Rejected,
@@ -237,7 +238,7 @@ impl Change {
                 ..Change::default()
             }),
             Transition::Updated(updated) if updated.account.is_definition() => {
-                Fence::of(updated).map(|closing| Change {
+                PeriodFence::of(updated).map(|closing| Change {
                     kind: ChangeType::PeriodClosed,
                     ledger: Some(closing.ledger),
                     closed_before: Some(DateTime(closing.before)),
@@ -245,7 +246,7 @@ impl Change {
                 })
             }
             Transition::Updated(updated) if updated.only_forces() => None,
-            Transition::Updated(updated @ Updated { before, after, .. }) => Some(Change {
+            Transition::Updated(updated @ AppliedUpdate { before, after, .. }) => Some(Change {
                 frozen: Some(after.frozen.into()),
                 previous_frozen: Some(before.frozen.into()),
                 overdraft_limit: text(after.overdraft_limit),
@@ -266,13 +267,13 @@ impl Change {
     }
 
     /// One row can both force the debits of an account and update it. Each is a change of its own.
-    fn forced(row: &Changed) -> Option<Change> {
+    fn forced(row: &ChangeContent) -> Option<Change> {
         row.updated()
             .filter(|updated| updated.forced)
             .map(|updated| Change::of_update(ChangeType::AccountForced, updated))
     }
 
-    fn of_update(kind: ChangeType, updated: &Updated) -> Change {
+    fn of_update(kind: ChangeType, updated: &AppliedUpdate) -> Change {
         Change { kind, account: text(updated.account), ledger: Some(updated.ledger), ..Change::default() }
     }
 

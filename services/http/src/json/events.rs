@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use drachma_client::Flags;
-use drachma_client::books::{self, EventKind, Happened};
+use drachma_client::books::{self, EventContent, EventKind};
 use serde::Serialize;
 
 use super::requests::Rule;
@@ -78,7 +78,7 @@ struct EventData {
     /// The name of the transaction. Of `hold.expired`: the name of the hold.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<TransactionId>,
-    /// Instead of `id`, if there is no name that the user may see: `ID@FIRST`, as in the change stream.
+    /// Instead of `id`, if there is no name that the user may see: `ID_BYTES@FIRST`, as in the change stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     raw_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -139,8 +139,8 @@ impl From<books::Event> for Event {
     }
 }
 
-impl From<Happened> for Data {
-    fn from(happened: Happened) -> Data {
+impl From<EventContent> for Data {
+    fn from(happened: EventContent) -> Data {
         let of_account = |ledger: books::Ledger, name, closed| EventData {
             ledger: Some(ledger.into()),
             name: Some(AccountName(name)),
@@ -148,14 +148,14 @@ impl From<Happened> for Data {
             ..EventData::default()
         };
         Data::Other(Box::new(match happened {
-            Happened::Named(receipt) => return Data::Transaction(Box::new((*receipt).into())),
-            Happened::Raw { txn, transfers } => EventData {
+            EventContent::Named(receipt) => return Data::Transaction(Box::new((*receipt).into())),
+            EventContent::Raw { txn, transfers } => EventData {
                 raw_id: Some(txn.to_string()),
                 outcome: Some(Outcome::Committed),
                 transfers: Some(transfers.into_iter().map(Transfer::from).collect()),
                 ..EventData::default()
             },
-            Happened::Expired { hold, transfer, title } => {
+            EventContent::Expired { hold, transfer, title } => {
                 let bare = EventData { transfers: Some(vec![(*transfer).into()]), ..EventData::default() };
                 match title {
                     Some(books::Title { name, reference, metadata, .. }) => {
@@ -164,20 +164,20 @@ impl From<Happened> for Data {
                     None => EventData { raw_id: Some(hold.to_string()), ..bare },
                 }
             }
-            Happened::Created { ledger, name, account } => EventData {
+            EventContent::Created { ledger, name, account } => EventData {
                 rule: Some(books::Rule::of(account.flags).into()),
                 account_code: Some(account.code),
                 ..of_account(ledger, name, account.flags.has(Flags::CLOSED))
             },
-            Happened::Switched { ledger, name, is_closed } => of_account(ledger, name, is_closed),
-            Happened::PeriodClosed { ledger, before, by } => EventData {
+            EventContent::Switched { ledger, name, is_closed } => of_account(ledger, name, is_closed),
+            EventContent::PeriodClosed { ledger, before, by } => EventData {
                 ledger: Some(ledger.into()),
                 closed_before: Some(DateTime(before)),
                 by: by.map(|user| user.to_string()),
                 ..EventData::default()
             },
-            Happened::Updated { ledger, name, change } => {
-                let books::TermsChange { transaction, by, before, after, metadata_changed, .. } = *change;
+            EventContent::Updated { ledger, name, change } => {
+                let books::ControlsChange { transaction, by, before, after, metadata_changed, .. } = *change;
                 EventData {
                     id: transaction.map(TransactionId),
                     ledger: Some(ledger.into()),

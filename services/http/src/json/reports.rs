@@ -1,6 +1,6 @@
 //! Charts of accounts, and reports.
 
-use drachma_client::books::{self, Selector};
+use drachma_client::books::{self, AccountSelector};
 use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
@@ -79,7 +79,7 @@ impl Chart {
         let line = |ChartLine { label, kind, pattern, code }| books::ChartLine {
             label,
             kind: kind.into(),
-            selector: Selector { pattern: pattern.map(|pattern| pattern.0), code },
+            selector: AccountSelector { pattern: pattern.map(|pattern| pattern.0), code },
         };
         let chart = books::Chart::new(self.lines.into_iter().map(line).collect());
         chart.map_err(|error| kinds::INVALID_REQUEST.because(error.problem).at(&error.field))

@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 use drachma_client::books::{
     self, Action, Amounts, Bound, Check, Create, LEGS_LIMIT, Leg, METADATA_ENTRIES_LIMIT, Payment, Read,
 };
-use drachma_client::{Add, Key, KeyIs, Put, Scan, Value};
+use drachma_client::{Add, Key, KeyCondition, Put, Scan, Value};
 use drachma_formats::bytes::{from_hex, key_of, value_of};
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -72,12 +72,12 @@ macro_rules! payment_request {
             pub fn payment(self, action: Action) -> Result<Payment, Problem> {
                 Ok(Payment {
                     action,
-                    transfers: each("transfers", self.transfers, NewTransfer::leg)?,
+                    transfers: convert_items("transfers", self.transfers, NewTransfer::leg)?,
                     create: self.create.into_iter().map(Create::from).collect(),
                     update: self.update.into_iter().map(Into::into).collect(),
                     hold: self.hold.map(NewHold::hold).transpose()?,
-                    conditions: each("conditions", self.conditions, Condition::check)?,
-                    writes: each("writes", self.writes, Write::write)?,
+                    conditions: convert_items("conditions", self.conditions, Condition::check)?,
+                    writes: convert_items("writes", self.writes, Write::write)?,
                     reference: self.reference.map(|reference| reference.0),
                     metadata: self.metadata,
                     effective_at: self.effective_at.map(|at| at.0),
@@ -173,7 +173,7 @@ fn metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<Strin
 }
 
 /// Converts the items of the array `name`.
-fn each<T, U>(name: &str, items: Vec<T>, convert: fn(T) -> Result<U, String>) -> Result<Vec<U>, Problem> {
+fn convert_items<T, U>(name: &str, items: Vec<T>, convert: fn(T) -> Result<U, String>) -> Result<Vec<U>, Problem> {
     let invalid = |index, cause: String| kinds::INVALID_REQUEST.because(cause).at(&format!("/{name}/{index}"));
     items.into_iter().enumerate().map(|(index, item)| convert(item).map_err(|cause| invalid(index, cause))).collect()
 }
@@ -481,10 +481,14 @@ impl Condition {
                 let expected = "a condition on a key has `key`, and one of `equals`, `not_equals` and `exists`";
                 let key = parse_key(key.ok_or(expected)?, hex)?;
                 match (equals, not_equals, exists) {
-                    (Some(text), None, None) => Ok(Check::Is(KeyIs { key, value: Some(parse_value(text, hex)?) })),
-                    (None, Some(text), None) => Ok(Check::IsNot(KeyIs { key, value: Some(parse_value(text, hex)?) })),
-                    (None, None, Some(true)) => Ok(Check::IsNot(KeyIs { key, value: None })),
-                    (None, None, Some(false)) => Ok(Check::Is(KeyIs { key, value: None })),
+                    (Some(text), None, None) => {
+                        Ok(Check::Is(KeyCondition { key, value: Some(parse_value(text, hex)?) }))
+                    }
+                    (None, Some(text), None) => {
+                        Ok(Check::IsNot(KeyCondition { key, value: Some(parse_value(text, hex)?) }))
+                    }
+                    (None, None, Some(true)) => Ok(Check::IsNot(KeyCondition { key, value: None })),
+                    (None, None, Some(false)) => Ok(Check::Is(KeyCondition { key, value: None })),
                     _ => Err(expected.to_owned()),
                 }
             }
@@ -564,9 +568,10 @@ impl ReadsRequest {
     /// The accounts, then the keys, then the scans; and for each whether it asks for hexadecimal digits.
     pub(crate) fn reads(self) -> Result<(Vec<Read>, Vec<bool>), Problem> {
         let accounts = self.accounts.into_iter().map(|read| (Read::Account(read.ledger.0.into(), read.name.0), false));
-        let keys =
-            each("keys", self.keys, |read| Ok((Read::Key(parse_key(read.key, read.hex)?), read.hex == Some(true))))?;
-        Ok(accounts.chain(keys).chain(each("scans", self.scans, ScanRead::read)?).unzip())
+        let keys = convert_items("keys", self.keys, |read| {
+            Ok((Read::Key(parse_key(read.key, read.hex)?), read.hex == Some(true)))
+        })?;
+        Ok(accounts.chain(keys).chain(convert_items("scans", self.scans, ScanRead::read)?).unzip())
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use drachma_client::books::{self, Details, Kind, Line, OpenHold, Page, Receipt, Sums};
-use drachma_client::{Grant, Key, PendingState, Rows, Value};
+use drachma_client::books::{self, Details, Line, OpenHold, Page, Receipt, ReceiptKind, Sums};
+use drachma_client::{Grant, Key, PendingState, ScanRows, Value};
 use drachma_formats::bytes::to_hex;
 use serde::Serialize;
 
@@ -37,7 +37,7 @@ pages!(
     LedgerPage: books::Ledger => Ledger,
     AccountPage: books::Account => Account,
     HoldPage: OpenHold => Hold,
-    UpdatePage: books::TermsChange => TermsChange
+    UpdatePage: books::ControlsChange => TermsChange
 );
 
 /// A page of a list. It may be short or empty before the end.
@@ -138,10 +138,10 @@ impl From<Receipt> for Transaction {
             drachma_client::Outcome::Rejected(reason) => (Outcome::Rejected, Some(reason.to_string())),
         };
         let (captures, releases, reverses) = match receipt.kind {
-            Kind::Payment | Kind::Other => (None, None, None),
-            Kind::Capture(of) => (Some(TransactionId(of)), None, None),
-            Kind::Release(of) => (None, Some(TransactionId(of)), None),
-            Kind::Reversal(of) => (None, None, Some(TransactionId(of))),
+            ReceiptKind::Payment | ReceiptKind::Other => (None, None, None),
+            ReceiptKind::Capture(of) => (Some(TransactionId(of)), None, None),
+            ReceiptKind::Release(of) => (None, Some(TransactionId(of)), None),
+            ReceiptKind::Reversal(of) => (None, None, Some(TransactionId(of))),
         };
         let created = |create: books::Create| CreatedAccount {
             ledger: LedgerId(create.ledger),
@@ -294,8 +294,8 @@ pub(crate) struct Terms {
     overdraft_limit: Amount,
 }
 
-impl From<books::Terms> for Terms {
-    fn from(terms: books::Terms) -> Terms {
+impl From<books::Controls> for Terms {
+    fn from(terms: books::Controls) -> Terms {
         Terms { frozen: terms.frozen.into(), overdraft_limit: Amount(terms.overdraft_limit) }
     }
 }
@@ -319,8 +319,8 @@ pub struct TermsChange {
     metadata_changed: Option<bool>,
 }
 
-impl From<books::TermsChange> for TermsChange {
-    fn from(change: books::TermsChange) -> TermsChange {
+impl From<books::ControlsChange> for TermsChange {
+    fn from(change: books::ControlsChange) -> TermsChange {
         TermsChange {
             at: DateTime(change.at),
             transaction: change.transaction.map(TransactionId),
@@ -584,7 +584,7 @@ pub struct Account {
 impl Account {
     /// Adds its metadata.
     #[must_use]
-    pub fn with(self, metadata: books::Metadata) -> Account {
+    pub fn with_metadata(self, metadata: books::Metadata) -> Account {
         Account { metadata: Some(metadata.pairs), metadata_truncated: metadata.is_truncated.then_some(true), ..self }
     }
 
@@ -794,7 +794,7 @@ pub(crate) struct ScanPage {
 }
 
 impl ScanPage {
-    pub(crate) fn new(Rows { rows, next }: &Rows, wants_hex: bool) -> ScanPage {
+    pub(crate) fn new(ScanRows { rows, next }: &ScanRows, wants_hex: bool) -> ScanPage {
         let data = rows.iter().map(|(key, value)| KeyValue::new(key, Some(value), wants_hex)).collect();
         let next = next.as_ref().map(|key| KeyValue::new(key, None, wants_hex));
         ScanPage { data, hex: next.as_ref().and_then(|next| next.hex), next: next.map(|next| next.key) }

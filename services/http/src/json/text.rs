@@ -9,9 +9,9 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Visits a string: what is expected, and its parser.
-struct Text<T>(&'static str, fn(&str) -> Result<T, String>);
+struct StringVisitor<T>(&'static str, fn(&str) -> Result<T, String>);
 
-impl<T> Visitor<'_> for Text<T> {
+impl<T> Visitor<'_> for StringVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -32,7 +32,7 @@ macro_rules! parsed {
     ($($name:ident $expected:literal $parse:expr;)+) => {$(
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<$name, D::Error> {
-                deserializer.deserialize_str(Text($expected, $parse)).map($name)
+                deserializer.deserialize_str(StringVisitor($expected, $parse)).map($name)
             }
         }
     )+};

@@ -2,12 +2,12 @@
 
 use drachma_client::Reason;
 
-use super::Kind;
+use super::ProblemType;
 
 macro_rules! kinds {
     ($($name:ident $status:literal $code:literal $title:literal $advice:literal;)+) => {
-        $(pub(crate) static $name: Kind = Kind { status: $status, code: $code, title: $title, advice: $advice };)+
-        static ERRORS: &[&Kind] = &[$(&$name),+];
+        $(pub(crate) static $name: ProblemType = ProblemType { status: $status, code: $code, title: $title, advice: $advice };)+
+        static ERRORS: &[&ProblemType] = &[$(&$name),+];
     };
 }
 
@@ -79,13 +79,13 @@ kinds! {
 /// Follows the cause of every rejection, because users do not expect that a rejection uses up the name.
 pub(super) const AFTER_REJECTION: &str = "No money moved. Another attempt needs a new name.";
 
-const fn rejection(code: &'static str, title: &'static str, advice: &'static str) -> Kind {
-    Kind { status: 402, code, title, advice }
+const fn rejection(code: &'static str, title: &'static str, advice: &'static str) -> ProblemType {
+    ProblemType { status: 402, code, title, advice }
 }
 
 /// The reasons for which the cluster rejects a named transaction. `An account` is replaced by its name, if that is
 /// known.
-static REJECTIONS: &[Kind] = &[
+static REJECTIONS: &[ProblemType] = &[
     rejection("exceeds_credits", "Insufficient funds", "An account has too little available."),
     rejection("exceeds_debits", "Balance would be positive", "An account must not have a balance above zero."),
     rejection("no_such_account", "No such account", "An account does not exist in this ledger."),
@@ -116,20 +116,20 @@ static REJECTIONS: &[Kind] = &[
 ];
 
 /// For the reasons that only hand-made transactions can get.
-static REJECTED: Kind = rejection("rejected", "Rejected", "The cluster has rejected the transaction.");
+static REJECTED: ProblemType = rejection("rejected", "Rejected", "The cluster has rejected the transaction.");
 
-pub(super) fn of_rejection(reason: Reason) -> &'static Kind {
+pub(super) fn of_rejection(reason: Reason) -> &'static ProblemType {
     let code = reason.to_string();
     REJECTIONS.iter().find(|kind| kind.code == code).unwrap_or(&REJECTED)
 }
 
-fn all() -> impl Iterator<Item = &'static Kind> {
+fn all() -> impl Iterator<Item = &'static ProblemType> {
     ERRORS.iter().copied().chain(REJECTIONS).chain([&REJECTED])
 }
 
 /// The page that explains a code. Some codes occur both as a rejection and as an error.
 pub(crate) fn page(code: &str) -> Option<String> {
-    let section = |kind: &Kind| {
+    let section = |kind: &ProblemType| {
         let end = if kind.status == 402 { format!("\n{AFTER_REJECTION}") } else { String::new() };
         format!("{} {code}: {}\n\n{}{end}\n", kind.status, kind.title, kind.advice)
     };
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn the_reference_lists_every_code_with_its_status() {
         let reference = include_str!("../../../../docs/reference/errors.md");
-        for Kind { status, code, .. } in all() {
+        for ProblemType { status, code, .. } in all() {
             let is_row = |row: &str| row.starts_with(&format!("| {status} |")) && row.contains(&format!("`{code}`"));
             assert!(reference.lines().any(is_row), "{status} {code}");
             assert!(page(code).unwrap().contains(&format!("{status} {code}")));

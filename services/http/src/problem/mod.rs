@@ -20,7 +20,7 @@ const QUOTE_LIMIT: usize = 512;
 
 /// A kind of problem.
 #[derive(Debug)]
-pub(crate) struct Kind {
+pub(crate) struct ProblemType {
     pub(crate) status: u16,
     pub(crate) code: &'static str,
     pub(crate) title: &'static str,
@@ -28,18 +28,18 @@ pub(crate) struct Kind {
     pub(crate) advice: &'static str,
 }
 
-impl Kind {
+impl ProblemType {
     pub(crate) fn problem(&self) -> Problem {
         self.with_detail(self.advice.to_owned())
     }
 
     /// A problem whose detail is a cause, followed by the kind's advice.
     pub(crate) fn because(&self, cause: impl AsRef<str>) -> Problem {
-        self.with_detail(format!("{}. {}", cut(cause.as_ref()).trim_end_matches('.'), self.advice))
+        self.with_detail(format!("{}. {}", truncated(cause.as_ref()).trim_end_matches('.'), self.advice))
     }
 
     pub(crate) fn with_detail(&self, detail: String) -> Problem {
-        let Kind { status, code, title, .. } = *self;
+        let ProblemType { status, code, title, .. } = *self;
         let outcome = match status {
             402 => ProblemOutcome::Rejected,
             422 => ProblemOutcome::Conflict,
@@ -64,7 +64,7 @@ impl Kind {
     }
 }
 
-fn cut(text: &str) -> &str {
+fn truncated(text: &str) -> &str {
     &text[..text.floor_char_boundary(QUOTE_LIMIT)]
 }
 
@@ -146,7 +146,7 @@ impl Problem {
 
     /// Points at a part of the body, such as `/transfers/0`.
     pub(crate) fn at(mut self, pointer: &str) -> Problem {
-        self.0.pointer = Some(fragment(cut(pointer)));
+        self.0.pointer = Some(fragment(truncated(pointer)));
         self
     }
 
@@ -165,7 +165,7 @@ impl Problem {
     }
 
     pub(crate) fn in_parameter(mut self, name: &str) -> Problem {
-        self.0.parameter = Some(cut(name).to_owned());
+        self.0.parameter = Some(truncated(name).to_owned());
         self
     }
 

@@ -6,28 +6,28 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use drachma_actors::storage::{self, StorageError, Survivor};
+use drachma_actors::storage::{self, StorageError, SurvivingDirectory};
 use drachma_config::LogSettings;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::recover::{Contents, LostRows, Marks, Salvage};
+use drachma_protocol::recover::{KnownLogMarks, LostRows, Salvage, SalvagedState};
 use drachma_protocol::time::Date;
 
 use super::file::{self, SalvageFile};
-use super::report::shown;
-use super::{Bar, at, begin_file, finish, occupy, unfinished};
+use super::report::format_timestamp;
+use super::{StepProgress, begin_file, commit_rename, lock_directory, path_error, unfinished};
 use crate::cli::exit::Failure;
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::version::known_level;
+use crate::cli::version::supported_format;
 use crate::cli::{confirm, logging};
 use crate::local::data;
 
 /// Locks the data directories that `--data` names. They belong to different nodes of one cluster, and there is at least
 /// one.
-pub(super) fn survivors(paths: &[PathBuf]) -> Result<Vec<Survivor>, Failure> {
-    let mut survivors: Vec<Survivor> = Vec::new();
+pub(super) fn survivors(paths: &[PathBuf]) -> Result<Vec<SurvivingDirectory>, Failure> {
+    let mut survivors: Vec<SurvivingDirectory> = Vec::new();
     for path in paths {
         for directory in directories(path)? {
-            let new = Survivor::open(&directory, known_level()).map_err(unusable)?;
+            let new = SurvivingDirectory::open(&directory, supported_format()).map_err(unusable)?;
             let cluster = new.identity.cluster;
             let node = new.identity.node;
             if let Some(old) =
@@ -50,14 +50,14 @@ fn directories(place: &Path) -> Result<Vec<PathBuf>, Failure> {
         return Ok(vec![place.to_owned()]);
     }
     let mut found = Vec::new();
-    for node in data::named(place, "") {
+    for node in data::nodes_with_suffix(place, "") {
         let directory = data::directory(place, node);
         if !data::is_empty(&directory)? {
             found.push(directory);
         }
     }
     if found.is_empty() {
-        std::fs::metadata(place).map_err(at(place))?;
+        std::fs::metadata(place).map_err(path_error(place))?;
         return Err(Failure::usage(format!("{} is not a data directory, and contains none", place.display())));
     }
     Ok(found)
@@ -73,7 +73,7 @@ fn unusable(error: StorageError) -> Failure {
 
 /// The nodes of a cluster whose addresses accept connections. That is only a hint: another program may have taken a
 /// port.
-fn running(survivor: &Survivor) -> Vec<NodeId> {
+fn running(survivor: &SurvivingDirectory) -> Vec<NodeId> {
     let listens = |address: &str| {
         let mut resolved = address.to_socket_addrs().into_iter().flatten();
         resolved.any(|socket| TcpStream::connect_timeout(&socket, Duration::from_secs(1)).is_ok())
@@ -87,7 +87,12 @@ fn running(survivor: &Survivor) -> Vec<NodeId> {
 }
 
 /// Lists the replicas, asks for confirmation, and writes their salvage files into `out`.
-pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: Format) -> Result<(), Failure> {
+pub(super) fn collect(
+    survivors: Vec<SurvivingDirectory>,
+    out: &Path,
+    yes: bool,
+    format: Format,
+) -> Result<(), Failure> {
     let rows = survivors.iter().flat_map(|survivor| {
         survivor.replicas.iter().map(|replica| {
             let doubt = replica.maybe_truncated.then_some("log tail may be lost");
@@ -131,11 +136,11 @@ pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: F
         ))?;
     }
 
-    let _lock = occupy(out)?;
+    let _lock = lock_directory(out)?;
     // A disk error other than corruption ends the process, and is reported only in the log.
     logging::start_logging(&LogSettings { level: "error".to_owned(), json: format == Format::Json })?;
     // Mark all nodes before saving any, so that none can start again after an interruption and outdate its file.
-    survivors.iter().try_for_each(Survivor::mark).map_err(Failure::usage)?;
+    survivors.iter().try_for_each(SurvivingDirectory::mark_collected).map_err(Failure::usage)?;
     for survivor in survivors {
         let path = target(survivor.identity.node);
         save(survivor, &path)?;
@@ -145,7 +150,7 @@ pub(super) fn collect(survivors: Vec<Survivor>, out: &Path, yes: bool, format: F
 }
 
 /// Reports what could not be salvaged from a replica.
-fn remark_losses(contents: &Contents, name: &str) {
+fn report_losses(contents: &SalvagedState, name: &str) {
     /// The most ranges of rows that the terminal gets. The report of the merge has all.
     const RANGES: usize = 20;
     if let Some(slot) = contents.stopped {
@@ -153,7 +158,11 @@ fn remark_losses(contents: &Contents, name: &str) {
         output::remark(format!("The entry at slot {slot} of {name} {reason}; saved all before its failing step"));
     }
     for LostRows { what, count, from, to } in contents.lost.iter().take(RANGES) {
-        output::remark(format!("{name} has lost {count} rows of {what}, from {} to {}", shown(*from), shown(*to)));
+        output::remark(format!(
+            "{name} has lost {count} rows of {what}, from {} to {}",
+            format_timestamp(*from),
+            format_timestamp(*to)
+        ));
     }
     if contents.lost.len() > RANGES {
         output::remark(format!("{name} has lost {} more ranges of rows", contents.lost.len() - RANGES));
@@ -161,11 +170,11 @@ fn remark_losses(contents: &Contents, name: &str) {
 }
 
 /// Replays each replica of a node, and writes the results into one salvage file.
-fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
+fn save(mut survivor: SurvivingDirectory, path: &Path) -> Result<(), Failure> {
     let mut file = SalvageFile::new(begin_file(path)?, &unfinished(path));
     let mut warnings = Vec::new();
     for replica in std::mem::take(&mut survivor.replicas) {
-        let mut bar = Bar::new();
+        let mut bar = StepProgress::new();
         let name = format!("{} on {}", replica.group, replica.node);
         let mut blocks = 0;
         let replayed = (!replica.incarnation.is_witness())
@@ -184,16 +193,22 @@ fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
         };
         drop(bar);
         if let Some(contents) = &contents {
-            remark_losses(contents, &name);
+            report_losses(contents, &name);
         }
         let cluster = survivor.identity.cluster;
         let origin = survivor.origin();
-        file.add(Salvage { cluster, origin, replica: Some(replica), contents, marks: Marks::default() });
+        file.add(Salvage { cluster, origin, replica: Some(replica), contents, marks: KnownLogMarks::default() });
     }
 
     // A last salvage without a replica carries the watermarks that this node has seen.
     let cluster = survivor.identity.cluster;
-    file.add(Salvage { cluster, origin: survivor.origin(), replica: None, contents: None, marks: survivor.marks() });
+    file.add(Salvage {
+        cluster,
+        origin: survivor.origin(),
+        replica: None,
+        contents: None,
+        marks: survivor.watermarks(),
+    });
     for warning in warnings.iter() {
         output::remark(format!("warning: {warning}"));
     }
@@ -201,5 +216,5 @@ fn save(mut survivor: Survivor, path: &Path) -> Result<(), Failure> {
     let stored = storage::stored_access(&survivor.path).map_err(unusable)?;
     let users = (stored.list.as_deref().cloned(), stored.denials);
     file.seal(((survivor.identity.node, now, users), survivor.map.clone(), warnings))?;
-    finish(path)
+    commit_rename(path)
 }

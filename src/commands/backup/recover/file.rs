@@ -12,14 +12,14 @@ use drachma_protocol::format::STREAM;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::recover::{Block, Salvage};
-use drachma_protocol::stream::chain::{self, Envelope, Flaw, OBJECT_LIMIT};
+use drachma_protocol::recover::{Salvage, SalvageBlock};
+use drachma_protocol::stream::chain::{self, BackupCorruption, Envelope, OBJECT_LIMIT};
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{Decode, Encode};
 
 use bytes::Bytes;
 
-use super::at;
+use super::path_error;
 use crate::cli::exit::Failure;
 
 const EXTENSION: &str = "salvage";
@@ -37,11 +37,11 @@ pub(super) fn all(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     let is_salvage = |path: &PathBuf| {
         path.extension().is_some_and(|extension| extension == EXTENSION) && path.is_file() && !is_hidden(path)
     };
-    Ok(paths.map_err(at(directory))?.into_iter().filter(is_salvage).collect())
+    Ok(paths.map_err(path_error(directory))?.into_iter().filter(is_salvage).collect())
 }
 
 /// The node, when it was collected, its users, its cluster map, and a warning for each replica that was unusable.
-pub(super) type Source = ((NodeId, Date, NodeUsers), ClusterMap, Vec<String>);
+pub(super) type NodeMetadata = ((NodeId, Date, NodeUsers), ClusterMap, Vec<String>);
 
 /// A node's access list and denials.
 type NodeUsers = (Option<AccessList>, Vec<String>);
@@ -76,16 +76,16 @@ impl SalvageFile {
     fn append(&mut self, value: &impl Encode) -> Result<Extent, Failure> {
         let content = chain::pack(value, limit(self.length))
             .map_err(|corruption| Failure::failed(format!("{} {corruption}", self.path.display())))?;
-        let bytes = Envelope { level: STREAM, is_encrypted: false, content }.seal();
+        let bytes = Envelope { format_version: STREAM, is_encrypted: false, content }.seal();
         let offset = self.length;
         let length = bytes.len() as u64;
-        self.file.write_all_at(&bytes, offset).map_err(at(&self.path))?;
+        self.file.write_all_at(&bytes, offset).map_err(path_error(&self.path))?;
         self.length += length;
         Ok((offset, length, chain::hash_of(&bytes)))
     }
 
     /// Adds a block of the next salvage.
-    pub(super) fn push(&mut self, block: &Block) -> Result<(), Failure> {
+    pub(super) fn push(&mut self, block: &SalvageBlock) -> Result<(), Failure> {
         self.append(block).map(|extent| self.blocks.push(extent))
     }
 
@@ -95,52 +95,57 @@ impl SalvageFile {
     }
 
     /// Writes the footer.
-    pub(super) fn seal(mut self, source: Source) -> Result<(), Failure> {
+    pub(super) fn seal(mut self, source: NodeMetadata) -> Result<(), Failure> {
         let footer = (source, std::mem::take(&mut self.salvages));
         let (_, length, _) = self.append(&footer)?;
-        self.file.write_all_at(&length.to_be_bytes(), self.length).map_err(at(&self.path))
+        self.file.write_all_at(&length.to_be_bytes(), self.length).map_err(path_error(&self.path))
     }
 
     /// Reads the footer of a file.
-    pub(super) fn open(path: &Path) -> Result<(SalvageFile, Source), Failure> {
-        let mut file = SalvageFile::new(File::open(path).map_err(at(path))?, path);
-        file.length = file.file.metadata().map_err(at(path))?.len();
+    pub(super) fn open(path: &Path) -> Result<(SalvageFile, NodeMetadata), Failure> {
+        let mut file = SalvageFile::new(File::open(path).map_err(path_error(path))?, path);
+        file.length = file.file.metadata().map_err(path_error(path))?.len();
         let end = file.length.saturating_sub(8);
         let mut length = [0; 8];
         length.copy_from_slice(&file.bytes(end, 8)?);
         let length = u64::from_be_bytes(length);
         let offset = end.saturating_sub(length);
-        let (source, salvages): (Source, _) = file.unseal(offset, &file.bytes(offset, length)?)?;
-        source.1.check().map_err(|reason| file.flawed(Flaw::Invalid(reason)))?;
+        let (source, salvages): (NodeMetadata, _) = file.unseal(offset, &file.bytes(offset, length)?)?;
+        source.1.check().map_err(|reason| file.corrupt(BackupCorruption::Invalid(reason)))?;
         Ok((SalvageFile { salvages, ..file }, source))
     }
 
     /// Reads a block of the salvage with this index.
-    pub(super) fn block(&self, salvage: usize, number: u64) -> Result<Block, Failure> {
+    pub(super) fn block(&self, salvage: usize, number: u64) -> Result<SalvageBlock, Failure> {
         let extent = self.salvages.get(salvage).and_then(|(_, blocks)| blocks.get(usize::try_from(number).ok()?));
-        let (offset, length, hash) = extent.ok_or_else(|| self.flawed(Flaw::Invalid("a block is missing")))?;
+        let (offset, length, hash) =
+            extent.ok_or_else(|| self.corrupt(BackupCorruption::Invalid("a block is missing")))?;
         let bytes = self.bytes(*offset, *length)?;
-        if chain::hash_of(&bytes) == *hash { self.unseal(*offset, &bytes) } else { Err(self.flawed(Flaw::Checksum)) }
+        if chain::hash_of(&bytes) == *hash {
+            self.unseal(*offset, &bytes)
+        } else {
+            Err(self.corrupt(BackupCorruption::Checksum))
+        }
     }
 
     fn bytes(&self, offset: u64, length: u64) -> Result<Bytes, Failure> {
         // LZ4 makes some data a little longer.
         let most = u64::from(limit(offset)) * 9 / 8;
         if length > most || offset.saturating_add(length) > self.length {
-            return Err(self.flawed(Flaw::Invalid("it is truncated, or not a salvage file")));
+            return Err(self.corrupt(BackupCorruption::Invalid("it is truncated, or not a salvage file")));
         }
         let mut bytes = vec![0; length as usize];
-        self.file.read_exact_at(&mut bytes, offset).map_err(at(&self.path))?;
+        self.file.read_exact_at(&mut bytes, offset).map_err(path_error(&self.path))?;
         Ok(bytes.into())
     }
 
     fn unseal<T: Decode>(&self, offset: u64, bytes: &Bytes) -> Result<T, Failure> {
         Envelope::open(bytes)
             .and_then(|envelope| chain::unpack(&envelope.content, limit(offset)))
-            .map_err(|corruption| self.flawed(corruption))
+            .map_err(|corruption| self.corrupt(corruption))
     }
 
-    fn flawed(&self, corruption: Flaw) -> Failure {
+    fn corrupt(&self, corruption: BackupCorruption) -> Failure {
         Failure::failed(format!("{} {corruption}", self.path.display()))
             .hint("copy it again, or repeat `drachma backup recover collect` for that node with this release")
     }
@@ -179,7 +184,7 @@ mod tests {
     #[test]
     fn a_small_file_cannot_claim_a_large_head() {
         let content = chain::pack(&Bytes::from(vec![0u8; OBJECT_LIMIT]), u32::MAX).unwrap();
-        let footer = Envelope { level: STREAM, is_encrypted: false, content }.seal();
+        let footer = Envelope { format_version: STREAM, is_encrypted: false, content }.seal();
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         for (length, expected) in [(footer.len() as u64, "cannot be decompressed"), (u64::MAX, "truncated")] {
             std::fs::write(&path, [&footer[..], &length.to_be_bytes()[..]].concat()).unwrap();

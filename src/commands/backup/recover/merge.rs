@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use drachma_backup::{Assembly, Backup, KnownUsers, Verified};
+use drachma_backup::{Backup, BackupBuilder, KnownUsers, VerificationReport};
 use drachma_formats::date;
 use drachma_protocol::placement::access::AccessVersion;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::recover::{BackupCollector, Marks, Merge, MergeError, Merged, Salvage, WentBack};
+use drachma_protocol::recover::{
+    BackupCollector, GroupRollback, KnownLogMarks, Merge, MergeError, MergeOutput, Salvage,
+};
 use drachma_protocol::stream::ReplayError;
 
 use super::file::{self, SalvageFile};
-use super::report::Report;
-use super::{Bar, MergeArgs, at, begin_directory, finish, occupy, unfinished};
+use super::report::RecoveryReport;
+use super::{MergeArgs, StepProgress, begin_directory, commit_rename, lock_directory, path_error, unfinished};
 use crate::cli::confirm;
 use crate::cli::exit::Failure;
 use crate::cli::output::{self, Format};
@@ -29,9 +31,9 @@ impl From<MergeError> for Failure {
             MergeError::LostRows(_, to) => Failure::usage(error).hint(format!(
                 "pass --backup with one that has all changes up to {}. Or let the surviving nodes repair each other, and collect \
                  them again; see docs/operations/recover.md",
-                super::report::shown(to)
+                super::report::format_timestamp(to)
             )),
-            MergeError::Books(_) | MergeError::Differs(_) => Failure::failed(error)
+            MergeError::Books(_) | MergeError::TotalsDiffer(_) => Failure::failed(error)
                 .hint(
                 "if any node has run since another was collected, stop all nodes, and collect them again",
             ),
@@ -42,14 +44,14 @@ impl From<MergeError> for Failure {
 
 /// Why a run of the merge has no result.
 enum Interruption {
-    WentBack(WentBack),
+    WentBack(GroupRollback),
     Failed(Failure),
 }
 
 impl From<MergeError> for Interruption {
     fn from(error: MergeError) -> Interruption {
         match error {
-            MergeError::WentBack(found) => Interruption::WentBack(found),
+            MergeError::RolledBack(found) => Interruption::WentBack(found),
             error => Interruption::Failed(error.into()),
         }
     }
@@ -68,8 +70,8 @@ pub(super) fn url(path: &Path) -> Result<&str, Failure> {
 
 /// Merges the files in `directory`, shows the result, and asks whether to keep it.
 pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Result<(), Failure> {
-    let Collected { mut files, mut warnings, mut users, newest_named } = open_all(directory)?;
-    let _lock = occupy(directory)?;
+    let SalvageSet { mut files, mut warnings, mut users, newest_access_version: newest_named } = open_all(directory)?;
+    let _lock = lock_directory(directory)?;
     let result = directory.join(BACKUP);
     let report_path = directory.join(REPORT);
     if result.exists() || report_path.exists() && !unfinished(&result).exists() {
@@ -88,7 +90,7 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     if let Some(lost) = newest_named.filter(|named| Some(named.rank()) > newest_found) {
         warnings.push(format!("access list {lost} is lost, and older ones may have revoked users: pass --access FILE"));
         for denial in &users.denials {
-            warnings.push(format!("{} was revoked directly: revoke it in that file, too", output::visible(denial)));
+            warnings.push(format!("{} was revoked directly: revoke it in that file, too", output::printable(denial)));
         }
         users.list = None;
     }
@@ -105,11 +107,11 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     let mut went_back = Vec::new();
     let (report, mut assembly, resend_from) = loop {
         let merge = Merge::new(&salvages, &went_back)?;
-        let mut report = Report::new(&report_path, merge.plan(), warnings.clone())?;
+        let mut report = RecoveryReport::new(&report_path, merge.plan(), warnings.clone())?;
         begin_directory(&result)?;
         report.show_plan(format)?;
-        let mut assembly = runtime.block_on(Assembly::create(url(&draft)?, merge.origin()))?;
-        let mut bar = Bar::new();
+        let mut assembly = runtime.block_on(BackupBuilder::create(url(&draft)?, merge.origin()))?;
+        let mut bar = StepProgress::new();
         let mut blocks = 0;
         let read = |salvage: usize, number| {
             blocks += 1;
@@ -118,8 +120,8 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
         };
         let write = |merged| {
             let written = match merged {
-                Merged::Part(part) => runtime.block_on(assembly.add(&part)).map_err(Failure::from),
-                Merged::Finding(finding) => report.add(&finding),
+                MergeOutput::Part(part) => runtime.block_on(assembly.add(&part)).map_err(Failure::from),
+                MergeOutput::Finding(finding) => report.add(&finding),
             };
             written.map_err(Interruption::Failed)
         };
@@ -146,23 +148,23 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     if !args.yes {
         confirm::confirm(&format!("this accepts these losses, and writes {}", result.display()))?;
     }
-    finish(&report_path)?;
-    finish(&result)?;
+    commit_rename(&report_path)?;
+    commit_rename(&result)?;
     output::remark(format!("Wrote {} and {}", result.display(), report_path.display()));
     Ok(())
 }
 
 /// The salvage files in a directory.
-struct Collected {
+struct SalvageSet {
     files: Vec<SalvageFile>,
     /// What they lack.
     warnings: Vec<String>,
     users: KnownUsers,
     /// The newest access list that one of the nodes has ever stored.
-    newest_named: Option<AccessVersion>,
+    newest_access_version: Option<AccessVersion>,
 }
 
-fn open_all(directory: &Path) -> Result<Collected, Failure> {
+fn open_all(directory: &Path) -> Result<SalvageSet, Failure> {
     let mut users = KnownUsers::default();
     let mut named = BTreeMap::new();
     let mut lists = BTreeMap::new();
@@ -212,7 +214,7 @@ fn open_all(directory: &Path) -> Result<Collected, Failure> {
         users.confirmed = first_collected.map(|(date, _)| date);
     }
     let newest_named = named.into_values().max_by_key(|version| version.rank());
-    Ok(Collected { files: files.into_values().collect(), warnings, users, newest_named })
+    Ok(SalvageSet { files: files.into_values().collect(), warnings, users, newest_access_version: newest_named })
 }
 
 /// A backup as one more salvage, in a temporary file. Its users are merged into `users`.
@@ -224,7 +226,7 @@ async fn of_backup(
 ) -> Result<SalvageFile, Failure> {
     let backup = Backup::open(url, key).await?;
     users.merge(backup.users().await?);
-    let mut file = SalvageFile::new(tempfile::tempfile_in(directory).map_err(at(directory))?, directory);
+    let mut file = SalvageFile::new(tempfile::tempfile_in(directory).map_err(path_error(directory))?, directory);
     drachma_backup::fits_memory(backup.origin())?;
     if !backup.has_keys() {
         output::remark(format!("warning: {url} ends within a gap of its keys, so some keys may be lost"));
@@ -232,24 +234,24 @@ async fn of_backup(
     output::remark(format!("{url} has all changes before {}", date::show(backup.complete().0)));
     let mut collector = BackupCollector::new(backup.origin());
     let read = backup.each_part(|part, tip| collector.add(part, tip, |block| file.push(block)));
-    shown(&backup, "read", read).await?;
+    with_progress(&backup, "read", read).await?;
     let contents = Some(collector.finish(|block| file.push(block))?);
-    let marks = Marks { seen: backup.marks(), dismissed: Vec::new() };
+    let marks = KnownLogMarks { seen: backup.marks(), dismissed: Vec::new() };
     file.add(Salvage { cluster: backup.cluster(), origin: backup.origin().clone(), replica: None, contents, marks });
     Ok(file)
 }
 
-async fn verify(url: &str) -> Result<Verified, Failure> {
+async fn verify(url: &str) -> Result<VerificationReport, Failure> {
     let backup = Backup::open(url, None).await?;
-    shown(&backup, "verified", backup.verify()).await.map_err(|error| {
+    with_progress(&backup, "verified", backup.verify()).await.map_err(|error| {
         Failure::failed(format!("the merged backup is not correct: {error}"))
             .hint("keep the salvage files and the data directories, and report this")
     })
 }
 
 /// Shows the progress of reading a backup. It installs no signal handler, so that Ctrl-C still ends the later steps.
-async fn shown<T>(backup: &Backup, verb: &str, work: impl Future<Output = T>) -> T {
-    let mut bar = Bar::new();
+async fn with_progress<T>(backup: &Backup, verb: &str, work: impl Future<Output = T>) -> T {
+    let mut bar = StepProgress::new();
     let activity = backup.activity();
     let show = async {
         loop {

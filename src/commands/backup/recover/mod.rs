@@ -114,13 +114,14 @@ pub(crate) fn recover(args: &RecoverArgs, globals: &Globals) -> Outcome {
 }
 
 /// Adds the path to the error of a file operation.
-fn at(path: &Path) -> impl Fn(std::io::Error) -> Failure {
+fn path_error(path: &Path) -> impl Fn(std::io::Error) -> Failure {
     move |error| Failure::usage(format!("{}: {error}", path.display()))
 }
 
 /// Creates a private directory, and locks it against other recoveries until the result is dropped.
-fn occupy(directory: &Path) -> Result<File, Failure> {
-    let file = private::make_directory(directory).and_then(|()| File::open(directory)).map_err(at(directory))?;
+fn lock_directory(directory: &Path) -> Result<File, Failure> {
+    let file =
+        private::make_directory(directory).and_then(|()| File::open(directory)).map_err(path_error(directory))?;
     match file.try_lock() {
         Err(std::fs::TryLockError::WouldBlock) => {
             Err(Failure::usage(format!("another `drachma backup recover` is using {}", directory.display())))
@@ -139,7 +140,7 @@ fn unfinished(path: &Path) -> PathBuf {
 fn begin_directory(path: &Path) -> Result<PathBuf, Failure> {
     let path = unfinished(path);
     if path.exists() {
-        std::fs::remove_dir_all(&path).map_err(at(&path))?;
+        std::fs::remove_dir_all(&path).map_err(path_error(&path))?;
     }
     Ok(path)
 }
@@ -147,40 +148,40 @@ fn begin_directory(path: &Path) -> Result<PathBuf, Failure> {
 /// Begins a private file, for reading and writing.
 fn begin_file(path: &Path) -> Result<File, Failure> {
     let path = unfinished(path);
-    private::options().read(true).write(true).create(true).truncate(true).open(&path).map_err(at(&path))
+    private::options().read(true).write(true).create(true).truncate(true).open(&path).map_err(path_error(&path))
 }
 
 /// Gives a file or directory its final name, durably.
-fn finish(path: &Path) -> Result<(), Failure> {
+fn commit_rename(path: &Path) -> Result<(), Failure> {
     let from = unfinished(path);
     let sync = |path: &Path| File::open(path)?.sync_all();
     let renamed = sync(&from).and_then(|()| std::fs::rename(&from, path)).and_then(|()| std::path::absolute(path));
-    let whole = renamed.map_err(at(path))?;
+    let whole = renamed.map_err(path_error(path))?;
     let parent = whole.parent().unwrap_or(&whole);
     // The directory may be new itself, so sync its parent, too. If that cannot be opened, we have not created the
     // directory.
     let _ = sync(&parent.join(".."));
-    sync(parent).map_err(at(parent))
+    sync(parent).map_err(path_error(parent))
 }
 
 /// The progress bar of one step. A short step shows none.
-struct Bar(Progress, Instant);
+struct StepProgress(Progress, Instant);
 
-impl Bar {
-    fn new() -> Bar {
-        Bar(Progress::in_parts(), Instant::now())
+impl StepProgress {
+    fn new() -> StepProgress {
+        StepProgress(Progress::fractional(), Instant::now())
     }
 
     fn show(&mut self, done: f64, line: impl FnOnce() -> String) {
         if self.1.elapsed() >= Duration::from_secs(1) {
-            self.0.reach(done);
+            self.0.set_fraction(done);
             self.0.draw(self.1.elapsed(), |_| line());
         }
     }
 }
 
-impl Drop for Bar {
+impl Drop for StepProgress {
     fn drop(&mut self) {
-        self.0.end();
+        self.0.finish();
     }
 }

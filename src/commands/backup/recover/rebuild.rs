@@ -6,14 +6,16 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::storage::{self, Survivor};
+use drachma_actors::storage::{self, SurvivingDirectory};
 use drachma_backup::Backup;
 use drachma_client::Client;
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::ClusterId;
 
 use super::merge::{self, BACKUP, REPORT};
-use super::{RecoverArgs, at, begin_directory, begin_file, collect, file, finish, occupy, unfinished};
+use super::{
+    RecoverArgs, begin_directory, begin_file, collect, commit_rename, file, lock_directory, path_error, unfinished,
+};
 use crate::cli::exit::Failure;
 use crate::cli::globals::Globals;
 use crate::cli::{Context, block_on, output, settings, startup, timeout};
@@ -31,7 +33,7 @@ const RESTORER: &str =
 pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Result<(), Failure> {
     let shape = settings(globals)?;
     let survivors = collect::survivors(&args.data)?;
-    if shape.is_sample() && survivors.iter().any(|survivor| survivor.founded.name() != shape.name()) {
+    if shape.is_sample() && survivors.iter().any(|survivor| survivor.bootstrap_settings.name() != shape.name()) {
         return Err(Failure::usage("the new cluster needs a configuration")
             .hint("name the old cluster.toml with --config, or one with other nodes and groups"));
     }
@@ -65,21 +67,21 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
         let origin = shape.origin();
         output::remark(format!("The new cluster gets the {nodes} nodes and {groups} groups of {origin}"));
         collect::collect(survivors, into, args.merge.yes, globals.output)?;
-        begin_file(&inputs_file)?.write_all(inputs.as_bytes()).map_err(at(&inputs_file))?;
-        finish(&inputs_file)?;
+        begin_file(&inputs_file)?.write_all(inputs.as_bytes()).map_err(path_error(&inputs_file))?;
+        commit_rename(&inputs_file)?;
         merge::merge(into, &args.merge, globals.output)?;
     }
 
-    let _lock = occupy(into)?;
+    let _lock = lock_directory(into)?;
     // The configuration comes last. With it the cluster exists, even if its directories have been moved to their
     // machines since.
     if !config.exists() {
         if !data.exists() {
-            block_on(fill(&shape, into, args.access.as_deref(), globals))?;
+            block_on(build_cluster(&shape, into, args.access.as_deref(), globals))?;
         } else if !unfinished(&config).exists() || unfinished(&data).exists() {
             return Err(Failure::usage(format!("{} is not from this recovery; move it elsewhere", data.display())));
         }
-        finish(&config)?;
+        commit_rename(&config)?;
     }
     if shape.tls_mode() != TlsMode::Off {
         output::remark(format!("Unless [tls] has a `dir`, first copy the old certificates to {}/tls", data.display()));
@@ -98,7 +100,7 @@ pub(super) fn rebuild(args: &RecoverArgs, into: &Path, globals: &Globals) -> Res
 }
 
 /// Describes what a merge depends on. A node that has run since has other logs.
-fn inputs(args: &RecoverArgs, survivors: &[Survivor]) -> String {
+fn inputs(args: &RecoverArgs, survivors: &[SurvivingDirectory]) -> String {
     let logs: BTreeMap<_, _> = survivors
         .iter()
         .map(|survivor| (survivor.identity.node, (survivor.identity.cluster, &survivor.replicas)))
@@ -107,7 +109,7 @@ fn inputs(args: &RecoverArgs, survivors: &[Survivor]) -> String {
 }
 
 /// Checks what the merge would use besides the survivors, before these are marked.
-fn check_sources(args: &RecoverArgs, survivors: &[Survivor], into: &Path) -> Result<(), Failure> {
+fn check_sources(args: &RecoverArgs, survivors: &[SurvivingDirectory], into: &Path) -> Result<(), Failure> {
     let is_own = |path: &PathBuf| survivors.iter().any(|survivor| *path == file::path(into, survivor.identity.node));
     if let Some(other) = file::all(into).unwrap_or_default().iter().find(|path| !is_own(path)) {
         return Err(Failure::usage(format!(
@@ -124,7 +126,7 @@ fn check_sources(args: &RecoverArgs, survivors: &[Survivor], into: &Path) -> Res
 
 /// Bootstraps the new cluster on this machine, restores the backup into it, and stops it. Meanwhile it has other ports
 /// and certificates, so that no client reaches it.
-async fn fill(shape: &Settings, into: &Path, access: Option<&Path>, globals: &Globals) -> Result<(), Failure> {
+async fn build_cluster(shape: &Settings, into: &Path, access: Option<&Path>, globals: &Globals) -> Result<(), Failure> {
     let location = into.join(BACKUP);
     let config = into.join(CONFIG);
     let data = into.join(DATA);
@@ -137,14 +139,14 @@ async fn fill(shape: &Settings, into: &Path, access: Option<&Path>, globals: &Gl
     }
     let settings = Settings::parse(&text, &config.display().to_string())?;
     let id = restore_into(&settings, &draft, (url, &backup), globals).await?;
-    std::fs::remove_file(draft.join(CONFIG)).map_err(at(&draft))?;
+    std::fs::remove_file(draft.join(CONFIG)).map_err(path_error(&draft))?;
     if settings.tls_mode() != TlsMode::Off {
-        std::fs::remove_dir_all(draft.join("tls")).map_err(at(&draft))?;
+        std::fs::remove_dir_all(draft.join("tls")).map_err(path_error(&draft))?;
     }
     let text = settings.with_id(id).with_data_dir(std::path::absolute(&data)?).to_toml();
     let mut file = begin_file(&config)?;
-    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(at(&config))?;
-    finish(&data)
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(path_error(&config))?;
+    commit_rename(&data)
 }
 
 /// Returns the id of the new cluster.
@@ -157,13 +159,14 @@ async fn restore_into(
     let mut cluster = LocalCluster::create(settings.clone(), data.to_owned(), LocalOptions::embedded())?;
     if settings.tls_mode() != TlsMode::Off {
         let nodes: Vec<_> = settings.nodes().iter().map(|node| node.id).collect();
-        cluster.tls().complete(&nodes, Some(RESTORER))?;
+        cluster.tls().create_missing(&nodes, Some(RESTORER))?;
     }
     cluster.format_all()?;
-    startup::bring_up(&mut cluster, startup::READY).await?;
+    startup::bring_up(&mut cluster, startup::READY_TIMEOUT).await?;
     let timeout = timeout(globals, settings);
-    let client = Client::connect(cluster.client_options(Some(startup::READY))).await?;
-    restore::fill(url, backup, &Context::new(client, cluster.settings().clone(), globals.output, timeout)).await?;
+    let client = Client::connect(cluster.client_options(Some(startup::READY_TIMEOUT))).await?;
+    restore::restore_all(url, backup, &Context::new(client, cluster.settings().clone(), globals.output, timeout))
+        .await?;
     cluster.stop_all()?;
     Ok(cluster.settings().cluster_id())
 }

@@ -5,40 +5,40 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use drachma_backup::Verified;
+use drachma_backup::VerificationReport;
 use drachma_formats::date;
-use drachma_protocol::recover::{Finding, GroupPlan, LeftOut, LostRows, NamedAccount, Plan};
+use drachma_protocol::recover::{GroupPlan, LostRows, NamedAccount, OmittedTransaction, RecoveryFinding, RecoveryPlan};
 use drachma_protocol::time::{Date, Timestamp};
 use serde_json::json;
 
-use super::{at, begin_file, unfinished};
+use super::{begin_file, path_error, unfinished};
 use crate::cli::exit::Failure;
 use crate::cli::output::{self, Cell, Format, Object};
 
 /// The number of findings of each kind that the terminal gets.
-const EXAMPLES: usize = 3;
+const EXAMPLES_SHOWN: usize = 3;
 /// The number of shards that the terminal gets in a list.
-const SHARDS: usize = 8;
-const GROUPS: [&str; 7] = ["group", "state", "collected", "voters", "used", "stopped_at", "mark"];
+const SHARDS_SHOWN: usize = 8;
+const GROUP_COLUMNS: [&str; 7] = ["group", "state", "collected", "voters", "used", "stopped_at", "mark"];
 
 /// A report that is being written.
-pub(super) struct Report {
+pub(super) struct RecoveryReport {
     file: BufWriter<File>,
     path: PathBuf,
-    plan: Plan,
+    plan: RecoveryPlan,
     warnings: Vec<String>,
     /// For each kind of finding: their number, and the first examples.
     kinds: BTreeMap<&'static str, (u64, Vec<String>)>,
 }
 
-impl Report {
+impl RecoveryReport {
     /// Begins the unfinished file for `path`.
-    pub(super) fn new(path: &Path, plan: &Plan, mut warnings: Vec<String>) -> Result<Report, Failure> {
+    pub(super) fn new(path: &Path, plan: &RecoveryPlan, mut warnings: Vec<String>) -> Result<RecoveryReport, Failure> {
         if plan.ignores_backup {
             warnings.push("the backup is not used, because it was continued after a group went back".to_owned());
         }
         let file = BufWriter::new(begin_file(path)?);
-        Ok(Report { file, path: unfinished(path), plan: plan.clone(), warnings, kinds: BTreeMap::new() })
+        Ok(RecoveryReport { file, path: unfinished(path), plan: plan.clone(), warnings, kinds: BTreeMap::new() })
     }
 
     /// Shows what is known before the merge runs.
@@ -49,13 +49,16 @@ impl Report {
         if format == Format::Json {
             return Ok(());
         }
-        let Plan { groups, damaged, missing, awaited, .. } = &self.plan;
-        output::print(format, &GROUPS, &groups.iter().map(group_row).collect::<Vec<_>>())?;
+        let RecoveryPlan { groups, damaged, missing, awaited, .. } = &self.plan;
+        output::print(format, &GROUP_COLUMNS, &groups.iter().map(group_row).collect::<Vec<_>>())?;
         for (shards, title) in [(damaged, "Shards without a healthy group"), (missing, "Shards on no surviving disk")] {
             if !shards.is_empty() {
-                let rest =
-                    if shards.len() > SHARDS { format!(" and {} more", shards.len() - SHARDS) } else { String::new() };
-                output::line(format!("{title}: {}{rest}", output::list(shards.iter().take(SHARDS))))?;
+                let rest = if shards.len() > SHARDS_SHOWN {
+                    format!(" and {} more", shards.len() - SHARDS_SHOWN)
+                } else {
+                    String::new()
+                };
+                output::line(format!("{title}: {}{rest}", output::list(shards.iter().take(SHARDS_SHOWN))))?;
             }
         }
         for GroupPlan { group, lost, .. } in groups.iter().filter(|plan| !plan.lost.is_empty()) {
@@ -69,21 +72,26 @@ impl Report {
     }
 
     /// Writes a finding.
-    pub(super) fn add(&mut self, finding: &Finding) -> Result<(), Failure> {
+    pub(super) fn add(&mut self, finding: &RecoveryFinding) -> Result<(), Failure> {
         let (count, examples) = self.kinds.entry(finding.kind()).or_default();
         *count += 1;
-        if examples.len() < EXAMPLES {
+        if examples.len() < EXAMPLES_SHOWN {
             examples.push(subject(finding));
         }
         let mut fields = vec![("kind", Cell::text(finding.kind()))];
         fields.extend(details(finding));
         let line = output::json(&Object(fields)).map_err(Failure::failed)?;
-        writeln!(self.file, "{line}").map_err(at(&self.path))
+        writeln!(self.file, "{line}").map_err(path_error(&self.path))
     }
 
     /// Writes and shows the summary.
-    pub(super) fn end(mut self, verified: &Verified, resend_from: Option<Date>, format: Format) -> Result<(), Failure> {
-        let Plan { groups, damaged, missing, awaited, .. } = &self.plan;
+    pub(super) fn end(
+        mut self,
+        verified: &VerificationReport,
+        resend_from: Option<Date>,
+        format: Format,
+    ) -> Result<(), Failure> {
+        let RecoveryPlan { groups, damaged, missing, awaited, .. } = &self.plan;
         let mut lost = Vec::new();
         for plan in groups {
             for LostRows { what, count, from, to } in &plan.lost {
@@ -91,12 +99,12 @@ impl Report {
                     "group": plan.group.to_string(),
                     "what": what,
                     "count": count,
-                    "from": shown(*from),
-                    "to": shown(*to),
+                    "from": format_timestamp(*from),
+                    "to": format_timestamp(*to),
                 }));
             }
         }
-        let groups = groups.iter().map(|group| Object(GROUPS.into_iter().zip(group_row(group)).collect()));
+        let groups = groups.iter().map(|group| Object(GROUP_COLUMNS.into_iter().zip(group_row(group)).collect()));
         let [damaged, missing] = [damaged, missing].map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>());
         let counts: BTreeMap<_, _> = self.kinds.iter().map(|(kind, (count, _))| (*kind, *count)).collect();
         let resend = resend_from.map(|date| date.0);
@@ -113,7 +121,7 @@ impl Report {
             "findings": counts,
             "warnings": self.warnings,
         });
-        writeln!(self.file, "{summary}").and_then(|()| self.file.flush()).map_err(at(&self.path))?;
+        writeln!(self.file, "{summary}").and_then(|()| self.file.flush()).map_err(path_error(&self.path))?;
         if format == Format::Json {
             return Ok(output::json_line(&summary)?);
         }
@@ -135,7 +143,7 @@ impl Report {
 }
 
 /// The date of a timestamp, rounded up.
-pub(super) fn shown(timestamp: Timestamp) -> String {
+pub(super) fn format_timestamp(timestamp: Timestamp) -> String {
     date::show(timestamp.0.div_ceil(1000))
 }
 
@@ -144,7 +152,7 @@ fn group_row(group: &GroupPlan) -> Vec<Cell> {
         GroupPlan { chosen: None, .. } => "no usable replica",
         GroupPlan { is_at_hole: true, .. } => "stopped at damage",
         GroupPlan { stopped: Some(_), .. } => "an entry cannot be applied",
-        GroupPlan { went_back: true, .. } => "went back in time",
+        GroupPlan { rolled_back: true, .. } => "went back in time",
         GroupPlan { is_healthy: true, .. } => "healthy",
         _ if 2 * group.nodes.len() <= group.voters => "majority lost",
         _ => "too few intact replicas",
@@ -156,7 +164,7 @@ fn group_row(group: &GroupPlan) -> Vec<Cell> {
         Cell::number(group.voters),
         Cell::maybe(group.chosen),
         group.stopped.map_or(Cell::None, Cell::number),
-        group.chosen.map_or(Cell::None, |_| Cell::moment(group.mark.date)),
+        group.chosen.map_or(Cell::None, |_| Cell::moment(group.watermark.date)),
     ]
 }
 
@@ -165,20 +173,20 @@ fn account((id, name): &NamedAccount) -> String {
 }
 
 /// What a finding is about, for the terminal.
-fn subject(finding: &Finding) -> String {
+fn subject(finding: &RecoveryFinding) -> String {
     match finding {
-        Finding::LeftOut(LeftOut { name: Some(name), .. }) => name.to_string(),
-        Finding::LeftOut(LeftOut { txn, .. }) => txn.id.to_string(),
-        Finding::LostKey(key, _) | Finding::KeyOrder(key) => key.as_bytes().escape_ascii().to_string(),
-        Finding::UnknownKeys(shard) => shard.to_string(),
-        Finding::AccountOrder(named) => account(named),
+        RecoveryFinding::LeftOut(OmittedTransaction { name: Some(name), .. }) => name.to_string(),
+        RecoveryFinding::LeftOut(OmittedTransaction { txn, .. }) => txn.id.to_string(),
+        RecoveryFinding::LostKey(key, _) | RecoveryFinding::KeyOrder(key) => key.as_bytes().escape_ascii().to_string(),
+        RecoveryFinding::UnknownKeys(shard) => shard.to_string(),
+        RecoveryFinding::AccountOrder(named) => account(named),
     }
 }
 
-fn details(finding: &Finding) -> Vec<(&'static str, Cell)> {
+fn details(finding: &RecoveryFinding) -> Vec<(&'static str, Cell)> {
     let bytes = |bytes: &[u8]| Cell::Bytes(bytes.to_vec());
     match finding {
-        Finding::LeftOut(LeftOut { at, txn, name, accounts, cause }) => vec![
+        RecoveryFinding::LeftOut(OmittedTransaction { at, txn, name, accounts, cause }) => vec![
             ("cause", Cell::text(cause.name())),
             ("at", Cell::moment(at.date)),
             ("id", Cell::text(txn.id)),
@@ -186,12 +194,14 @@ fn details(finding: &Finding) -> Vec<(&'static str, Cell)> {
             ("name", Cell::maybe(name.as_ref())),
             ("accounts", Cell::list(accounts.iter().map(account))),
         ],
-        Finding::LostKey(key, value) => vec![
+        RecoveryFinding::LostKey(key, value) => vec![
             ("key", bytes(key.as_bytes())),
             ("last_value", value.as_ref().map_or(Cell::None, |value| bytes(value.as_bytes()))),
         ],
-        Finding::UnknownKeys(shard) => vec![("shard", Cell::text(shard))],
-        Finding::AccountOrder((id, name)) => vec![("account", Cell::number(*id)), ("name", Cell::maybe(name.as_ref()))],
-        Finding::KeyOrder(key) => vec![("key", bytes(key.as_bytes()))],
+        RecoveryFinding::UnknownKeys(shard) => vec![("shard", Cell::text(shard))],
+        RecoveryFinding::AccountOrder((id, name)) => {
+            vec![("account", Cell::number(*id)), ("name", Cell::maybe(name.as_ref()))]
+        }
+        RecoveryFinding::KeyOrder(key) => vec![("key", bytes(key.as_bytes()))],
     }
 }

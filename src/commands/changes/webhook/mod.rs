@@ -20,17 +20,17 @@ use tokio::sync::watch;
 use reqwest::Url;
 
 use self::cursor_file::CursorFile;
-use self::receiver::{Receiver, Refusal};
-use super::{Place, Selection, Waits, place};
+use self::receiver::{DeliveryError, Receiver};
+use super::{Selection, StartPosition, WaitReporter, parse_start};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::metrics::{metrics_page, serve_metrics};
-use crate::cli::{Context, ask, output, rights};
+use crate::cli::{Context, output, rights, run_connected};
 
 /// The pause after the first failed attempt. It doubles up to the second value.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(60));
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(60));
 /// The longest pause that a receiver can ask for with `Retry-After`.
-const LONGEST_PAUSE: Duration = Duration::from_secs(600);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(600);
 
 /// The arguments of `drachma changes webhook`.
 #[derive(Args, Debug)]
@@ -49,8 +49,8 @@ pub(crate) struct WebhookArgs {
     #[arg(long, value_name = "FILE", value_parser = crate::cli::files::local())]
     cursor_file: PathBuf,
     /// Where to begin if the cursor file is new: after a cursor, at a date, at the `start`, or `now`
-    #[arg(long, value_name = "CURSOR|DATE|start|now", default_value = "start", value_parser = place)]
-    from: Place,
+    #[arg(long, value_name = "CURSOR|DATE|start|now", default_value = "start", value_parser = parse_start)]
+    from: StartPosition,
     #[command(flatten)]
     selection: Selection,
     /// Only events of these types, such as transaction.rejected,hold.expired
@@ -91,7 +91,7 @@ pub(crate) fn webhook(args: &WebhookArgs, globals: &Globals) -> Outcome {
     }
     let receiver = Receiver::new(&args.url, &args.secret_file, args.receiver_ca.as_deref(), args.request_timeout)?;
     let file = CursorFile::open(&args.cursor_file)?;
-    ask(globals, async move |context| {
+    run_connected(globals, async move |context| {
         let (activity, shown) = watch::channel(Activity::default());
         let began = SystemTime::now();
         if let Some(address) = args.metrics {
@@ -117,7 +117,7 @@ struct Sender<'a> {
 impl Sender<'_> {
     async fn run(&mut self, context: &Context) -> Outcome {
         let deadline = Some(context.timeout);
-        let mut waits = Waits::default();
+        let mut waits = WaitReporter::default();
         let filter = self.args.selection.resolve(context).await?;
         require_reader(context, filter.ledger).await?;
         let from = match self.file.cursor() {
@@ -127,7 +127,7 @@ impl Sender<'_> {
         let mut events = loop {
             match open(context, from, filter.clone()).await {
                 Ok(events) => break events.only(&self.args.kinds),
-                Err(error) => self.bear(context, &mut waits, error).await?,
+                Err(error) => self.wait_if_retryable(context, &mut waits, error).await?,
             }
         };
         let source = if self.file.cursor().is_some() { "as the cursor file says" } else { "with a new cursor file" };
@@ -141,13 +141,13 @@ impl Sender<'_> {
                 Ok(Some(page)) => page,
                 Ok(None) => return Ok(Exit::Done),
                 Err(error) => {
-                    self.bear(context, &mut waits, error).await?;
+                    self.wait_if_retryable(context, &mut waits, error).await?;
                     continue;
                 }
             };
             let passed = SystemTime::UNIX_EPOCH + Duration::from_nanos(page.until.0);
             let passed = if page.is_current { SystemTime::now() } else { passed };
-            waits = Waits::default();
+            waits = WaitReporter::default();
             if self.file.cursor() != Some(page.cursor) {
                 require_reader(context, filter.ledger).await?;
             }
@@ -159,25 +159,30 @@ impl Sender<'_> {
                 self.file.store(cursor)?;
             }
             self.file.store(page.cursor)?;
-            self.reach(passed);
+            self.record_delivered_until(passed);
         }
     }
 
-    fn reach(&self, time: SystemTime) {
+    fn record_delivered_until(&self, time: SystemTime) {
         self.activity.send_modify(|activity| activity.delivered_until = activity.delivered_until.max(Some(time)));
     }
 
     /// Pauses after a transient error, and turns any other into a failure. The cursor file overrides `--from`, so the
     /// advice differs from that of `changes`.
-    async fn bear(&self, context: &Context, waits: &mut Waits, error: ChangesError) -> Result<(), Failure> {
+    async fn wait_if_retryable(
+        &self,
+        context: &Context,
+        waits: &mut WaitReporter,
+        error: ChangesError,
+    ) -> Result<(), Failure> {
         let path = self.args.cursor_file.display();
         let failure = match &error {
             ChangesError::Cursor(_) if self.file.cursor().is_some() => Failure::usage(format!("{path}: {error}")),
             ChangesError::Unreadable { .. } => Failure::failed(error),
             _ => {
-                waits.bear(context, error)?;
+                waits.check_retryable(context, error)?;
                 // A lookup may fail at once, again and again.
-                tokio::time::sleep(PAUSES.0).await;
+                tokio::time::sleep(BACKOFF_RANGE.0).await;
                 return Ok(());
             }
         };
@@ -193,12 +198,12 @@ impl Sender<'_> {
             output::remark(format!("Skipped {id} ({kind})"));
             return Ok(());
         }
-        self.reach(SystemTime::UNIX_EPOCH + Duration::from_micros(event.at.0));
+        self.record_delivered_until(SystemTime::UNIX_EPOCH + Duration::from_micros(event.at.0));
         let body = serde_json::to_vec(&drachma_http::Event::from(event)).map_err(Failure::failed)?;
         let mut attempts = 1;
-        while let Err(Refusal { cause, retry_after }) = self.receiver.send(&id.to_string(), &body).await {
+        while let Err(DeliveryError { cause, retry_after }) = self.receiver.send(&id.to_string(), &body).await {
             self.activity.send_modify(|activity| activity.failures += 1);
-            let pause = pause(attempts, retry_after);
+            let pause = backoff(attempts, retry_after);
             output::remark(format!(
                 "Attempt {attempts} to deliver {id} ({kind}) failed: {cause}. Trying again in {}; to pass this event, restart with \
                  --skip {id}",
@@ -235,14 +240,14 @@ async fn require_reader(context: &Context, ledger: Option<u32>) -> Result<(), Fa
             Ok(_) => return Err(rights::denied(format!("read ledger {ledger}"))),
             Err(_) => context.require_accepted()?,
         }
-        tokio::time::sleep(PAUSES.0).await;
+        tokio::time::sleep(BACKOFF_RANGE.0).await;
     }
 }
 
 /// How long to wait after this many failed attempts.
-fn pause(attempts: u32, retry_after: Option<Duration>) -> Duration {
-    let own = PAUSES.0.saturating_mul(2u32.saturating_pow(attempts - 1)).min(PAUSES.1);
-    own.max(retry_after.unwrap_or_default().min(LONGEST_PAUSE))
+fn backoff(attempts: u32, retry_after: Option<Duration>) -> Duration {
+    let own = BACKOFF_RANGE.0.saturating_mul(2u32.saturating_pow(attempts - 1)).min(BACKOFF_RANGE.1);
+    own.max(retry_after.unwrap_or_default().min(MAX_RETRY_AFTER))
 }
 
 /// The page for Prometheus.
@@ -265,9 +270,12 @@ mod tests {
     #[test]
     fn pauses_grow_to_a_minute_and_a_receiver_can_ask_for_ten() {
         assert_eq!(
-            [1, 2, 8, 9, u32::MAX].map(|attempts| pause(attempts, None).as_millis()),
+            [1, 2, 8, 9, u32::MAX].map(|attempts| backoff(attempts, None).as_millis()),
             [250, 500, 32_000, 60_000, 60_000]
         );
-        assert_eq!([0, 5, u64::MAX].map(|seconds| pause(3, Some(Duration::from_secs(seconds))).as_secs()), [1, 5, 600]);
+        assert_eq!(
+            [0, 5, u64::MAX].map(|seconds| backoff(3, Some(Duration::from_secs(seconds))).as_secs()),
+            [1, 5, 600]
+        );
     }
 }

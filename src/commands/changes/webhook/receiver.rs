@@ -19,7 +19,7 @@ use crate::cli::exit::Failure;
 /// The size of a secret, in bytes.
 const SECRET_BYTES: RangeInclusive<usize> = 24..=64;
 /// Maximum number of secrets. Two are enough to replace one.
-const SECRETS: usize = 8;
+const MAX_SECRETS: usize = 8;
 /// Maximum size of a file with secrets or certificates.
 const FILE_BYTES: u64 = 1 << 20;
 /// Maximum size of a response body that is drained, so that its connection can be reused.
@@ -41,7 +41,7 @@ pub(super) struct Receiver {
 }
 
 /// Why an attempt has failed.
-pub(super) struct Refusal {
+pub(super) struct DeliveryError {
     pub(super) cause: String,
     /// The pause that the receiver asks for.
     pub(super) retry_after: Option<Duration>,
@@ -52,7 +52,7 @@ impl Receiver {
     pub(super) fn new(url: &Url, secrets: &Path, ca: Option<&Path>, timeout: Duration) -> Result<Receiver, Failure> {
         let keys = keys(&read(secrets)?).ok_or_else(|| {
             let (least, most) = SECRET_BYTES.into_inner();
-            let form = format!("1 to {SECRETS} lines, each with `whsec_` and {least} to {most} bytes in base64");
+            let form = format!("1 to {MAX_SECRETS} lines, each with `whsec_` and {least} to {most} bytes in base64");
             Failure::usage(format!("{} must have {form}", secrets.display()))
                 .hint("make a secret with: echo \"whsec_$(head -c 32 /dev/urandom | base64)\"")
         })?;
@@ -78,7 +78,7 @@ impl Receiver {
     }
 
     /// Makes one attempt. Only a status of 2xx is a success.
-    pub(super) async fn send(&self, id: &str, body: &[u8]) -> Result<(), Refusal> {
+    pub(super) async fn send(&self, id: &str, body: &[u8]) -> Result<(), DeliveryError> {
         // Receivers refuse old timestamps, so each attempt has its own.
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let request = (self.client.post(self.url.clone()))
@@ -87,7 +87,7 @@ impl Receiver {
             .header("webhook-timestamp", now)
             .header("webhook-signature", signatures(&self.keys, id, now, body))
             .body(body.to_vec());
-        let mut response = request.send().await.map_err(|error| Refusal {
+        let mut response = request.send().await.map_err(|error| DeliveryError {
             // The URL may contain a password.
             cause: if error.is_timeout() {
                 "no response within --request-timeout".to_owned()
@@ -112,7 +112,7 @@ impl Receiver {
             return Ok(());
         }
         let advice = if status.is_redirection() { ", and redirects are not followed: correct --url" } else { "" };
-        Err(Refusal {
+        Err(DeliveryError {
             cause: format!("the receiver answered {status}{advice}"),
             retry_after: seconds.map(Duration::from_secs),
         })
@@ -128,7 +128,7 @@ fn read(path: &Path) -> Result<String, Failure> {
 /// The innermost cause, such as `Connection refused`. The outer ones only say that a request has failed.
 fn cause(error: &(dyn Error + 'static)) -> String {
     let innermost = std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error);
-    crate::cli::output::visible(&innermost.to_string()).into_owned()
+    crate::cli::output::printable(&innermost.to_string()).into_owned()
 }
 
 /// The keys in a file of secrets; `None` if it has none, or anything else.
@@ -138,7 +138,7 @@ fn keys(text: &str) -> Option<Vec<hmac::Key>> {
         SECRET_BYTES.contains(&bytes.len()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
     };
     let keys: Vec<hmac::Key> = text.split_whitespace().map(key).collect::<Option<_>>()?;
-    (1..=SECRETS).contains(&keys.len()).then_some(keys)
+    (1..=MAX_SECRETS).contains(&keys.len()).then_some(keys)
 }
 
 /// The value of the header `webhook-signature`.
@@ -168,10 +168,10 @@ mod tests {
 
     #[test]
     fn a_weak_or_malformed_secret_is_refused() {
-        assert!(keys(&secret(64).repeat(SECRETS)).is_some());
+        assert!(keys(&secret(64).repeat(MAX_SECRETS)).is_some());
         let unprefixed = secret(32).replace("whsec_", "");
         for text in
-            [String::new(), secret(23), secret(65), secret(32).repeat(SECRETS + 1), secret(32) + "x", unprefixed]
+            [String::new(), secret(23), secret(65), secret(32).repeat(MAX_SECRETS + 1), secret(32) + "x", unprefixed]
         {
             assert!(keys(&text).is_none(), "{text}");
         }

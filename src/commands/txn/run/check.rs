@@ -5,16 +5,16 @@
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 
-use drachma_client::books::{self, AccountRef, Date, Found, LedgerRef, PAGE_LIMIT, Payment, Read, TxnName};
+use drachma_client::books::{self, AccountRef, Date, LedgerRef, PAGE_LIMIT, Payment, Read, ReadValue, TxnName};
 use drachma_formats::date;
-use drachma_payments::{Answer, Payer, Question};
+use drachma_payments::{DriverRequest, DriverResponse, Payer};
 use drachma_protocol::ids::{AccountId, TxnId};
 
 use crate::cli::Context;
 use crate::cli::exit::Failure;
 use crate::import::files::{FileRow, RowPosition, TransactionFiles};
 use crate::import::manifest::ManifestEntry;
-use crate::import::{EqualRows, content, own_fingerprint, row_id};
+use crate::import::{EqualRows, content, explicit_fingerprint, row_id};
 
 const NAME_THE_RUN: &str = "name the run, such as `--run-id salaries-november`";
 
@@ -40,7 +40,7 @@ pub(super) async fn check(
                 "names and --run-id must begin with a prefix that `drachma access whoami` shows, and a colon. Do \
                  not rename a run that has been started, because that pays its rows again",
             );
-            return Err(row.position.blame(failure));
+            return Err(row.position.locate(failure));
         }
         if row.name.is_some() {
             let (fingerprint, first) = *own_names.entry(name.id()).or_insert((entry.fingerprint, row.position));
@@ -49,7 +49,7 @@ pub(super) async fn check(
                 return Err(row.position.invalid(format_args!("{name} also names another payment, at {file}:{line}")));
             }
         }
-        validate(context, &name, &row.payment).await.map_err(|error| row.position.blame(error))?;
+        validate(context, &name, &row.payment).await.map_err(|error| row.position.locate(error))?;
         accounts.add(context, &row).await?;
         rows.push((entry, context.books.txn(&name)));
     }
@@ -67,7 +67,7 @@ pub(super) async fn check(
 fn identify(row: &FileRow<'_>, run_id: Option<&str>, equal_rows: &mut EqualRows) -> Result<ManifestEntry, Failure> {
     let content = content::of_payment(&row.payment);
     let fingerprint = match (&row.name, run_id) {
-        (Some(name), _) => own_fingerprint(name.as_str(), &content),
+        (Some(name), _) => explicit_fingerprint(name.as_str(), &content),
         (None, Some(run_id)) => row_id(run_id, &content, equal_rows.add(&content)),
         (None, None) => {
             let failure = row.position.invalid("this payment has no name, so repeating the run would pay it again");
@@ -75,7 +75,7 @@ fn identify(row: &FileRow<'_>, run_id: Option<&str>, equal_rows: &mut EqualRows)
         }
     };
     let own = row.name.as_ref().map(|name| name.as_str().into());
-    Ok(ManifestEntry { fingerprint, line: row.position.line, is_named: true, own })
+    Ok(ManifestEntry { fingerprint, line: row.position.line, is_named: true, explicit_id: own })
 }
 
 /// Takes a payment through the client's own checks of limits, ledgers, amounts and dates, and stops before it is sent.
@@ -84,11 +84,11 @@ async fn validate(context: &Context, name: &TxnName, payment: &Payment) -> Resul
     let mut payer = Payer::new(name, Cow::Borrowed(payment), Date(date::now()))?;
     loop {
         let answer = match payer.question() {
-            Question::Ledger(ledger) => context.books.ledger(&ledger, timeout).await.map(Answer::Ledger),
+            DriverRequest::Ledger(ledger) => context.books.ledger(&ledger, timeout).await.map(DriverResponse::Ledger),
             // The payer is about to refuse the date, unless the name has an outcome already.
-            Question::Rival(name) => {
+            DriverRequest::ExistingRecord(name) => {
                 let mut records = context.client.records(&[context.books.txn(name)], timeout).await?;
-                Ok(Answer::Record(records.remove(0)))
+                Ok(DriverResponse::Record(records.remove(0)))
             }
             _ => return Ok(()),
         };
@@ -135,7 +135,7 @@ impl<'a> AccountCheck<'a> {
             self.unread.iter().map(|(ledger, account, _)| Read::Account(ledger.clone(), account.clone())).collect();
         let results = context.books.read(&reads, Some(context.timeout)).await?;
         for (account, found) in self.unread.drain(..).zip(results) {
-            if found == Found::Account(None) {
+            if found == ReadValue::Account(None) {
                 self.missing += 1;
                 self.first_missing.get_or_insert(account);
             }

@@ -9,10 +9,10 @@ use indicatif::ProgressBar;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Format};
-use crate::cli::payment::Answer;
+use crate::cli::payment::PaymentResponse;
 
 /// From this many rows on there is a progress bar, and the table only has the rows that did not commit.
-const LONG: usize = 1000;
+const LONG_FILE_ROWS: usize = 1000;
 
 #[derive(Default)]
 struct Totals {
@@ -36,7 +36,7 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn new(format: Format, rows: usize) -> Report {
-        let has_progress = rows >= LONG && format == Format::Table;
+        let has_progress = rows >= LONG_FILE_ROWS && format == Format::Table;
         let progress = if has_progress { ProgressBar::new(rows as u64) } else { ProgressBar::hidden() };
         Report { format, rows, answered: 0, totals: Totals::default(), progress, write_error: None }
     }
@@ -59,9 +59,11 @@ impl Report {
         self.answered += 1;
         self.progress.inc(1);
         let written = match self.format {
-            Format::Json => output::json_line(&Answer::new(name, result)),
-            Format::Table if self.rows >= LONG && result.is_ok() => Ok(()),
-            Format::Table => self.progress.suspend(|| output::line(format!("line {line}  {name}  {}", words(&result)))),
+            Format::Json => output::json_line(&PaymentResponse::new(name, result)),
+            Format::Table if self.rows >= LONG_FILE_ROWS && result.is_ok() => Ok(()),
+            Format::Table => {
+                self.progress.suspend(|| output::line(format!("line {line}  {name}  {}", describe_result(&result))))
+            }
         };
         if let Err(error) = written {
             self.write_error.get_or_insert(error);
@@ -108,7 +110,7 @@ impl Report {
     }
 }
 
-fn words(result: &Result<Receipt, Error>) -> String {
+fn describe_result(result: &Result<Receipt, Error>) -> String {
     let receipt = match result {
         Ok(receipt) => receipt,
         Err(Error::Rejected(receipt)) => receipt,

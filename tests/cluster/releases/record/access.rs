@@ -5,8 +5,8 @@ use serde_json::json;
 
 use super::first_payment;
 use crate::releases::TOKEN;
-use crate::releases::step::Step;
-use crate::support::Rig;
+use crate::releases::step::RecordedStep;
+use crate::support::TestCluster;
 
 /// An earlier list had this token.
 const REVOKED: &str = "revoked.token";
@@ -18,22 +18,22 @@ const BOUNDED: &str = "bounded.token";
 pub(super) const TOKENS: [&str; 4] = [TOKEN, REVOKED, DENIED, BOUNDED];
 
 /// Adds a user to the list, and writes the token to a file.
-fn add_user(cluster: &Rig, file: &str, user: &str) -> String {
-    let token = cluster.says(0, &format!("access token create {user}")).lines().next().unwrap().to_owned();
+fn add_user(cluster: &TestCluster, file: &str, user: &str) -> String {
+    let token = cluster.run_cli(0, &format!("access token create {user}")).lines().next().unwrap().to_owned();
     cluster.scratch.file(file, &token);
     token
 }
 
 /// Returns the token of most requests, which only the list has.
-pub(super) fn add_users(cluster: &Rig) -> String {
+pub(super) fn add_users(cluster: &TestCluster) -> String {
     let [token] = cluster.tokens(["former --role reader"]);
     cluster.scratch.file(REVOKED, &token);
-    cluster.says(0, &format!("access token revoke {token}"));
+    cluster.run_cli(0, &format!("access token revoke {token}"));
     add_user(cluster, TOKEN, "shop --role importer,manager,forcer --keys all")
 }
 
 /// Changes the list after the snapshots. Returns requests that depend on the users' rights.
-pub(super) fn change(cluster: &Rig) -> Vec<Step> {
+pub(super) fn change(cluster: &TestCluster) -> Vec<RecordedStep> {
     let token = add_user(cluster, DENIED, "stolen --role reader");
     cluster.revoke_directly(&token);
     add_user(cluster, BOUNDED, "till --role manager --max-amount 5");
@@ -41,9 +41,9 @@ pub(super) fn change(cluster: &Rig) -> Vec<Step> {
     let mut excess = allowed.clone();
     excess["transfers"][0]["amount"] = json!("6");
     vec![
-        Step::new(401, "GET /v1/whoami").by(REVOKED),
-        Step::new(401, "GET /v1/whoami").by(DENIED),
-        Step::named(201, "allowed", "", allowed).by(BOUNDED),
-        Step::named(403, "excess", "", excess).by(BOUNDED),
+        RecordedStep::new(401, "GET /v1/whoami").by(REVOKED),
+        RecordedStep::new(401, "GET /v1/whoami").by(DENIED),
+        RecordedStep::named(201, "allowed", "", allowed).by(BOUNDED),
+        RecordedStep::named(403, "excess", "", excess).by(BOUNDED),
     ]
 }

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use crate::releases::step::{Step, command};
+use crate::releases::step::{RecordedStep, command};
 
 /// The `holds` of the cluster's `[limits]`, and one more.
 const TOO_MANY_HOLDS: u32 = 31;
@@ -18,16 +18,16 @@ impl Book {
         format!("BOOK{}", self.0)
     }
 
-    fn resource(&self, status: i32, method: &str, rest: &str) -> Step {
-        Step::new(status, format!("{method} /v1/ledgers/{}{rest}", self.ledger()))
+    fn resource(&self, status: i32, method: &str, rest: &str) -> RecordedStep {
+        RecordedStep::new(status, format!("{method} /v1/ledgers/{}{rest}", self.ledger()))
     }
 
-    fn commits(&self, name: &str, body: Value) -> Step {
-        Step::named(201, &format!("{name}-{}", self.0), "", body)
+    fn commits(&self, name: &str, body: Value) -> RecordedStep {
+        RecordedStep::named(201, &format!("{name}-{}", self.0), "", body)
     }
 
-    fn fails(&self, name: &str, code: &str, body: Value) -> Step {
-        Step::named(402, &format!("{name}-{}", self.0), "", body).gives(json!({"code": code}))
+    fn fails(&self, name: &str, code: &str, body: Value) -> RecordedStep {
+        RecordedStep::named(402, &format!("{name}-{}", self.0), "", body).gives(json!({"code": code}))
     }
 
     fn payment(&self, from: &str, to: &str, amount: &str) -> Value {
@@ -56,7 +56,7 @@ impl Book {
     }
 
     /// Creates the ledger. Tests must not repeat these requests: they would replace what a later version has lost.
-    pub(super) fn opening(&self) -> Vec<Step> {
+    pub(super) fn opening(&self) -> Vec<RecordedStep> {
         let account = |name, rule| self.resource(201, "PUT", &format!("/accounts/{name}")).with(json!({"rule": rule}));
         let lines = json!([
             {"label": "Cash", "type": "asset", "match": "bank"},
@@ -77,7 +77,7 @@ impl Book {
     }
 
     /// Each has the same status at every repetition.
-    pub(super) fn writes(&self) -> Vec<Step> {
+    pub(super) fn writes(&self) -> Vec<RecordedStep> {
         let n = self.0;
         let terms = json!({"overdraft_limit": "50", "metadata": {"tier": "gold", "street": "Quince Lane"}});
         let mut forced = self.payment("card:eve", "bank", "9");
@@ -93,7 +93,7 @@ impl Book {
             self.commits("overdraft", self.payment("card:dana", "card:eve", "120")),
             self.commits("erase", self.update("card:dana", json!({"metadata": {"street": ""}}))),
             self.commits("freeze", self.update("card:eve", json!({"frozen": "debits"}))),
-            Step::named(422, &format!("freeze-{n}"), "", self.update("card:eve", json!({"frozen": "no"}))),
+            RecordedStep::named(422, &format!("freeze-{n}"), "", self.update("card:eve", json!({"frozen": "no"}))),
             self.fails("frozen", "frozen", self.payment("card:eve", "bank", "1")),
             self.commits("forced", forced),
             self.fails("no-floor", "no_floor", self.update("bank", json!({"overdraft_limit": "1"}))),
@@ -106,7 +106,7 @@ impl Book {
         ]
     }
 
-    pub(super) fn reads(&self) -> Vec<Step> {
+    pub(super) fn reads(&self) -> Vec<RecordedStep> {
         let n = self.0;
         let ledger = self.ledger();
         let resources = [
@@ -128,13 +128,13 @@ impl Book {
             format!("ledger={ledger}&amount=120"),
             format!("ledger={ledger}&{OCTOBER}"),
         ]
-        .map(|query| Step::new(200, format!("GET /v1/transactions?{query}")));
+        .map(|query| RecordedStep::new(200, format!("GET /v1/transactions?{query}")));
         let events = command(0, format!("changes --named --ledger {ledger}"));
         resources.into_iter().chain(searches).chain([events]).collect()
     }
 
     /// The closing, the freeze, the limit and the hold still apply to new requests.
-    pub(super) fn sequel(&self) -> Vec<Step> {
+    pub(super) fn follow_ups(&self) -> Vec<RecordedStep> {
         vec![
             self.fails("still-closed", "period_closed", self.import()),
             self.fails("still-frozen", "frozen", self.payment("card:eve", "bank", "1")),

@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use crate::http::api::{leg, one};
-use crate::releases::step::{Step, command};
+use crate::releases::step::{RecordedStep, command};
 
 /// Requests of round `n` with numbers and ids. Each has the same status at every repetition.
-pub(super) fn raw_writes(n: u32) -> Vec<Step> {
+pub(super) fn raw_writes(n: u32) -> Vec<RecordedStep> {
     // One account of each shard.
     let [a, b, c, d] = [n, 10 + n, 20 + n, 30 + n];
     let transaction = format!(
@@ -40,12 +40,12 @@ pub(super) fn raw_writes(n: u32) -> Vec<Step> {
 }
 
 /// The same with names.
-pub(super) fn named_writes(n: u32) -> Vec<Step> {
+pub(super) fn named_writes(n: u32) -> Vec<RecordedStep> {
     let alice = &format!("alice-{n}");
     let bob = &format!("bob-{n}");
-    let pay = |status, name: &str, body| Step::named(status, &format!("{name}-{n}"), "", body);
+    let pay = |status, name: &str, body| RecordedStep::named(status, &format!("{name}-{n}"), "", body);
     let follow = |name: &str, of: &str, action: &str, body| {
-        Step::named(201, &format!("{name}-{n}"), &format!("/{of}-{n}/{action}"), body)
+        RecordedStep::named(201, &format!("{name}-{n}"), &format!("/{of}-{n}/{action}"), body)
     };
     let hold = |amount: &str, terms: Value| json!({"transfers": [leg(alice, bob, amount)], "hold": terms});
     let order = |reference: &str| {
@@ -74,9 +74,9 @@ pub(super) fn named_writes(n: u32) -> Vec<Step> {
         follow("refund", "order", "reverse", json!({"amounts": ["5.00", "0.00"]})),
         pay(402, "too-much", one(alice, bob, "999.00")),
         pay(422, "too-much", one(alice, bob, "1.00")),
-        Step::new(200, format!("POST /v1/transactions/cancelled-{n}/cancel")),
+        RecordedStep::new(200, format!("POST /v1/transactions/cancelled-{n}/cancel")),
         pay(402, "cancelled", one(alice, bob, "1.00")),
-        Step::named(201, &format!("home-{n}@978:{alice}"), "", one(alice, bob, "2.00")),
+        RecordedStep::named(201, &format!("home-{n}@978:{alice}"), "", one(alice, bob, "2.00")),
         pay(201, "captured", hold("9.00", json!({"expires": false}))),
         follow("capture", "captured", "capture", json!({"amounts": ["7.00"]})),
         pay(201, "released", hold("8.00", json!({"expires": false}))),
@@ -90,7 +90,7 @@ pub(super) fn named_writes(n: u32) -> Vec<Step> {
     ]
 }
 
-pub(super) fn reads(n: u32) -> Vec<Step> {
+pub(super) fn reads(n: u32) -> Vec<RecordedStep> {
     let mut paths = vec![format!("transactions?reference=invoice-{n}"), format!("transactions/home-{n}@978:alice-{n}")];
     for name in ["top-up", "order", "too-much", "cancelled", "captured", "released", "open", "expired"] {
         paths.push(format!("transactions/{name}-{n}"));
@@ -102,15 +102,15 @@ pub(super) fn reads(n: u32) -> Vec<Step> {
     for account in [n, 10 + n, 20 + n, 30 + n] {
         lines.extend([format!("account show {account}"), format!("transfer list --account {account}")]);
     }
-    let gets = paths.into_iter().map(|path| Step::new(200, format!("GET /v1/{path}")));
+    let gets = paths.into_iter().map(|path| RecordedStep::new(200, format!("GET /v1/{path}")));
     gets.chain(lines.into_iter().map(|line| command(0, line))).collect()
 }
 
 /// Reads of both rounds together. `cursor` is from the change stream between them.
-pub(super) fn totals(cursor: &str) -> Vec<Step> {
+pub(super) fn totals(cursor: &str) -> Vec<RecordedStep> {
     vec![
-        Step::new(200, "GET /v1/ledgers/EUR/trial-balance"),
-        Step::new(200, "GET /v1/ledgers/PTS/trial-balance"),
+        RecordedStep::new(200, "GET /v1/ledgers/EUR/trial-balance"),
+        RecordedStep::new(200, "GET /v1/ledgers/PTS/trial-balance"),
         command(0, "kv mget count orders basket"),
         command(0, "changes --ledger 1"),
         command(0, "changes --ledger EUR"),
@@ -119,8 +119,9 @@ pub(super) fn totals(cursor: &str) -> Vec<Step> {
 }
 
 /// Holds can still be ended, and refunds are still capped, and closed accounts still closed.
-pub(super) fn sequel(n: u32) -> Vec<Step> {
-    let follow = |status, name: &str, action: String, body| Step::named(status, &format!("{name}-{n}"), &action, body);
+pub(super) fn follow_ups(n: u32) -> Vec<RecordedStep> {
+    let follow =
+        |status, name: &str, action: String, body| RecordedStep::named(status, &format!("{name}-{n}"), &action, body);
     vec![
         follow(201, "late-capture", format!("/open-{n}/capture"), json!({"full": true})),
         follow(402, "second-capture", format!("/captured-{n}/capture"), json!({"full": true})),

@@ -12,9 +12,9 @@ use serde_json::json;
 use super::{YEN, fill_log, key_in, slots};
 use crate::http::api::Api;
 use crate::releases::old_commands::raw_transaction;
-use crate::releases::step::{Step, command};
+use crate::releases::step::{RecordedStep, command};
 use crate::releases::{MOVE, copied_bytes};
-use crate::support::{Rig, until};
+use crate::support::{TestCluster, wait_until};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -25,17 +25,17 @@ const IN_G1: ShardId = ShardId(1);
 const IN_G3: ShardId = ShardId(4);
 
 /// Creates an account in JPY, and returns its name.
-fn open_in(cluster: &Rig, api: &Api, shard: ShardId, rule: &str) -> String {
-    let map = cluster.cluster.settings().shard_map();
+fn open_in(cluster: &TestCluster, api: &Api, shard: ShardId, rule: &str) -> String {
+    let map = cluster.local.settings().shard_map();
     let is_there = |name: &String| map.shard_of(name.parse::<AccountName>().unwrap().account(YEN)) == Some(shard);
     let name = (0..1000).map(|number| format!("party-{number}")).find(is_there).unwrap();
-    api.put(&format!("/v1/ledgers/JPY/accounts/{name}"), json!({"rule": rule})).is(201);
+    api.put(&format!("/v1/ledgers/JPY/accounts/{name}"), json!({"rule": rule})).assert_status(201);
     name
 }
 
 /// The payment that g1 commits without telling g3, and the checks that it takes effect there without a retry, and only
 /// once.
-fn decided(cluster: &Rig, api: &Api) -> (Step, Vec<Step>) {
+fn decided(cluster: &TestCluster, api: &Api) -> (RecordedStep, Vec<RecordedStep>) {
     let payer = open_in(cluster, api, IN_G1, "none");
     let payee = open_in(cluster, api, IN_G3, "no_overdraft");
     let name = format!("decided@{YEN}:{payer}");
@@ -46,9 +46,9 @@ fn decided(cluster: &Rig, api: &Api) -> (Step, Vec<Step>) {
          [[operations]]\nupdate = {{ account = '{payee}', frozen = 'debits', overdraft_limit = '9' }}\n\
          [[operations]]\nadd = {{ key = '{key}', number = 1 }}\n"
     ));
-    let account = |name: &str| Step::new(200, format!("GET /v1/ledgers/JPY/accounts/{name}"));
+    let account = |name: &str| RecordedStep::new(200, format!("GET /v1/ledgers/JPY/accounts/{name}"));
     let effects = [
-        Step::new(200, format!("GET /v1/transactions/{name}")).gives(json!({"outcome": "committed"})),
+        RecordedStep::new(200, format!("GET /v1/transactions/{name}")).gives(json!({"outcome": "committed"})),
         account(&payer).gives(json!({"balance": "-70"})),
         account(&payee).gives(json!({"balance": "70", "frozen": "debits", "overdraft_limit": "9"})),
         command(0, format!("kv get {key}")).gives(json!([{"value": "1"}])),
@@ -59,9 +59,9 @@ fn decided(cluster: &Rig, api: &Api) -> (Step, Vec<Step>) {
 
 /// The transaction that g3 begins while g1 is down, and its checks. Its attempt may commit or abort, so they begin with
 /// a retry.
-fn undecided(cluster: &Rig) -> (Step, Vec<Step>) {
+fn undecided(cluster: &TestCluster) -> (RecordedStep, Vec<RecordedStep>) {
     // 41 is in g3, and 39 in a shard that has moved to g1.
-    cluster.says(0, "account create ~41 ~39 --ledger JPY --rule none --no-history");
+    cluster.run_cli(0, "account create ~41 ~39 --ledger JPY --rule none --no-history");
     let key = key_in(cluster, IN_G3, "undecided");
     let transaction = command(0, "txn undecided.txn --id 302").with(format!(
         "[[operations]]\ntransfer = {{ debit = 41, credit = 39, amount = 30, ledger = {YEN} }}\n\
@@ -77,24 +77,24 @@ fn undecided(cluster: &Rig) -> (Step, Vec<Step>) {
 }
 
 /// Stops all nodes. Returns the checks for after their next start.
-pub(super) fn stop_halfway(cluster: &mut Rig, api: &Api) -> Vec<Step> {
+pub(super) fn stop_halfway(cluster: &mut TestCluster, api: &Api) -> Vec<RecordedStep> {
     let (decided, first) = decided(cluster, api);
     let (undecided, second) = undecided(cluster);
     // A failpoint only sees messages that leave their node, and n3 must not take a leadership with it.
     for line in ["leader move g1 n1", "leader move g2 n1"] {
-        cluster.says(0, line);
+        cluster.run_cli(0, line);
     }
     // Otherwise an earlier decision could reach the failpoint.
-    cluster.settled();
+    cluster.quiescent_state();
     // At this rate the ballast takes minutes, also after the next start.
-    cluster.says(0, &format!("{MOVE} --rate 1KiB --detach"));
-    until("g3 has a part of the shard", || copied_bytes(cluster).is_some_and(|bytes| bytes > 0));
-    cluster.cluster.stop(&[N3]).unwrap();
+    cluster.run_cli(0, &format!("{MOVE} --rate 1KiB --detach"));
+    wait_until("g3 has a part of the shard", || copied_bytes(cluster).is_some_and(|bytes| bytes > 0));
+    cluster.local.stop(&[N3]).unwrap();
 
     let trap = Some(Failpoint { step: FailpointStep::Resolve, before: true, pause: false });
     cluster.ask(N1, 0, OperatorCall::Faults(FaultsCall { trap, ..FaultsCall::default() }));
     let client = decided.begin(cluster);
-    until("n1 reaches the failpoint", || cluster.cluster.exit_status(N1).is_some());
+    wait_until("n1 reaches the failpoint", || cluster.local.exit_status(N1).is_some());
     drop(client);
     assert!(cluster.log(N1).contains("reached a failpoint"), "{}", cluster.log(N1));
     assert_eq!(cluster.totals(N2, G3).in_doubt, 1, "g3 waits for the decision");
@@ -103,14 +103,14 @@ pub(super) fn stop_halfway(cluster: &mut Rig, api: &Api) -> Vec<Step> {
     let client = cluster.client.clone();
     // It makes progress whenever the test cluster waits for a node.
     cluster.runtime.spawn(async move { client.transact(&transaction, None).await });
-    until("g3 has begun its transaction", || cluster.totals(N2, G3).coordinated > 0);
+    wait_until("g3 has begun its transaction", || cluster.totals(N2, G3).coordinated > 0);
     let begun = cluster.totals(N2, G3).applied.0;
-    until("g3 has a snapshot of all this", || {
+    wait_until("g3 has a snapshot of all this", || {
         fill_log(cluster, IN_G3);
         slots(cluster, N2, G3, "snapshot").iter().any(|slot| *slot >= begun)
     });
     let totals = cluster.totals(N2, G3);
-    cluster.cluster.kill(N2).unwrap();
+    cluster.local.kill(N2).unwrap();
     assert!(totals.in_doubt > 0 && totals.coordinated > 0, "the attempt has timed out; try again on an idle machine");
     first.into_iter().chain(second).collect()
 }

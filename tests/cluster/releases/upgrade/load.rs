@@ -12,7 +12,7 @@ use drachma_client::{Client, Status, Transfer};
 use serde_json::{Value, json};
 
 use crate::http::api::Api;
-use crate::support::{PATIENCE, Rig, Running, command_as, skip, transfer, until};
+use crate::support::{KillOnDrop, TIMEOUT, TestCluster, command_as, skip, transfer, wait_until};
 
 /// The load has its own ledger, so that it changes none of the stored answers.
 pub(super) const LEDGER: &str = "LOAD";
@@ -57,7 +57,7 @@ impl Worker {
 
     fn await_round(&self) {
         let before = self.rounds.load(Ordering::SeqCst);
-        until(&format!("{} ends a round", self.name), || {
+        wait_until(&format!("{} ends a round", self.name), || {
             assert!(!self.thread.as_ref().unwrap().is_finished(), "{} has failed", self.name);
             self.rounds.load(Ordering::SeqCst) > before
         });
@@ -78,13 +78,13 @@ impl Drop for Worker {
 }
 
 /// What each client has paid to the account with its name, by its own count.
-pub(super) struct Paid(Vec<(String, u64)>);
+pub(super) struct PaidTotals(Vec<(String, u64)>);
 
-impl Paid {
+impl PaidTotals {
     pub(super) fn check(&self, api: &Api) {
         for (name, amount) in &self.0 {
-            api.get(&account(name)).is(200).has(json!({"balance": amount.to_string()}));
-            api.get(&account(&payer(name))).is(200).has(json!({"balance": format!("-{amount}")}));
+            api.get(&account(name)).assert_status(200).has(json!({"balance": amount.to_string()}));
+            api.get(&account(&payer(name))).assert_status(200).has(json!({"balance": format!("-{amount}")}));
         }
     }
 }
@@ -101,12 +101,12 @@ fn payer(name: &str) -> String {
 /// Creates a client's two accounts, and returns their numbers.
 fn open(api: &Api, name: &str) -> [String; 2] {
     [payer(name), name.to_owned()].map(|name| {
-        api.put(&account(&name), json!({"rule": "none"})).is(201).json["number"].as_str().unwrap().to_owned()
+        api.put(&account(&name), json!({"rule": "none"})).assert_status(201).json["number"].as_str().unwrap().to_owned()
     })
 }
 
 /// Runs command lines that must succeed, with the program that the test cluster has now.
-fn command_line(cluster: &Rig) -> impl Fn(String) + Send + use<> {
+fn command_line(cluster: &TestCluster) -> impl Fn(String) + Send + use<> {
     let program = cluster.program.clone();
     let directory = cluster.scratch.0.clone();
     move |line: String| {
@@ -117,8 +117,8 @@ fn command_line(cluster: &Rig) -> impl Fn(String) + Send + use<> {
 }
 
 /// The rounds of the Rust client, with raw transfers. Like a command, it connects for each one.
-fn rust_client(cluster: &Rig, debit: u128, credit: u128) -> impl FnMut(u64) -> u64 + Send + use<> {
-    let options = cluster.cluster.client_options(Some(PATIENCE));
+fn rust_client(cluster: &TestCluster, debit: u128, credit: u128) -> impl FnMut(u64) -> u64 + Send + use<> {
+    let options = cluster.local.client_options(Some(TIMEOUT));
     move |round| {
         let sending = Transfer { ledger: LEDGER_NUMBER, ..transfer(u128::from(round) + 1, debit, credit, 1) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -130,13 +130,13 @@ fn rust_client(cluster: &Rig, debit: u128, credit: u128) -> impl FnMut(u64) -> u
 
 /// The rounds of a client library, through its driver in `clients/tests/drivers/`. It always leaves a hold open for the
 /// next round.
-fn library(cluster: &Rig, driver: &Path, name: &str) -> impl FnMut(u64) -> u64 + Send + use<> {
-    let mut process = Running(Command::new(driver).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+fn library(cluster: &TestCluster, driver: &Path, name: &str) -> impl FnMut(u64) -> u64 + Send + use<> {
+    let mut process = KillOnDrop(Command::new(driver).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
     let mut results = BufReader::new(process.0.stdout.take().unwrap()).lines();
     let mut line = json!({
-        "endpoints": cluster.cluster.endpoints(),
-        "identity": cluster.cluster.data().join("tls/owner.pem"),
-        "urls": cluster.cluster.http_urls(),
+        "endpoints": cluster.local.endpoints(),
+        "identity": cluster.local.data().join("tls/owner.pem"),
+        "urls": cluster.local.http_urls(),
         "token": cluster.owner_token(),
         "timeout_ms": 30_000,
     });
@@ -173,12 +173,12 @@ pub(super) struct Load {
 
 impl Load {
     pub(super) fn new(api: &Api) -> Load {
-        api.put(&format!("/v1/ledgers/{LEDGER}"), json!({"number": LEDGER_NUMBER, "scale": 0})).is(201);
+        api.put(&format!("/v1/ledgers/{LEDGER}"), json!({"number": LEDGER_NUMBER, "scale": 0})).assert_status(201);
         Load { gate: Arc::default(), clients: Vec::new(), mover: None }
     }
 
     /// Starts the libraries in `drivers`, the Rust client with raw transfers, and commands with named payments.
-    pub(super) fn add_clients(&mut self, cluster: &Rig, api: &Api, drivers: &Path) {
+    pub(super) fn add_clients(&mut self, cluster: &TestCluster, api: &Api, drivers: &Path) {
         for name in ["python", "typescript", "go"] {
             let driver = drivers.join(name);
             if driver.exists() {
@@ -200,7 +200,7 @@ impl Load {
     }
 
     /// Moves a shard back and forth with the test cluster's program, which takes over from any earlier one.
-    pub(super) fn keep_moving(&mut self, cluster: &Rig) {
+    pub(super) fn keep_moving(&mut self, cluster: &TestCluster) {
         self.stop_moving();
         let run = command_line(cluster);
         self.mover = Some(Worker::start("mover", &self.gate, move |round| {
@@ -228,8 +228,8 @@ impl Load {
         call()
     }
 
-    pub(super) fn stop(mut self) -> Paid {
+    pub(super) fn stop(mut self) -> PaidTotals {
         self.stop_moving();
-        Paid(self.clients.into_iter().map(|client| (client.name.clone(), client.stop())).collect())
+        PaidTotals(self.clients.into_iter().map(|client| (client.name.clone(), client.stop())).collect())
     }
 }

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::restore;
 use crate::http::api::{Api, assert_has};
-use crate::support::{BINARY, Rig, Running, configuration, until};
+use crate::support::{BINARY, KillOnDrop, TestCluster, configuration, wait_until};
 use load::Load;
 use stored::Answers;
 
@@ -68,20 +68,20 @@ fn with_nodes(configuration: &str) -> String {
 
 /// The JSON lines of a command that must succeed.
 #[track_caller]
-fn rows(cluster: &Rig, line: &str) -> Vec<Value> {
-    let output = cluster.says(0, &format!("{line} --output json"));
+fn rows(cluster: &TestCluster, line: &str) -> Vec<Value> {
+    let output = cluster.run_cli(0, &format!("{line} --output json"));
     output.lines().filter(|row| row.starts_with('{')).map(|row| serde_json::from_str(row).unwrap()).collect()
 }
 
 /// The cursor at the end of the change stream.
 fn cursor_of_now(api: &Api) -> String {
-    let page = api.without("Prefer").get("/v1/changes?from=now").is(200).json;
+    let page = api.without("Prefer").get("/v1/changes?from=now").assert_status(200).json;
     page["cursor"].as_str().unwrap().to_owned()
 }
 
 /// Asserts how many nodes know the test format version, and the format version of all groups.
 #[track_caller]
-fn assert_versions(cluster: &Rig, upgraded: usize, level: u8) {
+fn assert_versions(cluster: &TestCluster, upgraded: usize, level: u8) {
     let status = rows(cluster, "cluster upgrade status");
     let nodes_with = |known: u8| status.iter().filter(|row| row["node"].is_string() && row["level"] == known).count();
     assert_eq!([nodes_with(NEXT), nodes_with(FORMAT)], [upgraded, usize::from(NODES) - upgraded]);
@@ -91,21 +91,21 @@ fn assert_versions(cluster: &Rig, upgraded: usize, level: u8) {
 
 /// `drachma backup --follow`.
 struct Backup {
-    process: Running,
+    process: KillOnDrop,
     objects: PathBuf,
 }
 
 impl Backup {
-    fn follow(cluster: &Rig) -> Backup {
+    fn follow(cluster: &TestCluster) -> Backup {
         let mut command = cluster.command(&["backup", BACKUP, "--follow", "--timeout", "30s"]);
-        let process = Running(command.stdout(Stdio::null()).spawn().unwrap());
+        let process = KillOnDrop(command.stdout(Stdio::null()).spawn().unwrap());
         Backup { process, objects: cluster.scratch.0.join(BACKUP).join("changes") }
     }
 
     fn await_object(&mut self) {
         let count = || fs::read_dir(&self.objects).into_iter().flatten().count();
         let before = count();
-        until("the backup grows", || {
+        wait_until("the backup grows", || {
             assert_eq!(self.process.0.try_wait().unwrap(), None, "the backup has stopped");
             count() > before
         });
@@ -134,7 +134,7 @@ impl Reader {
         let api = api.without("Prefer");
         loop {
             let path = format!("/v1/changes?from={}&ledger={}&limit=1000", self.cursor, load::LEDGER);
-            let page = api.get(&path).is(200).json;
+            let page = api.get(&path).assert_status(200).json;
             self.cursor = page["cursor"].as_str().unwrap().to_owned();
             let content = |transaction: &Value| json!({"id": transaction["id"], "timestamp": transaction["timestamp"], "changes": transaction["changes"]});
             self.transactions.extend(page["transactions"].as_array().unwrap().iter().map(content));
@@ -157,7 +157,7 @@ impl Reader {
 }
 
 /// What must hold after each step of the operator.
-fn check(cluster: &Rig, api: &Api, answers: &Answers, load: &Load, backup: &mut Backup, reader: &mut Reader) {
+fn check(cluster: &TestCluster, api: &Api, answers: &Answers, load: &Load, backup: &mut Backup, reader: &mut Reader) {
     load.await_progress();
     // These end with an audit, which needs a moment without writes.
     let is_run = |request: &str| request.starts_with("drachma run");
@@ -167,26 +167,26 @@ fn check(cluster: &Rig, api: &Api, answers: &Answers, load: &Load, backup: &mut 
     load.paused(|| {
         answers.check(cluster, api, is_run);
         // This also compares the digests of old and new replicas.
-        cluster.says(0, "cluster audit");
+        cluster.run_cli(0, "cluster audit");
     });
     load.await_progress();
 }
 
 /// Restores the backup into a cluster of another shape, which must have the same books. The old program does
 /// that, as on the way back after `cluster upgrade finish`.
-fn check_restore(backup: &str, answers: &Answers, is_wanted: fn(&str) -> bool, paid: &load::Paid) {
+fn check_restore(backup: &str, answers: &Answers, is_wanted: fn(&str) -> bool, paid: &load::PaidTotals) {
     let cluster = restore(backup, &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
     let api = Api::new(&cluster);
     answers.check(&cluster, &api, is_wanted);
     paid.check(&api);
-    cluster.says(0, "cluster audit");
+    cluster.run_cli(0, "cluster audit");
 }
 
 #[test]
 #[ignore = "it needs the drivers of the clients; run `./check.sh upgrade`"]
 fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
     let drivers = directory_in("DRACHMA_DRIVERS");
-    let mut cluster = Rig::up("upgrade", &with_nodes(CLUSTER));
+    let mut cluster = TestCluster::up("upgrade", &with_nodes(CLUSTER));
     let script = cluster.scratch.file("new", &format!("#!/bin/sh\nDRACHMA_NEXT_LEVEL=1 exec '{BINARY}' \"$@\"\n"));
     let new = Path::new(&script);
     fs::set_permissions(new, fs::Permissions::from_mode(0o755)).unwrap();
@@ -209,7 +209,7 @@ fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
         ("upgrade again", "", new, 9),
     ] {
         println!("== {step}");
-        cluster.says(0, &format!("cluster rolling-restart{nodes} --wait 2m --binary {}", program.display()));
+        cluster.run_cli(0, &format!("cluster rolling-restart{nodes} --wait 2m --binary {}", program.display()));
         assert_versions(&cluster, upgraded, FORMAT);
         check(&cluster, &api, &answers, &load, &mut backup, &mut reader);
     }
@@ -235,10 +235,10 @@ fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
     let paid = load.stop();
     paid.check(&api);
     reader.assert_complete(&api);
-    cluster.says(0, "cluster audit");
+    cluster.run_cli(0, "cluster audit");
     assert_eq!(backup.stop(), Some(0));
-    cluster.says(0, &format!("backup {BACKUP}"));
-    cluster.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
+    cluster.run_cli(0, &format!("backup {BACKUP}"));
+    cluster.assert_cli(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
     check_restore(&cluster.scratch.path(BACKUP), &answers, |_| true, &paid);
 
     println!("== use all features");
@@ -247,9 +247,9 @@ fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
     let is_retry = |request: &str| request.starts_with("POST");
     answers.check(&cluster, &api, is_retry);
     paid.check(&api);
-    cluster.says(0, "cluster audit");
-    cluster.says(0, &format!("backup {BACKUP}"));
-    cluster.expect(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
+    cluster.run_cli(0, "cluster audit");
+    cluster.run_cli(0, &format!("backup {BACKUP}"));
+    cluster.assert_cli(0, &format!("backup verify {BACKUP}"), "against the cluster's state");
 
     println!("== recover from a damaged survivor, and go back by a restore");
     check_restore(&features::recover(&cluster), &answers, is_retry, &paid);

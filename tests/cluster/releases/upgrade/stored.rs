@@ -7,20 +7,20 @@ use serde_json::{Value, json};
 
 use super::{REQUESTS, cursor_of_now};
 use crate::http::api::Api;
-use crate::releases::step::Step;
+use crate::releases::step::RecordedStep;
 use crate::releases::{ANSWERS, Release, await_expiry};
 use crate::scrub::named;
-use crate::support::{Rig, until};
+use crate::support::{TestCluster, wait_until};
 
 /// The first request of the second round, from which the last request reads the change stream.
 const SECOND_ROUND: &str = "drachma account create 32 ";
 
 /// Retries, conflicts and reads, each with the answer from before the upgrade.
-pub(super) struct Answers(Vec<(String, Step)>);
+pub(super) struct Answers(Vec<(String, RecordedStep)>);
 
 impl Answers {
     /// Repeats the wanted requests, which must get the same answers.
-    pub(super) fn check(&self, cluster: &Rig, api: &Api, is_wanted: impl Fn(&str) -> bool) {
+    pub(super) fn check(&self, cluster: &TestCluster, api: &Api, is_wanted: impl Fn(&str) -> bool) {
         for (_, step) in self.0.iter().filter(|(request, _)| is_wanted(request)) {
             step.run(cluster, api);
         }
@@ -29,10 +29,10 @@ impl Answers {
 
 /// Sends the requests that are stored with an old backup. Their answers there have the dates and cursors of another
 /// cluster.
-pub(super) fn fill(cluster: &Rig, api: &Api) -> Answers {
+pub(super) fn fill(cluster: &TestCluster, api: &Api) -> Answers {
     for (ledger, number, scale) in [("EUR", 978, 2), ("PTS", 2, 0)] {
-        api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);
-        api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).is(201);
+        api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).assert_status(201);
+        api.put(&format!("/v1/ledgers/{ledger}/accounts/bank"), json!({"rule": "none"})).assert_status(201);
     }
     let mut steps = Vec::new();
     let mut cursor = None;
@@ -47,7 +47,7 @@ pub(super) fn fill(cluster: &Rig, api: &Api) -> Answers {
         }
         fields["request"] = json!(request);
         fields["answer"] = Value::Null;
-        let step: Step = serde_json::from_value(fields).unwrap();
+        let step: RecordedStep = serde_json::from_value(fields).unwrap();
         step.run(cluster, api);
         steps.push((request, step));
     }
@@ -57,10 +57,10 @@ pub(super) fn fill(cluster: &Rig, api: &Api) -> Answers {
         pay_customers(api, batch);
     }
     for line in ["account move 11 g2", "account move 12 g3", "shard move s0 g2", "shard move s3 g1"] {
-        cluster.says(0, line);
+        cluster.run_cli(0, line);
     }
-    cluster.says(0, "group member add g1 n9 --read-only");
-    cluster.says(0, "cluster placement set balance=off");
+    cluster.run_cli(0, "group member add g1 n9 --read-only");
+    cluster.run_cli(0, "cluster placement set balance=off");
     Answers(steps.into_iter().map(|(request, step)| (request, step.recorded(cluster, api))).collect())
 }
 
@@ -73,20 +73,22 @@ fn pay_customers(api: &Api, batch: usize) {
         json!({"id": name, "create": [{"ledger": "PTS", "name": name}], "transfers": [transfer]})
     };
     let body = json!({"transactions": (0..COUNT).map(item).collect::<Vec<_>>()});
-    until("all customers are paid", || api.post("/v1/batch", body.clone()).is(200).json["committed"] == COUNT);
+    wait_until("all customers are paid", || {
+        api.post("/v1/batch", body.clone()).assert_status(200).json["committed"] == COUNT
+    });
 }
 
 /// Fills the logs until each voter has a snapshot with history files. The filler is a long condition that fails.
-pub(super) fn force_snapshots(cluster: &Rig) {
+pub(super) fn force_snapshots(cluster: &TestCluster) {
     let has_history = |node: NodeId| {
-        let snapshots = cluster.cluster.data().join(format!("{node}/snapshots"));
+        let snapshots = cluster.local.data().join(format!("{node}/snapshots"));
         !named(&snapshots, &format!("g{}-", node.0.div_ceil(3)), ".history").is_empty()
     };
     let long = "x".repeat(100_000);
     let mut key = 0;
-    until("every voter has a snapshot", || {
+    wait_until("every voter has a snapshot", || {
         key += 1;
-        cluster.says(1, &format!("kv cas filler-{key} {long} never"));
+        cluster.run_cli(1, &format!("kv cas filler-{key} {long} never"));
         cluster.nodes().into_iter().all(has_history)
     });
 }

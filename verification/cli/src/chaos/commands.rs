@@ -38,7 +38,7 @@ pub(super) fn run(command: &mut Command) -> Result<(), String> {
 /// A running `drachma backup --follow`.
 pub(super) struct Backup {
     process: Child,
-    place: PathBuf,
+    directory: PathBuf,
     log: PathBuf,
 }
 
@@ -52,12 +52,12 @@ impl Backup {
         let log = local.data().join("backup.log");
         let mut follow = command(local, &["backup", "--follow"]);
         let process = follow.arg(&place).stdout(Stdio::null()).stderr(std::fs::File::create(&log)?).spawn()?;
-        Ok(Backup { process, place, log })
+        Ok(Backup { process, directory: place, log })
     }
 
     /// Stops it, and continues the backup to the end. That adds the cluster's own digests, with which `verify`
     /// compares.
-    pub(super) fn judge(mut self, local: &LocalCluster) -> Verdict {
+    pub(super) fn verify(mut self, local: &LocalCluster) -> Verdict {
         let has_run = self.process.try_wait().is_ok_and(|status| status.is_none())
             && kill_process(Pid::from_child(&self.process), Signal::TERM).is_ok()
             && self.process.wait().is_ok_and(|status| status.success());
@@ -67,8 +67,8 @@ impl Backup {
             Err(format!("it has failed: {}", std::fs::read_to_string(&self.log).unwrap_or_default().trim()))
         };
         let verified = followed
-            .and_then(|()| run(command(local, &["backup"]).arg(&self.place)))
-            .and_then(|()| run(command(local, &["backup", "verify"]).arg(&self.place)));
+            .and_then(|()| run(command(local, &["backup"]).arg(&self.directory)))
+            .and_then(|()| run(command(local, &["backup", "verify"]).arg(&self.directory)));
         Verdict::of("backup", verified.map(|()| "it has followed throughout, and verifies".to_owned()))
     }
 }
@@ -84,7 +84,7 @@ impl Drop for Backup {
 ///
 /// # Errors
 /// If a system call fails.
-pub(super) fn judge_disks(nodes: &mut Nodes) -> Result<Verdict, Failure> {
+pub(super) fn check_disks(nodes: &mut Nodes) -> Result<Verdict, Failure> {
     let all = nodes.running();
     nodes.local.stop(&all)?;
     let local = &nodes.local;

@@ -1,6 +1,7 @@
 //! The back-office clients of `chaos run --http`, which use a ledger of their own. A manager freezes a card that others
 //! are paying with, and raises a credit line. An accountant closes one period after another, while late bookings race
-//! the closings. [`Seen`] checks the responses, and [`Closed`] holds the reports that must never change again.
+//! the closings. [`Observations`] checks the responses, and [`ClosedPeriods`] holds the reports that must never change
+//! again.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,15 +10,15 @@ use std::time::Duration;
 
 use drachma::cli::exit::Failure;
 use drachma_admin::count;
-use drachma_bench::http::{Site, amount};
+use drachma_bench::http::{HttpEndpoints, amount};
 use drachma_formats::date;
 use drachma_protocol::rng::Rng;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::report::{State, Verdict};
-use super::shop::insist;
+use super::report::{CheckStatus, Verdict};
+use super::shop::send_until_final;
 
 const LEDGER: &str = "CHF";
 const PATH: &str = "/v1/ledgers/CHF";
@@ -30,12 +31,12 @@ const SHORT_PAUSE: u64 = 30;
 const LONG_PAUSE: u64 = 500;
 
 /// From the first attempt of a request to its final answer.
-type During = Range<Instant>;
+type Interval = Range<Instant>;
 
 /// A late booking.
 #[derive(Debug)]
 struct Booking {
-    during: During,
+    during: Interval,
     effective: u64,
     cents: u64,
     outcome: String,
@@ -44,28 +45,28 @@ struct Booking {
 /// A period that was closed, and its report right afterwards.
 #[derive(Clone, Debug)]
 struct Period {
-    during: During,
+    during: Interval,
     before: u64,
     report: Value,
 }
 
 /// The final answers.
 #[derive(Default)]
-struct Seen {
+struct Observations {
     /// The unforced debits of the card, with their outcomes.
-    debits: Vec<(During, String)>,
+    debits: Vec<(Interval, String)>,
     /// Each freeze of the card, and the update that has ended it.
-    freezes: Vec<[During; 2]>,
+    freezes: Vec<[Interval; 2]>,
     bookings: Vec<Booking>,
     periods: Vec<Period>,
 }
 
-impl Seen {
-    fn judge(&self) -> Result<(), String> {
+impl Observations {
+    fn check(&self) -> Result<(), String> {
         // A debit must be rejected if it lies wholly within a freeze, and may be if it overlaps one.
         for (during, outcome) in &self.debits {
-            let is_within = |[freeze, thaw]: &[During; 2]| freeze.end < during.start && during.end < thaw.start;
-            let overlaps = |[freeze, thaw]: &[During; 2]| freeze.start <= during.end && during.start <= thaw.end;
+            let is_within = |[freeze, thaw]: &[Interval; 2]| freeze.end < during.start && during.end < thaw.start;
+            let overlaps = |[freeze, thaw]: &[Interval; 2]| freeze.start <= during.end && during.start <= thaw.end;
             let must = self.freezes.iter().any(is_within);
             let may = self.freezes.iter().any(overlaps);
             if !is_possible(outcome, "frozen", must, may) {
@@ -103,20 +104,20 @@ fn is_possible(outcome: &str, reason: &str, must: bool, may: bool) -> bool {
 }
 
 struct Shared {
-    site: Site,
+    site: HttpEndpoints,
     stop: AtomicBool,
-    seen: Mutex<Seen>,
+    seen: Mutex<Observations>,
 }
 
 /// Running clients.
-pub(super) struct Office {
+pub(super) struct BackOffice {
     shared: Arc<Shared>,
     clients: JoinSet<Result<(), String>>,
 }
 
 /// The task that a client repeats.
 #[derive(Clone, Copy)]
-enum Duty {
+enum BackOfficeTask {
     Pay,
     Freeze,
     Lend,
@@ -124,23 +125,31 @@ enum Duty {
     Close,
 }
 
-impl Office {
+impl BackOffice {
     /// Opens the ledger, and starts the clients.
     ///
     /// # Errors
     /// If the ledger cannot be opened.
-    pub(super) async fn start(site: Site, rng: &mut Rng) -> Result<Office, Failure> {
+    pub(super) async fn start(site: HttpEndpoints, rng: &mut Rng) -> Result<BackOffice, Failure> {
         let mut first = Clerk::new(site, rng.fork());
         first.open().await.map_err(Failure::failed)?;
         let mut clients = JoinSet::new();
-        for task in [Duty::Pay, Duty::Pay, Duty::Freeze, Duty::Lend, Duty::Book, Duty::Book, Duty::Close] {
+        for task in [
+            BackOfficeTask::Pay,
+            BackOfficeTask::Pay,
+            BackOfficeTask::Freeze,
+            BackOfficeTask::Lend,
+            BackOfficeTask::Book,
+            BackOfficeTask::Book,
+            BackOfficeTask::Close,
+        ] {
             clients.spawn(Clerk { shared: first.shared.clone(), rng: rng.fork(), debt: 0 }.run(task));
         }
-        Ok(Office { shared: first.shared, clients })
+        Ok(BackOffice { shared: first.shared, clients })
     }
 
     /// Lets every request get its final answer, and checks the answers. Returns the closed periods, too.
-    pub(super) async fn close(self, time_limit: Duration) -> (Verdict, Closed) {
+    pub(super) async fn close(self, time_limit: Duration) -> (Verdict, ClosedPeriods) {
         self.shared.stop.store(true, Ordering::Relaxed);
         let ended = match timeout(time_limit, self.clients.join_all()).await {
             Ok(results) => results.into_iter().collect::<Result<(), String>>(),
@@ -158,18 +167,18 @@ impl Office {
             count(periods, "closing"),
             count(late, "late booking")
         );
-        let mut verdict = Verdict::of("controls", ended.and_then(|()| seen.judge()).map(|()| text));
+        let mut verdict = Verdict::of("controls", ended.and_then(|()| seen.check()).map(|()| text));
         if frozen == 0 || late == 0 {
-            verdict.state = verdict.state.max(State::Undecided);
+            verdict.state = verdict.state.max(CheckStatus::Undecided);
         }
-        (verdict, Closed(seen.periods.clone()))
+        (verdict, ClosedPeriods(seen.periods.clone()))
     }
 }
 
 /// The closed periods of a run.
-pub(super) struct Closed(Vec<Period>);
+pub(super) struct ClosedPeriods(Vec<Period>);
 
-impl Closed {
+impl ClosedPeriods {
     /// The number of periods.
     pub(super) fn count(&self) -> usize {
         self.0.len()
@@ -177,7 +186,7 @@ impl Closed {
 
     /// Checks that a cluster has the same reports, both from its kept totals and from its postings, and that it rejects
     /// a late booking.
-    pub(super) async fn are_final_at(&self, site: Site, rng: Rng) -> Result<(), String> {
+    pub(super) async fn check_unchanged(&self, site: HttpEndpoints, rng: Rng) -> Result<(), String> {
         let mut clerk = Clerk::new(site, rng);
         for Period { before, report, .. } in &self.0 {
             for recompute in [false, true] {
@@ -220,22 +229,22 @@ struct Clerk {
 }
 
 impl Clerk {
-    fn new(site: Site, rng: Rng) -> Clerk {
+    fn new(site: HttpEndpoints, rng: Rng) -> Clerk {
         Clerk { shared: Arc::new(Shared { site, stop: AtomicBool::new(false), seen: Mutex::default() }), rng, debt: 0 }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn seen(&self) -> MutexGuard<'_, Observations> {
         self.shared.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn run(mut self, task: Duty) -> Result<(), String> {
+    async fn run(mut self, task: BackOfficeTask) -> Result<(), String> {
         while !self.shared.stop.load(Ordering::Relaxed) {
             let mean_pause = match task {
-                Duty::Pay => self.pay().await.map(|()| SHORT_PAUSE),
-                Duty::Freeze => self.freeze().await.map(|()| LONG_PAUSE),
-                Duty::Lend => self.lend().await.map(|()| LONG_PAUSE),
-                Duty::Book => self.book().await.map(|()| SHORT_PAUSE),
-                Duty::Close => self.close().await.map(|()| LONG_PAUSE),
+                BackOfficeTask::Pay => self.pay().await.map(|()| SHORT_PAUSE),
+                BackOfficeTask::Freeze => self.freeze().await.map(|()| LONG_PAUSE),
+                BackOfficeTask::Lend => self.lend().await.map(|()| LONG_PAUSE),
+                BackOfficeTask::Book => self.book().await.map(|()| SHORT_PAUSE),
+                BackOfficeTask::Close => self.close().await.map(|()| LONG_PAUSE),
             }?;
             sleep(Duration::from_millis(self.rng.below(2 * mean_pause))).await;
         }
@@ -243,12 +252,13 @@ impl Clerk {
     }
 
     /// Repeats a request until it succeeds, or is rejected. Only a transaction gets a key.
-    async fn send(&mut self, method: &str, path: &str, body: &Value) -> Result<(During, Value), String> {
+    async fn send(&mut self, method: &str, path: &str, body: &Value) -> Result<(Interval, Value), String> {
         let key = (path == "/v1/transactions").then(|| format!("office-{:016x}", self.rng.next_u64()));
         let sent = Instant::now();
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let finals: &[u16] = if key.is_some() { &[201, 402] } else { &[200, 201] };
-        let response = insist(&self.shared.site, &mut self.rng, (method, path), key.as_deref(), &body, finals).await?;
+        let response =
+            send_until_final(&self.shared.site, &mut self.rng, (method, path), key.as_deref(), &body, finals).await?;
         let mut answer: Value = serde_json::from_str(&response.body).map_err(|error| format!("{path}: {error}"))?;
         if key.is_some() {
             answer = if response.status == 201 { COMMITTED.into() } else { answer["code"].take() };
@@ -257,12 +267,12 @@ impl Clerk {
     }
 
     /// Returns the outcome of a transaction.
-    async fn transact(&mut self, body: &Value) -> Result<(During, String), String> {
+    async fn transact(&mut self, body: &Value) -> Result<(Interval, String), String> {
         let (during, outcome) = self.send("POST", "/v1/transactions", body).await?;
         Ok((during, outcome.as_str().unwrap_or_default().to_owned()))
     }
 
-    async fn expect(&mut self, body: Value, expected: &str) -> Result<During, String> {
+    async fn expect(&mut self, body: Value, expected: &str) -> Result<Interval, String> {
         let (during, outcome) = self.transact(&body).await?;
         if outcome == expected {
             Ok(during)
@@ -344,7 +354,7 @@ impl Clerk {
 mod tests {
     use super::*;
 
-    fn during(origin: Instant, [start, end]: [u64; 2]) -> During {
+    fn during(origin: Instant, [start, end]: [u64; 2]) -> Interval {
         origin + Duration::from_secs(start)..origin + Duration::from_secs(end)
     }
 
@@ -353,9 +363,13 @@ mod tests {
         let origin = Instant::now();
         let passes = |span, outcome: &str| {
             let freezes = vec![[during(origin, [10, 20]), during(origin, [30, 40])]];
-            Seen { debits: vec![(during(origin, span), outcome.to_owned())], freezes, ..Seen::default() }
-                .judge()
-                .is_ok()
+            Observations {
+                debits: vec![(during(origin, span), outcome.to_owned())],
+                freezes,
+                ..Observations::default()
+            }
+            .check()
+            .is_ok()
         };
         for (span, may_commit, may_fail) in
             [([1, 9], true, false), ([15, 25], true, true), ([21, 29], false, true), ([41, 50], true, false)]
@@ -373,7 +387,7 @@ mod tests {
             let periods = vec![Period { during: during(origin, [10, 20]), before: 100, report }];
             let bookings =
                 vec![Booking { during: during(origin, span), effective, cents: 5, outcome: outcome.to_owned() }];
-            Seen { bookings, periods, ..Seen::default() }.judge().is_ok()
+            Observations { bookings, periods, ..Observations::default() }.check().is_ok()
         };
         let with = (true, "0.05");
         let without = (true, "0.00");

@@ -1,20 +1,20 @@
 //! Checks that a script's faults have happened.
 //!
 //! A step that is due only attempts its fault: no node may reach its point, a disk may be spared, and an order may be
-//! lost or refused. So a run collects the [`Effect`]s that it sees, and passes only if every step has had one. Steps
-//! with the same effect are not told apart.
+//! lost or refused. So a run collects the [`FaultEvidence`]s that it sees, and passes only if every step has had one.
+//! Steps with the same effect are not told apart.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use drachma_admin::count;
-use drachma_sim::script::{Moment, Script, Step, Verb};
+use drachma_sim::script::{Script, ScriptStep, Trigger, Verb};
 
-use super::report::{State, Verdict};
+use super::report::{CheckStatus, Verdict};
 
 /// Evidence that a fault has happened.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Effect {
+pub(super) enum FaultEvidence {
     /// A node was killed at the point with this name.
     KilledAt(&'static str),
     /// A node was paused there.
@@ -29,56 +29,66 @@ pub(super) enum Effect {
     GroupRemoved,
 }
 
-impl Effect {
+impl FaultEvidence {
     /// The evidence that a verb of a step needs. Signals and simulated clocks act at once, and need none.
-    fn of(step: &Step, verb: Verb) -> Option<Effect> {
+    fn of(step: &ScriptStep, verb: Verb) -> Option<FaultEvidence> {
         use Verb::*;
-        if let Some(Moment::Point(point)) = step.on {
-            return Some(if verb == Pause { Effect::PausedAt(point.name()) } else { Effect::KilledAt(point.name()) });
+        if let Some(Trigger::Point(point)) = step.on {
+            return Some(if verb == Pause {
+                FaultEvidence::PausedAt(point.name())
+            } else {
+                FaultEvidence::KilledAt(point.name())
+            });
         }
         match verb {
             Kill | Restart | Pause | Resume | Slow | PowerLoss | JumpClock | DriftClock | SetClocks => None,
             Lose | Duplicate | Delay | Corrupt | Break | Partition | Mute | Deafen | Bridge | Clog | Swizzle
-            | CutClients | LoseRequests | LoseAnswers => Some(Effect::LinksFaulty),
-            Flip | Rot | Misplace | Truncate | Wipe => Some(Effect::DiskDamaged),
-            Misread | Fill | FailSync => Some(Effect::DiskFailed),
-            Move => Some(Effect::LeaderMoved),
-            MoveShard => Some(Effect::ShardMoving),
-            Replace | Grow | Shrink | Relocate => Some(Effect::MembersChanged),
-            AddGroup => Some(Effect::GroupAdded),
-            RemoveGroup => Some(Effect::GroupRemoved),
+            | CutClients | LoseRequests | LoseAnswers => Some(FaultEvidence::LinksFaulty),
+            Flip | Rot | Misplace | Truncate | Wipe => Some(FaultEvidence::DiskDamaged),
+            Misread | Fill | FailSync => Some(FaultEvidence::DiskFailed),
+            Move => Some(FaultEvidence::LeaderMoved),
+            MoveShard => Some(FaultEvidence::ShardMoving),
+            Replace | Grow | Shrink | Relocate => Some(FaultEvidence::MembersChanged),
+            AddGroup => Some(FaultEvidence::GroupAdded),
+            RemoveGroup => Some(FaultEvidence::GroupRemoved),
         }
     }
 }
 
 /// Says that an effect was not seen.
-struct Missing(Effect);
+struct Missing(FaultEvidence);
 
 impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Effect::KilledAt(point) | Effect::PausedAt(point) => write!(f, "no node reached `{point}`"),
-            Effect::LinksFaulty => f.write_str("no node confirmed a fault of its links"),
-            Effect::DiskDamaged => f.write_str("no disk was damaged"),
-            Effect::DiskFailed => f.write_str("no disk failed"),
-            Effect::LeaderMoved => f.write_str("no leadership was transferred"),
-            Effect::ShardMoving => f.write_str("no shard began to move"),
-            Effect::MembersChanged => f.write_str("no group changed its members"),
-            Effect::GroupAdded => f.write_str("no group was added"),
-            Effect::GroupRemoved => f.write_str("no group was removed"),
+            FaultEvidence::KilledAt(point) | FaultEvidence::PausedAt(point) => write!(f, "no node reached `{point}`"),
+            FaultEvidence::LinksFaulty => f.write_str("no node confirmed a fault of its links"),
+            FaultEvidence::DiskDamaged => f.write_str("no disk was damaged"),
+            FaultEvidence::DiskFailed => f.write_str("no disk failed"),
+            FaultEvidence::LeaderMoved => f.write_str("no leadership was transferred"),
+            FaultEvidence::ShardMoving => f.write_str("no shard began to move"),
+            FaultEvidence::MembersChanged => f.write_str("no group changed its members"),
+            FaultEvidence::GroupAdded => f.write_str("no group was added"),
+            FaultEvidence::GroupRemoved => f.write_str("no group was removed"),
         }
     }
 }
 
 /// Checks a run that attempted `attempts` faults. The `missed` steps, counted from 1, were never due.
-pub(super) fn judge(script: &Script, attempts: usize, missed: &[usize], was_seen: impl Fn(Effect) -> bool) -> Verdict {
+pub(super) fn check(
+    script: &Script,
+    attempts: usize,
+    missed: &[usize],
+    was_seen: impl Fn(FaultEvidence) -> bool,
+) -> Verdict {
     let mut problems = Vec::new();
     let mut is_every_attempt_certain = true;
     if script.steps.iter().flat_map(|step| &step.verbs).all(|verb| *verb == Verb::Resume) {
         problems.push("it injects no fault; add a [[step]]".to_owned());
     }
     for (number, step) in (1..).zip(&script.steps) {
-        let effects: BTreeSet<Option<Effect>> = step.verbs.iter().map(|verb| Effect::of(step, *verb)).collect();
+        let effects: BTreeSet<Option<FaultEvidence>> =
+            step.verbs.iter().map(|verb| FaultEvidence::of(step, *verb)).collect();
         is_every_attempt_certain &= effects.iter().all(Option::is_none);
         if missed.contains(&number) {
             problems.push(format!("step {number} never ran"));
@@ -88,11 +98,11 @@ pub(super) fn judge(script: &Script, attempts: usize, missed: &[usize], was_seen
         }
     }
     let (state, text) = if !problems.is_empty() {
-        (State::Undecided, problems.join("; "))
+        (CheckStatus::Undecided, problems.join("; "))
     } else if is_every_attempt_certain {
-        (State::Good, format!("all faults were injected, {attempts} in total"))
+        (CheckStatus::Pass, format!("all faults were injected, {attempts} in total"))
     } else {
-        (State::Good, format!("each kind of step took effect at least once, in {}", count(attempts, "attempt")))
+        (CheckStatus::Pass, format!("each kind of step took effect at least once, in {}", count(attempts, "attempt")))
     };
     Verdict { checker: "script", state, text }
 }

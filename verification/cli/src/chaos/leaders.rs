@@ -9,9 +9,9 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use tokio::task::AbortHandle;
 
 /// Polling interval.
-const PAUSE: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// Timeout of a response.
-const ANSWER: Duration = Duration::from_millis(100);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The known leaders, shared by all clones.
 #[derive(Clone, Default)]
@@ -29,10 +29,10 @@ impl Leaders {
         let client = client.clone();
         let ask = async move {
             loop {
-                if let Some((leader, _)) = client.leader(group, ANSWER).await {
+                if let Some((leader, _)) = client.leader(group, RESPONSE_TIMEOUT).await {
                     known.lock().unwrap_or_else(PoisonError::into_inner).insert(group, leader);
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::spawn(ask).abort_handle()

@@ -8,43 +8,43 @@ use drachma_client::{Client, Recorder};
 use drachma_protocol::model::{Outcome, Transfer};
 use drachma_protocol::rng::Rng;
 use drachma_sim::script::Script;
-use drachma_workload::Observed;
-use drachma_workload::play::{Closing, Play, Player};
+use drachma_workload::Observation;
+use drachma_workload::spec::{ClientWorkload, FinalData, WorkloadSpec};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
-use super::report::{End, Sample};
-use drachma_bench::play::{Done, Flaw, OutcomeCounts, Stage};
+use super::report::{Sample, SampleOutcome};
+use drachma_bench::driver::{CompletedOperation, OutcomeCounts, WorkloadDriver, WorkloadError};
 
 /// Deadline of every second client; the others wait until each operation is final.
-const IMPATIENCE: Duration = Duration::from_millis(500);
+const SHORT_DEADLINE: Duration = Duration::from_millis(500);
 /// The longest single wait of a client, for its next operation or for its workload.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The state shared by all clients.
-pub(super) struct Shared {
-    stage: Stage,
+pub(super) struct LoadState {
+    stage: WorkloadDriver,
     began: Instant,
     stop: AtomicBool,
     /// The number of `committed` responses.
     committed: AtomicU64,
-    seen: Mutex<Seen>,
+    seen: Mutex<Observations>,
 }
 
 /// The observations of the clients.
 #[derive(Default)]
-pub(super) struct Seen {
+pub(super) struct Observations {
     /// Every operation that has ended.
     pub(super) samples: Vec<Sample>,
     /// Every transfer, with its outcome if known.
     pub(super) transfers: Vec<(Transfer, Option<Outcome>)>,
     /// Violated invariants.
-    pub(super) flaws: Vec<Flaw>,
+    pub(super) violations: Vec<WorkloadError>,
 }
 
 /// Running clients.
 pub(super) struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     clients: JoinSet<()>,
 }
 
@@ -55,25 +55,25 @@ impl Load {
     /// If the setup fails.
     pub(super) async fn start(
         script: &Script,
-        play: Play,
+        play: WorkloadSpec,
         client: &Client,
         recorder: &Recorder,
         rng: &mut Rng,
-    ) -> Result<Load, Flaw> {
+    ) -> Result<Load, WorkloadError> {
         // The setup is part of the history.
-        let stage = Stage::new(play, client);
-        stage.open(&client.recorded(recorder), rng).await?;
+        let stage = WorkloadDriver::new(play, client);
+        stage.set_up(&client.recorded(recorder), rng).await?;
         let stop = AtomicBool::new(false);
         let committed = AtomicU64::new(0);
         let seen = Mutex::default();
-        let shared = Arc::new(Shared { stage, began: Instant::now(), stop, committed, seen });
+        let shared = Arc::new(LoadState { stage, began: Instant::now(), stop, committed, seen });
         let pace = Duration::from_secs(1) * script.clients / u32::try_from(script.rate).unwrap_or(u32::MAX).max(1);
         let mut clients = JoinSet::new();
         for number in 0..script.clients {
-            let player = shared.stage.play().player(shared.stage.map(), rng.next_u64());
-            let deadline = (number % 2 == 1).then_some(IMPATIENCE);
+            let player = shared.stage.workload().for_client(shared.stage.map(), rng.next_u64());
+            let deadline = (number % 2 == 1).then_some(SHORT_DEADLINE);
             let start_delay = pace * number / script.clients;
-            let worker = One { shared: shared.clone(), client: client.recorded(recorder), player, patience: deadline };
+            let worker = LoadClient { shared: shared.clone(), client: client.recorded(recorder), player, deadline };
             clients.spawn(worker.run(pace, start_delay));
         }
         Ok(Load { shared, clients })
@@ -85,11 +85,11 @@ impl Load {
     }
 
     /// The recent results of the clients, as text.
-    pub(super) fn line(&self, now: Duration, window: Duration) -> String {
+    pub(super) fn status_line(&self, now: Duration, window: Duration) -> String {
         let seen = self.seen();
         let recent = seen.samples.iter().rev().take_while(|sample| sample.at + window > now);
         let mut times: Vec<Duration> =
-            recent.filter(|sample| sample.end != End::Unknown).map(|sample| sample.took).collect();
+            recent.filter(|sample| sample.end != SampleOutcome::Unknown).map(|sample| sample.took).collect();
         times.sort_unstable();
         let median = times
             .get(times.len() / 2)
@@ -103,7 +103,7 @@ impl Load {
     }
 
     /// The observations so far.
-    pub(super) fn seen(&self) -> MutexGuard<'_, Seen> {
+    pub(super) fn seen(&self) -> MutexGuard<'_, Observations> {
         self.shared.seen()
     }
 
@@ -116,41 +116,41 @@ impl Load {
     }
 
     /// Checks the invariant of the workload after all writes have ended.
-    pub(super) async fn check_end(&self, client: &Client) -> Result<(), Flaw> {
-        if let Some(violation) = self.seen().flaws.first() {
+    pub(super) async fn check_end(&self, client: &Client) -> Result<(), WorkloadError> {
+        if let Some(violation) = self.seen().violations.first() {
             return Err(violation.clone());
         }
         let transfers = self.seen().transfers.clone();
-        let left = self.shared.stage.close(client).await?;
-        self.shared.stage.play().check_end(&Closing { transfers, ..left })
+        let left = self.shared.stage.read_final_state(client).await?;
+        self.shared.stage.workload().check_end(&FinalData { transfers, ..left })
     }
 }
 
-impl Shared {
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+impl LoadState {
+    fn seen(&self) -> MutexGuard<'_, Observations> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn keep(&self, done: Done) {
+    fn record(&self, done: CompletedOperation) {
         let end = end_of(&done.counts);
-        self.committed.fetch_add(u64::from(end == End::Committed), Ordering::Relaxed);
+        self.committed.fetch_add(u64::from(end == SampleOutcome::Committed), Ordering::Relaxed);
         let mut seen = self.seen();
-        seen.samples.push(Sample { at: self.began.elapsed(), took: done.took, end });
-        seen.flaws.extend(done.flaw);
-        let transfers = done.observed.iter().flat_map(Observed::transfers);
+        seen.samples.push(Sample { at: self.began.elapsed(), took: done.latency, end });
+        seen.violations.extend(done.violation);
+        let transfers = done.observed.iter().flat_map(Observation::transfers);
         seen.transfers.extend(transfers.map(|(transfer, outcome)| (*transfer, outcome)));
     }
 }
 
 /// One client.
-struct One {
-    shared: Arc<Shared>,
+struct LoadClient {
+    shared: Arc<LoadState>,
     client: Client,
-    player: Player,
-    patience: Option<Duration>,
+    player: ClientWorkload,
+    deadline: Option<Duration>,
 }
 
-impl One {
+impl LoadClient {
     async fn run(mut self, pace: Duration, start_delay: Duration) {
         let mut next = tokio::time::Instant::now() + start_delay;
         while !self.shared.stop.load(Ordering::Relaxed) {
@@ -161,9 +161,9 @@ impl One {
                 continue;
             }
             sleep_until(next).await;
-            match self.shared.stage.next(&mut self.player, &self.client, self.patience).await {
+            match self.shared.stage.next(&mut self.player, &self.client, self.deadline).await {
                 None => sleep(PAUSE).await,
-                Some(done) => self.shared.keep(done),
+                Some(done) => self.shared.record(done),
             }
             // A delayed client does not catch up.
             next = (next + pace).max(tokio::time::Instant::now());
@@ -171,11 +171,11 @@ impl One {
     }
 }
 
-fn end_of(counts: &OutcomeCounts) -> End {
+fn end_of(counts: &OutcomeCounts) -> SampleOutcome {
     match *counts {
-        OutcomeCounts { unknown: 1.., .. } => End::Unknown,
-        OutcomeCounts { committed: 1.., .. } => End::Committed,
-        OutcomeCounts { rejected: 1.., .. } => End::Rejected,
-        _ => End::Read,
+        OutcomeCounts { unknown: 1.., .. } => SampleOutcome::Unknown,
+        OutcomeCounts { committed: 1.., .. } => SampleOutcome::Committed,
+        OutcomeCounts { rejected: 1.., .. } => SampleOutcome::Rejected,
+        _ => SampleOutcome::Read,
     }
 }

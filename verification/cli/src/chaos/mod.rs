@@ -3,27 +3,27 @@
 //! [`read`] parses the script. For both kinds of cluster, the director in `drachma_sim` decides which fault to inject
 //! when.
 //!
-//! [`real`] runs a script on processes: [`nodes`] and [`growth`] carry out the director's actions, while the clients of
-//! [`load`] run a workload and those of [`shop`] and [`controls`] use HTTP. Afterwards [`sequels`] moves shards,
-//! restores a backup and recovers the cluster. [`simulated`] runs a script in the simulator.
+//! [`real`] runs a script on processes: [`nodes`] and [`topology`] carry out the director's actions, while the clients
+//! of [`load`] run a workload and those of [`shop`] and [`controls`] use HTTP. Afterwards [`post_run_checks`] moves
+//! shards, restores a backup and recovers the cluster. [`simulated`] runs a script in the simulator.
 //!
 //! Both produce a [`report`], which [`page`] renders as HTML.
 
 mod commands;
 mod controls;
 mod effects;
-mod growth;
-mod judgement;
 mod leaders;
+mod linearizability;
 mod load;
 mod nodes;
 mod page;
+mod post_run_checks;
 mod read;
 mod real;
 mod report;
-mod sequels;
 mod shop;
 mod simulated;
+mod topology;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,8 +34,8 @@ use drachma_formats::text_file;
 use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_sim::script::{FOR_EVER, Script, Verb};
-use drachma_workload::play::Play;
+use drachma_sim::script::{FOREVER, Script, Verb};
+use drachma_workload::spec::WorkloadSpec;
 
 use drachma::cli::exit::{Failure, Outcome};
 use drachma::cli::globals::Globals;
@@ -47,7 +47,7 @@ const CLUSTER: &str = include_str!("cluster.toml");
 
 /// Extra settings for scripts that use `rot`: history files appear within seconds, and the scrubber finds each flipped
 /// bit before the next one.
-const ROTTING: &str = "scrub_every = \"10s\"\n[chaos]\nallowed = true\nsmall_tables = true\n";
+const BIT_ROT_SETTINGS: &str = "scrub_every = \"10s\"\n[chaos]\nallowed = true\nsmall_tables = true\n";
 
 /// `drachma chaos`.
 #[derive(Clone, Debug, Subcommand)]
@@ -87,10 +87,10 @@ pub(crate) struct ChaosArgs {
 }
 
 /// A script with its options.
-struct Plan {
+struct ChaosPlan {
     file: String,
     /// The command-line options that override the script, needed to repeat the run.
-    otherwise: String,
+    overrides: String,
     script: Script,
     settings: Settings,
     seed: u64,
@@ -98,7 +98,7 @@ struct Plan {
     http: bool,
 }
 
-impl Plan {
+impl ChaosPlan {
     /// The cluster's initial nodes and groups.
     fn cluster(&self) -> ClusterMap {
         self.settings.cluster_map().clone()
@@ -141,17 +141,17 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
     })?;
     let mut script = read::read(&text, &file, &settings)?;
     if globals.config.is_none() && !args.sim && script.verbs().any(|verb| verb == Verb::Rot) {
-        settings = built_in(ROTTING)?;
+        settings = built_in(BIT_ROT_SETTINGS)?;
     }
     if let Some(length) = args.length {
-        script.length = u64::try_from(length.as_micros()).unwrap_or(FOR_EVER);
+        script.length = u64::try_from(length.as_micros()).unwrap_or(FOREVER);
     }
 
-    let play = Play::new(script.workload, settings.accounts());
-    if play.is_homeless(&settings.shard_map()) {
+    let play = WorkloadSpec::new(script.workload, settings.accounts());
+    if play.has_unplaced_accounts(&settings.shard_map()) {
         let why = "creates its own accounts, which placement by ranges does not allow";
         let advice = "use a cluster with `mode = \"hash\"`, or the workload `transfer`";
-        return Err(Failure::usage(format!("{file}: workload `{}` {why}; {advice}", script.workload.word())));
+        return Err(Failure::usage(format!("{file}: workload `{}` {why}; {advice}", script.workload.as_str())));
     }
     if let Some(why) = script.simulator_only.as_ref().filter(|_| !args.sim) {
         return Err(Failure::usage(format!("{file} runs only in the simulator ({why}); add --sim")));
@@ -162,12 +162,11 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
     let length = args.length.map_or_else(String::new, |length| format!(" --for {}", units::show(length)));
     let config = globals.config.as_ref().map_or_else(String::new, |path| format!(" --config {}", path.display()));
     let overrides = length + &config + if args.http { " --http" } else { "" };
-    let plan =
-        Plan { file, otherwise: overrides, script, settings, seed, history: args.history.clone(), http: args.http };
+    let plan = ChaosPlan { file, overrides, script, settings, seed, history: args.history.clone(), http: args.http };
 
     let report = if args.sim { simulated::run(&plan) } else { real::run(&plan)? };
     if let Some(path) = &args.html {
-        let written = std::fs::write(path, page::page(&report));
+        let written = std::fs::write(path, page::render(&report));
         written.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
     }
     print(&report, globals.output)?;

@@ -3,18 +3,18 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use drachma_config::{Settings, SettingsError, Source};
+use drachma_config::{ConfigSource, Settings, SettingsError};
 use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_sim::faults::Point;
-use drachma_sim::script::{FOR_EVER, Moment, Script, Step, Verb, Whom, Workload};
+use drachma_sim::faults::TrapPoint;
+use drachma_sim::script::{FOREVER, NodeSelector, Script, ScriptStep, Trigger, Verb, Workload};
 use serde::Deserialize;
 use toml::Spanned;
 
 type Value<T> = Option<Spanned<T>>;
 
 /// The longest run.
-const LONGEST: Duration = Duration::from_secs(86_400);
+const MAX_RUN_LENGTH: Duration = Duration::from_secs(86_400);
 
 /// A script as written in the file.
 #[derive(Debug, Deserialize)]
@@ -73,14 +73,15 @@ impl OneOrMore {
 /// # Errors
 /// With line and column, what is wrong, and what is allowed.
 pub(super) fn read(text: &str, origin: &str, cluster: &Settings) -> Result<Script, SettingsError> {
-    let source = Source { text, origin };
+    let source = ConfigSource { text, origin };
     let raw: Raw = toml::from_str(text).map_err(|error| match error.span() {
         Some(span) => source.error(span, error.message()),
-        None => source.whole(error.message()),
+        None => source.file_error(error.message()),
     })?;
     let reader = Reader { source, cluster };
-    let length = reader.duration(&raw.length, Duration::from_secs(20), Duration::from_secs(1)..LONGEST, "length")?;
-    let simulator_only = reader.place(&raw)?;
+    let length =
+        reader.duration(&raw.length, Duration::from_secs(20), Duration::from_secs(1)..MAX_RUN_LENGTH, "length")?;
+    let simulator_only = reader.simulator_only(&raw)?;
     let is_real = simulator_only.is_none();
     let steps = raw.step.iter().map(|step| reader.step(step, length, is_real)).collect::<Result<_, _>>()?;
     Ok(Script {
@@ -92,7 +93,7 @@ pub(super) fn read(text: &str, origin: &str, cluster: &Settings) -> Result<Scrip
         length,
         gap: match &raw.gap {
             None => None,
-            gap => Some(reader.duration(gap, LONGEST, Duration::from_millis(1)..LONGEST, "gap")?),
+            gap => Some(reader.duration(gap, MAX_RUN_LENGTH, Duration::from_millis(1)..MAX_RUN_LENGTH, "gap")?),
         },
         backup: raw.backup,
         steps,
@@ -100,12 +101,12 @@ pub(super) fn read(text: &str, origin: &str, cluster: &Settings) -> Result<Scrip
 }
 
 struct Reader<'a> {
-    source: Source<'a>,
+    source: ConfigSource<'a>,
     cluster: &'a Settings,
 }
 
 impl Reader<'_> {
-    fn wrong<T>(&self, at: Range<usize>, message: impl Into<String>) -> Result<T, SettingsError> {
+    fn error_at<T>(&self, at: Range<usize>, message: impl Into<String>) -> Result<T, SettingsError> {
         Err(self.source.error(at, message))
     }
 
@@ -116,7 +117,7 @@ impl Reader<'_> {
             return Ok(number);
         }
         let message = format!("{name} must be {} to {}, got {number}", allowed.start, allowed.end - 1);
-        self.wrong(value.span(), message)
+        self.error_at(value.span(), message)
     }
 
     /// Parses a duration, and returns it in microseconds.
@@ -127,52 +128,52 @@ impl Reader<'_> {
         allowed: Range<Duration>,
         name: &str,
     ) -> Result<u64, SettingsError> {
-        let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(FOR_EVER);
+        let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(FOREVER);
         let Some(value) = value else { return Ok(micros(default)) };
         match units::parse(value.get_ref()) {
             Ok(duration) if duration >= allowed.start && duration <= allowed.end => Ok(micros(duration)),
             Ok(_) => {
                 let least = units::show(allowed.start);
                 let most = units::show(allowed.end);
-                self.wrong(value.span(), format!("{name} must be {least} to {most}, got {}", value.get_ref()))
+                self.error_at(value.span(), format!("{name} must be {least} to {most}, got {}", value.get_ref()))
             }
-            Err(message) => self.wrong(value.span(), format!("{name}: {message}")),
+            Err(message) => self.error_at(value.span(), format!("{name}: {message}")),
         }
     }
 
     /// If the script runs only in the simulator, returns its reason.
-    fn place(&self, raw: &Raw) -> Result<Option<String>, SettingsError> {
+    fn simulator_only(&self, raw: &Raw) -> Result<Option<String>, SettingsError> {
         match (raw.place.as_ref().map(|place| place.get_ref().as_str()), &raw.because) {
             (None | Some("both"), None) => Ok(None),
             (Some("sim"), Some(because)) => Ok(Some(because.get_ref().clone())),
             (Some("sim"), None) => {
                 let at = raw.place.as_ref().map_or(0..0, Spanned::span);
-                self.wrong(at, "where is \"sim\"; say why with `because = \"...\"`")
+                self.error_at(at, "where is \"sim\"; say why with `because = \"...\"`")
             }
-            (None | Some("both"), Some(because)) => self.wrong(
+            (None | Some("both"), Some(because)) => self.error_at(
                 because.span(),
                 "`because` explains why a script runs only in the simulator: add where = \"sim\"",
             ),
             (Some(other), _) => {
                 let at = raw.place.as_ref().map_or(0..0, Spanned::span);
-                self.wrong(at, format!("where must be `both` or `sim`, got `{other}`"))
+                self.error_at(at, format!("where must be `both` or `sim`, got `{other}`"))
             }
         }
     }
 
     fn workload(&self, value: &Value<String>) -> Result<Workload, SettingsError> {
         let Some(value) = value else { return Ok(Workload::Transfer) };
-        let found = Workload::ALL.into_iter().find(|workload| workload.word() == value.get_ref());
+        let found = Workload::ALL.into_iter().find(|workload| workload.as_str() == value.get_ref());
         found.map_or_else(
             || {
-                let names = Workload::ALL.map(Workload::word).join(", ");
-                self.wrong(value.span(), format!("unknown workload `{}`; expected one of {names}", value.get_ref()))
+                let names = Workload::ALL.map(Workload::as_str).join(", ");
+                self.error_at(value.span(), format!("unknown workload `{}`; expected one of {names}", value.get_ref()))
             },
             Ok,
         )
     }
 
-    fn step(&self, raw: &RawStep, end: u64, is_real: bool) -> Result<Step, SettingsError> {
+    fn step(&self, raw: &RawStep, end: u64, is_real: bool) -> Result<ScriptStep, SettingsError> {
         let last = Duration::from_micros(end);
         let span = |value, usual, name| self.duration(value, usual, Duration::ZERO..last, name);
         let verbs = self.verbs(&raw.verbs, is_real)?;
@@ -181,21 +182,21 @@ impl Reader<'_> {
             None => None,
             every => Some(self.duration(every, last, Duration::from_millis(10)..last, "every")?),
         };
-        let whom = raw.whom.as_ref().map_or(Ok(Whom::Any), |whom| self.whom(whom))?;
-        let are_many =
-            matches!(&whom, Whom::All | Whom::Group(_)) || matches!(&whom, Whom::Nodes(all) if all.len() > 1);
-        if let (Some(Moment::Point(_)), true, Some(at)) = (on, are_many, &raw.whom) {
+        let whom = raw.whom.as_ref().map_or(Ok(NodeSelector::Any), |whom| self.node_selector(whom))?;
+        let are_many = matches!(&whom, NodeSelector::All | NodeSelector::Group(_))
+            || matches!(&whom, NodeSelector::Nodes(all) if all.len() > 1);
+        if let (Some(Trigger::Point(_)), true, Some(at)) = (on, are_many, &raw.whom) {
             return self
-                .wrong(at.span(), "only one node at a time reaches a point in the protocol: name a node, or `any`");
+                .error_at(at.span(), "only one node at a time reaches a point in the protocol: name a node, or `any`");
         }
-        Ok(Step {
+        Ok(ScriptStep {
             at: span(&raw.at, Duration::ZERO, "at")?,
             on,
             every,
-            whom,
-            length: if raw.length.is_none() { FOR_EVER } else { span(&raw.length, last, "for")? },
+            selector: whom,
+            length: if raw.length.is_none() { FOREVER } else { span(&raw.length, last, "for")? },
             share: self.number(&raw.share, 10, 1..101, "share")? as u32 * 10,
-            by: self.duration(&raw.by, Duration::from_millis(20), Duration::from_micros(1)..LONGEST, "by")?,
+            by: self.duration(&raw.by, Duration::from_millis(20), Duration::from_micros(1)..MAX_RUN_LENGTH, "by")?,
             factor: self.number(&raw.times, 10, 2..1_001, "times")? as u32,
             verbs,
         })
@@ -204,15 +205,15 @@ impl Reader<'_> {
     fn verbs(&self, written: &Spanned<OneOrMore>, is_real: bool) -> Result<Vec<Verb>, SettingsError> {
         let words = written.get_ref().words();
         if words.is_empty() {
-            return self.wrong(written.span(), "`do` is empty");
+            return self.error_at(written.span(), "`do` is empty");
         }
         let verb = |word: &String| match Verb::of(word) {
             None => {
                 let all: Vec<&str> = Verb::all().map(Verb::word).collect();
-                self.wrong(written.span(), format!("unknown fault `{word}`; expected one of {}", all.join(", ")))
+                self.error_at(written.span(), format!("unknown fault `{word}`; expected one of {}", all.join(", ")))
             }
             Some(verb) => match verb.simulator_only().filter(|_| is_real) {
-                Some(why) => self.wrong(
+                Some(why) => self.error_at(
                     written.span(),
                     format!("`{word}` works only in the simulator ({why}): add where = \"sim\" and a `because`"),
                 ),
@@ -222,20 +223,20 @@ impl Reader<'_> {
         words.iter().map(verb).collect()
     }
 
-    fn moment(&self, on: &Spanned<String>, verbs: &[Verb], is_real: bool) -> Result<Moment, SettingsError> {
+    fn moment(&self, on: &Spanned<String>, verbs: &[Verb], is_real: bool) -> Result<Trigger, SettingsError> {
         let text = on.get_ref().as_str();
         if let Some(group) = text.strip_prefix("leader of ").and_then(|rest| rest.strip_suffix(" elected")) {
-            return self.group(on, group).map(Moment::Elected);
+            return self.group(on, group).map(Trigger::Elected);
         }
         let commits = text.strip_prefix("after ").and_then(|rest| rest.strip_suffix(" commits"));
         if let Some(count) = commits.and_then(|count| count.parse().ok()).filter(|count| *count > 0) {
-            return Ok(Moment::Committed(count));
+            return Ok(Trigger::Committed(count));
         }
         if text == REMOVED {
-            return Ok(Moment::Removed);
+            return Ok(Trigger::Removed);
         }
         let name = if text == BETWEEN { "after prepare" } else { text };
-        let points = Point::all().into_iter().filter(|point| !is_real || point.step().is_some());
+        let points = TrapPoint::all().into_iter().filter(|point| !is_real || point.step().is_some());
         let names = || points.clone().map(|point| format!("`{}`", point.name())).collect::<Vec<_>>().join(", ");
         let Some(point) = points.clone().find(|point| point.name() == name) else {
             let message = format!(
@@ -243,38 +244,40 @@ impl Reader<'_> {
                  `{BETWEEN}` or one of {}",
                 names()
             );
-            return self.wrong(on.span(), message);
+            return self.error_at(on.span(), message);
         };
         match verbs.iter().find(|verb| !verb.has_points()) {
-            Some(verb) => self.wrong(
+            Some(verb) => self.error_at(
                 on.span(),
                 format!(
                     "at a point in the protocol a node can only be killed or paused; `{}` needs another moment",
                     verb.word()
                 ),
             ),
-            None => Ok(Moment::Point(point)),
+            None => Ok(Trigger::Point(point)),
         }
     }
 
-    fn whom(&self, written: &Spanned<OneOrMore>) -> Result<Whom, SettingsError> {
+    fn node_selector(&self, written: &Spanned<OneOrMore>) -> Result<NodeSelector, SettingsError> {
         let words = written.get_ref().words();
         let group = |name: &str| self.group(written, name);
         match words {
             [word] => match word.as_str() {
-                "all" => Ok(Whom::All),
-                "any" => Ok(Whom::Any),
-                "leader" => Ok(Whom::Leader(None)),
-                "follower" => Ok(Whom::Follower(None)),
+                "all" => Ok(NodeSelector::All),
+                "any" => Ok(NodeSelector::Any),
+                "leader" => Ok(NodeSelector::Leader(None)),
+                "follower" => Ok(NodeSelector::Follower(None)),
                 word => match (word.strip_prefix("leader of "), word.strip_prefix("follower of ")) {
-                    (Some(name), _) => group(name).map(|group| Whom::Leader(Some(group))),
-                    (_, Some(name)) => group(name).map(|group| Whom::Follower(Some(group))),
-                    _ if word.starts_with('g') => group(word).map(Whom::Group),
-                    _ => self.node(written, word).map(|node| Whom::Nodes(vec![node])),
+                    (Some(name), _) => group(name).map(|group| NodeSelector::Leader(Some(group))),
+                    (_, Some(name)) => group(name).map(|group| NodeSelector::Follower(Some(group))),
+                    _ if word.starts_with('g') => group(word).map(NodeSelector::Group),
+                    _ => self.node(written, word).map(|node| NodeSelector::Nodes(vec![node])),
                 },
             },
-            [] => self.wrong(written.span(), "`whom` is empty"),
-            words => words.iter().map(|word| self.node(written, word)).collect::<Result<_, _>>().map(Whom::Nodes),
+            [] => self.error_at(written.span(), "`whom` is empty"),
+            words => {
+                words.iter().map(|word| self.node(written, word)).collect::<Result<_, _>>().map(NodeSelector::Nodes)
+            }
         }
     }
 
@@ -288,7 +291,7 @@ impl Reader<'_> {
                      of g1` or `g1`",
                     nodes.join(", ")
                 );
-                self.wrong(at.span(), message)
+                self.error_at(at.span(), message)
             }
         }
     }
@@ -297,7 +300,7 @@ impl Reader<'_> {
         let groups: Vec<String> = self.cluster.groups().iter().map(|group| group.id.to_string()).collect();
         match name.parse::<GroupId>().ok().filter(|group| self.cluster.group(*group).is_some()) {
             Some(group) => Ok(group),
-            None => self.wrong(at.span(), format!("unknown group `{name}`; expected one of {}", groups.join(", "))),
+            None => self.error_at(at.span(), format!("unknown group `{name}`; expected one of {}", groups.join(", "))),
         }
     }
 }

@@ -7,12 +7,12 @@ use drachma_admin::count;
 use drachma_sim::script::Script;
 use serde_json::{Value, json};
 
-use super::effects::{self, Effect};
+use super::effects::{self, FaultEvidence};
 use drachma::cli::exit::Exit;
 
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum End {
+pub(super) enum SampleOutcome {
     Committed,
     Rejected,
     Read,
@@ -27,7 +27,7 @@ pub(super) struct Sample {
     pub(super) at: Duration,
     /// Its latency.
     pub(super) took: Duration,
-    pub(super) end: End,
+    pub(super) end: SampleOutcome,
 }
 
 /// An entry in the run's timeline: a fault, or one of its consequences.
@@ -43,34 +43,34 @@ pub(super) struct Event {
 #[derive(Clone, Debug)]
 pub(super) struct Verdict {
     pub(super) checker: &'static str,
-    pub(super) state: State,
+    pub(super) state: CheckStatus,
     pub(super) text: String,
 }
 
 /// The state of a check.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum State {
-    Good,
+pub(super) enum CheckStatus {
+    Pass,
     Undecided,
-    Bad,
+    Fail,
 }
 
 impl Verdict {
     /// A pass or a failure, each with its explanation.
     pub(super) fn of(checker: &'static str, found: Result<String, String>) -> Verdict {
         match found {
-            Ok(text) => Verdict { checker, state: State::Good, text },
-            Err(text) => Verdict { checker, state: State::Bad, text },
+            Ok(text) => Verdict { checker, state: CheckStatus::Pass, text },
+            Err(text) => Verdict { checker, state: CheckStatus::Fail, text },
         }
     }
 }
 
-impl State {
-    pub(super) const fn word(self) -> &'static str {
+impl CheckStatus {
+    pub(super) const fn as_str(self) -> &'static str {
         match self {
-            State::Good => "pass",
-            State::Undecided => "undecided",
-            State::Bad => "fail",
+            CheckStatus::Pass => "pass",
+            CheckStatus::Undecided => "undecided",
+            CheckStatus::Fail => "fail",
         }
     }
 }
@@ -80,7 +80,7 @@ impl State {
 pub(super) struct Report {
     pub(super) script: String,
     /// The options that change the run compared with the script.
-    pub(super) otherwise: String,
+    pub(super) overrides: String,
     pub(super) proves: String,
     pub(super) simulated: bool,
     pub(super) seed: u64,
@@ -100,37 +100,38 @@ pub(super) struct Bucket {
     pub(super) done: u64,
     /// Their median latency, or zero if there are none.
     pub(super) median: Duration,
-    pub(super) most: Duration,
+    pub(super) max: Duration,
 }
 
 impl Report {
     /// The worst result of a checker.
-    pub(super) fn state(&self) -> State {
-        self.verdicts.iter().map(|verdict| verdict.state).max().unwrap_or(State::Undecided)
+    pub(super) fn state(&self) -> CheckStatus {
+        self.verdicts.iter().map(|verdict| verdict.state).max().unwrap_or(CheckStatus::Undecided)
     }
 
     /// The exit status.
     pub(super) fn exit(&self) -> Exit {
         match self.state() {
-            State::Good => Exit::Done,
-            State::Undecided => Exit::Unavailable,
-            State::Bad => Exit::Failed,
+            CheckStatus::Pass => Exit::Done,
+            CheckStatus::Undecided => Exit::Unavailable,
+            CheckStatus::Fail => Exit::Failed,
         }
     }
 
     /// The command that repeats the run.
-    pub(super) fn again(&self) -> String {
+    pub(super) fn repeat_command(&self) -> String {
         let simulated = if self.simulated { " --sim" } else { "" };
-        format!("drachma chaos run {}{simulated} --seed {}{}", self.script, self.seed, self.otherwise)
+        format!("drachma chaos run {}{simulated} --seed {}{}", self.script, self.seed, self.overrides)
     }
 
-    fn count(&self, end: End) -> usize {
+    fn count(&self, end: SampleOutcome) -> usize {
         self.samples.iter().filter(|sample| sample.end == end).count()
     }
 
     /// The times without a final response during the load: length and start of each.
     fn gaps(&self) -> Vec<(Duration, Duration)> {
-        let answers = self.samples.iter().filter(|sample| sample.end != End::Unknown && sample.at < self.length);
+        let answers =
+            self.samples.iter().filter(|sample| sample.end != SampleOutcome::Unknown && sample.at < self.length);
         let mut times: Vec<Duration> = answers.map(|sample| sample.at).collect();
         times.extend([Duration::ZERO, self.length]);
         times.sort_unstable();
@@ -160,7 +161,7 @@ impl Report {
 
     /// A quantile of the latencies of final responses, in thousandths.
     fn quantile(&self, permille: usize) -> Duration {
-        let done = self.samples.iter().filter(|sample| sample.end != End::Unknown);
+        let done = self.samples.iter().filter(|sample| sample.end != SampleOutcome::Unknown);
         let mut times: Vec<Duration> = done.map(|sample| sample.took).collect();
         times.sort_unstable();
         let last = times.len().saturating_sub(1);
@@ -170,32 +171,34 @@ impl Report {
     /// The load in this number of equal intervals.
     pub(super) fn buckets(&self, count: usize) -> Vec<Bucket> {
         let mut times: Vec<Vec<Duration>> = vec![Vec::new(); count];
-        for sample in self.samples.iter().filter(|sample| sample.end != End::Unknown && sample.at < self.length) {
+        for sample in
+            self.samples.iter().filter(|sample| sample.end != SampleOutcome::Unknown && sample.at < self.length)
+        {
             let place = sample.at.as_micros() * count as u128 / self.length.as_micros().max(1);
             times[place as usize].push(sample.took);
         }
         let bucket = |mut times: Vec<Duration>| {
             times.sort_unstable();
             let median = times.get(times.len() / 2).copied().unwrap_or_default();
-            Bucket { done: times.len() as u64, median, most: times.last().copied().unwrap_or_default() }
+            Bucket { done: times.len() as u64, median, max: times.last().copied().unwrap_or_default() }
         };
         times.into_iter().map(bucket).collect()
     }
 
     /// Checks that the script's faults and some commits have happened, and that no gap was longer than it allows.
-    pub(super) fn judge_script(&mut self, script: &Script, missed: &[usize], was_seen: impl Fn(Effect) -> bool) {
-        self.verdicts.push(effects::judge(script, self.dips().len(), missed, was_seen));
-        if self.count(End::Committed) == 0 {
+    pub(super) fn check_script(&mut self, script: &Script, missed: &[usize], was_seen: impl Fn(FaultEvidence) -> bool) {
+        self.verdicts.push(effects::check(script, self.dips().len(), missed, was_seen));
+        if self.count(SampleOutcome::Committed) == 0 {
             let text = "no write has committed, so the checks had nothing to find".to_owned();
-            self.verdicts.push(Verdict { checker: "load", state: State::Undecided, text });
+            self.verdicts.push(Verdict { checker: "load", state: CheckStatus::Undecided, text });
         }
         if let Some(most) = script.gap.map(Duration::from_micros) {
             let (longest, since) = self.longest_gap();
             let text = format!(
                 "longest time without a response: {} at {}; the limit is {}",
-                shown(longest),
-                shown(since),
-                shown(most)
+                format_duration(longest),
+                format_duration(since),
+                format_duration(most)
             );
             let found = if longest > most { Err(text) } else { Ok(text) };
             self.verdicts.push(Verdict::of("availability", found));
@@ -217,7 +220,7 @@ impl Report {
         let verdict = |verdict: &Verdict| {
             json!({
                 "checker": verdict.checker,
-                "verdict": verdict.state.word(),
+                "verdict": verdict.state.as_str(),
                 "what": verdict.text,
             })
         };
@@ -226,9 +229,9 @@ impl Report {
         json!({
             "script": self.script, "proves": self.proves, "simulated": self.simulated, "seed": self.seed,
             "version": env!("CARGO_PKG_VERSION"), "workload": self.workload, "clients": self.clients,
-            "length_ms": millis(self.length), "verdict": self.state().word(), "again": self.again(),
-            "operations": self.samples.len(), "committed": self.count(End::Committed),
-            "rejected": self.count(End::Rejected), "read": self.count(End::Read), "unknown": self.count(End::Unknown),
+            "length_ms": millis(self.length), "verdict": self.state().as_str(), "again": self.repeat_command(),
+            "operations": self.samples.len(), "committed": self.count(SampleOutcome::Committed),
+            "rejected": self.count(SampleOutcome::Rejected), "read": self.count(SampleOutcome::Read), "unknown": self.count(SampleOutcome::Unknown),
             "latency_us": {
                 "p50": micros(self.quantile(500)),
                 "p99": micros(self.quantile(990)),
@@ -247,20 +250,20 @@ impl Report {
         format!(
             "{}: {} committed, {} rejected, {} read, {} unknown; latency p50 {:.1} ms, p99 {:.1} ms; longest gap {} at {}",
             count(self.samples.len(), "operation"),
-            self.count(End::Committed),
-            self.count(End::Rejected),
-            self.count(End::Read),
-            self.count(End::Unknown),
+            self.count(SampleOutcome::Committed),
+            self.count(SampleOutcome::Rejected),
+            self.count(SampleOutcome::Read),
+            self.count(SampleOutcome::Unknown),
             self.quantile(500).as_secs_f64() * 1e3,
             self.quantile(990).as_secs_f64() * 1e3,
-            shown(gap),
-            shown(since),
+            format_duration(gap),
+            format_duration(since),
         )
     }
 }
 
 /// A duration in readable form.
-pub(super) fn shown(duration: Duration) -> String {
+pub(super) fn format_duration(duration: Duration) -> String {
     match duration {
         _ if duration < Duration::from_secs(1) => format!("{} ms", duration.as_millis()),
         _ if duration < Duration::from_secs(100_000) => format!("{:.2} s", duration.as_secs_f64()),
@@ -279,15 +282,15 @@ impl fmt::Display for Report {
                 f,
                 "{}; time without a response after one: p50 {}, max {}",
                 count(dips.len(), "fault"),
-                shown(median),
-                shown(longest)
+                format_duration(median),
+                format_duration(longest)
             )?;
         }
         for Verdict { checker, state, text } in &self.verdicts {
-            writeln!(f, "{:<9} {checker}: {text}", state.word().to_uppercase())?;
+            writeln!(f, "{:<9} {checker}: {text}", state.as_str().to_uppercase())?;
         }
-        write!(f, "{}: {}", self.state().word().to_uppercase(), self.proves)?;
-        if self.state() == State::Good { Ok(()) } else { write!(f, "\n  repeat: {}", self.again()) }
+        write!(f, "{}: {}", self.state().as_str().to_uppercase(), self.proves)?;
+        if self.state() == CheckStatus::Pass { Ok(()) } else { write!(f, "\n  repeat: {}", self.repeat_command()) }
     }
 }
 
@@ -298,7 +301,7 @@ pub(super) mod tests {
     /// Responses every 10 ms, except for a pause from 500 ms to 800 ms.
     pub(in super::super) fn report() -> Report {
         let times = (0..100).filter(|n| !(50..80).contains(n)).map(|n| Duration::from_millis(n * 10));
-        let sample = |at| Sample { at, took: Duration::from_millis(2), end: End::Committed };
+        let sample = |at| Sample { at, took: Duration::from_millis(2), end: SampleOutcome::Committed };
         let kill = Event {
             at: Duration::from_millis(500),
             length: Some(Duration::from_millis(200)),
@@ -307,7 +310,7 @@ pub(super) mod tests {
         let follows = Event { at: Duration::from_millis(700), length: None, text: "n1 is back".to_owned() };
         Report {
             script: "a.toml".to_owned(),
-            otherwise: " --for 1s".to_owned(),
+            overrides: " --for 1s".to_owned(),
             proves: "it goes on".to_owned(),
             simulated: false,
             seed: 7,
@@ -330,7 +333,7 @@ pub(super) mod tests {
             [10, 10, 10, 10, 10, 0, 0, 0, 10, 10]
         );
         assert_eq!(report.exit(), Exit::Done);
-        report.verdicts.push(Verdict { checker: "history", state: State::Undecided, text: String::new() });
+        report.verdicts.push(Verdict { checker: "history", state: CheckStatus::Undecided, text: String::new() });
         assert_eq!(report.exit(), Exit::Unavailable);
         report.verdicts.push(Verdict::of("workload", Err("the total is 99".to_owned())));
         assert_eq!(report.exit(), Exit::Failed);

@@ -3,8 +3,8 @@
 //! They send several bodies under one key, refund one payment several times at once, cancel payments that are under
 //! way, capture and release one hold at once, and send many payments of several legs together. Most names say their
 //! home. All requests that post go into the run's history, whose checker compares them with the balances that were
-//! read. [`Books`] checks what a history cannot show: one outcome per key, equal replays, capped refunds, and one end
-//! for each hold.
+//! read. [`Observations`] checks what a history cannot show: one outcome per key, equal replays, capped refunds, and
+//! one end for each hold.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use drachma::cli::exit::Failure;
 use drachma_admin::count;
-use drachma_bench::http::{LEDGER, LEDGER_NUMBER, Response, Site, account, amount};
+use drachma_bench::http::{HttpEndpoints, LEDGER, LEDGER_NUMBER, Response, account, amount};
 use drachma_client::{Recorder, Recording, Status};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::message::history::RecordedRequest;
@@ -23,14 +23,14 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::report::{State, Verdict};
+use super::report::{CheckStatus, Verdict};
 
 const CLIENTS: u64 = 4;
 const ACCOUNTS: u64 = 8;
 /// The opening balance of each account, in cents. Small, so that some payments are rejected.
-const OPENING: u64 = 20_000;
+const OPENING_BALANCE: u64 = 20_000;
 /// Timeout of one attempt. The next one goes to another node.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between attempts, and between orders.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The most legs of a payment or hold, and the payments that a client sends together.
@@ -40,7 +40,7 @@ const SEVERAL: u64 = 4;
 type Leg = (u64, u64, u64);
 
 /// The requests that end a hold.
-const ENDS: [&str; 2] = ["capture", "release"];
+const HOLD_ENDINGS: [&str; 2] = ["capture", "release"];
 
 /// Another key with the same home: `order-1.a@978:alice` for `order-1@978:alice`.
 fn related(key: &str, suffix: &str) -> String {
@@ -65,8 +65,8 @@ fn transfers(legs: &[Leg]) -> Vec<Value> {
 ///
 /// # Errors
 /// If the status of the final response is not among `finals`.
-pub(super) async fn insist(
-    site: &Site,
+pub(super) async fn send_until_final(
+    site: &HttpEndpoints,
     rng: &mut Rng,
     (method, path): (&str, &str),
     key: Option<&str>,
@@ -76,7 +76,7 @@ pub(super) async fn insist(
     loop {
         let turn = rng.next_u64();
         let attempt = async { site.connect(turn).await?.send(method, path, key, body).await };
-        match timeout(ATTEMPT, attempt).await {
+        match timeout(ATTEMPT_TIMEOUT, attempt).await {
             Ok(Ok(response)) if finals.contains(&response.status) => return Ok(response),
             Ok(Ok(response)) if ![429, 503].contains(&response.status) => {
                 return Err(format!("{path} {body}: {response:?}"));
@@ -88,7 +88,7 @@ pub(super) async fn insist(
 
 /// The final answers.
 #[derive(Default)]
-struct Books {
+struct Observations {
     /// By key: each request body with its response.
     answers: BTreeMap<String, Vec<(String, Response)>>,
     /// By key: whether a cancel has said that it never commits.
@@ -101,7 +101,7 @@ struct Books {
     unexpected: Vec<String>,
 }
 
-impl Books {
+impl Observations {
     fn has_committed(&self, key: &str) -> bool {
         self.answers.get(key).into_iter().flatten().any(|(_, response)| response.status == 201)
     }
@@ -112,7 +112,7 @@ impl Books {
 
     /// Checks all responses. Returns the number of keys that several bodies raced for, and of payments whose refunds
     /// were capped.
-    fn judge(&self) -> Result<(usize, usize), String> {
+    fn check(&self) -> Result<(usize, usize), String> {
         if let Some(response) = self.unexpected.first() {
             return Err(response.clone());
         }
@@ -133,7 +133,7 @@ impl Books {
             races += usize::from(!lost.is_empty());
         }
 
-        let ends = |hold: &str| ENDS.iter().filter(|end| self.has_committed(&related(hold, end))).count();
+        let ends = |hold: &str| HOLD_ENDINGS.iter().filter(|end| self.has_committed(&related(hold, end))).count();
         if let Some(hold) = self.holds.iter().find(|hold| ends(hold) != 1) {
             return Err(format!("{} of the capture and the release of {hold} have committed", ends(hold)));
         }
@@ -160,9 +160,9 @@ impl Books {
 
 /// What the clients share.
 struct Shared {
-    site: Site,
+    site: HttpEndpoints,
     stop: AtomicBool,
-    books: Mutex<Books>,
+    observations: Mutex<Observations>,
 }
 
 /// Running clients.
@@ -176,9 +176,9 @@ impl Shop {
     ///
     /// # Errors
     /// If the accounts cannot be opened.
-    pub(super) async fn start(site: Site, recorder: &Recorder, rng: &mut Rng) -> Result<Shop, Failure> {
-        site.open_accounts(ACCOUNTS, OPENING).await.map_err(Failure::failed)?;
-        let shared = Arc::new(Shared { site, stop: AtomicBool::new(false), books: Mutex::default() });
+    pub(super) async fn start(site: HttpEndpoints, recorder: &Recorder, rng: &mut Rng) -> Result<Shop, Failure> {
+        site.open_accounts(ACCOUNTS, OPENING_BALANCE).await.map_err(Failure::failed)?;
+        let shared = Arc::new(Shared { site, stop: AtomicBool::new(false), observations: Mutex::default() });
         let mut service = || Service { shared: shared.clone(), recording: recorder.client(), rng: rng.fork() };
         let reader = service();
         let mut clients = JoinSet::new();
@@ -196,21 +196,24 @@ impl Shop {
         let ended = timeout(time_limit, async {
             while let Some(ended) = self.clients.join_next().await {
                 if let Err(error) = ended {
-                    self.reader.books().unexpected.push(format!("a client failed: {error}"));
+                    self.reader.observations().unexpected.push(format!("a client failed: {error}"));
                 }
             }
             if let Some(cents @ 1..) = self.reader.clone().read().await {
-                self.reader.books().unexpected.push(format!("{cents} cents are held, although every hold has ended"));
+                self.reader
+                    .observations()
+                    .unexpected
+                    .push(format!("{cents} cents are held, although every hold has ended"));
             }
         });
         if ended.await.is_err() {
             return Verdict::of("http", Err(format!("{} got no final answer", count(self.clients.len(), "client"))));
         }
-        let observations = self.reader.books();
-        match observations.judge() {
+        let observations = self.reader.observations();
+        match observations.check() {
             Ok((races, capped)) => Verdict {
                 checker: "http",
-                state: if races > 0 && capped > 0 { State::Good } else { State::Undecided },
+                state: if races > 0 && capped > 0 { CheckStatus::Pass } else { CheckStatus::Undecided },
                 text: format!(
                     "{} keys have one outcome each, with {} of bodies and {}; {} of refunds \
                      capped; {} ended once",
@@ -235,8 +238,8 @@ struct Service {
 }
 
 impl Service {
-    fn books(&self) -> MutexGuard<'_, Books> {
-        self.shared.books.lock().unwrap_or_else(PoisonError::into_inner)
+    fn observations(&self) -> MutexGuard<'_, Observations> {
+        self.shared.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn fork(&mut self) -> Service {
@@ -291,16 +294,22 @@ impl Service {
     }
 
     /// Posts until it has one of these statuses, or an unexpected one.
-    async fn insist(&mut self, path: &str, key: Option<&str>, body: &str, finals: &[u16]) -> Option<Response> {
-        let response = insist(&self.shared.site, &mut self.rng, ("POST", path), key, body, finals).await;
-        response.map_err(|problem| self.books().unexpected.push(problem)).ok()
+    async fn post_until_final(
+        &mut self,
+        path: &str,
+        key: Option<&str>,
+        body: &str,
+        finals: &[u16],
+    ) -> Option<Response> {
+        let response = send_until_final(&self.shared.site, &mut self.rng, ("POST", path), key, body, finals).await;
+        response.map_err(|problem| self.observations().unexpected.push(problem)).ok()
     }
 
     /// Sends a request that posts `legs`, which may be none. Returns whether it has committed.
     async fn post(mut self, path: &str, key: &str, body: String, legs: &[Leg]) -> bool {
         let transfer = |&(from, to, cents): &Leg| {
-            let debit = number(from);
-            let credit = number(to);
+            let debit = account_id(from);
+            let credit = account_id(to);
             let amount = cents.into();
             Operation::Transfer(Transfer {
                 debit,
@@ -314,7 +323,9 @@ impl Service {
         let id = key.parse().map_or(TransferId(0), |name: drachma_protocol::model::TxnName| name.id());
         let content = Transaction::new(id, Vec::new(), legs.iter().map(transfer).collect());
         let begun = (!legs.is_empty()).then(|| self.recording.begin(RecordedRequest::Transact { id, content }));
-        let Some(response) = self.insist(path, Some(key), &body, &[201, 402, 422]).await else { return false };
+        let Some(response) = self.post_until_final(path, Some(key), &body, &[201, 402, 422]).await else {
+            return false;
+        };
         let code = serde_json::from_str::<Value>(&response.body).unwrap_or_default()["code"].take();
         let reason = Reason::ALL.iter().map(|(reason, _)| *reason).find(|reason| code == reason.to_string());
         let status = if response.status == 201 {
@@ -323,9 +334,9 @@ impl Service {
             reason.map_or(Status::IdConflict(None), Status::Rejected)
         };
         if let Some(begun) = begun {
-            begun.wrote(status, false, None);
+            begun.end_write(status, false, None);
         }
-        self.books().answers.entry(key.to_owned()).or_default().push((body, response));
+        self.observations().answers.entry(key.to_owned()).or_default().push((body, response));
         status == Status::Committed
     }
 
@@ -351,19 +362,20 @@ impl Service {
         let key = self.key(legs[0].0);
         let body = json!({ "transfers": transfers(&legs), "hold": { "expires": false } });
         if self.fork().post("/v1/transactions", &key, body.to_string(), &[]).await {
-            let [capture, release] = ENDS.map(|end| (format!("/v1/transactions/{key}/{end}"), related(&key, end)));
+            let [capture, release] =
+                HOLD_ENDINGS.map(|end| (format!("/v1/transactions/{key}/{end}"), related(&key, end)));
             tokio::join!(
                 self.fork().post(&capture.0, &capture.1, json!({ "full": true }).to_string(), &legs),
                 self.fork().post(&release.0, &release.1, "{}".to_owned(), &[]),
             );
-            self.books().holds.push(key);
+            self.observations().holds.push(key);
         }
     }
 
     async fn refund(self, of: &str, (from, to, paid): Leg, suffix: &str, cents: u64) {
         let refund = (related(of, suffix), cents);
         {
-            let mut books = self.books();
+            let mut books = self.observations();
             let (_, refunds) = books.refunds.entry(of.to_owned()).or_insert((paid, Vec::new()));
             if !refunds.contains(&refund) {
                 refunds.push(refund.clone());
@@ -375,8 +387,10 @@ impl Service {
 
     async fn cancel(mut self, key: &str) {
         sleep(Duration::from_millis(self.rng.below(10))).await;
-        if let Some(response) = self.insist(&format!("/v1/transactions/{key}/cancel"), None, "", &[200, 409]).await {
-            self.books().cancels.insert(key.to_owned(), response.status == 200);
+        if let Some(response) =
+            self.post_until_final(&format!("/v1/transactions/{key}/cancel"), None, "", &[200, 409]).await
+        {
+            self.observations().cancels.insert(key.to_owned(), response.status == 200);
         }
     }
 
@@ -384,16 +398,16 @@ impl Service {
     async fn read(mut self) -> Option<u128> {
         let accounts: Vec<Value> =
             (0..ACCOUNTS).map(|index| json!({ "ledger": LEDGER, "name": account(index) })).collect();
-        let content = (0..ACCOUNTS).map(|index| Operation::Read(number(index))).collect();
+        let content = (0..ACCOUNTS).map(|index| Operation::Read(account_id(index))).collect();
         let begun = self.recording.begin(RecordedRequest::Query { content });
         let body = json!({ "accounts": accounts }).to_string();
-        let response = self.insist("/v1/reads", None, &body, &[200]).await?;
+        let response = self.post_until_final("/v1/reads", None, &body, &[200]).await?;
         let found = serde_json::from_str::<Value>(&response.body).unwrap_or_default();
         let cents = |index: u64, member: &str| {
             found["accounts"][index as usize][member].as_str()?.replace('.', "").parse::<u128>().ok()
         };
         let reply = |index: u64| {
-            let id = number(index);
+            let id = account_id(index);
             let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
             let debits_posted = cents(index, "debits")?;
             let credits_posted = cents(index, "credits")?;
@@ -408,14 +422,14 @@ impl Service {
         };
         let held: Option<u128> = (0..ACCOUNTS).map(|index| cents(index, "held")).sum();
         match held.and((0..ACCOUNTS).map(reply).collect::<Option<Vec<Reply>>>()) {
-            Some(replies) => begun.read(Ok(&replies)),
-            None => self.books().unexpected.push(format!("a read without all totals: {response:?}")),
+            Some(replies) => begun.end_read(Ok(&replies)),
+            None => self.observations().unexpected.push(format!("a read without all totals: {response:?}")),
         }
         held
     }
 }
 
-fn number(index: u64) -> AccountId {
+fn account_id(index: u64) -> AccountId {
     account(index).parse::<AccountName>().expect("a valid name").account(LEDGER_NUMBER)
 }
 
@@ -423,43 +437,46 @@ fn number(index: u64) -> AccountId {
 mod tests {
     use super::*;
 
-    fn judged(answers: &[(&str, &str, u16, &str)], change: impl FnOnce(&mut Books)) -> Result<(usize, usize), String> {
-        let mut books = Books::default();
+    fn checked(
+        answers: &[(&str, &str, u16, &str)],
+        change: impl FnOnce(&mut Observations),
+    ) -> Result<(usize, usize), String> {
+        let mut books = Observations::default();
         for (key, request, status, body) in answers {
             let answer = ((*request).to_owned(), Response { status: *status, body: (*body).to_owned() });
             books.answers.entry((*key).to_owned()).or_default().push(answer);
         }
         change(&mut books);
-        books.judge()
+        books.check()
     }
 
     #[test]
     fn a_key_that_pays_twice_or_changes_its_answer_is_found() {
         let first = ("k", "a", 201, "paid");
-        assert_eq!(judged(&[first, first, ("k", "b", 422, "")], |_| {}), Ok((1, 0)));
+        assert_eq!(checked(&[first, first, ("k", "b", 422, "")], |_| {}), Ok((1, 0)));
         for second in [("k", "b", 201, "paid"), ("k", "a", 201, "later"), ("k", "a", 402, ""), ("k", "a", 422, "")] {
-            assert!(judged(&[first, second], |_| {}).is_err(), "{second:?}");
+            assert!(checked(&[first, second], |_| {}).is_err(), "{second:?}");
         }
-        assert!(judged(&[("k", "a", 422, "")], |_| {}).is_err(), "a conflict with no other request");
-        assert!(judged(&[first], |books| books.cancels.extend([("k".to_owned(), true)])).is_err());
+        assert!(checked(&[("k", "a", 422, "")], |_| {}).is_err(), "a conflict with no other request");
+        assert!(checked(&[first], |books| books.cancels.extend([("k".to_owned(), true)])).is_err());
     }
 
     #[test]
     fn a_hold_that_ends_twice_or_never_is_found() {
         let ended = |capture, release| {
             let answers = [("h.capture@978:a", "", capture, ""), ("h.release@978:a", "", release, "")];
-            judged(&answers, |books| books.holds.push("h@978:a".to_owned())).is_ok()
+            checked(&answers, |books| books.holds.push("h@978:a".to_owned())).is_ok()
         };
         assert!(ended(201, 402) && ended(402, 201) && !ended(201, 201) && !ended(402, 402));
     }
 
     #[test]
     fn refunds_beyond_the_payment_or_rejected_within_it_are_found() {
-        let refunds = |books: &mut Books| {
+        let refunds = |books: &mut Observations| {
             books.refunds.insert("k".to_owned(), (100, vec![("a".to_owned(), 60), ("b".to_owned(), 50)]));
         };
-        assert_eq!(judged(&[("a", "", 201, ""), ("b", "", 402, "exceeds_reversible")], refunds), Ok((0, 1)));
-        assert!(judged(&[("a", "", 402, ""), ("b", "", 402, "exceeds_reversible")], refunds).is_err());
-        assert!(judged(&[("a", "", 201, ""), ("b", "", 201, "")], refunds).is_err());
+        assert_eq!(checked(&[("a", "", 201, ""), ("b", "", 402, "exceeds_reversible")], refunds), Ok((0, 1)));
+        assert!(checked(&[("a", "", 402, ""), ("b", "", 402, "exceeds_reversible")], refunds).is_err());
+        assert!(checked(&[("a", "", 201, ""), ("b", "", 201, "")], refunds).is_err());
     }
 }

@@ -4,22 +4,22 @@ use std::time::Duration;
 
 use drachma_protocol::model::Outcome;
 use drachma_protocol::rng::Rng;
-use drachma_sim::coverage::{Coverage, Kind};
-use drachma_sim::ending::Ending;
+use drachma_sim::coverage::{Coverage, CoverageKind};
+use drachma_sim::ending::RunVerdict;
 use drachma_sim::history::History;
 use drachma_sim::roles::REAL;
 use drachma_sim::run::LINES;
 use drachma_sim::script::{self, Director};
 use drachma_sim::verify::clients;
-use drachma_sim::world::{self, Performed, World};
+use drachma_sim::world::{self, ScriptLog, World};
 
-use super::effects::Effect;
-use super::report::{End, Event, Report, Sample, State, Verdict, shown};
-use super::{Plan, judgement};
+use super::effects::FaultEvidence;
+use super::report::{CheckStatus, Event, Report, Sample, SampleOutcome, Verdict, format_duration};
+use super::{ChaosPlan, linearizability};
 
 /// Runs a script to its end, and keeps this many lines of the trace.
-fn simulate(plan: &Plan, lines: usize) -> (world::Outcome, Performed) {
-    let Plan { script, settings, seed, .. } = plan;
+fn simulate(plan: &ChaosPlan, lines: usize) -> (world::RunOutcome, ScriptLog) {
+    let ChaosPlan { script, settings, seed, .. } = plan;
     let mut rng = Rng::new(*seed);
     let timers = settings.timers();
     let first = settings.groups()[0].id;
@@ -31,13 +31,13 @@ fn simulate(plan: &Plan, lines: usize) -> (world::Outcome, Performed) {
 }
 
 /// Runs a script to its end.
-pub(super) fn run(plan: &Plan) -> Report {
-    let Plan { file, otherwise, script, seed, .. } = plan;
+pub(super) fn run(plan: &ChaosPlan) -> Report {
+    let ChaosPlan { file, overrides: otherwise, script, seed, .. } = plan;
     let (outcome, performed) = simulate(plan, 0);
     let micros = Duration::from_micros;
     let event = |(at, length, text)| Event { at: micros(at), length: Some(micros(length)), text };
     let simulator = match &outcome.ending {
-        Ending::Failed(_) => {
+        RunVerdict::Failed(_) => {
             // Formatting a trace takes a quarter of the time, so only a run that failed is repeated with one. Lines are
             // shortened, because long batches in hexadecimal are useless.
             let (again, _) = simulate(plan, LINES);
@@ -46,57 +46,60 @@ pub(super) fn run(plan: &Plan) -> Report {
             }
             Verdict::of("simulator", Err(outcome.ending.to_string()))
         }
-        Ending::NotJudged(_) => {
-            Verdict { checker: "simulator", state: State::Undecided, text: outcome.ending.to_string() }
+        RunVerdict::NotJudged(_) => {
+            Verdict { checker: "simulator", state: CheckStatus::Undecided, text: outcome.ending.to_string() }
         }
-        Ending::Passed(_) => {
+        RunVerdict::Passed(_) => {
             let names = (REAL.checkers)().names().join(", ");
-            let rest = shown(micros(outcome.rest));
+            let rest = format_duration(micros(outcome.recovery_time));
             Verdict::of("simulator", Ok(format!("at rest {rest} after the last fault ended; {names} hold")))
         }
     };
-    let verdicts = vec![simulator, judgement::judge(&clients::of(&outcome.history))];
+    let verdicts = vec![simulator, linearizability::check(&clients::from_simulation(&outcome.history))];
     let mut report = Report {
         script: file.clone(),
-        otherwise: otherwise.clone(),
+        overrides: otherwise.clone(),
         proves: script.proves.clone(),
         simulated: true,
         seed: *seed,
-        workload: script.workload.word(),
+        workload: script.workload.as_str(),
         clients: script.clients,
         length: micros(script.length),
         events: performed.done.into_iter().map(event).collect(),
         samples: samples(&outcome.history),
         verdicts,
     };
-    report.judge_script(script, &performed.missed, |effect| was_seen(&outcome.coverage, effect));
+    report.check_script(script, &performed.missed, |effect| was_seen(&outcome.coverage, effect));
     report
 }
 
-fn was_seen(coverage: &Coverage, effect: Effect) -> bool {
+fn was_seen(coverage: &Coverage, effect: FaultEvidence) -> bool {
     let any = |kind, names: &[&str]| names.iter().any(|name| coverage.count(kind, name) > 0);
     match effect {
-        Effect::KilledAt(point) | Effect::PausedAt(point) => any(Kind::Point, &[point]),
+        FaultEvidence::KilledAt(point) | FaultEvidence::PausedAt(point) => any(CoverageKind::Point, &[point]),
         // The simulated network needs no node's cooperation.
-        Effect::LinksFaulty => true,
-        Effect::DiskDamaged => {
-            any(Kind::Damage, &["bit flipped", "file truncated", "write misdirected", "directory formatted anew"])
-        }
-        Effect::DiskFailed => any(Kind::Damage, &["disk about to fail"]),
-        Effect::LeaderMoved => any(Kind::LeaderTransfer, &["Moved"]),
-        Effect::ShardMoving => any(Kind::Order, &["Accepted"]),
-        Effect::MembersChanged => any(Kind::Growth, &["voters exchanged", "voters exchanged in part"]),
-        Effect::GroupAdded => any(Kind::Growth, &["group founded"]),
-        Effect::GroupRemoved => any(Kind::Growth, &["group closed"]),
+        FaultEvidence::LinksFaulty => true,
+        FaultEvidence::DiskDamaged => any(
+            CoverageKind::Damage,
+            &["bit flipped", "file truncated", "write misdirected", "directory formatted anew"],
+        ),
+        FaultEvidence::DiskFailed => any(CoverageKind::Damage, &["disk about to fail"]),
+        FaultEvidence::LeaderMoved => any(CoverageKind::LeaderTransfer, &["Moved"]),
+        FaultEvidence::ShardMoving => any(CoverageKind::Order, &["Accepted"]),
+        FaultEvidence::MembersChanged => any(CoverageKind::Growth, &["voters exchanged", "voters exchanged in part"]),
+        FaultEvidence::GroupAdded => any(CoverageKind::Growth, &["group founded"]),
+        FaultEvidence::GroupRemoved => any(CoverageKind::Growth, &["group closed"]),
     }
 }
 
 fn samples(history: &History) -> Vec<Sample> {
-    let sample = |invoked: u64, answered: Option<(u64, End)>| {
+    let sample = |invoked: u64, answered: Option<(u64, SampleOutcome)>| {
         let (at, end) = answered?;
         Some(Sample { at: Duration::from_micros(at), took: Duration::from_micros(at - invoked), end })
     };
-    let end = |outcome: Outcome| if outcome == Outcome::Committed { End::Committed } else { End::Rejected };
+    let end = |outcome: Outcome| {
+        if outcome == Outcome::Committed { SampleOutcome::Committed } else { SampleOutcome::Rejected }
+    };
     let transfers = history.transfers.values().map(|record| {
         let answer = record.answers.first().map(|(at, outcome)| (*at, end(*outcome)));
         sample(record.invoked, answer)
@@ -105,7 +108,8 @@ fn samples(history: &History) -> Vec<Sample> {
         let answer = record.answers.first().map(|answer| (answer.at, end(answer.outcome)));
         sample(record.invoked, answer)
     });
-    let reads = history.reads.iter().map(|read| sample(read.invoked, Some((read.completed, End::Read))));
-    let queries = history.queries.iter().map(|query| sample(query.invoked, Some((query.completed, End::Read))));
+    let reads = history.reads.iter().map(|read| sample(read.invoked, Some((read.completed, SampleOutcome::Read))));
+    let queries =
+        history.queries.iter().map(|query| sample(query.invoked, Some((query.completed, SampleOutcome::Read))));
     transfers.chain(transactions).chain(reads).chain(queries).flatten().collect()
 }

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::FailpointStep as Leaves;
-use drachma_sim::faults::{FaultPoint, Point};
-use drachma_sim::script::{Moment, Whom, Workload};
+use drachma_sim::faults::{FaultPoint, TrapPoint};
+use drachma_sim::script::{NodeSelector, Trigger, Workload};
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn settings() -> Settings {
     Settings::parse(CLUSTER, "the built-in cluster for chaos scripts").expect("it is tested")
 }
 
-fn step(text: &str) -> Result<drachma_sim::script::Step, String> {
+fn step(text: &str) -> Result<drachma_sim::script::ScriptStep, String> {
     let text = format!("proves = \"p\"\n[[step]]\n{text}\n");
     let script = read::read(&text, "s.toml", &settings()).map_err(|error| error.to_string())?;
     Ok(script.steps[0].clone())
@@ -24,15 +24,15 @@ fn step(text: &str) -> Result<drachma_sim::script::Step, String> {
 fn a_step_says_what_happens_when_and_to_whom() {
     let kill = step("at = \"2s\"\ndo = \"kill\"\nwhom = \"leader of g1\"\nfor = \"500ms\"").expect("a step");
     assert_eq!((kill.at, kill.length, kill.every), (2_000_000, 500_000, None));
-    assert_eq!((kill.verbs, kill.whom), (vec![Verb::Kill], Whom::Leader(Some(GroupId(1)))));
+    assert_eq!((kill.verbs, kill.selector), (vec![Verb::Kill], NodeSelector::Leader(Some(GroupId(1)))));
     let drawn = step("do = [\"lose\", \"delay\"]\nwhom = [\"n1\", \"n9\"]\nshare = 50\nby = \"3ms\"").expect("a step");
-    assert_eq!((drawn.share, drawn.by, drawn.length), (500, 3_000, FOR_EVER));
-    assert_eq!(drawn.whom, Whom::Nodes(vec![NodeId(1), NodeId(9)]));
+    assert_eq!((drawn.share, drawn.by, drawn.length), (500, 3_000, FOREVER));
+    assert_eq!(drawn.selector, NodeSelector::Nodes(vec![NodeId(1), NodeId(9)]));
     let moment = |on: &str| step(&format!("on = \"{on}\"\ndo = \"kill\"")).expect("a step").on;
-    assert_eq!(moment("leader of g2 elected"), Some(Moment::Elected(GroupId(2))));
-    assert_eq!(moment("after 1000 commits"), Some(Moment::Committed(1000)));
-    assert_eq!(moment("voter removed"), Some(Moment::Removed));
-    let asked = Some(Moment::Point(Point::After(FaultPoint::Leaves(Leaves::Prepare))));
+    assert_eq!(moment("leader of g2 elected"), Some(Trigger::Elected(GroupId(2))));
+    assert_eq!(moment("after 1000 commits"), Some(Trigger::Committed(1000)));
+    assert_eq!(moment("voter removed"), Some(Trigger::Removed));
+    let asked = Some(Trigger::Point(TrapPoint::After(FaultPoint::Send(Leaves::Prepare))));
     assert_eq!(moment("coordinator between prepare and decide"), asked);
     assert_eq!(moment("after prepare"), asked);
 }
@@ -100,7 +100,7 @@ fn the_scenarios_have_every_fault_and_every_workload_most_of_them_on_real_proces
     assert_eq!(faults(false), all);
     assert!(faults(true).len() >= 20, "{:?}", faults(true));
     for workload in Workload::ALL {
-        assert!(scenarios.iter().any(|(_, script)| script.workload == workload), "{}", workload.word());
+        assert!(scenarios.iter().any(|(_, script)| script.workload == workload), "{}", workload.as_str());
     }
 }
 
@@ -110,9 +110,9 @@ fn two_simulated_runs_of_a_scenario_are_equal() {
     let (file, script) = scenarios().into_iter().find(|(file, _)| file.ends_with("storm.toml")).expect("it is there");
     let script = Script { length: 10_000_000, ..script };
     let plan =
-        Plan { file, script, settings: settings(), seed: 7, history: None, http: false, otherwise: String::new() };
+        ChaosPlan { file, script, settings: settings(), seed: 7, history: None, http: false, overrides: String::new() };
     let report = simulated::run(&plan);
-    assert_eq!(report.state(), report::State::Good, "{report}");
+    assert_eq!(report.state(), report::CheckStatus::Pass, "{report}");
     assert!(!report.events.is_empty() && report.samples.len() > 200, "{report}");
     assert_eq!(report.to_json(), simulated::run(&plan).to_json());
 }
@@ -127,7 +127,7 @@ fn simulate_one_node(steps: &str, initial_balance: u32) -> Report {
     let text = format!("proves = 'p'\nlength = '1s'\nrate = 50\nstep = [{steps}]");
     let script = read::read(&text, "s.toml", &settings).expect("a script");
     let file = "s.toml".to_owned();
-    simulated::run(&Plan { file, script, settings, seed: 7, history: None, http: false, otherwise: String::new() })
+    simulated::run(&ChaosPlan { file, script, settings, seed: 7, history: None, http: false, overrides: String::new() })
 }
 
 #[test]
@@ -142,13 +142,13 @@ fn a_script_whose_fault_never_happens_is_undecided() {
         ("{ do = 'move-shard', at = '500ms' }", "no shard began to move"),
     ] {
         let report = simulate_one_node(steps, 10);
-        assert!(report.state() == report::State::Undecided && report.to_string().contains(reason), "{report}");
+        assert!(report.state() == report::CheckStatus::Undecided && report.to_string().contains(reason), "{report}");
     }
 }
 
 #[test]
 fn a_run_without_a_commit_is_undecided() {
-    for (initial_balance, expected) in [(10, report::State::Good), (0, report::State::Undecided)] {
+    for (initial_balance, expected) in [(10, report::CheckStatus::Pass), (0, report::CheckStatus::Undecided)] {
         let report = simulate_one_node("{ do = 'pause', at = '500ms', for = '10ms' }", initial_balance);
         assert_eq!(report.state(), expected, "{report}");
     }

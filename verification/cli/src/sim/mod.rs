@@ -1,7 +1,7 @@
 //! `drachma sim`: searches for bugs in simulated clusters.
 
+mod progress;
 mod report;
-mod watch;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -11,19 +11,19 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use drachma_formats::units;
-use drachma_sim::checkers::Class;
+use drachma_sim::checkers::ViolationClass;
 use drachma_sim::failover;
 use drachma_sim::plan::Plan;
 use drachma_sim::roles::REAL;
-use drachma_sim::run::{Hunt, LINES, Progress};
-use drachma_sim::shrink::Limits;
-use drachma_sim::trace::Keep;
-use drachma_sim::world::{Outcome as Run, scale};
+use drachma_sim::run::{Hunt, HuntProgress, LINES};
+use drachma_sim::shrink::ShrinkLimits;
+use drachma_sim::trace::TraceRetention;
+use drachma_sim::world::{RunOutcome as Run, scale};
 
 use drachma::cli::exit::{Exit, Failure, Outcome};
 use drachma::cli::output::{self, Cell, Format};
+use progress::ProgressLine;
 use report::Totals;
-use watch::Watch;
 
 /// `drachma sim`.
 #[derive(Args, Clone, Debug)]
@@ -128,9 +128,9 @@ pub(crate) fn sim(args: &SimArgs, format: Format) -> Outcome {
     if !args.scale.is_empty() {
         return scale(args, format);
     }
-    let stop = watch::interruption()?;
+    let stop = progress::interruption()?;
     match (args.seed, args.failovers) {
-        (Some(seed), _) => one(args, &Plan { seed, with }, format, &stop),
+        (Some(seed), _) => run_seed(args, &Plan { seed, with }, format, &stop),
         (None, Some(count)) => failovers(args, count, format, &stop),
         (None, None) => hunt(args, format, &stop),
     }
@@ -157,24 +157,24 @@ pub(crate) fn threads(args: &SimArgs) -> usize {
     args.threads.map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from)
 }
 
-fn limits(args: &SimArgs) -> Option<Limits> {
-    (!args.no_shrink).then(|| Limits { time: args.shrink_for, ..Limits::default() })
+fn limits(args: &SimArgs) -> Option<ShrinkLimits> {
+    (!args.no_shrink).then(|| ShrinkLimits { time: args.shrink_for, ..ShrinkLimits::default() })
 }
 
-fn exit_of(class: Class) -> Exit {
+fn exit_of(class: ViolationClass) -> Exit {
     match class {
-        Class::Safety => Exit::Failed,
-        Class::Crash => Exit::Crashed,
-        Class::Liveness => Exit::Stuck,
+        ViolationClass::Safety => Exit::Failed,
+        ViolationClass::Crash => Exit::Crashed,
+        ViolationClass::Liveness => Exit::Stuck,
     }
 }
 
 fn hunt(args: &SimArgs, format: Format, stop: &AtomicBool) -> Outcome {
     let count = args.seeds.unwrap_or(SEEDS);
     let threads = threads(args);
-    let progress = Progress::default();
+    let progress = HuntProgress::default();
     let began = Instant::now();
-    let watch = Watch::new(count);
+    let watch = ProgressLine::new(count);
     let hunt = Hunt {
         from: args.from,
         count,
@@ -188,7 +188,7 @@ fn hunt(args: &SimArgs, format: Format, stop: &AtomicBool) -> Outcome {
     let summary = watch.during(&progress, || {
         REAL.hunt_for(&hunt, &|failure| {
             // If the reader has gone away, the exit status is sufficient.
-            let _ = watch.aside(|| output::line(report::failure(failure, format)));
+            let _ = watch.suspend(|| output::line(report::failure(failure, format)));
         })
     });
     let totals = Totals { count, seconds: began.elapsed().as_secs_f64(), threads, from: args.from };
@@ -201,15 +201,15 @@ fn hunt(args: &SimArgs, format: Format, stop: &AtomicBool) -> Outcome {
     })
 }
 
-fn one(args: &SimArgs, plan: &Plan, format: Format, stop: &AtomicBool) -> Outcome {
+fn run_seed(args: &SimArgs, plan: &Plan, format: Format, stop: &AtomicBool) -> Outcome {
     // Created before the run, so that a wrong path is reported at once.
     let file = args.trace.as_deref().map(|path| create(path).map(|file| (path, file))).transpose()?;
     let lines = args.lines.unwrap_or(LINES);
     let is_page = args.trace.as_deref().is_some_and(|path| path.extension().is_some_and(|kind| kind == "html"));
     let keep = match (&file, is_page) {
-        (None, _) => Keep::lines(args.lines.unwrap_or(0)),
-        (Some(_), true) => Keep::rows(args.trace_limit),
-        (Some(_), false) => Keep::bytes(args.trace_limit),
+        (None, _) => TraceRetention::lines(args.lines.unwrap_or(0)),
+        (Some(_), true) => TraceRetention::rows(args.trace_limit),
+        (Some(_), false) => TraceRetention::bytes(args.trace_limit),
     };
     let mut run = REAL.run_plan(plan, keep, u64::MAX);
     if let Some((path, file)) = file {

@@ -6,8 +6,8 @@ use std::fmt::Write;
 use drachma_sim::coverage::Coverage;
 use drachma_sim::failover::{Failovers, quantile};
 use drachma_sim::plan::Plan;
-use drachma_sim::run::{Failure, Summary};
-use drachma_sim::world::Outcome;
+use drachma_sim::run::{Failure, HuntSummary};
+use drachma_sim::world::RunOutcome;
 use serde_json::json;
 
 use drachma::cli::output::Format;
@@ -21,7 +21,7 @@ pub(super) struct Totals {
 }
 
 /// The remark that a trace was larger than its limit.
-pub(super) fn left_out(run: &Outcome, limit: usize) -> String {
+pub(super) fn left_out(run: &RunOutcome, limit: usize) -> String {
     let left_out = run.left_out;
     let kept = run.lines.len();
     format!(
@@ -53,7 +53,7 @@ pub(super) fn failure(failure: &Failure, format: Format) -> String {
     }
 }
 
-pub(super) fn summary(summary: &Summary, totals: &Totals, format: Format) -> String {
+pub(super) fn summary(summary: &HuntSummary, totals: &Totals, format: Format) -> String {
     let seeds = summary.seeds();
     let hours = summary.length as f64 / 3.6e9;
     let rate = seeds as f64 / totals.seconds.max(0.001);
@@ -79,7 +79,7 @@ pub(super) fn summary(summary: &Summary, totals: &Totals, format: Format) -> Str
             "threads": totals.threads,
             "counts": counts(&summary.coverage),
             "never_happened": summary.coverage.zeros().iter().map(|(_, name)| *name).collect::<Vec<_>>(),
-            "longest_rest_us": summary.longest_rest.0,
+            "longest_rest_us": summary.longest_recovery.0,
         })
         .to_string();
     }
@@ -103,7 +103,7 @@ pub(super) fn summary(summary: &Summary, totals: &Totals, format: Format) -> Str
 }
 
 /// A run that has passed, or was not judged.
-pub(super) fn run(plan: &Plan, run: &Outcome, lines: &[String], format: Format) -> String {
+pub(super) fn run(plan: &Plan, run: &RunOutcome, lines: &[String], format: Format) -> String {
     if format == Format::Json {
         return json!({
             "kind": "run",

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{
-    Age, Attempt, Ballot, ClusterId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Term, TxnId,
+    Age, Attempt, Ballot, ClusterId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration, TxnId,
 };
-use drachma_protocol::ledger::{Genesis, Ledger, Limits};
+use drachma_protocol::ledger::{Genesis, Ledger, LedgerLimits};
 use drachma_protocol::message::command::{
-    Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Content, Decide, Entry, Forget, LeaderStart, Prepare,
-    Resolve, Verdict,
+    Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, Forget, LeaderStart,
+    Prepare, Resolve, Verdict,
 };
-use drachma_protocol::message::output::{CommandResult, Output, TxnOutput};
+use drachma_protocol::message::output::{ApplyOutput, CommandResult, TxnOutput};
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::{Action, Expire, Grant, Member, Members, Outcome, TransferResult};
 use drachma_protocol::placement::Participants;
@@ -23,7 +23,7 @@ use crate::ledger::apply;
 /// The ballot of every group's only leader.
 pub(super) const BALLOT: Ballot = Ballot { round: 1, replica: ReplicaId(1) };
 /// A day in 2027.
-const FOUNDED: Date = Date(1_800_000_000_000_000);
+const START_DATE: Date = Date(1_800_000_000_000_000);
 const DEADLINE: Span = Span::from_millis(1_000);
 
 pub(super) struct Group {
@@ -38,7 +38,7 @@ pub(super) struct Cluster {
     pub(super) groups: Vec<Group>,
     /// The index of the group of each entry, in the order of time.
     pub(super) order: Vec<usize>,
-    pub(super) level: u8,
+    pub(super) format_version: u8,
     pub(super) date: Date,
     /// The holds between groups that have expired.
     due: Vec<Expire>,
@@ -60,11 +60,11 @@ pub(super) fn empty(genesis: &Genesis) -> Ledger {
 }
 
 impl Cluster {
-    pub(super) fn found(map: &ShardMap, format_version: u8, ancestors: Vec<(ClusterId, Timestamp)>) -> Cluster {
+    pub(super) fn bootstrap(map: &ShardMap, format_version: u8, ancestors: Vec<(ClusterId, Timestamp)>) -> Cluster {
         let ids: Vec<_> = (1..).map(GroupId).take_while(|group| map.owners.contains(group)).collect();
         let group = |group: &GroupId| {
             let map = map.clone();
-            let limits = Limits::default();
+            let limits = LedgerLimits::default();
             let ancestors = ancestors.clone();
             let genesis = Genesis { group: *group, map, accounts: 2, initial_balance: 10, limits, ancestors };
             Group { ledger: empty(&genesis), genesis, log: Vec::new() }
@@ -72,9 +72,9 @@ impl Cluster {
         let groups = ids.iter().map(group).collect();
         let order = Vec::new();
         let due = Vec::new();
-        let mut cluster = Cluster { map: map.clone(), groups, order, level: format_version, date: FOUNDED, due };
+        let mut cluster = Cluster { map: map.clone(), groups, order, format_version, date: START_DATE, due };
         let start = LeaderStart { ballot: BALLOT, members: Some(voters()), capacity: Capacity::default() };
-        cluster.everywhere(&Content::LeaderStart(start));
+        cluster.append_to_all(&EntryContent::LeaderStart(start));
         cluster
     }
 
@@ -86,33 +86,33 @@ impl Cluster {
         &self.groups[usize::from(group.0) - 1]
     }
 
-    fn append(&mut self, group: GroupId, content: Content) -> Vec<Output> {
+    fn append(&mut self, group: GroupId, content: EntryContent) -> Vec<ApplyOutput> {
         let index = usize::from(group.0) - 1;
-        let time = LogTime(self.date.since(FOUNDED).0);
-        let entry = Bytes::from(to_vec(&Entry { format: self.level, time, date: self.date, content }));
+        let time = LogTime(self.date.since(START_DATE).0);
+        let entry = Bytes::from(to_vec(&Entry { format: self.format_version, time, date: self.date, content }));
         let outputs = apply(&mut self.groups[index].ledger, &entry, usize::MAX);
         self.groups[index].log.push(entry);
         self.order.push(index);
         self.due.extend(outputs.iter().filter_map(|output| match output {
-            Output::Txn(TxnOutput::Due(expire)) => Some(*expire),
+            ApplyOutput::Txn(TxnOutput::Due(expire)) => Some(*expire),
             _ => None,
         }));
         outputs
     }
 
-    fn everywhere(&mut self, content: &Content) {
+    fn append_to_all(&mut self, content: &EntryContent) {
         for group in self.ids() {
             drop(self.append(group, content.clone()));
         }
     }
 
-    pub(super) fn run(&mut self, group: GroupId, command: Command) -> Vec<Output> {
-        self.append(group, Content::Commands(vec![command]))
+    pub(super) fn run(&mut self, group: GroupId, command: Command) -> Vec<ApplyOutput> {
+        self.append(group, EntryContent::Commands(vec![command]))
     }
 
-    pub(super) fn raise(&mut self) {
-        self.level = NEXT;
-        self.everywhere(&Content::Members(Members { level: NEXT, ..Members::first(voters()) }));
+    pub(super) fn finalize_upgrade(&mut self) {
+        self.format_version = NEXT;
+        self.append_to_all(&EntryContent::Members(Members { format_version: NEXT, ..Members::initial(voters()) }));
     }
 
     /// Lets time pass, and ends the holds that expire.
@@ -120,7 +120,7 @@ impl Cluster {
         self.date = self.date + span;
         for group in self.ids() {
             if self.group(group).ledger.view().next_due().is_some_and(|due| due <= self.date) {
-                self.append(group, Content::Commands(Vec::new()));
+                self.append(group, EntryContent::Commands(Vec::new()));
             }
         }
         while let Some(expire) = self.due.pop() {
@@ -142,7 +142,9 @@ impl Cluster {
         let participants = action.participants(&self.map);
         let (kind, body) = match action {
             // No coordinator begins an attempt with the id 0.
-            _ if participants.are_several() && txn.id.0 != 0 => return self.coordinate(action, &participants, forgets),
+            _ if participants.is_cross_group() && txn.id.0 != 0 => {
+                return self.coordinate(action, &participants, forgets);
+            }
             Action::Transfer(transfer) => (CommandKind::Transfers, to_vec(&vec![**transfer])),
             Action::Transaction(transaction) => (CommandKind::Transaction, to_vec(&**transaction)),
             Action::Expire(_) => unreachable!("a group ends its own holds"),
@@ -153,7 +155,7 @@ impl Cluster {
         let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body };
         let outputs = self.run(self.home(txn), Command::client(command, Grant::UNRESTRICTED));
         let result = outputs.iter().find_map(|output| match output {
-            Output::Client(output) => match &output.result {
+            ApplyOutput::Client(output) => match &output.result {
                 CommandResult::Transaction(done) => Some(done.result),
                 CommandResult::Transfers { items, .. } => {
                     Some(items.first().map_or(TransferResult::Done(Outcome::Committed), |item| item.result))
@@ -171,7 +173,7 @@ impl Cluster {
         let number = self.order.len() as u64;
         let home = self.home(txn);
         let deadline = DEADLINE;
-        let attempt = Attempt { term: Term(1), home, ballot: BALLOT, number };
+        let attempt = Attempt { generation: ShardGeneration(1), home, ballot: BALLOT, number };
         let age = Age { counter: number, id: txn.id };
         let mut verdict = Verdict::Commit;
         let mut at = Moment::default();
@@ -186,16 +188,18 @@ impl Cluster {
             };
             let outputs = self.run(group, command);
             match outputs.last() {
-                Some(Output::Txn(TxnOutput::Known { outcome, .. })) => return *outcome,
-                Some(Output::Txn(TxnOutput::Voted { vote: VoteKind::Yes, at: voted, .. })) => at = at.latest(*voted),
-                Some(Output::Txn(TxnOutput::Voted { vote: VoteKind::No(rejection), .. })) => {
+                Some(ApplyOutput::Txn(TxnOutput::Known { outcome, .. })) => return *outcome,
+                Some(ApplyOutput::Txn(TxnOutput::Voted { vote: VoteKind::Yes, at: voted, .. })) => {
+                    at = at.latest(*voted)
+                }
+                Some(ApplyOutput::Txn(TxnOutput::Voted { vote: VoteKind::No(rejection), .. })) => {
                     verdict = Verdict::Reject(verdict.rejection().unwrap_or(*rejection));
                 }
                 _ => panic!("{group} has no vote on {txn}: {outputs:?}"),
             }
         }
         let outputs = self.run(home, Command::Decide(Decide { txn, attempt, verdict, at, replies: Vec::new() }));
-        let Some(&Output::Txn(TxnOutput::Decided { at, .. })) = outputs.last() else { panic!("{outputs:?}") };
+        let Some(&ApplyOutput::Txn(TxnOutput::Decided { at, .. })) = outputs.last() else { panic!("{outputs:?}") };
         for group in participants.others() {
             self.run(group, Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
         }

@@ -14,9 +14,9 @@ use drachma_protocol::time::Span;
 use drachma_workload::hostile::{self, Hostile, Request};
 
 use crate::Checked;
-use crate::draw::Draw;
+use crate::input::FuzzInput;
 use cluster::Cluster;
-use readers::{Backup, Remains};
+use readers::{Backup, SurvivingLog};
 
 const SHARDS: u16 = 6;
 /// Maximum number of turns of the client per input, so that a run takes milliseconds.
@@ -34,18 +34,18 @@ fn map_of(groups: u16) -> ShardMap {
 /// backup verifies and restores into other groups, and a recovery from any loss gives such a backup, too. The ledger
 /// rejects no honest payment for its ids, and below the test format version it accepts no [excess](hostile::excess).
 pub fn history(data: &[u8]) -> Checked {
-    let mut draw = Draw::new(data);
+    let mut draw = FuzzInput::new(data);
     let map = map_of(draw.pick(&[2, 3, 1]));
     let other = map_of(draw.pick(&[1, 2, 3]));
-    let mut cluster = Cluster::found(&map, draw.pick(&[NEXT, NEXT, FORMAT]), Vec::new());
+    let mut cluster = Cluster::bootstrap(&map, draw.pick(&[NEXT, NEXT, FORMAT]), Vec::new());
     let turns = usize::from(draw.byte()) % TURNS;
     let mut below = |bound| u64::from(draw.byte()) % bound;
     let mut hostile = Hostile::new(&map, 1, &mut below);
-    play(&mut cluster, &mut hostile, turns);
+    run_client(&mut cluster, &mut hostile, turns);
 
     let backup = Backup::take(&mut cluster);
     backup.restore(&other);
-    let all: Vec<_> = cluster.groups.iter().map(|group| Remains::Majority(group.log.len())).collect();
+    let all: Vec<_> = cluster.groups.iter().map(|group| SurvivingLog::Majority(group.log.len())).collect();
     let recovered = backup.recover(&cluster, &all);
     assert_eq!(readers::sorted(recovered.rows()), readers::sorted(backup.rows()), "without a loss, nothing changes");
     for loss in 0..LOSSES {
@@ -55,22 +55,22 @@ pub fn history(data: &[u8]) -> Checked {
             recovered.restore(&other);
         }
     }
-    Checked::fully_if(backup.rows().any(|row| row.what.sided().is_some()))
+    Checked::fully_if(backup.rows().any(|row| row.what.transfer_and_sides().is_some()))
 }
 
-fn play(cluster: &mut Cluster, hostile: &mut Hostile<'_>, turns: usize) {
-    let mut requests = VecDeque::from([hostile.opening()]);
+fn run_client(cluster: &mut Cluster, hostile: &mut Hostile<'_>, turns: usize) {
+    let mut requests = VecDeque::from([hostile.setup()]);
     for _ in 0..turns {
         requests.extend(hostile.draw());
         // Other requests come between a request and its follow-ups.
         for _ in 0..requests.len() {
             let Some(request) = requests.pop_front() else { break };
             let operations = send(cluster, request, hostile.below(2) == 0);
-            requests.extend(hostile.sequel(&operations, Some(cluster.date)));
+            requests.extend(hostile.follow_ups(&operations, Some(cluster.date)));
             cluster.wait(Span::from_millis([1, 1, 1, 1, 0, 400][hostile.below(6)]));
         }
         if hostile.below(64) == 63 {
-            cluster.raise();
+            cluster.finalize_upgrade();
         }
     }
 }
@@ -93,26 +93,26 @@ fn send(cluster: &mut Cluster, request: Request, forgets: bool) -> Vec<Operation
     if outcome != Outcome::Committed {
         return Vec::new();
     }
-    let excess = hostile::excess(action.txn(&cluster.map), &operations).filter(|_| cluster.level < NEXT);
+    let excess = hostile::excess(action.txn(&cluster.map), &operations).filter(|_| cluster.format_version < NEXT);
     assert_eq!(excess, None, "the ledger has accepted {action:?}");
     operations
 }
 
 /// Stops the cluster after any of its entries, and leaves some groups with one replica that lags, or with none.
-fn lose(cluster: &Cluster, hostile: &mut Hostile<'_>) -> Vec<Remains> {
+fn lose(cluster: &Cluster, hostile: &mut Hostile<'_>) -> Vec<SurvivingLog> {
     let mut part = |all: usize| all - (all - 1) * hostile.below(256) / 255;
     let past = &cluster.order[..part(cluster.order.len())];
     let spared = part(cluster.groups.len()) - 1;
     let remains = (0..cluster.groups.len()).map(|group| {
         let length = past.iter().filter(|other| **other == group).count().max(1);
         match part(8) {
-            1..=4 if group == spared => Remains::Majority(length),
-            1 => Remains::Nothing,
-            2 => Remains::One { chosen: part(length), length },
-            3 => Remains::Majority(length),
+            1..=4 if group == spared => SurvivingLog::Majority(length),
+            1 => SurvivingLog::Nothing,
+            2 => SurvivingLog::One { chosen: part(length), length },
+            3 => SurvivingLog::Majority(length),
             _ => {
                 let length = part(length);
-                Remains::One { chosen: part(length).max(part(length)), length }
+                SurvivingLog::One { chosen: part(length).max(part(length)), length }
             }
         }
     });

@@ -5,23 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_formats::date;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{ClusterId, GroupId, ShardId, Slot, TxnId};
-use drachma_protocol::ledger::{Ledger, QueryState, Restore};
+use drachma_protocol::ledger::{Ledger, LedgerQueryResult, Restore};
 use drachma_protocol::lsm::MemoryDevice;
 use drachma_protocol::message::changes::{ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::command::Command;
-use drachma_protocol::message::cut::CutQuestion;
+use drachma_protocol::message::cut::CutRequest;
 use drachma_protocol::message::moves::MoveCommand;
 use drachma_protocol::message::operator::AccountsCall;
 use drachma_protocol::model::{
-    Account, Change, ChangeFilter, Changed, Entry, Grant, List, ListOf, ListedRows, Operation, Reply, Transfer,
-    Transition,
+    Account, Change, ChangeContent, ChangeFilter, Grant, List, ListOf, ListedRows, Operation, Reply, StatementEntry,
+    Transfer, Transition,
 };
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::recover::{Block, Collector, Finding, Marks, Merge, MergeError, Merged, ReplicaLog, Salvage};
-use drachma_protocol::stream::chain::{FIRST, PART_LIMIT, Part, Tip, unpack};
-use drachma_protocol::stream::{Question, Reader, Replay, Step, Verifier};
-use drachma_protocol::time::{Date, Dated, Timestamp};
+use drachma_protocol::recover::{
+    Collector, KnownLogMarks, Merge, MergeError, MergeOutput, RecoveryFinding, ReplicaLog, Salvage, SalvageBlock,
+};
+use drachma_protocol::stream::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP, PART_LIMIT, unpack};
+use drachma_protocol::stream::{ReaderStep, Replay, StreamReader, StreamRequest, Verifier};
+use drachma_protocol::time::{Date, DateBasis, Timestamp};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 use drachma_workload::hostile;
 
@@ -36,12 +38,12 @@ const PAGE_ROWS: u32 = 7;
 pub(super) struct Backup {
     origin: StreamOrigin,
     /// Each with the tip after it.
-    parts: Vec<(Part, Tip)>,
+    parts: Vec<(BackupPart, BackupTip)>,
 }
 
 /// What is left of a group's log.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Remains {
+pub(super) enum SurvivingLog {
     /// Two replicas, with this number of entries.
     Majority(usize),
     /// One replica, which knows only the first of its entries to be chosen.
@@ -60,20 +62,20 @@ pub(super) fn sorted<'a>(rows: impl Iterator<Item = &'a Change>) -> Vec<&'a Chan
 }
 
 /// Reads the change stream to its end, or to a cut.
-fn stream(cluster: &mut Cluster, cut: Option<Timestamp>) -> Vec<Part> {
+fn stream(cluster: &mut Cluster, cut: Option<Timestamp>) -> Vec<BackupPart> {
     let groups = cluster.ids();
     let mut parts = Vec::new();
-    let mut reader = Reader::new(&cluster.map.layout, FIRST, ChangeFilter::ALL, WINDOW_BYTES);
+    let mut reader = StreamReader::new(&cluster.map.layout, FIRST_TIMESTAMP, ChangeFilter::ALL, WINDOW_BYTES);
     reader.stop_at(cut);
-    let mut answer = |(group, question): (GroupId, Question)| {
+    let mut answer = |(group, question): (GroupId, StreamRequest)| {
         let call = match question {
-            Question::Replica(call) => call,
+            StreamRequest::Replica(call) => call,
             // The reader only waits for this answer, and then asks for the watermarks.
-            Question::Leader(CutQuestion::Reach(wanted)) => {
+            StreamRequest::Leader(CutRequest::Reach(wanted)) => {
                 cluster.run(group, Command::Advance(Timestamp(wanted.timestamp.0 - 1)));
-                ChangesCall::Mark(Nothing {})
+                ChangesCall::Watermark(Nothing {})
             }
-            Question::Leader(other) => unreachable!("a reader does not ask {other:?}"),
+            StreamRequest::Leader(other) => unreachable!("a reader does not ask {other:?}"),
         };
         let Group { ledger, genesis, .. } = cluster.group(group);
         let answer = ledger.changes(&call, &Grant::UNRESTRICTED, genesis, PAGE_ROWS as usize);
@@ -82,26 +84,27 @@ fn stream(cluster: &mut Cluster, cut: Option<Timestamp>) -> Vec<Part> {
     let mut step = reader.begin(&groups);
     loop {
         step = match step {
-            Step::Ask(questions) => {
+            ReaderStep::Ask(questions) => {
                 reader.on_answers(questions.into_iter().map(&mut answer).collect()).expect("the stream continues")
             }
-            Step::Deliver(window) => {
+            ReaderStep::Deliver(window) => {
                 parts.push(window.into());
                 reader.begin(&groups)
             }
-            Step::Wait => return parts,
-            Step::Remap => panic!("a shard has no group"),
+            ReaderStep::Wait => return parts,
+            ReaderStep::Remap => panic!("a shard has no group"),
         };
     }
 }
 
 /// All entries of an account.
-fn statement(ledger: &Ledger, account: &Account, dated: Dated) -> Vec<Entry> {
+fn statement(ledger: &Ledger, account: &Account, dated: DateBasis) -> Vec<StatementEntry> {
     let of = ListOf::Entries((account.id, dated));
     let mut entries = Vec::new();
     let mut list = List { of, newest: false, since: None, until: None, from: None, limit: PAGE_ROWS };
     loop {
-        let QueryState::Ready(mut found) = ledger.peek(&[Operation::List(list.clone())], &Grant::UNRESTRICTED) else {
+        let LedgerQueryResult::Ready(mut found) = ledger.peek(&[Operation::List(list.clone())], &Grant::UNRESTRICTED)
+        else {
             panic!("{list:?} has no answer")
         };
         let Some(Reply::Listed(page)) = found.pop().map(|answer| answer.reply) else { panic!("{list:?} has no page") };
@@ -117,13 +120,15 @@ fn statement(ledger: &Ledger, account: &Account, dated: Dated) -> Vec<Entry> {
 /// JSON documents promise RFC 3339 for every date.
 fn assert_printable(row: &Change) {
     let expiry = match &row.what {
-        Changed::Transition(transition) => match **transition {
+        ChangeContent::Transition(transition) => match **transition {
             Transition::Hold(hold) => hold.expires_at,
             _ => None,
         },
         _ => None,
     };
-    for Date(micros) in expiry.into_iter().chain(row.what.sided().map(|(transfer, _)| transfer.effective_at)) {
+    for Date(micros) in
+        expiry.into_iter().chain(row.what.transfer_and_sides().map(|(transfer, _)| transfer.effective_at))
+    {
         let text = date::show(micros);
         let shape = text.replace(|letter: char| letter.is_ascii_digit(), "0");
         assert_eq!(shape, "0000-00-00T00:00:00.000000Z", "a date is printed as {text}");
@@ -131,11 +136,11 @@ fn assert_printable(row: &Change) {
 }
 
 /// The salvages of a group, each with its blocks.
-fn collect(group: &Group, origin: &StreamOrigin, remains: Remains) -> Vec<(Salvage, Vec<Block>)> {
+fn collect(group: &Group, origin: &StreamOrigin, remains: SurvivingLog) -> Vec<(Salvage, Vec<SalvageBlock>)> {
     let (replicas, chosen, length) = match remains {
-        Remains::Majority(length) => (2, length, length),
-        Remains::One { chosen, length } => (1, chosen, length),
-        Remains::Nothing => return Vec::new(),
+        SurvivingLog::Majority(length) => (2, length, length),
+        SurvivingLog::One { chosen, length } => (1, chosen, length),
+        SurvivingLog::Nothing => return Vec::new(),
     };
     let mut collector = Collector::new(empty(&group.genesis), Slot(chosen as u64), None);
     let mut blocks = Vec::new();
@@ -161,7 +166,7 @@ fn collect(group: &Group, origin: &StreamOrigin, remains: Remains) -> Vec<(Salva
                 origin: origin.clone(),
                 replica,
                 contents: Some(contents.clone()),
-                marks: Marks::default(),
+                marks: KnownLogMarks::default(),
             },
             blocks.clone(),
         )
@@ -171,13 +176,13 @@ fn collect(group: &Group, origin: &StreamOrigin, remains: Remains) -> Vec<(Salva
 
 impl Backup {
     /// Stores and verifies some parts.
-    fn verified(origin: StreamOrigin, parts: Vec<Part>) -> Backup {
+    fn verified(origin: StreamOrigin, parts: Vec<BackupPart>) -> Backup {
         let mut verifier = Verifier::new(&origin);
-        let mut tip = Tip::EMPTY;
+        let mut tip = BackupTip::EMPTY;
         let mut decided = Vec::new();
-        let verify = |part: Part| {
-            let part: Part = part.pack().and_then(|bytes| unpack(&bytes, PART_LIMIT)).expect("a part is stored");
-            tip.pass(&part, origin.layout.shards()).expect("it continues the backup");
+        let verify = |part: BackupPart| {
+            let part: BackupPart = part.pack().and_then(|bytes| unpack(&bytes, PART_LIMIT)).expect("a part is stored");
+            tip.advance(&part, origin.layout.shards()).expect("it continues the backup");
             verifier.apply(&part, &tip, &mut decided).expect("the backup is verified");
             (part, tip.clone())
         };
@@ -212,7 +217,7 @@ impl Backup {
     fn postings(&self) -> BTreeMap<(TxnId, Vec<u8>), (Transfer, usize)> {
         let mut postings = BTreeMap::new();
         for row in self.rows() {
-            let Changed::Posted(posting) = row.what else { continue };
+            let ChangeContent::Posted(posting) = row.what else { continue };
             postings.entry((row.txn, to_vec(&posting.transfer))).or_insert((posting.transfer, 0)).1 += 1;
         }
         postings
@@ -222,11 +227,11 @@ impl Backup {
     fn replay(&self, mut each: impl FnMut(&[Change], &Replay)) -> Replay {
         let mut books = Replay::new(&self.origin);
         for (part, tip) in &self.parts {
-            for rows in part.below(FIRST, tip.end.next()).unwrap_or_default() {
+            for rows in part.transactions_below(FIRST_TIMESTAMP, tip.end.next()).unwrap_or_default() {
                 books.apply(rows).expect("it was verified");
                 each(rows, &books);
             }
-            part.settle(tip, &mut books).expect("it was verified");
+            part.apply_keys_and_checks(tip, &mut books).expect("it was verified");
         }
         books
     }
@@ -249,7 +254,7 @@ impl Backup {
                 let own =
                     postings.values().filter(|(transfer, _)| [transfer.debit, transfer.credit].contains(&account.id));
                 let count: usize = own.map(|(_, count)| count).sum();
-                for dated in [Dated::Posted, Dated::Effective].into_iter().filter(|_| count > 0) {
+                for dated in [DateBasis::Posted, DateBasis::Effective].into_iter().filter(|_| count > 0) {
                     let entries = statement(ledger, account, dated);
                     let last = entries.last().map(|entry| (entry.debits_posted, entry.credits_posted));
                     assert_eq!((entries.len(), last), (count, Some(totals(account))), "the statement of {account:?}");
@@ -260,13 +265,13 @@ impl Backup {
 
     /// Restores it into a new cluster, which must then have the same rows and books.
     pub(super) fn restore(&self, map: &ShardMap) {
-        let cut = self.parts.last().map_or(FIRST, |(_, tip)| tip.end);
+        let cut = self.parts.last().map_or(FIRST_TIMESTAMP, |(_, tip)| tip.end);
         let mut restore = Restore::new(&self.origin.layout, cut);
         let books = self.replay(|rows, books| restore.add(rows, books));
         for tables in restore.tables(&books) {
             restore.seal(tables).expect("a shard takes its tables");
         }
-        let mut cluster = Cluster::found(map, FORMAT, vec![(CLUSTER, cut)]);
+        let mut cluster = Cluster::bootstrap(map, FORMAT, vec![(CLUSTER, cut)]);
         cluster.date = self.rows().map(|row| row.at.date).fold(cluster.date, Date::max);
         let shards = (0..map.owners.len() as u16).map(ShardId);
         let offers = shards.clone().map(|shard| (shard, MoveCommand::Expect(Restore::offer(shard))));
@@ -282,7 +287,7 @@ impl Backup {
 
     /// Recovers the cluster of which this is the whole backup. The result invents no posting, has each transaction
     /// whole or not at all, and lists those that it leaves out.
-    pub(super) fn recover(&self, cluster: &Cluster, remains: &[Remains]) -> Backup {
+    pub(super) fn recover(&self, cluster: &Cluster, remains: &[SurvivingLog]) -> Backup {
         let disks =
             cluster.groups.iter().zip(remains).flat_map(|(group, remaining)| collect(group, &self.origin, *remaining));
         let (salvages, blocks): (Vec<_>, Vec<_>) = disks.unzip();
@@ -293,9 +298,9 @@ impl Backup {
         let read = |salvage: usize, number: u64| Ok::<_, MergeError>(blocks[salvage][number as usize].clone());
         let merged = merge.run(read, |merged| {
             match merged {
-                Merged::Part(part) => parts.push(part),
-                Merged::Finding(Finding::LeftOut(finding)) => left_out.push(finding.txn),
-                Merged::Finding(_) => {}
+                MergeOutput::Part(part) => parts.push(part),
+                MergeOutput::Finding(RecoveryFinding::LeftOut(finding)) => left_out.push(finding.txn),
+                MergeOutput::Finding(_) => {}
             }
             Ok(())
         });
@@ -306,8 +311,8 @@ impl Backup {
         expected.retain(|(txn, _), _| kept.contains(txn));
         assert_eq!(recovered.postings(), expected, "{remains:?} keeps whole transactions");
         for block in blocks.iter().flatten() {
-            let Block::Rows(rows) = block else { continue };
-            for row in rows.iter().map(|row| &row.change).filter(|row| matches!(row.what, Changed::Posted(_))) {
+            let SalvageBlock::Rows(rows) = block else { continue };
+            for row in rows.iter().map(|row| &row.change).filter(|row| matches!(row.what, ChangeContent::Posted(_))) {
                 assert!(kept.contains(&row.txn) || left_out.contains(&row.txn), "{remains:?} hides {row:?}");
             }
         }
@@ -315,7 +320,7 @@ impl Backup {
     }
 }
 
-fn rows(part: &Part) -> impl Iterator<Item = &Change> {
-    let rows = if let Part::Changes(batch) = part { &batch.rows[..] } else { &[] };
-    rows.iter().filter(|row| !matches!(row.what, Changed::Key(_)))
+fn rows(part: &BackupPart) -> impl Iterator<Item = &Change> {
+    let rows = if let BackupPart::Changes(batch) = part { &batch.rows[..] } else { &[] };
+    rows.iter().filter(|row| !matches!(row.what, ChangeContent::Key(_)))
 }

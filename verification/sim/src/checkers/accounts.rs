@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Account, CreateResult, NewAccount, Operation, Outcome};
 
-use super::owners::Owners;
-use super::{Checker, End, Shards, Verdict};
+use super::owners::OwnershipHistory;
+use super::{Checker, FinalState, ShardsUpdate, Verdict};
 use crate::faults::Swarm;
 use crate::history::CreationRecord;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// Checks the creation of accounts.
 #[derive(Default)]
 pub struct Accounts {
-    owners: Option<Owners>,
+    owners: Option<OwnershipHistory>,
 }
 
 impl Checker for Accounts {
@@ -23,26 +23,26 @@ impl Checker for Accounts {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.owners = Some(Owners::new(&swarm.shape.map));
+        self.owners = Some(OwnershipHistory::new(&swarm.shape.map));
     }
 
-    fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
+    fn on_shards(&mut self, shards: &ShardsUpdate<'_>) -> Verdict {
         if let Some(owners) = &mut self.owners {
-            owners.see(shards);
+            owners.update(shards);
         }
         Ok(())
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let Some(owners) = &self.owners else { return Ok(()) };
-        let found = found(end)?;
+        let found = all_accounts(end)?;
         let mut asked: BTreeMap<AccountId, Vec<NewAccount>> = BTreeMap::new();
-        let within = created_within(end).map(|(new, _)| new);
+        let within = created_by_transactions(end).map(|(new, _)| new);
         for new in end.history.creations.iter().flat_map(|creation| &creation.accounts).copied().chain(within) {
             asked.entry(new.id).or_default().push(new);
         }
         for (id, account) in &found {
-            let was_asked = || asked.get(id).is_some_and(|all| all.iter().any(|new| new.is(account)));
+            let was_asked = || asked.get(id).is_some_and(|all| all.iter().any(|new| new.matches(account)));
             if is_opened_by_clients(end.shape, *id) && !was_asked() {
                 return Err(format!("nobody asked for this account: {account:?}"));
             }
@@ -52,7 +52,7 @@ impl Checker for Accounts {
             let mut own = BTreeSet::new();
             for (at, results) in &creation.answers {
                 for (new, result) in creation.accounts.iter().zip(results) {
-                    is_true(owners, &found, (creation, *at), new, *result)?;
+                    check_result(owners, &found, (creation, *at), new, *result)?;
                     // A retry may get the response once more that this command created the account.
                     if *result == CreateResult::Created && own.insert(new.id) && !created.insert(new.id) {
                         return Err(format!("{} was created twice, as was answered at {at}: {creation:?}", new.id));
@@ -60,12 +60,12 @@ impl Checker for Accounts {
                 }
             }
         }
-        reads(end)
+        check_reads(end)
     }
 }
 
 /// The accounts that transactions were to create, and when their commit was known.
-fn created_within<'a>(end: &'a End<'_>) -> impl Iterator<Item = (NewAccount, Option<u64>)> + 'a {
+fn created_by_transactions<'a>(end: &'a FinalState<'_>) -> impl Iterator<Item = (NewAccount, Option<u64>)> + 'a {
     end.history.pending_accounts.values().flat_map(|record| {
         let committed = record.outcome().filter(|(_, outcome)| *outcome == Outcome::Committed).map(|(at, _)| at);
         record.transaction.operations.iter().filter_map(move |operation| match operation {
@@ -76,7 +76,7 @@ fn created_within<'a>(end: &'a End<'_>) -> impl Iterator<Item = (NewAccount, Opt
 }
 
 /// All accounts of all groups.
-fn found(end: &End<'_>) -> Result<BTreeMap<AccountId, Account>, String> {
+fn all_accounts(end: &FinalState<'_>) -> Result<BTreeMap<AccountId, Account>, String> {
     let mut found = BTreeMap::new();
     for (group, replicas) in end.groups {
         for account in replicas.first().map_or(&[][..], |replica| &replica.accounts) {
@@ -88,38 +88,38 @@ fn found(end: &End<'_>) -> Result<BTreeMap<AccountId, Account>, String> {
     Ok(found)
 }
 
-fn is_reserved(shape: &Shape, id: AccountId) -> bool {
+fn is_reserved(shape: &ClusterShape, id: AccountId) -> bool {
     shape.map.layout.is_reserved(id)
 }
 
-fn is_opened_by_clients(shape: &Shape, id: AccountId) -> bool {
+fn is_opened_by_clients(shape: &ClusterShape, id: AccountId) -> bool {
     // The checker `names` looks after accounts with labels.
     (id.0 == 0 || id.0 > u128::from(shape.accounts)) && !is_reserved(shape, id) && !id.needs_label()
 }
 
-fn is_true(
-    owners: &Owners,
+fn check_result(
+    owners: &OwnershipHistory,
     found: &BTreeMap<AccountId, Account>,
     (creation, answered): (&CreationRecord, u64),
     new: &NewAccount,
     result: CreateResult,
 ) -> Verdict {
     let account = found.get(&new.id);
-    let is_ordinary = !owners.founding().layout.is_reserved(new.id);
+    let is_ordinary = !owners.initial_map().layout.is_reserved(new.id);
     let period = (creation.invoked, answered);
-    let is_here = is_ordinary && owners.had_once(creation.group, new.id, period);
+    let is_here = is_ordinary && owners.owned_during(creation.group, new.id, period);
     let is_right = match result {
-        CreateResult::Created | CreateResult::Exists => is_here && account.is_some_and(|account| new.is(account)),
-        CreateResult::ExistsDifferent => is_here && account.is_some_and(|account| !new.is(account)),
+        CreateResult::Created | CreateResult::Exists => is_here && account.is_some_and(|account| new.matches(account)),
+        CreateResult::ExistsDifferent => is_here && account.is_some_and(|account| !new.matches(account)),
         CreateResult::Denied => true, // See the checker `grants`.
-        CreateResult::Moved => !(is_ordinary && owners.had_always(creation.group, new.id, period)),
+        CreateResult::Moved => !(is_ordinary && owners.owned_throughout(creation.group, new.id, period)),
         CreateResult::Limit => false, // No run comes near the limit.
     };
     if is_right { Ok(()) } else { Err(format!("{new:?} was answered {result:?} by {}: {account:?}", creation.group)) }
 }
 
 /// A read of an account that is known to exist finds it, as it was created.
-fn reads(end: &End<'_>) -> Verdict {
+fn check_reads(end: &FinalState<'_>) -> Verdict {
     let mut known: BTreeMap<AccountId, (u64, NewAccount)> = BTreeMap::new();
     for creation in &end.history.creations {
         for (at, results) in &creation.answers {
@@ -131,7 +131,7 @@ fn reads(end: &End<'_>) -> Verdict {
             }
         }
     }
-    for (new, at) in created_within(end) {
+    for (new, at) in created_by_transactions(end) {
         if let Some(at) = at {
             let since = known.entry(new.id).or_insert((at, new));
             since.0 = since.0.min(at);
@@ -143,7 +143,7 @@ fn reads(end: &End<'_>) -> Verdict {
             None if *since < read.invoked => {
                 return Err(format!("a read missed {new:?}, known since {since}: {read:?}"));
             }
-            Some(account) if !new.is(account) => {
+            Some(account) if !new.matches(account) => {
                 return Err(format!("a read saw other rules than {new:?}: {read:?}"));
             }
             _ => {}

@@ -14,7 +14,7 @@ use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::cluster::GroupFact;
 
 use super::logs::Logs;
-use super::{Applied, Checker, Persisted, Restarted, Sent, Verdict};
+use super::{AppliedEntries, Checker, LogWrite, ReplicaStart, SentMessage, Verdict};
 
 /// Checks that replicas agree on every slot, against a model of all logs.
 #[derive(Default)]
@@ -30,9 +30,9 @@ impl Agreement {
     }
 
     /// Handles a chosen length reported by a leader. The first one is what it was elected with.
-    fn told(&mut self, group: GroupId, ballot: Ballot, chosen: Slot) -> Verdict {
+    fn check_reported_chosen(&mut self, group: GroupId, ballot: Ballot, chosen: Slot) -> Verdict {
         let elected = *self.elected.entry((group, ballot)).or_insert(chosen);
-        let held = self.logs(group).held(ballot);
+        let held = self.logs(group).quorum_length(ballot);
         if chosen > elected.max(held) {
             return Err(format!("says that {chosen} are chosen; a majority has {held} under {ballot}"));
         }
@@ -41,7 +41,7 @@ impl Agreement {
 }
 
 /// The chosen length in a message, if a leader sends it.
-fn told_chosen(message: &PaxosMessage) -> Option<(Ballot, Slot)> {
+fn reported_chosen(message: &PaxosMessage) -> Option<(Ballot, Slot)> {
     match message {
         PaxosMessage::Synchronise(message) => Some((message.ballot, message.chosen)),
         PaxosMessage::Accept(message) => Some((message.ballot, message.chosen)),
@@ -56,17 +56,17 @@ impl Checker for Agreement {
         "agreement"
     }
 
-    fn on_founding(&mut self, fact: &GroupFact) {
+    fn on_bootstrap(&mut self, fact: &GroupFact) {
         self.groups.insert(fact.group, Logs::new(fact.founders.clone()));
     }
 
-    fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {
-        let Restarted { node, group, recovered, damaged } = *restarted;
+    fn on_restart(&mut self, restarted: &ReplicaStart<'_>) -> Verdict {
+        let ReplicaStart { node, group, recovered, damaged } = *restarted;
         self.logs(group).restart(node, recovered, damaged).map_err(|text| format!("{group} on {node} {text}"))
     }
 
-    fn on_persist(&mut self, persisted: &Persisted<'_>) -> Verdict {
-        let Persisted { node, group, token, records } = *persisted;
+    fn on_persist(&mut self, persisted: &LogWrite<'_>) -> Verdict {
+        let LogWrite { node, group, token, records } = *persisted;
         self.logs(group).write(node, token, records).map_err(|text| format!("{group} on {node} {text}"))
     }
 
@@ -74,12 +74,14 @@ impl Checker for Agreement {
         self.logs(group).durable(node, token).map_err(|text| format!("{group} on {node}: {text}"))
     }
 
-    fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
+    fn on_message(&mut self, sent: &SentMessage<'_>) -> Verdict {
         let Message::Paxos(message) = sent.message else { return Ok(()) };
         let node = sent.from.node;
         let group = sent.from.group;
-        if let Some((ballot, chosen)) = told_chosen(message) {
-            return self.told(group, ballot, chosen).map_err(|text| format!("{node} leads {group}, and {text}"));
+        if let Some((ballot, chosen)) = reported_chosen(message) {
+            return self
+                .check_reported_chosen(group, ballot, chosen)
+                .map_err(|text| format!("{node} leads {group}, and {text}"));
         }
         let PaxosMessage::Accepted(accepted) = message else { return Ok(()) };
         let accepted = accepted.get();
@@ -92,8 +94,8 @@ impl Checker for Agreement {
         Err(format!("{group} on {node} tells of {reported} entries accepted under {ballot}; on its disk are {length}"))
     }
 
-    fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
-        let Applied { node, group, until, .. } = *applied;
-        self.logs(group).claim(node, until).map_err(|text| format!("{group} on {node} applies, and {text}"))
+    fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
+        let AppliedEntries { node, group, until, .. } = *applied;
+        self.logs(group).check_chosen(node, until).map_err(|text| format!("{group} on {node} applies, and {text}"))
     }
 }

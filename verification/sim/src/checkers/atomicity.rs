@@ -18,29 +18,29 @@ use drachma_protocol::collections::table::Table;
 use drachma_protocol::ids::{Attempt, BundleId, GroupId, Slot, TxnId};
 use drachma_protocol::message::command::{Command, Decide, Resolve, Verdict as Ending};
 use drachma_protocol::message::operator::Totals;
-use drachma_protocol::model::{Action, Posted, Sides};
+use drachma_protocol::model::{Action, PostedTransfer, Sides};
 use drachma_protocol::placement::Participants;
 use drachma_protocol::time::Moment;
-use drachma_workload::play::Play;
+use drachma_workload::spec::WorkloadSpec;
 
 use super::pending::is_pending_account;
-use super::{Applied, Checker, Chosen, End, Verdict};
+use super::{AppliedEntries, Checker, ChosenEntry, FinalState, Verdict};
 use crate::faults::Swarm;
 
 /// Checks that transactions across groups commit everywhere or nowhere.
 pub struct Atomicity {
     // Whether all transfers are parts of transactions.
-    parts: bool,
-    tried: BTreeMap<TxnId, BTreeMap<Attempt, Tried>>,
+    only_transactions: bool,
+    attempts: BTreeMap<TxnId, BTreeMap<Attempt, LoggedAttempt>>,
     // The transactions that the coordinator's group has posted.
     posted: Table<TxnId, ()>,
     // For each group, the transactions that participants must have posted by now, with the position of the entry that
     // says so.
     owed: BTreeMap<GroupId, BTreeMap<TxnId, Slot>>,
     // How each bundle ends, according to the first log that says so.
-    bundles: BTreeMap<BundleId, Ended>,
+    bundles: BTreeMap<BundleId, BundleOutcome>,
     // The transactions that participants have posted.
-    paid: Table<(GroupId, TxnId), ()>,
+    posted_by_participants: Table<(GroupId, TxnId), ()>,
 }
 
 impl Default for Atomicity {
@@ -49,22 +49,22 @@ impl Default for Atomicity {
         let posted = Table::new(0, 1);
         let paid = Table::new(0, 1);
         Atomicity {
-            parts: false,
-            tried: BTreeMap::new(),
+            only_transactions: false,
+            attempts: BTreeMap::new(),
             posted,
             owed: BTreeMap::new(),
             bundles: BTreeMap::new(),
-            paid,
+            posted_by_participants: paid,
         }
     }
 }
 
 /// The end of a bundle: the moment of what commits, and what does not.
-type Ended = (Option<Moment>, Vec<(u32, Ending)>);
+type BundleOutcome = (Option<Moment>, Vec<(u32, Ending)>);
 
 /// What the logs contain about one attempt.
 #[derive(Default)]
-struct Tried {
+struct LoggedAttempt {
     participants: Participants,
     // Whether it moves money, so that participants post it.
     posts: bool,
@@ -76,35 +76,38 @@ struct Tried {
     released: BTreeSet<GroupId>,
 }
 
-impl Tried {
+impl LoggedAttempt {
     /// Whether a group is not a participant according to the `Begin`: a misdirected copy has no effect there.
-    fn is_astray(&self, group: GroupId) -> bool {
+    fn is_outsider(&self, group: GroupId) -> bool {
         self.participants.coordinator().is_some() && !self.participants.contains(group)
     }
 }
 
 impl Atomicity {
-    fn tried(&mut self, txn: TxnId, attempt: Attempt) -> &mut Tried {
-        self.tried.entry(txn).or_default().entry(attempt).or_default()
+    fn attempt_mut(&mut self, txn: TxnId, attempt: Attempt) -> &mut LoggedAttempt {
+        self.attempts.entry(txn).or_default().entry(attempt).or_default()
     }
 
     fn log(&mut self, group: GroupId, slot: Slot, command: &Command) -> Verdict {
         match command {
             Command::Begin(begin) => {
-                let logged = self.tried(begin.txn, begin.attempt);
+                let logged = self.attempt_mut(begin.txn, begin.attempt);
                 logged.participants.clone_from(&begin.participants);
                 logged.posts = matches!(begin.action.decode(), Some(Action::Transfer(_)));
             }
             Command::Prepare(prepare) => {
-                self.tried(prepare.txn, prepare.attempt).prepared.insert(group);
+                self.attempt_mut(prepare.txn, prepare.attempt).prepared.insert(group);
             }
             Command::Decide(decide) => self.decide(group, decide)?,
             Command::Resolve(resolve) => {
                 self.resolve(group, resolve)?;
                 let is_home = resolve.attempt.home == group;
-                let logged = self.tried(resolve.txn, resolve.attempt);
-                let must_post = !is_home && logged.posts && !logged.is_astray(group);
-                if must_post && resolve.verdict == Ending::Commit && self.paid.get(&(group, resolve.txn)).is_none() {
+                let logged = self.attempt_mut(resolve.txn, resolve.attempt);
+                let must_post = !is_home && logged.posts && !logged.is_outsider(group);
+                if must_post
+                    && resolve.verdict == Ending::Commit
+                    && self.posted_by_participants.get(&(group, resolve.txn)).is_none()
+                {
                     self.owed.entry(group).or_default().insert(resolve.txn, slot);
                 }
             }
@@ -136,7 +139,7 @@ impl Atomicity {
 
     fn decide(&mut self, group: GroupId, decide: &Decide) -> Verdict {
         let Decide { txn, attempt, verdict, .. } = *decide;
-        let tried = self.tried(txn, attempt);
+        let tried = self.attempt_mut(txn, attempt);
         tried.decision.get_or_insert(verdict);
         let is_missing = |other: &GroupId| *other != group && !tried.prepared.contains(other);
         match tried.participants.groups().find(is_missing) {
@@ -148,10 +151,10 @@ impl Atomicity {
     }
 
     /// A participant must post what it has logged as committed when it applies the entry.
-    fn pay(&mut self, applied: &Applied<'_>) -> Verdict {
+    fn check_owed_postings(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
         let group = applied.group;
         let Some(owed) = self.owed.get_mut(&group) else { return Ok(()) };
-        owed.retain(|txn, _| self.paid.get(&(group, *txn)).is_none());
+        owed.retain(|txn, _| self.posted_by_participants.get(&(group, *txn)).is_none());
         match owed.iter().find(|(_, slot)| **slot < applied.until && applied.state.is_some()) {
             Some((txn, slot)) => Err(format!("{group} commits {txn} at slot {slot}, and posts nothing")),
             None => Ok(()),
@@ -164,7 +167,7 @@ impl Atomicity {
             return Ok(()); // A resolve in the deciding group has no effect.
         }
         let is_posted = self.posted.get(&txn).is_some();
-        let tried = self.tried(txn, attempt);
+        let tried = self.attempt_mut(txn, attempt);
         let decided = tried.decision == Some(Ending::Commit);
         if verdict == Ending::Commit {
             if !decided {
@@ -175,7 +178,7 @@ impl Atomicity {
             }
             tried.committed.insert(group);
         } else if !tried.committed.contains(&group) {
-            if decided && is_posted && !tried.is_astray(group) {
+            if decided && is_posted && !tried.is_outsider(group) {
                 return Err(format!("{group} lets go of {txn} {attempt:?}, which is committed"));
             }
             tried.released.insert(group);
@@ -185,7 +188,7 @@ impl Atomicity {
 
     fn forget(&mut self, group: GroupId, txn: TxnId, attempt: Attempt) -> Verdict {
         let is_posted = self.posted.get(&txn).is_some();
-        let tried = self.tried(txn, attempt);
+        let tried = self.attempt_mut(txn, attempt);
         let late = tried.participants.groups().find(|other| *other != group && !tried.committed.contains(other));
         match late {
             Some(late) if is_posted && tried.decision == Some(Ending::Commit) => {
@@ -195,7 +198,7 @@ impl Atomicity {
         }
     }
 
-    fn post(&mut self, group: GroupId, row: &Posted) -> Verdict {
+    fn post(&mut self, group: GroupId, row: &PostedTransfer) -> Verdict {
         let txn = TxnId::from(&row.transfer);
         // The group of the debit account coordinates.
         if row.sides == Sides::Credit {
@@ -204,9 +207,9 @@ impl Atomicity {
             return if known { Ok(()) } else { Err(text()) };
         }
         self.posted.insert(txn, ());
-        let attempts = self.tried.get(&txn).into_iter().flat_map(BTreeMap::values);
+        let attempts = self.attempts.get(&txn).into_iter().flat_map(BTreeMap::values);
         let mut committed = attempts.filter(|tried| tried.decision == Some(Ending::Commit));
-        match committed.find_map(|tried| tried.released.iter().find(|other| !tried.is_astray(**other))) {
+        match committed.find_map(|tried| tried.released.iter().find(|other| !tried.is_outsider(**other))) {
             Some(other) => Err(format!("{group} posts {:?}, which {other} has let go", row.transfer)),
             None => Ok(()),
         }
@@ -219,28 +222,28 @@ impl Checker for Atomicity {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.parts = matches!(swarm.clients.play, Some(Play::Smallbank(_)));
+        self.only_transactions = matches!(swarm.clients.play, Some(WorkloadSpec::Smallbank(_)));
     }
 
-    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
+    fn on_entry(&mut self, chosen: &ChosenEntry<'_>) -> Verdict {
         chosen.steps().try_for_each(|command| {
             self.log(chosen.group, chosen.slot, &command).map_err(|text| format!("slot {}: {text}", chosen.slot))
         })
     }
 
-    fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
+    fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
         for row in applied.posted {
-            self.paid.insert((applied.group, TxnId::from(&row.transfer)), ());
+            self.posted_by_participants.insert((applied.group, TxnId::from(&row.transfer)), ());
         }
         // The members of a chain or transaction are posted under their own ids, which do not show who decides.
-        let parts = self.parts;
+        let parts = self.only_transactions;
         let mut own = applied.posted.iter().filter(|row| !parts && !is_pending_account(&row.transfer));
         own.try_for_each(|row| self.post(applied.group, row))?;
-        self.pay(applied)
+        self.check_owed_postings(applied)
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        nothing_left(end)?;
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
+        check_quiescent(end)?;
         let posted = end.posted();
         for (group, rows) in posted {
             for (txn, row) in rows {
@@ -258,7 +261,7 @@ impl Checker for Atomicity {
 }
 
 /// Checks that in a majority of every group no transaction is in doubt, waiting, or still coordinated.
-fn nothing_left(end: &End<'_>) -> Verdict {
+fn check_quiescent(end: &FinalState<'_>) -> Verdict {
     for (group, replicas) in end.groups {
         let at_rest = |totals: &Totals| totals.in_doubt == 0 && totals.coordinated == 0 && totals.waiting == 0;
         let free = replicas.iter().filter(|replica| at_rest(&replica.totals)).count();

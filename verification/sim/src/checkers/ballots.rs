@@ -10,65 +10,65 @@ use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::Member;
 use drachma_protocol::placement::cluster::GroupFact;
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 
-use super::{Checker, Chosen, Persisted, Restarted, Sent, Verdict};
+use super::{Checker, ChosenEntry, LogWrite, ReplicaStart, SentMessage, Verdict};
 
 /// Checks the ballots that replicas write and send.
 #[derive(Default)]
 pub struct Ballots {
     // The owner of each replica id. Of the founders only the nodes are known before the first entry lists them.
     members: BTreeMap<(GroupId, ReplicaId), (NodeId, Option<Incarnation>)>,
-    disks: BTreeMap<(NodeId, GroupId), OnDisk>,
+    disks: BTreeMap<(NodeId, GroupId), ReplicaBallots>,
     // The leader of each ballot, and the life of its process.
     leaders: BTreeMap<(GroupId, Ballot), (NodeId, u32)>,
 }
 
 /// The ballots of one replica.
 #[derive(Default)]
-struct OnDisk {
+struct ReplicaBallots {
     incarnation: Incarnation,
     lives: u32,
-    written: Pair,
-    durable: Pair,
-    pending: VecDeque<(PersistToken, Pair)>,
+    written: BallotPair,
+    durable: BallotPair,
+    pending: VecDeque<(PersistToken, BallotPair)>,
     // The greatest promise that it has lost by restarting with an older copy of its disk.
     forgotten: Option<Ballot>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Pair {
+struct BallotPair {
     promise: Ballot,
     accepted: Ballot,
 }
 
-impl Pair {
-    fn write(&mut self, record: &Record) -> Verdict {
+impl BallotPair {
+    fn write(&mut self, record: &WalRecord) -> Verdict {
         match record {
-            Record::Promise(ballot) if *ballot < self.promise => {
+            WalRecord::Promise(ballot) if *ballot < self.promise => {
                 return Err(format!("promises {ballot} after {}", self.promise));
             }
-            Record::Promise(ballot) => self.promise = *ballot,
-            Record::Accept(accept) if self.accepted < self.promise => {
-                let Pair { promise, accepted } = self;
+            WalRecord::Promise(ballot) => self.promise = *ballot,
+            WalRecord::Accept(accept) if self.accepted < self.promise => {
+                let BallotPair { promise, accepted } = self;
                 return Err(format!("accepts slot {} under {accepted} after it promised {promise}", accept.slot));
             }
-            Record::Synchronise(record) if record.ballot < self.promise => {
+            WalRecord::Synchronise(record) if record.ballot < self.promise => {
                 return Err(format!("accepts a log under {} after it promised {}", record.ballot, self.promise));
             }
-            Record::Synchronise(record) => {
-                *self = Pair { promise: record.ballot, accepted: record.ballot };
+            WalRecord::Synchronise(record) => {
+                *self = BallotPair { promise: record.ballot, accepted: record.ballot };
             }
-            Record::Accept(_)
-            | Record::Learn(_)
-            | Record::Chosen(_)
-            | Record::Doubt(_)
-            | Record::Base(_)
-            | Record::Snapshot(_)
-            | Record::Remember(_)
-            | Record::Neighbours(_)
-            | Record::Claims(_)
-            | Record::Skip(_) => {}
+            WalRecord::Accept(_)
+            | WalRecord::Learn(_)
+            | WalRecord::Chosen(_)
+            | WalRecord::Doubt(_)
+            | WalRecord::Base(_)
+            | WalRecord::Snapshot(_)
+            | WalRecord::Remember(_)
+            | WalRecord::Neighbours(_)
+            | WalRecord::Claims(_)
+            | WalRecord::Skip(_) => {}
         }
         Ok(())
     }
@@ -79,13 +79,13 @@ impl Checker for Ballots {
         "ballots"
     }
 
-    fn on_founding(&mut self, fact: &GroupFact) {
+    fn on_bootstrap(&mut self, fact: &GroupFact) {
         for (replica, node) in (1..).map(ReplicaId).zip(&fact.founders) {
             self.members.insert((fact.group, replica), (*node, None));
         }
     }
 
-    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
+    fn on_entry(&mut self, chosen: &ChosenEntry<'_>) -> Verdict {
         let group = chosen.group;
         for Member { replica, node, incarnation } in chosen.voters().unwrap_or_default() {
             let (host, known) = self.members.entry((group, *replica)).or_insert((*node, None));
@@ -97,12 +97,12 @@ impl Checker for Ballots {
         Ok(())
     }
 
-    fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {
-        let Restarted { node, group, recovered, damaged } = *restarted;
+    fn on_restart(&mut self, restarted: &ReplicaStart<'_>) -> Verdict {
+        let ReplicaStart { node, group, recovered, damaged } = *restarted;
         let disk = self.disks.entry((node, group)).or_default();
         disk.lives += 1;
         disk.pending.clear();
-        let found = Pair { promise: recovered.promise, accepted: recovered.accepted };
+        let found = BallotPair { promise: recovered.promise, accepted: recovered.accepted };
         let least = disk.durable;
         let most = disk.written;
         disk.written = found;
@@ -121,8 +121,8 @@ impl Checker for Ballots {
         Ok(())
     }
 
-    fn on_persist(&mut self, persisted: &Persisted<'_>) -> Verdict {
-        let Persisted { node, group, token, records } = *persisted;
+    fn on_persist(&mut self, persisted: &LogWrite<'_>) -> Verdict {
+        let LogWrite { node, group, token, records } = *persisted;
         let disk = self.disks.entry((node, group)).or_default();
         for record in records {
             disk.written.write(record).map_err(|text| format!("{group} on {node} {text}"))?;
@@ -139,7 +139,7 @@ impl Checker for Ballots {
         Ok(())
     }
 
-    fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
+    fn on_message(&mut self, sent: &SentMessage<'_>) -> Verdict {
         let Message::Paxos(message) = sent.message else { return Ok(()) };
         let node = sent.from.node;
         let group = sent.from.group;
@@ -157,24 +157,30 @@ impl Checker for Ballots {
                 // An old copy of a disk has forgotten its ballots, too, and may campaign under one that it has led. The
                 // other replicas must detect that. If they do not, it leads, which is checked below.
                 if self.disks.get(&(node, group)).is_none_or(|disk| Some(ballot) > disk.forgotten) {
-                    self.leads(node, group, ballot)?;
+                    self.check_leader(node, group, ballot)?;
                 }
-                self.told(node, group, "asks others to promise", ballot, |disk| disk.durable.promise >= ballot)
+                self.check_against_disk(node, group, "asks others to promise", ballot, |disk| {
+                    disk.durable.promise >= ballot
+                })
             }
-            (RoleKind::Leader, PaxosMessage::Synchronise(message)) => self.leads(node, group, message.ballot),
-            (RoleKind::Leader, PaxosMessage::Accept(message)) => self.leads(node, group, message.ballot),
-            (RoleKind::Leader, PaxosMessage::Commit(message)) => self.leads(node, group, message.ballot),
-            (RoleKind::Leader, PaxosMessage::Heartbeat(message)) => self.leads(node, group, message.ballot),
+            (RoleKind::Leader, PaxosMessage::Synchronise(message)) => self.check_leader(node, group, message.ballot),
+            (RoleKind::Leader, PaxosMessage::Accept(message)) => self.check_leader(node, group, message.ballot),
+            (RoleKind::Leader, PaxosMessage::Commit(message)) => self.check_leader(node, group, message.ballot),
+            (RoleKind::Leader, PaxosMessage::Heartbeat(message)) => self.check_leader(node, group, message.ballot),
             (RoleKind::Replica, PaxosMessage::Promise(promise)) => {
                 let ballot = promise.get().ballot;
-                self.told(node, group, "tells that it promised", ballot, |disk| disk.durable.promise >= ballot)
+                self.check_against_disk(node, group, "tells that it promised", ballot, |disk| {
+                    disk.durable.promise >= ballot
+                })
             }
             (RoleKind::Replica, PaxosMessage::Accepted(accepted)) => {
                 let ballot = accepted.get().ballot;
-                self.told(node, group, "tells that it accepted under", ballot, |disk| disk.durable.accepted >= ballot)
+                self.check_against_disk(node, group, "tells that it accepted under", ballot, |disk| {
+                    disk.durable.accepted >= ballot
+                })
             }
             (RoleKind::Replica, PaxosMessage::HeartbeatAck(ack)) => {
-                self.told(node, group, "follows", ack.ballot, |disk| disk.written.promise <= ack.ballot)
+                self.check_against_disk(node, group, "follows", ack.ballot, |disk| disk.written.promise <= ack.ballot)
             }
             _ => Ok(()),
         }
@@ -189,7 +195,7 @@ impl Ballots {
     }
 
     /// A node acts as the leader of a ballot.
-    fn leads(&mut self, node: NodeId, group: GroupId, ballot: Ballot) -> Verdict {
+    fn check_leader(&mut self, node: NodeId, group: GroupId, ballot: Ballot) -> Verdict {
         if self.members.get(&(group, ballot.replica)).is_none_or(|(owner, _)| *owner != node) {
             return Err(format!("{node} leads {group} under {ballot}, which is not its own"));
         }
@@ -202,19 +208,19 @@ impl Ballots {
     }
 
     /// A replica sends a claim that its disk must confirm.
-    fn told(
+    fn check_against_disk(
         &self,
         node: NodeId,
         group: GroupId,
         claim: &str,
         ballot: Ballot,
-        holds: impl Fn(&OnDisk) -> bool,
+        holds: impl Fn(&ReplicaBallots) -> bool,
     ) -> Verdict {
         let Some(disk) = self.disks.get(&(node, group)) else { return Ok(()) };
         if holds(disk) {
             return Ok(());
         }
-        let OnDisk { written, durable, .. } = disk;
+        let ReplicaBallots { written, durable, .. } = disk;
         Err(format!("{group} on {node} {claim} {ballot}; written is {written:?}, durable {durable:?}"))
     }
 }

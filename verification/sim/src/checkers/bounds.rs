@@ -18,36 +18,36 @@ use drachma_protocol::message::{LocalMessage, Message, PaxosMessage, TxnMessage}
 use drachma_protocol::model::REPLIES_LIMIT;
 use drachma_protocol::placement::catalog::{CatalogCommand, CatalogOrder};
 use drachma_protocol::placement::cluster::GroupFact;
-use drachma_protocol::placement::event::Author;
+use drachma_protocol::placement::event::EventAuthor;
 use drachma_protocol::share::Pool;
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 
-use super::{Applied, Checker, End, Persisted, Restarted, Sent, State, Verdict};
+use super::{AppliedEntries, AppliedState, Checker, FinalState, LogWrite, ReplicaStart, SentMessage, Verdict};
 use crate::faults::Swarm;
 
 /// Maximum size of a peer's frame in bytes.
-const FRAME: usize = 4 * 1024 * 1024 + 64 * 1024;
+const MAX_FRAME_BYTES: usize = 4 * 1024 * 1024 + 64 * 1024;
 /// Maximum number of entries in flight of a leader. Its predecessor may have left as many.
 const WINDOW: u64 = 8;
 
 /// Messages of the protocols per operation and replica.
-const MESSAGES: u64 = 12;
+const MESSAGES_PER_OPERATION: u64 = 12;
 /// Bytes of log per operation and replica.
-const BYTES: u64 = 1_500;
+const BYTES_PER_OPERATION: u64 = 1_500;
 /// How often the log of a replica contains a request: in a transaction's begin, its prepare and its attempts.
 const COPIES: u64 = 6;
 /// Records of a log per operation and replica.
-const RECORDS: u64 = 6;
+const RECORDS_PER_OPERATION: u64 = 6;
 /// Operations without a request: elections, and the first entries of leaders. Every leadership transfer counts as a
 /// request.
-const BASE: u64 = 20;
+const BASE_OPERATIONS: u64 = 20;
 /// With faults, everything in progress may be resent at this interval, in microseconds.
-const AGAIN: u64 = 10_000;
+const RESEND_INTERVAL: u64 = 10_000;
 /// The source of a move may send this many messages, one more for this many bytes, and one more at this interval in
 /// microseconds.
 const MOVE_MESSAGES: u64 = 20;
 const MOVE_BYTES: u64 = 1_000;
-const MOVE_AGAIN: u64 = 1_000;
+const MOVE_RESEND_INTERVAL: u64 = 1_000;
 
 /// Entries of the placement group for each step of an event.
 const STAGES: u64 = 4;
@@ -55,12 +55,12 @@ const STAGES: u64 = 4;
 /// Checks that the cost of a run is proportional to the requested work.
 #[derive(Default)]
 pub struct Bounds {
-    calm: bool,
+    is_fault_free: bool,
     // The number of the client that aims at every limit.
     greedy: Option<u32>,
     heartbeat: u64,
     // The mean interval between leadership transfers.
-    moves: Option<u64>,
+    leader_transfer_interval: Option<u64>,
     groups: u64,
     replicas: u64,
     // The number of replicas that began empty, each of which may copy a whole log.
@@ -68,30 +68,30 @@ pub struct Bounds {
     // The most that may wait, and that each group may have in doubt.
     limits: (u64, u64),
     now: u64,
-    seen: Counted,
+    seen: Usage,
     // For each move: when its first message was sent, and its messages and bytes so far.
     copies: BTreeMap<MoveId, (u64, u64, u64)>,
 }
 
 /// The requested work, and its cost.
 #[derive(Debug, Default)]
-struct Counted {
+struct Usage {
     // Copies of requests, plus one for each transfer of a transaction.
     work: u64,
     // Copies of requests and of the transfers in them.
     volume: u64,
     // Bytes of requests.
-    asked: u64,
+    request_bytes: u64,
     // The messages caused by operations, and the periodic ones.
     messages: u64,
-    by_time: u64,
+    periodic_messages: u64,
     bytes: u64,
     records: u64,
 }
 
-impl Counted {
+impl Usage {
     fn add_request(&mut self, transfers: u64, is_transaction: bool, bytes: u64) {
-        self.asked += bytes;
+        self.request_bytes += bytes;
         self.volume += 1 + transfers;
         self.work += 1 + if is_transaction { transfers } else { 0 };
     }
@@ -99,7 +99,7 @@ impl Counted {
 
 impl Bounds {
     /// Counts a message of a move. Each message from the source leads to an entry at the target, and to a response.
-    fn see_move(&mut self, message: &MoveMessage) -> Verdict {
+    fn count_move_message(&mut self, message: &MoveMessage) -> Verdict {
         let (id, bytes) = match message {
             MoveMessage::Offer(offer) => (offer.stream.id, 0),
             MoveMessage::Piece(piece) => (piece.stream.id, piece.rows.len() as u64),
@@ -111,29 +111,34 @@ impl Bounds {
         *messages = *messages + 1;
         *total = *total + bytes;
         let took = self.now - *since;
-        if *messages > MOVE_MESSAGES + *total / MOVE_BYTES + took / MOVE_AGAIN {
+        if *messages > MOVE_MESSAGES + *total / MOVE_BYTES + took / MOVE_RESEND_INTERVAL {
             return Err(format!("{id} has sent {messages} messages with {total} bytes in {took} us"));
         }
         Ok(())
     }
 
     /// Checks the limits, which depend on the operations and the elapsed time.
-    fn judge(&self) -> Verdict {
+    fn check_limits(&self) -> Verdict {
         let n = self.replicas.max(1);
         let seen = &self.seen;
-        let base = BASE + self.moves.map_or(0, |gap| self.now / gap.max(1));
+        let base = BASE_OPERATIONS + self.leader_transfer_interval.map_or(0, |gap| self.now / gap.max(1));
         let work = seen.work + base;
         let volume = seen.volume + base;
         let members = self.groups * n;
-        let beats = self.now / self.heartbeat.max(1) + BASE;
-        let resends = if self.calm { 0 } else { self.now / AGAIN + BASE };
+        let beats = self.now / self.heartbeat.max(1) + BASE_OPERATIONS;
+        let resends = if self.is_fault_free { 0 } else { self.now / RESEND_INTERVAL + BASE_OPERATIONS };
         let logs = n + self.created;
         let kinds = [
-            ("messages", seen.messages, MESSAGES * n * work + WINDOW * members * resends),
+            ("messages", seen.messages, MESSAGES_PER_OPERATION * n * work + WINDOW * members * resends),
             // A round of heartbeats for each read and each interval; in an election every node asks every other.
-            ("messages that time brings", seen.by_time, 4 * n * work + 4 * members * (beats + n * resends)),
-            ("bytes of log", seen.bytes, logs * (BYTES * volume + COPIES * seen.asked) * if self.calm { 1 } else { 3 }),
-            ("records of log", seen.records, RECORDS * logs * volume + members * resends),
+            ("messages that time brings", seen.periodic_messages, 4 * n * work + 4 * members * (beats + n * resends)),
+            (
+                "bytes of log",
+                seen.bytes,
+                logs * (BYTES_PER_OPERATION * volume + COPIES * seen.request_bytes)
+                    * if self.is_fault_free { 1 } else { 3 },
+            ),
+            ("records of log", seen.records, RECORDS_PER_OPERATION * logs * volume + members * resends),
         ];
         match kinds.into_iter().find(|(_, count, most)| count > most) {
             Some((kind, count, most)) => Err(format!("{count} {kind}, more than {most}: {seen:?}, {n} replicas")),
@@ -149,27 +154,27 @@ impl Checker for Bounds {
 
     fn on_begin(&mut self, swarm: &Swarm) {
         let shape = &swarm.shape;
-        self.calm = swarm.kinds.is_empty()
+        self.is_fault_free = swarm.kinds.is_empty()
             && swarm.upgrade.is_none()
             && swarm.network.loss == 0
             && swarm.network.straggler == 0
-            && !swarm.clients.changing;
+            && !swarm.clients.members_change;
         self.greedy = swarm.is_greedy().then_some(swarm.client_count);
         self.heartbeat = shape.heartbeat.0;
-        self.moves = swarm.moves;
+        self.leader_transfer_interval = swarm.leader_transfers;
         self.replicas = shape.cluster().groups.iter().map(|fact| fact.voters.len() as u64).max().unwrap_or(0);
-        if swarm.clients.changing {
+        if swarm.clients.members_change {
             self.replicas = shape.nodes().len() as u64;
         }
         // The queue has a reserve beyond its limit, for freezes and operators.
         self.limits = (Pool::ceiling(shape.limits.waiting) as u64, shape.limits.in_doubt_per_group as u64);
     }
 
-    fn on_founding(&mut self, _fact: &GroupFact) {
+    fn on_bootstrap(&mut self, _fact: &GroupFact) {
         self.groups += 1;
     }
 
-    fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {
+    fn on_restart(&mut self, restarted: &ReplicaStart<'_>) -> Verdict {
         self.created += u64::from(self.now > 0 && restarted.recovered.chosen == Slot(0));
         Ok(())
     }
@@ -185,7 +190,7 @@ impl Checker for Bounds {
         Ok(())
     }
 
-    fn on_copy(&mut self, client: u32, _correlation: u64, request: &Request) -> Verdict {
+    fn on_request_copy(&mut self, client: u32, _correlation: u64, request: &Request) -> Verdict {
         if let (Call::Command(command), true) = (&request.call, self.greedy == Some(client)) {
             // The decision on a transaction across groups contains its replies.
             let replies = if command.kind.is_coordinated() { REPLIES_LIMIT } else { 0 };
@@ -213,7 +218,7 @@ impl Checker for Bounds {
         Ok(())
     }
 
-    fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
+    fn on_message(&mut self, sent: &SentMessage<'_>) -> Verdict {
         self.now = sent.at;
         // A relayed message counts once, where it begins.
         let opened = match sent.message {
@@ -223,12 +228,12 @@ impl Checker for Bounds {
         };
         let message = opened.as_ref().unwrap_or(sent.message);
         if let Message::Txn(TxnMessage::Move(message)) = message {
-            self.see_move(message)?;
+            self.count_move_message(message)?;
         }
         if let (RoleKind::Placer, Message::Local(LocalMessage::Propose(commands))) = (sent.from.role, message) {
             for command in commands {
                 if let Command::Catalog(catalog) = command
-                    && let CatalogCommand::Order((CatalogOrder::Submit(event), Author::Placer(_))) = &catalog.1
+                    && let CatalogCommand::Order((CatalogOrder::Submit(event), EventAuthor::Placer(_))) = &catalog.1
                 {
                     self.seen.add_request(STAGES * event.goals.len() as u64, true, 0);
                 }
@@ -240,7 +245,7 @@ impl Checker for Bounds {
         if sent.from.node == sent.to.node {
             return Ok(());
         }
-        if sent.bytes > FRAME {
+        if sent.bytes > MAX_FRAME_BYTES {
             return Err(format!("{} sends a message of {} bytes", sent.from.group, sent.bytes));
         }
         match message {
@@ -259,39 +264,39 @@ impl Checker for Bounds {
                 | TxnMessage::Guests(_)
                 | TxnMessage::Call(_)
                 | TxnMessage::Answer(_),
-            ) => self.seen.by_time += 1,
+            ) => self.seen.periodic_messages += 1,
             Message::Paxos(PaxosMessage::Accepted(_) | PaxosMessage::Commit(_)) | Message::Txn(_) => {
                 self.seen.messages += 1;
             }
-            Message::Paxos(_) | Message::Local(_) => self.seen.by_time += 1,
+            Message::Paxos(_) | Message::Local(_) => self.seen.periodic_messages += 1,
         }
         Ok(())
     }
 
-    fn on_persist(&mut self, persisted: &Persisted<'_>) -> Verdict {
+    fn on_persist(&mut self, persisted: &LogWrite<'_>) -> Verdict {
         let length = |entries: &[Bytes]| entries.iter().map(|entry| entry.len() as u64).sum::<u64>();
         for record in persisted.records {
             self.seen.records += 1;
             self.seen.bytes += match record {
-                Record::Accept(accept) => accept.entry.len() as u64,
-                Record::Synchronise(record) => length(&record.entries),
-                Record::Learn(record) => length(&record.entries),
-                Record::Promise(_)
-                | Record::Chosen(_)
-                | Record::Doubt(_)
-                | Record::Base(_)
-                | Record::Snapshot(_)
-                | Record::Remember(_)
-                | Record::Neighbours(_)
-                | Record::Claims(_)
-                | Record::Skip(_) => 0,
+                WalRecord::Accept(accept) => accept.entry.len() as u64,
+                WalRecord::Synchronise(record) => length(&record.entries),
+                WalRecord::Learn(record) => length(&record.entries),
+                WalRecord::Promise(_)
+                | WalRecord::Chosen(_)
+                | WalRecord::Doubt(_)
+                | WalRecord::Base(_)
+                | WalRecord::Snapshot(_)
+                | WalRecord::Remember(_)
+                | WalRecord::Neighbours(_)
+                | WalRecord::Claims(_)
+                | WalRecord::Skip(_) => 0,
             };
         }
         Ok(())
     }
 
-    fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
-        let Some(State { totals, .. }) = applied.state else { return Ok(()) };
+    fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
+        let Some(AppliedState { totals, .. }) = applied.state else { return Ok(()) };
         // What each group prepares here, and the bundles from and to each other one.
         let waiting = self.limits.0;
         let in_doubt = self.limits.1.saturating_mul((3 * self.groups).saturating_sub(2));
@@ -302,7 +307,7 @@ impl Checker for Bounds {
         Ok(())
     }
 
-    fn at_end(&mut self, _end: &End<'_>) -> Verdict {
-        self.judge()
+    fn at_end(&mut self, _end: &FinalState<'_>) -> Verdict {
+        self.check_limits()
     }
 }

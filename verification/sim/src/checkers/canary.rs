@@ -1,6 +1,6 @@
 //! Always fails, to check that the simulator reports failures.
 
-use super::{Checker, End, Verdict};
+use super::{Checker, FinalState, Verdict};
 
 /// A checker that fails at the end of every run.
 pub struct Canary;
@@ -10,7 +10,7 @@ impl Checker for Canary {
         "canary"
     }
 
-    fn at_end(&mut self, _end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, _end: &FinalState<'_>) -> Verdict {
         Err("the canary always fails".to_owned())
     }
 }

@@ -12,8 +12,8 @@ use drachma_protocol::message::operator::Totals;
 use drachma_protocol::model::Sides;
 
 use super::hostile::identity;
-use super::{Applied, Checker, End, ReplicaView, Verdict};
-use crate::shape::Shape;
+use super::{AppliedEntries, Checker, FinalState, ReplicaView, Verdict};
+use crate::shape::ClusterShape;
 
 /// Checks that no money is created or lost.
 pub struct Conservation;
@@ -26,17 +26,17 @@ impl Checker for Conservation {
         "conservation"
     }
 
-    fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
+    fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
         let Some(state) = applied.state else { return Ok(()) };
-        balanced(state.totals).map_err(|text| format!("{} on {}: {text}", applied.group, applied.node))
+        check_balanced(state.totals).map_err(|text| format!("{} on {}: {text}", applied.group, applied.node))
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let mut sums = Flows::new();
         for (group, replica) in end.furthest() {
-            balanced(&replica.totals).map_err(|text| format!("{group}: {text}"))?;
-            books(end.shape, replica).map_err(|text| format!("{group}: {text}"))?;
-            let posted = halves(replica);
+            check_balanced(&replica.totals).map_err(|text| format!("{group}: {text}"))?;
+            check_balances(end.shape, replica).map_err(|text| format!("{group}: {text}"))?;
+            let posted = one_sided_flows(replica);
             for totals in &replica.totals.ledgers {
                 let (sent, received) = posted.get(&totals.ledger).copied().unwrap_or_default();
                 let carried = if replica.totals.epoch == Epoch(1) { 0 } else { totals.sent.wrapping_sub(sent) };
@@ -50,7 +50,7 @@ impl Checker for Conservation {
                 *sum = (sum.0.wrapping_add(sent), sum.1.wrapping_add(received));
             }
         }
-        under_way(end, &mut sums);
+        add_in_flight(end, &mut sums);
         match sums.iter().find(|(_, (sent, received))| sent != received) {
             Some((ledger, (sent, received))) => {
                 Err(format!("in ledger {ledger} the groups sent {sent} to each other and received {received}"))
@@ -60,7 +60,7 @@ impl Checker for Conservation {
     }
 }
 
-fn balanced(totals: &Totals) -> Verdict {
+fn check_balanced(totals: &Totals) -> Verdict {
     if totals.reserved_moved > 0 {
         return Err(format!("money has moved to or from {} reserved accounts", totals.reserved_moved));
     }
@@ -75,16 +75,16 @@ fn balanced(totals: &Totals) -> Verdict {
 
 /// The opening balances that accounts have brought to a group, less those that they have taken from its shards. It
 /// follows from the moves alone: taken from the group's own rows, it would explain any row that is lost or wrong.
-fn foreign_openings(end: &End<'_>, group: GroupId) -> u128 {
+fn foreign_openings(end: &FinalState<'_>, group: GroupId) -> u128 {
     let opening = |owner: Option<GroupId>| if owner == Some(group) { end.shape.initial_balance } else { 0 };
-    let opened = end.hosts.keys().filter(|account| (1..=u128::from(end.shape.accounts)).contains(&account.0));
+    let opened = end.account_shards.keys().filter(|account| (1..=u128::from(end.shape.accounts)).contains(&account.0));
     let brought =
         |account: &AccountId| opening(end.owner_of(*account)).wrapping_sub(opening(end.map.owner_of(*account)));
     opened.map(brought).fold(0, u128::wrapping_add)
 }
 
 /// The postings with only one side.
-fn halves(replica: &ReplicaView) -> Flows {
+fn one_sided_flows(replica: &ReplicaView) -> Flows {
     let mut flows = Flows::new();
     for row in &replica.posted {
         let flow = flows.entry(row.transfer.ledger).or_default();
@@ -98,7 +98,7 @@ fn halves(replica: &ReplicaView) -> Flows {
 }
 
 /// Adds the missing half of transfers that only one group has posted.
-fn under_way(end: &End<'_>, sums: &mut Flows) {
+fn add_in_flight(end: &FinalState<'_>, sums: &mut Flows) {
     let mut halves: BTreeMap<(TxnId, bool), (u32, u128)> = BTreeMap::new();
     for (_, replica) in end.furthest() {
         for row in replica.posted.iter().filter(|row| row.sides != Sides::Both) {
@@ -116,7 +116,7 @@ fn under_way(end: &End<'_>, sums: &mut Flows) {
 }
 
 /// Checks that each account has its opening balance plus its postings.
-fn books(shape: &Shape, replica: &ReplicaView) -> Verdict {
+fn check_balances(shape: &ClusterShape, replica: &ReplicaView) -> Verdict {
     let mut posted: BTreeMap<AccountId, (u128, u128)> = BTreeMap::new();
     for row in &replica.posted {
         if row.sides != Sides::Credit {

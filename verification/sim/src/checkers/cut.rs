@@ -15,10 +15,10 @@
 
 mod backups;
 mod books;
+mod controls;
 pub mod recovery;
 pub mod replay;
 pub mod restored;
-mod terms;
 mod windows;
 
 use std::collections::BTreeMap;
@@ -26,30 +26,30 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{AccountId, Attempt, GroupId, MoveId, ShardId, Slot, TxnId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{Content, Verdict as Ending};
-use drachma_protocol::message::cut::{CutAnswer, CutQuestion};
+use drachma_protocol::message::command::{EntryContent, Verdict as Ending};
+use drachma_protocol::message::cut::{CutAnswer, CutRequest};
 use drachma_protocol::message::moves::{Departure, DeparturePhase, HistoryCursor, MoveOutput};
 use drachma_protocol::message::operator::{AccountsCall, KeysCall};
-use drachma_protocol::message::output::{Output, TxnOutput};
+use drachma_protocol::message::output::{ApplyOutput, TxnOutput};
 use drachma_protocol::message::txn::VoteKind;
-use drachma_protocol::model::{Account, Change, Changed, Key, Posting, Sides, UserName, Value};
+use drachma_protocol::model::{Account, Change, ChangeContent, Key, Posting, Sides, UserName, Value};
 use drachma_protocol::time::{Date, Moment};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::{Checker, Chosen, End, Reply, Verdict};
+use super::{Checker, ChosenEntry, FinalState, SentReply, Verdict};
 use crate::faults::Swarm;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 use recovery::{Disaster, Recoveries};
-use replay::{Order, State};
+use replay::{ReplayState, SerialOrder};
 
 /// Checks timestamps and watermarks, and everything that is read at a cut.
 #[derive(Default)]
 pub struct Cut {
-    shape: Option<Shape>,
+    shape: Option<ClusterShape>,
     ledgers: BTreeMap<GroupId, Ledger>,
     /// The accounts before the first entry.
-    opening: State,
-    order: Order,
+    opening: ReplayState,
+    order: SerialOrder,
     /// Every change in each queue of each shard's keys, by its number.
     key_changes: BTreeMap<(ShardId, Option<UserName>), Vec<Change>>,
     /// The source's last watermark before each committed move.
@@ -57,7 +57,7 @@ pub struct Cut {
     /// The latest moment of the yes votes on each attempt.
     votes: BTreeMap<(TxnId, Attempt), Moment>,
     /// The auditor's questions, by correlation id.
-    questions: BTreeMap<u64, CutQuestion>,
+    questions: BTreeMap<u64, CutRequest>,
     /// The date up to which each account was declared complete.
     complete: BTreeMap<AccountId, Date>,
     /// The latest closing of each ledger that any group has recorded.
@@ -94,7 +94,7 @@ fn keys(ledger: &Ledger) -> Vec<(Key, Value)> {
 }
 
 /// A group with shards has a fence for every closing, even if it had no shard at the time.
-fn has_fences(group: GroupId, ledger: &Ledger, closed: &BTreeMap<u32, Date>) -> Verdict {
+fn check_fences(group: GroupId, ledger: &Ledger, closed: &BTreeMap<u32, Date>) -> Verdict {
     let open = closed.iter().find(|(number, before)| ledger.timeline().fence(**number) < **before);
     match open.filter(|_| !ledger.view().map().shards_of(group).is_empty()) {
         Some((number, before)) => Err(format!("{group} has shards, but no fence before {before:?} in ledger {number}")),
@@ -104,7 +104,11 @@ fn has_fences(group: GroupId, ledger: &Ledger, closed: &BTreeMap<u32, Date>) -> 
 
 impl Cut {
     /// Applies an entry; returns the changes and the outputs.
-    fn apply(&mut self, ledger: &mut Ledger, chosen: &Chosen<'_>) -> Result<(Vec<Change>, Vec<Output>), String> {
+    fn apply(
+        &mut self,
+        ledger: &mut Ledger,
+        chosen: &ChosenEntry<'_>,
+    ) -> Result<(Vec<Change>, Vec<ApplyOutput>), String> {
         let from = ledger.timeline().end();
         let mut changes = Vec::new();
         let mut outputs = Vec::new();
@@ -148,7 +152,8 @@ impl Cut {
             let (dropped, lost) = queue.dropped();
             let (gone, kept) = seen.split_at((numbers.start as usize).min(seen.len()));
             let greatest = gone.iter().map(|change| change.at.timestamp).max().unwrap_or_default();
-            let is_reported = gone.iter().all(|change| matches!(&change.what, Changed::Key((key, _)) if lost.has(key)));
+            let is_reported =
+                gone.iter().all(|change| matches!(&change.what, ChangeContent::Key((key, _)) if lost.has(key)));
             if dropped != greatest || !is_reported || !queue.changes(numbers.start).eq(kept.iter().cloned()) {
                 let count = seen.len();
                 return Err(format!(
@@ -165,7 +170,7 @@ impl Cut {
         if is_before(change.at, watermark) {
             return Err(format!("after its mark was {watermark:?}, it gets {change:?}"));
         }
-        let Changed::Posted(Posting { transfer, sides, .. }) = change.what else { return Ok(()) };
+        let ChangeContent::Posted(Posting { transfer, sides, .. }) = change.what else { return Ok(()) };
         let accounts = [(transfer.debit, Sides::Credit), (transfer.credit, Sides::Debit)];
         let mut accounts = accounts.into_iter().filter(|(_, other)| sides != *other);
         match accounts.find(|(id, _)| self.complete.get(id).is_some_and(|until| change.at.date < *until)) {
@@ -175,14 +180,14 @@ impl Cut {
     }
 
     /// Checks that the target of a move never writes below the source's last watermark.
-    fn check_move(&mut self, output: &Output, watermark: Moment, next: Moment) -> Verdict {
+    fn check_move(&mut self, output: &ApplyOutput, watermark: Moment, next: Moment) -> Verdict {
         match output {
-            Output::Txn(TxnOutput::Move(MoveOutput::Changed(Departure {
+            ApplyOutput::Txn(TxnOutput::Move(MoveOutput::Changed(Departure {
                 id,
                 phase: DeparturePhase::Committed(_),
                 ..
             }))) => _ = self.handed_over.entry(*id).or_insert(watermark),
-            Output::Txn(TxnOutput::Move(MoveOutput::Ended(id))) => {
+            ApplyOutput::Txn(TxnOutput::Move(MoveOutput::Ended(id))) => {
                 if let Some(promised) = self.handed_over.get(id).filter(|promised| is_before(next, **promised)) {
                     return Err(format!(
                         "it continues at {next:?} after {id:?}, whose source had the mark {promised:?}"
@@ -195,13 +200,13 @@ impl Cut {
     }
 
     /// A commit is not earlier than any of its votes, however they have travelled.
-    fn check_commit(&mut self, output: &Output) -> Verdict {
+    fn check_commit(&mut self, output: &ApplyOutput) -> Verdict {
         match *output {
-            Output::Txn(TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, at, .. }) => {
+            ApplyOutput::Txn(TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, at, .. }) => {
                 let latest = self.votes.entry((txn, attempt)).or_insert(at);
                 *latest = latest.latest(at);
             }
-            Output::Txn(TxnOutput::Decided { txn, attempt, verdict, at, .. }) => {
+            ApplyOutput::Txn(TxnOutput::Decided { txn, attempt, verdict, at, .. }) => {
                 let voted = self.votes.remove(&(txn, attempt));
                 if let Some(voted) = voted.filter(|voted| verdict == Ending::Commit && is_before(at, *voted)) {
                     return Err(format!("it commits {txn} at {at:?}, before a vote at {voted:?}"));
@@ -212,16 +217,16 @@ impl Cut {
         Ok(())
     }
 
-    fn follow(&mut self, ledger: &mut Ledger, chosen: &Chosen<'_>) -> Verdict {
-        let watermark = ledger.timeline().mark();
+    fn apply_and_check(&mut self, ledger: &mut Ledger, chosen: &ChosenEntry<'_>) -> Verdict {
+        let watermark = ledger.timeline().watermark();
         let epoch = ledger.view().map().epoch;
         let (changes, outputs) = self.apply(ledger, chosen)?;
-        if is_before(ledger.timeline().mark(), watermark) {
-            return Err(format!("its mark goes back from {watermark:?} to {:?}", ledger.timeline().mark()));
+        if is_before(ledger.timeline().watermark(), watermark) {
+            return Err(format!("its mark goes back from {watermark:?} to {:?}", ledger.timeline().watermark()));
         }
         if let Some(recoveries) = &mut self.recoveries {
             let has_moved = ledger.view().map().epoch != epoch || !ledger.view().departures().is_empty();
-            recoveries.note(chosen, &changes, has_moved);
+            recoveries.record_entry(chosen, &changes, has_moved);
         }
         for change in changes {
             self.check_change(&change, watermark)?;
@@ -236,7 +241,7 @@ impl Cut {
         if ledger.view().map().epoch == epoch {
             return Ok(());
         }
-        has_fences(chosen.group, ledger, &self.closed)?;
+        check_fences(chosen.group, ledger, &self.closed)?;
         self.check_key_changes(chosen.group, ledger)
     }
 }
@@ -251,38 +256,38 @@ impl Checker for Cut {
         self.recoveries = (swarm.disasters > 0).then(Recoveries::default);
     }
 
-    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
+    fn on_entry(&mut self, chosen: &ChosenEntry<'_>) -> Verdict {
         let group = chosen.group;
         let slot = chosen.slot;
         // The tests of other checkers make up logs that no leader has begun.
-        let is_first = slot == Slot(0) && matches!(chosen.entry.content, Content::LeaderStart(_));
+        let is_first = slot == Slot(0) && matches!(chosen.entry.content, EntryContent::LeaderStart(_));
         if let Some(shape) = self.shape.as_ref().filter(|_| is_first) {
             let ledger = Ledger::with_parts(0, &shape.genesis(group), 16);
             self.opening.accounts.extend(accounts(&ledger));
             self.ledgers.insert(group, ledger);
         }
         let Some(mut ledger) = self.ledgers.remove(&group) else { return Ok(()) };
-        self.follow(&mut ledger, chosen).map_err(|text| format!("{group} at {slot}: {text}"))?;
+        self.apply_and_check(&mut ledger, chosen).map_err(|text| format!("{group} at {slot}: {text}"))?;
         self.ledgers.insert(group, ledger);
         Ok(())
     }
 
-    fn on_copy(&mut self, _client: u32, correlation: u64, request: &Request) -> Verdict {
+    fn on_request_copy(&mut self, _client: u32, correlation: u64, request: &Request) -> Verdict {
         if let Call::Cut(call) = &request.call {
             self.questions.insert(correlation, call.question.clone());
         }
         Ok(())
     }
 
-    fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
+    fn on_reply(&mut self, reply: &SentReply<'_>) -> Verdict {
         let Response::Cut(answer) = reply.response else { return Ok(()) };
         let group = reply.from.group;
         let question = self.questions.get(&reply.to.correlation);
-        match (question, answer, self.ledgers.get(&group).map(|ledger| ledger.timeline().mark())) {
+        match (question, answer, self.ledgers.get(&group).map(|ledger| ledger.timeline().watermark())) {
             (_, CutAnswer::Sums(sums), Some(watermark)) if watermark.timestamp < sums.cut => {
                 return Err(format!("{group} has sums at {:?}, but only the mark {watermark:?}", sums.cut));
             }
-            (Some(CutQuestion::Complete(question)), CutAnswer::Complete(true), _) => {
+            (Some(CutRequest::Complete(question)), CutAnswer::Complete(true), _) => {
                 let until = self.complete.entry(question.account).or_default();
                 *until = question.until.max(*until);
             }
@@ -293,12 +298,12 @@ impl Checker for Cut {
 
     fn on_disaster(&mut self, disaster: &Disaster<'_>) -> Verdict {
         let Disaster { at, plan, .. } = disaster;
-        self.judge_disaster(disaster).map_err(|text| format!("a recovery at {at} us: {text}; the plan is {plan:?}"))
+        self.check_disaster(disaster).map_err(|text| format!("a recovery at {at} us: {text}; the plan is {plan:?}"))
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        let mut last = State::default();
-        let mut kept = Order::default();
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
+        let mut last = ReplayState::default();
+        let mut kept = SerialOrder::default();
         for (group, ledger) in &self.ledgers {
             self.check_key_changes(*group, ledger)?;
             last.accounts.extend(accounts(ledger));
@@ -306,15 +311,15 @@ impl Checker for Cut {
             ledger.timeline().changes(HistoryCursor::default()).into_iter().try_for_each(|change| kept.add(change))?;
         }
         self.key_changes.values().flatten().try_for_each(|change| kept.add(change.clone()))?;
-        self.order.equals(&kept)?;
-        self.order.replay(self.opening.clone(), end)?.equals(&last)?;
-        self.recoveries.iter().try_for_each(|recoveries| recoveries.judge(end))?;
+        self.order.check_equal(&kept)?;
+        self.order.replay(self.opening.clone(), end)?.check_equal(&last)?;
+        self.recoveries.iter().try_for_each(|recoveries| recoveries.check(end))?;
         let all = self.order.changes();
-        books::judge(&all, &self.opening, end.history)?;
+        books::check(&all, &self.opening, end.history)?;
         if end.history.backup.is_empty() {
             return Ok(());
         }
-        windows::judge(&all, end)?;
-        backups::judge(&all, &last, end).map_err(|text| format!("the backup: {text}"))
+        windows::check(&all, end)?;
+        backups::check(&all, &last, end).map_err(|text| format!("the backup: {text}"))
     }
 }

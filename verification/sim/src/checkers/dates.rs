@@ -14,27 +14,27 @@ use drachma_protocol::model::PendingTransfer;
 use drachma_protocol::time::{Date, Span};
 
 use super::hostile::identity;
-use super::{Checker, End, Sent, Verdict};
+use super::{Checker, FinalState, SentMessage, Verdict};
 use crate::clock::EPOCH;
 use crate::faults::Swarm;
 
 /// How far a date may be ahead: the permitted difference between clocks, plus the maximum jump of a monotonic clock
 /// that a leader accepts. If no majority of the wall clocks can be reached, the date follows the leader's monotonic
 /// clock, which here runs at most at twice the normal speed.
-const AHEAD: Span = Span(5_000_000);
+const MAX_AHEAD: Span = Span(5_000_000);
 /// How far a leader's date may be behind in periods without faults.
-const BEHIND: Span = Span(2_500_000);
+const MAX_BEHIND: Span = Span(2_500_000);
 
 /// Checks the dates of entries and postings against the true time.
 #[derive(Default)]
 pub struct Dates {
     /// Whether a majority of the wall clocks may be wrong at the same time.
-    wrong: bool,
+    majority_may_be_wrong: bool,
 }
 
 impl Dates {
     fn is_ahead(&self, date: Date, now: Date) -> bool {
-        !self.wrong && date > now + AHEAD + now.since(Date(EPOCH))
+        !self.majority_may_be_wrong && date > now + MAX_AHEAD + now.since(Date(EPOCH))
     }
 }
 
@@ -44,10 +44,10 @@ impl Checker for Dates {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.wrong = swarm.wrong_majority;
+        self.majority_may_be_wrong = swarm.wrong_majority;
     }
 
-    fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
+    fn on_message(&mut self, sent: &SentMessage<'_>) -> Verdict {
         let Message::Paxos(PaxosMessage::Accept(accept)) = sent.message else { return Ok(()) };
         match Entry::date(&accept.entry) {
             Some(date) if self.is_ahead(date, Date(EPOCH + sent.at)) => {
@@ -59,9 +59,9 @@ impl Checker for Dates {
         }
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         for (group, date, now) in &end.dates {
-            if self.is_ahead(*date, *now) || *date + BEHIND < *now {
+            if self.is_ahead(*date, *now) || *date + MAX_BEHIND < *now {
                 return Err(format!("{group} has the date {}, when it is {}", date.0, now.0));
             }
         }

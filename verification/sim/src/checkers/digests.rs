@@ -7,7 +7,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::Totals;
 use drachma_protocol::time::{Date, LogTime};
 
-use super::{Applied, Checker, Chosen, End, Verdict};
+use super::{AppliedEntries, Checker, ChosenEntry, FinalState, Verdict};
 
 /// Compares the states of replicas at equal log positions.
 #[derive(Default)]
@@ -28,15 +28,15 @@ impl Checker for Digests {
         "digests"
     }
 
-    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
+    fn on_entry(&mut self, chosen: &ChosenEntry<'_>) -> Verdict {
         let times = &mut self.groups.entry(chosen.group).or_default().times;
         let (time, date) = times.last().copied().unwrap_or_default();
         times.push((time.max(chosen.entry.time), date.max(chosen.date())));
         Ok(())
     }
 
-    fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
-        let Applied { node, group, until, .. } = *applied;
+    fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
+        let AppliedEntries { node, group, until, .. } = *applied;
         let Some(state) = applied.state else { return Ok(()) };
         let known = self.groups.entry(group).or_default();
         let expected = known.times.get((until.0 as usize).wrapping_sub(1));
@@ -57,7 +57,7 @@ impl Checker for Digests {
         }
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         for (group, first) in end.furthest() {
             for other in end.groups.get(&group).into_iter().flatten() {
                 if other.totals.applied != first.totals.applied {

@@ -10,14 +10,14 @@ use drachma_protocol::model::{Action, Operation, Outcome, PendingState, PendingT
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::from_slice;
 
-use super::owners::Owners;
-use super::{Checker, Chosen, End, Shards, Verdict};
+use super::owners::OwnershipHistory;
+use super::{Checker, ChosenEntry, FinalState, ShardsUpdate, Verdict};
 use crate::faults::Swarm;
 
 /// Checks that no expired hold is captured or released.
 #[derive(Default)]
 pub struct Expiry {
-    owners: Option<Owners>,
+    owners: Option<OwnershipHistory>,
     times: BTreeMap<GroupId, Date>,
     // For each pending transfer, the operations that were to end it, with their attempt if they involve several groups,
     // and the date at which the debit account's group first saw each.
@@ -26,15 +26,15 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    fn see(&mut self, group: GroupId, (txn, attempt): (TxnId, Option<Attempt>), transaction: &Transaction) {
+    fn record_attempt(&mut self, group: GroupId, (txn, attempt): (TxnId, Option<Attempt>), transaction: &Transaction) {
         let time = self.times[&group];
         for operation in &transaction.operations {
             let pending = match operation {
-                Operation::Post(capture) => TxnId { id: capture.pending, first: capture.debit },
-                Operation::Void(release) => TxnId { id: release.pending, first: release.debit },
+                Operation::Capture(capture) => TxnId { id: capture.pending, first: capture.debit },
+                Operation::Release(release) => TxnId { id: release.pending, first: release.debit },
                 _ => continue,
             };
-            if self.owners.as_ref().is_some_and(|owners| owners.has(group, pending.first)) {
+            if self.owners.as_ref().is_some_and(|owners| owners.owns(group, pending.first)) {
                 self.tries.entry(pending).or_default().entry((txn, attempt)).or_insert(time);
             }
         }
@@ -58,17 +58,17 @@ impl Checker for Expiry {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.owners = Some(Owners::new(&swarm.shape.map));
+        self.owners = Some(OwnershipHistory::new(&swarm.shape.map));
     }
 
-    fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
+    fn on_shards(&mut self, shards: &ShardsUpdate<'_>) -> Verdict {
         if let Some(owners) = &mut self.owners {
-            owners.see(shards);
+            owners.update(shards);
         }
         Ok(())
     }
 
-    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
+    fn on_entry(&mut self, chosen: &ChosenEntry<'_>) -> Verdict {
         let time = self.times.entry(chosen.group).or_default();
         *time = (*time).max(chosen.entry.date);
         for command in chosen.steps() {
@@ -81,18 +81,18 @@ impl Checker for Expiry {
                     };
                     for transaction in batch.unwrap_or_default() {
                         let Some(owners) = &self.owners else { continue };
-                        let named = (transaction.txn(owners.founding()), None);
-                        self.see(chosen.group, named, &transaction);
+                        let named = (transaction.txn(owners.initial_map()), None);
+                        self.record_attempt(chosen.group, named, &transaction);
                     }
                 }
                 Command::Begin(begin) => {
                     if let Some(Action::Transaction(transaction)) = begin.action.decode() {
-                        self.see(chosen.group, (begin.txn, Some(begin.attempt)), &transaction);
+                        self.record_attempt(chosen.group, (begin.txn, Some(begin.attempt)), &transaction);
                     }
                 }
                 Command::Prepare(prepare) => {
                     if let Some(Action::Transaction(transaction)) = prepare.action.decode() {
-                        self.see(chosen.group, (prepare.txn, Some(prepare.attempt)), &transaction);
+                        self.record_attempt(chosen.group, (prepare.txn, Some(prepare.attempt)), &transaction);
                     }
                 }
                 Command::Decide(decide) if decide.verdict == Decision::Commit => {
@@ -105,7 +105,7 @@ impl Checker for Expiry {
         Ok(())
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let took_effect = |txn: TxnId| {
             let record = end.history.pending_accounts.get(&txn).or_else(|| end.history.payments.get(&txn));
             let outcome = record.and_then(|record| record.outcome());

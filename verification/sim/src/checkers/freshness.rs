@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::message::client::{Call, Request, Response};
 
-use super::{Checker, Chosen, Reply, Verdict};
+use super::{Checker, ChosenEntry, SentReply, Verdict};
 
 /// Checks the log position at which each read is served.
 #[derive(Default)]
@@ -22,12 +22,12 @@ impl Checker for Freshness {
         "freshness"
     }
 
-    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
+    fn on_entry(&mut self, chosen: &ChosenEntry<'_>) -> Verdict {
         self.applied.insert(chosen.group, chosen.slot.next());
         Ok(())
     }
 
-    fn on_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
+    fn on_request_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
         if let Call::Read(_) = request.call {
             let applied = self.applied.get(&request.group).copied().unwrap_or_default();
             self.sent.entry((client.into(), correlation)).or_insert(applied);
@@ -35,7 +35,7 @@ impl Checker for Freshness {
         Ok(())
     }
 
-    fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
+    fn on_reply(&mut self, reply: &SentReply<'_>) -> Verdict {
         let Response::Read(read) = reply.response else { return Ok(()) };
         let served = reply.applied.min(read.slot);
         let Some(least) = self.sent.get(&(reply.to.connection, reply.to.correlation)) else { return Ok(()) };

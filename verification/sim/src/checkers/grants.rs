@@ -7,19 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, Origin, TxnId};
-use drachma_protocol::message::client::{Call, CancelCall, Found, Request, Response, TransactionDone};
+use drachma_protocol::message::client::{Call, CancelCall, Request, Response, TransactionDone, VersionedReply};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{WriteCall, WriteResult};
 use drachma_protocol::model::UserRole::{self, Forcer, Importer, Manager, Operator, Poster, Reader};
 use drachma_protocol::model::{
-    CreateResult, ItemResult, Label, NewAccount, Operation, Outcome, Pend, Reason, RecordReply, Reply as Shown,
-    Subject, Transaction, Transfer, TransferResult, TxnName, Update, UpdatedAt, UserName,
+    CreateResult, ItemResult, Label, NewAccount, Operation, Outcome, PlaceHold, Reason, RecordReply, Reply as Shown,
+    Subject, Transaction, Transfer, TransferResult, TxnName, Update, UpdateRecord, UserName,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::from_slice;
 
-use super::owners::Owners;
-use super::{Answered, Checker, End, Reply, Sample, Shards, Verdict};
+use super::owners::OwnershipHistory;
+use super::{AccountSample, Checker, FinalState, SentReply, ShardsUpdate, TransferAnswer, Verdict};
 use crate::faults::Swarm;
 use crate::users::Rights;
 
@@ -29,12 +29,12 @@ const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 #[derive(Default)]
 pub struct Grants {
     /// `None` in a run without users.
-    owners: Option<Owners>,
+    owners: Option<OwnershipHistory>,
     ledgers: BTreeMap<AccountId, u32>,
     /// The arrivals of each request. There are several if the network has duplicated it.
     arrivals: BTreeMap<Origin, Vec<Arrival>>,
     /// The ids that users have asked for with sufficient rights.
-    asked: BTreeSet<(TxnId, UserName)>,
+    authorized: BTreeSet<(TxnId, UserName)>,
     /// The ids that were cancelled with sufficient rights.
     cancelled: BTreeSet<TxnId>,
 }
@@ -42,15 +42,15 @@ pub struct Grants {
 struct Arrival {
     rights: Rights,
     /// For each transfer, transaction, new account or id of the request. Of a query, for its keys together.
-    items: Vec<Allowed>,
+    items: Vec<Permission>,
     /// The items with forbidden accounts that were in the group of their first one, with all their accounts. Once one
     /// of these has moved, the accounts may be in another group.
-    may_part: Vec<(usize, Vec<AccountId>)>,
+    may_separate: Vec<(usize, Vec<AccountId>)>,
 }
 
 /// How much of an operation its user may do.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Allowed {
+enum Permission {
     Nothing,
     /// Everything in the home group. Only accounts of other groups are forbidden, and the home group may answer without
     /// asking those groups.
@@ -58,7 +58,7 @@ enum Allowed {
     All,
 }
 
-fn has(rights: &Rights, role: UserRole, is_within: impl FnOnce() -> bool) -> bool {
+fn has_role(rights: &Rights, role: UserRole, is_within: impl FnOnce() -> bool) -> bool {
     let is_auditor = role == Reader && rights.roles.contains(&Operator);
     let includes = |own: &UserRole| {
         if [Importer, Forcer].contains(own) { role <= Poster || role == *own } else { (role..=Manager).contains(own) }
@@ -67,11 +67,11 @@ fn has(rights: &Rights, role: UserRole, is_within: impl FnOnce() -> bool) -> boo
 }
 
 fn has_ledger(rights: &Rights, role: UserRole, ledger: Option<u32>) -> bool {
-    has(rights, role, || rights.ledger.zip(ledger).is_none_or(|(own, ledger)| own == ledger))
+    has_role(rights, role, || rights.ledger.zip(ledger).is_none_or(|(own, ledger)| own == ledger))
 }
 
 fn has_name(rights: &Rights, role: UserRole, name: &TxnName) -> bool {
-    has(rights, role, || rights.names.is_none_or(|prefix| name.as_str().split(':').next() == Some(prefix)))
+    has_role(rights, role, || rights.names.is_none_or(|prefix| name.as_str().split(':').next() == Some(prefix)))
 }
 
 /// What a cancel or lookup needs the right for.
@@ -88,7 +88,7 @@ fn role_of(operation: &Operation) -> UserRole {
             Forcer
         }
         Operation::Create(_) | Operation::Close(_) | Operation::Open(_) | Operation::Update(_) => Manager,
-        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) if transfer.effective_at.0 > 0 => {
+        Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) if transfer.effective_at.0 > 0 => {
             Importer
         }
         _ => Poster,
@@ -96,10 +96,10 @@ fn role_of(operation: &Operation) -> UserRole {
 }
 
 /// The amount that an operation names.
-fn moved(operation: &Operation) -> u128 {
+fn amount_of(operation: &Operation) -> u128 {
     match operation {
-        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => transfer.amount,
-        Operation::Post(post) => post.amount.unwrap_or(0),
+        Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => transfer.amount,
+        Operation::Capture(post) => post.amount.unwrap_or(0),
         _ => 0,
     }
 }
@@ -128,8 +128,8 @@ pub(super) fn items_of(command: &ClientCommand) -> Vec<Transaction> {
 }
 
 impl Grants {
-    fn names_its_author(&self, row: &UpdatedAt) -> bool {
-        row.by.clone().is_some_and(|user| self.asked.contains(&(row.transaction, user)))
+    fn names_its_author(&self, row: &UpdateRecord) -> bool {
+        row.by.clone().is_some_and(|user| self.authorized.contains(&(row.transaction, user)))
     }
 
     fn may_use(&self, rights: &Rights, role: UserRole, subject: Subject<'_>) -> bool {
@@ -139,7 +139,7 @@ impl Grants {
             Subject::Key(key) if key.ledger().is_some() => {
                 has_ledger(rights, if role == Reader { Reader } else { Manager }, key.ledger())
             }
-            Subject::Key(key) => has(rights, role, || {
+            Subject::Key(key) => has_role(rights, role, || {
                 rights.keys.as_ref().is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
             }),
             Subject::Name(name) => {
@@ -156,16 +156,16 @@ impl Grants {
         rights: &Rights,
         (transaction, map): (&Transaction, &ShardMap),
         location_of: fn(&ShardMap, AccountId) -> P,
-    ) -> Allowed {
+    ) -> Permission {
         let Transaction { conditions, operations, .. } = transaction;
         let defines = transaction.labels.iter().any(|label| matches!(label, Label::Ledger(_)));
         if !operations.iter().all(|operation| has_ledger(rights, role_of(operation), operation.ledger()))
             || !transaction.ledgers().all(|ledger| has_ledger(rights, Reader, Some(ledger)))
             || transaction.updates().any(|update| update.forced && !has_ledger(rights, Forcer, Some(update.ledger)))
             || (defines && rights.ledger.is_some())
-            || rights.max_amount.is_some_and(|most| operations.iter().any(|operation| moved(operation) > most))
+            || rights.max_amount.is_some_and(|most| operations.iter().any(|operation| amount_of(operation) > most))
         {
-            return Allowed::Nothing;
+            return Permission::Nothing;
         }
         let used = operations.iter().flat_map(|operation| {
             operation.subjects().into_iter().flatten().map(|subject| (role_of(operation), subject))
@@ -174,22 +174,22 @@ impl Grants {
         let used = used.chain(transaction.name().map(|name| (Poster, Subject::Name(name))));
         let home = location_of(map, transaction.txn(map).first);
         let allowed = used.map(|(role, subject)| match subject {
-            _ if self.may_use(rights, role, subject) => Allowed::All,
+            _ if self.may_use(rights, role, subject) => Permission::All,
             Subject::Account(account) if !account.is_name_home() && location_of(map, account) != home => {
-                Allowed::AtHome
+                Permission::AtHome
             }
-            _ => Allowed::Nothing,
+            _ => Permission::Nothing,
         });
-        allowed.min().unwrap_or(Allowed::All)
+        allowed.min().unwrap_or(Permission::All)
     }
 }
 
 impl Arrival {
-    fn allows(&self, index: usize, needed: Allowed) -> bool {
+    fn allows(&self, index: usize, needed: Permission) -> bool {
         self.items.get(index).is_none_or(|allowed| *allowed >= needed)
     }
 
-    fn sees(&self, shown: &Shown) -> bool {
+    fn may_see(&self, shown: &Shown) -> bool {
         let reads = |ledger: &u32| has_ledger(&self.rights, Reader, Some(*ledger));
         match shown {
             Shown::Account(account) => reads(&account.ledger),
@@ -203,11 +203,11 @@ impl Arrival {
 
     fn explains_done(&self, index: usize, done: &TransactionDone) -> bool {
         let needed = match done.result {
-            COMMITTED if !done.replayed => Allowed::All,
-            TransferResult::Done(outcome) if outcome != Outcome::Rejected(Reason::ZeroId) => Allowed::AtHome,
-            _ => Allowed::Nothing,
+            COMMITTED if !done.replayed => Permission::All,
+            TransferResult::Done(outcome) if outcome != Outcome::Rejected(Reason::ZeroId) => Permission::AtHome,
+            _ => Permission::Nothing,
         };
-        self.allows(index, needed) && done.replies.iter().flatten().all(|shown| self.sees(shown))
+        self.allows(index, needed) && done.replies.iter().flatten().all(|shown| self.may_see(shown))
     }
 
     /// Items of a batch that are not listed have committed.
@@ -223,13 +223,14 @@ impl Arrival {
         )
     }
 
-    fn explains_found(&self, found: Option<&Vec<Found>>) -> bool {
-        found.is_none_or(|found| self.allows(0, Allowed::All) && found.iter().all(|found| self.sees(&found.reply)))
+    fn explains_found(&self, found: Option<&Vec<VersionedReply>>) -> bool {
+        found
+            .is_none_or(|found| self.allows(0, Permission::All) && found.iter().all(|found| self.may_see(&found.reply)))
     }
 
     fn explains(&self, response: &Response) -> bool {
         // Nobody may use the identity of a name without the name.
-        if self.rights.are_all() && !self.items.contains(&Allowed::Nothing) {
+        if self.rights.are_all() && !self.items.contains(&Permission::Nothing) {
             return !response.has_denial();
         }
         match response {
@@ -244,8 +245,8 @@ impl Arrival {
                 WriteResult::Transaction(done) => self.explains_done(0, done),
                 WriteResult::Accepted(_) => true,
             },
-            Response::Outcome(_) => self.allows(0, Allowed::All),
-            Response::Read(done) => done.account.is_none_or(|account| self.sees(&Shown::Account(account))),
+            Response::Outcome(_) => self.allows(0, Permission::All),
+            Response::Read(done) => done.account.is_none_or(|account| self.may_see(&Shown::Account(account))),
             Response::Queried(done) => self.explains_found(done.found.as_ref()),
             Response::ReplicaRead(done) => self.explains_found(done.found.as_ref()),
             Response::Operator(_) => self.rights.roles.contains(&Operator),
@@ -260,26 +261,26 @@ impl Checker for Grants {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.owners = swarm.rights.map(|_| Owners::new(&swarm.shape.map));
+        self.owners = swarm.rights.map(|_| OwnershipHistory::new(&swarm.shape.map));
     }
 
-    fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
+    fn on_shards(&mut self, shards: &ShardsUpdate<'_>) -> Verdict {
         if let Some(owners) = &mut self.owners {
-            owners.see(shards);
+            owners.update(shards);
         }
         Ok(())
     }
 
-    fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
-        let Some(map) = self.owners.as_ref().map(Owners::founding) else { return Ok(()) };
+    fn on_sample(&mut self, sample: &AccountSample<'_>) -> Verdict {
+        let Some(map) = self.owners.as_ref().map(OwnershipHistory::initial_map) else { return Ok(()) };
         let ordinary = sample.accounts.iter().filter(|account| !map.layout.is_reserved(account.id));
         self.ledgers.extend(ordinary.map(|account| (account.id, account.ledger)));
         Ok(())
     }
 
     fn on_arrival(&mut self, origin: Origin, request: &Request, rights: &Rights) -> Verdict {
-        let Some(map) = self.owners.as_ref().map(Owners::founding) else { return Ok(()) };
-        let whole = |is_allowed| vec![if is_allowed { Allowed::All } else { Allowed::Nothing }];
+        let Some(map) = self.owners.as_ref().map(OwnershipHistory::initial_map) else { return Ok(()) };
+        let whole = |is_allowed| vec![if is_allowed { Permission::All } else { Permission::Nothing }];
         let keys = |operations: &[Operation]| {
             let mut keys = operations
                 .iter()
@@ -291,7 +292,7 @@ impl Checker for Grants {
         let items = match &request.call {
             Call::Command(command) | Call::Write(WriteCall { command, .. }) => {
                 let items = items_of(command);
-                let allowed: Vec<Allowed> =
+                let allowed: Vec<Permission> =
                     items.iter().map(|item| self.allowed(rights, (item, map), ShardMap::owner_of)).collect();
                 for (index, item) in items.iter().enumerate() {
                     if allowed[index] < self.allowed(rights, (item, map), |_, account| account) {
@@ -301,8 +302,8 @@ impl Checker for Grants {
                         ));
                     }
                 }
-                let asked = items.iter().zip(&allowed).filter(|(_, allowed)| **allowed == Allowed::All);
-                self.asked.extend(asked.map(|(item, _)| (item.txn(map), rights.user.clone())));
+                let asked = items.iter().zip(&allowed).filter(|(_, allowed)| **allowed == Permission::All);
+                self.authorized.extend(asked.map(|(item, _)| (item.txn(map), rights.user.clone())));
                 allowed
             }
             Call::Cancel(call @ CancelCall { txn, .. }) => {
@@ -315,17 +316,21 @@ impl Checker for Grants {
             Call::ReplicaRead(read) => keys(&read.operations),
             _ => Vec::new(),
         };
-        self.arrivals.entry(origin).or_default().push(Arrival { rights: rights.clone(), items, may_part });
+        self.arrivals.entry(origin).or_default().push(Arrival {
+            rights: rights.clone(),
+            items,
+            may_separate: may_part,
+        });
         Ok(())
     }
 
-    fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
+    fn on_reply(&mut self, reply: &SentReply<'_>) -> Verdict {
         let (Some(arrivals), Some(owners)) = (self.arrivals.get_mut(&reply.to), &self.owners) else { return Ok(()) };
-        for Arrival { items, may_part, .. } in arrivals.iter_mut() {
+        for Arrival { items, may_separate: may_part, .. } in arrivals.iter_mut() {
             let parted =
                 may_part.iter().filter(|(_, accounts)| accounts.iter().any(|account| owners.has_moved(*account)));
             for (index, _) in parted {
-                items[*index] = Allowed::AtHome;
+                items[*index] = Permission::AtHome;
             }
         }
         // A session repeats its stored response, whatever the rights are by then. New accounts are checked at the end.
@@ -338,7 +343,7 @@ impl Checker for Grants {
         Err(format!("{rights:?} allow {items:?} of request {}, but it got {:?}", reply.to.correlation, reply.response))
     }
 
-    fn on_answer(&mut self, answered: &Answered<'_>) -> Verdict {
+    fn on_answer(&mut self, answered: &TransferAnswer<'_>) -> Verdict {
         let txn = TxnId::from(&answered.record.transfer);
         let is_cancelled =
             answered.record.answers.iter().any(|(_, outcome)| *outcome == Outcome::Rejected(Reason::Cancelled));
@@ -348,7 +353,7 @@ impl Checker for Grants {
         Ok(())
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         if self.owners.is_none() {
             return Ok(());
         }
@@ -356,7 +361,7 @@ impl Checker for Grants {
             for (index, row) in replica.posted.iter().enumerate() {
                 let txn = row.transaction.unwrap_or(TxnId::from(&row.transfer));
                 let by = replica.posted_by.get(index).cloned().flatten();
-                if !by.clone().is_some_and(|user| self.asked.contains(&(txn, user))) {
+                if !by.clone().is_some_and(|user| self.authorized.contains(&(txn, user))) {
                     return Err(format!("{group} posted {txn} for {by:?}, who did not ask for it with the right to"));
                 }
             }
@@ -366,7 +371,7 @@ impl Checker for Grants {
                 return Err(format!("{group} lists {row:?}, whose user did not ask for it with the right to"));
             }
         }
-        let allowed: BTreeSet<TxnId> = self.asked.iter().map(|(txn, _)| *txn).collect();
+        let allowed: BTreeSet<TxnId> = self.authorized.iter().map(|(txn, _)| *txn).collect();
         for creation in &end.history.creations {
             for (new, result) in creation.answers.iter().flat_map(|(_, results)| creation.accounts.iter().zip(results))
             {
@@ -381,7 +386,7 @@ impl Checker for Grants {
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::model::Terms;
+    use drachma_protocol::model::AccountControls;
     use drachma_protocol::time::Date;
 
     use super::*;
@@ -389,11 +394,11 @@ mod tests {
     #[test]
     fn an_update_without_a_user_or_with_another_one_is_found() {
         let transaction = TxnId::default();
-        let updated = Update::of(AccountId(1), 1).applied_to(Terms::default());
-        let grants = Grants { asked: BTreeSet::from([(transaction, Rights::all(1).user)]), ..Grants::default() };
+        let updated = Update::of(AccountId(1), 1).applied_to(AccountControls::default());
+        let grants = Grants { authorized: BTreeSet::from([(transaction, Rights::all(1).user)]), ..Grants::default() };
         let passes = |client: Option<u32>| {
             let by = client.map(|client| Rights::all(client).user);
-            grants.names_its_author(&UpdatedAt { updated, at: Date(1), transaction, by })
+            grants.names_its_author(&UpdateRecord { updated, at: Date(1), transaction, by })
         };
         assert!(passes(Some(1)) && !passes(Some(2)) && !passes(None));
     }

@@ -9,7 +9,7 @@ use std::fmt;
 
 /// The reason why an operation must come before the next one in a cycle.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Why {
+pub enum EdgeReason {
     /// It ended before the next one began.
     RealTime,
     /// The next one saw its effect.
@@ -26,16 +26,16 @@ pub enum Why {
     RejectedAfter,
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for EdgeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Why::RealTime => "ended before the beginning of",
-            Why::Seen => "was seen by",
-            Why::NotSeen => "did not see",
-            Why::FoundLess => "found less than",
-            Why::Overwritten => "was written over by",
-            Why::RejectedBefore => "was rejected, so it did not see",
-            Why::RejectedAfter => "is why this was rejected:",
+            EdgeReason::RealTime => "ended before the beginning of",
+            EdgeReason::Seen => "was seen by",
+            EdgeReason::NotSeen => "did not see",
+            EdgeReason::FoundLess => "found less than",
+            EdgeReason::Overwritten => "was written over by",
+            EdgeReason::RejectedBefore => "was rejected, so it did not see",
+            EdgeReason::RejectedAfter => "is why this was rejected:",
         })
     }
 }
@@ -51,12 +51,12 @@ pub type Span = (u64, Option<u64>);
 pub struct Graph {
     // `None` for a helper.
     names: Vec<Option<String>>,
-    after: Vec<Vec<(Node, Why)>>,
+    successors: Vec<Vec<(Node, EdgeReason)>>,
 }
 
 /// A cycle: each operation, with the reason why it must come before the next one. The last one comes before the first.
 #[derive(Debug, Eq, PartialEq)]
-pub struct Cycle(pub Vec<(String, Why)>);
+pub struct Cycle(pub Vec<(String, EdgeReason)>);
 
 impl fmt::Display for Cycle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -69,70 +69,70 @@ impl fmt::Display for Cycle {
 
 /// Maximum number of edges examined in the search for the smallest cycle. After that, the smallest one found so far is
 /// reported.
-const SEARCH: usize = 50_000_000;
+const SEARCH_BUDGET: usize = 50_000_000;
 
 impl Graph {
     /// Adds an operation.
-    pub fn operation(&mut self, name: String) -> Node {
+    pub fn add_operation(&mut self, name: String) -> Node {
         self.add(Some(name))
     }
 
     /// Adds a helper.
-    pub fn helper(&mut self) -> Node {
+    pub fn add_helper(&mut self) -> Node {
         self.add(None)
     }
 
     fn add(&mut self, name: Option<String>) -> Node {
         self.names.push(name);
-        self.after.push(Vec::new());
+        self.successors.push(Vec::new());
         self.names.len() - 1
     }
 
     /// Adds an edge from `before` to `after`. If there are helpers between two operations, the reason of the first edge
     /// counts.
-    pub fn order(&mut self, before: Node, after: Node, reason: Why) {
-        self.after[before].push((after, reason));
+    pub fn add_edge(&mut self, before: Node, after: Node, reason: EdgeReason) {
+        self.successors[before].push((after, reason));
     }
 
     /// Adds the edges of real time.
-    pub fn real_time(&mut self, spans: &[(Node, Span)]) {
+    pub fn add_real_time_edges(&mut self, spans: &[(Node, Span)]) {
         let mut ends: Vec<u64> = spans.iter().filter_map(|(_, (_, end))| *end).collect();
         ends.sort_unstable();
         ends.dedup();
         let first = self.names.len();
         for index in 0..ends.len() {
-            let moment = self.helper();
+            let moment = self.add_helper();
             if index > 0 {
-                self.order(moment - 1, moment, Why::RealTime);
+                self.add_edge(moment - 1, moment, EdgeReason::RealTime);
             }
         }
         for (operation, (begin, end)) in spans {
             if let Some(end) = end {
-                self.order(*operation, first + ends.partition_point(|at| at < end), Why::RealTime);
+                self.add_edge(*operation, first + ends.partition_point(|at| at < end), EdgeReason::RealTime);
             }
             let over = ends.partition_point(|at| at < begin);
             if over > 0 {
-                self.order(first + over - 1, *operation, Why::RealTime);
+                self.add_edge(first + over - 1, *operation, EdgeReason::RealTime);
             }
         }
     }
 
     /// The smallest cycle by number of operations; `None` if there is a serial order.
-    pub fn cycle(&self) -> Option<Cycle> {
+    pub fn smallest_cycle(&self) -> Option<Cycle> {
         let components = self.components();
         let mut sizes = vec![0usize; self.names.len()];
         for component in components.iter() {
             sizes[*component] += 1;
         }
         let mut best: Option<Vec<Node>> = None;
-        let mut budget = SEARCH;
+        let mut budget = SEARCH_BUDGET;
         for start in (0..self.names.len()).filter(|node| self.names[*node].is_some()) {
             if sizes[components[start]] > 1 && budget > 0 {
                 let longest = best.as_ref().map_or(usize::MAX, |best| self.length(best));
                 best = self.shortest(start, &components, longest, &mut budget).or(best);
             }
         }
-        best.map(|path| self.tell(&path))
+        best.map(|path| self.describe_cycle(&path))
     }
 
     fn length(&self, path: &[Node]) -> usize {
@@ -162,7 +162,7 @@ impl Graph {
                     next += 1;
                     open.push(node);
                 }
-                if let Some((target, _)) = self.after[node].get(*edge) {
+                if let Some((target, _)) = self.successors[node].get(*edge) {
                     *edge += 1;
                     if order[*target] == NEW {
                         path.push((*target, 0));
@@ -197,10 +197,10 @@ impl Graph {
             if distance[&node].0 < steps {
                 continue; // A shorter path was found meanwhile.
             }
-            for (target, _) in &self.after[node] {
+            for (target, _) in &self.successors[node] {
                 *budget = budget.saturating_sub(1);
                 if *target == start {
-                    return Some(way(&distance, start, node));
+                    return Some(path_between(&distance, start, node));
                 }
                 let is_operation = self.names[*target].is_some();
                 let length = steps + usize::from(is_operation);
@@ -219,20 +219,20 @@ impl Graph {
         None
     }
 
-    fn tell(&self, path: &[Node]) -> Cycle {
+    fn describe_cycle(&self, path: &[Node]) -> Cycle {
         let mut cycle = Vec::new();
         for (index, node) in path.iter().enumerate() {
             let Some(name) = &self.names[*node] else { continue };
             let next = path[(index + 1) % path.len()];
-            let reason = self.after[*node].iter().find(|(target, _)| *target == next);
-            cycle.push((name.clone(), reason.map_or(Why::RealTime, |(_, reason)| *reason)));
+            let reason = self.successors[*node].iter().find(|(target, _)| *target == next);
+            cycle.push((name.clone(), reason.map_or(EdgeReason::RealTime, |(_, reason)| *reason)));
         }
         Cycle(cycle)
     }
 }
 
 /// The nodes on the path from `start` to `last`.
-fn way(distance: &std::collections::BTreeMap<Node, (usize, Node)>, start: Node, last: Node) -> Vec<Node> {
+fn path_between(distance: &std::collections::BTreeMap<Node, (usize, Node)>, start: Node, last: Node) -> Vec<Node> {
     let mut path = vec![last];
     let mut node = last;
     while node != start {

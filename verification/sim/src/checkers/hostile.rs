@@ -8,22 +8,22 @@ use std::collections::BTreeMap;
 
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{TransferId, TxnId};
-use drachma_protocol::model::{Operation, Outcome, Posted, Reason, Transfer, TransferResult};
+use drachma_protocol::model::{Operation, Outcome, PostedTransfer, Reason, Transfer, TransferResult};
 use drachma_protocol::wire::codec::to_vec;
 use drachma_workload::hostile;
 
-use super::{Checker, Chosen, End, Verdict, sides_of};
+use super::{Checker, ChosenEntry, FinalState, Verdict, sides_of};
 use crate::history::HostileRecord;
 
 /// Checks the requests of hostile clients against the postings.
 #[derive(Default)]
 pub struct Hostile {
     /// Whether any group has applied an entry in the test format version.
-    has_test_level: bool,
+    has_test_version: bool,
 }
 
 /// What tells a posting from all others. That is its id, except where hostile clients take derived ids.
-pub(super) fn identity(row: &Posted) -> TxnId {
+pub(super) fn identity(row: &PostedTransfer) -> TxnId {
     let own = TxnId::from(&row.transfer);
     if row.transfer.ledger != hostile::LEDGER {
         return own;
@@ -32,7 +32,7 @@ pub(super) fn identity(row: &Posted) -> TxnId {
 }
 
 /// Whether its transaction may have asked for the very same posting twice. This checker counts those.
-pub(super) fn may_be_twin(row: &Posted) -> bool {
+pub(super) fn may_be_duplicate(row: &PostedTransfer) -> bool {
     row.transfer.ledger == hostile::LEDGER && row.transaction.is_some_and(|txn| txn.derives(row.transfer.id))
 }
 
@@ -47,24 +47,24 @@ fn postings(txn: TxnId, record: &HostileRecord, holds: &BTreeMap<TxnId, Transfer
     let transfers = record.operations.iter().enumerate().filter_map(|(index, operation)| {
         let transfer = match operation {
             Operation::Transfer(transfer) => *transfer,
-            Operation::Post(post) => post.posted(holds.get(&post.named().txn)?),
+            Operation::Capture(post) => post.posted(holds.get(&post.named().txn)?),
             _ => return None,
         };
-        Some(Transfer { id: operation.named().map_or(txn.posting(index), |own| own.id), ..transfer })
+        Some(Transfer { id: operation.own_id().map_or(txn.posting_id(index), |own| own.id), ..transfer })
     });
     sorted(transfers.flat_map(|transfer| [(transfer, true), (transfer, false)]).collect())
 }
 
 impl Hostile {
     /// Checks the answers to all contents of one id against what was posted under it.
-    fn judge(
+    fn check_id(
         &self,
         (txn, contents): (TxnId, &[HostileRecord]),
         posted: &[(Transfer, bool)],
         holds: &BTreeMap<TxnId, Transfer>,
     ) -> Verdict {
         let has_committed = |record: &HostileRecord| match hostile::excess(txn, &record.operations) {
-            Some(excess) if !self.has_test_level => Err(format!("the ledger has accepted {excess}")),
+            Some(excess) if !self.has_test_version => Err(format!("the ledger has accepted {excess}")),
             _ => Ok(()),
         };
         for record in contents {
@@ -92,12 +92,12 @@ impl Checker for Hostile {
         "hostile"
     }
 
-    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
-        self.has_test_level |= chosen.entry.format == NEXT;
+    fn on_entry(&mut self, chosen: &ChosenEntry<'_>) -> Verdict {
+        self.has_test_version |= chosen.entry.format == NEXT;
         Ok(())
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let mut posted = BTreeMap::<TxnId, Vec<_>>::new();
         let mut holds = BTreeMap::new();
         for (_, replica) in end.furthest() {
@@ -109,7 +109,7 @@ impl Checker for Hostile {
         }
         for (txn, contents) in &end.history.hostile {
             let posted = sorted(posted.remove(txn).unwrap_or_default());
-            let verdict = self.judge((*txn, contents), &posted, &holds);
+            let verdict = self.check_id((*txn, contents), &posted, &holds);
             verdict.map_err(|text| format!("{txn}: {text}; it has posted {posted:?}, and was sent as {contents:?}"))?;
         }
         posted.values().next().map_or(Ok(()), |sides| Err(format!("no client has asked for {sides:?}")))
@@ -123,16 +123,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_twin_an_accepted_one_and_a_rejected_honest_payment_are_found() {
+    fn a_lost_duplicate_an_accepted_one_and_a_rejected_honest_payment_are_found() {
         let txn = TxnId { id: TransferId(7), first: AccountId(1) };
         let holds = BTreeMap::new();
         let leg = Transfer { debit: AccountId(1), credit: AccountId(2), amount: 3, ..Transfer::default() };
-        let duplicate = Transfer { id: txn.posting(0), ..leg };
+        let duplicate = Transfer { id: txn.posting_id(0), ..leg };
         let passes = |has_test_level, legs: &[Transfer], answer, postings: usize| {
             let operations = legs.iter().copied().map(Operation::Transfer).collect();
             let record = HostileRecord { operations, is_honest: legs.len() == 1, answers: vec![answer] };
             let posted = sorted([(duplicate, true), (duplicate, false)].repeat(postings));
-            Hostile { has_test_level }.judge((txn, &[record]), &posted, &holds).is_ok()
+            Hostile { has_test_version: has_test_level }.check_id((txn, &[record]), &posted, &holds).is_ok()
         };
         let committed = Outcome::Committed;
         let conflict = Outcome::Rejected(Reason::IdConflict);

@@ -15,15 +15,15 @@ use drachma_protocol::ids::TxnId;
 use drachma_protocol::model::{Condition, Key, Operation, Outcome, Put, Reason, Reply, Transaction, Value};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::graph::{Graph, Node, Span, Why};
-use super::{Checker, End, Verdict};
-use crate::client::key_ranges::{KeyRange, KeyRanges, RING, SEATS, TOKEN};
+use super::graph::{EdgeReason, Graph, Node, Span};
+use super::{Checker, FinalState, Verdict};
+use crate::client::key_ranges::{KeyRange, KeyRanges, RING_KEYS, SWAP_KEYS, TOKEN_BYTES};
 use crate::history::{History, TransactionRecord};
 
 /// Minimum number of bytes of replies that a group stores.
-const ROOM: usize = 12 * 1024 * 1024;
+const REPLY_CAPACITY: usize = 12 * 1024 * 1024;
 /// Additional memory per stored reply.
-const BESIDE: usize = 200;
+const REPLY_OVERHEAD: usize = 200;
 
 /// Checks that transactions and queries over keys are strictly serializable.
 pub struct Keys;
@@ -33,27 +33,27 @@ impl Checker for Keys {
         "keys"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        end.history.transactions.iter().try_for_each(|(txn, record)| answers(*txn, record))?;
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
+        end.history.transactions.iter().try_for_each(|(txn, record)| check_answers(*txn, record))?;
         if end.shape.erasure == 0 {
-            kept(end.history)?;
+            check_replies_kept(end.history)?;
         }
         if end.history.opened {
             return Ok(()); // The keys of a workload have their own checker.
         }
 
         // Derive the order of the writes from the final values, then place every read among them.
-        let mut state = State::of(end);
-        state.lists()?;
-        state.chain()?;
-        state.observe()?;
-        state.ends()?;
-        state.rejections()?;
+        let mut state = Analysis::of(end);
+        state.order_list_writes()?;
+        state.order_chain_writes()?;
+        state.add_reads()?;
+        state.check_final_values()?;
+        state.check_rejections()?;
 
         // A serial order exists if these dependencies and real time form no cycle.
-        state.demand()?;
-        state.graph.real_time(&state.spans);
-        match state.graph.cycle() {
+        state.add_dependencies()?;
+        state.graph.add_real_time_edges(&state.spans);
+        match state.graph.smallest_cycle() {
             None => Ok(()),
             Some(cycle) => Err(format!("no serial order exists: {cycle}")),
         }
@@ -61,7 +61,7 @@ impl Checker for Keys {
 }
 
 /// Checks that all answers to a transaction agree, and are possible.
-fn answers(txn: TxnId, record: &TransactionRecord) -> Verdict {
+fn check_answers(txn: TxnId, record: &TransactionRecord) -> Verdict {
     if !record.is_recorded() {
         return Ok(());
     }
@@ -82,19 +82,23 @@ fn answers(txn: TxnId, record: &TransactionRecord) -> Verdict {
         Outcome::Rejected(reason) if !is_possible(&record.transaction, reason) => {
             Err(format!("{txn} was not to be rejected so: {record:?}"))
         }
-        Outcome::Committed if is_hopeless(&record.transaction) => Err(format!("{txn} was to be rejected: {record:?}")),
+        Outcome::Committed if must_be_rejected(&record.transaction) => {
+            Err(format!("{txn} was to be rejected: {record:?}"))
+        }
         _ => Ok(()),
     }
 }
 
 /// Checks that the replies of a transaction are repeated to every client, as long as a group has the capacity to store
 /// all of them.
-fn kept(history: &History) -> Verdict {
+fn check_replies_kept(history: &History) -> Verdict {
     let has_data = |replies: &Vec<Reply>| replies.iter().any(|reply| !matches!(reply, Reply::Done(_)));
     let recorded = || history.transactions.values().filter(|record| record.is_recorded());
-    let bytes: usize =
-        recorded().filter_map(|record| record.replies()).map(|replies| BESIDE + 2 * to_vec(replies).len()).sum();
-    if bytes > ROOM {
+    let bytes: usize = recorded()
+        .filter_map(|record| record.replies())
+        .map(|replies| REPLY_OVERHEAD + 2 * to_vec(replies).len())
+        .sum();
+    if bytes > REPLY_CAPACITY {
         return Ok(());
     }
     for record in recorded().filter(|record| record.replies().is_some_and(has_data)) {
@@ -108,7 +112,7 @@ fn kept(history: &History) -> Verdict {
 fn is_possible(transaction: &Transaction, reason: Reason) -> bool {
     match reason {
         Reason::Condition => !transaction.conditions.is_empty(),
-        Reason::NotANumber | Reason::TooLarge => is_hopeless(transaction),
+        Reason::NotANumber | Reason::TooLarge => must_be_rejected(transaction),
         Reason::Cancelled => true,
         Reason::HoldsLimit | Reason::Other => super::pending::begins_holds(transaction),
         // An account without sufficient funds cannot pay.
@@ -117,10 +121,10 @@ fn is_possible(transaction: &Transaction, reason: Reason) -> bool {
 }
 
 /// Whether it adds to a value that is not a number, or appends to one of the maximum size.
-fn is_hopeless(transaction: &Transaction) -> bool {
+fn must_be_rejected(transaction: &Transaction) -> bool {
     let adds = |operation: &Operation| match operation {
-        Operation::Add(add) => KeyRange::of(&add.key) == Some(KeyRange::Odd),
-        Operation::Append(put) => KeyRange::of(&put.key) == Some(KeyRange::Odd),
+        Operation::Add(add) => KeyRange::of(&add.key) == Some(KeyRange::Unordered),
+        Operation::Append(put) => KeyRange::of(&put.key) == Some(KeyRange::Unordered),
         _ => false,
     };
     transaction.operations.iter().any(adds)
@@ -130,19 +134,19 @@ fn is_hopeless(transaction: &Transaction) -> bool {
 #[derive(Default)]
 struct Versions {
     // The operation that wrote each version, as far as known. The first version is 1.
-    made: BTreeMap<u64, Node>,
-    seen: Vec<(u64, Node)>,
+    writers: BTreeMap<u64, Node>,
+    readers: Vec<(u64, Node)>,
 }
 
 /// The precedence graph under construction, and the known versions of each key.
-struct State<'a> {
-    end: &'a End<'a>,
+struct Analysis<'a> {
+    end: &'a FinalState<'a>,
     key_ranges: KeyRanges,
     graph: Graph,
     spans: Vec<(Node, Span)>,
     nodes: BTreeMap<TxnId, Node>,
     // The final values of the keys.
-    last: BTreeMap<&'a Key, &'a Value>,
+    final_values: BTreeMap<&'a Key, &'a Value>,
     versions: BTreeMap<Key, Versions>,
     // The version of the chain for each value.
     chain: BTreeMap<Value, u64>,
@@ -150,10 +154,10 @@ struct State<'a> {
 }
 
 /// Values read together.
-type Seen = BTreeMap<Key, Option<Value>>;
+type ReadSet = BTreeMap<Key, Option<Value>>;
 
-impl<'a> State<'a> {
-    fn of(end: &'a End<'a>) -> State<'a> {
+impl<'a> Analysis<'a> {
+    fn of(end: &'a FinalState<'a>) -> Analysis<'a> {
         let key_ranges = KeyRanges::of(end.shape);
         let last = end.furthest().flat_map(|(_, replica)| &replica.keys).collect();
         let graph = Graph::default();
@@ -162,7 +166,7 @@ impl<'a> State<'a> {
         let chain_key = key_ranges.everywhere(KeyRange::Chain).into_iter().next();
         let versions = BTreeMap::new();
         let chain = BTreeMap::new();
-        State { end, key_ranges, graph, spans, nodes, last, versions, chain, chain_key }
+        Analysis { end, key_ranges, graph, spans, nodes, final_values: last, versions, chain, chain_key }
     }
 
     fn records(&self) -> impl Iterator<Item = (TxnId, &'a TransactionRecord)> + use<'a> {
@@ -176,8 +180,8 @@ impl<'a> State<'a> {
         }
         let ended = record.outcome().map(|(at, _)| at);
         let end = ended.map_or_else(|| "unanswered".to_owned(), |at| at.to_string());
-        let name = format!("{txn} {} [{}, {end}]", told(&record.transaction), record.invoked);
-        let node = self.graph.operation(name);
+        let name = format!("{txn} {} [{}, {end}]", describe(&record.transaction), record.invoked);
+        let node = self.graph.add_operation(name);
         self.spans.push((node, (record.invoked, ended)));
         self.nodes.insert(txn, node);
         node
@@ -185,17 +189,17 @@ impl<'a> State<'a> {
 
     /// Checks that every token in a list belongs to one transaction that was not rejected, and that all its tokens are
     /// there.
-    fn lists(&mut self) -> Verdict {
+    fn order_list_writes(&mut self) -> Verdict {
         let mut asked: BTreeMap<(&Key, &[u8]), TxnId> = BTreeMap::new();
         for (txn, record) in self.records() {
             asked.extend(appends(&record.transaction).map(|put| ((&put.key, put.value.as_bytes()), txn)));
         }
         let mut found: BTreeSet<(&Key, &[u8])> = BTreeSet::new();
-        for (key, value) in self.last.clone() {
+        for (key, value) in self.final_values.clone() {
             if KeyRange::of(key) != Some(KeyRange::List) {
                 continue;
             }
-            for (index, token) in value.as_bytes().chunks(TOKEN).enumerate() {
+            for (index, token) in value.as_bytes().chunks(TOKEN_BYTES).enumerate() {
                 let Some(txn) = asked.get(&(key, token)).copied() else {
                     return Err(format!("{key:?} has at {index} what was never to be appended to it: {token:02x?}"));
                 };
@@ -207,7 +211,7 @@ impl<'a> State<'a> {
                     return Err(format!("{key:?} has twice what was appended once: {record:?}"));
                 }
                 let node = self.node(txn, record);
-                self.versions.entry(key.clone()).or_default().made.insert(index as u64 + 1, node);
+                self.versions.entry(key.clone()).or_default().writers.insert(index as u64 + 1, node);
             }
         }
         for (txn, record) in self.records() {
@@ -223,7 +227,7 @@ impl<'a> State<'a> {
     }
 
     /// Follows the chain from its last value to the first, using the condition of each write.
-    fn chain(&mut self) -> Verdict {
+    fn order_chain_writes(&mut self) -> Verdict {
         let Some(first) = self.chain_key.clone() else { return Ok(()) };
         let mut by_value: BTreeMap<&Value, (TxnId, Option<&Value>)> = BTreeMap::new();
         for (txn, record) in self.records() {
@@ -236,7 +240,7 @@ impl<'a> State<'a> {
             }
         }
         let mut links = Vec::new();
-        let mut current = self.last.get(&first).copied();
+        let mut current = self.final_values.get(&first).copied();
         while let Some(value) = current {
             let Some((txn, before)) = by_value.remove(value) else {
                 return Err(format!("the chain has what was never put into it, or twice: {value:?}"));
@@ -250,7 +254,7 @@ impl<'a> State<'a> {
                 return Err(format!("the chain has what was rejected ({reason:?}): {record:?}"));
             }
             let node = self.node(txn, record);
-            self.versions.entry(first.clone()).or_default().made.insert(index as u64 + 1, node);
+            self.versions.entry(first.clone()).or_default().writers.insert(index as u64 + 1, node);
             self.chain.insert(value, index as u64 + 1);
         }
         for (txn, _) in by_value.into_values() {
@@ -263,22 +267,22 @@ impl<'a> State<'a> {
     }
 
     /// Assigns a version to everything that was read.
-    fn observe(&mut self) -> Verdict {
+    fn add_reads(&mut self) -> Verdict {
         for (txn, record) in self.records() {
             let committed = record.answers.iter().filter(|answer| answer.outcome == Outcome::Committed);
             if !record.is_recorded() {
                 // Executed again for each request.
                 for answer in committed {
-                    let name = format!("{txn} {} [{}, {}]", told(&record.transaction), record.invoked, answer.at);
-                    let node = self.graph.operation(name);
+                    let name = format!("{txn} {} [{}, {}]", describe(&record.transaction), record.invoked, answer.at);
+                    let node = self.graph.add_operation(name);
                     self.spans.push((node, (record.invoked, Some(answer.at))));
                     let replies = answer.replies.as_deref().unwrap_or_default();
-                    self.observed(node, &record.transaction, replies)?;
+                    self.add_reads_of(node, &record.transaction, replies)?;
                 }
             } else if matches!(record.outcome(), Some((_, Outcome::Committed))) || self.nodes.contains_key(&txn) {
                 let node = self.node(txn, record);
                 let replies = record.replies().map(Vec::as_slice).unwrap_or_default();
-                self.observed(node, &record.transaction, replies)?;
+                self.add_reads_of(node, &record.transaction, replies)?;
             }
         }
         for query in &self.end.history.queries {
@@ -287,26 +291,28 @@ impl<'a> State<'a> {
             let conditions = Vec::new();
             let operations = query.operations.clone();
             let read = Transaction { operations, conditions, ..Transaction::default() };
-            let node = self.graph.operation(format!("query {} [{begin}, {end}]", told(&read)));
+            let node = self.graph.add_operation(format!("query {} [{begin}, {end}]", describe(&read)));
             self.spans.push((node, (begin, Some(end))));
-            self.observed(node, &read, &query.replies)?;
+            self.add_reads_of(node, &read, &query.replies)?;
         }
         Ok(())
     }
 
-    fn observed(&mut self, node: Node, transaction: &Transaction, replies: &[Reply]) -> Verdict {
-        let seen = self.seen(transaction, replies)?;
-        let context = |text: String| format!("{text}, in {}", told(transaction));
+    fn add_reads_of(&mut self, node: Node, transaction: &Transaction, replies: &[Reply]) -> Verdict {
+        let seen = self.read_set(transaction, replies)?;
+        let context = |text: String| format!("{text}, in {}", describe(transaction));
         for (key, value) in &seen {
-            self.place(node, key, value.as_ref()).map_err(context)?;
+            self.add_reader(node, key, value.as_ref()).map_err(context)?;
         }
-        self.hold_together(&seen).map_err(context)?;
+        self.check_invariants(&seen).map_err(context)?;
         for (operation, reply) in transaction.operations.iter().zip(replies) {
             match (operation, reply) {
-                (Operation::Append(put), Reply::Length(length)) => self.is_at(put, *length).map_err(context)?,
+                (Operation::Append(put), Reply::Length(length)) => {
+                    self.check_append_position(put, *length).map_err(context)?
+                }
                 (Operation::Add(add), Reply::Number(number)) => {
                     let versions = self.versions.entry(add.key.clone()).or_default();
-                    if *number < 1 || versions.made.insert(*number as u64, node).is_some() {
+                    if *number < 1 || versions.writers.insert(*number as u64, node).is_some() {
                         return Err(context(format!("{:?} had the number {number} twice, or out of order", add.key)));
                     }
                 }
@@ -317,7 +323,7 @@ impl<'a> State<'a> {
     }
 
     /// The values of keys according to the replies. Within a range, absent keys count, too.
-    fn seen(&self, transaction: &Transaction, replies: &[Reply]) -> Result<Seen, String> {
+    fn read_set(&self, transaction: &Transaction, replies: &[Reply]) -> Result<ReadSet, String> {
         let mut all: Vec<(Key, Option<Value>)> = Vec::new();
         let is = |condition: &Condition| match condition {
             Condition::Is(is) => Some((is.key.clone(), is.value.clone())),
@@ -337,14 +343,14 @@ impl<'a> State<'a> {
                     }
                     let found: BTreeMap<&Key, &Value> = rows.rows.iter().map(|(key, value)| (key, value)).collect();
                     let read = |key: &Key| scan.covers(key) && rows.next.as_ref().is_none_or(|next| key < next);
-                    let known = self.last.keys().copied().filter(|key| read(key) && !found.contains_key(key));
+                    let known = self.final_values.keys().copied().filter(|key| read(key) && !found.contains_key(key));
                     all.extend(known.map(|key| (key.clone(), None)));
                     all.extend(rows.rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
                 }
                 _ => {}
             }
         }
-        let mut seen = Seen::new();
+        let mut seen = ReadSet::new();
         for (key, value) in all {
             if let Some(other) = seen.insert(key.clone(), value.clone())
                 && other != value
@@ -357,18 +363,18 @@ impl<'a> State<'a> {
 
     /// The version of a key with this value.
     fn version(&self, key: &Key, value: Option<&Value>) -> Result<Option<u64>, String> {
-        let last = self.last.get(key).map_or(&[][..], |value| value.as_bytes());
+        let last = self.final_values.get(key).map_or(&[][..], |value| value.as_bytes());
         Ok(match KeyRange::of(key) {
             Some(KeyRange::List) => {
                 let bytes = value.map_or(&[][..], Value::as_bytes);
-                if !last.starts_with(bytes) || !bytes.len().is_multiple_of(TOKEN) {
+                if !last.starts_with(bytes) || !bytes.len().is_multiple_of(TOKEN_BYTES) {
                     return Err(format!("{key:?} never held {value:?}"));
                 }
-                Some((bytes.len() / TOKEN) as u64)
+                Some((bytes.len() / TOKEN_BYTES) as u64)
             }
             Some(KeyRange::Counter) => {
                 let number = value.map_or(Some(0), Value::number);
-                let most = self.last.get(key).copied().map_or(Some(0), Value::number);
+                let most = self.final_values.get(key).copied().map_or(Some(0), Value::number);
                 match number.filter(|number| *number >= 0 && Some(*number) <= most) {
                     Some(number) => Some(number as u64),
                     None => return Err(format!("{key:?} never held {value:?}")),
@@ -383,22 +389,22 @@ impl<'a> State<'a> {
         })
     }
 
-    fn place(&mut self, node: Node, key: &Key, value: Option<&Value>) -> Verdict {
+    fn add_reader(&mut self, node: Node, key: &Key, value: Option<&Value>) -> Verdict {
         let Some(version) = self.version(key, value)? else { return Ok(()) };
         let key = match (KeyRange::of(key), &self.chain_key) {
             (Some(KeyRange::Chain), Some(first)) => first.clone(),
             _ => key.clone(),
         };
-        self.versions.entry(key).or_default().seen.push((version, node));
+        self.versions.entry(key).or_default().readers.push((version, node));
         Ok(())
     }
 
     /// Checks that an append is at the reported position.
-    fn is_at(&self, put: &Put, length: u64) -> Verdict {
+    fn check_append_position(&self, put: &Put, length: u64) -> Verdict {
         let end = length as usize;
-        let last = self.last.get(&put.key).map_or(&[][..], |value| value.as_bytes());
+        let last = self.final_values.get(&put.key).map_or(&[][..], |value| value.as_bytes());
         let is_list = KeyRange::of(&put.key) == Some(KeyRange::List);
-        let own = end.checked_sub(TOKEN).and_then(|begin| last.get(begin..end));
+        let own = end.checked_sub(TOKEN_BYTES).and_then(|begin| last.get(begin..end));
         if is_list && own != Some(put.value.as_bytes()) {
             return Err(format!("{:?} was not {length} long after {:?}", put.key, put.value));
         }
@@ -406,8 +412,8 @@ impl<'a> State<'a> {
     }
 
     /// Checks that keys which are written together are read together.
-    fn hold_together(&self, seen: &Seen) -> Verdict {
-        for key_range in [KeyRange::Chain, KeyRange::Board] {
+    fn check_invariants(&self, seen: &ReadSet) -> Verdict {
+        for key_range in [KeyRange::Chain, KeyRange::Broadcast] {
             let mut values =
                 seen.iter().filter(|(key, _)| KeyRange::of(key) == Some(key_range)).map(|(_, value)| value);
             let first = values.next();
@@ -418,25 +424,25 @@ impl<'a> State<'a> {
         let numbers = |keys: &[Key]| -> Option<Vec<Option<i64>>> {
             keys.iter().map(|key| seen.get(key).map(|value| value.as_ref().and_then(Value::number))).collect()
         };
-        if let Some(ring) = numbers(&self.key_ranges.spread(KeyRange::Ring, RING)) {
+        if let Some(ring) = numbers(&self.key_ranges.spread(KeyRange::Ring, RING_KEYS)) {
             let mut at = 0;
             let mut steps = 0;
             while let Some(Some(next)) = ring.get(at).copied() {
                 at = next as usize;
                 steps = steps + 1;
-                if at == 0 || steps > RING {
+                if at == 0 || steps > RING_KEYS {
                     break;
                 }
             }
             let is_new = ring.iter().all(Option::is_none);
-            if !is_new && (at != 0 || steps != RING) {
+            if !is_new && (at != 0 || steps != RING_KEYS) {
                 return Err(format!("the ring is broken: {ring:?}"));
             }
         }
-        if let Some(mut swapped) = numbers(&self.key_ranges.spread(KeyRange::RoleSlot, SEATS)) {
+        if let Some(mut swapped) = numbers(&self.key_ranges.spread(KeyRange::Swapped, SWAP_KEYS)) {
             let found = swapped.clone();
             swapped.sort_unstable();
-            let all: Vec<Option<i64>> = (0..SEATS as i64).map(Some).collect();
+            let all: Vec<Option<i64>> = (0..SWAP_KEYS as i64).map(Some).collect();
             if swapped != all && swapped.iter().any(Option::is_some) {
                 return Err(format!("numbers were lost or doubled: {found:?}"));
             }
@@ -445,20 +451,22 @@ impl<'a> State<'a> {
     }
 
     /// Checks the final values of the keys.
-    fn ends(&self) -> Verdict {
-        let keys = [KeyRange::Chain, KeyRange::Board].map(|key_range| self.key_ranges.everywhere(key_range)).concat();
+    fn check_final_values(&self) -> Verdict {
+        let keys =
+            [KeyRange::Chain, KeyRange::Broadcast].map(|key_range| self.key_ranges.everywhere(key_range)).concat();
         let rows =
-            [self.key_ranges.spread(KeyRange::Ring, RING), self.key_ranges.spread(KeyRange::RoleSlot, SEATS)].concat();
+            [self.key_ranges.spread(KeyRange::Ring, RING_KEYS), self.key_ranges.spread(KeyRange::Swapped, SWAP_KEYS)]
+                .concat();
         let last = keys.into_iter().chain(rows).map(|key| {
-            let value = self.last.get(&key).map(|value| (*value).clone());
+            let value = self.final_values.get(&key).map(|value| (*value).clone());
             (key, value)
         });
-        self.hold_together(&last.collect()).map_err(|text| format!("at the end: {text}"))?;
-        self.counters()
+        self.check_invariants(&last.collect()).map_err(|text| format!("at the end: {text}"))?;
+        self.check_counters()
     }
 
     /// Checks that a counter has all acknowledged additions, and at most all requested ones.
-    fn counters(&self) -> Verdict {
+    fn check_counters(&self) -> Verdict {
         let mut sums: BTreeMap<&Key, (i64, i64)> = BTreeMap::new();
         for (txn, record) in self.records() {
             let adds = record.transaction.operations.iter().filter_map(|operation| match operation {
@@ -474,7 +482,7 @@ impl<'a> State<'a> {
             }
         }
         for (key, (least, most)) in sums {
-            let number = self.last.get(key).copied().map_or(Some(0), Value::number);
+            let number = self.final_values.get(key).copied().map_or(Some(0), Value::number);
             if number.is_none_or(|number| !(least..=most).contains(&number)) {
                 return Err(format!("{key:?} is {number:?}, not from {least} to {most}"));
             }
@@ -483,7 +491,7 @@ impl<'a> State<'a> {
     }
 
     /// Checks that a condition was not met at some moment between the request and the answer that reports this.
-    fn rejections(&self) -> Verdict {
+    fn check_rejections(&self) -> Verdict {
         let spans: BTreeMap<Node, Span> = self.spans.iter().copied().collect();
         for (txn, record) in self.records() {
             let Some((at, Outcome::Rejected(Reason::Condition))) = record.outcome() else { continue };
@@ -491,11 +499,12 @@ impl<'a> State<'a> {
             let Ok(Some(version)) = self.version(&is.key, is.value.as_ref()) else { continue };
             let is_chain = KeyRange::of(&is.key) == Some(KeyRange::Chain);
             let key = self.chain_key.as_ref().filter(|_| is_chain).unwrap_or(&is.key);
-            let made = self.versions.get(key).map(|versions| &versions.made);
+            let made = self.versions.get(key).map(|versions| &versions.writers);
             let span = |version: u64| made.and_then(|made| made.get(&version)).and_then(|node| spans.get(node));
             let before =
                 version == 0 || span(version).is_some_and(|span| span.1.is_some_and(|end| end < record.invoked));
-            let length = self.last.get(&is.key).map_or(0, |value| (value.as_bytes().len() / TOKEN) as u64);
+            let length =
+                self.final_values.get(&is.key).map_or(0, |value| (value.as_bytes().len() / TOKEN_BYTES) as u64);
             let is_last = if is_chain { version == self.chain.len() as u64 } else { version == length };
             let after = is_last || span(version + 1).is_some_and(|span| span.0 > at);
             let is_ordered = is_chain || KeyRange::of(&is.key) == Some(KeyRange::List);
@@ -507,17 +516,17 @@ impl<'a> State<'a> {
     }
 
     /// Orders every read after the writes that it saw, and before those that it did not.
-    fn demand(&mut self) -> Verdict {
+    fn add_dependencies(&mut self) -> Verdict {
         for versions in self.versions.values() {
-            let made: Vec<Node> = versions.made.values().copied().collect();
+            let made: Vec<Node> = versions.writers.values().copied().collect();
             for pair in made.windows(2).filter(|pair| pair[0] != pair[1]) {
-                self.graph.order(pair[0], pair[1], Why::Overwritten);
+                self.graph.add_edge(pair[0], pair[1], EdgeReason::Overwritten);
             }
             let mut own: BTreeMap<Node, u64> = BTreeMap::new();
-            for (version, node) in &versions.made {
+            for (version, node) in &versions.writers {
                 own.entry(*node).or_insert(*version);
             }
-            for (version, node) in &versions.seen {
+            for (version, node) in &versions.readers {
                 if own.get(node).is_some_and(|own| version >= own) {
                     let text = self.spans.iter().find(|(other, _)| other == node);
                     return Err(format!(
@@ -525,14 +534,14 @@ impl<'a> State<'a> {
                     ));
                 }
                 if let Some((_, writer)) =
-                    versions.made.range(..=version).next_back().filter(|(_, writer)| *writer != node)
+                    versions.writers.range(..=version).next_back().filter(|(_, writer)| *writer != node)
                 {
-                    self.graph.order(*writer, *node, Why::Seen);
+                    self.graph.add_edge(*writer, *node, EdgeReason::Seen);
                 }
                 if let Some((_, writer)) =
-                    versions.made.range(version + 1..).next().filter(|(_, writer)| *writer != node)
+                    versions.writers.range(version + 1..).next().filter(|(_, writer)| *writer != node)
                 {
-                    self.graph.order(*node, *writer, Why::NotSeen);
+                    self.graph.add_edge(*node, *writer, EdgeReason::NotSeen);
                 }
             }
         }
@@ -549,6 +558,6 @@ fn appends(transaction: &Transaction) -> impl Iterator<Item = &Put> {
 }
 
 /// A transaction, as reports show it.
-fn told(transaction: &Transaction) -> String {
+fn describe(transaction: &Transaction) -> String {
     format!("{:?} {:?}", transaction.conditions, transaction.operations)
 }

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{AccountId, GroupId};
-use drachma_protocol::model::{Account, Flags, Posted, Sides};
+use drachma_protocol::model::{Account, Flags, PostedTransfer, Sides};
 
 use super::pending::is_pending_account;
-use super::{Applied, Checker, Sample, Verdict};
+use super::{AccountSample, AppliedEntries, Checker, Verdict};
 use crate::faults::Swarm;
 use crate::shop;
 
@@ -16,7 +16,7 @@ use crate::shop;
 pub struct Limits {
     // Computed from the postings.
     accounts: BTreeMap<AccountId, Account>,
-    genesis: u64,
+    genesis_accounts: u64,
     initial_balance: u128,
 }
 
@@ -24,14 +24,14 @@ impl Limits {
     /// An account before its first posting. The rules of one that was created later are known when it is first
     /// observed.
     fn opening(&self, id: AccountId) -> Account {
-        if !(1..=u128::from(self.genesis)).contains(&id.0) {
+        if !(1..=u128::from(self.genesis_accounts)).contains(&id.0) {
             return Account { id, ..Account::default() };
         }
         let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
         Account { id, flags, credits_posted: self.initial_balance, ..Account::default() }
     }
 
-    fn post(&mut self, group: GroupId, row: &Posted) -> Verdict {
+    fn post(&mut self, group: GroupId, row: &PostedTransfer) -> Verdict {
         let transfer = &row.transfer;
         let sides = [
             (transfer.debit, transfer.amount, 0, row.sides != Sides::Credit),
@@ -44,7 +44,7 @@ impl Limits {
             account.credits_posted = account.credits_posted.wrapping_add(credit);
             // A chain acts by its net effect, so between two of its postings an account may violate its rules.
             if !is_pending_account(transfer) {
-                within(account).map_err(|text| format!("{group} posts {transfer:?}: {text}"))?;
+                check_balance_rules(account).map_err(|text| format!("{group} posts {transfer:?}: {text}"))?;
             }
         }
         Ok(())
@@ -57,18 +57,18 @@ impl Checker for Limits {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.genesis = swarm.shape.accounts;
+        self.genesis_accounts = swarm.shape.accounts;
         self.initial_balance = swarm.shape.initial_balance;
     }
 
-    fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
+    fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
         applied.posted.iter().try_for_each(|row| self.post(applied.group, row))
     }
 
-    fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
+    fn on_sample(&mut self, sample: &AccountSample<'_>) -> Verdict {
         for account in sample.accounts.iter().filter(|account| !(account.id.is_named() && account.code == shop::CODE)) {
-            within(account).map_err(|text| format!("{} on {}: {text}", sample.group, sample.node))?;
-            if !(1..=u128::from(self.genesis)).contains(&account.id.0) {
+            check_balance_rules(account).map_err(|text| format!("{} on {}: {text}", sample.group, sample.node))?;
+            if !(1..=u128::from(self.genesis_accounts)).contains(&account.id.0) {
                 let opening = Account { debits_posted: 0, credits_posted: 0, ..*account };
                 self.accounts.entry(account.id).or_insert(opening).flags = account.flags;
             }
@@ -78,7 +78,7 @@ impl Checker for Limits {
 }
 
 /// Checks that an account satisfies its balance rules.
-pub(crate) fn within(account: &Account) -> Verdict {
+pub(crate) fn check_balance_rules(account: &Account) -> Verdict {
     let debits = account.debits_posted.saturating_add(account.debits_pending);
     let credits = account.credits_posted.saturating_add(account.credits_pending);
     let owes = account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && debits > account.credits_posted;

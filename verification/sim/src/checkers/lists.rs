@@ -2,7 +2,7 @@
 //! shard moves between two pages. A list includes everything that was acknowledged before its newest end was read.
 
 use super::versions::Versions;
-use super::{Checker, End, Verdict};
+use super::{Checker, FinalState, Verdict};
 use crate::history::ListRecord;
 
 /// Checks the paged lists of postings that clients have read.
@@ -13,18 +13,18 @@ impl Checker for Lists {
         "lists"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let none = Versions::default();
         let mut lists = end.history.lists.iter();
-        lists.try_for_each(|list| judge(list, end.versions().get(&list.account).unwrap_or(&none)))
+        lists.try_for_each(|list| check_list(list, end.versions().get(&list.account).unwrap_or(&none)))
     }
 }
 
-fn judge(list: &ListRecord, versions: &Versions) -> Verdict {
+fn check_list(list: &ListRecord, versions: &Versions) -> Verdict {
     let (Some(first), Some(last)) = (list.pages.first(), list.pages.last()) else { return Ok(()) };
     let mut positions = Vec::new();
     for txn in list.pages.iter().flat_map(|page| &page.rows) {
-        let position = versions.steps.iter().position(|step| step.txn == *txn);
+        let position = versions.changes.iter().position(|step| step.txn == *txn);
         positions
             .push(position.ok_or_else(|| format!("a list has {txn}, which was not posted to its account: {list:?}"))?);
     }
@@ -41,7 +41,7 @@ fn judge(list: &ListRecord, versions: &Versions) -> Verdict {
     if !positions.iter().copied().eq(range.clone()) {
         return Err(format!("a list has the postings {positions:?} of its account, not {range:?}: {list:?}"));
     }
-    match newest.map(|invoked| versions.least(invoked)).filter(|least| range.end < *least) {
+    match newest.map(|invoked| versions.min_version(invoked)).filter(|least| range.end < *least) {
         Some(least) => Err(format!("a list ends after {} postings, and {least} were known: {list:?}", range.end)),
         None => Ok(()),
     }

@@ -2,7 +2,7 @@
 //! final answer, no transaction is in doubt or waiting, every move has ended and left no record or copy, and the
 //! replicas of a group have applied the same entries.
 
-use super::{Checker, Class, End, Verdict};
+use super::{Checker, FinalState, Verdict, ViolationClass};
 
 /// Checks that nothing is still unfinished at the end of a run.
 pub struct Liveness;
@@ -12,11 +12,11 @@ impl Checker for Liveness {
         "liveness"
     }
 
-    fn class(&self) -> Class {
-        Class::Liveness
+    fn class(&self) -> ViolationClass {
+        ViolationClass::Liveness
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         end.stuck.map_or(Ok(()), |text| Err(text.to_owned()))
     }
 }

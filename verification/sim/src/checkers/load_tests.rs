@@ -1,27 +1,27 @@
 //! Tests the checkers of operations other than transfers and reads, each with a history that violates its property.
 
 use drachma_protocol::ids::{AccountId, Session, SessionId, Slot, TransferId};
-use drachma_protocol::message::client::{Refused, Response, TransfersDone, Why};
+use drachma_protocol::message::client::{RefusalReason, Refused, Response, TransfersDone};
 use drachma_protocol::model::{CreateResult, Flags, NewAccount, Outcome, Reason, Sides, Transfer};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span};
 
 use super::*;
 use crate::client::client_accounts::ClientAccounts;
-use crate::history::{BadRecord, CreationRecord, LaterCommand, LookupRecord, LostSession, SnapshotRecord};
+use crate::history::{CreationRecord, InvalidRequestRecord, LaterCommand, LookupRecord, LostSession, SnapshotRecord};
 
 const DONE: Outcome = Outcome::Committed;
 const CONFLICT: Outcome = Outcome::Rejected(Reason::IdConflict);
 
-struct Story {
-    shape: Shape,
+struct RunBuilder {
+    shape: ClusterShape,
     history: History,
     groups: BTreeMap<GroupId, Vec<ReplicaView>>,
 }
 
-impl Story {
-    fn new() -> Story {
-        let shape = Shape::draw(&mut Rng::new(1), 1);
+impl RunBuilder {
+    fn new() -> RunBuilder {
+        let shape = ClusterShape::draw(&mut Rng::new(1), 1);
         let totals = Totals {
             applied: Slot(0),
             digest: 0,
@@ -47,7 +47,7 @@ impl Story {
             posted_by: Vec::new(),
             stored: None,
         };
-        Story { shape, history: History::default(), groups: BTreeMap::from([(GroupId(1), vec![view])]) }
+        RunBuilder { shape, history: History::default(), groups: BTreeMap::from([(GroupId(1), vec![view])]) }
     }
 
     fn replica(&mut self) -> &mut ReplicaView {
@@ -55,12 +55,17 @@ impl Story {
     }
 
     fn post(&mut self, transfer: Transfer) {
-        self.replica().posted.push(Posted { transfer, sides: Sides::Both, posted_at: Date(0), transaction: None });
+        self.replica().posted.push(PostedTransfer {
+            transfer,
+            sides: Sides::Both,
+            posted_at: Date(0),
+            transaction: None,
+        });
     }
 
     fn ask(&self, mut checker: impl Checker) -> Verdict {
         checker.on_begin(&Swarm { shape: self.shape.clone(), ..Swarm::draw(&mut Rng::new(1)) });
-        checker.at_end(&End::new(&self.shape, &self.history, &self.groups, None))
+        checker.at_end(&FinalState::new(&self.shape, &self.history, &self.groups, None))
     }
 
     /// Requests and answers the creation of a new account; `stands` is whether the account exists.
@@ -89,12 +94,12 @@ fn transfer(id: u128, amount: u128) -> Transfer {
 }
 
 fn unknown_session() -> Response {
-    Response::Refused(Refused { why: Why::UnknownSession, leader: None, after: Span(0) })
+    Response::Refused(Refused { why: RefusalReason::UnknownSession, leader: None, after: Span(0) })
 }
 
 #[test]
 fn an_account_stands_as_it_was_answered() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.creation(Flags::NONE, CreateResult::Created, true);
     assert_eq!(builder.ask(accounts::Accounts::default()), Ok(()));
     builder.creation(Flags::HISTORY, CreateResult::ExistsDifferent, false);
@@ -105,10 +110,10 @@ fn an_account_stands_as_it_was_answered() {
 
 #[test]
 fn a_created_account_that_is_missing_or_created_twice_is_found() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.creation(Flags::NONE, CreateResult::Created, false);
     assert!(builder.ask(accounts::Accounts::default()).is_err());
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.creation(Flags::NONE, CreateResult::Created, true);
     builder.creation(Flags::NONE, CreateResult::Created, true);
     assert!(builder.ask(accounts::Accounts::default()).unwrap_err().contains("twice"));
@@ -116,7 +121,7 @@ fn a_created_account_that_is_missing_or_created_twice_is_found() {
 
 #[test]
 fn an_account_that_nobody_asked_for_or_a_read_that_misses_one_is_found() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     let new = builder.creation(Flags::NONE, CreateResult::Created, true);
     let read = ReadRecord { account: new.id, invoked: 9, completed: 10, found: None };
     builder.history.reads.push(read.clone());
@@ -134,7 +139,7 @@ fn lookups_agree_with_each_other_and_with_answers() {
         LookupRecord { txn, invoked: 1, completed: 2, outcome }
     };
     let rejected = Some(Outcome::Rejected(Reason::ExceedsCredits));
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.history.lookups = vec![look(None), look(Some(DONE)), look(None)];
     assert_eq!(builder.ask(lookups::Lookups), Ok(()), "a replica may lag");
     builder.history.lookups.push(look(rejected));
@@ -148,13 +153,13 @@ fn lookups_agree_with_each_other_and_with_answers() {
 #[test]
 fn of_two_contents_one_has_the_id() {
     let builder = |answers: [Outcome; 2], posted: u128| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         for (amount, outcome) in [5, 6].into_iter().zip(answers) {
-            builder.history.contest(0, transfer(1, amount));
+            builder.history.invoke_rival(0, transfer(1, amount));
             builder.history.answer_rival(3, &transfer(1, amount), outcome);
         }
         builder.post(transfer(1, posted));
-        builder.ask(contests::Contests)
+        builder.ask(id_conflicts::IdConflicts)
     };
     assert_eq!(builder([DONE, CONFLICT], 5), Ok(()));
     assert!(builder([DONE, DONE], 5).is_err(), "both committed");
@@ -164,20 +169,20 @@ fn of_two_contents_one_has_the_id() {
 
 #[test]
 fn other_content_under_a_finished_id_is_a_conflict() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.history.invoke(0, transfer(1, 5));
     builder.history.answer(1, TxnId::from(&transfer(1, 5)), DONE);
     builder.post(transfer(1, 5));
-    builder.history.contest(2, transfer(1, 6));
+    builder.history.invoke_rival(2, transfer(1, 6));
     builder.history.answer_rival(3, &transfer(1, 6), CONFLICT);
-    assert_eq!(builder.ask(contests::Contests), Ok(()));
+    assert_eq!(builder.ask(id_conflicts::IdConflicts), Ok(()));
     builder.history.answer_rival(4, &transfer(1, 6), DONE);
-    assert!(builder.ask(contests::Contests).is_err());
+    assert!(builder.ask(id_conflicts::IdConflicts).is_err());
 }
 
 #[test]
 fn nothing_is_executed_under_a_session_that_is_unknown() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     let session = Session { id: SessionId(7), registered: Slot(3) };
     let answers = vec![(9, unknown_session())];
     let later = vec![LaterCommand { transfers: vec![transfer(1, 5)], accounts: Vec::new(), answers }];
@@ -193,22 +198,23 @@ fn nothing_is_executed_under_a_session_that_is_unknown() {
 
 #[test]
 fn what_is_malformed_changes_nothing_and_is_not_carried_out() {
-    let mut builder = Story::new();
-    let answers = vec![(9, Response::refused(Why::Malformed))];
-    let bad = BadRecord { what: "truncated", transfers: vec![transfer(1, 5)], accounts: Vec::new(), answers };
-    builder.history.bad.push(bad);
+    let mut builder = RunBuilder::new();
+    let answers = vec![(9, Response::refused(RefusalReason::Malformed))];
+    let bad =
+        InvalidRequestRecord { defect: "truncated", transfers: vec![transfer(1, 5)], accounts: Vec::new(), answers };
+    builder.history.invalid_requests.push(bad);
     assert_eq!(builder.ask(refusals::Refusals), Ok(()));
     builder.post(transfer(1, 5));
     assert!(builder.ask(refusals::Refusals).is_err());
     builder.replica().posted.clear();
     let done = Response::Transfers(TransfersDone { items: Vec::new() });
-    builder.history.bad[0].answers.push((10, done));
+    builder.history.invalid_requests[0].answers.push((10, done));
     assert!(builder.ask(refusals::Refusals).is_err());
 }
 
 #[test]
 fn the_bank_and_the_ledger_are_watched() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     let client_accounts = ClientAccounts::of(&builder.shape);
     let account =
         |id: &AccountId, credits_posted| (*id, Some(Account { id: *id, credits_posted, ..Account::default() }));

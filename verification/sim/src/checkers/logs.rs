@@ -10,7 +10,7 @@ use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, Incarnation, NodeId, Slot};
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::model::Member;
-use drachma_protocol::wal::record::{LearnRecord, Record, Recovered, SynchroniseRecord};
+use drachma_protocol::wal::record::{LearnRecord, RecoveredLog, SynchroniseRecord, WalRecord};
 
 use super::Verdict;
 
@@ -19,9 +19,9 @@ use super::Verdict;
 pub struct Logs {
     founders: Vec<NodeId>,
     // The voters after each chosen entry that lists them, with its slot.
-    sets: Vec<(u64, Vec<Member>)>,
+    voter_sets: Vec<(u64, Vec<Member>)>,
     // The voters that any entry lists, by its hash.
-    listed: BTreeMap<u64, Vec<Member>>,
+    voters_by_entry: BTreeMap<u64, Vec<Member>>,
     // Replicas that their nodes do not run any more. What they had on disk still counts.
     former: BTreeMap<(NodeId, Incarnation), Log>,
     sequences: BTreeMap<Ballot, Sequence>,
@@ -35,7 +35,7 @@ pub struct Logs {
 struct Sequence {
     entries: BTreeMap<u64, u64>,
     // The length up to the last entry that a quorum has on disk.
-    held: u64,
+    quorum_length: u64,
 }
 
 impl Sequence {
@@ -67,7 +67,7 @@ struct Log {
     accepted: Ballot,
     entries: Vec<u64>,
     // The greatest length that the node had at any restart, on any disk.
-    most: u64,
+    max_length: u64,
     chosen: u64,
     matched: u64,
     on_disk: Extent,
@@ -87,7 +87,7 @@ impl Log {
     }
 
     /// The minimum length after a restart. Learning chosen entries may have shortened the log.
-    fn least(&self, accepted: Ballot) -> u64 {
+    fn min_length(&self, accepted: Ballot) -> u64 {
         let extents = self.pending.iter().map(|(_, extent)| extent).chain([&self.on_disk]);
         let shorter = extents.map(|extent| if extent.accepted == accepted { extent.length } else { 0 });
         shorter.min().unwrap_or(0)
@@ -112,24 +112,24 @@ impl Logs {
     ///
     /// # Errors
     /// If they contradict what another replica has accepted, or what is chosen.
-    pub fn write(&mut self, node: NodeId, token: PersistToken, records: &[Record]) -> Verdict {
+    pub fn write(&mut self, node: NodeId, token: PersistToken, records: &[WalRecord]) -> Verdict {
         for record in records {
             match record {
-                Record::Accept(accept) => {
+                WalRecord::Accept(accept) => {
                     self.accept(node, accept.slot, &accept.entry)?;
-                    self.claim(node, accept.chosen)?;
+                    self.check_chosen(node, accept.chosen)?;
                 }
-                Record::Synchronise(record) => self.synchronise(node, record)?,
-                Record::Learn(record) => self.learn(node, record)?,
-                Record::Chosen(chosen) => self.claim(node, *chosen)?,
-                Record::Snapshot(slot) => self.snapshot(node, *slot)?,
-                Record::Promise(_)
-                | Record::Doubt(_)
-                | Record::Base(_)
-                | Record::Remember(_)
-                | Record::Neighbours(_)
-                | Record::Claims(_)
-                | Record::Skip(_) => {}
+                WalRecord::Synchronise(record) => self.synchronise(node, record)?,
+                WalRecord::Learn(record) => self.learn(node, record)?,
+                WalRecord::Chosen(chosen) => self.check_chosen(node, *chosen)?,
+                WalRecord::Snapshot(slot) => self.snapshot(node, *slot)?,
+                WalRecord::Promise(_)
+                | WalRecord::Doubt(_)
+                | WalRecord::Base(_)
+                | WalRecord::Remember(_)
+                | WalRecord::Neighbours(_)
+                | WalRecord::Claims(_)
+                | WalRecord::Skip(_) => {}
             }
         }
         let log = self.logs.entry(node).or_default();
@@ -150,14 +150,14 @@ impl Logs {
                 ballots.push(extent.accepted);
             }
         }
-        ballots.into_iter().try_for_each(|ballot| self.count(ballot))
+        ballots.into_iter().try_for_each(|ballot| self.advance_chosen(ballot))
     }
 
     /// Handles the start of a replica with its recovered log, which is durable.
     ///
     /// # Errors
     /// If it differs from what was written, or chooses two values for a slot.
-    pub fn restart(&mut self, node: NodeId, recovered: &Recovered, damaged: bool) -> Verdict {
+    pub fn restart(&mut self, node: NodeId, recovered: &RecoveredLog, damaged: bool) -> Verdict {
         let incarnation = recovered.incarnation;
         let log = self.logs.entry(node).or_default();
         if log.incarnation != incarnation {
@@ -166,8 +166,8 @@ impl Logs {
             let old = std::mem::replace(log, other);
             self.former.insert((node, old.incarnation), old);
         }
-        let least = log.least(recovered.accepted);
-        log.most = log.most.max(log.entries.len() as u64);
+        let least = log.min_length(recovered.accepted);
+        log.max_length = log.max_length.max(log.entries.len() as u64);
         log.pending.clear();
         let chosen = recovered.chosen.0;
         let found = chosen + recovered.tail.len() as u64;
@@ -183,7 +183,7 @@ impl Logs {
             let kept = log.entries.split_off(log.entries.len().min(snapshot.len()));
             log.entries = snapshot.iter().map(|(hash, _)| *hash).chain(kept).collect();
         }
-        if damaged && chosen <= log.most {
+        if damaged && chosen <= log.max_length {
             // A disk may come back with more than an old copy of it, which was used meanwhile.
             log.entries.extend(self.chosen.iter().take(chosen as usize).skip(log.entries.len()).map(|(hash, _)| hash));
         }
@@ -198,7 +198,7 @@ impl Logs {
         if log.accepted > Ballot::default() {
             log.make_durable(log.extent());
         }
-        self.count(recovered.accepted)
+        self.advance_chosen(recovered.accepted)
     }
 
     /// The greatest length of a replica's log that was on its disk under a ballot.
@@ -207,15 +207,15 @@ impl Logs {
     }
 
     /// The length of a ballot's log that a majority has or had on disk under it.
-    pub fn held(&self, ballot: Ballot) -> Slot {
-        Slot(self.sequences.get(&ballot).map_or(0, |sequence| sequence.held))
+    pub fn quorum_length(&self, ballot: Ballot) -> Slot {
+        Slot(self.sequences.get(&ballot).map_or(0, |sequence| sequence.quorum_length))
     }
 
     /// Checks that the entries of a replica up to `until` are chosen, because a majority has or had them on disk.
     ///
     /// # Errors
     /// If they are not.
-    pub fn claim(&mut self, node: NodeId, until: Slot) -> Verdict {
+    pub fn check_chosen(&mut self, node: NodeId, until: Slot) -> Verdict {
         let log = self.logs.entry(node).or_default();
         for slot in log.chosen..until.0 {
             let own = log.entries.get(slot as usize);
@@ -238,7 +238,7 @@ impl Logs {
         if slot.0 != log.entries.len() as u64 {
             return Err(format!("accepts slot {slot} after a log of {}", log.entries.len()));
         }
-        let hash = note(&mut self.listed, entry);
+        let hash = hash_and_record_voters(&mut self.voters_by_entry, entry);
         let sequence = self.sequences.entry(log.accepted).or_default();
         if *sequence.entries.entry(slot.0).or_insert(hash) != hash {
             return Err(format!("accepts another entry at slot {slot} under {} than others did", log.accepted));
@@ -251,7 +251,7 @@ impl Logs {
     fn synchronise(&mut self, node: NodeId, record: &SynchroniseRecord) -> Verdict {
         let ballot = record.ballot;
         let from = record.from.0;
-        self.claim(node, record.from)?;
+        self.check_chosen(node, record.from)?;
         let end = from + record.entries.len() as u64;
         if self.chosen.get(end as usize).is_some_and(|(_, chosen)| *chosen < ballot) {
             return Err(format!("is given a log of {end} under {ballot}, shorter than what is chosen before it"));
@@ -260,7 +260,7 @@ impl Logs {
         let sequence = self.sequences.entry(ballot).or_default();
         log.entries.truncate(from as usize);
         for (slot, entry) in (from..).zip(&record.entries) {
-            let hash = note(&mut self.listed, entry);
+            let hash = hash_and_record_voters(&mut self.voters_by_entry, entry);
             if *sequence.entries.entry(slot).or_insert(hash) != hash {
                 return Err(format!("is given another entry at slot {slot} under {ballot} than others were"));
             }
@@ -272,11 +272,11 @@ impl Logs {
         }
         log.accepted = ballot;
         log.matched = sequence.matches(&log.entries);
-        self.claim(node, record.chosen)
+        self.check_chosen(node, record.chosen)
     }
 
     fn learn(&mut self, node: NodeId, record: &LearnRecord) -> Verdict {
-        self.claim(node, record.start)?;
+        self.check_chosen(node, record.start)?;
         let log = self.logs.entry(node).or_default();
         for (slot, entry) in (record.start.0 as usize..).zip(&record.entries) {
             let hash = xxh3_64(entry);
@@ -289,7 +289,7 @@ impl Logs {
         }
         let sequence = self.sequences.entry(log.accepted).or_default();
         log.matched = sequence.matches_from(&log.entries, log.matched.min(record.start.0));
-        self.claim(node, record.start.plus(record.entries.len()))
+        self.check_chosen(node, record.start.plus(record.entries.len()))
     }
 
     /// Replaces the first entries of a replica's log by a snapshot at `slot`. All of them are chosen; later entries
@@ -309,15 +309,15 @@ impl Logs {
         log.entries.extend(kept);
         let sequence = self.sequences.entry(log.accepted).or_default();
         log.matched = sequence.matches(&log.entries);
-        self.claim(node, slot)
+        self.check_chosen(node, slot)
     }
 
     /// Marks what a quorum has on disk under a ballot as chosen.
-    fn count(&mut self, ballot: Ballot) -> Verdict {
+    fn advance_chosen(&mut self, ballot: Ballot) -> Verdict {
         let Some(sequence) = self.sequences.get(&ballot) else { return Ok(()) };
         let known = sequence.entries.first_key_value().map_or(0, |(first, _)| first.saturating_sub(1));
         let longest = self.logs.values().chain(self.former.values()).map(|log| log.matched(ballot)).max();
-        let mut held = sequence.held;
+        let mut held = sequence.quorum_length;
         for slot in held.max(known)..longest.unwrap_or(0) {
             let hash = self.sequences.get(&ballot).and_then(|sequence| sequence.entries.get(&slot)).copied();
             if slot > self.chosen.len() as u64 {
@@ -334,7 +334,7 @@ impl Logs {
             match self.chosen.get(slot as usize) {
                 None => {
                     self.chosen.push((hash, ballot));
-                    self.sets.extend(self.listed.get(&hash).map(|voters| (slot, voters.clone())));
+                    self.voter_sets.extend(self.voters_by_entry.get(&hash).map(|voters| (slot, voters.clone())));
                 }
                 Some((other, _)) if *other == hash => {}
                 Some((_, first)) => {
@@ -342,7 +342,7 @@ impl Logs {
                 }
             }
         }
-        self.sequences.entry(ballot).or_default().held = held;
+        self.sequences.entry(ballot).or_default().quorum_length = held;
         Ok(())
     }
 
@@ -357,8 +357,8 @@ impl Logs {
             };
             2 * voters.iter().filter(|member| has(log(member))).count() > voters.len()
         };
-        let before = self.sets.iter().rfind(|(listed, _)| *listed < slot).map(|(_, voters)| voters);
-        match (before, hash.and_then(|hash| self.listed.get(&hash))) {
+        let before = self.voter_sets.iter().rfind(|(listed, _)| *listed < slot).map(|(_, voters)| voters);
+        match (before, hash.and_then(|hash| self.voters_by_entry.get(&hash))) {
             (None, None) => {
                 2 * self.founders.iter().filter(|node| has(self.logs.get(node))).count() > self.founders.len()
             }
@@ -368,7 +368,7 @@ impl Logs {
 }
 
 /// The hash of an entry. Remembers the voters that it lists, if any.
-fn note(listed: &mut BTreeMap<u64, Vec<Member>>, entry: &[u8]) -> u64 {
+fn hash_and_record_voters(listed: &mut BTreeMap<u64, Vec<Member>>, entry: &[u8]) -> u64 {
     let hash = xxh3_64(entry);
     listed.extend(Entry::members(entry).map(|members| (hash, members.voters)));
     hash

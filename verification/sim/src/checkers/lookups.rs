@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::TxnId;
 use drachma_protocol::model::{Outcome, Reason};
 
-use super::{Checker, End, Verdict};
+use super::{Checker, FinalState, Verdict};
 
 /// Checks the outcomes that lookups return.
 pub struct Lookups;
@@ -15,7 +15,7 @@ impl Checker for Lookups {
         "lookups"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let mut outcomes: BTreeMap<TxnId, Outcome> = BTreeMap::new();
         for lookup in &end.history.lookups {
             let Some(outcome) = lookup.outcome else { continue };

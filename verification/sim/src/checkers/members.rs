@@ -15,18 +15,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{GroupId, Incarnation, NodeId, ReplicaId, Slot};
-use drachma_protocol::message::command::{Content, Entry};
+use drachma_protocol::message::command::{Entry, EntryContent};
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::Member;
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 
-use super::{Checker, Chosen, Left, Persisted, Restarted, Sent, Verdict};
+use super::{Checker, ChosenEntry, LogWrite, ReplicaDeletion, ReplicaStart, SentMessage, Verdict};
 
 /// Checks membership changes, witnesses, and the deletion of replicas.
 #[derive(Default)]
 pub struct Members {
     // The voters after each entry that lists them, with its slot.
-    sets: BTreeMap<GroupId, Vec<(Slot, Vec<Member>)>>,
+    voter_sets: BTreeMap<GroupId, Vec<(Slot, Vec<Member>)>>,
     // The slot of the entry with each version of the members, except for the first.
     versions: BTreeMap<GroupId, BTreeMap<ReplicaId, Slot>>,
     logs: BTreeMap<(GroupId, NodeId), Log>,
@@ -46,19 +46,19 @@ struct Log {
 }
 
 impl Log {
-    fn write(&mut self, record: &Record) {
+    fn write(&mut self, record: &WalRecord) {
         let (length, chosen) = match record {
-            Record::Accept(accept) => (accept.slot.next(), accept.chosen),
-            Record::Synchronise(sync) => (sync.from.plus(sync.entries.len()), sync.chosen),
-            Record::Learn(learn) => (self.length, learn.start.plus(learn.entries.len())),
-            Record::Chosen(slot) | Record::Snapshot(slot) => (self.length, *slot),
-            Record::Promise(_)
-            | Record::Doubt(_)
-            | Record::Base(_)
-            | Record::Remember(_)
-            | Record::Neighbours(_)
-            | Record::Claims(_)
-            | Record::Skip(_) => {
+            WalRecord::Accept(accept) => (accept.slot.next(), accept.chosen),
+            WalRecord::Synchronise(sync) => (sync.from.plus(sync.entries.len()), sync.chosen),
+            WalRecord::Learn(learn) => (self.length, learn.start.plus(learn.entries.len())),
+            WalRecord::Chosen(slot) | WalRecord::Snapshot(slot) => (self.length, *slot),
+            WalRecord::Promise(_)
+            | WalRecord::Doubt(_)
+            | WalRecord::Base(_)
+            | WalRecord::Remember(_)
+            | WalRecord::Neighbours(_)
+            | WalRecord::Claims(_)
+            | WalRecord::Skip(_) => {
                 return;
             }
         };
@@ -68,12 +68,12 @@ impl Log {
 }
 
 impl Members {
-    fn sets(&self, group: GroupId) -> &[(Slot, Vec<Member>)] {
-        self.sets.get(&group).map_or(&[], Vec::as_slice)
+    fn voter_sets(&self, group: GroupId) -> &[(Slot, Vec<Member>)] {
+        self.voter_sets.get(&group).map_or(&[], Vec::as_slice)
     }
 
     /// Whether a member has or had this many entries on disk as chosen.
-    fn has(&self, group: GroupId, member: &Member, length: Slot) -> bool {
+    fn has_chosen(&self, group: GroupId, member: &Member, length: Slot) -> bool {
         self.stored.get(&(group, member.incarnation)).is_some_and(|stored| *stored >= length)
     }
 
@@ -85,7 +85,7 @@ impl Members {
     }
 
     /// Checks a replica's report that it has this version of the members on disk.
-    fn judge_report(&self, group: GroupId, node: NodeId, version: ReplicaId) -> Verdict {
+    fn check_report(&self, group: GroupId, node: NodeId, version: ReplicaId) -> Verdict {
         let slot = self.versions.get(&group).and_then(|versions| versions.get(&version));
         // A witness only reports its node's map.
         let log = self.logs.get(&(group, node)).filter(|log| !log.incarnation.is_witness());
@@ -100,7 +100,7 @@ impl Members {
 
     /// Whether any set of voters since `start` passes a test, which gets its full replicas and its size.
     fn any_set_since(&self, group: GroupId, start: Slot, test: impl Fn(Vec<&Member>, usize) -> bool) -> bool {
-        let sets = self.sets(group);
+        let sets = self.voter_sets(group);
         let first = sets.partition_point(|(slot, _)| *slot < start).saturating_sub(1);
         let is_full = |member: &&Member| !member.incarnation.is_witness() && !member.incarnation.is_vacant();
         sets[first..].iter().any(|(_, voters)| test(voters.iter().filter(is_full).collect(), voters.len()))
@@ -108,8 +108,8 @@ impl Members {
 
     /// Whether a leader may say that all full replicas have `length` entries on disk as chosen.
     fn is_kept(&self, group: GroupId, length: Slot) -> bool {
-        let have_it = |full: Vec<&Member>, _| full.iter().all(|member| self.has(group, member, length));
-        length == Slot(0) || self.sets(group).is_empty() || self.any_set_since(group, length, have_it)
+        let have_it = |full: Vec<&Member>, _| full.iter().all(|member| self.has_chosen(group, member, length));
+        length == Slot(0) || self.voter_sets(group).is_empty() || self.any_set_since(group, length, have_it)
     }
 
     /// Whether a witness may drop the entries before `start`. Written entries count, because a witness that skips
@@ -119,7 +119,7 @@ impl Members {
     /// had them. A full replica may still lack them, because an earlier witness has helped to choose them. That earlier
     /// witness must keep them, and is not deleted before every majority of the new voters has a full replica with them.
     fn may_drop(&self, group: GroupId, witness: Incarnation, start: Slot) -> bool {
-        let earlier = self.sets(group).iter().take_while(|(slot, _)| *slot < start);
+        let earlier = self.voter_sets(group).iter().take_while(|(slot, _)| *slot < start);
         if !earlier.flat_map(|(_, voters)| voters).any(|voter| voter.incarnation == witness) {
             return true;
         }
@@ -137,10 +137,10 @@ impl Checker for Members {
         "members"
     }
 
-    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
+    fn on_entry(&mut self, chosen: &ChosenEntry<'_>) -> Verdict {
         let voters = chosen.voters().map(|voters| (chosen.slot, voters.to_vec()));
-        self.sets.entry(chosen.group).or_default().extend(voters);
-        let Content::Members(members) = &chosen.entry.content else { return Ok(()) };
+        self.voter_sets.entry(chosen.group).or_default().extend(voters);
+        let EntryContent::Members(members) = &chosen.entry.content else { return Ok(()) };
         let versions = self.versions.entry(chosen.group).or_default();
         if let Some((known, _)) = versions.last_key_value().filter(|(known, _)| **known >= members.last) {
             return Err(format!("the members of {} have version {} after {known}", chosen.group, members.last));
@@ -149,8 +149,8 @@ impl Checker for Members {
         Ok(())
     }
 
-    fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {
-        let Restarted { node, group, recovered, .. } = *restarted;
+    fn on_restart(&mut self, restarted: &ReplicaStart<'_>) -> Verdict {
+        let ReplicaStart { node, group, recovered, .. } = *restarted;
         let incarnation = recovered.incarnation;
         let chosen = recovered.chosen;
         let length = chosen.plus(recovered.tail.len());
@@ -159,13 +159,13 @@ impl Checker for Members {
         Ok(())
     }
 
-    fn on_persist(&mut self, persisted: &Persisted<'_>) -> Verdict {
-        let Persisted { node, group, token, records } = *persisted;
+    fn on_persist(&mut self, persisted: &LogWrite<'_>) -> Verdict {
+        let LogWrite { node, group, token, records } = *persisted;
         let log = self.logs.entry((group, node)).or_default();
         let mut dropped = None;
         for record in records {
             // A witness that lags behind all logs skips entries that it never had.
-            if let Record::Snapshot(start) = record
+            if let WalRecord::Snapshot(start) = record
                 && log.incarnation.is_witness()
                 && *start <= log.length
             {
@@ -193,16 +193,16 @@ impl Checker for Members {
         Ok(())
     }
 
-    fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
+    fn on_message(&mut self, sent: &SentMessage<'_>) -> Verdict {
         let Message::Paxos(message) = sent.message else { return Ok(()) };
         let node = sent.from.node;
         let group = sent.from.group;
         let first = match message {
-            PaxosMessage::HeartbeatAck(ack) => return self.judge_report(group, node, ack.members),
-            PaxosMessage::Heartbeat(heartbeat) if !self.is_kept(group, heartbeat.kept) => {
+            PaxosMessage::HeartbeatAck(ack) => return self.check_report(group, node, ack.members),
+            PaxosMessage::Heartbeat(heartbeat) if !self.is_kept(group, heartbeat.chosen_on_all_disks) => {
                 return Err(format!(
                     "{node} lets witnesses of {group} drop entries before {}, which a full replica lacks",
-                    heartbeat.kept
+                    heartbeat.chosen_on_all_disks
                 ));
             }
             PaxosMessage::Prepare(_) => None,
@@ -213,7 +213,7 @@ impl Checker for Members {
         if self.logs.get(&(group, node)).is_some_and(|log| log.incarnation.is_witness()) {
             return Err(format!("the witness of {group} on {node} sends {} as a leader", message.kind()));
         }
-        match (first.and_then(|entry| Entry::members(entry)), self.sets(group).first()) {
+        match (first.and_then(|entry| Entry::members(entry)), self.voter_sets(group).first()) {
             (Some(new), Some((Slot(0), founders))) if new.voters != *founders => {
                 Err(format!("{node} founds {group} again, with {:?}", new.voters))
             }
@@ -221,15 +221,16 @@ impl Checker for Members {
         }
     }
 
-    fn on_leave(&mut self, left: &Left) -> Verdict {
-        let Left { node, group, incarnation, is_closed } = *left;
-        let sets = self.sets(group);
+    fn on_replica_deletion(&mut self, left: &ReplicaDeletion) -> Verdict {
+        let ReplicaDeletion { node, group, incarnation, is_closed } = *left;
+        let sets = self.voter_sets(group);
         let is_voter =
             |(_, voters): &(Slot, Vec<Member>)| voters.iter().any(|member| member.incarnation == incarnation);
         let Some(last) = sets.iter().rposition(is_voter).filter(|_| !is_closed) else { return Ok(()) };
         let later = &sets[last + 1..];
         let Some((removal, _)) = later.first() else { return Err(format!("{node} deletes a voter of {group}")) };
-        let knows = |member: &&Member| !member.incarnation.is_witness() && self.has(group, member, removal.next());
+        let knows =
+            |member: &&Member| !member.incarnation.is_witness() && self.has_chosen(group, member, removal.next());
         if later.iter().any(|(_, voters)| 2 * voters.iter().filter(knows).count() >= voters.len()) {
             return Ok(());
         }
@@ -254,7 +255,9 @@ mod tests {
         let old = member(3, true);
         let new = member(4, true);
         let mut checker = Members::default();
-        checker.sets.insert(group, vec![(Slot(0), vec![ahead, behind, old]), (Slot(20), vec![ahead, behind, new])]);
+        checker
+            .voter_sets
+            .insert(group, vec![(Slot(0), vec![ahead, behind, old]), (Slot(20), vec![ahead, behind, new])]);
         checker.store(group, ahead.incarnation, Slot(30), Slot(30));
         checker.store(group, behind.incarnation, Slot(10), Slot(10));
         let may_drop = |witness: Member, start| checker.may_drop(group, witness.incarnation, Slot(start));

@@ -18,7 +18,7 @@
 //! | 6 | no money is created or lost | [`conservation`] |
 //! | 7 | no account violates its balance rules at any posting | [`limits`] |
 //! | 8 | exactly once, and outcomes are final | [`exactly_once`] |
-//! | 8 | of several contents under one id, at most one has its own outcome | [`contests`] |
+//! | 8 | of several contents under one id, at most one has its own outcome | [`id_conflicts`] |
 //! | 8 | a name has one decision and one record, and pays once; its conditions and blame are true | [`names`] |
 //! | 8 | lookups return the same outcome as all other answers | [`lookups`] |
 //! | 8 | nothing is executed under a session that its group does not know | [`sessions`] |
@@ -49,6 +49,7 @@
 //! [`logs`], [`owners`] and [`versions`] model the disks, the shards and the accounts for several checkers. [`graph`]
 //! finds cycles.
 
+pub mod account_moves;
 pub mod accounts;
 pub mod agreement;
 pub mod atomicity;
@@ -56,7 +57,6 @@ pub mod ballots;
 pub mod bounds;
 pub mod canary;
 pub mod conservation;
-pub mod contests;
 pub mod cut;
 pub mod dates;
 pub mod digests;
@@ -66,8 +66,8 @@ pub mod expiry;
 pub mod freshness;
 pub mod grants;
 pub mod graph;
-pub mod guests;
 pub mod hostile;
+pub mod id_conflicts;
 pub mod keys;
 pub mod levels;
 pub mod limits;
@@ -109,27 +109,27 @@ use drachma_protocol::ids::{AccountId, Ballot, GroupId, Incarnation, MoveId, Nod
 use drachma_protocol::message::Message;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
-use drachma_protocol::message::command::{Command, Content, Entry};
+use drachma_protocol::message::command::{Command, Entry, EntryContent};
 use drachma_protocol::message::moves::{Departure, MoveCommand};
 use drachma_protocol::message::operator::Totals;
-use drachma_protocol::model::{Account, Key, Member, PendingTransfer, Posted, Sides, UserName, Value};
+use drachma_protocol::model::{Account, Key, Member, PendingTransfer, PostedTransfer, Sides, UserName, Value};
+use drachma_protocol::placement::account_locations::AccountLocator;
 use drachma_protocol::placement::cluster::GroupFact;
-use drachma_protocol::placement::guests::Hosts;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, LogTime, Time};
-use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::record::{RecoveredLog, WalRecord};
 use drachma_protocol::wire::codec::from_slice;
 
 use crate::faults::Swarm;
 use crate::history::{History, ReadRecord, TransferRecord};
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 use crate::users::Rights;
 use cut::recovery::Disaster;
 use versions::Versions;
 
 /// The kind of property that was violated.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Class {
+pub enum ViolationClass {
     /// Something happened that must never happen.
     Safety,
     /// Something did not happen in time.
@@ -144,7 +144,7 @@ pub struct Violation {
     /// The checker that found it.
     pub checker: &'static str,
     /// The kind of property that was violated.
-    pub class: Class,
+    pub class: ViolationClass,
     /// A description.
     pub text: String,
 }
@@ -153,7 +153,7 @@ pub struct Violation {
 pub type Verdict = Result<(), String>;
 
 /// A replica has written to its log.
-pub struct Persisted<'a> {
+pub struct LogWrite<'a> {
     /// The node.
     pub node: NodeId,
     /// The group.
@@ -161,23 +161,23 @@ pub struct Persisted<'a> {
     /// The token, which is repeated in [`Checker::on_durable`].
     pub token: PersistToken,
     /// The records, not durable yet.
-    pub records: &'a [Record],
+    pub records: &'a [WalRecord],
 }
 
 /// A replica has started with this recovered state: with its node, or because the node has just created it.
-pub struct Restarted<'a> {
+pub struct ReplicaStart<'a> {
     /// The node.
     pub node: NodeId,
     /// The group.
     pub group: GroupId,
     /// The recovered state, which is durable.
-    pub recovered: &'a Recovered,
+    pub recovered: &'a RecoveredLog,
     /// Whether the disk was damaged, so that written data may be missing.
     pub damaged: bool,
 }
 
 /// A node begins to delete a replica.
-pub struct Left {
+pub struct ReplicaDeletion {
     /// The node.
     pub node: NodeId,
     /// The group.
@@ -189,7 +189,7 @@ pub struct Left {
 }
 
 /// A role has sent a message, on the same node or to another.
-pub struct Sent<'a> {
+pub struct SentMessage<'a> {
     /// The sender.
     pub from: Address,
     /// The receiver.
@@ -203,7 +203,7 @@ pub struct Sent<'a> {
 }
 
 /// A role has responded to a copy of a request.
-pub struct Reply<'a> {
+pub struct SentReply<'a> {
     /// The responding role.
     pub from: Address,
     /// The copy of the request.
@@ -217,7 +217,7 @@ pub struct Reply<'a> {
 }
 
 /// A replica has applied more entries.
-pub struct Applied<'a> {
+pub struct AppliedEntries<'a> {
     /// The node.
     pub node: NodeId,
     /// The group.
@@ -231,14 +231,14 @@ pub struct Applied<'a> {
     /// The entries that have begun, from its log.
     pub entries: &'a [Bytes],
     /// The transfers that it has posted before any other replica. Rows that are copied with a shard are not among them.
-    pub posted: &'a [Posted],
+    pub posted: &'a [PostedTransfer],
     /// The state after the last entry; `None` within an entry.
-    pub state: Option<State<'a>>,
+    pub state: Option<AppliedState<'a>>,
 }
 
 /// A replica's state between two entries.
 #[derive(Clone, Copy)]
-pub struct State<'a> {
+pub struct AppliedState<'a> {
     /// The totals.
     pub totals: &'a Totals,
     /// The log time.
@@ -248,7 +248,7 @@ pub struct State<'a> {
 }
 
 /// An entry that is applied for the first time by any replica. The entries of a group arrive in order.
-pub struct Chosen<'a> {
+pub struct ChosenEntry<'a> {
     /// The group.
     pub group: GroupId,
     /// Its position.
@@ -257,25 +257,25 @@ pub struct Chosen<'a> {
     pub entry: &'a Entry,
 }
 
-impl Chosen<'_> {
+impl ChosenEntry<'_> {
     /// The voters from now on, if it lists them.
     fn voters(&self) -> Option<&[Member]> {
         match &self.entry.content {
-            Content::LeaderStart(start) if self.slot == Slot(0) => start.members.as_deref(),
-            Content::Members(members) => Some(&members.voters),
+            EntryContent::LeaderStart(start) if self.slot == Slot(0) => start.members.as_deref(),
+            EntryContent::Members(members) => Some(&members.voters),
             _ => None,
         }
     }
 
     /// Its commands, with the steps of each bundle of transactions in its place.
     fn steps(&self) -> impl Iterator<Item = Command> {
-        let commands = if let Content::Commands(commands) = &self.entry.content { &commands[..] } else { &[] };
+        let commands = if let EntryContent::Commands(commands) = &self.entry.content { &commands[..] } else { &[] };
         commands.iter().flat_map(Command::steps)
     }
 
     /// Its date, or that of a move that it ends, if that is later.
     fn date(&self) -> Date {
-        let Content::Commands(commands) = &self.entry.content else { return self.entry.date };
+        let EntryContent::Commands(commands) = &self.entry.content else { return self.entry.date };
         let committed = |command: &Command| match command {
             Command::Move(MoveCommand::End(end)) => end.committed.map(|at| at.date),
             _ => None,
@@ -285,7 +285,7 @@ impl Chosen<'_> {
 }
 
 /// The shards or moves of a group have changed, on a replica that no other one is ahead of.
-pub struct Shards<'a> {
+pub struct ShardsUpdate<'a> {
     /// The group.
     pub group: GroupId,
     /// The map according to its log.
@@ -295,7 +295,7 @@ pub struct Shards<'a> {
     /// Its frozen accounts, with their moves.
     pub frozen: &'a [(MoveId, Account)],
     /// Each account that an order has named so far, with its shard if it belongs to this group.
-    pub named: &'a BTreeMap<AccountId, Option<ShardId>>,
+    pub account_shards: &'a BTreeMap<AccountId, Option<ShardId>>,
     /// The ballot of the last leader in its log.
     pub leader: Ballot,
     /// The simulated time in microseconds.
@@ -303,7 +303,7 @@ pub struct Shards<'a> {
 }
 
 /// The accounts of a replica at some moment.
-pub struct Sample<'a> {
+pub struct AccountSample<'a> {
     /// The node.
     pub node: NodeId,
     /// The group.
@@ -313,11 +313,11 @@ pub struct Sample<'a> {
     /// The map according to the entries that it has applied.
     pub map: &'a ShardMap,
     /// The accounts that have moved into its shards, each with its present shard.
-    pub guests: &'a BTreeMap<AccountId, ShardId>,
+    pub moved_accounts: &'a BTreeMap<AccountId, ShardId>,
 }
 
 /// A client has received a final answer, the last one in `record`.
-pub struct Answered<'a> {
+pub struct TransferAnswer<'a> {
     /// The client.
     pub client: u32,
     /// Everything known about the transfer.
@@ -332,7 +332,7 @@ pub struct ReplicaView {
     /// The totals.
     pub totals: Totals,
     /// Every posted transfer with its sides in the shards of the group, in the order of posting or copying.
-    pub posted: Vec<Posted>,
+    pub posted: Vec<PostedTransfer>,
     /// The user of each.
     pub posted_by: Vec<Option<UserName>>,
     /// All accounts, including reserved ones.
@@ -342,19 +342,19 @@ pub struct ReplicaView {
     /// All pending transfers, including those that have ended, by date.
     pub pending: Vec<PendingTransfer>,
     /// The rest of its history; `None` if it is within an entry.
-    pub stored: Option<rows::Stored>,
+    pub stored: Option<rows::StoredHistory>,
 }
 
 /// The end of a run.
-pub struct End<'a> {
+pub struct FinalState<'a> {
     /// The configuration of the cluster, with the map from before all moves.
-    pub shape: &'a Shape,
+    pub shape: &'a ClusterShape,
     /// The map after all moves.
     pub map: &'a ShardMap,
     /// The final shards of the accounts that may have moved.
-    pub hosts: BTreeMap<AccountId, ShardId>,
+    pub account_shards: BTreeMap<AccountId, ShardId>,
     /// The transfers that one group has posted as a whole. A move may have separated their sides since.
-    pub whole: Option<&'a BTreeSet<TxnId>>,
+    pub local_transfers: Option<&'a BTreeSet<TxnId>>,
     /// The requests and responses of the clients.
     pub history: &'a History,
     /// All running replicas, by group.
@@ -371,24 +371,24 @@ pub struct End<'a> {
 }
 
 /// The posted transfers of each group, by id. Two sides that have come together by a move are one row.
-pub type PostedById = BTreeMap<GroupId, BTreeMap<TxnId, Posted>>;
+pub type PostedById = BTreeMap<GroupId, BTreeMap<TxnId, PostedTransfer>>;
 
-impl<'a> End<'a> {
+impl<'a> FinalState<'a> {
     /// The end of a run. `stuck` describes what has not completed, if anything.
     pub fn new(
-        shape: &'a Shape,
+        shape: &'a ClusterShape,
         history: &'a History,
         groups: &'a BTreeMap<GroupId, Vec<ReplicaView>>,
         stuck: Option<&'a str>,
-    ) -> End<'a> {
+    ) -> FinalState<'a> {
         let posted = OnceCell::new();
         let versions = OnceCell::new();
         let facts = shape.cluster().groups;
-        End {
+        FinalState {
             shape,
             map: &shape.map,
-            hosts: BTreeMap::new(),
-            whole: None,
+            account_shards: BTreeMap::new(),
+            local_transfers: None,
             history,
             groups,
             facts,
@@ -401,7 +401,7 @@ impl<'a> End<'a> {
 
     /// The group that has an account after all moves.
     pub fn owner_of(&self, account: AccountId) -> Option<GroupId> {
-        self.hosts.owner_of(self.map, account)
+        self.account_shards.owner_of(self.map, account)
     }
 
     /// For each group, the replica that has applied the most.
@@ -418,7 +418,7 @@ impl<'a> End<'a> {
     pub fn posted(&self) -> &PostedById {
         self.posted.get_or_init(|| {
             let by_id = |replica: &'a ReplicaView| {
-                let mut rows: BTreeMap<TxnId, Posted> = BTreeMap::new();
+                let mut rows: BTreeMap<TxnId, PostedTransfer> = BTreeMap::new();
                 for row in &replica.posted {
                     let known = rows.entry(hostile::identity(row)).or_insert(*row);
                     known.sides = if known.sides == row.sides { row.sides } else { Sides::Both };
@@ -436,7 +436,7 @@ impl<'a> End<'a> {
 }
 
 /// The accounts that a row is posted to, each with whether it is debited.
-fn sides_of(row: &Posted) -> impl Iterator<Item = (AccountId, bool)> + use<> {
+fn sides_of(row: &PostedTransfer) -> impl Iterator<Item = (AccountId, bool)> + use<> {
     let debit = (row.sides != Sides::Credit).then_some((row.transfer.debit, true));
     debit.into_iter().chain((row.sides != Sides::Debit).then_some((row.transfer.credit, false)))
 }
@@ -451,28 +451,28 @@ pub trait Checker {
     fn name(&self) -> &'static str;
 
     /// The kind of property.
-    fn class(&self) -> Class {
-        Class::Safety
+    fn class(&self) -> ViolationClass {
+        ViolationClass::Safety
     }
 
     /// The run begins.
     fn on_begin(&mut self, _swarm: &Swarm) {}
 
     /// A group is bootstrapped: one of the first ones, after [`Checker::on_begin`], or a later one.
-    fn on_founding(&mut self, _fact: &GroupFact) {}
+    fn on_bootstrap(&mut self, _fact: &GroupFact) {}
 
     /// A node begins to delete a replica.
-    fn on_leave(&mut self, _left: &Left) -> Verdict {
+    fn on_replica_deletion(&mut self, _left: &ReplicaDeletion) -> Verdict {
         Ok(())
     }
 
     /// A replica has started.
-    fn on_restart(&mut self, _restarted: &Restarted<'_>) -> Verdict {
+    fn on_restart(&mut self, _restarted: &ReplicaStart<'_>) -> Verdict {
         Ok(())
     }
 
     /// A replica has written to its log.
-    fn on_persist(&mut self, _persisted: &Persisted<'_>) -> Verdict {
+    fn on_persist(&mut self, _persisted: &LogWrite<'_>) -> Verdict {
         Ok(())
     }
 
@@ -482,7 +482,7 @@ pub trait Checker {
     }
 
     /// A role has sent a message.
-    fn on_message(&mut self, _sent: &Sent<'_>) -> Verdict {
+    fn on_message(&mut self, _sent: &SentMessage<'_>) -> Verdict {
         Ok(())
     }
 
@@ -492,7 +492,7 @@ pub trait Checker {
     }
 
     /// A copy of a request leaves a client with this number.
-    fn on_copy(&mut self, _client: u32, _correlation: u64, _request: &Request) -> Verdict {
+    fn on_request_copy(&mut self, _client: u32, _correlation: u64, _request: &Request) -> Verdict {
         Ok(())
     }
 
@@ -502,32 +502,32 @@ pub trait Checker {
     }
 
     /// A role has responded to a client; the response is not on its way yet.
-    fn on_reply(&mut self, _reply: &Reply<'_>) -> Verdict {
+    fn on_reply(&mut self, _reply: &SentReply<'_>) -> Verdict {
         Ok(())
     }
 
     /// A replica has applied more entries, and no other role knows it yet.
-    fn on_applied(&mut self, _applied: &Applied<'_>) -> Verdict {
+    fn on_applied(&mut self, _applied: &AppliedEntries<'_>) -> Verdict {
         Ok(())
     }
 
     /// An entry was applied for the first time. Called before [`Checker::on_applied`].
-    fn on_entry(&mut self, _chosen: &Chosen<'_>) -> Verdict {
+    fn on_entry(&mut self, _chosen: &ChosenEntry<'_>) -> Verdict {
         Ok(())
     }
 
     /// The shards or moves of a group have changed. Called before the entries that did it are shown.
-    fn on_shards(&mut self, _shards: &Shards<'_>) -> Verdict {
+    fn on_shards(&mut self, _shards: &ShardsUpdate<'_>) -> Verdict {
         Ok(())
     }
 
     /// The accounts of a replica were sampled.
-    fn on_sample(&mut self, _sample: &Sample<'_>) -> Verdict {
+    fn on_sample(&mut self, _sample: &AccountSample<'_>) -> Verdict {
         Ok(())
     }
 
     /// A client has received a final answer about a transfer.
-    fn on_answer(&mut self, _answered: &Answered<'_>) -> Verdict {
+    fn on_answer(&mut self, _answered: &TransferAnswer<'_>) -> Verdict {
         Ok(())
     }
 
@@ -543,7 +543,7 @@ pub trait Checker {
     }
 
     /// The run is over.
-    fn at_end(&mut self, _end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, _end: &FinalState<'_>) -> Verdict {
         Ok(())
     }
 }
@@ -563,7 +563,7 @@ impl Checkers {
         checkers.checkers = vec![
             Box::new(ballots::Ballots::default()),
             Box::new(elections::Elections::default()),
-            Box::new(stops::Stops),
+            Box::new(stops::FalseStops),
             Box::new(agreement::Agreement::default()),
             Box::new(members::Members::default()),
             Box::new(prefix::Prefix::default()),
@@ -571,7 +571,7 @@ impl Checkers {
             Box::new(grants::Grants::default()),
             Box::new(liveness::Liveness),
             Box::new(moves::Moves::default()),
-            Box::new(guests::Guests::default()),
+            Box::new(account_moves::AccountMoves::default()),
             Box::new(ownership::Ownership::default()),
             Box::new(limits::Limits::default()),
             Box::new(exactly_once::ExactlyOnce::default()),
@@ -595,7 +595,7 @@ impl Checkers {
             Box::new(payments::Payments),
             Box::new(hostile::Hostile::default()),
             Box::new(lookups::Lookups),
-            Box::new(contests::Contests),
+            Box::new(id_conflicts::IdConflicts),
             Box::new(sessions::Sessions),
             Box::new(refusals::Refusals),
             Box::new(workloads::Workloads::default()),
@@ -623,7 +623,7 @@ impl Checkers {
     ///
     /// # Errors
     /// The first violation.
-    pub fn ask(&mut self, mut check: impl FnMut(&mut dyn Checker) -> Verdict) -> Result<(), Violation> {
+    pub fn check_each(&mut self, mut check: impl FnMut(&mut dyn Checker) -> Verdict) -> Result<(), Violation> {
         for checker in &mut self.checkers {
             if let Err(text) = check(checker.as_mut()) {
                 return Err(Violation { checker: checker.name(), class: checker.class(), text });
@@ -637,7 +637,7 @@ impl Checkers {
     ///
     /// # Errors
     /// The first violation.
-    pub fn applied(&mut self, applied: &Applied<'_>) -> Result<(), Violation> {
+    pub fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Result<(), Violation> {
         if self.checkers.is_empty() {
             return Ok(());
         }
@@ -650,12 +650,12 @@ impl Checkers {
             *known += 1;
             let entry: Entry = from_slice(bytes).map_err(|error| Violation {
                 checker: "wire",
-                class: Class::Safety,
+                class: ViolationClass::Safety,
                 text: format!("{group} applied what is no entry at {slot}: {error}"),
             })?;
-            let chosen = Chosen { group, slot: Slot(slot), entry: &entry };
-            self.ask(|checker| checker.on_entry(&chosen))?;
+            let chosen = ChosenEntry { group, slot: Slot(slot), entry: &entry };
+            self.check_each(|checker| checker.on_entry(&chosen))?;
         }
-        self.ask(|checker| checker.on_applied(applied))
+        self.check_each(|checker| checker.on_applied(applied))
     }
 }

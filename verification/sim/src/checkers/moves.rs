@@ -7,23 +7,23 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{Ballot, GroupId, MoveId, ShardId, Term};
+use drachma_protocol::ids::{Ballot, GroupId, MoveId, ShardGeneration, ShardId};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::moves::{CancelReason, Departure, DeparturePhase, MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{MoveDone, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Account;
 use drachma_protocol::placement::map::Ownership;
 
-use super::owners::Owners;
-use super::{Checker, End, Reply, Shards, Verdict};
+use super::owners::OwnershipHistory;
+use super::{Checker, FinalState, SentReply, ShardsUpdate, Verdict};
 use crate::faults::Swarm;
 
 /// Checks shard moves.
 #[derive(Default)]
 pub struct Moves {
-    owners: Option<Owners>,
+    owners: Option<OwnershipHistory>,
     /// The owner in each generation that a commit has begun.
-    terms: BTreeMap<(ShardId, Term), GroupId>,
+    generations: BTreeMap<(ShardId, ShardGeneration), GroupId>,
     /// Every move, with its decision once it has one.
     records: BTreeMap<MoveId, Departure>,
     /// The accounts in each attempt that has frozen them.
@@ -33,7 +33,7 @@ pub struct Moves {
 }
 
 impl Moves {
-    fn see_frozen(&mut self, shards: &Shards<'_>) -> Verdict {
+    fn check_frozen(&mut self, shards: &ShardsUpdate<'_>) -> Verdict {
         for Departure { id, phase, .. } in shards.departures {
             let DeparturePhase::Frozen(attempt) = *phase else { continue };
             let now = || shards.frozen.iter().filter(|(of, _)| of == id).map(|(_, account)| account);
@@ -46,7 +46,7 @@ impl Moves {
         Ok(())
     }
 
-    fn see_record(&mut self, record: Departure) -> Verdict {
+    fn check_record(&mut self, record: Departure) -> Verdict {
         let Departure { id, to, phase, .. } = record;
         if phase == DeparturePhase::Cancelled(CancelReason::CopyDiffers) {
             return Err(format!("the copy of {id} at {} differs from the shard", to.target));
@@ -59,8 +59,8 @@ impl Moves {
             return Ok(()); // A replica in the middle of the entry with the decision.
         }
         *known = record;
-        if matches!(phase, DeparturePhase::Committed(_)) && !id.is_of_accounts() {
-            let owner = *self.terms.entry((id.shard, Term(id.term.0 + 1))).or_insert(to.target);
+        if matches!(phase, DeparturePhase::Committed(_)) && !id.is_account_move() {
+            let owner = *self.generations.entry((id.shard, ShardGeneration(id.generation.0 + 1))).or_insert(to.target);
             if owner != to.target {
                 return Err(format!("{id} is committed to {}, and another move of this term to {owner}", to.target));
             }
@@ -75,26 +75,32 @@ impl Checker for Moves {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.owners = Some(Owners::new(&swarm.shape.map));
+        self.owners = Some(OwnershipHistory::new(&swarm.shape.map));
     }
 
-    fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
-        shards.departures.iter().try_for_each(|record| self.see_record(*record))?;
-        self.see_frozen(shards)?;
+    fn on_shards(&mut self, shards: &ShardsUpdate<'_>) -> Verdict {
+        shards.departures.iter().try_for_each(|record| self.check_record(*record))?;
+        self.check_frozen(shards)?;
         let Some(owners) = &mut self.owners else { return Ok(()) };
-        owners.see(shards);
+        owners.update(shards);
         let is_party = |record: &Departure| [record.id.source, record.to.target].contains(&shards.group);
         let has_moved_accounts = self.records.values().any(|record| {
-            record.id.is_of_accounts() && matches!(record.phase, DeparturePhase::Committed(_)) && is_party(record)
+            record.id.is_account_move() && matches!(record.phase, DeparturePhase::Committed(_)) && is_party(record)
         });
-        for Ownership { shard, term: generation, owner, .. } in shards.map.moved() {
+        for Ownership { shard, generation, owner, .. } in shards.map.moved() {
             // A move of accounts begins a new generation with the same owner.
-            let before = self.terms.range((shard, Term(0))..(shard, generation)).next_back().map(|(_, owner)| *owner);
-            if has_moved_accounts && owner == shards.group && before.unwrap_or(owners.founding().owner(shard)) == owner
+            let before = self
+                .generations
+                .range((shard, ShardGeneration(0))..(shard, generation))
+                .next_back()
+                .map(|(_, owner)| *owner);
+            if has_moved_accounts
+                && owner == shards.group
+                && before.unwrap_or(owners.initial_map().owner(shard)) == owner
             {
-                self.terms.entry((shard, generation)).or_insert(owner);
+                self.generations.entry((shard, generation)).or_insert(owner);
             }
-            let decided = self.terms.get(&(shard, generation));
+            let decided = self.generations.get(&(shard, generation));
             if decided != Some(&owner) {
                 let group = shards.group;
                 return Err(format!(
@@ -108,21 +114,21 @@ impl Checker for Moves {
         Ok(())
     }
 
-    fn on_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
+    fn on_request_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
         if let Call::Operator(OperatorCall::Move(call)) = &request.call {
             self.orders.insert((client.into(), correlation), call.order);
         }
         Ok(())
     }
 
-    fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
+    fn on_reply(&mut self, reply: &SentReply<'_>) -> Verdict {
         let Response::Operator(OperatorAnswer::Move(MoveDone { result: OrderResult::Accepted })) = reply.response
         else {
             return Ok(());
         };
         let Some(order) = self.orders.get(&(reply.to.connection, reply.to.correlation)) else { return Ok(()) };
         let is_meant = |Departure { id, to, .. }: &Departure| {
-            (id.shard, id.term, id.source) == (order.shard, order.term, reply.from.group)
+            (id.shard, id.generation, id.source) == (order.shard, order.generation, reply.from.group)
                 && !matches!(order.action, MoveAction::Start(wanted) if wanted.target != to.target)
         };
         if self.records.values().any(is_meant) {
@@ -132,12 +138,12 @@ impl Checker for Moves {
         }
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let Some(owners) = &self.owners else { return Ok(()) };
         match end.map.moved().into_iter().find(|moved| !owners.of(moved.shard).eq([moved.owner])) {
             Some(missing) => Err(format!(
                 "{} has not arrived at {}, which owns it in {:?}",
-                missing.shard, missing.owner, missing.term
+                missing.shard, missing.owner, missing.generation
             )),
             None => Ok(()),
         }

@@ -14,14 +14,14 @@ use drachma_protocol::message::command::CommandKind::{
     Transaction as Alone, TransactionAcross, TransactionsAcrossAtOnce, TransactionsAtOnce,
 };
 use drachma_protocol::model::{
-    Account, Blame, Condition, Decision, Flags, NewAccount, Operation, Outcome, Posted, Reason, Record, RecordReply,
-    Reply as Shown, Sides, Subject, Transaction, Transfer, TransferResult,
+    Account, Condition, Decision, Flags, NewAccount, Operation, Outcome, PostedTransfer, Reason, Record, RecordReply,
+    RejectionCause, Reply as Shown, Sides, Subject, Transaction, Transfer, TransferResult,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_workload::hostile;
 
 use super::grants::items_of;
-use super::{Checker, End, Reply, Sample, Verdict};
+use super::{AccountSample, Checker, FinalState, SentReply, Verdict};
 use crate::client::names::{GUARDED, accounts};
 use crate::faults::Swarm;
 use crate::shop;
@@ -35,16 +35,16 @@ pub struct Names {
     /// Counts requests and responses, for their order.
     clock: u64,
     /// The requests that concern names, with when they were sent.
-    requests: BTreeMap<Origin, (u64, Asked)>,
+    requests: BTreeMap<Origin, (u64, NameRequest)>,
     /// Those of them that have arrived without all rights.
     restricted: BTreeSet<Origin>,
-    names: BTreeMap<TransferId, Name>,
+    names: BTreeMap<TransferId, NameHistory>,
     /// The named accounts that clients create.
     accounts: Vec<NewAccount>,
     map: Option<ShardMap>,
 }
 
-enum Asked {
+enum NameRequest {
     Transactions(Vec<Transaction>),
     /// A cancel or a lookup.
     Outcome(TransferId),
@@ -54,7 +54,7 @@ enum Asked {
 
 /// What is known about a name.
 #[derive(Debug, Default)]
-struct Name {
+struct NameHistory {
     /// Its contents, each with when it was first sent.
     contents: Vec<(Transaction, u64)>,
     /// For each set of rights with which it has arrived, the only ledger that they may read; `None` for all.
@@ -71,7 +71,7 @@ struct Name {
     losers: BTreeSet<usize>,
 }
 
-impl Name {
+impl NameHistory {
     fn has_committed(&self) -> bool {
         matches!(self.outcome, Some((Outcome::Committed, _)))
     }
@@ -116,7 +116,7 @@ impl Name {
         // A conflict may also mean that the id of an operation is taken, which is not recorded. That content can never
         // commit, but a later attempt may record a rejection that is found before the conflict.
         let has_own_ids =
-            |index: usize| self.contents[index].0.operations.iter().any(|operation| operation.named().is_some());
+            |index: usize| self.contents[index].0.operations.iter().any(|operation| operation.own_id().is_some());
         let is_excused = |winner: usize| !self.has_committed() && has_own_ids(winner);
         match self.winner.filter(|winner| self.losers.contains(winner) && !is_excused(*winner)) {
             Some(winner) => Err(format!("content {winner} has both an outcome and a conflict")),
@@ -124,7 +124,7 @@ impl Name {
         }
     }
 
-    fn show(&mut self, record: &Record, now: u64) -> Verdict {
+    fn check_record(&mut self, record: &Record, now: u64) -> Verdict {
         self.decide(record.decision, now)?;
         let may_have_won = |index: &usize| self.winner.is_none_or(|winner| winner == *index);
         let mut contents = (0..self.contents.len()).filter(may_have_won).map(|index| &self.contents[index].0);
@@ -148,21 +148,21 @@ fn is_possible(transaction: &Transaction, Decision { outcome, blame, .. }: Decis
     match (reason, blame) {
         (Reason::Cancelled | Reason::AccountsLimit | Reason::KeyBytesLimit | Reason::TooLarge, None) => true,
         (Reason::HoldsLimit | Reason::Other, None) => super::pending::begins_holds(transaction),
-        (_, Some(Blame::Condition(index))) => match transaction.conditions.get(index as usize) {
+        (_, Some(RejectionCause::Condition(index))) => match transaction.conditions.get(index as usize) {
             Some(Condition::Never(given)) => *given == reason,
             condition => condition.is_some() && [Reason::Condition, Reason::NoSuchAccount].contains(&reason),
         },
-        (Reason::ExceedsCredits, Some(Blame::Account(account))) => has_side(0, account),
-        (Reason::ExceedsDebits, Some(Blame::Account(account))) => has_side(1, account),
+        (Reason::ExceedsCredits, Some(RejectionCause::Account(account))) => has_side(0, account),
+        (Reason::ExceedsDebits, Some(RejectionCause::Account(account))) => has_side(1, account),
         (Reason::Condition | Reason::ExceedsCredits | Reason::ExceedsDebits, _) | (_, None) => false,
-        (_, Some(Blame::Account(account))) => has_side(0, account) || has_side(1, account),
-        (_, Some(Blame::Operation(index))) => (index as usize) < transaction.operations.len(),
+        (_, Some(RejectionCause::Account(account))) => has_side(0, account) || has_side(1, account),
+        (_, Some(RejectionCause::Operation(index))) => (index as usize) < transaction.operations.len(),
     }
 }
 
 impl Names {
     /// Checks the conditions on other names of the content that has the outcome.
-    fn conditions(&self, name: &Name) -> Verdict {
+    fn check_conditions(&self, name: &NameHistory) -> Verdict {
         let (Some(winner), Some(decision), Some((_, answered))) = (name.winner, name.decision, name.outcome) else {
             return Ok(());
         };
@@ -179,7 +179,9 @@ impl Names {
             }
             let may_hold = was_sent && visibility != BTreeSet::from([false]);
             let must_hold = was_known && !visibility.contains(&false);
-            if (name.has_committed() && !may_hold) || (decision.blame == Some(Blame::Condition(index)) && must_hold) {
+            if (name.has_committed() && !may_hold)
+                || (decision.blame == Some(RejectionCause::Condition(index)) && must_hold)
+            {
                 return Err(format!(
                     "its condition on {required} was judged wrongly: {:?}",
                     self.names.get(&required.id())
@@ -191,7 +193,7 @@ impl Names {
 }
 
 /// Checks that the postings under a name are those of one content, if it has committed, and have the decision's date.
-fn postings(name: &Name, rows: &[&Posted]) -> Verdict {
+fn check_postings(name: &NameHistory, rows: &[&PostedTransfer]) -> Verdict {
     let posted: Vec<_> = rows.iter().map(|row| row.transfer).collect();
     let explains = |transaction: &Transaction| {
         let mut rest = posted.clone();
@@ -203,22 +205,22 @@ fn postings(name: &Name, rows: &[&Posted]) -> Verdict {
         });
         all_posted
             && rest.len()
-                == transaction.operations.iter().filter(|operation| matches!(operation, Operation::Post(_))).count()
+                == transaction.operations.iter().filter(|operation| matches!(operation, Operation::Capture(_))).count()
     };
     let mut contents =
         name.contents.iter().enumerate().filter(|(index, _)| name.winner.is_none_or(|winner| winner == *index));
     let is_right =
         if name.has_committed() { contents.any(|(_, (content, _))| explains(content)) } else { rows.is_empty() };
-    let is_dated = |row: &&Posted| name.decision.is_none_or(|decision| decision.at == row.posted_at);
+    let is_dated = |row: &&PostedTransfer| name.decision.is_none_or(|decision| decision.at == row.posted_at);
     if is_right && rows.iter().all(is_dated) { Ok(()) } else { Err(format!("it has posted {rows:?}")) }
 }
 
 /// Checks that each ledger is defined by a matching pair of closed accounts: one for its name, and one for its number.
-fn definitions(all: &BTreeMap<AccountId, Account>) -> Verdict {
+fn check_definitions(all: &BTreeMap<AccountId, Account>) -> Verdict {
     for account in all.values().filter(|account| account.id.is_definition()) {
         let pair = [AccountId(account.user_data_128), AccountId::of_ledger(account.ledger)];
         let is_alike = |id: &AccountId| {
-            all.get(id).is_some_and(|other| *other == Account { id: *id, terms: other.terms, ..*account })
+            all.get(id).is_some_and(|other| *other == Account { id: *id, controls: other.controls, ..*account })
         };
         if !pair.contains(&account.id) || !pair.iter().all(is_alike) || account.flags != Flags::CLOSED {
             return Err(format!("{account:?} is not one of two closed accounts that define a ledger"));
@@ -236,7 +238,7 @@ impl Checker for Names {
         self.map = Some(swarm.shape.map.clone());
     }
 
-    fn on_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
+    fn on_request_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
         self.clock += 1;
         let asked = match &request.call {
             Call::Command(command)
@@ -251,17 +253,17 @@ impl Checker for Names {
                         name.is_excessive = self.map.as_ref().and_then(excess).is_some();
                     }
                 }
-                all.iter().any(|transaction| transaction.naming.is_some()).then_some(Asked::Transactions(all))
+                all.iter().any(|transaction| transaction.naming.is_some()).then_some(NameRequest::Transactions(all))
             }
             Call::Cancel(CancelCall { txn, name: Some(name), .. })
             | Call::Lookup(CancelCall { txn, name: Some(name), .. })
                 if txn.id == name.id() =>
             {
                 self.names.entry(txn.id).or_default().is_cancel_sent |= matches!(request.call, Call::Cancel(_));
-                Some(Asked::Outcome(txn.id))
+                Some(NameRequest::Outcome(txn.id))
             }
             Call::Query(query) if query.confirmed => match query.operations[..] {
-                [Operation::Record(TxnId { id, .. })] => Some(Asked::Record(id)),
+                [Operation::Record(TxnId { id, .. })] => Some(NameRequest::Record(id)),
                 _ => None,
             },
             _ => None,
@@ -276,7 +278,7 @@ impl Checker for Names {
         if !rights.are_all() && self.requests.contains_key(&origin) {
             self.restricted.insert(origin);
         }
-        if let Some((_, Asked::Transactions(all))) = self.requests.get(&origin) {
+        if let Some((_, NameRequest::Transactions(all))) = self.requests.get(&origin) {
             for transaction in all.iter().filter(|transaction| transaction.naming.is_some()) {
                 self.names.entry(transaction.id).or_default().readable.insert(rights.only_readable_ledger());
             }
@@ -284,10 +286,10 @@ impl Checker for Names {
         Ok(())
     }
 
-    fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
+    fn on_reply(&mut self, reply: &SentReply<'_>) -> Verdict {
         self.clock += 1;
         let (Some((sent, asked)), now) = (self.requests.get(&reply.to), self.clock) else { return Ok(()) };
-        let mut check = |id: TransferId, check: &dyn Fn(&mut Name) -> Verdict| {
+        let mut check = |id: TransferId, check: &dyn Fn(&mut NameHistory) -> Verdict| {
             let name = self.names.entry(id).or_default();
             check(name).map_err(|text| format!("the name with the id {id}: {text}: {name:?}"))
         };
@@ -296,20 +298,22 @@ impl Checker for Names {
             named.map_or(Ok(()), |transaction| check(transaction.id, &|name| name.answer(transaction, done, now)))
         };
         match (asked, reply.response) {
-            (Asked::Transactions(all), Response::Transaction(done)) => answer(all.first(), done),
-            (Asked::Transactions(all), Response::Late(item)) => answer(all.get(item.index as usize), &item.done),
-            (Asked::Transactions(all), Response::Transactions(done)) => {
+            (NameRequest::Transactions(all), Response::Transaction(done)) => answer(all.first(), done),
+            (NameRequest::Transactions(all), Response::Late(item)) => answer(all.get(item.index as usize), &item.done),
+            (NameRequest::Transactions(all), Response::Transactions(done)) => {
                 (0..).zip(all).try_for_each(|(index, transaction)| {
                     let listed = done.items.iter().find(|item| item.index == index).map(|item| &item.done);
                     answer(Some(transaction), listed.unwrap_or(&TransferResult::Done(Outcome::Committed).into()))
                 })
             }
-            (Asked::Outcome(id), Response::Outcome(done)) => {
+            (NameRequest::Outcome(id), Response::Outcome(done)) => {
                 done.outcome.map_or(Ok(()), |outcome| check(*id, &|name| name.settle(outcome, now)))
             }
-            (Asked::Record(id), Response::Queried(done)) => {
+            (NameRequest::Record(id), Response::Queried(done)) => {
                 match done.found.iter().flatten().next().map(|found| &found.reply) {
-                    Some(Shown::Record(RecordReply::Found(record, _))) => check(*id, &|name| name.show(record, now)),
+                    Some(Shown::Record(RecordReply::Found(record, _))) => {
+                        check(*id, &|name| name.check_record(record, now))
+                    }
                     Some(Shown::Record(other)) if !self.restricted.contains(&reply.to) => check(*id, &|name| {
                         let is_right =
                             *other == RecordReply::Absent && name.outcome.is_none_or(|(_, answered)| answered > *sent);
@@ -322,13 +326,13 @@ impl Checker for Names {
         }
     }
 
-    fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
+    fn on_sample(&mut self, sample: &AccountSample<'_>) -> Verdict {
         if self.accounts.is_empty() {
             let hostile = hostile::accounts().map(|(new, _)| new);
             self.accounts = accounts().into_iter().chain(shop::accounts()).chain(hostile).collect();
         }
         for account in sample.accounts.iter().filter(|account| account.id.is_named()) {
-            match self.accounts.iter().position(|new| new.is(account)) {
+            match self.accounts.iter().position(|new| new.matches(account)) {
                 None => return Err(format!("no label hashes to {account:?}")),
                 Some(GUARDED) if account.available().negative => return Err(format!("overdrawn: {account:?}")),
                 Some(_) => {}
@@ -337,25 +341,26 @@ impl Checker for Names {
         Ok(())
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        let mut posted: BTreeMap<TransferId, Vec<&Posted>> = BTreeMap::new();
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
+        let mut posted: BTreeMap<TransferId, Vec<&PostedTransfer>> = BTreeMap::new();
         for row in end.furthest().flat_map(|(_, replica)| &replica.posted).filter(|row| row.sides != Sides::Credit) {
             if let Some(txn) = row.transaction {
                 posted.entry(txn.id).or_default().push(row);
             }
         }
         for (id, name) in &self.names {
-            let checked = postings(name, posted.get(id).map_or(&[], Vec::as_slice)).and(self.conditions(name));
+            let checked =
+                check_postings(name, posted.get(id).map_or(&[], Vec::as_slice)).and(self.check_conditions(name));
             // A cancel answers every content, so then only the ids of its transfers explain a conflict.
             let has_ids =
-                |index: &usize| name.contents[*index].0.operations.iter().any(|operation| operation.named().is_some());
+                |index: &usize| name.contents[*index].0.operations.iter().any(|operation| operation.own_id().is_some());
             let is_explained =
                 name.outcome.is_some_and(|(outcome, _)| outcome != CANCELLED) || name.losers.iter().all(has_ids);
             let explained =
                 if is_explained { Ok(()) } else { Err("it has a conflict with no other content".to_owned()) };
             checked.and(explained).map_err(|text| format!("the name with the id {id}: {text}: {name:?}"))?;
         }
-        definitions(
+        check_definitions(
             &end.furthest().flat_map(|(_, replica)| &replica.accounts).map(|account| (account.id, *account)).collect(),
         )
     }

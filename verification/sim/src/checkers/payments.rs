@@ -14,14 +14,14 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use drachma_payments::{
-    AccountRef, AccountUpdate, Action, Amount, Amounts, Cancellation, Code, Details, Effect, Error, Kind, Line,
-    Payment, Quantity, Receipt,
+    AccountRef, AccountUpdate, Action, Amount, Amounts, Cancellation, Code, Details, Effect, Error, Line, Payment,
+    Quantity, Receipt, ReceiptKind,
 };
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{Account, Outcome, PendingState, PendingTransfer, Reason, Sides, Transfer, TxnName};
 
-use super::{Checker, End, Verdict};
-use crate::history::{Asked, CallRecord, Ended, History};
+use super::{Checker, FinalState, Verdict};
+use crate::history::{CallRecord, History, ShopRequest, ShopResult};
 use crate::shop::CODE;
 
 /// Checks the shop's receipts against each other and against the ledger.
@@ -31,7 +31,7 @@ pub struct Payments;
 type Movement = (AccountId, AccountId, u128);
 
 /// Everything about one name.
-struct Name<'a> {
+struct NameHistory<'a> {
     calls: Vec<&'a CallRecord>,
     receipt: &'a Receipt,
     /// When a call first got it.
@@ -42,7 +42,7 @@ struct Name<'a> {
 }
 
 /// All names, by their ids.
-struct Books<'a>(BTreeMap<TransferId, Name<'a>>);
+struct Books<'a>(BTreeMap<TransferId, NameHistory<'a>>);
 
 fn require(is_right: bool, otherwise: impl FnOnce() -> String) -> Verdict {
     if is_right { Ok(()) } else { Err(otherwise()) }
@@ -61,13 +61,16 @@ impl Checker for Payments {
         "payments"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let books = Books::of(end)?;
         for name in books.0.values() {
-            let checked = books.ledger(name).and_then(|()| books.hold(name)).and_then(|()| books.reversals(name));
+            let checked = books
+                .check_ledger(name)
+                .and_then(|()| books.check_hold(name))
+                .and_then(|()| books.check_reversals(name));
             checked.map_err(|text| format!("{}: {text}; its receipt is {:?}", name.receipt.name, name.receipt))?;
             for call in &name.calls {
-                let checked = books.call(name, call, end.history);
+                let checked = books.check_call(name, call, end.history);
                 checked
                     .map_err(|text| format!("{}: {text}: {call:?}; its receipt is {:?}", call.name, name.receipt))?;
             }
@@ -76,7 +79,7 @@ impl Checker for Payments {
     }
 }
 
-impl Name<'_> {
+impl NameHistory<'_> {
     fn has_committed(&self) -> bool {
         self.receipt.outcome == Outcome::Committed
     }
@@ -107,27 +110,28 @@ impl Name<'_> {
     /// The transfers that a reversal pays back. Only posted ones count, or both a hold and its capture could be
     /// reversed.
     fn reversible(&self) -> Vec<&Line> {
-        let is_reversal = matches!(self.receipt.kind, Kind::Reversal(_));
+        let is_reversal = matches!(self.receipt.kind, ReceiptKind::Reversal(_));
         self.lines(if is_reversal { &[] } else { &[Effect::Posted, Effect::Captured] })
     }
 
     /// The requests under it, each with its call.
     fn requests(&self) -> impl Iterator<Item = (&Payment, &CallRecord)> {
-        self.calls
-            .iter()
-            .filter_map(|call| if let Asked::Pay(payment) = &call.asked { Some((&**payment, *call)) } else { None })
+        self.calls.iter().filter_map(|call| {
+            if let ShopRequest::Pay(payment) = &call.request { Some((&**payment, *call)) } else { None }
+        })
     }
 
     /// The requests that were given the receipt as their own.
     fn owners(&self) -> impl Iterator<Item = &Payment> {
-        let is_own =
-            |call: &CallRecord| matches!(call.ended, Some((_, Ended::Paid(_) | Ended::Failed(Error::Rejected(_)))));
+        let is_own = |call: &CallRecord| {
+            matches!(call.ended, Some((_, ShopResult::Paid(_) | ShopResult::Failed(Error::Rejected(_)))))
+        };
         self.requests().filter(move |(_, call)| is_own(call)).map(|(payment, _)| payment)
     }
 }
 
 impl<'a> Books<'a> {
-    fn of(end: &End<'a>) -> Result<Books<'a>, String> {
+    fn of(end: &FinalState<'a>) -> Result<Books<'a>, String> {
         let mut names = BTreeMap::new();
         for call in &end.history.calls {
             let Some((at, receipt)) = call.ended.as_ref().and_then(|(at, result)| Some((*at, result.receipt()?)))
@@ -135,8 +139,14 @@ impl<'a> Books<'a> {
                 continue;
             };
             let (calls, posted, held) = Default::default();
-            let name =
-                names.entry(call.name.id()).or_insert(Name { calls, receipt, known: at, outcome: None, posted, held });
+            let name = names.entry(call.name.id()).or_insert(NameHistory {
+                calls,
+                receipt,
+                known: at,
+                outcome: None,
+                posted,
+                held,
+            });
             name.known = name.known.min(at);
         }
         let unknown = |subject: String| format!("no receipt explains {subject}");
@@ -159,23 +169,23 @@ impl<'a> Books<'a> {
     }
 
     /// The names whose receipts are of one of these kinds.
-    fn of_kind<const N: usize>(&self, kinds: [Kind; N]) -> impl Iterator<Item = &Name<'a>> {
+    fn of_kind<const N: usize>(&self, kinds: [ReceiptKind; N]) -> impl Iterator<Item = &NameHistory<'a>> {
         self.0.values().filter(move |name| kinds.contains(&name.receipt.kind))
     }
 
     /// The captures and releases of a name, also the rejected ones.
-    fn ends(&self, of: &TxnName) -> impl Iterator<Item = &Name<'a>> {
-        self.of_kind([Kind::Capture(of.clone()), Kind::Release(of.clone())])
+    fn ends(&self, of: &TxnName) -> impl Iterator<Item = &NameHistory<'a>> {
+        self.of_kind([ReceiptKind::Capture(of.clone()), ReceiptKind::Release(of.clone())])
     }
 
     /// The sum for one transfer of the committed reversals that were known before a time.
     fn reversed(&self, of: &TxnName, index: usize, before: u64) -> u128 {
-        let known = self.of_kind([Kind::Reversal(of.clone())]).filter(|name| name.known < before);
+        let known = self.of_kind([ReceiptKind::Reversal(of.clone())]).filter(|name| name.known < before);
         known.filter_map(|name| name.lines(&[Effect::Reversed]).get(index).copied().map(units)).sum()
     }
 
     /// Checks that the ledger has the receipt's outcome, postings and pending transfers.
-    fn ledger(&self, name: &Name<'_>) -> Verdict {
+    fn check_ledger(&self, name: &NameHistory<'_>) -> Verdict {
         require(name.outcome == Some(name.recorded()), || format!("the ledger has the outcome {:?}", name.outcome))?;
         let held = name.held.iter().map(|row| movement(&row.transfer)).collect();
         let posting = [Effect::Posted, Effect::Captured, Effect::Reversed];
@@ -195,7 +205,7 @@ impl<'a> Books<'a> {
 
     /// Checks that at most one capture or release has committed, that it has ended every transfer, and that the others
     /// were given a true reason.
-    fn hold(&self, name: &Name<'_>) -> Verdict {
+    fn check_hold(&self, name: &NameHistory<'_>) -> Verdict {
         let of = &name.receipt.name;
         let ends: Vec<_> = self.ends(of).filter(|end| end.has_committed()).map(|end| end.receipt).into_iter().collect();
         require(ends.len() <= 1, || format!("it has several ends: {ends:?}"))?;
@@ -204,7 +214,7 @@ impl<'a> Books<'a> {
             require(is_right, || format!("its end is {ends:?}, but the ledger has {row:?}"))?;
         }
         let has = |state| name.held.iter().any(|row| row.state == state);
-        let is_true = |end: &&Name<'_>| match end.receipt.outcome {
+        let is_true = |end: &&NameHistory<'_>| match end.receipt.outcome {
             Outcome::Rejected(Reason::NotAHold) => name.holds().is_empty(),
             _ if name.holds().is_empty() => false,
             Outcome::Rejected(Reason::PendingAlreadyPosted) => has(PendingState::Posted),
@@ -222,7 +232,7 @@ impl<'a> Books<'a> {
 
     /// Checks that the reversals of a transfer do not exceed it, that a full reversal leaves nothing, and that
     /// rejections are justified.
-    fn reversals(&self, name: &Name<'_>) -> Verdict {
+    fn check_reversals(&self, name: &NameHistory<'_>) -> Verdict {
         let of = &name.receipt.name;
         let mut left = Vec::new();
         for (index, line) in name.reversible().into_iter().enumerate() {
@@ -230,7 +240,7 @@ impl<'a> Books<'a> {
             left.push(units(line).checked_sub(reversed).ok_or_else(|| format!("{reversed} of {line:?} are reversed"))?);
         }
         let is_spent = left.iter().all(|left| *left == 0);
-        for reversal in self.of_kind([Kind::Reversal(of.clone())]) {
+        for reversal in self.of_kind([ReceiptKind::Reversal(of.clone())]) {
             let is_full = reversal
                 .owners()
                 .any(|payment| matches!(payment.action, Action::Reverse { amounts: Amounts::Full, .. }));
@@ -249,7 +259,7 @@ impl<'a> Books<'a> {
     }
 
     /// Checks the result of a call.
-    fn call(&self, name: &Name<'_>, call: &CallRecord, history: &History) -> Verdict {
+    fn check_call(&self, name: &NameHistory<'_>, call: &CallRecord, history: &History) -> Verdict {
         let Some((end, ended)) = &call.ended else { return Err("it has not ended".to_owned()) };
         let has_users = history.has_users;
         let during = call.invoked..=*end;
@@ -258,31 +268,36 @@ impl<'a> Books<'a> {
         require(ended.receipt().is_none_or(is_same), || "it has another receipt".to_owned())?;
         require(has_users || !call.misses_account, || "an account that exists was missing".to_owned())?;
         let is_cancelled = name.is_rejected(Reason::Cancelled);
-        let (is_right, otherwise) = match (&call.asked, ended) {
-            (Asked::Pay(_), Ended::Paid(_)) if !name.has_committed() => (false, "a rejection counts as paid"),
-            (Asked::Pay(_), Ended::Failed(Error::Rejected(_))) if name.has_committed() => {
+        let (is_right, otherwise) = match (&call.request, ended) {
+            (ShopRequest::Pay(_), ShopResult::Paid(_)) if !name.has_committed() => {
+                (false, "a rejection counts as paid")
+            }
+            (ShopRequest::Pay(_), ShopResult::Failed(Error::Rejected(_))) if name.has_committed() => {
                 (false, "a commit is an error")
             }
-            (Asked::Pay(payment), Ended::Paid(_) | Ended::Failed(Error::Rejected(_))) => {
-                let is_own = self.fits(name, payment) && name.owners().all(|owner| owner == &**payment);
+            (ShopRequest::Pay(payment), ShopResult::Paid(_) | ShopResult::Failed(Error::Rejected(_))) => {
+                let is_own = self.receipt_matches(name, payment) && name.owners().all(|owner| owner == &**payment);
                 (is_cancelled || is_own, "the receipt is not that of this request")
             }
             // The user has lost a right since it sent the transaction, so the record may even be its own.
-            (Asked::Pay(_), Ended::Failed(Error::Conflict(None))) if call.is_hidden => {
+            (ShopRequest::Pay(_), ShopResult::Failed(Error::Conflict(None))) if call.is_hidden => {
                 (has_users, "a record is hidden")
             }
-            (Asked::Pay(payment), Ended::Failed(Error::Conflict(_))) => {
-                let has_rival = name.requests().any(|(other, _)| other != &**payment && self.fits(name, other))
-                    || name.calls.iter().any(|call| call.is_forged) && name.receipt.updated.is_empty();
+            (ShopRequest::Pay(payment), ShopResult::Failed(Error::Conflict(_))) => {
+                let has_rival =
+                    name.requests().any(|(other, _)| other != &**payment && self.receipt_matches(name, other))
+                        || name.calls.iter().any(|call| call.is_forged) && name.receipt.updated.is_empty();
                 (has_rival && name.owners().all(|owner| owner != &**payment), "no other request has the name")
             }
-            (_, Ended::Settled(cancellation)) => {
+            (_, ShopResult::Settled(cancellation)) => {
                 (*cancellation == Cancellation::from(name.recorded()), "the cancel has found another outcome")
             }
-            (_, Ended::Found(details)) => (self.are_true(name, details, &during, history), "the details are not true"),
-            (_, Ended::Failed(Error::Unknown(_))) => (true, ""),
-            (asked, Ended::Failed(Error::Refused(refusal))) => {
-                let wanted = if let Asked::Pay(payment) = asked { payment.action.of() } else { Some(&call.name) };
+            (_, ShopResult::Found(details)) => {
+                (self.details_are_correct(name, details, &during, history), "the details are not true")
+            }
+            (_, ShopResult::Failed(Error::Unknown(_))) => (true, ""),
+            (asked, ShopResult::Failed(Error::Refused(refusal))) => {
+                let wanted = if let ShopRequest::Pay(payment) = asked { payment.action.of() } else { Some(&call.name) };
                 let was_known =
                     wanted.and_then(|wanted| self.0.get(&wanted.id())).is_some_and(|other| other.known < call.invoked);
                 let is_right = match refusal.code {
@@ -297,16 +312,18 @@ impl<'a> Books<'a> {
     }
 
     /// Whether the receipt of a name can be that of a request.
-    fn fits(&self, name: &Name<'_>, payment: &Payment) -> bool {
+    fn receipt_matches(&self, name: &NameHistory<'_>, payment: &Payment) -> bool {
         let receipt = name.receipt;
         let original = payment.action.of().and_then(|of| self.0.get(&of.id()));
         let (holds, reversible) =
             original.map(|original| (original.holds(), original.reversible())).unwrap_or_default();
         let (kind, effect, earlier, amounts) = match &payment.action {
-            Action::Pay => (Kind::Payment, Effect::Posted, Vec::new(), &Amounts::Full),
-            Action::Capture { of, amounts } => (Kind::Capture(of.clone()), Effect::Captured, holds, amounts),
-            Action::Release { of } => (Kind::Release(of.clone()), Effect::Released, holds, &Amounts::Full),
-            Action::Reverse { of, amounts } => (Kind::Reversal(of.clone()), Effect::Reversed, reversible, amounts),
+            Action::Pay => (ReceiptKind::Payment, Effect::Posted, Vec::new(), &Amounts::Full),
+            Action::Capture { of, amounts } => (ReceiptKind::Capture(of.clone()), Effect::Captured, holds, amounts),
+            Action::Release { of } => (ReceiptKind::Release(of.clone()), Effect::Released, holds, &Amounts::Full),
+            Action::Reverse { of, amounts } => {
+                (ReceiptKind::Reversal(of.clone()), Effect::Reversed, reversible, amounts)
+            }
         };
         let Some((derived, own)) = receipt.transfers.split_at_checked(earlier.len()) else { return false };
         let follows = |(index, (line, earlier)): (usize, (&Line, &Line))| {
@@ -335,7 +352,13 @@ impl<'a> Books<'a> {
     }
 
     /// Whether a lookup shows all that was known when it began, and nothing that never happened. It is no snapshot.
-    fn are_true(&self, name: &Name<'_>, details: &Details, during: &RangeInclusive<u64>, history: &History) -> bool {
+    fn details_are_correct(
+        &self,
+        name: &NameHistory<'_>,
+        details: &Details,
+        during: &RangeInclusive<u64>,
+        history: &History,
+    ) -> bool {
         let of = &name.receipt.name;
         let invoked = *during.start();
         let lines = name.reversible();
@@ -346,9 +369,9 @@ impl<'a> Books<'a> {
             (least..=self.reversed(of, index, u64::MAX)).contains(amount)
         };
         let is_reversal = |listed: &TxnName| {
-            self.0
-                .get(&listed.id())
-                .is_some_and(|reversal| reversal.has_committed() && reversal.receipt.kind == Kind::Reversal(of.clone()))
+            self.0.get(&listed.id()).is_some_and(|reversal| {
+                reversal.has_committed() && reversal.receipt.kind == ReceiptKind::Reversal(of.clone())
+            })
         };
         let end = self.ends(of).find(|end| end.has_committed());
         let (taken, has_ended) =
@@ -381,7 +404,11 @@ fn hides_reversals(history: &History, line: &Line, during: &RangeInclusive<u64>)
 
 /// What a request may take with a sweep: the available amount in any read of its calls, less its other transfers from
 /// the account.
-fn swept<'a>(name: &'a Name<'_>, payment: &'a Payment, from: &AccountRef) -> impl Iterator<Item = u128> + use<'a> {
+fn swept<'a>(
+    name: &'a NameHistory<'_>,
+    payment: &'a Payment,
+    from: &AccountRef,
+) -> impl Iterator<Item = u128> + use<'a> {
     let fixed = |amount| if let Quantity::Exactly(amount) = amount { amount.digits() } else { 0 };
     let others: u128 = payment.transfers.iter().filter(|leg| leg.from == *from).map(|leg| fixed(leg.amount)).sum();
     let available =

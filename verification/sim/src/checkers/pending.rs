@@ -15,11 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::model::{
-    Account, Operation, Outcome, Pend, PendingState, PendingTransfer, Posted, Reason, Sides, Transaction, Transfer,
+    Account, Operation, Outcome, PendingState, PendingTransfer, PlaceHold, PostedTransfer, Reason, Sides, Transaction,
+    Transfer,
 };
 use drachma_workload::hostile;
 
-use super::{Checker, End, Verdict};
+use super::{Checker, FinalState, Verdict};
 use crate::client::names;
 use crate::client::pending_accounts::{CHAINED, CODE, PendingAccounts};
 use crate::history::TransactionRecord;
@@ -35,12 +36,12 @@ pub fn is_pending_account(transfer: &Transfer) -> bool {
 
 /// Whether the limit of holds may reject a transaction. In the test format version, the reason is then `other`.
 pub fn begins_holds(transaction: &Transaction) -> bool {
-    transaction.operations.iter().any(|operation| matches!(operation, Operation::Pend(_)))
+    transaction.operations.iter().any(|operation| matches!(operation, Operation::Hold(_)))
 }
 
 /// Checks that a group with a limit of holds has kept it. Leaders draw up to three times the shape's limit, and moves
 /// that were admitted before the group filled up may bring as much again.
-fn is_within_limit(end: &End<'_>, group: GroupId, pending: &[PendingTransfer]) -> Verdict {
+fn check_holds_limit(end: &FinalState<'_>, group: GroupId, pending: &[PendingTransfer]) -> Verdict {
     let open = pending.iter().filter(|row| row.state == PendingState::Open);
     let holds = open.map(|row| if row.sides == Sides::Both { 2 } else { 1 }).sum::<u64>() / 2;
     let has_limit = end.shape.holds > 0;
@@ -48,13 +49,13 @@ fn is_within_limit(end: &End<'_>, group: GroupId, pending: &[PendingTransfer]) -
 }
 
 /// The data of all groups, by id.
-struct Found<'a> {
-    end: &'a End<'a>,
+struct HoldIndex<'a> {
+    end: &'a FinalState<'a>,
     rows: BTreeMap<TxnId, BTreeMap<GroupId, &'a PendingTransfer>>,
-    posted: BTreeMap<TxnId, BTreeMap<GroupId, &'a Posted>>,
+    posted: BTreeMap<TxnId, BTreeMap<GroupId, &'a PostedTransfer>>,
     // The committed transactions that created each pending transfer, and those that ended it.
-    makers: BTreeMap<TxnId, &'a TransactionRecord>,
-    enders: BTreeMap<TxnId, &'a TransactionRecord>,
+    begun_by: BTreeMap<TxnId, &'a TransactionRecord>,
+    ended_by: BTreeMap<TxnId, &'a TransactionRecord>,
 }
 
 impl Checker for Pending {
@@ -62,15 +63,15 @@ impl Checker for Pending {
         "pending"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let rows = BTreeMap::new();
         let posted = BTreeMap::new();
-        let mut found = Found { end, rows, posted, makers: BTreeMap::new(), enders: BTreeMap::new() };
+        let mut found = HoldIndex { end, rows, posted, begun_by: BTreeMap::new(), ended_by: BTreeMap::new() };
         for record in end.history.pending_accounts.values().filter(|record| is_committed(record)) {
             for operation in &record.transaction.operations {
-                let Some(pending) = about(operation) else { continue };
-                let made = matches!(operation, Operation::Pend(_));
-                let known = if made { &mut found.makers } else { &mut found.enders };
+                let Some(pending) = hold_of(operation) else { continue };
+                let made = matches!(operation, Operation::Hold(_));
+                let known = if made { &mut found.begun_by } else { &mut found.ended_by };
                 known.insert(pending, record);
             }
         }
@@ -84,21 +85,21 @@ impl Checker for Pending {
             for posted in &replica.posted {
                 found.posted.entry(TxnId::from(&posted.transfer)).or_default().insert(group, posted);
             }
-            holds(group, &replica.accounts, &replica.pending)?;
-            is_within_limit(end, group, &replica.pending)?;
+            check_pending_balances(group, &replica.accounts, &replica.pending)?;
+            check_holds_limit(end, group, &replica.pending)?;
         }
-        sums_agree(end)?;
-        found.rows.values().try_for_each(|rows| found.row(rows))?;
-        end.history.pending_accounts.iter().try_for_each(|(txn, record)| found.record(*txn, record))?;
-        found.postings()?;
-        found.endings()?;
-        found.closings()?;
-        partners(end)
+        check_pending_sums(end)?;
+        found.rows.values().try_for_each(|rows| found.check_rows(rows))?;
+        end.history.pending_accounts.iter().try_for_each(|(txn, record)| found.check_transaction(*txn, record))?;
+        found.check_postings()?;
+        found.check_endings()?;
+        found.check_closings()?;
+        check_partners(end)
     }
 }
 
 /// Checks that an account's pending balances equal the amounts of its open pending transfers.
-fn holds(group: GroupId, accounts: &[Account], pending: &[PendingTransfer]) -> Verdict {
+fn check_pending_balances(group: GroupId, accounts: &[Account], pending: &[PendingTransfer]) -> Verdict {
     let mut held: BTreeMap<AccountId, (u128, u128)> = BTreeMap::new();
     for row in pending.iter().filter(|row| row.state == PendingState::Open) {
         if row.sides != Sides::Credit {
@@ -121,7 +122,7 @@ fn holds(group: GroupId, accounts: &[Account], pending: &[PendingTransfer]) -> V
 }
 
 /// Checks that pending debits equal pending credits over all groups, because nothing is in doubt any more.
-fn sums_agree(end: &End<'_>) -> Verdict {
+fn check_pending_sums(end: &FinalState<'_>) -> Verdict {
     let mut sums: BTreeMap<u32, (u128, u128)> = BTreeMap::new();
     for ledger in end.furthest().flat_map(|(_, replica)| &replica.totals.ledgers) {
         let sum = sums.entry(ledger.ledger).or_default();
@@ -134,7 +135,7 @@ fn sums_agree(end: &End<'_>) -> Verdict {
 }
 
 /// Checks that at most one of two partners owes something, and at most 1, as the transactions' conditions require.
-fn partners(end: &End<'_>) -> Verdict {
+fn check_partners(end: &FinalState<'_>) -> Verdict {
     let partners = PendingAccounts::of(end.shape).partners.map(|partner| partner.id);
     let accounts = end.furthest().flat_map(|(_, replica)| &replica.accounts);
     let found: Vec<&Account> = accounts.filter(|account| partners.contains(&account.id)).collect();
@@ -145,13 +146,13 @@ fn partners(end: &End<'_>) -> Verdict {
     }
 }
 
-impl Found<'_> {
+impl HoldIndex<'_> {
     fn owners(&self, transfer: &Transfer) -> BTreeSet<GroupId> {
         [transfer.debit, transfer.credit].iter().filter_map(|id| self.end.owner_of(*id)).collect()
     }
 
     /// Checks that the groups of both accounts have the same record.
-    fn row(&self, rows: &BTreeMap<GroupId, &PendingTransfer>) -> Verdict {
+    fn check_rows(&self, rows: &BTreeMap<GroupId, &PendingTransfer>) -> Verdict {
         let Some(first) = rows.values().next() else { return Ok(()) };
         let groups: BTreeSet<GroupId> = rows.keys().copied().collect();
         if groups != self.owners(&first.transfer) {
@@ -183,13 +184,13 @@ impl Found<'_> {
 
     /// Whether it was ended by a transaction of its group alone, which never waits for other groups.
     fn ended_alone(&self, row: &PendingTransfer) -> bool {
-        let ender = self.enders.get(&TxnId::from(&row.transfer));
+        let ender = self.ended_by.get(&TxnId::from(&row.transfer));
         ender.is_some_and(|record| !record.coordinated && record.transaction.operations.len() == 1)
     }
 
     /// Checks that all answers agree, that a transaction took effect as a whole or not at all, and that reasons for
     /// rejections are true.
-    fn record(&self, txn: TxnId, record: &TransactionRecord) -> Verdict {
+    fn check_transaction(&self, txn: TxnId, record: &TransactionRecord) -> Verdict {
         let Some((_, outcome)) = record.outcome() else { return Ok(()) };
         if let Some((at, other)) = record.outcomes().find(|(_, other)| *other != outcome) {
             return Err(format!("{txn} was answered {outcome:?}, and {other:?} at {at}: {record:?}"));
@@ -197,8 +198,10 @@ impl Found<'_> {
         for operation in &record.transaction.operations {
             let done = match operation {
                 Operation::Transfer(transfer) => self.is_posted(transfer, transfer.amount),
-                Operation::Pend(hold) => self.rows.contains_key(&TxnId::from(&hold.transfer)),
-                Operation::Post(capture) => self.posted.contains_key(&TxnId { id: capture.id, first: capture.debit }),
+                Operation::Hold(hold) => self.rows.contains_key(&TxnId::from(&hold.transfer)),
+                Operation::Capture(capture) => {
+                    self.posted.contains_key(&TxnId { id: capture.id, first: capture.debit })
+                }
                 _ => continue,
             };
             if done != (outcome == Outcome::Committed) {
@@ -206,7 +209,7 @@ impl Found<'_> {
             }
         }
         match outcome {
-            Outcome::Rejected(reason) if !self.is_true(record, reason) => {
+            Outcome::Rejected(reason) if !self.is_justified(record, reason) => {
                 Err(format!("the reason of a rejection is not true: {reason} of {record:?}"))
             }
             _ => Ok(()),
@@ -221,9 +224,9 @@ impl Found<'_> {
     }
 
     /// Whether a reason that concerns pending transfers can be true.
-    fn is_true(&self, record: &TransactionRecord, reason: Reason) -> bool {
+    fn is_justified(&self, record: &TransactionRecord, reason: Reason) -> bool {
         let state = |operation: &Operation| {
-            let pending = about(operation).filter(|_| !matches!(operation, Operation::Pend(_)))?;
+            let pending = hold_of(operation).filter(|_| !matches!(operation, Operation::Hold(_)))?;
             Some(self.rows.get(&pending).and_then(|rows| rows.values().next().copied()))
         };
         let any = |is: &dyn Fn(Option<&PendingTransfer>, &Operation) -> bool| {
@@ -245,7 +248,7 @@ impl Found<'_> {
                 any(&|row, operation| row.is_some_and(|row| Some(row.transfer.credit) != credit_of(operation)))
             }
             Reason::ExceedsPendingAmount => any(&|row, operation| match operation {
-                Operation::Post(capture) => row.is_some_and(|row| capture.amount > Some(row.transfer.amount)),
+                Operation::Capture(capture) => row.is_some_and(|row| capture.amount > Some(row.transfer.amount)),
                 _ => false,
             }),
             Reason::HoldsLimit | Reason::Other => self.end.shape.holds > 0 && begins_holds(&record.transaction),
@@ -257,15 +260,17 @@ impl Found<'_> {
 
     /// Whether a client knew before `time` that the pending transfer of an operation existed.
     fn was_known(&self, operation: &Operation, time: u64) -> bool {
-        let maker = about(operation).and_then(|pending| self.makers.get(&pending));
+        let maker = hold_of(operation).and_then(|pending| self.begun_by.get(&pending));
         maker.and_then(|record| record.outcome()).is_some_and(|(at, _)| at < time)
     }
 
     /// Checks that every posting to these accounts was requested.
-    fn postings(&self) -> Verdict {
+    fn check_postings(&self) -> Verdict {
         let mut asked: BTreeSet<TxnId> = BTreeSet::new();
         for operation in self.end.history.pending_accounts.values().flat_map(|record| &record.transaction.operations) {
-            asked.extend(operation.named().filter(|_| !matches!(operation, Operation::Pend(_) | Operation::Void(_))));
+            asked.extend(
+                operation.own_id().filter(|_| !matches!(operation, Operation::Hold(_) | Operation::Release(_))),
+            );
         }
         let accounts: BTreeSet<AccountId> =
             PendingAccounts::of(self.end.shape).accounts().map(|account| account.id).collect();
@@ -277,13 +282,13 @@ impl Found<'_> {
     }
 
     /// Checks that a pending transfer has at most one end, which matches its record.
-    fn endings(&self) -> Verdict {
+    fn check_endings(&self) -> Verdict {
         let mut ends: BTreeMap<TxnId, Vec<(&Operation, &TransactionRecord)>> = BTreeMap::new();
         for record in self.end.history.pending_accounts.values().filter(|record| is_committed(record)) {
             for operation in
-                record.transaction.operations.iter().filter(|operation| !matches!(operation, Operation::Pend(_)))
+                record.transaction.operations.iter().filter(|operation| !matches!(operation, Operation::Hold(_)))
             {
-                if let Some(pending) = about(operation) {
+                if let Some(pending) = hold_of(operation) {
                     ends.entry(pending).or_default().push((operation, record));
                 }
             }
@@ -291,7 +296,7 @@ impl Found<'_> {
         for (pending, ends) in ends {
             let row = self.rows.get(&pending).and_then(|rows| rows.values().next());
             let agrees = |operation: &Operation, row: &PendingTransfer| match operation {
-                Operation::Post(capture) => {
+                Operation::Capture(capture) => {
                     let transfer = capture.posted(&row.transfer);
                     let posted = self.posted.get(&TxnId::from(&transfer)).into_iter().flat_map(BTreeMap::values);
                     (row.state, row.posted) == (PendingState::Posted, transfer.amount)
@@ -307,7 +312,7 @@ impl Found<'_> {
     }
 
     /// Checks that only releases commit while an account is known to be closed.
-    fn closings(&self) -> Verdict {
+    fn check_closings(&self) -> Verdict {
         let switches = |close: bool| {
             let records = self.end.history.pending_accounts.values();
             records.flat_map(move |record| {
@@ -343,11 +348,11 @@ impl Found<'_> {
 }
 
 /// The pending transfer that an operation begins or ends.
-fn about(operation: &Operation) -> Option<TxnId> {
+fn hold_of(operation: &Operation) -> Option<TxnId> {
     match operation {
-        Operation::Pend(hold) => Some(TxnId::from(&hold.transfer)),
-        Operation::Post(capture) => Some(TxnId { id: capture.pending, first: capture.debit }),
-        Operation::Void(release) => Some(TxnId { id: release.pending, first: release.debit }),
+        Operation::Hold(hold) => Some(TxnId::from(&hold.transfer)),
+        Operation::Capture(capture) => Some(TxnId { id: capture.pending, first: capture.debit }),
+        Operation::Release(release) => Some(TxnId { id: release.pending, first: release.debit }),
         _ => None,
     }
 }
@@ -355,8 +360,8 @@ fn about(operation: &Operation) -> Option<TxnId> {
 /// The credit account in an operation that ends a pending transfer.
 fn credit_of(operation: &Operation) -> Option<AccountId> {
     match operation {
-        Operation::Post(capture) => Some(capture.credit),
-        Operation::Void(release) => Some(release.credit),
+        Operation::Capture(capture) => Some(capture.credit),
+        Operation::Release(release) => Some(release.credit),
         _ => None,
     }
 }
@@ -367,8 +372,10 @@ fn is_committed(record: &TransactionRecord) -> bool {
 
 fn needs_open(operation: &Operation, account: AccountId) -> bool {
     let (debit, credit) = match operation {
-        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => (transfer.debit, transfer.credit),
-        Operation::Post(capture) => (capture.debit, capture.credit),
+        Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => {
+            (transfer.debit, transfer.credit)
+        }
+        Operation::Capture(capture) => (capture.debit, capture.credit),
         _ => return false,
     };
     debit == account || credit == account

@@ -4,34 +4,36 @@
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::placement::plan::reshard::{Effect, PLAN_LIMIT, Present, Sample, from_history};
+use drachma_protocol::placement::plan::reshard::{
+    CurrentPlacement, PLAN_LIMIT, ReshardEffect, TrafficSample, from_history,
+};
 use drachma_workload::communities::{Communities, Settings};
 
-use super::{Class, Violation};
+use super::{Violation, ViolationClass};
 
 /// How much the share of transfers across groups may exceed the promised one: five standard deviations for these
 /// samples.
 const TOLERANCE: f64 = 0.07;
 
 /// Plans for a history with the noise of a seed, from none to all, and tries the plan on fresh traffic.
-pub(crate) fn broken_promise(seed: u64) -> Option<Violation> {
+pub(crate) fn find_overfitting(seed: u64) -> Option<Violation> {
     let settings = Settings { accounts: 1000, size: 10, noise_percent: 100 - seed % 5 * 25 };
     let mut partners = Communities::new(settings, seed);
     let [history, fresh] = [(); 2].map(|()| {
-        let mut sample = Sample::default();
+        let mut sample = TrafficSample::default();
         for _ in 0..6000 {
             sample.push(partners.draw());
         }
         sample
     });
-    let present = Present::new(ShardMap::new(Layout::hash(3), (1..=3).map(GroupId).collect()));
+    let present = CurrentPlacement::new(ShardMap::new(Layout::hash(3), (1..=3).map(GroupId).collect()));
     let proposal = from_history(&history, &present, PLAN_LIMIT);
     let promised = proposal.effect.share_after();
-    let kept = Effect::of(&proposal.moves, &fresh, &present).share_after();
+    let kept = ReshardEffect::of(&proposal.moves, &fresh, &present).share_after();
     let text = format!("a plan promises {:.0} % across groups, and gives {:.0} %", promised * 100.0, kept * 100.0);
     (!proposal.moves.is_empty() && kept > promised + TOLERANCE).then_some(Violation {
         checker: "plans",
-        class: Class::Safety,
+        class: ViolationClass::Safety,
         text,
     })
 }

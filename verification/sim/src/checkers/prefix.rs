@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 
-use super::{Applied, Checker, Verdict};
+use super::{AppliedEntries, Checker, Verdict};
 
 /// Checks that all replicas apply the same entries in the same order.
 #[derive(Default)]
@@ -21,8 +21,8 @@ impl Checker for Prefix {
         "prefix"
     }
 
-    fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
-        let Applied { node, group, from, begun, entries, .. } = *applied;
+    fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
+        let AppliedEntries { node, group, from, begun, entries, .. } = *applied;
         let known = self.groups.entry(group).or_default();
         let wanted = begun.distance_from(from);
         let has = entries.len();

@@ -8,7 +8,7 @@ use drachma_protocol::ids::AccountId;
 
 use super::serializable::{Observation, observations};
 use super::versions::Versions;
-use super::{Checker, End, Verdict};
+use super::{Checker, FinalState, Verdict};
 
 /// Checks that reads of accounts are linearizable.
 pub struct Reads;
@@ -18,7 +18,7 @@ impl Checker for Reads {
         "reads"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let all = end.versions();
         let observations = observations(end.history);
         let mut by_account: BTreeMap<AccountId, Vec<(&Observation, usize)>> = BTreeMap::new();
@@ -31,32 +31,32 @@ impl Checker for Reads {
                     }
                     continue; // The account may have been created later, or never.
                 };
-                let Some(version) = versions.of(found) else {
+                let Some(version) = versions.version_of(found) else {
                     return Err(format!("{} saw a state that account {account} never had: {found:?}", read.name));
                 };
-                in_real_time(read, *account, versions, version)?;
+                check_real_time(read, *account, versions, version)?;
                 by_account.entry(*account).or_default().push((read, version));
             }
         }
-        by_account.into_values().try_for_each(monotonic)
+        by_account.into_values().try_for_each(check_monotonic)
     }
 }
 
-fn in_real_time(read: &Observation, account: AccountId, versions: &Versions, version: usize) -> Verdict {
+fn check_real_time(read: &Observation, account: AccountId, versions: &Versions, version: usize) -> Verdict {
     let (begin, end) = read.span;
-    if version < versions.least(begin) {
-        let missed = versions.steps[version..].iter().find(|step| step.committed.is_some_and(|at| at < begin));
+    if version < versions.min_version(begin) {
+        let missed = versions.changes[version..].iter().find(|step| step.committed.is_some_and(|at| at < begin));
         return Err(format!("{} of account {account} missed what was answered before it began: {missed:?}", read.name));
     }
-    if version > versions.most(end) {
-        let seen = versions.steps[..version].iter().find(|step| step.invoked > end);
+    if version > versions.max_version(end) {
+        let seen = versions.changes[..version].iter().find(|step| step.invoked > end);
         return Err(format!("{} of account {account} saw what was asked for after its end: {seen:?}", read.name));
     }
     Ok(())
 }
 
 /// Checks that each read sees at least as much as any read that had ended when it began.
-fn monotonic(mut reads: Vec<(&Observation, usize)>) -> Verdict {
+fn check_monotonic(mut reads: Vec<(&Observation, usize)>) -> Verdict {
     let mut ended = reads.clone();
     reads.sort_by_key(|(read, _)| read.span.0);
     ended.sort_by_key(|(read, _)| read.span.1);

@@ -4,8 +4,8 @@ use drachma_protocol::ids::TxnId;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::model::{CreateResult, NewAccount, Outcome, Reason, Transfer, TransferResult};
 
-use super::{Checker, End, Verdict};
-use crate::history::BadRecord;
+use super::{Checker, FinalState, Verdict};
+use crate::history::InvalidRequestRecord;
 
 /// Checks the responses to invalid requests.
 pub struct Refusals;
@@ -15,21 +15,21 @@ impl Checker for Refusals {
         "refusals"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        if let Some(mismatch) = end.history.surprises.first() {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
+        if let Some(mismatch) = end.history.mismatched_responses.first() {
             return Err(mismatch.clone());
         }
-        for bad in &end.history.bad {
+        for bad in &end.history.invalid_requests {
             if let Some((at, wrong)) = bad.answers.iter().find(|(_, response)| !is_refusal(bad, response)) {
                 return Err(format!("at {at} this was answered {wrong:?}: {bad:?}"));
             }
-            untouched(end, &bad.transfers, &bad.accounts)?;
+            check_not_executed(end, &bad.transfers, &bad.accounts)?;
         }
         Ok(())
     }
 }
 
-fn is_refusal(bad: &BadRecord, response: &Response) -> bool {
+fn is_refusal(bad: &InvalidRequestRecord, response: &Response) -> bool {
     match response {
         Response::Refused(_) => true,
         Response::Transfers(done) => {
@@ -49,7 +49,7 @@ fn is_refusal(bad: &BadRecord, response: &Response) -> bool {
 }
 
 /// Checks that no group has executed any of these.
-pub(super) fn untouched(end: &End<'_>, transfers: &[Transfer], accounts: &[NewAccount]) -> Verdict {
+pub(super) fn check_not_executed(end: &FinalState<'_>, transfers: &[Transfer], accounts: &[NewAccount]) -> Verdict {
     for (group, replicas) in end.groups {
         let Some(replica) = replicas.first() else { continue };
         for transfer in transfers {

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
-use drachma_protocol::message::command::{Command, Content};
+use drachma_protocol::message::command::{Command, EntryContent};
 use drachma_protocol::model::{Account, Flags, Outcome, Reason, Transfer};
 
-use super::versions::{Step, Versions};
-use super::{Checker, Chosen, End, Verdict};
+use super::versions::{VersionStep, Versions};
+use super::{Checker, ChosenEntry, FinalState, Verdict};
 
 /// Checks that the reason of every rejected transfer is true.
 #[derive(Default)]
@@ -24,8 +24,8 @@ impl Checker for Rejections {
         "rejections"
     }
 
-    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
-        if let Content::Commands(commands) = &chosen.entry.content {
+    fn on_entry(&mut self, chosen: &ChosenEntry<'_>) -> Verdict {
+        if let EntryContent::Commands(commands) = &chosen.entry.content {
             let cancels = commands.iter().filter_map(|command| match command {
                 Command::Cancel(cancel) => Some(cancel.txn),
                 _ => None,
@@ -35,7 +35,7 @@ impl Checker for Rejections {
         Ok(())
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let accounts: BTreeMap<AccountId, Account> = end
             .furthest()
             .flat_map(|(_, replica)| replica.accounts.iter().map(|account| (account.id, *account)))
@@ -47,7 +47,7 @@ impl Checker for Rejections {
                 return Err(format!("answered as cancelled, but nobody has cancelled it: {record:?}"));
             }
             if let Some(Outcome::Rejected(reason)) = record.outcome()
-                && !is_true(end, &accounts, &record.transfer, reason)
+                && !is_justified(end, &accounts, &record.transfer, reason)
             {
                 return Err(format!("the reason of a rejection is not true: {record:?}"));
             }
@@ -64,7 +64,12 @@ impl Checker for Rejections {
 }
 
 /// Whether a reason that concerns contents and rules is true, as far as these cannot change.
-fn is_true(end: &End<'_>, accounts: &BTreeMap<AccountId, Account>, transfer: &Transfer, reason: Reason) -> bool {
+fn is_justified(
+    end: &FinalState<'_>,
+    accounts: &BTreeMap<AccountId, Account>,
+    transfer: &Transfer,
+    reason: Reason,
+) -> bool {
     let debit = accounts.get(&transfer.debit);
     let credit = accounts.get(&transfer.credit);
     let both = || debit.into_iter().chain(credit);
@@ -134,7 +139,7 @@ pub struct Rejection {
 }
 
 /// All rejections for insufficient funds.
-pub fn rejections(end: &End<'_>, all: &BTreeMap<AccountId, Versions>) -> Vec<Rejection> {
+pub fn rejections(end: &FinalState<'_>, all: &BTreeMap<AccountId, Versions>) -> Vec<Rejection> {
     let mut indexes: BTreeMap<(AccountId, bool), Index> = BTreeMap::new();
     let mut found = Vec::new();
     for record in end.history.transfers.values() {
@@ -148,7 +153,7 @@ pub fn rejections(end: &End<'_>, all: &BTreeMap<AccountId, Versions>) -> Vec<Rej
         let of_credits = reason == Reason::ExceedsCredits;
         let index = indexes.entry((account, of_credits)).or_insert_with(|| Index::new(versions, of_credits));
         let demand = Demand { amount: record.transfer.amount, invoked: record.invoked, answered };
-        found.push(index.judge(TxnId::from(&record.transfer), &demand, versions));
+        found.push(index.evaluate(TxnId::from(&record.transfer), &demand, versions));
     }
     found
 }
@@ -190,11 +195,11 @@ impl Index {
     /// With `of_credits`, credits give funds and debits take them; otherwise the reverse.
     fn new(versions: &Versions, of_credits: bool) -> Index {
         let sides = |(debit, credit): (u128, u128)| if of_credits { (credit, debit) } else { (debit, credit) };
-        let change = |step: &Step| {
+        let change = |step: &VersionStep| {
             let (gives, takes) = sides((step.debit, step.credit));
             Change { gives, takes, across: step.across, invoked: step.invoked, committed: step.committed }
         };
-        let changes: Vec<Change> = versions.steps.iter().map(change).collect();
+        let changes: Vec<Change> = versions.changes.iter().map(change).collect();
         let mut sums = vec![sides(versions.opening)];
         for (position, change) in changes.iter().enumerate() {
             let (funds, used) = sums[position];
@@ -240,18 +245,18 @@ impl Index {
         Index { changes, sums, known, asked, unanswered }
     }
 
-    fn judge(&self, txn: TxnId, demand: &Demand, versions: &Versions) -> Rejection {
-        let concurrent = self.beside(demand);
+    fn evaluate(&self, txn: TxnId, demand: &Demand, versions: &Versions) -> Rejection {
+        let concurrent = self.concurrent_with(demand);
         let known = self.known.partition_point(|(at, ..)| *at < demand.invoked).checked_sub(1);
         let (known, least) = known.map_or(((0, 0), 0), |last| (self.known[last].1, self.known[last].2));
-        let most = versions.most(demand.answered);
+        let most = versions.max_version(demand.answered);
         let justified = self.is_refused(demand, (least, most), known, &concurrent);
         Rejection { txn, justified, forced: self.forced(demand, known.0, &concurrent, versions) }
     }
 
     /// The transfers that were concurrent with a rejected one: requested before its answer, and not known at its
     /// request.
-    fn beside(&self, demand: &Demand) -> Vec<usize> {
+    fn concurrent_with(&self, demand: &Demand) -> Vec<usize> {
         let until = self.asked.partition_point(|(at, ..)| *at <= demand.answered);
         let reaching = self.asked[..until].iter().rev().take_while(|(.., latest)| *latest >= demand.invoked);
         let ended = |position: &usize| self.changes[*position].committed.is_some_and(|at| at >= demand.invoked);
@@ -304,7 +309,7 @@ impl Index {
             } else {
                 return None;
             };
-            Some((versions.steps[*position].txn, side))
+            Some((versions.changes[*position].txn, side))
         };
         concurrent.iter().filter_map(side).collect()
     }
@@ -318,33 +323,33 @@ mod tests {
     use super::*;
 
     /// The same rules in a straightforward implementation, for comparison.
-    fn plainly(demand: &Demand, versions: &Versions, of_credits: bool) -> (bool, Vec<(TxnId, Side)>) {
+    fn evaluate_naively(demand: &Demand, versions: &Versions, of_credits: bool) -> (bool, Vec<(TxnId, Side)>) {
         let sides = |(debit, credit): (u128, u128)| if of_credits { (credit, debit) } else { (debit, credit) };
-        let known = |step: &Step| step.committed.is_some_and(|at| at < demand.invoked);
-        let gives = |step: &Step| sides((step.debit, step.credit)).0;
-        let takes = |step: &Step| sides((step.debit, step.credit)).1;
-        let taken = |step: &Step| takes(step) > 0 && !step.across && known(step);
-        let least = versions.steps.iter().rposition(taken).map_or(0, |index| index + 1);
-        let late = |step: &Step| if known(step) { gives(step) } else { 0 };
-        let late_takes = |step: &Step| if known(step) { takes(step) } else { 0 };
-        let mut in_doubt: u128 = versions.steps.iter().map(late).sum();
-        let mut taking: u128 = versions.steps.iter().map(late_takes).sum();
+        let known = |step: &VersionStep| step.committed.is_some_and(|at| at < demand.invoked);
+        let gives = |step: &VersionStep| sides((step.debit, step.credit)).0;
+        let takes = |step: &VersionStep| sides((step.debit, step.credit)).1;
+        let taken = |step: &VersionStep| takes(step) > 0 && !step.across && known(step);
+        let least = versions.changes.iter().rposition(taken).map_or(0, |index| index + 1);
+        let late = |step: &VersionStep| if known(step) { gives(step) } else { 0 };
+        let late_takes = |step: &VersionStep| if known(step) { takes(step) } else { 0 };
+        let mut in_doubt: u128 = versions.changes.iter().map(late).sum();
+        let mut taking: u128 = versions.changes.iter().map(late_takes).sum();
         let (mut funds, mut used) = sides(versions.opening);
         let mut refused = false;
-        for version in 0..=versions.most(demand.answered) {
+        for version in 0..=versions.max_version(demand.answered) {
             refused |= version >= least && used + taking + demand.amount > funds + in_doubt;
-            let Some(step) = versions.steps.get(version) else { break };
+            let Some(step) = versions.changes.get(version) else { break };
             funds = funds + gives(step);
             used = used + takes(step);
             in_doubt = in_doubt - late(step);
             taking = taking - late_takes(step);
         }
-        let possible = || versions.steps.iter().filter(|step| step.invoked <= demand.answered);
+        let possible = || versions.changes.iter().filter(|step| step.invoked <= demand.answered);
         let (funds, used) = sides(versions.opening);
         let least_funds = funds + possible().map(late).sum::<u128>();
         let most_used = used + possible().map(takes).sum::<u128>();
         let missing = (most_used + demand.amount).saturating_sub(least_funds);
-        let side = |step: &&Step| match (takes(step) >= missing, gives(step) >= missing) {
+        let side = |step: &&VersionStep| match (takes(step) >= missing, gives(step) >= missing) {
             _ if missing == 0 || known(step) => None,
             (true, _) => Some((step.txn, Side::Before)),
             (false, true) => Some((step.txn, Side::After)),
@@ -362,7 +367,7 @@ mod tests {
                 time += rng.below(5);
                 let out = rng.below(2) == 0;
                 let amount = u128::from(rng.below(9)) + 1;
-                Step {
+                VersionStep {
                     txn: TxnId { id: TransferId(u128::from(id)), first: AccountId(1) },
                     debit: if out { amount } else { 0 },
                     credit: if out { 0 } else { amount },
@@ -371,7 +376,7 @@ mod tests {
                     committed: (rng.below(8) > 0).then(|| time + 1 + rng.below(30)),
                 }
             };
-            let steps: Vec<Step> = {
+            let steps: Vec<VersionStep> = {
                 let mut step = step;
                 (0..rng.below(40)).map(|id| step(id, &mut rng)).collect()
             };
@@ -382,8 +387,8 @@ mod tests {
                     let invoked = rng.below(120);
                     let demand =
                         Demand { amount: u128::from(rng.below(20)), invoked, answered: invoked + rng.below(40) };
-                    let rejection = index.judge(TxnId::default(), &demand, &versions);
-                    let plain = plainly(&demand, &versions, of_credits);
+                    let rejection = index.evaluate(TxnId::default(), &demand, &versions);
+                    let plain = evaluate_naively(&demand, &versions, of_credits);
                     assert_eq!((rejection.justified, rejection.forced), plain, "round {round}");
                 }
             }

@@ -17,7 +17,7 @@ use drachma_protocol::model::{Operation, Reply as Found};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::time::Time;
 
-use super::{Checker, Chosen, Reply, Restarted, Sent, Verdict};
+use super::{Checker, ChosenEntry, ReplicaStart, SentMessage, SentReply, Verdict};
 
 /// Checks reads from replicas, reported positions, and writes at level `all`.
 #[derive(Default)]
@@ -27,15 +27,15 @@ pub struct Replicas {
     // The greatest applied length of each group.
     applied: BTreeMap<GroupId, Slot>,
     // By client and number of the copy.
-    asked: BTreeMap<(u64, u64), Asked>,
+    requests: BTreeMap<(u64, u64), TrackedRequest>,
     // The group's greatest applied length at each read-index request of a replica, by the time on the replica's clock.
-    questions: BTreeMap<(NodeId, GroupId), BTreeMap<Time, Slot>>,
+    read_index_requests: BTreeMap<(NodeId, GroupId), BTreeMap<Time, Slot>>,
     // Posted debits and credits.
-    told: BTreeMap<(GroupId, Slot, AccountId), (u128, u128)>,
+    reported_totals: BTreeMap<(GroupId, Slot, AccountId), (u128, u128)>,
     accepted: BTreeMap<(GroupId, Ballot), BTreeMap<NodeId, Slot>>,
 }
 
-enum Asked {
+enum TrackedRequest {
     Read(Vec<Operation>, Slot),
     Position { applied: Slot, everywhere: bool },
     WriteAll,
@@ -51,12 +51,12 @@ impl Replicas {
         })
     }
 
-    fn judge_age(&self, reply: &Reply<'_>, done: &ReplicaReadDone) -> Verdict {
+    fn check_age(&self, reply: &SentReply<'_>, done: &ReplicaReadDone) -> Verdict {
         let Some(age) = done.age else { return Ok(()) };
         let node = reply.from.node;
         let group = reply.from.group;
         let since = Time(reply.clock.0.saturating_sub(age.0));
-        let asked = self.questions.get(&(node, group)).and_then(|questions| questions.get(&since));
+        let asked = self.read_index_requests.get(&(node, group)).and_then(|questions| questions.get(&since));
         match asked {
             None => Err(format!("{group} on {node} tells an age from {since:?}, when it did not ask: {done:?}")),
             Some(least) if done.slot < *least => Err(format!(
@@ -66,11 +66,11 @@ impl Replicas {
         }
     }
 
-    fn judge_content(&mut self, reply: &Reply<'_>, done: &ReplicaReadDone) -> Verdict {
+    fn check_content(&mut self, reply: &SentReply<'_>, done: &ReplicaReadDone) -> Verdict {
         for found in done.found.iter().flatten() {
             let Found::Account(account) = &found.reply else { continue };
             let totals = (account.debits_posted, account.credits_posted);
-            let known = *self.told.entry((reply.from.group, done.slot, account.id)).or_insert(totals);
+            let known = *self.reported_totals.entry((reply.from.group, done.slot, account.id)).or_insert(totals);
             if known != totals {
                 return Err(format!(
                     "{:?} tells {account:?} at {}, where {known:?} was told before",
@@ -87,17 +87,17 @@ impl Checker for Replicas {
         "replicas"
     }
 
-    fn on_founding(&mut self, fact: &GroupFact) {
+    fn on_bootstrap(&mut self, fact: &GroupFact) {
         let full = fact.founders.iter().copied().filter(|node| !fact.witnesses.contains(node));
         self.members.insert(fact.group, vec![(Slot(0), full.collect())]);
     }
 
-    fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {
-        self.questions.remove(&(restarted.node, restarted.group));
+    fn on_restart(&mut self, restarted: &ReplicaStart<'_>) -> Verdict {
+        self.read_index_requests.remove(&(restarted.node, restarted.group));
         Ok(())
     }
 
-    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
+    fn on_entry(&mut self, chosen: &ChosenEntry<'_>) -> Verdict {
         self.applied.insert(chosen.group, chosen.slot.next());
         if let Some(voters) = chosen.voters() {
             let full = voters.iter().filter(|member| !member.incarnation.is_witness()).map(|member| member.node);
@@ -106,13 +106,13 @@ impl Checker for Replicas {
         Ok(())
     }
 
-    fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
+    fn on_message(&mut self, sent: &SentMessage<'_>) -> Verdict {
         let node = sent.from.node;
         let group = sent.from.group;
         match sent.message {
             Message::Paxos(PaxosMessage::ReadIndex(question)) => {
                 let applied = self.applied.get(&group).copied().unwrap_or_default();
-                self.questions.entry((node, group)).or_default().insert(question.asked, applied);
+                self.read_index_requests.entry((node, group)).or_default().insert(question.sent_at, applied);
             }
             Message::Paxos(PaxosMessage::Accepted(accepted)) => {
                 let accepted = accepted.get();
@@ -124,31 +124,31 @@ impl Checker for Replicas {
         Ok(())
     }
 
-    fn on_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
+    fn on_request_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
         let applied = self.applied.get(&request.group).copied().unwrap_or_default();
         let asked = match &request.call {
-            Call::ReplicaRead(call) => Asked::Read(call.operations.clone(), call.after),
-            Call::Position(call) => Asked::Position { applied, everywhere: call.everywhere },
-            Call::Write(write) if write.level == Level::All => Asked::WriteAll,
+            Call::ReplicaRead(call) => TrackedRequest::Read(call.operations.clone(), call.after),
+            Call::Position(call) => TrackedRequest::Position { applied, everywhere: call.everywhere },
+            Call::Write(write) if write.level == Level::All => TrackedRequest::WriteAll,
             _ => return Ok(()),
         };
-        self.asked.entry((client.into(), correlation)).or_insert(asked);
+        self.requests.entry((client.into(), correlation)).or_insert(asked);
         Ok(())
     }
 
-    fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
+    fn on_reply(&mut self, reply: &SentReply<'_>) -> Verdict {
         let node = reply.from.node;
         let group = reply.from.group;
-        let Some(asked) = self.asked.get(&(reply.to.connection, reply.to.correlation)) else { return Ok(()) };
+        let Some(asked) = self.requests.get(&(reply.to.connection, reply.to.correlation)) else { return Ok(()) };
         match (reply.response, asked) {
-            (Response::ReplicaRead(done), Asked::Read(operations, after)) => {
+            (Response::ReplicaRead(done), TrackedRequest::Read(operations, after)) => {
                 if done.slot < *after || done.slot > reply.applied.next() {
                     return Err(format!("{group} on {node} reads {operations:?} at {}, after {after}", done.slot));
                 }
-                self.judge_age(reply, done)?;
-                self.judge_content(reply, done)
+                self.check_age(reply, done)?;
+                self.check_content(reply, done)
             }
-            (Response::Position(done), Asked::Position { applied, everywhere }) => {
+            (Response::Position(done), TrackedRequest::Position { applied, everywhere }) => {
                 if done.slot < *applied {
                     return Err(format!("{group} on {node} is at {}, and {applied} were applied before", done.slot));
                 }
@@ -157,7 +157,9 @@ impl Checker for Replicas {
                 }
                 Ok(())
             }
-            (Response::Written(done), Asked::WriteAll) if done.level_met && !self.is_everywhere(group, done.slot) => {
+            (Response::Written(done), TrackedRequest::WriteAll)
+                if done.level_met && !self.is_everywhere(group, done.slot) =>
+            {
                 Err(format!("{group} on {node} says that a command is on every replica: {done:?}"))
             }
             _ => Ok(()),

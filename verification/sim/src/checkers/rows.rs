@@ -6,14 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
-use drachma_protocol::ledger::{Ledger, QueryState};
+use drachma_protocol::ledger::{Ledger, LedgerQueryResult};
 use drachma_protocol::model::{
-    Account, BalancesAt, Entry, Flags, Grant, Label, List, ListOf, ListedRows, Operation, Outcome, PendingState,
-    PendingTransfer, Posted, Record, Reply, Sides, Terms, Transition, Updated, UpdatedAt,
+    Account, AccountControls, AppliedUpdate, BalancesAt, Flags, Grant, Label, List, ListOf, ListedRows, Operation,
+    Outcome, PendingState, PendingTransfer, PostedTransfer, Record, Reply, Sides, StatementEntry, Transition,
+    UpdateRecord,
 };
-use drachma_protocol::time::{Date, Dated};
+use drachma_protocol::time::{Date, DateBasis};
 
-use super::{Checker, End, ReplicaView, Verdict, sides_of};
+use super::{Checker, FinalState, ReplicaView, Verdict, sides_of};
 
 /// Number of accounts of a replica whose statements are read.
 const STATEMENTS: usize = 6;
@@ -28,7 +29,7 @@ pub struct Rows {
 
 /// A replica's history apart from its postings, as queries return it.
 #[derive(Clone, Debug, Default)]
-pub struct Stored {
+pub struct StoredHistory {
     /// The transitions that count, in order.
     pub transitions: Vec<Transition>,
     /// The outcomes of names, each with its record.
@@ -38,7 +39,7 @@ pub struct Stored {
     /// The lists of the open holds of all accounts that have any.
     pub open: Vec<(AccountId, PendingTransfer)>,
     /// The lists of the updates of accounts, by account. The definitions of ledgers are left out.
-    pub updates: Vec<UpdatedAt>,
+    pub updates: Vec<UpdateRecord>,
     /// Some statements.
     pub statements: Vec<Statement>,
 }
@@ -49,17 +50,17 @@ pub struct Statement {
     /// The account.
     pub account: Account,
     /// Where the periods meet.
-    pub date: (Date, Dated),
+    pub date: (Date, DateBasis),
     /// The balance at the date.
     pub balance: Vec<BalancesAt>,
     /// The entries before the date, read newest first, and then those from the date on; all in the order of posting.
-    pub entries: [Vec<Entry>; 2],
+    pub entries: [Vec<StatementEntry>; 2],
 }
 
 /// All pages of a list.
 fn pages(ledger: &Ledger, mut list: List) -> Vec<ListedRows> {
     let mut pages = Vec::new();
-    while let QueryState::Ready(mut found) = ledger.peek(&[Operation::List(list.clone())], &Grant::UNRESTRICTED)
+    while let LedgerQueryResult::Ready(mut found) = ledger.peek(&[Operation::List(list.clone())], &Grant::UNRESTRICTED)
         && let Some(Reply::Listed(page)) = found.pop().map(|found| found.reply)
     {
         pages.push(page.rows);
@@ -86,21 +87,21 @@ pub(super) fn balances(ledger: &Ledger, account: AccountId) -> impl Iterator<Ite
     rows!(ledger, Balances, List { of, newest: false, since: None, until: None, from: None, limit: 200 })
 }
 
-fn date_of(row: &Posted, dated: Dated) -> Date {
+fn date_of(row: &PostedTransfer, dated: DateBasis) -> Date {
     let effective = row.transfer.effective_at;
-    if dated == Dated::Posted || effective == Date(0) { row.posted_at } else { effective }
+    if dated == DateBasis::Posted || effective == Date(0) { row.posted_at } else { effective }
 }
 
-impl Stored {
+impl StoredHistory {
     /// Reads a ledger with these accounts and postings; `None` within an entry.
-    pub fn of(ledger: &Ledger, accounts: &[Account], posted: &[Posted]) -> Option<Stored> {
+    pub fn of(ledger: &Ledger, accounts: &[Account], posted: &[PostedTransfer]) -> Option<StoredHistory> {
         if ledger.is_busy() {
             return None;
         }
         let list = |of, limit| List { of, newest: false, since: None, until: None, from: None, limit };
         let transitions = ledger.view().transitions().collect();
         let names = ledger.view().names();
-        let mut stored = Stored { transitions, names, ..Stored::default() };
+        let mut stored = StoredHistory { transitions, names, ..StoredHistory::default() };
         for number in accounts.iter().map(|account| account.ledger).collect::<BTreeSet<_>>() {
             let all = list(ListOf::Accounts((number, None)), 1 + accounts.len() as u32 / 5);
             stored.listed.extend(rows!(ledger, Accounts, all));
@@ -111,7 +112,7 @@ impl Stored {
         for account in stored.updated().map(|update| update.account).collect::<BTreeSet<_>>() {
             stored.updates.extend(rows!(ledger, Updates, list(ListOf::Updates(account), 2)));
         }
-        let mut postings: BTreeMap<AccountId, Vec<&Posted>> = BTreeMap::new();
+        let mut postings: BTreeMap<AccountId, Vec<&PostedTransfer>> = BTreeMap::new();
         for row in posted.iter() {
             for (own, _) in sides_of(row) {
                 postings.entry(own).or_default().push(row);
@@ -119,13 +120,13 @@ impl Stored {
         }
         // Half of them store their balances. Those whose dates go back come first.
         let mut used: Vec<&Account> = accounts.iter().filter(|account| postings.contains_key(&account.id)).collect();
-        used.sort_by_key(|account| postings[&account.id].is_sorted_by_key(|row| date_of(row, Dated::Effective)));
+        used.sort_by_key(|account| postings[&account.id].is_sorted_by_key(|row| date_of(row, DateBasis::Effective)));
         let half = |is_kept| {
             used.iter().filter(move |account| account.flags.has(Flags::HISTORY) == is_kept).take(STATEMENTS / 2)
         };
         for (account, dated) in half(true)
             .chain(half(false))
-            .flat_map(|account| [(**account, Dated::Posted), (**account, Dated::Effective)])
+            .flat_map(|account| [(**account, DateBasis::Posted), (**account, DateBasis::Effective)])
         {
             let dates: Vec<Date> = postings[&account.id].iter().map(|row| date_of(row, dated)).collect();
             // The date that a later row undercuts, if there is one.
@@ -142,7 +143,7 @@ impl Stored {
     }
 
     /// The updates among the transitions, without closings.
-    fn updated(&self) -> impl Iterator<Item = Updated> {
+    fn updated(&self) -> impl Iterator<Item = AppliedUpdate> {
         self.transitions.iter().filter_map(|transition| match transition {
             Transition::Updated(update) if !update.account.is_definition() => Some(*update),
             _ => None,
@@ -155,15 +156,15 @@ impl Checker for Rows {
         "rows"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         for (group, replica) in
             end.groups.iter().flat_map(|(group, all)| all.iter().map(move |replica| (group, replica)))
         {
             let Some(stored) = &replica.stored else { continue };
-            accounts(end, replica, stored, &self.nameless)
-                .and_then(|()| holds(replica, stored))
-                .and_then(|()| updates(stored))
-                .and_then(|()| stored.statements.iter().try_for_each(|read| statement(read, &replica.posted)))
+            check_accounts(end, replica, stored, &self.nameless)
+                .and_then(|()| check_holds(replica, stored))
+                .and_then(|()| check_updates(stored))
+                .and_then(|()| stored.statements.iter().try_for_each(|read| check_statement(read, &replica.posted)))
                 .map_err(|text| format!("{group} on {}: {text}", replica.node))?;
         }
         let mut posted: BTreeMap<TxnId, BTreeSet<TxnId>> = BTreeMap::new();
@@ -173,17 +174,22 @@ impl Checker for Rows {
         let mut names =
             end.furthest().filter_map(|(_, replica)| replica.stored.as_ref()).flat_map(|stored| &stored.names);
         names.try_for_each(|(txn, outcome, record)| match record {
-            Some(record) => named(end, (*txn, *outcome), record, posted.remove(txn).unwrap_or_default()),
+            Some(record) => check_record(end, (*txn, *outcome), record, posted.remove(txn).unwrap_or_default()),
             None => Err(format!("the name with the identity {txn} has an outcome, and no record")),
         })
     }
 }
 
 /// Checks that the transitions give the accounts, and that the lists have each once.
-fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BTreeSet<AccountId>) -> Verdict {
+fn check_accounts(
+    end: &FinalState<'_>,
+    replica: &ReplicaView,
+    stored: &StoredHistory,
+    nameless: &BTreeSet<AccountId>,
+) -> Verdict {
     let mut replayed = BTreeMap::new();
     let mut closed: BTreeMap<AccountId, bool> = BTreeMap::new();
-    let mut controls: BTreeMap<AccountId, Terms> = BTreeMap::new();
+    let mut controls: BTreeMap<AccountId, AccountControls> = BTreeMap::new();
     for transition in &stored.transitions {
         let is_possible = match transition {
             Transition::Created((new, label)) => {
@@ -209,12 +215,12 @@ fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BT
         let created = replayed.remove(&account.id);
         let is_opening = (1..=end.shape.accounts.into()).contains(&account.id.0);
         let is_closed = closed.get(&account.id).copied().unwrap_or(false);
-        if created.as_ref().map_or(!is_opening, |(new, _)| !new.is(account))
+        if created.as_ref().map_or(!is_opening, |(new, _)| !new.matches(account))
             || is_closed != account.flags.has(Flags::CLOSED)
         {
             return Err(format!("{account:?} was created as {created:?}, and is closed by its rows: {is_closed}"));
         }
-        if controls.get(&account.id).copied().unwrap_or_default() != account.terms {
+        if controls.get(&account.id).copied().unwrap_or_default() != account.controls {
             return Err(format!("{account:?} has {:?} by its rows", controls.get(&account.id)));
         }
         expected.extend((!account.id.is_definition()).then_some((*account, created.and_then(|(_, label)| label))));
@@ -230,7 +236,7 @@ fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored, nameless: &BT
 }
 
 /// Checks that the list of an account has its updates in order, except those that only force.
-fn updates(stored: &Stored) -> Verdict {
+fn check_updates(stored: &StoredHistory) -> Verdict {
     let mut expected: Vec<_> = stored
         .updated()
         .filter(|update| !update.forced || update.metadata || update.before != update.after)
@@ -253,7 +259,7 @@ fn hold_sides(hold: &PendingTransfer) -> impl Iterator<Item = ((AccountId, TxnId
 
 /// Checks that each side of a pending transfer begins once and ends at most once, and that the others are the open
 /// ones.
-fn holds(replica: &ReplicaView, stored: &Stored) -> Verdict {
+fn check_holds(replica: &ReplicaView, stored: &StoredHistory) -> Verdict {
     let mut replayed = BTreeMap::new();
     for transition in &stored.transitions {
         let Transition::Hold(hold) = transition else { continue };
@@ -281,7 +287,7 @@ fn holds(replica: &ReplicaView, stored: &Stored) -> Verdict {
 }
 
 /// Checks that a statement has the postings of its periods, and that its balances add up to the account's.
-pub(crate) fn statement(statement: &Statement, posted: &[Posted]) -> Verdict {
+pub(crate) fn check_statement(statement: &Statement, posted: &[PostedTransfer]) -> Verdict {
     let Statement { account, balance, entries, .. } = statement;
     let (date, dated) = statement.date;
     let wrong = |defect: &str| Err(format!("a statement has {defect}: {statement:?}"));
@@ -290,7 +296,7 @@ pub(crate) fn statement(statement: &Statement, posted: &[Posted]) -> Verdict {
     for (entries, is_newer) in entries.iter().zip([false, true]).rev() {
         let mut expected = Vec::new();
         for row in posted.iter().filter(|row| (date_of(row, dated) >= date) == is_newer) {
-            let Posted { transfer, posted_at, transaction, .. } = *row;
+            let PostedTransfer { transfer, posted_at, transaction, .. } = *row;
             for (_, is_debit) in sides_of(row).filter(|(own, _)| *own == account.id) {
                 let other = if is_debit { transfer.credit } else { transfer.debit };
                 expected.push((transfer.id, other, is_debit, transfer.amount, posted_at, transaction));
@@ -320,14 +326,19 @@ pub(crate) fn statement(statement: &Statement, posted: &[Posted]) -> Verdict {
 }
 
 /// Checks that a record is that of its name and outcome, and lists exactly the transfers that were posted under it.
-fn named(end: &End<'_>, (txn, outcome): (TxnId, Outcome), record: &Record, posted: BTreeSet<TxnId>) -> Verdict {
+fn check_record(
+    end: &FinalState<'_>,
+    (txn, outcome): (TxnId, Outcome),
+    record: &Record,
+    posted: BTreeSet<TxnId>,
+) -> Verdict {
     let posting = |(index, operation): &(u32, Operation)| {
         let (id, first) = match operation {
             Operation::Transfer(transfer) => (transfer.id, transfer.debit),
-            Operation::Post(capture) => (capture.id, capture.debit),
+            Operation::Capture(capture) => (capture.id, capture.debit),
             _ => return None,
         };
-        Some(TxnId { id: if id == TransferId(0) { txn.posting(*index as usize) } else { id }, first })
+        Some(TxnId { id: if id == TransferId(0) { txn.posting_id(*index as usize) } else { id }, first })
     };
     let listed: BTreeSet<TxnId> =
         record.operations.iter().filter(|_| outcome == Outcome::Committed).filter_map(posting).collect();
@@ -340,13 +351,13 @@ fn named(end: &End<'_>, (txn, outcome): (TxnId, Outcome), record: &Record, poste
 #[cfg(test)]
 mod tests {
     use drachma_protocol::ids::ClusterId;
-    use drachma_protocol::model::{PostPending, Transfer, Update};
+    use drachma_protocol::model::{CaptureHold, Transfer, Update};
     use drachma_protocol::rng::Rng;
     use drachma_protocol::time::Timestamp;
 
     use super::*;
     use crate::history::History;
-    use crate::shape::Shape;
+    use crate::shape::ClusterShape;
 
     fn transfer() -> Transfer {
         Transfer { id: TransferId(7), debit: AccountId(1), credit: AccountId(2), amount: 3, ..Transfer::default() }
@@ -354,18 +365,19 @@ mod tests {
 
     #[test]
     fn a_name_has_exactly_the_postings_of_its_record_also_after_a_recovery() {
-        let capture = Operation::Post(PostPending { id: TransferId(8), debit: AccountId(1), ..PostPending::default() });
+        let capture =
+            Operation::Capture(CaptureHold { id: TransferId(8), debit: AccountId(1), ..CaptureHold::default() });
         let operations = vec![(0, Operation::Transfer(transfer())), (1, capture)];
         let mut record = Record { operations, ..Record::cancelled("order".parse().unwrap(), Date(1)) };
         record.decision.outcome = Outcome::Committed;
         let passes = |is_restored: bool, ids: &[u128]| {
             let ancestors: Vec<_> = is_restored.then_some((ClusterId(1), Timestamp(1))).into_iter().collect();
-            let shape = Shape { ancestors, ..Shape::draw(&mut Rng::new(1), 1) };
+            let shape = ClusterShape { ancestors, ..ClusterShape::draw(&mut Rng::new(1), 1) };
             let history = History::default();
             let groups = BTreeMap::new();
             let posted = ids.iter().map(|id| TxnId { id: TransferId(*id), first: AccountId(1) }).collect();
             let decided = (record.name.txn(&shape.map), Outcome::Committed);
-            named(&End::new(&shape, &history, &groups, None), decided, &record, posted).is_ok()
+            check_record(&FinalState::new(&shape, &history, &groups, None), decided, &record, posted).is_ok()
         };
         assert!(passes(false, &[7, 8]) && passes(true, &[7, 8]) && !passes(true, &[7]));
         assert!(!passes(false, &[7]) && !passes(true, &[8]) && !passes(true, &[7, 9]));
@@ -375,19 +387,25 @@ mod tests {
     fn a_list_of_updates_with_a_gap_a_forcing_or_another_order_is_found() {
         let plain = Update::of(AccountId(1), 1);
         let all = [plain, Update { forced: true, ..plain }, Update { metadata: true, ..plain }]
-            .map(|update| update.applied_to(Terms::default()));
+            .map(|update| update.applied_to(AccountControls::default()));
         let passes = |listed: &[usize]| {
             let row =
-                |at: &usize| UpdatedAt { updated: all[*at], at: Date(1), transaction: TxnId::default(), by: None };
+                |at: &usize| UpdateRecord { updated: all[*at], at: Date(1), transaction: TxnId::default(), by: None };
             let transitions = all.map(Transition::Updated).to_vec();
-            updates(&Stored { transitions, updates: listed.iter().map(row).collect(), ..Stored::default() }).is_ok()
+            check_updates(&StoredHistory {
+                transitions,
+                updates: listed.iter().map(row).collect(),
+                ..StoredHistory::default()
+            })
+            .is_ok()
         };
         assert!(passes(&[0, 2]) && !passes(&[0]) && !passes(&[0, 1, 2]) && !passes(&[2, 0]));
     }
 
     #[test]
     fn a_statement_with_a_missing_entry_or_a_wrong_balance_is_found() {
-        let posted = [Posted { transfer: transfer(), sides: Sides::Both, posted_at: Date(5), transaction: None }];
+        let posted =
+            [PostedTransfer { transfer: transfer(), sides: Sides::Both, posted_at: Date(5), transaction: None }];
         let passes = |entries: usize, after: u128, opening: u128| {
             let account = AccountId(1);
             let transfer = TransferId(7);
@@ -411,7 +429,7 @@ mod tests {
             let is_debit = true;
             let amount = 3;
             let code = 0;
-            let entry = Entry {
+            let entry = StatementEntry {
                 at,
                 effective_at,
                 transfer,
@@ -425,8 +443,11 @@ mod tests {
             };
             let account = Account { id: account, debits_posted: 4, ..Account::default() };
             let entries = [Vec::new(), vec![entry; entries]];
-            statement(&Statement { account, date: (at, Dated::Posted), balance: vec![balance], entries }, &posted)
-                .is_ok()
+            check_statement(
+                &Statement { account, date: (at, DateBasis::Posted), balance: vec![balance], entries },
+                &posted,
+            )
+            .is_ok()
         };
         assert!(passes(1, 4, 1));
         assert!(!passes(0, 4, 1) && !passes(2, 4, 1) && !passes(1, 3, 1) && !passes(1, 4, 0));

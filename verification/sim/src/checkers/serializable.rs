@@ -15,10 +15,10 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{Account, Reply};
 
-use super::graph::{Graph, Node, Span, Why};
+use super::graph::{EdgeReason, Graph, Node, Span};
 use super::rejections::{Side, rejections};
 use super::versions::Versions;
-use super::{Checker, End, Verdict};
+use super::{Checker, FinalState, Verdict};
 use crate::history::History;
 
 /// Checks that transfers and reads are strictly serializable.
@@ -29,8 +29,8 @@ impl Checker for Serializable {
         "serializable"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        match build(end, &observations(end.history)).cycle() {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
+        match build(end, &observations(end.history)).smallest_cycle() {
             None => Ok(()),
             Some(cycle) => Err(format!("no serial order exists: {cycle}")),
         }
@@ -95,17 +95,17 @@ fn queries(history: &History) -> impl Iterator<Item = Observation> {
 }
 
 /// Builds the graph of all constraints.
-pub fn build(end: &End<'_>, observations: &[Observation]) -> Graph {
+pub fn build(end: &FinalState<'_>, observations: &[Observation]) -> Graph {
     let all = end.versions();
     let mut builder = Builder { end, graph: Graph::default(), spans: Vec::new(), transfers: BTreeMap::new() };
-    for step in all.values().flat_map(|versions| &versions.steps) {
+    for step in all.values().flat_map(|versions| &versions.changes) {
         builder.transfer(step.txn);
     }
     let mut reads: BTreeMap<AccountId, BTreeMap<usize, Vec<Node>>> = BTreeMap::new();
     for observation in observations {
         let node = builder.observation(observation);
         for (account, found) in &observation.seen {
-            let version = all.get(account).zip(found.as_ref()).and_then(|(versions, found)| versions.of(found));
+            let version = all.get(account).zip(found.as_ref()).and_then(|(versions, found)| versions.version_of(found));
             if let Some(version) = version {
                 reads.entry(*account).or_default().entry(version).or_default().push(node);
             }
@@ -121,18 +121,22 @@ pub fn build(end: &End<'_>, observations: &[Observation]) -> Graph {
         for (txn, side) in rejection.forced {
             let other = builder.transfer(txn);
             match (side, node, other) {
-                (Side::Before, Some(node), Some(other)) => builder.graph.order(other, node, Why::RejectedAfter),
-                (Side::After, Some(node), Some(other)) => builder.graph.order(node, other, Why::RejectedBefore),
+                (Side::Before, Some(node), Some(other)) => {
+                    builder.graph.add_edge(other, node, EdgeReason::RejectedAfter)
+                }
+                (Side::After, Some(node), Some(other)) => {
+                    builder.graph.add_edge(node, other, EdgeReason::RejectedBefore)
+                }
                 _ => {}
             }
         }
     }
-    builder.graph.real_time(&builder.spans);
+    builder.graph.add_real_time_edges(&builder.spans);
     builder.graph
 }
 
 struct Builder<'a> {
-    end: &'a End<'a>,
+    end: &'a FinalState<'a>,
     graph: Graph,
     spans: Vec<(Node, Span)>,
     transfers: BTreeMap<TxnId, Node>,
@@ -153,7 +157,7 @@ impl Builder<'_> {
         let credit = transfer.credit;
         let amount = transfer.amount;
         let name = format!("transfer {debit} to {credit} of {amount}{outcome} [{}, {end}]", record.invoked);
-        let node = self.graph.operation(name);
+        let node = self.graph.add_operation(name);
         self.spans.push((node, (record.invoked, ended)));
         self.transfers.insert(txn, node);
         Some(node)
@@ -163,7 +167,7 @@ impl Builder<'_> {
         if let Some(node) = observation.writes.and_then(|txn| self.transfer(txn)) {
             return node;
         }
-        let node = self.graph.operation(observation.name.clone());
+        let node = self.graph.add_operation(observation.name.clone());
         self.spans.push((node, (observation.span.0, Some(observation.span.1))));
         node
     }
@@ -173,32 +177,38 @@ impl Builder<'_> {
     fn account(&mut self, versions: &Versions, reads: &BTreeMap<usize, Vec<Node>>) {
         let mut before: Option<(usize, Node, Node)> = None;
         for (version, nodes) in reads {
-            let seen = self.graph.helper();
-            let not_seen = self.graph.helper();
+            let seen = self.graph.add_helper();
+            let not_seen = self.graph.add_helper();
             if let Some((_, seen_before, not_seen_before)) = before {
-                self.graph.order(seen_before, seen, Why::Seen);
-                self.graph.order(not_seen_before, not_seen, Why::NotSeen);
+                self.graph.add_edge(seen_before, seen, EdgeReason::Seen);
+                self.graph.add_edge(not_seen_before, not_seen, EdgeReason::NotSeen);
             }
             for node in nodes {
-                self.graph.order(seen, *node, Why::Seen);
-                self.graph.order(*node, not_seen, Why::NotSeen);
+                self.graph.add_edge(seen, *node, EdgeReason::Seen);
+                self.graph.add_edge(*node, not_seen, EdgeReason::NotSeen);
             }
             let first = before.map_or(0, |(first, ..)| first);
-            self.between(versions, first..*version, before.map(|(_, _, not_seen)| not_seen), Some(seen));
+            self.order_between(versions, first..*version, before.map(|(_, _, not_seen)| not_seen), Some(seen));
             before = Some((*version, seen, not_seen));
         }
         let Some((last, _, not_seen)) = before else { return };
-        self.between(versions, last..versions.steps.len(), Some(not_seen), None);
+        self.order_between(versions, last..versions.changes.len(), Some(not_seen), None);
     }
 
-    fn between(&mut self, versions: &Versions, range: std::ops::Range<usize>, from: Option<Node>, to: Option<Node>) {
-        for step in &versions.steps[range] {
+    fn order_between(
+        &mut self,
+        versions: &Versions,
+        range: std::ops::Range<usize>,
+        from: Option<Node>,
+        to: Option<Node>,
+    ) {
+        for step in &versions.changes[range] {
             let Some(node) = self.transfer(step.txn) else { continue };
             if let Some(helper) = from {
-                self.graph.order(helper, node, Why::NotSeen);
+                self.graph.add_edge(helper, node, EdgeReason::NotSeen);
             }
             if let Some(helper) = to {
-                self.graph.order(node, helper, Why::Seen);
+                self.graph.add_edge(node, helper, EdgeReason::Seen);
             }
         }
     }

@@ -1,10 +1,10 @@
 //! Nothing is executed under a session that its group does not know: neither after the group has said so, nor if the
 //! session was invented.
 
-use drachma_protocol::message::client::{Response, Why};
+use drachma_protocol::message::client::{RefusalReason, Response};
 
-use super::refusals::untouched;
-use super::{Checker, End, Verdict};
+use super::refusals::check_not_executed;
+use super::{Checker, FinalState, Verdict};
 
 /// Checks that commands under unknown sessions are refused.
 pub struct Sessions;
@@ -14,11 +14,11 @@ impl Checker for Sessions {
         "sessions"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         for lost in &end.history.lost_sessions {
             for command in &lost.later {
                 let is_refused = |response: &Response| match response {
-                    Response::Refused(refused) => refused.why == Why::UnknownSession,
+                    Response::Refused(refused) => refused.why == RefusalReason::UnknownSession,
                     _ => false,
                 };
                 if let Some((at, wrong)) = command.answers.iter().find(|(_, response)| !is_refused(response)) {
@@ -29,7 +29,7 @@ impl Checker for Sessions {
                         "at {at} {group} answered {wrong:?} under {session:?}, unknown since {since}: {command:?}"
                     ));
                 }
-                untouched(end, &command.transfers, &command.accounts)?;
+                check_not_executed(end, &command.transfers, &command.accounts)?;
             }
         }
         Ok(())

@@ -5,17 +5,17 @@
 
 use drachma_protocol::message::{Message, PaxosMessage};
 
-use super::{Checker, Sent, Verdict};
+use super::{Checker, SentMessage, Verdict};
 
 /// Checks that no group stops for a loss of writes that did not happen.
-pub struct Stops;
+pub struct FalseStops;
 
-impl Checker for Stops {
+impl Checker for FalseStops {
     fn name(&self) -> &'static str {
         "stops"
     }
 
-    fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
+    fn on_message(&mut self, sent: &SentMessage<'_>) -> Verdict {
         let Message::Paxos(PaxosMessage::Claims(update)) = sent.message else { return Ok(()) };
         match update.claims.open().find(|claim| claim.is_confirmed) {
             Some(claim) => Err(format!("{} stops {} for {claim:?}", sent.from.node, sent.from.group)),

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{Account, Sides};
 
-use super::{End, sides_of};
+use super::{FinalState, sides_of};
 use crate::history::History;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// A transfer, as seen by one of its accounts.
 #[derive(Clone, Copy, Debug)]
-pub struct Step {
+pub struct VersionStep {
     /// The id of the transfer.
     pub txn: TxnId,
     /// The debited amount.
@@ -33,17 +33,17 @@ pub struct Versions {
     /// Debits and credits before the first transfer.
     pub opening: (u128, u128),
     /// Its transfers, in the order of posting.
-    pub steps: Vec<Step>,
+    pub changes: Vec<VersionStep>,
     // The number of posted transfers for each (debits, credits).
     states: BTreeMap<(u128, u128), usize>,
     // For each time at which a transfer was known: the minimum number of posted transfers.
     known: Vec<(u64, usize)>,
     // For each time at which a transfer was requested: the first position of this and all later ones.
-    asked: Vec<(u64, usize)>,
+    requested: Vec<(u64, usize)>,
 }
 
 impl Versions {
-    fn new(opening: (u128, u128), steps: Vec<Step>) -> Versions {
+    fn new(opening: (u128, u128), steps: Vec<VersionStep>) -> Versions {
         let mut totals = opening;
         let mut states = BTreeMap::from([(totals, 0)]);
         for (index, step) in steps.iter().enumerate() {
@@ -67,45 +67,46 @@ impl Versions {
             least = least.min(*index);
             *index = least;
         }
-        Versions { opening, steps, states, known, asked }
+        Versions { opening, changes: steps, states, known, requested: asked }
     }
 
     /// Creates the versions from these steps, in the order of posting.
     #[cfg(test)]
-    pub(super) fn for_tests(opening: (u128, u128), steps: Vec<Step>) -> Versions {
+    pub(super) fn for_tests(opening: (u128, u128), steps: Vec<VersionStep>) -> Versions {
         Versions::new(opening, steps)
     }
 
     /// The number of transfers posted in this state; `None` if the account never had it.
-    pub fn of(&self, account: &Account) -> Option<usize> {
+    pub fn version_of(&self, account: &Account) -> Option<usize> {
         self.states.get(&(account.debits_posted, account.credits_posted)).copied()
     }
 
     /// The minimum number of transfers seen by a read that began at `time`: all up to the last one that a client knew.
-    pub fn least(&self, time: u64) -> usize {
+    pub fn min_version(&self, time: u64) -> usize {
         let before = self.known.partition_point(|(at, _)| *at < time);
         before.checked_sub(1).map_or(0, |last| self.known[last].1)
     }
 
     /// The maximum number of transfers seen by a read that ended at `time`: all before the first one requested later.
-    pub fn most(&self, time: u64) -> usize {
-        let until = self.asked.partition_point(|(at, _)| *at <= time);
-        self.asked.get(until).map_or(self.steps.len(), |(_, index)| *index)
+    pub fn max_version(&self, time: u64) -> usize {
+        let until = self.requested.partition_point(|(at, _)| *at <= time);
+        self.requested.get(until).map_or(self.changes.len(), |(_, index)| *index)
     }
 }
 
 /// The versions of all accounts.
-pub(super) fn versions(end: &End<'_>) -> BTreeMap<AccountId, Versions> {
+pub(super) fn versions(end: &FinalState<'_>) -> BTreeMap<AccountId, Versions> {
     let openings = openings(end.shape);
-    let mut steps: BTreeMap<AccountId, Vec<Step>> = openings.keys().map(|account| (*account, Vec::new())).collect();
+    let mut steps: BTreeMap<AccountId, Vec<VersionStep>> =
+        openings.keys().map(|account| (*account, Vec::new())).collect();
     for row in end.furthest().flat_map(|(_, replica)| &replica.posted) {
         let txn = TxnId::from(&row.transfer);
         let amount = row.transfer.amount;
-        let (invoked, committed) = known(end.history, txn);
-        let across = row.sides != Sides::Both && !end.whole.is_some_and(|whole| whole.contains(&txn));
+        let (invoked, committed) = request_times(end.history, txn);
+        let across = row.sides != Sides::Both && !end.local_transfers.is_some_and(|whole| whole.contains(&txn));
         for (account, is_debit) in sides_of(row) {
             let (debit, credit) = if is_debit { (amount, 0) } else { (0, amount) };
-            steps.entry(account).or_default().push(Step { txn, debit, credit, across, invoked, committed });
+            steps.entry(account).or_default().push(VersionStep { txn, debit, credit, across, invoked, committed });
         }
     }
     let opening = |account| openings.get(&account).copied().unwrap_or_default();
@@ -113,7 +114,7 @@ pub(super) fn versions(end: &End<'_>) -> BTreeMap<AccountId, Versions> {
 }
 
 /// Debits and credits of every account that exists from the beginning.
-fn openings(shape: &Shape) -> BTreeMap<AccountId, (u128, u128)> {
+fn openings(shape: &ClusterShape) -> BTreeMap<AccountId, (u128, u128)> {
     let mut openings: BTreeMap<AccountId, (u128, u128)> = BTreeMap::new();
     for account in (1..=shape.accounts).map(|id| AccountId(u128::from(id))) {
         openings.entry(account).or_default().1 += shape.initial_balance;
@@ -122,6 +123,6 @@ fn openings(shape: &Shape) -> BTreeMap<AccountId, (u128, u128)> {
 }
 
 /// When a transfer was requested, and when its client knew that it had committed.
-fn known(history: &History, txn: TxnId) -> (u64, Option<u64>) {
+fn request_times(history: &History, txn: TxnId) -> (u64, Option<u64>) {
     history.transfers.get(&txn).map_or((0, None), |record| (record.invoked, record.committed_at()))
 }

@@ -1,10 +1,10 @@
 //! The invariants of the bank and ledger workloads, on the results that clients saw.
 
 use drachma_protocol::model::{Account, Flags};
-use drachma_workload::play::{Closing, Play};
+use drachma_workload::spec::{FinalData, WorkloadSpec};
 use drachma_workload::{bank, ledger};
 
-use super::{Checker, End, Verdict};
+use super::{Checker, FinalState, Verdict};
 use crate::client::client_accounts::ClientAccounts;
 use crate::faults::Swarm;
 
@@ -12,7 +12,7 @@ use crate::faults::Swarm;
 #[derive(Default)]
 pub struct Workloads {
     /// The workload that the clients play exclusively, if any.
-    play: Option<Play>,
+    play: Option<WorkloadSpec>,
 }
 
 impl Checker for Workloads {
@@ -24,7 +24,7 @@ impl Checker for Workloads {
         self.play.clone_from(&swarm.clients.play);
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         if let Some(play) = &self.play {
             // A workload that was never set up has no invariants at the end.
             return if end.history.opened && end.stuck.is_none() { play.check_end(&closing(end)) } else { Ok(()) };
@@ -39,14 +39,14 @@ impl Checker for Workloads {
         }
         let transfers = end.history.transfers.values().map(|record| (&record.transfer, record.outcome()));
         ledger::check(&client_accounts.ledger, transfers)?;
-        end.history.reads.iter().filter_map(|read| read.found.as_ref()).try_for_each(not_negative)
+        end.history.reads.iter().filter_map(|read| read.found.as_ref()).try_for_each(check_not_negative)
     }
 }
 
 /// The contents of all groups, each from one replica.
-fn closing(end: &End<'_>) -> Closing {
+fn closing(end: &FinalState<'_>) -> FinalData {
     let transfers = end.history.transfers.values().map(|record| (record.transfer, record.outcome()));
-    let mut closing = Closing { transfers: transfers.collect(), ..Closing::default() };
+    let mut closing = FinalData { transfers: transfers.collect(), ..FinalData::default() };
     for view in end.groups.values().filter_map(|views| views.first()) {
         closing.accounts.extend(view.accounts.iter().map(|account| (account.id, *account)));
         closing.keys.extend(view.keys.iter().map(|(key, value)| (key.clone(), value.clone())));
@@ -54,7 +54,7 @@ fn closing(end: &End<'_>) -> Closing {
     closing
 }
 
-fn not_negative(account: &Account) -> Verdict {
+fn check_not_negative(account: &Account) -> Verdict {
     let is_limited = account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
     if is_limited && account.balance().negative {
         return Err(format!("a read found less than nothing: {account:?}"));

@@ -12,17 +12,17 @@ use drachma_protocol::wire::codec::to_vec;
 use drachma_workload::Operation;
 
 use super::Client;
-use super::client_accounts::Special;
-use super::exchange::Ask;
+use super::client_accounts::SpecialAccounts;
+use super::exchange::RequestBody;
 use super::names::name_of;
-use super::sessions::Pending;
+use super::sessions::PendingCreation;
 use crate::draw::{between, pick, shuffle};
-use crate::history::{BadRecord, History, LaterCommand, LostSession};
+use crate::history::{History, InvalidRequestRecord, LaterCommand, LostSession};
 
 /// Ids of accounts that clients create at random; few, so that they collide.
-const OPENED: (u64, u64) = (100, 160);
+const COLLIDING_ACCOUNTS: (u64, u64) = (100, 160);
 /// Ids of accounts that only occur in requests without effect.
-const NEVER: (u64, u64) = (8_000, 15_000);
+const UNUSED_ACCOUNTS: (u64, u64) = (8_000, 15_000);
 /// How many of its latest operations a client usually repeats or looks up.
 const RECENT: u64 = 60;
 
@@ -32,12 +32,12 @@ impl Client {
             0 => self.look_up(now),
             1 => self.cancel_something(now),
             2 => self.retry_orphan(now, history),
-            3 => self.conflict(now, history),
-            4 => self.contest(now, history),
+            3 => self.send_late_rival(now, history),
+            4 => self.send_concurrent_rivals(now, history),
             5 => self.create_something(now, history),
             6 => self.use_lost_session(now, history),
-            7 | 8 => self.send_bad(now, history),
-            9 if self.rng.chance(50) => self.besiege(now, history),
+            7 | 8 => self.send_invalid(now, history),
+            9 if self.rng.chance(50) => self.contend_for_account(now, history),
             _ => false,
         };
         if !done {
@@ -60,7 +60,8 @@ impl Client {
         let from = if self.rng.chance(30) { 0 } else { (self.exchanges.len() as u64).saturating_sub(RECENT) };
         for _ in 0..8 {
             let number = from + self.rng.below((self.exchanges.len() as u64 - from).max(1));
-            if let Some(Ask::Transfers { transfers, .. }) = self.exchanges.get(number as usize).map(|e| &e.ask) {
+            if let Some(RequestBody::Transfers { transfers, .. }) = self.exchanges.get(number as usize).map(|e| &e.body)
+            {
                 let transfers = transfers.clone();
                 return Some(pick(&mut self.rng, &transfers));
             }
@@ -75,14 +76,14 @@ impl Client {
         if self.rng.chance(50) {
             self.routes.advance(group);
         }
-        self.lone(now, group, Ask::Lookup { txn, name: name_of(&self.exchanges, txn) });
+        self.send_standalone(now, group, RequestBody::Lookup { txn, name: name_of(&self.exchanges, txn) });
         true
     }
 
     fn cancel_something(&mut self, now: u64) -> bool {
         let Some(txn) = self.some_id() else { return false };
         let Some(group) = self.map.owner_of(txn.first) else { return false };
-        self.lone(now, group, Ask::Cancel { txn, name: name_of(&self.exchanges, txn) });
+        self.send_standalone(now, group, RequestBody::Cancel { txn, name: name_of(&self.exchanges, txn) });
         true
     }
 
@@ -95,7 +96,7 @@ impl Client {
     }
 
     /// Sends different content under an id with an outcome.
-    fn conflict(&mut self, now: u64, history: &mut History) -> bool {
+    fn send_late_rival(&mut self, now: u64, history: &mut History) -> bool {
         let Some(transfer) = self.sent_transfer() else { return false };
         let is_settled = |record: &crate::history::TransferRecord| record.outcome().is_some();
         if !history.is_sole(&transfer) || !history.transfers.get(&TxnId::from(&transfer)).is_some_and(is_settled) {
@@ -107,7 +108,7 @@ impl Client {
     }
 
     /// Sends two contents under one id at the same time.
-    fn contest(&mut self, now: u64, history: &mut History) -> bool {
+    fn send_concurrent_rivals(&mut self, now: u64, history: &mut History) -> bool {
         let drawn = self.draw_transfers()[0];
         let first = Transfer { id: TransferId(self.rng.next_u128()), ..drawn };
         let second = self.variation(first);
@@ -117,10 +118,10 @@ impl Client {
     }
 
     fn send_rival(&mut self, now: u64, rival: Transfer, history: &mut History) {
-        history.contest(now, rival);
+        history.invoke_rival(now, rival);
         let (group, across) = self.route_of(&rival);
-        let body = self.transfers_ask(group, across, vec![rival]);
-        self.lone(now, group, body);
+        let body = self.transfers_request(group, across, vec![rival]);
+        self.send_standalone(now, group, body);
     }
 
     /// A different transfer with the same id and debit account.
@@ -170,15 +171,16 @@ impl Client {
     /// Sends many concurrent transfers into and out of an account whose credits are limited, by payers without
     /// sufficient funds for all. The result of each depends on transactions in doubt on both sides, so they wait, die,
     /// and are retried. Transfers from a closed account are rejected by their coordinator while they wait here.
-    fn besiege(&mut self, now: u64, history: &mut History) -> bool {
+    fn contend_for_account(&mut self, now: u64, history: &mut History) -> bool {
         let specials = self.client_accounts.special.clone();
         let special = pick(&mut self.rng, &specials);
-        let elsewhere: Vec<Special> = specials.into_iter().filter(|other| other.group != special.group).collect();
+        let elsewhere: Vec<SpecialAccounts> =
+            specials.into_iter().filter(|other| other.group != special.group).collect();
         if elsewhere.is_empty() {
             return false;
         }
         if self.rng.chance(25) {
-            let all = self.client_accounts.special.iter().flat_map(Special::all).collect();
+            let all = self.client_accounts.special.iter().flat_map(SpecialAccounts::all).collect();
             self.start_job(now, None, Operation::CreateAccounts(all), history);
         }
         let amount = u128::from(self.rng.below(self.shape.initial_balance as u64)) + 1;
@@ -219,7 +221,7 @@ impl Client {
             0 | 1 => special.all().to_vec(),
             2 => (0..between(&mut self.rng, 1, 4))
                 .map(|_| {
-                    let number = between(&mut self.rng, OPENED.0, OPENED.1);
+                    let number = between(&mut self.rng, COLLIDING_ACCOUNTS.0, COLLIDING_ACCOUNTS.1);
                     let flags = pick(&mut self.rng, &[Flags::NONE, Flags::HISTORY, Flags::CLOSED]);
                     let user_data_32 = u32::from(flags.has(Flags::HISTORY));
                     NewAccount { user_data_32, ..new(self.shape.fresh_account(special.group, number), flags) }
@@ -237,7 +239,7 @@ impl Client {
             self.open += 1;
             let identity = self.sessions.pick(&mut self.rng);
             let group = special.group;
-            self.create(now, Pending { identity, group, accounts, part: None }, history);
+            self.create(now, PendingCreation { identity, group, accounts, part: None }, history);
         } else {
             self.start_job(now, None, Operation::CreateAccounts(accounts), history);
         }
@@ -254,9 +256,9 @@ impl Client {
         let lost = self.rng.below(history.lost_sessions.len() as u64) as usize;
         let LostSession { group, session, .. } = history.lost_sessions[lost];
         let (transfers, accounts) = if self.rng.chance(50) {
-            (Vec::new(), vec![self.never(group)])
+            (Vec::new(), vec![self.unused_account(group)])
         } else {
-            (vec![self.never_transfer(group, false)], Vec::new())
+            (vec![self.unused_transfer(group, false)], Vec::new())
         };
         let (kind, body) = if accounts.is_empty() {
             (CommandKind::Transfers, to_vec(&transfers))
@@ -266,12 +268,12 @@ impl Client {
         let call = self.command(kind, Some(session), 1, body);
         let index = history.lost_sessions[lost].later.len();
         history.lost_sessions[lost].later.push(LaterCommand { transfers, accounts, answers: Vec::new() });
-        self.lone(now, group, Ask::Later { call, lost, index });
+        self.send_standalone(now, group, RequestBody::UnderLostSession { call, lost, index });
         true
     }
 
-    fn never(&mut self, group: GroupId) -> NewAccount {
-        let number = between(&mut self.rng, NEVER.0, NEVER.1 - 1);
+    fn unused_account(&mut self, group: GroupId) -> NewAccount {
+        let number = between(&mut self.rng, UNUSED_ACCOUNTS.0, UNUSED_ACCOUNTS.1 - 1);
         NewAccount {
             id: self.shape.fresh_account(group, number),
             ledger: 1,
@@ -282,7 +284,7 @@ impl Client {
     }
 
     /// A valid transfer with a new id, for a request that must never be executed.
-    fn never_transfer(&mut self, group: GroupId, across: bool) -> Transfer {
+    fn unused_transfer(&mut self, group: GroupId, across: bool) -> Transfer {
         let drawn = self.transfers.draw_in(group, across);
         Transfer { id: TransferId(self.rng.next_u128()), ..drawn }
     }
@@ -293,22 +295,22 @@ impl Client {
         Call::Command(ClientCommand { kind, session, sequence: 1, deadline, epoch, count, body: Bytes::from(body) })
     }
 
-    fn send_bad(&mut self, now: u64, history: &mut History) -> bool {
+    fn send_invalid(&mut self, now: u64, history: &mut History) -> bool {
         let group = pick(&mut self.rng, &self.groups);
         let bad = if self.rng.chance(60) { self.malformed(group) } else { self.misrouted(group) };
         let Some((defect, call, transfers, accounts)) = bad else { return false };
-        let record = history.bad.len();
-        history.bad.push(BadRecord { what: defect, transfers, accounts, answers: Vec::new() });
-        self.lone(now, group, Ask::Bad { call, record });
+        let record = history.invalid_requests.len();
+        history.invalid_requests.push(InvalidRequestRecord { defect, transfers, accounts, answers: Vec::new() });
+        self.send_standalone(now, group, RequestBody::Invalid { call, record });
         true
     }
 
     /// A request whose body does not match its envelope.
-    fn malformed(&mut self, group: GroupId) -> Option<Bad> {
+    fn malformed(&mut self, group: GroupId) -> Option<InvalidRequest> {
         let across = self.rng.chance(50);
         let kind = if across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
         let transfers: Vec<Transfer> =
-            (0..between(&mut self.rng, 1, 4)).map(|_| self.never_transfer(group, across)).collect();
+            (0..between(&mut self.rng, 1, 4)).map(|_| self.unused_transfer(group, across)).collect();
         let mut count = transfers.len() as u32;
         let mut body = to_vec(&transfers);
         let defect = match self.rng.below(9) {
@@ -350,7 +352,7 @@ impl Client {
                 return Some(("a session id that is none", call, transfers, Vec::new()));
             }
             _ => {
-                let account = self.never(group);
+                let account = self.unused_account(group);
                 let call = self.command(CommandKind::CreateAccounts, None, 1, to_vec(&vec![account]));
                 return Some(("accounts without a session", call, Vec::new(), vec![account]));
             }
@@ -359,8 +361,8 @@ impl Client {
     }
 
     /// A valid request, sent to a group that does not own its data.
-    fn misrouted(&mut self, group: GroupId) -> Option<Bad> {
-        if self.options.moving {
+    fn misrouted(&mut self, group: GroupId) -> Option<InvalidRequest> {
+        if self.options.shards_move {
             // A move may make it valid. So ordinary requests go astray instead, and are retried.
             self.mistake_owner();
             return None;
@@ -372,7 +374,7 @@ impl Client {
         let other = pick(&mut self.rng, &others);
         let across = self.rng.chance(50);
         let owner = if self.rng.chance(50) { other } else { group };
-        let transfer = self.never_transfer(owner, across);
+        let transfer = self.unused_transfer(owner, across);
         // There may be no such accounts.
         let found = self.shape.map.owner_of(transfer.debit) == Some(owner)
             && (self.shape.map.owner_of(transfer.credit) != Some(owner)) == across;
@@ -404,4 +406,4 @@ impl Client {
 }
 
 /// A description of the fault, the request, and its contents.
-type Bad = (&'static str, Call, Vec<Transfer>, Vec<NewAccount>);
+type InvalidRequest = (&'static str, Call, Vec<Transfer>, Vec<NewAccount>);

@@ -5,7 +5,7 @@ use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::model::{Flags, NewAccount};
 use drachma_workload::{bank, ledger};
 
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// How many accounts the ledger workload has.
 const LEDGER_ACCOUNTS: u64 = 4;
@@ -21,12 +21,12 @@ pub struct ClientAccounts {
     pub ledger: ledger::Settings,
     /// In each group, an account without balance rules, a closed one, one whose credits are limited, and one with
     /// another currency.
-    pub special: Vec<Special>,
+    pub special: Vec<SpecialAccounts>,
 }
 
 /// Accounts of a group with unusual rules.
 #[derive(Clone, Copy, Debug)]
-pub struct Special {
+pub struct SpecialAccounts {
     /// The group.
     pub group: GroupId,
     /// Without balance rules.
@@ -41,7 +41,7 @@ pub struct Special {
 
 impl ClientAccounts {
     /// The accounts for a cluster.
-    pub fn of(shape: &Shape) -> ClientAccounts {
+    pub fn of(shape: &ClusterShape) -> ClientAccounts {
         let groups: Vec<GroupId> = shape.groups.iter().map(|(group, _)| *group).collect();
         let index = |number: u64| shape.fresh_account(groups[number as usize % groups.len()], number);
         let special = |group: &GroupId| {
@@ -49,7 +49,7 @@ impl ClientAccounts {
                 let id = shape.fresh_account(*group, number);
                 NewAccount { id, ledger, code: 1, flags, ..NewAccount::default() }
             };
-            Special {
+            SpecialAccounts {
                 group: *group,
                 source: new(30, 1, Flags::NONE),
                 closed: new(31, 1, Flags::CLOSED),
@@ -67,7 +67,7 @@ impl ClientAccounts {
     }
 }
 
-impl Special {
+impl SpecialAccounts {
     /// All four accounts.
     pub fn all(&self) -> [NewAccount; 4] {
         [self.source, self.closed, self.debtor, self.foreign]
@@ -83,12 +83,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_account_of_the_town_is_another_one_and_belongs_to_its_group() {
+    fn every_account_is_distinct_and_belongs_to_its_group() {
         for seed in 0..50 {
-            let shape = Shape::draw(&mut Rng::new(seed), 3);
+            let shape = ClusterShape::draw(&mut Rng::new(seed), 3);
             let client_accounts = ClientAccounts::of(&shape);
-            let mut ids: Vec<AccountId> = client_accounts.bank.opening().iter().map(|account| account.id).collect();
-            ids.extend(client_accounts.ledger.opening().iter().map(|account| account.id));
+            let mut ids: Vec<AccountId> =
+                client_accounts.bank.new_accounts().iter().map(|account| account.id).collect();
+            ids.extend(client_accounts.ledger.new_accounts().iter().map(|account| account.id));
             for special in &client_accounts.special {
                 let all = special.all();
                 assert!(all.iter().all(|account| shape.map.owner_of(account.id) == Some(special.group)));

@@ -12,11 +12,11 @@ use drachma_protocol::model::{
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::to_vec;
 
-use super::levels::{Change, Look};
+use super::levels::{BalanceChange, ReplicaRead};
 
 /// The content of a request.
 #[derive(Clone, Debug)]
-pub(super) enum Ask {
+pub(super) enum RequestBody {
     Transfers {
         kind: CommandKind,
         transfers: Vec<Transfer>,
@@ -51,7 +51,7 @@ pub(super) enum Ask {
     Transactions {
         // Whether they go to the coordinator.
         across: bool,
-        asked: Vec<(TxnId, Transaction)>,
+        transactions: Vec<(TxnId, Transaction)>,
         session: Option<Session>,
         sequence: u64,
     },
@@ -60,15 +60,15 @@ pub(super) enum Ask {
         confirmed: bool,
     },
     /// A read from any replica.
-    Look {
-        look: Look,
+    ReplicaRead {
+        read: ReplicaRead,
         after: Slot,
     },
     /// A request for the group's position. The session then sees these changes, and may go on with a read.
     Position {
         everywhere: bool,
-        covers: Vec<Change>,
-        then: Option<Look>,
+        covers: Vec<BalanceChange>,
+        then: Option<ReplicaRead>,
     },
     /// A page of an account's list, with the indexes of both in the history.
     Page {
@@ -86,46 +86,49 @@ pub(super) enum Ask {
         name: Option<TxnName>,
     },
     /// A command under a lost session, with the session and the command in the history.
-    Later {
+    UnderLostSession {
         call: Call,
         lost: usize,
         index: usize,
     },
     /// An invalid request, with its index in the history.
-    Bad {
+    Invalid {
         call: Call,
         record: usize,
     },
 }
 
-impl Ask {
+impl RequestBody {
     /// Transfers of a session. Those across groups have no other level.
-    pub(super) fn at_level(transfers: Vec<Transfer>, across: bool, level: Level) -> Ask {
+    pub(super) fn at_level(transfers: Vec<Transfer>, across: bool, level: Level) -> RequestBody {
         let (kind, level) =
             if across { (CommandKind::TransfersAcross, Level::Session) } else { (CommandKind::Transfers, level) };
-        Ask::Transfers { kind, transfers, session: None, sequence: 0, level: Some(level) }
+        RequestBody::Transfers { kind, transfers, session: None, sequence: 0, level: Some(level) }
     }
 
     /// Whether followers respond to it, too.
     pub(super) fn is_for_any_replica(&self) -> bool {
-        matches!(self, Ask::Lookup { .. } | Ask::Query { confirmed: false, .. } | Ask::Look { .. })
+        matches!(
+            self,
+            RequestBody::Lookup { .. } | RequestBody::Query { confirmed: false, .. } | RequestBody::ReplicaRead { .. }
+        )
     }
 }
 
 /// The part of a job that a request belongs to.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
+pub(super) struct JobPart {
     pub(super) job: u64,
     /// The indexes of its contents in the job's operation.
-    pub(super) places: Vec<usize>,
+    pub(super) indexes: Vec<usize>,
 }
 
 /// A request.
 #[derive(Debug)]
 pub(super) struct Exchange {
     pub(super) group: GroupId,
-    pub(super) ask: Ask,
-    pub(super) part: Option<Part>,
+    pub(super) body: RequestBody,
+    pub(super) part: Option<JobPart>,
     pub(super) deadline: Span,
     /// The version of the shard map in the request.
     pub(super) epoch: Epoch,
@@ -134,35 +137,37 @@ pub(super) struct Exchange {
     /// The time at which each copy was sent.
     pub(super) copies: Vec<u64>,
     /// The node to which the last copy was sent.
-    pub(super) asked: Option<NodeId>,
+    pub(super) last_node: Option<NodeId>,
     /// Whether the client no longer waits for it. Responses are still evidence.
-    pub(super) over: bool,
+    pub(super) is_closed: bool,
     /// For a batch of transfers: the outcomes received so far.
-    pub(super) known: Vec<Option<Outcome>>,
+    pub(super) outcomes: Vec<Option<Outcome>>,
 }
 
 impl Exchange {
     /// The session in the request.
     pub(super) fn session(&self) -> Option<Session> {
-        match &self.ask {
-            Ask::Transfers { session, .. } | Ask::Transaction { session, .. } | Ask::Transactions { session, .. } => {
-                *session
-            }
-            Ask::Create { session, .. } => Some(*session),
+        match &self.body {
+            RequestBody::Transfers { session, .. }
+            | RequestBody::Transaction { session, .. }
+            | RequestBody::Transactions { session, .. } => *session,
+            RequestBody::Create { session, .. } => Some(*session),
             _ => None,
         }
     }
 
     /// The ids in the request.
     pub(super) fn txns(&self) -> Vec<TxnId> {
-        match &self.ask {
-            Ask::Transfers { transfers, .. } => transfers.iter().map(TxnId::from).collect(),
-            Ask::Cancel { txn, .. } => vec![*txn],
+        match &self.body {
+            RequestBody::Transfers { transfers, .. } => transfers.iter().map(TxnId::from).collect(),
+            RequestBody::Cancel { txn, .. } => vec![*txn],
             // Read-only transactions within one group are not recorded under their ids.
-            Ask::Transaction { kind, txn, transaction, .. } if transaction.writes() || kind.is_coordinated() => {
+            RequestBody::Transaction { kind, txn, transaction, .. }
+                if transaction.writes() || kind.is_coordinated() =>
+            {
                 vec![*txn]
             }
-            Ask::Transactions { asked, .. } => {
+            RequestBody::Transactions { transactions: asked, .. } => {
                 asked.iter().filter(|(_, transaction)| transaction.writes()).map(|(txn, _)| *txn).collect()
             }
             _ => Vec::new(),
@@ -172,21 +177,28 @@ impl Exchange {
     /// The accounts that decide where the request goes.
     pub(super) fn accounts(&self) -> Vec<AccountId> {
         let of = |transaction: &Transaction| transaction.subjects().filter_map(Subject::anchor).collect::<Vec<_>>();
-        match &self.ask {
-            Ask::Transfers { transfers, .. } => {
+        match &self.body {
+            RequestBody::Transfers { transfers, .. } => {
                 transfers.iter().flat_map(|transfer| [transfer.debit, transfer.credit]).collect()
             }
-            Ask::Create { accounts, .. } => accounts.iter().map(|new| new.id).collect(),
-            Ask::Read { account } | Ask::Page { account, .. } | Ask::Look { look: Look { account, .. }, .. } => {
+            RequestBody::Create { accounts, .. } => accounts.iter().map(|new| new.id).collect(),
+            RequestBody::Read { account }
+            | RequestBody::Page { account, .. }
+            | RequestBody::ReplicaRead { read: ReplicaRead { account, .. }, .. } => {
                 vec![*account]
             }
-            Ask::Transaction { transaction, .. } => of(transaction),
-            Ask::Transactions { asked, .. } => asked.iter().flat_map(|(_, transaction)| of(transaction)).collect(),
-            Ask::Query { operations, .. } => {
+            RequestBody::Transaction { transaction, .. } => of(transaction),
+            RequestBody::Transactions { transactions: asked, .. } => {
+                asked.iter().flat_map(|(_, transaction)| of(transaction)).collect()
+            }
+            RequestBody::Query { operations, .. } => {
                 operations.iter().filter_map(|operation| operation.subjects()[0]?.account()).collect()
             }
-            Ask::Cancel { txn, .. } | Ask::Lookup { txn, .. } => vec![txn.first],
-            Ask::Register { .. } | Ask::Position { .. } | Ask::Later { .. } | Ask::Bad { .. } => Vec::new(),
+            RequestBody::Cancel { txn, .. } | RequestBody::Lookup { txn, .. } => vec![txn.first],
+            RequestBody::Register { .. }
+            | RequestBody::Position { .. }
+            | RequestBody::UnderLostSession { .. }
+            | RequestBody::Invalid { .. } => Vec::new(),
         }
     }
 
@@ -197,8 +209,8 @@ impl Exchange {
             let body = Bytes::from(body);
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body })
         };
-        let call = match &self.ask {
-            Ask::Transfers { kind, transfers, session, sequence, level } => {
+        let call = match &self.body {
+            RequestBody::Transfers { kind, transfers, session, sequence, level } => {
                 let call = command(*kind, *session, *sequence, transfers.len() as u32, to_vec(transfers));
                 match (call, level) {
                     (Call::Command(command), Some(level)) if *kind == CommandKind::Transfers => {
@@ -207,44 +219,44 @@ impl Exchange {
                     (call, _) => call,
                 }
             }
-            Ask::Create { accounts, session, sequence, .. } => {
+            RequestBody::Create { accounts, session, sequence, .. } => {
                 let count = accounts.len() as u32;
                 command(CommandKind::CreateAccounts, Some(*session), *sequence, count, to_vec(accounts))
             }
-            Ask::Register { id, .. } => command(CommandKind::Register, None, 0, 1, to_vec(id)),
-            Ask::Read { account } => Call::Read(ReadCall { account: *account, deadline, epoch }),
-            Ask::Transaction { kind, transaction, session, sequence, .. } => {
+            RequestBody::Register { id, .. } => command(CommandKind::Register, None, 0, 1, to_vec(id)),
+            RequestBody::Read { account } => Call::Read(ReadCall { account: *account, deadline, epoch }),
+            RequestBody::Transaction { kind, transaction, session, sequence, .. } => {
                 command(*kind, *session, *sequence, 1, to_vec(transaction))
             }
-            Ask::Transactions { across, asked, session, sequence } => {
+            RequestBody::Transactions { across, transactions: asked, session, sequence } => {
                 let kind =
                     if *across { CommandKind::TransactionsAcrossAtOnce } else { CommandKind::TransactionsAtOnce };
                 let batch: Vec<Transaction> = asked.iter().map(|(_, transaction)| transaction.clone()).collect();
                 command(kind, *session, *sequence, batch.len() as u32, to_vec(&batch))
             }
-            Ask::Query { operations, confirmed } => {
+            RequestBody::Query { operations, confirmed } => {
                 let operations = operations.clone();
                 let confirmed = *confirmed;
                 Call::Query(QueryCall { operations, confirmed, deadline, epoch })
             }
-            Ask::Page { list, .. } => Call::Query(QueryCall {
+            RequestBody::Page { list, .. } => Call::Query(QueryCall {
                 operations: vec![Operation::List(list.clone())],
                 confirmed: true,
                 deadline,
                 epoch,
             }),
-            Ask::Look { look: Look { account, level, .. }, after } => {
+            RequestBody::ReplicaRead { read: ReplicaRead { account, level, .. }, after } => {
                 let operations = vec![Operation::Read(*account)];
                 let after = *after;
                 let settled = *level != Level::Any;
                 Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch })
             }
-            Ask::Position { everywhere, .. } => {
+            RequestBody::Position { everywhere, .. } => {
                 Call::Position(PositionCall { everywhere: *everywhere, deadline, epoch })
             }
-            Ask::Cancel { txn, name } => Call::Cancel(CancelCall { txn: *txn, deadline, name: name.clone() }),
-            Ask::Lookup { txn, name } => Call::Lookup(CancelCall { txn: *txn, deadline, name: name.clone() }),
-            Ask::Later { call, .. } | Ask::Bad { call, .. } => call.clone(),
+            RequestBody::Cancel { txn, name } => Call::Cancel(CancelCall { txn: *txn, deadline, name: name.clone() }),
+            RequestBody::Lookup { txn, name } => Call::Lookup(CancelCall { txn: *txn, deadline, name: name.clone() }),
+            RequestBody::UnderLostSession { call, .. } | RequestBody::Invalid { call, .. } => call.clone(),
         };
         Request { group: self.group, call }
     }

@@ -6,31 +6,31 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::{Call, GroupNodes, MapCall, MapDone, Request};
 use drachma_protocol::placement::routes::Routes;
 
-use super::exchange::Ask;
-use super::jobs::PartEnd;
-use super::owners::MAP;
-use super::sessions::Pending;
+use super::exchange::RequestBody;
+use super::jobs::PartResult;
+use super::owners::MAP_CORRELATION;
+use super::sessions::PendingCreation;
 use super::{Client, ClientAction};
 use crate::draw::pick;
 use crate::history::History;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// Minimum time between two requests for a map, in microseconds.
 const ASK_EVERY: u64 = 50_000;
 
 /// The groups that a client knows.
-pub(crate) struct Listed {
+pub(crate) struct KnownGroups {
     groups: BTreeMap<GroupId, GroupNodes>,
     closed: BTreeSet<GroupId>,
     // The earliest time for the next request.
     next: u64,
 }
 
-impl Listed {
+impl KnownGroups {
     /// The groups of a new cluster.
-    pub(crate) fn new(shape: &Shape) -> Listed {
+    pub(crate) fn new(shape: &ClusterShape) -> KnownGroups {
         let groups = shape.cluster().data_groups().map(|fact| (fact.group, GroupNodes::from(fact))).collect();
-        Listed { groups, closed: BTreeSet::new(), next: 0 }
+        KnownGroups { groups, closed: BTreeSet::new(), next: 0 }
     }
 
     /// Routes to the nodes that may lead.
@@ -44,7 +44,7 @@ impl Listed {
 
     /// Merges the groups of a node's map.
     pub(crate) fn learn(&mut self, map: &MapDone, routes: &mut Routes) {
-        let Listed { groups, closed, .. } = self;
+        let KnownGroups { groups, closed, .. } = self;
         for members in map.groups.iter().filter(|members| !closed.contains(&members.group)) {
             if groups.get(&members.group).is_none_or(|known| known.version < members.version) {
                 routes.set(members.group, &members.nodes, &members.witnesses);
@@ -75,31 +75,31 @@ impl Listed {
 impl Client {
     /// Asks a random node for its map, unless the client has just done so.
     pub(super) fn ask_for_groups(&mut self, now: u64) {
-        if self.options.changing && self.listed.is_due(now) {
+        if self.options.members_change && self.known_groups.is_due(now) {
             let request = Request {
                 group: GroupId::NONE,
                 call: Call::Map(MapCall { epoch: self.map.epoch, accounts: Vec::new() }),
             };
             let node = pick(&mut self.rng, &self.shape.nodes());
-            self.wishes.push(ClientAction::Send { node, correlation: MAP, request });
+            self.actions.push(ClientAction::Send { node, correlation: MAP_CORRELATION, request });
         }
     }
 
     /// Gives up a request that only a closed group could answer. Returns whether it did.
     pub(super) fn abandon_if_closed(&mut self, now: u64, number: usize, history: &mut History) -> bool {
         let group = self.exchanges[number].group;
-        if !self.listed.closed.contains(&group) || self.map.owners.contains(&group) {
+        if !self.known_groups.closed.contains(&group) || self.map.owners.contains(&group) {
             return false;
         }
-        let Ask::Register { identity, .. } = self.exchanges[number].ask else {
+        let RequestBody::Register { identity, .. } = self.exchanges[number].body else {
             self.give_up(now, number, history);
             return true;
         };
-        self.close(now, number, PartEnd::Unknown, history);
+        self.close(now, number, PartResult::Unknown, history);
         self.sessions.registering.remove(&(identity, group));
-        let waits = |pending: &mut Pending| (pending.identity, pending.group) == (identity, group);
+        let waits = |pending: &mut PendingCreation| (pending.identity, pending.group) == (identity, group);
         for pending in self.sessions.pending.extract_if(.., waits).collect::<Vec<_>>() {
-            self.end(now, pending.part.as_ref(), PartEnd::Unknown, history);
+            self.end(now, pending.part.as_ref(), PartResult::Unknown, history);
         }
         true
     }

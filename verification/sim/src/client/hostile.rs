@@ -7,19 +7,25 @@ use drachma_protocol::model::{Operation, Outcome};
 use drachma_protocol::time::Date;
 use drachma_workload::hostile::{Hostile, Request};
 
-use super::{Client, together};
+use super::{Client, batching};
 use crate::history::{History, HostileRecord};
 
 /// A few requests, or the opening of the accounts until that has committed.
 pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
     let is_open = history.hostile.values().flatten().any(|record| record.answers.contains(&Outcome::Committed));
-    send(client, now, history, |hostile| if is_open { hostile.draw() } else { vec![hostile.opening()] });
+    send(client, now, history, |hostile| if is_open { hostile.draw() } else { vec![hostile.setup()] });
 }
 
 /// Continues after the commit of a hostile transaction, whose date is only known if it has a name.
-pub(super) fn sequel(client: &mut Client, now: u64, operations: &[Operation], at: Option<Date>, history: &mut History) {
+pub(super) fn follow_up(
+    client: &mut Client,
+    now: u64,
+    operations: &[Operation],
+    at: Option<Date>,
+    history: &mut History,
+) {
     if !client.stopped {
-        send(client, now, history, |hostile| hostile.sequel(operations, at));
+        send(client, now, history, |hostile| hostile.follow_ups(operations, at));
     }
 }
 
@@ -34,13 +40,13 @@ fn send(client: &mut Client, now: u64, history: &mut History, draw: impl FnOnce(
         match request {
             Request::Honest(transaction) | Request::Transaction(transaction) => {
                 note(transaction.txn(&client.shape.map), transaction.operations.clone());
-                together::send_by_map(client, now, transaction);
+                batching::send_by_map(client, now, transaction);
             }
             Request::Transfer(transfer) => {
                 note(TxnId::from(&transfer), vec![Operation::Transfer(transfer)]);
                 let (group, across) = client.route_of(&transfer);
-                let body = client.transfers_ask(group, across, vec![transfer]);
-                client.lone(now, group, body);
+                let body = client.transfers_request(group, across, vec![transfer]);
+                client.send_standalone(now, group, body);
             }
             Request::Cancel(txn) => client.cancel(now, txn),
         }

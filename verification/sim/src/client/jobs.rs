@@ -1,19 +1,19 @@
 //! Operations of the workloads: splits them into requests to groups, and combines the results.
 
 use drachma_protocol::ids::{AccountId, GroupId};
-use drachma_protocol::message::client::Found;
+use drachma_protocol::message::client::VersionedReply;
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{Account, CreateResult, NewAccount, Outcome, Transfer};
-use drachma_workload::{Answer, Observed, Operation};
+use drachma_workload::{Answer, Observation, Operation};
 
 use super::Client;
-use super::exchange::{Ask, Part};
+use super::exchange::{JobPart, RequestBody};
 use super::owners::by_key;
-use super::sessions::Pending;
+use super::sessions::PendingCreation;
 use crate::history::{CreationRecord, History, SnapshotRecord};
 
 /// Maximum number of attempts to read a snapshot.
-const COLLECTS: u64 = 12;
+const MAX_SNAPSHOT_ROUNDS: u64 = 12;
 
 /// An operation in progress.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(super) struct Job {
     operation: Operation,
     progress: Progress,
     /// The number of unfinished parts.
-    left: usize,
+    open_parts: usize,
     invoked: u64,
 }
 
@@ -33,12 +33,12 @@ enum Progress {
     Created(Vec<Option<CreateResult>>),
     Transfers(Vec<Option<Outcome>>),
     Read(Option<Option<Account>>),
-    Snapshot(Collect),
+    Snapshot(DoubleCollect),
 }
 
 /// A snapshot by double collect: the accounts are read again until two rounds in a row agree.
 #[derive(Debug)]
-struct Collect {
+struct DoubleCollect {
     number: u64,
     before: Option<Vec<Option<Account>>>,
     now: Vec<Option<Account>>,
@@ -46,12 +46,12 @@ struct Collect {
 }
 
 /// The result of a part.
-pub(super) enum PartEnd {
+pub(super) enum PartResult {
     Created(Vec<CreateResult>),
     Transfers(Vec<Option<Outcome>>),
     Read(Option<Account>),
     /// For a query; `None` if data was in doubt.
-    Queried(Option<Vec<Found>>),
+    Queried(Option<Vec<VersionedReply>>),
     /// For a query: some of its data is in another group.
     Moved,
     /// The result is unknown.
@@ -72,11 +72,14 @@ impl Client {
             Operation::CreateAccounts(accounts) => Progress::Created(vec![None; accounts.len()]),
             Operation::Transfers(transfers) => Progress::Transfers(vec![None; transfers.len()]),
             Operation::Read(_) => Progress::Read(None),
-            Operation::Snapshot(accounts) => {
-                Progress::Snapshot(Collect { number: 1, before: None, now: vec![None; accounts.len()], failed: false })
-            }
+            Operation::Snapshot(accounts) => Progress::Snapshot(DoubleCollect {
+                number: 1,
+                before: None,
+                now: vec![None; accounts.len()],
+                failed: false,
+            }),
         };
-        let job = Job { generator, operation: operation.clone(), progress, left: 0, invoked: now };
+        let job = Job { generator, operation: operation.clone(), progress, open_parts: 0, invoked: now };
         let id = self.last_job;
         self.jobs.insert(id, job);
         match operation {
@@ -95,32 +98,32 @@ impl Client {
     fn create_all(&mut self, now: u64, job: u64, accounts: &[NewAccount], history: &mut History) {
         let identity = self.sessions.pick(&mut self.rng);
         let parts = by_key(accounts, |account| self.group_of(account.id));
-        self.expect(job, parts.len());
+        self.expect_parts(job, parts.len());
         for (group, indexes) in parts {
             let accounts = indexes.iter().map(|index| accounts[*index]).collect();
-            let pending = Pending { identity, group, accounts, part: Some(Part { job, places: indexes }) };
+            let pending = PendingCreation { identity, group, accounts, part: Some(JobPart { job, indexes }) };
             self.create(now, pending, history);
         }
     }
 
     /// Creates accounts in a registered session. Registers the session first if necessary.
-    pub(super) fn create(&mut self, now: u64, pending: Pending, history: &mut History) {
-        let Pending { identity, group, accounts, part } = pending;
+    pub(super) fn create(&mut self, now: u64, pending: PendingCreation, history: &mut History) {
+        let PendingCreation { identity, group, accounts, part } = pending;
         let Some(session) = self.sessions.in_group(identity, group) else {
-            self.sessions.pending.push(Pending { identity, group, accounts, part });
+            self.sessions.pending.push(PendingCreation { identity, group, accounts, part });
             return self.register(now, identity, group);
         };
         let sequence = self.sessions.sequence(&mut self.rng, identity);
         let record = history.creations.len();
         let creation = CreationRecord { group, accounts: accounts.clone(), invoked: now, answers: Vec::new() };
         history.creations.push(creation);
-        self.exchange(now, group, Ask::Create { accounts, session, sequence, record }, part);
+        self.start_exchange(now, group, RequestBody::Create { accounts, session, sequence, record }, part);
     }
 
     pub(super) fn register(&mut self, now: u64, identity: usize, group: GroupId) {
         if self.sessions.registering.insert((identity, group)) {
             let id = self.sessions.id(identity);
-            self.exchange(now, group, Ask::Register { identity, id }, None);
+            self.start_exchange(now, group, RequestBody::Register { identity, id }, None);
         }
     }
 
@@ -129,16 +132,16 @@ impl Client {
             history.invoke(now, *transfer);
         }
         let parts = by_key(transfers, |transfer| self.route_of(transfer));
-        self.expect(job, parts.len());
+        self.expect_parts(job, parts.len());
         for ((group, across), indexes) in parts {
             let transfers = indexes.iter().map(|index| transfers[*index]).collect();
-            let body = self.transfers_ask(group, across, transfers);
-            self.exchange(now, group, body, Some(Part { job, places: indexes }));
+            let body = self.transfers_request(group, across, transfers);
+            self.start_exchange(now, group, body, Some(JobPart { job, indexes }));
         }
     }
 
     /// A batch of one kind, sometimes under a session, which it does not need.
-    pub(super) fn transfers_ask(&mut self, group: GroupId, across: bool, transfers: Vec<Transfer>) -> Ask {
+    pub(super) fn transfers_request(&mut self, group: GroupId, across: bool, transfers: Vec<Transfer>) -> RequestBody {
         // Choose about a third of them, deterministically.
         let at_once = transfers.iter().all(|transfer| transfer.id.0.is_multiple_of(3));
         let kind = match (across, at_once) {
@@ -150,55 +153,55 @@ impl Client {
         let identity = self.sessions.pick(&mut self.rng);
         let session = self.sessions.in_group(identity, group).filter(|_| self.rng.chance(50));
         let sequence = if session.is_some() { self.sessions.sequence(&mut self.rng, identity) } else { 0 };
-        Ask::Transfers { kind, transfers, session, sequence, level: None }
+        RequestBody::Transfers { kind, transfers, session, sequence, level: None }
     }
 
     fn read_all(&mut self, now: u64, job: u64, accounts: &[AccountId]) {
-        self.expect(job, accounts.len());
+        self.expect_parts(job, accounts.len());
         for (index, account) in accounts.iter().enumerate() {
-            let part = Part { job, places: vec![index] };
-            self.exchange(now, self.group_of(*account), Ask::Read { account: *account }, Some(part));
+            let part = JobPart { job, indexes: vec![index] };
+            self.start_exchange(now, self.group_of(*account), RequestBody::Read { account: *account }, Some(part));
         }
     }
 
-    fn expect(&mut self, job: u64, parts: usize) {
+    fn expect_parts(&mut self, job: u64, parts: usize) {
         if let Some(job) = self.jobs.get_mut(&job) {
-            job.left = parts;
+            job.open_parts = parts;
         }
     }
 
     /// Splits a part into two.
     pub(super) fn add_part(&mut self, job: u64) {
         if let Some(job) = self.jobs.get_mut(&job) {
-            job.left += 1;
+            job.open_parts += 1;
         }
     }
 
     /// Ends a part of a job.
-    pub(super) fn end_part(&mut self, now: u64, part: &Part, end: PartEnd, history: &mut History) {
-        let Some(job) = self.jobs.get_mut(&part.job) else { return self.end_share(now, part, end, history) };
-        job.left -= 1;
+    pub(super) fn end_part(&mut self, now: u64, part: &JobPart, end: PartResult, history: &mut History) {
+        let Some(job) = self.jobs.get_mut(&part.job) else { return self.end_query_part(now, part, end, history) };
+        job.open_parts -= 1;
         match (&mut job.progress, end) {
-            (Progress::Created(known), PartEnd::Created(results)) => {
-                for (index, result) in part.places.iter().zip(results) {
+            (Progress::Created(known), PartResult::Created(results)) => {
+                for (index, result) in part.indexes.iter().zip(results) {
                     known[*index] = Some(result);
                 }
             }
-            (Progress::Transfers(known), PartEnd::Transfers(outcomes)) => {
-                for (index, outcome) in part.places.iter().zip(outcomes) {
+            (Progress::Transfers(known), PartResult::Transfers(outcomes)) => {
+                for (index, outcome) in part.indexes.iter().zip(outcomes) {
                     known[*index] = outcome;
                 }
             }
-            (Progress::Read(known), PartEnd::Read(account)) => *known = Some(account),
-            (Progress::Snapshot(collect), PartEnd::Read(account)) => {
-                for index in part.places.iter() {
+            (Progress::Read(known), PartResult::Read(account)) => *known = Some(account),
+            (Progress::Snapshot(collect), PartResult::Read(account)) => {
+                for index in part.indexes.iter() {
                     collect.now[*index] = account;
                 }
             }
             (Progress::Snapshot(collect), _) => collect.failed = true,
             _ => {}
         }
-        if job.left == 0 {
+        if job.open_parts == 0 {
             self.end_collect(now, part.job, history);
         }
     }
@@ -209,7 +212,7 @@ impl Client {
         let (Progress::Snapshot(collect), Operation::Snapshot(accounts)) = (&mut job.progress, &job.operation) else {
             return self.end_job(now, id, history);
         };
-        if collect.failed || collect.before.as_ref() == Some(&collect.now) || collect.number >= COLLECTS {
+        if collect.failed || collect.before.as_ref() == Some(&collect.now) || collect.number >= MAX_SNAPSHOT_ROUNDS {
             return self.end_job(now, id, history);
         }
         collect.number += 1;
@@ -230,15 +233,15 @@ impl Client {
             }
             Progress::Snapshot(_) => Answer::Unknown,
         };
-        let observed = Observed { operation: job.operation, answer };
+        let observed = Observation { operation: job.operation, answer };
         if let Answer::Snapshot(_) = observed.answer {
             let accounts = observed.accounts();
             history.snapshots.push(SnapshotRecord { accounts, invoked: job.invoked, completed: now });
         }
         if let Some(generator) = job.generator.and_then(|generator| self.generators.get_mut(generator)) {
-            generator.ended(&observed);
+            generator.on_result(&observed);
         }
-        self.played(&observed, history);
-        self.close_unit(now);
+        self.operation_ended(&observed, history);
+        self.finish_operation(now);
     }
 }

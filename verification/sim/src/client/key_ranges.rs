@@ -3,20 +3,20 @@
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::model::Key;
 
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// Size in bytes of the tokens that are appended to lists, or stored as unique values.
-pub const TOKEN: usize = 6;
+pub const TOKEN_BYTES: usize = 6;
 /// The number of keys in the ring.
-pub const RING: usize = 7;
+pub const RING_KEYS: usize = 7;
 /// The number of keys whose values are exchanged.
-pub const SEATS: usize = 5;
+pub const SWAP_KEYS: usize = 5;
 /// The number of lists per group in use at a time.
 pub const LISTS: u64 = 3;
 /// The number of counters per group.
 pub const COUNTERS: u64 = 2;
 /// The number of unordered keys per group.
-pub const ODDS: u64 = 3;
+pub const UNORDERED_KEYS: u64 = 3;
 /// Maximum number of attempts to find a part that belongs to a group.
 const TRIES: u32 = 100_000;
 
@@ -30,13 +30,13 @@ pub enum KeyRange {
     /// Replaced by a new token in all groups together, on condition that it has a known value.
     Chain,
     /// Replaced by a new token in all groups together.
-    Board,
+    Broadcast,
     /// Contains the number of the next key in the ring.
     Ring,
     /// Contains a number that is exchanged with those of other keys.
-    RoleSlot,
+    Swapped,
     /// Any use.
-    Odd,
+    Unordered,
 }
 
 impl KeyRange {
@@ -44,10 +44,10 @@ impl KeyRange {
         (KeyRange::List, b'l'),
         (KeyRange::Counter, b'c'),
         (KeyRange::Chain, b'h'),
-        (KeyRange::Board, b'b'),
+        (KeyRange::Broadcast, b'b'),
         (KeyRange::Ring, b'r'),
-        (KeyRange::RoleSlot, b's'),
-        (KeyRange::Odd, b'x'),
+        (KeyRange::Swapped, b's'),
+        (KeyRange::Unordered, b'x'),
     ];
 
     /// The purpose of a key; `None` if it is not a client's key.
@@ -74,7 +74,7 @@ pub struct KeyRanges {
 
 impl KeyRanges {
     /// The keys for a cluster.
-    pub fn of(shape: &Shape) -> KeyRanges {
+    pub fn of(shape: &ClusterShape) -> KeyRanges {
         let part = |group: &GroupId| {
             let parts = (0..TRIES).map(|number| format!("p{number}"));
             let owned =
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn every_group_has_keys_of_every_kind_that_tell_what_they_are_for() {
         for seed in 0..50 {
-            let shape = Shape::draw(&mut Rng::new(seed), 3);
+            let shape = ClusterShape::draw(&mut Rng::new(seed), 3);
             let key_ranges = KeyRanges::of(&shape);
             assert_eq!(key_ranges.parts.len(), 3, "seed {seed}");
             let mut names = BTreeSet::new();

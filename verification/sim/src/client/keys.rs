@@ -4,28 +4,28 @@
 //! condition of its next operation.
 
 use drachma_protocol::ids::{AccountId, GroupId, Session, ShardId, Slot, TransferId, TxnId};
-use drachma_protocol::message::client::{Call, Found, QueryCall, TransactionDone, TransactionsDone};
+use drachma_protocol::message::client::{Call, QueryCall, TransactionDone, TransactionsDone, VersionedReply};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{
-    Add, Condition, Key, KeyIs, Operation, Outcome, Put, Reply, Scan, Swap, Transaction, TransferResult, Value,
+    Add, Condition, Key, KeyCondition, Operation, Outcome, Put, Reply, Scan, Swap, Transaction, TransferResult, Value,
 };
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 
-use super::exchange::{Ask, Part};
-use super::jobs::PartEnd;
-use super::key_ranges::{COUNTERS, KeyRange, LISTS, ODDS, RING, SEATS, TOKEN};
+use super::exchange::{JobPart, RequestBody};
+use super::jobs::PartResult;
+use super::key_ranges::{COUNTERS, KeyRange, LISTS, RING_KEYS, SWAP_KEYS, TOKEN_BYTES, UNORDERED_KEYS};
 use super::names::maybe_named;
 use super::owners::{DRAWS, by_key};
-use super::{Client, hostile, together};
+use super::{Client, batching, hostile};
 use crate::draw::{between, pick};
-use crate::history::{BadRecord, History, QueryRecord, TransactionAnswer};
+use crate::history::{History, InvalidRequestRecord, QueryRecord, TransactionAnswer};
 
 /// How long the same lists are in use, in microseconds. Limited, so that they stay short, and new keys are written
 /// again and again.
-const ERA: u64 = 4_000_000;
+const LIST_LIFETIME: u64 = 4_000_000;
 /// The number of the first list that is only written by attempts at write skew.
-const CROSSED: u64 = 5000;
+const FIRST_WRITE_SKEW_LIST: u64 = 5000;
 /// Maximum number of confirmations of a query across groups before it takes locks.
 const CONFIRMATIONS: u32 = 3;
 /// How many of its latest transactions a client may repeat.
@@ -35,15 +35,15 @@ const ROWS: u32 = 1000;
 
 /// A read of data in several groups.
 #[derive(Debug)]
-pub(super) struct Gather {
+pub(super) struct MultiGroupRead {
     operations: Vec<Operation>,
     // Whether the current round asks one group only.
     alone: bool,
-    found: Vec<Option<Found>>,
-    before: Option<Vec<Found>>,
+    found: Vec<Option<VersionedReply>>,
+    before: Option<Vec<VersionedReply>>,
     // The first round is not confirmed if there are several groups.
     round: u32,
-    left: usize,
+    open_parts: usize,
     in_doubt: bool,
     failed: bool,
     moved: bool,
@@ -59,30 +59,30 @@ impl Client {
     pub(super) fn key_operation(&mut self, now: u64, history: &mut History) {
         match self.rng.below(100) {
             0..42 => self.list_transaction(now, history),
-            42..46 => self.cross(now, history),
+            42..46 => self.attempt_write_skew(now, history),
             46..54 => self.replace_chain(now, history),
-            54..60 => self.write_board(now, history),
+            54..60 => self.write_broadcast(now, history),
             60..68 => self.rewire(now, history),
-            68..75 => self.change_role_slots(now, history),
-            75..92 => self.look_at_keys(now, history),
-            92..95 => self.odd_keys(now, history),
-            95..97 => self.ask_again(now, history),
+            68..75 => self.swap_values(now, history),
+            75..92 => self.read_keys(now, history),
+            92..95 => self.write_unordered(now, history),
+            95..97 => self.resend_recent(now, history),
             97 => self.rival_transaction(now, history),
-            _ => self.bad_transaction(now, history),
+            _ => self.invalid_transaction(now, history),
         }
     }
 
     fn token(&mut self) -> Value {
-        Value::new(self.rng.next_u64().to_be_bytes()[..TOKEN].to_vec()).expect("a token is short")
+        Value::new(self.rng.next_u64().to_be_bytes()[..TOKEN_BYTES].to_vec()).expect("a token is short")
     }
 
     /// Chooses one of the groups for this operation.
-    fn place(&mut self, indexes: &[usize]) -> usize {
+    fn pick_part(&mut self, indexes: &[usize]) -> usize {
         pick(&mut self.rng, indexes)
     }
 
     /// Draws the indexes of the key parts, and so the groups, that an operation may use.
-    fn places(&mut self) -> Vec<usize> {
+    fn draw_parts(&mut self) -> Vec<usize> {
         let all = self.key_ranges.parts.len();
         let most = if self.rng.chance(self.options.keys_across) { 3 } else { 1 };
         let first = self.rng.below(all as u64) as usize;
@@ -90,14 +90,14 @@ impl Client {
     }
 
     fn list(&mut self, now: u64, indexes: &[usize]) -> Key {
-        let index = self.place(indexes);
-        let number = now / ERA * LISTS + self.rng.below(self.options.lists.min(LISTS));
+        let index = self.pick_part(indexes);
+        let number = now / LIST_LIFETIME * LISTS + self.rng.below(self.options.lists.min(LISTS));
         self.key_ranges.key(index, KeyRange::List, number)
     }
 
     /// Appends to lists and reads them, as Elle does, and combines this with counters, accounts, conditions and scans.
     fn list_transaction(&mut self, now: u64, history: &mut History) {
-        let indexes = self.places();
+        let indexes = self.draw_parts();
         let mut conditions = Vec::new();
         let mut operations = Vec::new();
         for _ in 0..between(&mut self.rng, 1, 4) {
@@ -107,14 +107,14 @@ impl Client {
                 10..16 => Operation::Get(key),
                 16..18 => self.scan(&indexes),
                 18 => Operation::Read(self.transfers.account()),
-                _ => self.count(&indexes),
+                _ => self.increment(&indexes),
             });
         }
         if self.rng.chance(15) {
             let key = self.list(now, &indexes);
-            conditions.push(match self.known.get(&key).cloned() {
-                Some(value) if self.rng.chance(80) => Condition::Is(KeyIs { key, value }),
-                _ => Condition::IsNot(KeyIs { key, value: Some(Value::from(0)) }),
+            conditions.push(match self.known_values.get(&key).cloned() {
+                Some(value) if self.rng.chance(80) => Condition::Is(KeyCondition { key, value }),
+                _ => Condition::IsNot(KeyCondition { key, value: Some(Value::from(0)) }),
             });
         }
         // At most one addition per counter, so that its value belongs to one transaction.
@@ -131,53 +131,58 @@ impl Client {
     }
 
     fn scan(&mut self, indexes: &[usize]) -> Operation {
-        let index = self.place(indexes);
+        let index = self.pick_part(indexes);
         let (from, to) = self.key_ranges.range(index, KeyRange::List);
         let to = if self.rng.chance(80) { Some(to) } else { None };
         Operation::Scan(Scan { from, to, limit: ROWS })
     }
 
-    fn count(&mut self, indexes: &[usize]) -> Operation {
-        let index = self.place(indexes);
+    fn increment(&mut self, indexes: &[usize]) -> Operation {
+        let index = self.pick_part(indexes);
         let number = self.rng.below(COUNTERS);
         Operation::Add(Add { key: self.key_ranges.key(index, KeyRange::Counter, number), delta: 1 })
     }
 
     /// Sends two concurrent transactions, each of which appends to one list on condition that the other one is
     /// unchanged. At most one of them may commit; both would be write skew.
-    fn cross(&mut self, now: u64, history: &mut History) {
+    fn attempt_write_skew(&mut self, now: u64, history: &mut History) {
         let index = self.rng.below(self.key_ranges.parts.len() as u64) as usize;
-        let list = |index| self.key_ranges.key(index, KeyRange::List, CROSSED + now / ERA);
+        let list = |index| self.key_ranges.key(index, KeyRange::List, FIRST_WRITE_SKEW_LIST + now / LIST_LIFETIME);
         let keys = [list(index), list(index + 1)];
         let Some(seen) = self.seen(&keys) else { return self.query(now, get(keys.to_vec()), history) };
         for (unchanged, changed) in [(0, 1), (1, 0)] {
             let key = keys[unchanged].clone();
             let value = seen[unchanged].clone();
             let append = Put { key: keys[changed].clone(), value: self.token() };
-            self.transact(now, vec![Condition::Is(KeyIs { key, value })], vec![Operation::Append(append)], history);
+            self.transact(
+                now,
+                vec![Condition::Is(KeyCondition { key, value })],
+                vec![Operation::Append(append)],
+                history,
+            );
         }
         // At least one of them has changed.
         for key in keys.iter() {
-            drop(self.known.remove(key));
+            drop(self.known_values.remove(key));
         }
     }
 
     /// Writes a new value in all groups, on condition of a known one.
     fn replace_chain(&mut self, now: u64, history: &mut History) {
         let keys = self.key_ranges.everywhere(KeyRange::Chain);
-        let Some(known) = keys.iter().find_map(|key| self.known.get(key).cloned()) else {
+        let Some(known) = keys.iter().find_map(|key| self.known_values.get(key).cloned()) else {
             return self.query(now, get(keys), history);
         };
         let index = self.rng.below(keys.len() as u64) as usize;
-        let condition = Condition::Is(KeyIs { key: keys[index].clone(), value: known });
+        let condition = Condition::Is(KeyCondition { key: keys[index].clone(), value: known });
         let value = self.token();
         let operations = keys.into_iter().map(|key| Operation::Put(Put { key, value: value.clone() })).collect();
         self.transact(now, vec![condition], operations, history);
     }
 
     /// Writes a new value in all groups, or exchanges the values of two of them.
-    fn write_board(&mut self, now: u64, history: &mut History) {
-        let key_range = if self.rng.chance(30) { KeyRange::Chain } else { KeyRange::Board };
+    fn write_broadcast(&mut self, now: u64, history: &mut History) {
+        let key_range = if self.rng.chance(30) { KeyRange::Chain } else { KeyRange::Broadcast };
         let keys = self.key_ranges.everywhere(key_range);
         if keys.len() > 1 && (key_range == KeyRange::Chain || self.rng.chance(50)) {
             let left = self.rng.below(keys.len() as u64) as usize;
@@ -187,28 +192,28 @@ impl Client {
         }
         let value = self.token();
         let put = |key: Key| Operation::Put(Put { key, value: value.clone() });
-        let operations = self.key_ranges.everywhere(KeyRange::Board).into_iter().map(put).collect();
+        let operations = self.key_ranges.everywhere(KeyRange::Broadcast).into_iter().map(put).collect();
         self.transact(now, Vec::new(), operations, history);
     }
 
     /// The last seen values of these keys; `None` if any was never seen.
     fn seen(&self, keys: &[Key]) -> Option<Vec<Option<Value>>> {
-        keys.iter().map(|key| self.known.get(key).cloned()).collect()
+        keys.iter().map(|key| self.known_values.get(key).cloned()).collect()
     }
 
     /// Removes the successor of a key from the ring and inserts it after the next one, on condition of all three
     /// values.
     fn rewire(&mut self, now: u64, history: &mut History) {
-        let keys = self.key_ranges.spread(KeyRange::Ring, RING);
+        let keys = self.key_ranges.spread(KeyRange::Ring, RING_KEYS);
         let Some(seen) = self.seen(&keys) else { return self.query(now, get(keys), history) };
         if seen.iter().any(Option::is_none) {
-            return self.open_row(now, &keys, |number| (number + 1) % RING, history);
+            return self.initialize_keys(now, &keys, |number| (number + 1) % RING_KEYS, history);
         }
-        let next = |of: usize| seen[of].as_ref().and_then(Value::number).map_or(0, |next| next as usize % RING);
-        let first = self.rng.below(RING as u64) as usize;
+        let next = |of: usize| seen[of].as_ref().and_then(Value::number).map_or(0, |next| next as usize % RING_KEYS);
+        let first = self.rng.below(RING_KEYS as u64) as usize;
         let second = next(first);
         let third = next(second);
-        let is = |of: usize| Condition::Is(KeyIs { key: keys[of].clone(), value: seen[of].clone() });
+        let is = |of: usize| Condition::Is(KeyCondition { key: keys[of].clone(), value: seen[of].clone() });
         let put = |of: usize, to: usize| Operation::Put(Put { key: keys[of].clone(), value: Value::from(to as i64) });
         let conditions = [first, second, third].map(is).to_vec();
         let operations = vec![put(first, third), put(second, next(third)), put(third, second)];
@@ -216,45 +221,45 @@ impl Client {
     }
 
     /// Swaps the values of two keys, which must keep the set of all values unchanged.
-    fn change_role_slots(&mut self, now: u64, history: &mut History) {
-        let keys = self.key_ranges.spread(KeyRange::RoleSlot, SEATS);
+    fn swap_values(&mut self, now: u64, history: &mut History) {
+        let keys = self.key_ranges.spread(KeyRange::Swapped, SWAP_KEYS);
         let Some(seen) = self.seen(&keys) else { return self.query(now, get(keys), history) };
         if seen.iter().any(Option::is_none) {
-            return self.open_row(now, &keys, |number| number, history);
+            return self.initialize_keys(now, &keys, |number| number, history);
         }
-        let left = self.rng.below(SEATS as u64) as usize;
-        let right = (left + between(&mut self.rng, 1, SEATS as u64 - 1) as usize) % SEATS;
+        let left = self.rng.below(SWAP_KEYS as u64) as usize;
+        let right = (left + between(&mut self.rng, 1, SWAP_KEYS as u64 - 1) as usize) % SWAP_KEYS;
         let mut operations = vec![Operation::Swap(Swap { left: keys[left].clone(), right: keys[right].clone() })];
         if self.rng.chance(30) {
-            let other = self.rng.below(SEATS as u64) as usize;
+            let other = self.rng.below(SWAP_KEYS as u64) as usize;
             operations.push(Operation::Get(keys[other].clone()));
         }
         self.transact(now, Vec::new(), operations, history);
     }
 
     /// Sets several keys, if none of them exists.
-    fn open_row(&mut self, now: u64, keys: &[Key], value: impl Fn(usize) -> usize, history: &mut History) {
-        let absent = |key: &Key| Condition::Is(KeyIs { key: key.clone(), value: None });
+    fn initialize_keys(&mut self, now: u64, keys: &[Key], value: impl Fn(usize) -> usize, history: &mut History) {
+        let absent = |key: &Key| Condition::Is(KeyCondition { key: key.clone(), value: None });
         let put = |(number, key): (usize, &Key)| {
             Operation::Put(Put { key: key.clone(), value: Value::from(value(number) as i64) })
         };
         // The known values may be outdated, so forget them.
         for key in keys.iter() {
-            drop(self.known.remove(key));
+            drop(self.known_values.remove(key));
         }
         let operations = keys.iter().enumerate().map(put).collect();
         self.transact(now, keys.iter().map(absent).collect(), operations, history);
     }
 
-    fn look_at_keys(&mut self, now: u64, history: &mut History) {
-        let indexes = self.places();
+    fn read_keys(&mut self, now: u64, history: &mut History) {
+        let indexes = self.draw_parts();
         let mut operations = match self.rng.below(8) {
-            0 => get(self.key_ranges.spread(KeyRange::Ring, RING)),
-            1 => get(self.key_ranges.spread(KeyRange::RoleSlot, SEATS)),
+            0 => get(self.key_ranges.spread(KeyRange::Ring, RING_KEYS)),
+            1 => get(self.key_ranges.spread(KeyRange::Swapped, SWAP_KEYS)),
             2 => get(self.key_ranges.everywhere(KeyRange::Chain)),
-            3 => {
-                get([KeyRange::Chain, KeyRange::Board].map(|key_range| self.key_ranges.everywhere(key_range)).concat())
-            }
+            3 => get([KeyRange::Chain, KeyRange::Broadcast]
+                .map(|key_range| self.key_ranges.everywhere(key_range))
+                .concat()),
             _ => Vec::new(),
         };
         if operations.is_empty() || self.rng.chance(20) {
@@ -264,7 +269,7 @@ impl Client {
                     4..6 => self.scan(&indexes),
                     6 => Operation::Read(self.transfers.account()),
                     _ => {
-                        let index = self.place(&indexes);
+                        let index = self.pick_part(&indexes);
                         Operation::Get(self.key_ranges.key(index, KeyRange::Counter, self.rng.below(COUNTERS)))
                     }
                 });
@@ -277,11 +282,11 @@ impl Client {
     }
 
     /// Writes and deletes keys without any order, and sends operations that must fail.
-    fn odd_keys(&mut self, now: u64, history: &mut History) {
-        let indexes = self.places();
-        let index = self.place(&indexes);
-        let number = self.rng.below(ODDS);
-        let key = self.key_ranges.key(index, KeyRange::Odd, number);
+    fn write_unordered(&mut self, now: u64, history: &mut History) {
+        let indexes = self.draw_parts();
+        let index = self.pick_part(&indexes);
+        let number = self.rng.below(UNORDERED_KEYS);
+        let key = self.key_ranges.key(index, KeyRange::Unordered, number);
         let put = Operation::Put(Put { key: key.clone(), value: self.token() });
         let other = self.list(now, &indexes);
         let beside = Operation::Append(Put { key: other, value: self.token() });
@@ -308,7 +313,7 @@ impl Client {
         account: Option<AccountId>,
         history: &mut History,
     ) {
-        let mut keys = self.key_ranges.everywhere(KeyRange::Odd).into_iter();
+        let mut keys = self.key_ranges.everywhere(KeyRange::Unordered).into_iter();
         let Some(key) = keys.find(|key| account.is_some() || self.map.shard_of_key(key) == shard) else { return };
         let operation =
             if self.rng.chance(50) { Operation::Delete(key) } else { Operation::Put(Put { key, value: self.token() }) };
@@ -325,20 +330,24 @@ impl Client {
     /// Sends a transaction with a new id.
     pub(super) fn submit(&mut self, now: u64, transaction: Transaction, history: &mut History) {
         self.await_transaction(&transaction);
-        let across = self.map.participants(&transaction).are_several();
+        let across = self.map.participants(&transaction).is_cross_group();
         // A transaction within one group may be coordinated, too.
         let kind = if across || self.rng.chance(5) { CommandKind::TransactionAcross } else { CommandKind::Transaction };
         let txn = transaction.txn(&self.shape.map);
         history.transact(now, txn, &transaction, kind == CommandKind::TransactionAcross);
-        together::send(self, now, kind, transaction);
+        batching::send(self, now, kind, transaction);
     }
 
     /// Sends the collected transactions.
-    pub(super) fn send_together(&mut self, now: u64) {
-        for ((group, across), all) in std::mem::take(&mut self.together) {
-            for asked in all.chunks(if across { together::ACROSS_LIMIT } else { usize::MAX }) {
+    pub(super) fn send_batches(&mut self, now: u64) {
+        for ((group, across), all) in std::mem::take(&mut self.batches) {
+            for asked in all.chunks(if across { batching::ACROSS_LIMIT } else { usize::MAX }) {
                 let (session, sequence) = self.maybe_in_session(group);
-                self.lone(now, group, Ask::Transactions { across, asked: asked.to_vec(), session, sequence });
+                self.send_standalone(
+                    now,
+                    group,
+                    RequestBody::Transactions { across, transactions: asked.to_vec(), session, sequence },
+                );
             }
         }
     }
@@ -354,7 +363,9 @@ impl Client {
     ) -> Vec<(TxnId, Outcome)> {
         let exchange = &self.exchanges[number];
         let mut settled = Vec::new();
-        let (&Ask::Transactions { across, ref asked, .. }, is_closed) = (&exchange.ask, exchange.over) else {
+        let (&RequestBody::Transactions { across, transactions: ref asked, .. }, is_closed) =
+            (&exchange.body, exchange.is_closed)
+        else {
             return settled;
         };
         let alone = if across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
@@ -366,15 +377,15 @@ impl Client {
                 replies: Some(vec![Reply::Done(Nothing {}); transaction.operations.len()]),
                 decision: None,
             });
-            let done = together::with_replies(across, &transaction, done);
-            history.tell_transaction((self.number, number as u64 * super::COPIES), txn, &done);
+            let done = batching::with_replies(across, &transaction, done);
+            history.record_first_response((self.number, number as u64 * super::MAX_COPIES), txn, &done);
             match self.on_transaction(now, txn, &transaction.operations, &done, history) {
                 Some(outcome) => settled.push((txn, outcome)),
                 None if is_closed => {}
                 None => self.send_transaction(now, alone, transaction),
             }
         }
-        self.close(now, number, PartEnd::Unknown, history);
+        self.close(now, number, PartResult::Unknown, history);
         settled
     }
 
@@ -390,7 +401,7 @@ impl Client {
         let txn = transaction.txn(&self.shape.map);
         let group = self.group_of(txn.first);
         let (session, sequence) = self.maybe_in_session(group);
-        self.lone(now, group, Ask::Transaction { kind, txn, transaction, session, sequence });
+        self.send_standalone(now, group, RequestBody::Transaction { kind, txn, transaction, session, sequence });
     }
 
     /// Handles the response to a transaction; returns the outcome if it is final.
@@ -415,18 +426,18 @@ impl Client {
             self.orphans.remove(&txn);
         }
         if history.answer_hostile(txn, operations, outcome) && outcome == Outcome::Committed {
-            hostile::sequel(self, now, operations, done.decision.map(|decision| decision.at), history);
+            hostile::follow_up(self, now, operations, done.decision.map(|decision| decision.at), history);
         }
-        self.job_ended(txn.id, outcome, done.replies.as_deref());
+        self.transaction_ended(txn.id, outcome, done.replies.as_deref());
         Some(outcome)
     }
 
     /// Remembers the value of a key.
     fn learn(&mut self, operation: &Operation, reply: &Reply) {
         match (operation, reply) {
-            (Operation::Get(key), Reply::Value(value)) => drop(self.known.insert(key.clone(), value.clone())),
+            (Operation::Get(key), Reply::Value(value)) => drop(self.known_values.insert(key.clone(), value.clone())),
             (Operation::Scan(_), Reply::Rows(rows)) => {
-                self.known.extend(rows.rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
+                self.known_values.extend(rows.rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
             }
             _ => {}
         }
@@ -437,8 +448,8 @@ impl Client {
         let from = (self.exchanges.len() as u64).saturating_sub(RECENT);
         for _ in 0..8 {
             let number = from + self.rng.below((self.exchanges.len() as u64 - from).max(1));
-            if let Some(Ask::Transaction { kind, transaction, .. }) =
-                self.exchanges.get(number as usize).map(|e| &e.ask)
+            if let Some(RequestBody::Transaction { kind, transaction, .. }) =
+                self.exchanges.get(number as usize).map(|e| &e.body)
             {
                 return Some((*kind, transaction.clone()));
             }
@@ -447,7 +458,7 @@ impl Client {
     }
 
     /// Resends a transaction with the same id, whatever its result was.
-    fn ask_again(&mut self, now: u64, history: &mut History) {
+    fn resend_recent(&mut self, now: u64, history: &mut History) {
         match self.recent_transaction() {
             Some((kind, transaction)) => self.send_transaction(now, kind, transaction),
             None => self.list_transaction(now, history),
@@ -455,7 +466,7 @@ impl Client {
     }
 
     /// Resends a recent transaction whose id belongs to a shard, if there is one.
-    pub(super) fn ask_again_in(&mut self, now: u64, shard: ShardId) {
+    pub(super) fn resend_recent_in(&mut self, now: u64, shard: ShardId) {
         let recent: Vec<_> = (0..DRAWS).filter_map(|_| self.recent_transaction()).collect();
         let is_in =
             |(_, transaction): &(_, Transaction)| self.map.shard_of(transaction.txn(&self.map).first) == Some(shard);
@@ -477,21 +488,26 @@ impl Client {
         let index = self.rng.below(self.key_ranges.parts.len() as u64) as usize;
         let key = self.list(now, &[index]);
         transaction.operations.push(Operation::Append(Put { key, value: self.token() }));
-        let across = self.map.participants(&transaction).are_several();
+        let across = self.map.participants(&transaction).is_cross_group();
         let kind = if across { CommandKind::TransactionAcross } else { kind };
         let group = self.group_of(txn.first);
         let call = self.command(kind, None, 1, to_vec(&transaction));
-        self.send_bad_call(now, group, "other content under a settled id", call, history);
+        self.send_invalid_call(now, group, "other content under a settled id", call, history);
     }
 
-    fn send_bad_call(&mut self, now: u64, group: GroupId, defect: &'static str, call: Call, history: &mut History) {
-        let record = history.bad.len();
-        history.bad.push(BadRecord { what: defect, transfers: Vec::new(), accounts: Vec::new(), answers: Vec::new() });
-        self.lone(now, group, Ask::Bad { call, record });
+    fn send_invalid_call(&mut self, now: u64, group: GroupId, defect: &'static str, call: Call, history: &mut History) {
+        let record = history.invalid_requests.len();
+        history.invalid_requests.push(InvalidRequestRecord {
+            defect,
+            transfers: Vec::new(),
+            accounts: Vec::new(),
+            answers: Vec::new(),
+        });
+        self.send_standalone(now, group, RequestBody::Invalid { call, record });
     }
 
     /// Sends a malformed or misrouted transaction.
-    fn bad_transaction(&mut self, now: u64, history: &mut History) {
+    fn invalid_transaction(&mut self, now: u64, history: &mut History) {
         let parts = self.key_ranges.parts.len();
         let index = self.rng.below(parts as u64) as usize;
         let group = self.key_ranges.parts[index].0;
@@ -506,7 +522,7 @@ impl Client {
         let kind = pick(&mut self.rng, &[CommandKind::Transaction, CommandKind::TransactionAcross]);
         let single = CommandKind::Transaction;
         // A move may make a misrouted request valid.
-        let is_fixed = parts > 1 && !self.options.moving;
+        let is_fixed = parts > 1 && !self.options.shards_move;
         let (defect, kind, body) = match self.rng.below(8) {
             0 => ("a truncated transaction", kind, one[..self.rng.below(one.len() as u64) as usize].to_vec()),
             1 => ("a transaction and a byte", kind, [one, vec![0]].concat()),
@@ -516,7 +532,7 @@ impl Client {
                 let kind = CommandKind::TransactionsAtOnce;
                 let batch = vec![made(vec![here]), made(Vec::new())];
                 let call = self.command(kind, None, 2, to_vec(&batch));
-                return self.send_bad_call(now, group, "a transaction beside an empty one", call, history);
+                return self.send_invalid_call(now, group, "a transaction beside an empty one", call, history);
             }
             4 if is_fixed => ("a transaction elsewhere", kind, to_vec(&made(vec![there]))),
             5 if is_fixed => ("a transaction over groups, not told so", single, to_vec(&made(vec![here, there]))),
@@ -526,7 +542,7 @@ impl Client {
                 let deadline = Span(self.options.deadline);
                 let epoch = self.shape.map.epoch;
                 let call = Call::Query(QueryCall { operations, confirmed, deadline, epoch });
-                return self.send_bad_call(now, group, "a query elsewhere", call, history);
+                return self.send_invalid_call(now, group, "a query elsewhere", call, history);
             }
             _ => {
                 let operations = vec![here];
@@ -534,11 +550,11 @@ impl Client {
                 let deadline = Span(self.options.deadline);
                 let epoch = self.shape.map.epoch;
                 let call = Call::Query(QueryCall { operations, confirmed, deadline, epoch });
-                return self.send_bad_call(now, group, "a query that writes", call, history);
+                return self.send_invalid_call(now, group, "a query that writes", call, history);
             }
         };
         let call = self.command(kind, None, 1, body);
-        self.send_bad_call(now, group, defect, call, history);
+        self.send_invalid_call(now, group, defect, call, history);
     }
 
     /// Reads several keys and accounts as one snapshot, like the client library: in each group first the leader's
@@ -551,26 +567,26 @@ impl Client {
         self.open += 1;
         self.last_job += 1;
         let job = self.last_job;
-        let read = Gather {
+        let read = MultiGroupRead {
             found: vec![None; operations.len()],
             operations,
             round: 0,
             alone: false,
             before: None,
-            left: 0,
+            open_parts: 0,
             in_doubt: false,
             failed: false,
             moved: false,
             invoked: now,
         };
-        self.gathers.insert(job, read);
-        self.ask_round(now, job);
+        self.multi_group_reads.insert(job, read);
+        self.start_round(now, job);
     }
 
-    fn ask_round(&mut self, now: u64, job: u64) {
-        let Some(mut read) = self.gathers.remove(&job) else { return };
+    fn start_round(&mut self, now: u64, job: u64) {
+        let Some(mut read) = self.multi_group_reads.remove(&job) else { return };
         let shares = by_key(&read.operations, |operation| self.group_for(operation));
-        read.left = shares.len();
+        read.open_parts = shares.len();
         read.alone = shares.len() == 1;
         read.in_doubt = false;
         read.failed = false;
@@ -578,49 +594,54 @@ impl Client {
         read.round = read.round.max(u32::from(read.alone));
         let confirmed = read.round > 0;
         let all = read.operations.clone();
-        self.gathers.insert(job, read);
+        self.multi_group_reads.insert(job, read);
         for (group, indexes) in shares {
             let operations = indexes.iter().map(|index| all[*index].clone()).collect();
-            self.exchange(now, group, Ask::Query { operations, confirmed }, Some(Part { job, places: indexes }));
+            self.start_exchange(
+                now,
+                group,
+                RequestBody::Query { operations, confirmed },
+                Some(JobPart { job, indexes }),
+            );
         }
     }
 
     /// Handles the result of one group.
-    pub(super) fn end_share(&mut self, now: u64, part: &Part, end: PartEnd, history: &mut History) {
-        let Some(read) = self.gathers.get_mut(&part.job) else { return };
-        read.left -= 1;
+    pub(super) fn end_query_part(&mut self, now: u64, part: &JobPart, end: PartResult, history: &mut History) {
+        let Some(read) = self.multi_group_reads.get_mut(&part.job) else { return };
+        read.open_parts -= 1;
         match end {
-            PartEnd::Queried(Some(found)) => {
-                for (index, found) in part.places.iter().zip(found) {
+            PartResult::Queried(Some(found)) => {
+                for (index, found) in part.indexes.iter().zip(found) {
                     read.found[*index] = Some(found);
                 }
             }
-            PartEnd::Queried(None) => read.in_doubt = true,
-            PartEnd::Moved => read.moved = true,
+            PartResult::Queried(None) => read.in_doubt = true,
+            PartResult::Moved => read.moved = true,
             _ => read.failed = true,
         }
-        if read.left == 0 {
+        if read.open_parts == 0 {
             self.end_round(now, part.job, history);
         }
     }
 
     fn end_round(&mut self, now: u64, job: u64, history: &mut History) {
-        let Some(mut read) = self.gathers.remove(&job) else { return };
+        let Some(mut read) = self.multi_group_reads.remove(&job) else { return };
         let nothing = vec![None; read.found.len()];
-        let found: Option<Vec<Found>> = std::mem::replace(&mut read.found, nothing).into_iter().collect();
+        let found: Option<Vec<VersionedReply>> = std::mem::replace(&mut read.found, nothing).into_iter().collect();
         let is_quiet = found.is_some() && !read.in_doubt;
         let alone = read.alone;
         if read.failed {
-            return self.close_unit(now);
+            return self.finish_operation(now);
         }
         if read.moved {
             // The earlier results are kept on purpose: a changed value must have another version, even in another
             // group.
-            self.gathers.insert(job, read);
-            return self.ask_round(now, job);
+            self.multi_group_reads.insert(job, read);
+            return self.start_round(now, job);
         }
         // Only compare versions, because this is their purpose.
-        let versions = |found: &Option<Vec<Found>>| -> Option<Vec<Slot>> {
+        let versions = |found: &Option<Vec<VersionedReply>>| -> Option<Vec<Slot>> {
             found.as_ref().map(|found| found.iter().map(|found| found.version).collect())
         };
         let unchanged = versions(&read.before) == versions(&found);
@@ -629,20 +650,20 @@ impl Client {
             for (operation, reply) in read.operations.iter().zip(&replies) {
                 self.learn(operation, reply);
             }
-            let Gather { operations, invoked, .. } = read;
+            let MultiGroupRead { operations, invoked, .. } = read;
             self.query_ended(&replies, history);
             history.queries.push(QueryRecord { operations, replies, invoked, completed: now });
-            return self.close_unit(now);
+            return self.finish_operation(now);
         }
         if read.round > 0 && (!is_quiet || read.round >= CONFIRMATIONS) {
             if !self.stopped {
                 self.transact(now, Vec::new(), read.operations, history);
             }
-            return self.close_unit(now);
+            return self.finish_operation(now);
         }
         read.before = found.filter(|_| is_quiet);
         read.round += 1;
-        self.gathers.insert(job, read);
-        self.ask_round(now, job);
+        self.multi_group_reads.insert(job, read);
+        self.start_round(now, job);
     }
 }

@@ -12,39 +12,39 @@ use drachma_protocol::model::{Outcome, Reply, Transfer};
 use drachma_protocol::wire::codec::to_vec;
 
 use super::Client;
-use super::exchange::{Ask, outcomes};
-use super::jobs::PartEnd;
+use super::exchange::{RequestBody, outcomes};
+use super::jobs::PartResult;
 use super::owners::by_key;
 use crate::draw::{between, pick};
-use crate::history::{BadRecord, History, SessionKnown, SessionRead};
+use crate::history::{History, InvalidRequestRecord, SessionRead, SessionWrite};
 
 /// Maximum number of copies of a read from replicas.
-const LOOKS: usize = 12;
+const MAX_REPLICA_READ_COPIES: usize = 12;
 
 /// The data of a session.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct ReadSession {
     /// Distinguishes it from sessions before the last restarts.
     number: u64,
     token: SessionToken,
 }
 
-impl Default for Known {
-    fn default() -> Known {
-        Known { number: 0, token: SessionToken::new(ClusterId(0)) }
+impl Default for ReadSession {
+    fn default() -> ReadSession {
+        ReadSession { number: 0, token: SessionToken::new(ClusterId(0)) }
     }
 }
 
-impl Known {
+impl ReadSession {
     /// Ends the session.
     pub(super) fn forget(&mut self) {
-        *self = Known { number: self.number + 1, ..Known::default() };
+        *self = ReadSession { number: self.number + 1, ..ReadSession::default() };
     }
 }
 
 /// A read of an account from any replica.
 #[derive(Clone, Debug)]
-pub(super) struct Look {
+pub(super) struct ReplicaRead {
     pub(super) account: AccountId,
     pub(super) level: Level,
     invoked: u64,
@@ -53,48 +53,52 @@ pub(super) struct Look {
 }
 
 /// An account, with the amounts by which a transfer has debited and credited it.
-pub(super) type Change = (AccountId, u128, u128);
+pub(super) type BalanceChange = (AccountId, u128, u128);
 
 impl Client {
     /// Performs a random operation with a consistency level.
     pub(super) fn at_level(&mut self, now: u64, history: &mut History) {
         match self.rng.below(20) {
-            0..7 => self.look(now, Level::Session),
-            7..11 => self.look(now, Level::Any),
+            0..7 => self.read_random_account(now, Level::Session),
+            7..11 => self.read_random_account(now, Level::Any),
             11..15 => self.write_at(now, false, history),
             15..18 => self.write_at(now, true, history),
             18 => {
                 let group = pick(&mut self.rng, &self.groups);
                 let everywhere = self.rng.chance(50);
-                self.lone(now, group, Ask::Position { everywhere, covers: Vec::new(), then: None });
+                self.send_standalone(now, group, RequestBody::Position { everywhere, covers: Vec::new(), then: None });
             }
-            _ => self.write_over_at_any(now, history),
+            _ => self.write_across_at_any(now, history),
         }
     }
 
-    fn look(&mut self, now: u64, level: Level) {
+    fn read_random_account(&mut self, now: u64, level: Level) {
         // Usually an account with transfers.
         let account = self.transfers.account();
-        self.look_at(now, account, level);
+        self.read_from_replica(now, account, level);
     }
 
     /// Reads an account. A session that has used its shard in another group first gets the position of this one,
     /// because a lagging replica may still have the shard from an earlier generation.
-    pub(super) fn look_at(&mut self, now: u64, account: AccountId, level: Level) {
+    pub(super) fn read_from_replica(&mut self, now: u64, account: AccountId, level: Level) {
         let group = self.group_of(account);
-        let token = &self.known_slots.token;
+        let token = &self.read_session.token;
         let has_moved = self.map.in_token(account).is_some_and(|shard| token.needs_position(shard, group));
         let before = (level == Level::Session && has_moved).then(|| token.clone());
-        let read = Look { account, level, invoked: now, before };
+        let read = ReplicaRead { account, level, invoked: now, before };
         match read.before {
-            Some(_) => self.lone(now, group, Ask::Position { everywhere: false, covers: Vec::new(), then: Some(read) }),
-            None => self.send_look(now, group, read),
+            Some(_) => self.send_standalone(
+                now,
+                group,
+                RequestBody::Position { everywhere: false, covers: Vec::new(), then: Some(read) },
+            ),
+            None => self.send_replica_read(now, group, read),
         }
     }
 
-    fn send_look(&mut self, now: u64, group: GroupId, read: Look) {
-        let after = if read.level == Level::Session { self.known_slots.token.slot(group) } else { Slot(0) };
-        self.lone(now, group, Ask::Look { look: read, after });
+    fn send_replica_read(&mut self, now: u64, group: GroupId, read: ReplicaRead) {
+        let after = if read.level == Level::Session { self.read_session.token.slot(group) } else { Slot(0) };
+        self.send_standalone(now, group, RequestBody::ReplicaRead { read, after });
     }
 
     /// A random node of the group, often the current or previous leader.
@@ -102,7 +106,7 @@ impl Client {
         if !self.stopped && self.rng.chance(40) {
             return self.routes.target(group);
         }
-        let nodes = [self.routes.nodes(group), self.listed.read_only(group)].concat();
+        let nodes = [self.routes.nodes(group), self.known_groups.read_only(group)].concat();
         (!nodes.is_empty()).then(|| pick(&mut self.rng, &nodes))
     }
 
@@ -119,7 +123,7 @@ impl Client {
         };
         let transfers: Vec<Transfer> = drawn.into_iter().filter(fits).collect();
         if transfers.is_empty() {
-            return self.look(now, Level::Any);
+            return self.read_random_account(now, Level::Any);
         }
         let levels = [Level::Session, Level::Session, Level::All, Level::Any, Level::Linearizable];
         let level = if across { Level::Session } else { pick(&mut self.rng, &levels) };
@@ -128,12 +132,12 @@ impl Client {
         }
         for ((group, across), indexes) in by_key(&transfers, |transfer| self.route_of(transfer)) {
             let transfers = indexes.iter().map(|index| transfers[*index]).collect();
-            self.lone(now, group, Ask::at_level(transfers, across, level));
+            self.send_standalone(now, group, RequestBody::at_level(transfers, across, level));
         }
     }
 
     /// Requests level `any` for a write across groups, which is impossible.
-    fn write_over_at_any(&mut self, now: u64, history: &mut History) {
+    fn write_across_at_any(&mut self, now: u64, history: &mut History) {
         let group = pick(&mut self.rng, &self.groups);
         let drawn = self.transfers.draw_in(group, self.groups.len() > 1);
         let transfers = vec![Transfer { id: TransferId(self.rng.next_u128()), ..drawn }];
@@ -141,11 +145,16 @@ impl Client {
             return;
         };
         let call = Call::Write(WriteCall { level: Level::Any, command });
-        let record = history.bad.len();
+        let record = history.invalid_requests.len();
         let accounts = Vec::new();
         let answers = Vec::new();
-        history.bad.push(BadRecord { what: "several groups at level any", transfers, accounts, answers });
-        self.lone(now, group, Ask::Bad { call, record });
+        history.invalid_requests.push(InvalidRequestRecord {
+            defect: "several groups at level any",
+            transfers,
+            accounts,
+            answers,
+        });
+        self.send_standalone(now, group, RequestBody::Invalid { call, record });
     }
 
     /// Handles the response to a write with a consistency level.
@@ -156,12 +165,12 @@ impl Client {
         done: &WriteDone,
         history: &mut History,
     ) -> Vec<(TxnId, Outcome)> {
-        let number = (correlation / super::COPIES) as usize;
+        let number = (correlation / super::MAX_COPIES) as usize;
         let exchange = &self.exchanges[number];
-        let Ask::Transfers { transfers, .. } = &exchange.ask else { return Vec::new() };
+        let RequestBody::Transfers { transfers, .. } = &exchange.body else { return Vec::new() };
         let group = exchange.group;
         let transfers = transfers.clone();
-        let is_closed = exchange.over;
+        let is_closed = exchange.is_closed;
         match &done.result {
             WriteResult::Accepted(_) if is_closed => Vec::new(),
             WriteResult::Accepted(_) => {
@@ -171,14 +180,14 @@ impl Client {
                     self.unsettled.extend(transfers.iter().map(TxnId::from));
                 }
                 // At the end of the run, this begins to settle the next one.
-                self.close(now, number, PartEnd::Unknown, history);
+                self.close(now, number, PartResult::Unknown, history);
                 Vec::new()
             }
             WriteResult::Transfers(results) => {
-                history.tell_transfers((self.number, correlation), &transfers, results);
+                history.record_first_responses((self.number, correlation), &transfers, results);
                 let outcomes = outcomes(transfers.len(), results);
                 if done.slot > Slot(0) {
-                    self.known_slots.token.see(group, done.slot);
+                    self.read_session.token.observe(group, done.slot);
                 }
                 if !is_closed && done.slot > Slot(0) && outcomes.iter().all(Option::is_some) {
                     let committed = committed(&transfers, &outcomes, history);
@@ -187,7 +196,7 @@ impl Client {
                 self.on_outcomes(now, correlation, &transfers, outcomes, history)
             }
             WriteResult::Transaction(_) => {
-                history.surprises.push(format!("transfers were answered {done:?}"));
+                history.mismatched_responses.push(format!("transfers were answered {done:?}"));
                 Vec::new()
             }
         }
@@ -204,42 +213,42 @@ impl Client {
         let changes = changes(&committed(transfers, outcomes, history));
         for (group, indexes) in by_key(&changes, |(account, ..)| self.group_of(*account)) {
             let covers = indexes.iter().map(|index| changes[*index]).collect();
-            self.lone(now, group, Ask::Position { everywhere: false, covers, then: None });
+            self.send_standalone(now, group, RequestBody::Position { everywhere: false, covers, then: None });
         }
     }
 
     /// Handles a group's position.
     pub(super) fn on_position(&mut self, now: u64, number: usize, done: &PositionDone, history: &mut History) {
         let exchange = &self.exchanges[number];
-        let Ask::Position { covers, then, .. } = exchange.ask.clone() else { return };
+        let RequestBody::Position { covers, then, .. } = exchange.body.clone() else { return };
         let group = exchange.group;
-        let is_closed = exchange.over;
-        self.known_slots.token.see(group, done.slot);
+        let is_closed = exchange.is_closed;
+        self.read_session.token.observe(group, done.slot);
         if !is_closed {
             self.learn_own(now, group, &covers, history);
             if let Some(read) = then {
-                self.send_look(now, group, read);
+                self.send_replica_read(now, group, read);
             }
-            self.close(now, number, PartEnd::Unknown, history);
+            self.close(now, number, PartResult::Unknown, history);
         }
     }
 
     /// Records that the session now sees these changes, because it has a later position of the group.
-    fn learn_own(&mut self, now: u64, group: GroupId, changes: &[Change], history: &mut History) {
+    fn learn_own(&mut self, now: u64, group: GroupId, changes: &[BalanceChange], history: &mut History) {
         for (account, debit, credit) in changes.iter().copied() {
             if let Some(shard) = self.map.in_token(account) {
-                self.known_slots.token.see_shard(shard, group);
+                self.read_session.token.observe_shard(shard, group);
             }
-            let session = (self.number, self.known_slots.number);
-            history.session_known.push(SessionKnown { session, at: now, account, debit, credit });
+            let session = (self.number, self.read_session.number);
+            history.session_writes.push(SessionWrite { session, at: now, account, debit, credit });
         }
     }
 
     /// Handles the response to a read from a replica.
-    pub(super) fn on_look(&mut self, now: u64, number: usize, done: &ReplicaReadDone, history: &mut History) {
+    pub(super) fn on_replica_read(&mut self, now: u64, number: usize, done: &ReplicaReadDone, history: &mut History) {
         let exchange = &self.exchanges[number];
-        let (Ask::Look { look: read, .. }, false) = (&exchange.ask, exchange.over) else { return };
-        let Look { account, level, invoked, before } = read.clone();
+        let (RequestBody::ReplicaRead { read, .. }, false) = (&exchange.body, exchange.is_closed) else { return };
+        let ReplicaRead { account, level, invoked, before } = read.clone();
         let group = exchange.group;
         let found = match done.found.as_deref() {
             Some([found]) => match &found.reply {
@@ -247,39 +256,39 @@ impl Client {
                 _ => None,
             },
             _ => {
-                history.surprises.push(format!("one account was asked for, and {done:?} found"));
+                history.mismatched_responses.push(format!("one account was asked for, and {done:?} found"));
                 None
             }
         };
-        let may_hand_on = self.options.handed_tokens > 0 && !self.stopped && self.map.is_guest(account);
+        let may_hand_on = self.options.handed_tokens > 0 && !self.stopped && self.map.has_moved(account);
         let hands_on = may_hand_on && level == Level::Session && self.rng.chance(self.options.handed_tokens);
         if hands_on {
             // A new session that has only this read, so that it knows no position of the account's former groups.
-            self.known_slots.forget();
+            self.read_session.forget();
         }
-        let token = &mut self.known_slots.token;
-        token.see(group, done.slot);
+        let token = &mut self.read_session.token;
+        token.observe(group, done.slot);
         match (self.map.in_token(account), before) {
-            (Some(shard), Some(before)) => token.settle(shard, group, &before),
-            (Some(shard), None) => token.see_shard(shard, group),
+            (Some(shard), Some(before)) => token.confirm_shard(shard, group, &before),
+            (Some(shard), None) => token.observe_shard(shard, group),
             (None, _) => {}
         }
-        let session = (self.number, self.known_slots.number);
+        let session = (self.number, self.read_session.number);
         history.session_reads.push(SessionRead { session, level, account, invoked, completed: now, found });
         if hands_on {
             // It tries the birth shard, where a lagging replica may still have the account. It begins a microsecond
             // later, because a read is only checked against those that ended before it began.
-            self.map.forget_guests();
-            self.look_at(now + 1, account, level);
+            self.map.forget_account_locations();
+            self.read_from_replica(now + 1, account, level);
         }
-        self.close(now, number, PartEnd::Unknown, history);
+        self.close(now, number, PartResult::Unknown, history);
     }
 
     /// Handles a replica that has not applied enough, by trying another one.
     pub(super) fn on_lagging(&mut self, now: u64, correlation: u64, history: &mut History) {
-        let number = (correlation / super::COPIES) as usize;
-        if !self.stopped && self.exchanges[number].copies.len() >= LOOKS {
-            return self.close(now, number, PartEnd::Unknown, history);
+        let number = (correlation / super::MAX_COPIES) as usize;
+        if !self.stopped && self.exchanges[number].copies.len() >= MAX_REPLICA_READ_COPIES {
+            return self.close(now, number, PartResult::Unknown, history);
         }
         self.retry_soon(now, correlation, drachma_protocol::time::Span(0), 10_000);
     }
@@ -292,7 +301,7 @@ fn committed(transfers: &[Transfer], outcomes: &[Option<Outcome>], history: &His
     good.map(|(transfer, _)| *transfer).collect()
 }
 
-fn changes(transfers: &[Transfer]) -> Vec<Change> {
+fn changes(transfers: &[Transfer]) -> Vec<BalanceChange> {
     transfers
         .iter()
         .flat_map(|transfer| [(transfer.debit, transfer.amount, 0), (transfer.credit, 0, transfer.amount)])

@@ -2,11 +2,11 @@
 
 use drachma_protocol::ids::TxnId;
 use drachma_protocol::message::client::QueryDone;
-use drachma_protocol::model::{List, ListOf, Listed, ListedRows, Reply};
+use drachma_protocol::model::{List, ListOf, ListPage, ListedRows, Reply};
 
 use super::Client;
-use super::exchange::Ask;
-use super::jobs::PartEnd;
+use super::exchange::RequestBody;
+use super::jobs::PartResult;
 use crate::draw::pick;
 use crate::history::{History, ListRecord, PageRecord};
 
@@ -31,23 +31,27 @@ impl Client {
         let from = pages.last().and_then(|page| page.next.clone());
         let limit = pick(&mut self.rng, &[1, 1, 3, 20]);
         let list = List { of: ListOf::Account(account), newest, since: None, until: None, from, limit };
-        self.lone(now, self.group_of(account), Ask::Page { account, list, record, page: pages.len() });
+        self.send_standalone(
+            now,
+            self.group_of(account),
+            RequestBody::Page { account, list, record, page: pages.len() },
+        );
     }
 
     /// Handles a page that was requested at `sent`. Of several responses for the same page, the first counts.
     pub(super) fn on_page(&mut self, (sent, now): (u64, u64), number: usize, done: &QueryDone, history: &mut History) {
-        let Ask::Page { record, page, .. } = self.exchanges[number].ask else { return };
+        let RequestBody::Page { record, page, .. } = self.exchanges[number].body else { return };
         match done.found.as_deref().map(|found| found.first().map(|found| &found.reply)) {
-            Some(Some(Reply::Listed(Listed { rows: ListedRows::Posted(rows), next, .. }))) => {
+            Some(Some(Reply::Listed(ListPage { rows: ListedRows::Posted(rows), next, .. }))) => {
                 let pages = &mut history.lists[record].pages;
                 if pages.len() == page {
                     let rows = rows.iter().map(|row| TxnId::from(&row.transfer)).collect();
                     pages.push(PageRecord { invoked: sent, rows, next: next.clone() });
                 }
             }
-            Some(_) => history.surprises.push(format!("a page was asked for, and {done:?} found")),
+            Some(_) => history.mismatched_responses.push(format!("a page was asked for, and {done:?} found")),
             None => {} // Something is in doubt.
         }
-        self.close(now, number, PartEnd::Unknown, history);
+        self.close(now, number, PartResult::Unknown, history);
     }
 }

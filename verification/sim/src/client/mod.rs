@@ -11,6 +11,7 @@
 //! shards or accounts move, it follows them (`owners`).
 
 mod adversarial;
+mod batching;
 pub mod client_accounts;
 mod exchange;
 pub(crate) mod groups;
@@ -24,14 +25,15 @@ pub mod names;
 mod options;
 pub(crate) mod owners;
 pub mod pending_accounts;
-mod playing;
 mod sessions;
-mod together;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, ShardId, TxnId};
-use drachma_protocol::message::client::{Call, Refused, Request, Response, TransactionItem, TransfersDone, Why};
+use drachma_protocol::message::client::{
+    Call, RefusalReason, Refused, Request, Response, TransactionItem, TransfersDone,
+};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{ItemResult, Key, Outcome, Transaction, Transfer, TransferResult, Value};
 
@@ -45,22 +47,22 @@ use drachma_workload::{Operation, Workload};
 
 use crate::draw::{between, exponential, permille, pick};
 use crate::history::{History, LookupRecord, LostSession, ReadRecord};
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 use client_accounts::ClientAccounts;
-use exchange::{Ask, Exchange, Part, outcomes};
-use jobs::{Job, PartEnd};
+use exchange::{Exchange, JobPart, RequestBody, outcomes};
+use jobs::{Job, PartResult};
 use key_ranges::KeyRanges;
-use keys::Gather;
-use levels::Known;
+use keys::MultiGroupRead;
+use levels::ReadSession;
 pub use options::ClientOptions;
-use owners::Whereabouts;
-use pending_accounts::{PendingAccounts, Reserved};
-use playing::Playing;
+use owners::PlacementCache;
+use pending_accounts::{OwnHold, PendingAccounts};
 use sessions::Sessions;
+use workload::WorkloadRun;
 
 /// Maximum number of copies of a request. A correlation id is the request's number times this, plus the number of the
 /// copy.
-const COPIES: u64 = 1 << 16;
+const MAX_COPIES: u64 = 1 << 16;
 /// Maximum number of copies of a request with a short deadline.
 const HURRIED_COPIES: usize = 3;
 /// Mean pause before a full group is asked again for a session, in microseconds.
@@ -68,7 +70,7 @@ const SESSION_PAUSE: u64 = 300_000;
 /// A second in microseconds.
 const SECOND: u64 = 1_000_000;
 /// Maximum number of cancels in progress at the end of the run.
-const SETTLING: usize = 64;
+const MAX_FINAL_CANCELS: usize = 64;
 /// The indexes of the other workloads among the generators.
 const BANK: usize = 0;
 const LEDGER: usize = 1;
@@ -100,13 +102,13 @@ pub enum Alarm {
     /// Begin a new operation.
     Begin,
     /// This copy of a request has had no response for too long.
-    Silence(u64),
+    Timeout(u64),
     /// This copy of a request was refused and should be retried.
     Refused(u64),
     /// Send another copy of this request, as if it had been in transit all the time.
     Late(u64),
     /// Another client reports a transfer to this account, and which node it considers the leader.
-    Hearsay(AccountId, NodeId),
+    TransferReported(AccountId, NodeId),
     /// The move of this shard has entered another phase.
     Moving(ShardId),
 }
@@ -114,37 +116,37 @@ pub enum Alarm {
 /// A client.
 pub struct Client {
     options: ClientOptions,
-    shape: Shape,
+    shape: ClusterShape,
     // The owners, as far as it knows. Operations are drawn by the map of the shape.
-    map: Whereabouts,
+    map: PlacementCache,
     client_accounts: ClientAccounts,
     key_ranges: KeyRanges,
     pending_accounts: PendingAccounts,
     // Pending transfers that the client has created recently.
-    reserved: Vec<Reserved>,
+    reserved: Vec<OwnHold>,
     rng: Rng,
     transfers: Transfers,
     generators: [Box<dyn Workload>; 2],
     // The workload that the client plays exclusively, if any.
-    playing: Option<Playing>,
+    workload: Option<WorkloadRun>,
     // The groups with initial accounts.
     groups: Vec<GroupId>,
     routes: Routes,
-    listed: groups::Listed,
+    known_groups: groups::KnownGroups,
     sessions: Sessions,
     exchanges: Vec<Exchange>,
     // The number of requests before the last restart, whose responses are ignored.
     forgotten: usize,
     jobs: BTreeMap<u64, Job>,
     last_job: u64,
-    gathers: BTreeMap<u64, Gather>,
+    multi_group_reads: BTreeMap<u64, MultiGroupRead>,
     // Transactions to be sent together, by their group and whether they go to its coordinator.
-    together: BTreeMap<(GroupId, bool), Vec<(TxnId, Transaction)>>,
+    batches: BTreeMap<(GroupId, bool), Vec<(TxnId, Transaction)>>,
     // The last seen values of keys.
-    known: BTreeMap<Key, Option<Value>>,
+    known_values: BTreeMap<Key, Option<Value>>,
     // The client's number.
     number: u64,
-    known_slots: Known,
+    read_session: ReadSession,
     // The index in the history of the list that it reads.
     list: Option<usize>,
     // Unfinished jobs, and requests without a job.
@@ -157,12 +159,12 @@ pub struct Client {
     orphans: BTreeSet<TxnId>,
     // The ids that must still be cancelled at the end.
     unsettled: Vec<TxnId>,
-    wishes: Vec<ClientAction>,
+    actions: Vec<ClientAction>,
 }
 
 impl Client {
     /// A client for a cluster.
-    pub fn new(options: &ClientOptions, shape: &Shape, mut rng: Rng) -> Client {
+    pub fn new(options: &ClientOptions, shape: &ClusterShape, mut rng: Rng) -> Client {
         let settings = Settings {
             accounts: shape.accounts,
             hot: options.hot,
@@ -180,27 +182,27 @@ impl Client {
             options: options.clone(),
             transfers: Transfers::new(settings, shape.map.clone(), rng.next_u64()),
             generators: generators(&client_accounts, &mut rng),
-            playing: options.play.as_ref().map(|play| Playing::new(play, shape, &mut rng)),
+            workload: options.play.as_ref().map(|play| WorkloadRun::new(play, shape, &mut rng)),
             client_accounts,
             key_ranges: KeyRanges::of(shape),
             pending_accounts: PendingAccounts::of(shape),
             reserved: Vec::new(),
             groups: shape.groups.iter().map(|(group, _)| *group).filter(owned).collect(),
-            routes: groups::Listed::new(shape).routes(),
-            listed: groups::Listed::new(shape),
+            routes: groups::KnownGroups::new(shape).routes(),
+            known_groups: groups::KnownGroups::new(shape),
             shape: shape.clone(),
-            map: Whereabouts::new(&shape.map),
+            map: PlacementCache::new(&shape.map),
             sessions: Sessions::new(&mut rng, options.sessions),
             rng,
             exchanges: Vec::new(),
             forgotten: 0,
             jobs: BTreeMap::new(),
             last_job: 0,
-            gathers: BTreeMap::new(),
-            together: BTreeMap::new(),
-            known: BTreeMap::new(),
+            multi_group_reads: BTreeMap::new(),
+            batches: BTreeMap::new(),
+            known_values: BTreeMap::new(),
             number: 0,
-            known_slots: Known::default(),
+            read_session: ReadSession::default(),
             list: None,
             open: 0,
             begun: 0,
@@ -208,7 +210,7 @@ impl Client {
             stopped: false,
             orphans: BTreeSet::new(),
             unsettled: Vec::new(),
-            wishes: Vec::new(),
+            actions: Vec::new(),
         }
     }
 
@@ -218,8 +220,8 @@ impl Client {
     }
 
     /// Removes and returns the requested actions.
-    pub fn wishes(&mut self) -> Vec<ClientAction> {
-        std::mem::take(&mut self.wishes)
+    pub fn take_actions(&mut self) -> Vec<ClientAction> {
+        std::mem::take(&mut self.actions)
     }
 
     /// Whether everything is finished, and every id has an outcome.
@@ -229,14 +231,14 @@ impl Client {
 
     /// A description of what is unfinished.
     pub fn describe_open(&self) -> String {
-        let open: Vec<&Exchange> = self.exchanges.iter().filter(|exchange| !exchange.over).collect();
+        let open: Vec<&Exchange> = self.exchanges.iter().filter(|exchange| !exchange.is_closed).collect();
         let operations = self.open;
         let orphans = self.orphans.len();
         format!("{operations} operations, {orphans} orphans, {} requests, the first {:?}", open.len(), open.first())
     }
 
     fn begin(&mut self, now: u64, history: &mut History) {
-        if self.playing.is_some() {
+        if self.workload.is_some() {
             return self.play(now, history);
         }
         if self.is_ahead(now) {
@@ -257,7 +259,7 @@ impl Client {
                 continue;
             }
             if self.options.has_flurries() && self.rng.chance(self.options.flurries) {
-                return together::flurry(self, now, history);
+                return batching::flurry(self, now, history);
             }
             if self.options.pages > 0 && self.rng.chance(self.options.pages) {
                 self.next_page(now, history);
@@ -335,7 +337,7 @@ impl Client {
     }
 
     /// Reads an account at its group's previous leader, which must not serve a stale value.
-    fn hear(&mut self, now: u64, account: AccountId, node: NodeId, history: &mut History) {
+    fn read_at_old_leader(&mut self, now: u64, account: AccountId, node: NodeId, history: &mut History) {
         if !self.stopped {
             self.routes.confirm(self.group_of(account), node);
             self.start_job(now, None, Operation::Read(account), history);
@@ -346,13 +348,13 @@ impl Client {
     /// read also makes the next leader discover entries that were chosen before a blackout and that no client knows.
     pub fn stop(&mut self, now: u64, history: &mut History) {
         self.stopped = true;
-        self.send_together(now);
+        self.send_batches(now);
         for pending in std::mem::take(&mut self.sessions.pending) {
-            self.end(now, pending.part.as_ref(), PartEnd::Unknown, history);
+            self.end(now, pending.part.as_ref(), PartResult::Unknown, history);
         }
         for number in 0..self.exchanges.len() {
-            if matches!(self.exchanges[number].ask, Ask::Register { .. }) {
-                self.close(now, number, PartEnd::Unknown, history);
+            if matches!(self.exchanges[number].body, RequestBody::Register { .. }) {
+                self.close(now, number, PartResult::Unknown, history);
             }
         }
         for group in self.groups.clone() {
@@ -360,7 +362,7 @@ impl Client {
             self.start_job(now, None, Operation::Read(account), history);
         }
         self.unsettled = self.orphans.iter().copied().collect();
-        for _ in 0..SETTLING {
+        for _ in 0..MAX_FINAL_CANCELS {
             self.settle_next(now);
         }
     }
@@ -377,7 +379,11 @@ impl Client {
     /// Gets the final outcome of an id, or cancels it, if any group is responsible.
     fn cancel(&mut self, now: u64, txn: TxnId) {
         match self.map.owner_of(txn.first) {
-            Some(group) => self.lone(now, group, Ask::Cancel { txn, name: names::name_of(&self.exchanges, txn) }),
+            Some(group) => self.send_standalone(
+                now,
+                group,
+                RequestBody::Cancel { txn, name: names::name_of(&self.exchanges, txn) },
+            ),
             None => {
                 self.orphans.remove(&txn);
             }
@@ -385,12 +391,12 @@ impl Client {
     }
 
     /// Sends a request that belongs to no job.
-    fn lone(&mut self, now: u64, group: GroupId, body: Ask) {
+    fn send_standalone(&mut self, now: u64, group: GroupId, body: RequestBody) {
         self.open += 1;
-        self.exchange(now, group, body, None);
+        self.start_exchange(now, group, body, None);
     }
 
-    fn exchange(&mut self, now: u64, group: GroupId, body: Ask, part: Option<Part>) {
+    fn start_exchange(&mut self, now: u64, group: GroupId, body: RequestBody, part: Option<JobPart>) {
         let hurried = !self.stopped && permille(&mut self.rng, self.options.hurried);
         let deadline = if hurried { between(&mut self.rng, 50, 5_000) } else { self.options.deadline };
         // The version of the shard map does not matter as long as the group owns the data.
@@ -403,15 +409,15 @@ impl Client {
         let number = self.exchanges.len();
         self.exchanges.push(Exchange {
             group,
-            ask: body,
+            body,
             part,
             deadline,
             epoch,
             hurried,
             copies,
-            asked,
-            over: is_closed,
-            known,
+            last_node: asked,
+            is_closed,
+            outcomes: known,
         });
         self.send(now, number);
         if permille(&mut self.rng, self.options.second_copy) {
@@ -420,17 +426,17 @@ impl Client {
         }
         if permille(&mut self.rng, self.options.late_copies) {
             let at = now + exponential(&mut self.rng, self.options.late_delay);
-            self.wake(at, Alarm::Late(number as u64 * COPIES));
+            self.wake(at, Alarm::Late(number as u64 * MAX_COPIES));
         }
     }
 
     fn send(&mut self, now: u64, number: usize) {
         // Another copy would get the id of the next request. This one stays open, which fails the liveness check.
-        if self.exchanges[number].copies.len() as u64 == COPIES {
+        if self.exchanges[number].copies.len() as u64 == MAX_COPIES {
             return;
         }
         let group = self.exchanges[number].group;
-        let looks = matches!(self.exchanges[number].ask, Ask::Look { .. });
+        let looks = matches!(self.exchanges[number].body, RequestBody::ReplicaRead { .. });
         let node = if looks { self.any_node(group) } else { self.routes.target(group) };
         // Any node can say that it has no such group, which makes the client ask for the map.
         let node = node.unwrap_or_else(|| pick(&mut self.rng, &self.shape.nodes()));
@@ -439,11 +445,11 @@ impl Client {
             exchange.deadline = exchange.deadline.max(Span(self.options.deadline));
         }
         let request = exchange.request();
-        let correlation = number as u64 * COPIES + exchange.copies.len() as u64;
+        let correlation = number as u64 * MAX_COPIES + exchange.copies.len() as u64;
         exchange.copies.push(now);
-        exchange.asked = Some(node);
-        self.wishes.push(ClientAction::Send { node, correlation, request });
-        self.wake(now + self.options.timeout, Alarm::Silence(correlation));
+        exchange.last_node = Some(node);
+        self.actions.push(ClientAction::Send { node, correlation, request });
+        self.wake(now + self.options.timeout, Alarm::Timeout(correlation));
     }
 
     /// Handles an alarm.
@@ -451,16 +457,16 @@ impl Client {
         let correlation = match alarm {
             Alarm::Begin => {
                 self.begin(now, history);
-                return self.send_together(now);
+                return self.send_batches(now);
             }
-            Alarm::Hearsay(account, node) => return self.hear(now, account, node, history),
+            Alarm::TransferReported(account, node) => return self.read_at_old_leader(now, account, node, history),
             Alarm::Moving(shard) => {
-                self.disturb(now, shard, history);
-                return self.send_together(now);
+                self.use_moving_shard(now, shard, history);
+                return self.send_batches(now);
             }
-            Alarm::Silence(correlation) | Alarm::Refused(correlation) | Alarm::Late(correlation) => correlation,
+            Alarm::Timeout(correlation) | Alarm::Refused(correlation) | Alarm::Late(correlation) => correlation,
         };
-        let number = (correlation / COPIES) as usize;
+        let number = (correlation / MAX_COPIES) as usize;
         if let Alarm::Late(_) = alarm {
             if !self.stopped {
                 self.send(now, number);
@@ -468,90 +474,92 @@ impl Client {
             return;
         }
         let exchange = &self.exchanges[number];
-        if exchange.over || !self.is_last(correlation) {
+        if exchange.is_closed || !self.is_last(correlation) {
             return;
         }
         if !self.stopped && exchange.hurried && exchange.copies.len() >= HURRIED_COPIES {
             return self.give_up(now, number, history);
         }
-        if let Alarm::Silence(_) = alarm {
+        if let Alarm::Timeout(_) = alarm {
             if !self.stopped && permille(&mut self.rng, self.options.give_up) {
                 return self.give_up(now, number, history);
             }
             // Only follow the node that was asked, because several waiting requests would otherwise redirect each other
             // past the leader.
             let group = self.exchanges[number].group;
-            let asked = self.exchanges[number].asked;
+            let asked = self.exchanges[number].last_node;
             if self.routes.target(group) == asked {
-                self.routes.unanswered(group);
+                self.routes.on_timeout(group);
             }
         }
         self.ask_for_groups(now);
-        if self.options.moving && (self.reroute(now, number, history) || self.abandon_if_closed(now, number, history)) {
+        if self.options.shards_move
+            && (self.reroute(now, number, history) || self.abandon_if_closed(now, number, history))
+        {
             return;
         }
-        if !self.rng.chance(50) || !self.narrow(now, number, history) {
+        if !self.rng.chance(50) || !self.retry_unsettled(now, number, history) {
             self.send(now, number);
         }
     }
 
     /// Retries only transfers without an outcome, because a large batch might otherwise block itself.
-    fn narrow(&mut self, now: u64, number: usize, history: &mut History) -> bool {
+    fn retry_unsettled(&mut self, now: u64, number: usize, history: &mut History) -> bool {
         let exchange = &mut self.exchanges[number];
-        let (Ask::Transfers { transfers, .. }, Some(part)) = (&exchange.ask, exchange.part.clone()) else {
+        let (RequestBody::Transfers { transfers, .. }, Some(part)) = (&exchange.body, exchange.part.clone()) else {
             return false;
         };
-        if exchange.known.iter().all(Option::is_none) {
+        if exchange.outcomes.iter().all(Option::is_none) {
             return false;
         }
         let mut open = part.clone();
         let mut settled = part.clone();
-        open.places = Vec::new();
-        settled.places = Vec::new();
+        open.indexes = Vec::new();
+        settled.indexes = Vec::new();
         let mut rest = Vec::new();
         let mut outcomes = Vec::new();
-        for ((transfer, index), outcome) in transfers.iter().zip(&part.places).zip(&exchange.known) {
+        for ((transfer, index), outcome) in transfers.iter().zip(&part.indexes).zip(&exchange.outcomes) {
             if outcome.is_some() {
-                settled.places.push(*index);
+                settled.indexes.push(*index);
                 outcomes.push(*outcome);
             } else {
-                open.places.push(*index);
+                open.indexes.push(*index);
                 rest.push(*transfer);
             }
         }
         let across = matches!(
-            exchange.ask,
-            Ask::Transfers { kind: CommandKind::TransfersAcross | CommandKind::TransfersAcrossAtOnce, .. }
+            exchange.body,
+            RequestBody::Transfers { kind: CommandKind::TransfersAcross | CommandKind::TransfersAcrossAtOnce, .. }
         );
         let group = exchange.group;
-        exchange.over = true;
+        exchange.is_closed = true;
         self.add_part(part.job);
-        let body = self.transfers_ask(group, across, rest);
-        self.exchange(now, group, body, Some(open));
-        self.end_part(now, &settled, PartEnd::Transfers(outcomes), history);
+        let body = self.transfers_request(group, across, rest);
+        self.start_exchange(now, group, body, Some(open));
+        self.end_part(now, &settled, PartResult::Transfers(outcomes), history);
         true
     }
 
     fn is_last(&self, correlation: u64) -> bool {
-        self.exchanges[(correlation / COPIES) as usize].copies.len() as u64 == correlation % COPIES + 1
+        self.exchanges[(correlation / MAX_COPIES) as usize].copies.len() as u64 == correlation % MAX_COPIES + 1
     }
 
     fn wake(&mut self, at: u64, alarm: Alarm) {
-        self.wishes.push(ClientAction::Wake { at, alarm });
+        self.actions.push(ClientAction::Wake { at, alarm });
     }
 
     /// Abandons a request, whose result is then unknown.
     fn give_up(&mut self, now: u64, number: usize, history: &mut History) {
-        if let Ask::Register { identity, .. } = self.exchanges[number].ask {
+        if let RequestBody::Register { identity, .. } = self.exchanges[number].body {
             // A job depends on it, so try again.
             let group = self.exchanges[number].group;
-            self.close(now, number, PartEnd::Unknown, history);
+            self.close(now, number, PartResult::Unknown, history);
             self.sessions.registering.remove(&(identity, group));
             return self.register(now, identity, group);
         }
         let txns = self.exchanges[number].txns();
         self.orphans.extend(txns.iter().copied());
-        self.close(now, number, PartEnd::Unknown, history);
+        self.close(now, number, PartResult::Unknown, history);
         // An abandoned request may be waiting or in progress, which is the best moment to cancel it.
         let cancels = self.stopped || self.rng.chance(30);
         for txn in txns.into_iter().filter(|_| cancels) {
@@ -560,28 +568,28 @@ impl Client {
     }
 
     /// Ends a request.
-    fn close(&mut self, now: u64, number: usize, end: PartEnd, history: &mut History) {
+    fn close(&mut self, now: u64, number: usize, end: PartResult, history: &mut History) {
         let exchange = &mut self.exchanges[number];
-        if exchange.over {
+        if exchange.is_closed {
             return;
         }
-        exchange.over = true;
+        exchange.is_closed = true;
         let part = exchange.part.clone();
-        let registers = matches!(exchange.ask, Ask::Register { .. });
+        let registers = matches!(exchange.body, RequestBody::Register { .. });
         if !registers {
             self.end(now, part.as_ref(), end, history);
         }
     }
 
     /// Ends a part of a job, or a request without a job.
-    fn end(&mut self, now: u64, part: Option<&Part>, end: PartEnd, history: &mut History) {
+    fn end(&mut self, now: u64, part: Option<&JobPart>, end: PartResult, history: &mut History) {
         match part {
             Some(part) => self.end_part(now, part, end, history),
-            None => self.close_unit(now),
+            None => self.finish_operation(now),
         }
     }
 
-    fn close_unit(&mut self, now: u64) {
+    fn finish_operation(&mut self, now: u64) {
         self.open -= 1;
         if self.stopped {
             return self.settle_next(now);
@@ -596,23 +604,23 @@ impl Client {
     /// Restarts the client's process: it only knows the ids that it has used.
     fn restart(&mut self) {
         for exchange in &mut self.exchanges[self.forgotten..] {
-            if !exchange.over {
-                exchange.over = true;
+            if !exchange.is_closed {
+                exchange.is_closed = true;
                 self.orphans.extend(exchange.txns());
             }
         }
         self.forgotten = self.exchanges.len();
-        self.known_slots.forget();
+        self.read_session.forget();
         self.jobs.clear();
-        self.gathers.clear();
-        self.together.clear();
-        self.known.clear();
-        self.map = Whereabouts::new(&self.shape.map);
+        self.multi_group_reads.clear();
+        self.batches.clear();
+        self.known_values.clear();
+        self.map = PlacementCache::new(&self.shape.map);
         self.open = 0;
         self.sessions = Sessions::new(&mut self.rng, self.options.sessions);
         self.generators = generators(&self.client_accounts, &mut self.rng);
-        self.listed = groups::Listed::new(&self.shape);
-        self.routes = self.listed.routes();
+        self.known_groups = groups::KnownGroups::new(&self.shape);
+        self.routes = self.known_groups.routes();
     }
 
     /// Handles a response; returns the ids with an outcome.
@@ -625,7 +633,7 @@ impl Client {
         history: &mut History,
     ) -> Vec<(TxnId, Outcome)> {
         self.learn_owners(from, correlation, response);
-        let number = (correlation / COPIES) as usize;
+        let number = (correlation / MAX_COPIES) as usize;
         if number < self.forgotten || number >= self.exchanges.len() {
             return Vec::new();
         }
@@ -633,125 +641,133 @@ impl Client {
             self.on_refused(now, from, correlation, refused, history);
             return Vec::new();
         }
-        let sent = self.exchanges[number].copies[(correlation % COPIES) as usize];
-        if !self.exchanges[number].ask.is_for_any_replica() {
+        let sent = self.exchanges[number].copies[(correlation % MAX_COPIES) as usize];
+        if !self.exchanges[number].body.is_for_any_replica() {
             self.routes.confirm(self.exchanges[number].group, from);
         }
         let request = (self.number, correlation);
-        match (&self.exchanges[number].ask, response) {
-            (Ask::Transfers { transfers, .. }, Response::Transfers(done)) => {
-                history.tell_transfers(request, transfers, done);
+        match (&self.exchanges[number].body, response) {
+            (RequestBody::Transfers { transfers, .. }, Response::Transfers(done)) => {
+                history.record_first_responses(request, transfers, done);
                 let outcomes = outcomes(transfers.len(), done);
                 let transfers = transfers.clone();
                 self.on_outcomes(now, correlation, &transfers, outcomes, history)
             }
-            (Ask::Transfers { level: Some(_), kind, .. }, Response::Written(done)) if !kind.is_coordinated() => {
+            (RequestBody::Transfers { level: Some(_), kind, .. }, Response::Written(done))
+                if !kind.is_coordinated() =>
+            {
                 self.on_written(now, correlation, done, history)
             }
-            (Ask::Position { .. }, Response::Position(done)) => {
+            (RequestBody::Position { .. }, Response::Position(done)) => {
                 self.on_position(now, number, done, history);
                 Vec::new()
             }
-            (Ask::Look { .. }, Response::ReplicaRead(done)) => {
-                self.on_look(now, number, done, history);
+            (RequestBody::ReplicaRead { .. }, Response::ReplicaRead(done)) => {
+                self.on_replica_read(now, number, done, history);
                 Vec::new()
             }
-            (Ask::Page { .. }, Response::Queried(done)) => {
+            (RequestBody::Page { .. }, Response::Queried(done)) => {
                 self.on_page((sent, now), number, done, history);
                 Vec::new()
             }
-            (Ask::Create { record, accounts, .. }, Response::Created(done)) => {
+            (RequestBody::Create { record, accounts, .. }, Response::Created(done)) => {
                 history.creations[*record].answers.push((now, done.results.clone()));
                 let mut results = accounts.iter().zip(&done.results);
-                if self.options.moving && results.any(|(new, result)| self.is_elsewhere(new, *result)) {
+                if self.options.shards_move && results.any(|(new, result)| self.is_elsewhere(new, *result)) {
                     self.on_moved(now, correlation);
                     return Vec::new();
                 }
-                let end = if response.has_denial() { PartEnd::Unknown } else { PartEnd::Created(done.results.clone()) };
+                let end =
+                    if response.has_denial() { PartResult::Unknown } else { PartResult::Created(done.results.clone()) };
                 self.close(now, number, end, history);
                 Vec::new()
             }
-            (Ask::Register { identity, .. }, Response::Registered(session)) => {
+            (RequestBody::Register { identity, .. }, Response::Registered(session)) => {
                 self.on_registered(now, number, *identity, *session, history);
                 Vec::new()
             }
-            (Ask::Read { account }, Response::Read(done)) => {
+            (RequestBody::Read { account }, Response::Read(done)) => {
                 let read = ReadRecord { account: *account, invoked: sent, completed: now, found: done.account };
                 history.reads.push(read);
-                self.close(now, number, PartEnd::Read(done.account), history);
+                self.close(now, number, PartResult::Read(done.account), history);
                 Vec::new()
             }
-            (Ask::Transaction { txn, transaction, .. }, Response::Transaction(done)) => {
-                history.tell_transaction(request, *txn, done);
+            (RequestBody::Transaction { txn, transaction, .. }, Response::Transaction(done)) => {
+                history.record_first_response(request, *txn, done);
                 let txn = *txn;
                 let operations = transaction.operations.clone();
                 let Some(outcome) = self.on_transaction(now, txn, &operations, done, history) else {
                     self.retry_soon(now, correlation, Span(0), 30_000);
                     return Vec::new();
                 };
-                self.close(now, number, PartEnd::Unknown, history);
+                self.close(now, number, PartResult::Unknown, history);
                 vec![(txn, outcome)]
             }
-            (Ask::Transactions { .. }, Response::Transactions(done)) => {
+            (RequestBody::Transactions { .. }, Response::Transactions(done)) => {
                 self.on_transactions(now, number, done, history)
             }
-            (Ask::Transfers { transfers, .. }, Response::Late(TransactionItem { index, done }))
+            (RequestBody::Transfers { transfers, .. }, Response::Late(TransactionItem { index, done }))
                 if (*index as usize) < transfers.len() =>
             {
                 let transfers = transfers.clone();
                 let index = *index as usize;
                 let item = ItemResult { index: 0, result: done.result, replayed: done.replayed };
-                history.tell_transfers(request, &transfers[index..=index], &TransfersDone { items: vec![item] });
+                history.record_first_responses(
+                    request,
+                    &transfers[index..=index],
+                    &TransfersDone { items: vec![item] },
+                );
                 let mut outcomes = vec![None; transfers.len()];
                 if let TransferResult::Done(outcome) = done.result {
                     outcomes[index] = Some(outcome);
                 }
                 self.on_outcomes(now, correlation, &transfers, outcomes, history)
             }
-            (Ask::Transactions { across, asked, .. }, Response::Late(TransactionItem { index, done }))
-                if (*index as usize) < asked.len() =>
-            {
+            (
+                RequestBody::Transactions { across, transactions: asked, .. },
+                Response::Late(TransactionItem { index, done }),
+            ) if (*index as usize) < asked.len() => {
                 let (txn, transaction) = asked[*index as usize].clone();
-                let done = &together::with_replies(*across, &transaction, done.clone());
-                history.tell_transaction((self.number, number as u64 * COPIES), txn, done);
+                let done = &batching::with_replies(*across, &transaction, done.clone());
+                history.record_first_response((self.number, number as u64 * MAX_COPIES), txn, done);
                 let outcome = self.on_transaction(now, txn, &transaction.operations, done, history);
                 outcome.map(|outcome| (txn, outcome)).into_iter().collect()
             }
-            (Ask::Query { operations, .. }, Response::Queried(done))
+            (RequestBody::Query { operations, .. }, Response::Queried(done))
                 if done.found.as_ref().is_none_or(|found| found.len() == operations.len()) =>
             {
-                self.close(now, number, PartEnd::Queried(done.found.clone()), history);
+                self.close(now, number, PartResult::Queried(done.found.clone()), history);
                 Vec::new()
             }
-            (Ask::Cancel { txn, .. }, Response::Outcome(done)) => {
+            (RequestBody::Cancel { txn, .. }, Response::Outcome(done)) => {
                 let txn = *txn;
                 let outcome = done.outcome;
                 outcome.map_or_else(Vec::new, |outcome| self.on_settled(now, number, txn, outcome, history))
             }
-            (Ask::Lookup { txn, .. }, Response::Outcome(done)) => {
+            (RequestBody::Lookup { txn, .. }, Response::Outcome(done)) => {
                 let txn = *txn;
                 let outcome = done.outcome;
                 history.lookups.push(LookupRecord { txn, invoked: sent, completed: now, outcome });
                 match outcome {
                     Some(outcome) => self.on_settled(now, number, txn, outcome, history),
                     None => {
-                        self.close(now, number, PartEnd::Unknown, history);
+                        self.close(now, number, PartResult::Unknown, history);
                         Vec::new()
                     }
                 }
             }
-            (Ask::Later { lost, index, .. }, response) => {
+            (RequestBody::UnderLostSession { lost, index, .. }, response) => {
                 history.lost_sessions[*lost].later[*index].answers.push((now, response.clone()));
-                self.close(now, number, PartEnd::Unknown, history);
+                self.close(now, number, PartResult::Unknown, history);
                 Vec::new()
             }
-            (Ask::Bad { record, .. }, response) => {
-                history.bad[*record].answers.push((now, response.clone()));
-                self.close(now, number, PartEnd::Unknown, history);
+            (RequestBody::Invalid { record, .. }, response) => {
+                history.invalid_requests[*record].answers.push((now, response.clone()));
+                self.close(now, number, PartResult::Unknown, history);
                 Vec::new()
             }
             (body, response) => {
-                history.surprises.push(format!("{body:?} was answered {response:?}"));
+                history.mismatched_responses.push(format!("{body:?} was answered {response:?}"));
                 Vec::new()
             }
         }
@@ -777,21 +793,22 @@ impl Client {
                 history.answer_hostile(txn, &[drachma_protocol::model::Operation::Transfer(*transfer)], outcome);
             }
         }
-        let exchange = &mut self.exchanges[(correlation / COPIES) as usize];
+        let exchange = &mut self.exchanges[(correlation / MAX_COPIES) as usize];
         // A request without a job is always retried whole, and may never fit the group's capacity at once. So its
         // outcomes are collected over all responses.
-        let before = if exchange.part.is_none() { exchange.known.clone() } else { Vec::new() };
+        let before = if exchange.part.is_none() { exchange.outcomes.clone() } else { Vec::new() };
         let before = before.into_iter().chain(std::iter::repeat(None));
         let outcomes: Vec<Option<Outcome>> = outcomes.into_iter().zip(before).map(|(new, old)| new.or(old)).collect();
-        exchange.known.clone_from(&outcomes);
-        let is_closed = exchange.over;
+        exchange.outcomes.clone_from(&outcomes);
+        let is_closed = exchange.is_closed;
         if outcomes.iter().all(Option::is_some) {
-            let exchange = &self.exchanges[(correlation / COPIES) as usize];
-            let covered = matches!(&exchange.ask, Ask::Transfers { kind, level: Some(_), .. } if kind.is_coordinated());
+            let exchange = &self.exchanges[(correlation / MAX_COPIES) as usize];
+            let covered =
+                matches!(&exchange.body, RequestBody::Transfers { kind, level: Some(_), .. } if kind.is_coordinated());
             if covered && !is_closed && !self.stopped {
                 self.ask_positions(now, transfers, &outcomes, history);
             }
-            self.close(now, (correlation / COPIES) as usize, PartEnd::Transfers(outcomes), history);
+            self.close(now, (correlation / MAX_COPIES) as usize, PartResult::Transfers(outcomes), history);
         } else {
             self.retry_soon(now, correlation, Span(0), 30_000);
         }
@@ -807,9 +824,9 @@ impl Client {
         history: &mut History,
     ) -> Vec<(TxnId, Outcome)> {
         self.orphans.remove(&txn);
-        history.settle_contest(now, txn, outcome);
+        history.settle_id_conflict(now, txn, outcome);
         history.settle_transaction(now, txn, outcome);
-        self.close(now, number, PartEnd::Unknown, history);
+        self.close(now, number, PartResult::Unknown, history);
         vec![(txn, outcome)]
     }
 
@@ -822,10 +839,10 @@ impl Client {
         history: &mut History,
     ) {
         let group = self.exchanges[number].group;
-        if self.exchanges[number].over {
+        if self.exchanges[number].is_closed {
             return;
         }
-        self.close(now, number, PartEnd::Unknown, history);
+        self.close(now, number, PartResult::Unknown, history);
         for pending in self.sessions.registered(identity, group, session) {
             self.create(now, pending, history);
         }
@@ -837,48 +854,63 @@ impl Client {
 
     fn on_refused(&mut self, now: u64, from: NodeId, correlation: u64, refused: &Refused, history: &mut History) {
         *history.refusals.entry(refused.why).or_default() += 1;
-        let number = (correlation / COPIES) as usize;
+        let number = (correlation / MAX_COPIES) as usize;
         let exchange = &self.exchanges[number];
         let group = exchange.group;
         let session = exchange.session();
-        let pause = if matches!(exchange.ask, Ask::Register { .. }) { SESSION_PAUSE } else { 10_000 };
+        let pause = if matches!(exchange.body, RequestBody::Register { .. }) { SESSION_PAUSE } else { 10_000 };
         match refused.why {
-            Why::NotLeader | Why::Deposed | Why::NoQuorum | Why::WrongNode => {
-                self.routes.redirect(group, from, refused.leader, refused.why == Why::NoQuorum);
+            RefusalReason::NotLeader | RefusalReason::Deposed | RefusalReason::NoQuorum | RefusalReason::WrongNode => {
+                self.routes.redirect(group, from, refused.leader, refused.why == RefusalReason::NoQuorum);
                 return self.retry_soon(now, correlation, refused.after, 10_000);
             }
-            Why::Overloaded | Why::Expired => return self.retry_soon(now, correlation, refused.after, pause),
+            RefusalReason::Overloaded | RefusalReason::Expired => {
+                return self.retry_soon(now, correlation, refused.after, pause);
+            }
             // A denied request is retried, because its rights will come back. But no user may ever cancel a name by its
             // id alone.
-            Why::Denied if matches!(exchange.ask, Ask::Bad { call: Call::Cancel(_), .. }) => {}
-            Why::Denied => return self.retry_soon(now, correlation, Span(0), 30_000),
-            Why::Lagging => return self.on_lagging(now, correlation, history),
-            Why::Moved if self.options.moving && !matches!(exchange.ask, Ask::Later { .. } | Ask::Bad { .. }) => {
+            RefusalReason::Denied if matches!(exchange.body, RequestBody::Invalid { call: Call::Cancel(_), .. }) => {}
+            RefusalReason::Denied => return self.retry_soon(now, correlation, Span(0), 30_000),
+            RefusalReason::Lagging => return self.on_lagging(now, correlation, history),
+            RefusalReason::Moved
+                if self.options.shards_move
+                    && !matches!(exchange.body, RequestBody::UnderLostSession { .. } | RequestBody::Invalid { .. }) =>
+            {
                 return self.on_moved(now, correlation);
             }
-            Why::UnknownSession | Why::SessionWindow | Why::Malformed | Why::Moved | Why::Level => {}
+            RefusalReason::UnknownSession
+            | RefusalReason::SessionWindow
+            | RefusalReason::Malformed
+            | RefusalReason::Moved
+            | RefusalReason::Level => {}
         }
-        match (&exchange.ask, refused.why) {
-            (Ask::Later { lost, index, .. }, _) => {
+        match (&exchange.body, refused.why) {
+            (RequestBody::UnderLostSession { lost, index, .. }, _) => {
                 let answers = &mut history.lost_sessions[*lost].later[*index].answers;
                 answers.push((now, Response::Refused(refused.clone())));
             }
-            (Ask::Bad { record, .. }, _) => {
-                history.bad[*record].answers.push((now, Response::Refused(refused.clone())));
+            (RequestBody::Invalid { record, .. }, _) => {
+                history.invalid_requests[*record].answers.push((now, Response::Refused(refused.clone())));
             }
-            (_, Why::UnknownSession) if session.is_some() => {
+            (_, RefusalReason::UnknownSession) if session.is_some() => {
                 if let Some(session) = session {
-                    self.lose(now, group, session, history);
+                    self.on_session_lost(now, group, session, history);
                 }
             }
-            (Ask::Create { .. }, Why::SessionWindow) => {}
-            (body, why) => history.surprises.push(format!("{body:?} was refused: {why:?}")),
+            (RequestBody::Create { .. }, RefusalReason::SessionWindow) => {}
+            (body, why) => history.mismatched_responses.push(format!("{body:?} was refused: {why:?}")),
         }
-        self.close(now, number, PartEnd::Unknown, history);
+        self.close(now, number, PartResult::Unknown, history);
     }
 
     /// A group does not know a session: the results of requests in progress under it are unknown.
-    fn lose(&mut self, now: u64, group: GroupId, session: drachma_protocol::ids::Session, history: &mut History) {
+    fn on_session_lost(
+        &mut self,
+        now: u64,
+        group: GroupId,
+        session: drachma_protocol::ids::Session,
+        history: &mut History,
+    ) {
         let known = |lost: &LostSession| (lost.group, lost.session) == (group, session);
         if !history.lost_sessions.iter().any(known) {
             history.lost_sessions.push(LostSession { group, session, since: now, later: Vec::new() });
@@ -886,7 +918,7 @@ impl Client {
         self.sessions.lose(&mut self.rng, session);
         for number in self.forgotten..self.exchanges.len() {
             let exchange = &self.exchanges[number];
-            if !exchange.over && exchange.group == group && exchange.session() == Some(session) {
+            if !exchange.is_closed && exchange.group == group && exchange.session() == Some(session) {
                 self.give_up(now, number, history);
             }
         }
@@ -894,7 +926,7 @@ impl Client {
 
     /// Retries after a short pause, if the refused copy was the last.
     fn retry_soon(&mut self, now: u64, correlation: u64, after: Span, pause: u64) {
-        if self.exchanges[(correlation / COPIES) as usize].over || !self.is_last(correlation) {
+        if self.exchanges[(correlation / MAX_COPIES) as usize].is_closed || !self.is_last(correlation) {
             return;
         }
         let at = now + after.0.max(exponential(&mut self.rng, pause)) + 1;

@@ -11,17 +11,17 @@ use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{
-    AccountName, Balance, BalanceIs, Condition, Flags, Label, LedgerDefinition, Naming, NewAccount, Operation, Pend,
-    Reason, Subject, Transaction, Transfer, TxnName, VoidPending,
+    AccountName, Balance, BalanceCondition, Condition, Flags, Label, LedgerDefinition, Naming, NewAccount, Operation,
+    PlaceHold, Reason, ReleaseHold, Subject, Transaction, Transfer, TxnName,
 };
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::exchange::{Ask, Exchange};
-use super::{Client, together};
+use super::exchange::{Exchange, RequestBody};
+use super::{Client, batching};
 use crate::draw::{between, pick};
-use crate::history::{BadRecord, History};
+use crate::history::{History, InvalidRequestRecord};
 
 /// The code of these accounts and their transfers; no other has it.
 pub const CODE: u16 = 79;
@@ -56,25 +56,25 @@ fn account(index: usize) -> (NewAccount, Label) {
 
 /// What a shared name is used for.
 #[derive(Clone, Copy, Debug)]
-enum Use {
+enum NameUse {
     Payment,
     Hold,
     Cancelled,
 }
 
-fn shared(kind: Use, period: u64) -> TxnName {
+fn shared_name(kind: NameUse, period: u64) -> TxnName {
     let name = format!("{}:{kind:?}-{period}", PREFIXES[period as usize % PREFIXES.len()]);
     let name: TxnName = name.parse().expect("a valid name");
     // All clients must draw the same home.
     maybe_at_home(&mut Rng::new(name.id().0 as u64), name)
 }
 
-fn fresh(rng: &mut Rng) -> TxnName {
-    let name = homeless(rng);
+fn fresh_name(rng: &mut Rng) -> TxnName {
+    let name = name_without_home(rng);
     maybe_at_home(rng, name)
 }
 
-fn homeless(rng: &mut Rng) -> TxnName {
+fn name_without_home(rng: &mut Rng) -> TxnName {
     format!("{}:{:x}", pick(rng, &PREFIXES), rng.next_u64()).parse().expect("a valid name")
 }
 
@@ -99,22 +99,25 @@ pub(super) fn maybe_named(client: &mut Client, transaction: Transaction) -> Tran
     }
     let rng = &mut client.rng;
     let own: Vec<_> = transaction.subjects().filter_map(Subject::account).into_iter().collect();
-    let at_own = (!own.is_empty() && rng.chance(40)).then(|| homeless(rng).at_raw(pick(rng, &own)).ok()).flatten();
-    under(at_own.unwrap_or_else(|| fresh(rng)), transaction)
+    let at_own =
+        (!own.is_empty() && rng.chance(40)).then(|| name_without_home(rng).at_raw(pick(rng, &own)).ok()).flatten();
+    with_name(at_own.unwrap_or_else(|| fresh_name(rng)), transaction)
 }
 
 /// The transaction under a name. It declares ledger 1 if it must declare one.
-fn under(name: TxnName, transaction: Transaction) -> Transaction {
+fn with_name(name: TxnName, transaction: Transaction) -> Transaction {
     let ledgers: Vec<_> = transaction.operations.iter().any(Operation::lacks_ledger).then_some(1).into_iter().collect();
     transaction.named(Naming { ledgers, ..name.into() })
 }
 
 /// The name with this identity, from the latest request that had it.
 pub(super) fn name_of(exchanges: &[Exchange], txn: TxnId) -> Option<TxnName> {
-    let name = |exchange: &Exchange| match &exchange.ask {
-        Ask::Transaction { txn: own, transaction, .. } if *own == txn => transaction.name().cloned(),
-        Ask::Transactions { asked, .. } => asked.iter().find(|(own, _)| *own == txn)?.1.name().cloned(),
-        Ask::Cancel { txn: own, name } if *own == txn => name.clone(),
+    let name = |exchange: &Exchange| match &exchange.body {
+        RequestBody::Transaction { txn: own, transaction, .. } if *own == txn => transaction.name().cloned(),
+        RequestBody::Transactions { transactions: asked, .. } => {
+            asked.iter().find(|(own, _)| *own == txn)?.1.name().cloned()
+        }
+        RequestBody::Cancel { txn: own, name } if *own == txn => name.clone(),
         _ => None,
     };
     exchanges.iter().rev().take_while(|_| txn.first.is_name_home()).find_map(name)
@@ -125,37 +128,40 @@ pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
     let rng = &mut client.rng;
     let period = now / PERIOD;
     let recent = period.saturating_sub(rng.below(3));
-    let kind = pick(rng, &[Use::Payment, Use::Hold, Use::Cancelled]);
+    let kind = pick(rng, &[NameUse::Payment, NameUse::Hold, NameUse::Cancelled]);
     let transactions = match rng.below(100) {
         0..35 => {
-            let name =
-                if rng.chance(50) { fresh(rng) } else { shared(pick(rng, &[Use::Payment, Use::Cancelled]), period) };
+            let name = if rng.chance(50) {
+                fresh_name(rng)
+            } else {
+                shared_name(pick(rng, &[NameUse::Payment, NameUse::Cancelled]), period)
+            };
             let contents: Vec<_> = (0..between(rng, 1, 3)).map(|_| payment(rng, &name)).collect();
             // The first one again, for its decision.
             [&contents[..], &contents[..usize::from(rng.chance(30))]].concat()
         }
-        35..47 => vec![hold(rng, shared(Use::Hold, period))],
-        47..53 => vec![release(rng, shared(Use::Hold, recent))],
-        53..65 => (0..between(rng, 1, 2)).map(|_| refund(rng, shared(kind, recent))).collect::<Vec<_>>(),
+        35..47 => vec![hold(rng, shared_name(NameUse::Hold, period))],
+        47..53 => vec![release(rng, shared_name(NameUse::Hold, recent))],
+        53..65 => (0..between(rng, 1, 2)).map(|_| refund(rng, shared_name(kind, recent))).collect::<Vec<_>>(),
         65..69 => vec![definition(rng)],
         69..76 => {
-            let name = shared(if rng.chance(25) { kind } else { Use::Cancelled }, period);
-            return ask(client, now, &name, |txn, name| Ask::Cancel { txn, name });
+            let name = shared_name(if rng.chance(25) { kind } else { NameUse::Cancelled }, period);
+            return ask(client, now, &name, |txn, name| RequestBody::Cancel { txn, name });
         }
-        76..80 => return ask(client, now, &shared(kind, recent), |txn, name| Ask::Lookup { txn, name }),
+        76..80 => return ask(client, now, &shared_name(kind, recent), |txn, name| RequestBody::Lookup { txn, name }),
         80..92 => {
             // Also long ago, so that its shard or its home has moved since.
-            let name = shared(kind, if rng.chance(50) { recent } else { rng.below(period + 1) });
-            return ask(client, now, &name, |txn, _| Ask::Query {
+            let name = shared_name(kind, if rng.chance(50) { recent } else { rng.below(period + 1) });
+            return ask(client, now, &name, |txn, _| RequestBody::Query {
                 operations: vec![Operation::Record(txn)],
                 confirmed: true,
             });
         }
-        _ => return trespass(client, now, &shared(kind, period + 1), history),
+        _ => return try_name_squatting(client, now, &shared_name(kind, period + 1), history),
     };
     for transaction in transactions {
-        assert_eq!(transaction.fault(), None, "clients draw valid transactions");
-        together::send_by_map(client, now, transaction);
+        assert_eq!(transaction.validation_error(), None, "clients draw valid transactions");
+        batching::send_by_map(client, now, transaction);
     }
 }
 
@@ -167,7 +173,7 @@ fn transfer(id: u128, debit: usize, credit: usize, amount: u128) -> Transfer {
 /// The condition for taking an amount from the guarded account.
 fn covers(magnitude: u128) -> Condition {
     let account = account(GUARDED).0.id;
-    Condition::AvailableAtLeast(BalanceIs { account, balance: Balance { negative: false, magnitude } })
+    Condition::AvailableAtLeast(BalanceCondition { account, balance: Balance { negative: false, magnitude } })
 }
 
 /// Up to three legs between any accounts, some of which it creates.
@@ -200,20 +206,20 @@ fn payment(rng: &mut Rng, name: &TxnName) -> Transaction {
 /// Reserves an amount of the guarded account, under an id that follows from the name.
 fn hold(rng: &mut Rng, name: TxnName) -> Transaction {
     let transfer = transfer(name.id().0 ^ 1, GUARDED, SHOP, u128::from(between(rng, 1, 20)));
-    let operations = vec![Operation::Pend(Pend { transfer, timeout: None })];
+    let operations = vec![Operation::Hold(PlaceHold { transfer, timeout: None })];
     Transaction::new(TransferId(0), vec![covers(transfer.amount)], operations).named(name)
 }
 
 fn release(rng: &mut Rng, of: TxnName) -> Transaction {
     let Transfer { id: pending, debit, credit, .. } = transfer(of.id().0 ^ 1, GUARDED, SHOP, 0);
-    let operations = vec![Operation::Void(VoidPending { id: TransferId(0), pending, debit, credit })];
-    under(fresh(rng), Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations))
+    let operations = vec![Operation::Release(ReleaseHold { id: TransferId(0), pending, debit, credit })];
+    with_name(fresh_name(rng), Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations))
 }
 
 /// Pays only if a name has committed, and at most once for that name.
 fn refund(rng: &mut Rng, of: TxnName) -> Transaction {
     let operations = vec![Operation::Transfer(transfer(of.id().0 ^ 2, SHOP, GUARDED, 1))];
-    Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations).named(fresh(rng))
+    Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations).named(fresh_name(rng))
 }
 
 /// One of several definitions that exclude each other.
@@ -224,19 +230,19 @@ fn definition(rng: &mut Rng) -> Transaction {
 }
 
 /// Sends a request about a name.
-fn ask(client: &mut Client, now: u64, name: &TxnName, body: impl FnOnce(TxnId, Option<TxnName>) -> Ask) {
+fn ask(client: &mut Client, now: u64, name: &TxnName, body: impl FnOnce(TxnId, Option<TxnName>) -> RequestBody) {
     let txn = name.txn(&client.shape.map);
-    client.lone(now, client.group_of(txn.first), body(txn, Some(name.clone())));
+    client.send_standalone(now, client.group_of(txn.first), body(txn, Some(name.clone())));
 }
 
 /// Tries to use up a name without having it, or to take the number of a named account in another ledger.
-fn trespass(client: &mut Client, now: u64, name: &TxnName, history: &mut History) {
+fn try_name_squatting(client: &mut Client, now: u64, name: &TxnName, history: &mut History) {
     let txn = name.txn(&client.shape.map);
     let mut transfers = Vec::new();
     let (defect, owner, call) = match client.rng.below(4) {
         0 => {
             let deadline = Span(client.options.deadline);
-            let name = client.rng.chance(50).then(|| fresh(&mut client.rng));
+            let name = client.rng.chance(50).then(|| fresh_name(&mut client.rng));
             ("a cancel without its name", txn.first, Call::Cancel(CancelCall { txn, deadline, name }))
         }
         1 => {
@@ -261,7 +267,12 @@ fn trespass(client: &mut Client, now: u64, name: &TxnName, history: &mut History
             )
         }
     };
-    let record = history.bad.len();
-    history.bad.push(BadRecord { what: defect, transfers, accounts: Vec::new(), answers: Vec::new() });
-    client.lone(now, client.group_of(owner), Ask::Bad { call, record });
+    let record = history.invalid_requests.len();
+    history.invalid_requests.push(InvalidRequestRecord {
+        defect,
+        transfers,
+        accounts: Vec::new(),
+        answers: Vec::new(),
+    });
+    client.send_standalone(now, client.group_of(owner), RequestBody::Invalid { call, record });
 }

@@ -1,7 +1,7 @@
 //! Client behaviour, chosen once per seed.
 
 use drachma_protocol::rng::Rng;
-use drachma_workload::play::Play;
+use drachma_workload::spec::WorkloadSpec;
 
 use crate::draw::{between, pick};
 
@@ -90,15 +90,15 @@ pub struct ClientOptions {
     /// moved accounts. It is 0 unless a plan sets it.
     pub handed_tokens: u64,
     /// Of 1,000 transfers that a new leader commits, the number that another client learns of at once, and reads.
-    pub hearsay: u64,
+    pub stale_read_probes: u64,
     /// Whether shards may move, so that valid requests may be told `Moved`.
-    pub moving: bool,
+    pub shards_move: bool,
     /// Whether members and groups may change.
-    pub changing: bool,
+    pub members_change: bool,
     /// Percentage of operations that read a page of a list.
     pub pages: u64,
     /// If set, the clients play only this workload.
-    pub play: Option<Play>,
+    pub play: Option<WorkloadSpec>,
 }
 
 impl ClientOptions {
@@ -150,9 +150,9 @@ impl ClientOptions {
             levels: 0,  // Drawn from a separate stream.
             hostile: 0, // Likewise.
             handed_tokens: 0,
-            hearsay: pick(&mut own, &[0, 1000, 1000]),
-            moving: false,
-            changing: false,
+            stale_read_probes: pick(&mut own, &[0, 1000, 1000]),
+            shards_move: false,
+            members_change: false,
             pages: 0,
             play: None,
         }

@@ -4,27 +4,27 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId, Term};
-use drachma_protocol::message::client::{Call, MapCall, MapDone, Request, Response, Why};
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardGeneration, ShardId};
+use drachma_protocol::message::client::{Call, MapCall, MapDone, RefusalReason, Request, Response};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::level::{Level, WriteResult};
 use drachma_protocol::model::{CreateResult, NewAccount, Operation, Transaction, Transfer, TransferResult};
 use drachma_protocol::placement::Participants;
-use drachma_protocol::placement::guests::{Hosts, Locations};
+use drachma_protocol::placement::account_locations::{AccountLocator, ClientLocationCache};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::planted::{Bug, is_planted};
 use drachma_protocol::time::Span;
 
-use super::exchange::{Ask, Exchange, Part};
-use super::jobs::PartEnd;
-use super::sessions::Pending;
-use super::{COPIES, Client, ClientAction, hostile, names};
+use super::exchange::{Exchange, JobPart, RequestBody};
+use super::jobs::PartResult;
+use super::sessions::PendingCreation;
+use super::{Client, ClientAction, MAX_COPIES, hostile, names};
 use crate::draw::pick;
 use crate::history::History;
 
 /// The correlation id of requests for a map, less one more than the number of the request whose accounts they name, if
 /// any. They are not repeated: the next `Moved` leads to another one.
-pub(super) const MAP: u64 = u64::MAX;
+pub(super) const MAP_CORRELATION: u64 = u64::MAX;
 /// Mean pause before a retry after `Moved`, in microseconds.
 const MOVED_PAUSE: u64 = 10_000;
 
@@ -32,13 +32,13 @@ const MOVED_PAUSE: u64 = 10_000;
 pub(super) const DRAWS: usize = 8;
 
 /// Where a client believes shards and accounts to be.
-pub(crate) struct Whereabouts {
+pub(crate) struct PlacementCache {
     shards: ShardMap,
-    guests: Locations,
+    account_locations: ClientLocationCache,
 }
 
 /// For the layout, and the owners of shards.
-impl Deref for Whereabouts {
+impl Deref for PlacementCache {
     type Target = ShardMap;
 
     fn deref(&self) -> &ShardMap {
@@ -46,36 +46,36 @@ impl Deref for Whereabouts {
     }
 }
 
-impl Whereabouts {
-    pub(crate) fn new(initial_map: &ShardMap) -> Whereabouts {
-        Whereabouts { shards: initial_map.clone(), guests: Locations::default() }
+impl PlacementCache {
+    pub(crate) fn new(initial_map: &ShardMap) -> PlacementCache {
+        PlacementCache { shards: initial_map.clone(), account_locations: ClientLocationCache::default() }
     }
 
     /// Merges a node's answer to a question about these accounts.
     pub(crate) fn learn(&mut self, accounts: &[AccountId], done: &MapDone) {
         let shards = (0..done.map.owners.len() as u16).map(ShardId);
         self.shards.learn(shards.filter_map(|shard| done.map.ownership(shard)));
-        self.guests.learn(accounts, &done.map, &done.located);
+        self.account_locations.learn(accounts, &done.map, &done.located);
     }
 
     pub(super) fn shard_of(&self, account: AccountId) -> Option<ShardId> {
-        self.guests.shard_of(&self.shards, account)
+        self.account_locations.shard_of(&self.shards, account)
     }
 
     pub(crate) fn owner_of(&self, account: AccountId) -> Option<GroupId> {
-        self.guests.owner_of(&self.shards, account)
+        self.account_locations.owner_of(&self.shards, account)
     }
 
     pub(crate) fn participants(&self, transaction: &Transaction) -> Participants {
-        transaction.participants_with(&self.shards, &self.guests)
+        transaction.participants_with(&self.shards, &self.account_locations)
     }
 
-    pub(super) fn is_guest(&self, account: AccountId) -> bool {
-        self.guests.host(account).is_some()
+    pub(super) fn has_moved(&self, account: AccountId) -> bool {
+        self.account_locations.host(account).is_some()
     }
 
-    pub(super) fn forget_guests(&mut self) {
-        self.guests = Locations::default();
+    pub(super) fn forget_account_locations(&mut self) {
+        self.account_locations = ClientLocationCache::default();
     }
 
     /// The shard by which a session token names an account: that of its birth, which never changes.
@@ -88,7 +88,7 @@ impl Whereabouts {
 pub(crate) fn says_moved(response: &Response) -> bool {
     let is_moved = |result: TransferResult| result == TransferResult::Moved;
     match response {
-        Response::Refused(refused) => refused.why == Why::Moved,
+        Response::Refused(refused) => refused.why == RefusalReason::Moved,
         Response::Transfers(done) => done.items.iter().any(|item| is_moved(item.result)),
         Response::Written(done) => {
             matches!(&done.result, WriteResult::Transfers(done) if done.items.iter().any(|item| is_moved(item.result)))
@@ -105,16 +105,16 @@ impl Client {
     pub(super) fn learn_owners(&mut self, from: NodeId, correlation: u64, response: &Response) {
         let accounts = |number: u64| self.exchanges.get(number as usize).map_or_else(Vec::new, Exchange::accounts);
         if let Response::Map(done) = response {
-            let asked = accounts((MAP - correlation).wrapping_sub(1));
+            let asked = accounts((MAP_CORRELATION - correlation).wrapping_sub(1));
             self.map.learn(&asked, done);
-            self.listed.learn(done, &mut self.routes);
-        } else if self.options.moving && says_moved(response) {
-            let number = correlation / COPIES;
+            self.known_groups.learn(done, &mut self.routes);
+        } else if self.options.shards_move && says_moved(response) {
+            let number = correlation / MAX_COPIES;
             let request = Request {
                 group: GroupId::NONE,
                 call: Call::Map(MapCall { epoch: self.map.epoch, accounts: accounts(number) }),
             };
-            self.wishes.push(ClientAction::Send { node: from, correlation: MAP - 1 - number, request });
+            self.actions.push(ClientAction::Send { node: from, correlation: MAP_CORRELATION - 1 - number, request });
         }
     }
 
@@ -123,12 +123,12 @@ impl Client {
         let Some(shard) = self.map.shard_of(self.transfers.account()) else { return };
         let shard = usize::from(shard.0);
         self.map.shards.owners[shard] = pick(&mut self.rng, &self.groups);
-        self.map.shards.terms[shard] = Term(0);
+        self.map.shards.generations[shard] = ShardGeneration(0);
     }
 
     /// Uses a shard while it moves. Its last rounds are so short that other operations rarely meet them.
-    pub(super) fn disturb(&mut self, now: u64, shard: ShardId, history: &mut History) {
-        if self.stopped || self.playing.is_some() || self.begun >= self.options.operations {
+    pub(super) fn use_moving_shard(&mut self, now: u64, shard: ShardId, history: &mut History) {
+        if self.stopped || self.workload.is_some() || self.begun >= self.options.operations {
             return;
         }
         self.begun += 1;
@@ -143,7 +143,7 @@ impl Client {
         }
         if self.options.keys > 0 {
             self.change_key_in(now, shard, account, history);
-            self.ask_again_in(now, shard);
+            self.resend_recent_in(now, shard);
         }
         if self.options.names > 0 {
             names::operation(self, now, history);
@@ -152,14 +152,14 @@ impl Client {
             hostile::operation(self, now, history);
         }
         if self.options.pending_accounts > 0 {
-            self.pend_in(now, shard, history);
+            self.hold_in(now, shard, history);
         }
     }
 
     /// Handles the refusal `Moved` of a valid request.
     pub(super) fn on_moved(&mut self, now: u64, correlation: u64) {
-        let exchange = &self.exchanges[(correlation / COPIES) as usize];
-        if exchange.ask.is_for_any_replica() {
+        let exchange = &self.exchanges[(correlation / MAX_COPIES) as usize];
+        if exchange.body.is_for_any_replica() {
             self.routes.advance(exchange.group); // This one may lag permanently.
         }
         self.retry_soon(now, correlation, Span(0), MOVED_PAUSE);
@@ -179,7 +179,7 @@ impl Client {
     /// The group that gets an operation of a query.
     pub(super) fn group_for(&self, operation: &Operation) -> GroupId {
         operation.subjects()[0]
-            .and_then(|subject| subject.owner_with(&self.map, &self.map.guests))
+            .and_then(|subject| subject.owner_with(&self.map, &self.map.account_locations))
             .unwrap_or(self.groups[0])
     }
 
@@ -187,50 +187,52 @@ impl Client {
     pub(super) fn reroute(&mut self, now: u64, number: usize, history: &mut History) -> bool {
         let exchange = &self.exchanges[number];
         let group = exchange.group;
-        let body = exchange.ask.clone();
+        let body = exchange.body.clone();
         let elsewhere = |account: AccountId| Some(self.group_of(account)).filter(|owner| *owner != group);
         match body {
-            Ask::Transfers { kind, transfers, level, .. } => {
+            RequestBody::Transfers { kind, transfers, level, .. } => {
                 if transfers.iter().all(|transfer| self.route_of(transfer) == (group, kind.is_coordinated())) {
                     return false;
                 }
                 self.split_transfers(now, number, (&transfers, level), history);
             }
-            Ask::Transaction { kind, txn, transaction, .. } => {
+            RequestBody::Transaction { kind, txn, transaction, .. } => {
                 let participants = self.map.participants(&transaction);
-                let is_parted = !kind.is_coordinated() && participants.are_several();
+                let is_parted = !kind.is_coordinated() && participants.is_cross_group();
                 let is_joined = kind.is_coordinated()
-                    && !participants.are_several()
+                    && !participants.is_cross_group()
                     && !participants.share(group).relocated.is_empty();
                 let kind = if is_joined { CommandKind::Transaction } else { kind };
                 if !is_parted && !is_joined && elsewhere(txn.first).is_none() {
                     return false;
                 }
                 if is_parted || is_joined {
-                    history.send_otherwise(txn);
+                    history.reroute(txn);
                 }
                 self.send_transaction(now, if is_parted { CommandKind::TransactionAcross } else { kind }, transaction);
-                self.hand_on(number);
+                self.end_standalone(number);
             }
-            Ask::Create { accounts, record, .. } => {
+            RequestBody::Create { accounts, record, .. } => {
                 let mut answers = history.creations[record].answers.iter();
                 if !answers.any(|(_, results)| results.contains(&CreateResult::Moved)) {
                     return false;
                 }
                 self.create_again(now, number, &accounts, history);
             }
-            Ask::Query { operations, .. } => {
+            RequestBody::Query { operations, .. } => {
                 if operations.iter().all(|operation| self.group_for(operation) == group) {
                     return false;
                 }
-                self.close(now, number, PartEnd::Moved, history);
+                self.close(now, number, PartResult::Moved, history);
             }
-            Ask::Look { look: read, .. } if elsewhere(read.account).is_some() => {
-                self.look_at(now, read.account, read.level);
-                self.hand_on(number);
+            RequestBody::ReplicaRead { read, .. } if elsewhere(read.account).is_some() => {
+                self.read_from_replica(now, read.account, read.level);
+                self.end_standalone(number);
             }
-            Ask::Read { account } | Ask::Page { account, .. } => return self.send_to(now, number, elsewhere(account)),
-            Ask::Cancel { txn, .. } | Ask::Lookup { txn, .. } => {
+            RequestBody::Read { account } | RequestBody::Page { account, .. } => {
+                return self.send_to(now, number, elsewhere(account));
+            }
+            RequestBody::Cancel { txn, .. } | RequestBody::Lookup { txn, .. } => {
                 return self.send_to(now, number, elsewhere(txn.first));
             }
             _ => return false,
@@ -239,8 +241,8 @@ impl Client {
     }
 
     /// Ends a request without a job, which new ones have replaced.
-    fn hand_on(&mut self, number: usize) {
-        self.exchanges[number].over = true;
+    fn end_standalone(&mut self, number: usize) {
+        self.exchanges[number].is_closed = true;
         self.open -= 1;
     }
 
@@ -248,10 +250,10 @@ impl Client {
     fn send_to(&mut self, now: u64, number: usize, group: Option<GroupId>) -> bool {
         let Some(group) = group else { return false };
         let exchange = &mut self.exchanges[number];
-        exchange.over = true;
-        let body = exchange.ask.clone();
+        exchange.is_closed = true;
+        let body = exchange.body.clone();
         let part = exchange.part.clone();
-        self.exchange(now, group, body, part);
+        self.start_exchange(now, group, body, part);
         true
     }
 
@@ -268,11 +270,11 @@ impl Client {
         for ((group, across), indexes) in by_key(transfers, |transfer| self.route_of(transfer)) {
             let transfers = indexes.iter().map(|index| transfers[*index]).collect();
             let body = match level {
-                Some(level) => Ask::at_level(transfers, across, level),
-                None => self.transfers_ask(group, across, transfers),
+                Some(level) => RequestBody::at_level(transfers, across, level),
+                None => self.transfers_request(group, across, transfers),
             };
-            let share = self.share(part.as_ref(), &indexes);
-            self.exchange(now, group, body, share);
+            let share = self.split_part(part.as_ref(), &indexes);
+            self.start_exchange(now, group, body, share);
         }
         self.end_replaced(now, number, history);
     }
@@ -280,33 +282,33 @@ impl Client {
     /// Creates the accounts of a request with new ones, because a session would repeat its response.
     fn create_again(&mut self, now: u64, number: usize, accounts: &[NewAccount], history: &mut History) {
         if self.stopped {
-            return self.close(now, number, PartEnd::Unknown, history);
+            return self.close(now, number, PartResult::Unknown, history);
         }
         let part = self.exchanges[number].part.clone();
         let identity = self.sessions.pick(&mut self.rng);
         for (group, indexes) in by_key(accounts, |account| self.group_of(account.id)) {
             let accounts = indexes.iter().map(|index| accounts[*index]).collect();
-            let part = self.share(part.as_ref(), &indexes);
-            self.create(now, Pending { identity, group, accounts, part }, history);
+            let part = self.split_part(part.as_ref(), &indexes);
+            self.create(now, PendingCreation { identity, group, accounts, part }, history);
         }
         self.end_replaced(now, number, history);
     }
 
     /// Counts a new request for some items of another one, and returns its part of their job.
-    fn share(&mut self, of: Option<&Part>, indexes: &[usize]) -> Option<Part> {
+    fn split_part(&mut self, of: Option<&JobPart>, indexes: &[usize]) -> Option<JobPart> {
         let Some(of) = of else {
             self.open += 1;
             return None;
         };
         self.add_part(of.job);
-        Some(Part { job: of.job, places: indexes.iter().map(|index| of.places[*index]).collect() })
+        Some(JobPart { job: of.job, indexes: indexes.iter().map(|index| of.indexes[*index]).collect() })
     }
 
     /// Ends a request after others have taken over its items.
     fn end_replaced(&mut self, now: u64, number: usize, history: &mut History) {
-        let Some(part) = self.exchanges[number].part.clone() else { return self.hand_on(number) };
-        self.exchanges[number].over = true;
-        self.end_part(now, &part, PartEnd::Unknown, history);
+        let Some(part) = self.exchanges[number].part.clone() else { return self.end_standalone(number) };
+        self.exchanges[number].is_closed = true;
+        self.end_part(now, &part, PartResult::Unknown, history);
     }
 }
 

@@ -6,16 +6,17 @@ use std::collections::BTreeSet;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId, TransferId};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{
-    Balance, BalanceIs, Condition, Flags, NewAccount, Operation, Pend, PostPending, Transaction, Transfer, VoidPending,
+    Balance, BalanceCondition, CaptureHold, Condition, Flags, NewAccount, Operation, PlaceHold, ReleaseHold,
+    Transaction, Transfer,
 };
 use drachma_protocol::time::Span;
 
 use super::names::maybe_named;
 use super::owners::DRAWS;
-use super::{Client, together};
+use super::{Client, batching};
 use crate::draw::{between, pick};
 use crate::history::History;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// The code of these accounts; no other account has it.
 pub const CODE: u16 = 77;
@@ -39,7 +40,7 @@ pub struct PendingAccounts {
 
 /// A pending transfer created by this client.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reserved {
+pub(super) struct OwnHold {
     id: TransferId,
     debit: AccountId,
     credit: AccountId,
@@ -48,7 +49,7 @@ pub(super) struct Reserved {
 
 impl PendingAccounts {
     /// The accounts for pending transfers in a cluster.
-    pub fn of(shape: &Shape) -> PendingAccounts {
+    pub fn of(shape: &ClusterShape) -> PendingAccounts {
         let new = |group, number, flags| NewAccount {
             id: shape.fresh_account(group, number),
             ledger: 1,
@@ -87,8 +88,8 @@ impl Client {
                 self.start_job(now, None, drachma_workload::Operation::CreateAccounts(all), history);
             }
             4..38 => {
-                let hold = self.pend();
-                self.alone(now, Operation::Pend(hold), history);
+                let hold = self.draw_hold();
+                self.send_single(now, Operation::Hold(hold), history);
                 // Ended at once: while it is being created, or while its timeout expires.
                 if self.rng.chance(20) {
                     let reserved = *self.reserved.last().expect("just remembered");
@@ -96,7 +97,7 @@ impl Client {
                 }
             }
             38..68 => {
-                let reserved = self.some_reserved();
+                let reserved = self.pick_hold();
                 self.end_pending(now, reserved, history);
             }
             68..82 => self.chain(now, history),
@@ -121,7 +122,8 @@ impl Client {
         let (_, accounts) = pick(&mut self.rng, &self.pending_accounts.groups.clone());
         let lender = accounts[0].id;
         let drawn = Transfer { amount: 1, ..self.pending_transfer(CHAINED) };
-        let is = |account, magnitude| BalanceIs { account, balance: Balance { negative: magnitude > 0, magnitude } };
+        let is =
+            |account, magnitude| BalanceCondition { account, balance: Balance { negative: magnitude > 0, magnitude } };
         let (condition, transfer) = if self.rng.chance(50) {
             (Condition::AtLeast(is(own, 0)), Transfer { debit: own, credit: lender, ..drawn })
         } else {
@@ -162,20 +164,20 @@ impl Client {
         }
     }
 
-    fn pend(&mut self) -> Pend {
+    fn draw_hold(&mut self) -> PlaceHold {
         let transfer = self.pending_transfer(CODE);
         let timeouts = [None, None, Some(0), Some(1), Some(30_000), Some(300_000), Some(LONGEST_TIMEOUT)];
         let timeout = pick(&mut self.rng, &timeouts).map(Span);
         let Transfer { id, debit, credit, amount, .. } = transfer;
-        self.reserved.push(Reserved { id, debit, credit, amount });
+        self.reserved.push(OwnHold { id, debit, credit, amount });
         if self.reserved.len() > REMEMBERED {
             self.reserved.remove(0);
         }
-        Pend { transfer, timeout }
+        PlaceHold { transfer, timeout }
     }
 
     /// Reserves an amount of an account in a shard, if that has one, for about as long as a handover takes.
-    pub(super) fn pend_in(&mut self, now: u64, shard: ShardId, history: &mut History) {
+    pub(super) fn hold_in(&mut self, now: u64, shard: ShardId, history: &mut History) {
         let drawn: Vec<Transfer> = (0..DRAWS).map(|_| self.pending_transfer(CODE)).collect();
         let is_in = |transfer: &Transfer| {
             [transfer.debit, transfer.credit].iter().any(|id| self.map.shard_of(*id) == Some(shard))
@@ -183,14 +185,14 @@ impl Client {
         if let Some(transfer) = drawn.into_iter().find(is_in) {
             let longest = pick(&mut self.rng, &[3_000, 10_000, 50_000]);
             let timeout = Some(Span(between(&mut self.rng, 1, longest)));
-            self.alone(now, Operation::Pend(Pend { transfer, timeout }), history);
+            self.send_single(now, Operation::Hold(PlaceHold { transfer, timeout }), history);
         }
     }
 
     /// A recent pending transfer, possibly ended already, or one that never existed.
-    fn some_reserved(&mut self) -> Reserved {
+    fn pick_hold(&mut self) -> OwnHold {
         let mut reserved = match self.reserved.len() as u64 {
-            0 => Reserved {
+            0 => OwnHold {
                 id: TransferId(self.rng.next_u128()),
                 debit: self.pending_account(),
                 credit: self.pending_account(),
@@ -206,16 +208,16 @@ impl Client {
         reserved
     }
 
-    fn end_pending(&mut self, now: u64, reserved: Reserved, history: &mut History) {
+    fn end_pending(&mut self, now: u64, reserved: OwnHold, history: &mut History) {
         let operation = match self.rng.below(5) {
-            0..3 => Operation::Post(self.post(reserved)),
-            _ => Operation::Void(self.void(reserved)),
+            0..3 => Operation::Capture(self.draw_capture(reserved)),
+            _ => Operation::Release(self.draw_release(reserved)),
         };
-        self.alone(now, operation, history);
+        self.send_single(now, operation, history);
     }
 
-    fn post(&mut self, reserved: Reserved) -> PostPending {
-        let Reserved { id: pending, debit, credit, amount } = reserved;
+    fn draw_capture(&mut self, reserved: OwnHold) -> CaptureHold {
+        let OwnHold { id: pending, debit, credit, amount } = reserved;
         let amount = match self.rng.below(10) {
             0..4 => None,
             4 => Some(amount + 1),
@@ -226,17 +228,17 @@ impl Client {
         // Any subset of the fields works.
         let code = id.0.is_multiple_of(2).then_some(CHAINED);
         let user_data_64 = (id.0 % 4 < 2).then_some(3);
-        PostPending { id, pending, debit, credit, amount, code, user_data_64, ..PostPending::default() }
+        CaptureHold { id, pending, debit, credit, amount, code, user_data_64, ..CaptureHold::default() }
     }
 
-    fn void(&mut self, reserved: Reserved) -> VoidPending {
-        let Reserved { id: pending, debit, credit, .. } = reserved;
-        VoidPending { id: TransferId(self.rng.next_u128()), pending, debit, credit }
+    fn draw_release(&mut self, reserved: OwnHold) -> ReleaseHold {
+        let OwnHold { id: pending, debit, credit, .. } = reserved;
+        ReleaseHold { id: TransferId(self.rng.next_u128()), pending, debit, credit }
     }
 
     /// A single operation under its own id.
-    fn alone(&mut self, now: u64, operation: Operation, history: &mut History) {
-        let id = operation.named().map(|named| named.id);
+    fn send_single(&mut self, now: u64, operation: Operation, history: &mut History) {
+        let id = operation.own_id().map(|named| named.id);
         self.pending_transaction(now, id, Vec::new(), vec![operation], history);
     }
 
@@ -246,11 +248,13 @@ impl Client {
         for _ in 0..between(&mut self.rng, 1, 3) {
             operations.push(Operation::Transfer(self.pending_transfer(CHAINED)));
         }
-        let reserved = self.some_reserved();
+        let reserved = self.pick_hold();
         match self.rng.below(6) {
-            0 => operations.push(Operation::Pend(Pend { transfer: self.pending_transfer(CHAINED), timeout: None })),
-            1 => operations.insert(0, Operation::Post(self.post(reserved))),
-            2 => operations.push(Operation::Void(self.void(reserved))),
+            0 => {
+                operations.push(Operation::Hold(PlaceHold { transfer: self.pending_transfer(CHAINED), timeout: None }))
+            }
+            1 => operations.insert(0, Operation::Capture(self.draw_capture(reserved))),
+            2 => operations.push(Operation::Release(self.draw_release(reserved))),
             3 => operations.insert(0, Operation::Close(self.switched_account())),
             4 => operations.extend(self.creations(&operations)),
             _ => {}
@@ -280,11 +284,11 @@ impl Client {
     ) {
         let id = id.unwrap_or_else(|| TransferId(self.rng.next_u128()));
         let transaction = maybe_named(self, Transaction::new(id, conditions, operations));
-        assert_eq!(transaction.fault(), None, "clients draw valid operations");
-        let across = self.map.participants(&transaction).are_several();
+        assert_eq!(transaction.validation_error(), None, "clients draw valid operations");
+        let across = self.map.participants(&transaction).is_cross_group();
         let kind = if across || self.rng.chance(5) { CommandKind::TransactionAcross } else { CommandKind::Transaction };
         let txn = transaction.txn(&self.shape.map);
         history.transact_pending(now, txn, &transaction, kind == CommandKind::TransactionAcross);
-        together::send(self, now, kind, transaction);
+        batching::send(self, now, kind, transaction);
     }
 }

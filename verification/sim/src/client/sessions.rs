@@ -6,7 +6,7 @@ use drachma_protocol::ids::{GroupId, Session, SessionId};
 use drachma_protocol::model::NewAccount;
 use drachma_protocol::rng::Rng;
 
-use super::exchange::Part;
+use super::exchange::JobPart;
 use crate::draw::{between, permille};
 
 /// Per 1,000 sequence numbers: those that skip more than a session's window.
@@ -14,11 +14,11 @@ const GAPS: u64 = 2;
 
 /// A request that waits for its session to be registered.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingCreation {
     pub(super) identity: usize,
     pub(super) group: GroupId,
     pub(super) accounts: Vec<NewAccount>,
-    pub(super) part: Option<Part>,
+    pub(super) part: Option<JobPart>,
 }
 
 /// The sessions of a client.
@@ -27,7 +27,7 @@ pub(super) struct Sessions {
     identities: Vec<(SessionId, u64)>,
     known: BTreeMap<(usize, GroupId), Session>,
     pub(super) registering: BTreeSet<(usize, GroupId)>,
-    pub(super) pending: Vec<Pending>,
+    pub(super) pending: Vec<PendingCreation>,
 }
 
 impl Sessions {
@@ -64,13 +64,13 @@ impl Sessions {
     }
 
     /// An identity has been registered: returns the requests that were waiting for it. A second response is ignored.
-    pub(super) fn registered(&mut self, identity: usize, group: GroupId, session: Session) -> Vec<Pending> {
+    pub(super) fn registered(&mut self, identity: usize, group: GroupId, session: Session) -> Vec<PendingCreation> {
         self.registering.remove(&(identity, group));
         if session.id != self.id(identity) {
             return Vec::new();
         }
         self.known.entry((identity, group)).or_insert(session);
-        let is_ready = |pending: &mut Pending| (pending.identity, pending.group) == (identity, group);
+        let is_ready = |pending: &mut PendingCreation| (pending.identity, pending.group) == (identity, group);
         self.pending.extract_if(.., is_ready).collect()
     }
 

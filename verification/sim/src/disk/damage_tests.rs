@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use drachma_protocol::ids::{GroupId, Incarnation, Slot};
-use drachma_protocol::rng::{Rng, rounds};
-use drachma_protocol::wal::index::Position;
-use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, LogDamage, Record, Recovered};
-use drachma_protocol::wal::segment::HEADER;
-use drachma_protocol::wal::store::{DamagedFile, Found, ReadOnly, Store};
-use drachma_protocol::wal::summary::Summary;
+use drachma_protocol::rng::{Rng, test_rounds};
+use drachma_protocol::wal::index::RecordPosition;
+use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, LogDamage, RecoveredLog, WalRecord};
+use drachma_protocol::wal::segment::SEGMENT_HEADER_BYTES;
+use drachma_protocol::wal::store::{DamagedFile, LogProblems, ReadOnlyStore, WalStore};
+use drachma_protocol::wal::summary::SegmentSummary;
 
 use super::device::{Device, File};
-use super::trials::{G1, G2, Log, OWNER, TORN, ballot, entry, flip, synchronise, wound};
-use super::wounds::Change;
+use super::faults::FaultEffect;
+use super::trials::{G1, G2, LogFixture, OWNER, TORN, ballot, entry, flip, inject_fault, synchronise};
 use super::{Crash, SEGMENT};
 use crate::draw::pick;
 
@@ -44,25 +44,25 @@ impl Run {
     }
 
     /// Begins a commit that a replica could make next. The first one after a start must be a synchronisation.
-    fn write(&mut self, log: &mut Log, group: GroupId, is_first: bool) {
-        let Recovered { start, chosen, promise, tail, .. } = log.state(group);
+    fn write(&mut self, log: &mut LogFixture, group: GroupId, is_first: bool) {
+        let RecoveredLog { start, chosen, promise, tail, .. } = log.state(group);
         let length = chosen.0 + tail.len() as u64;
         let entries = |run: &mut Run| (0..run.rng.below(4)).map(|n| run.entry(group, chosen.0 + n)).collect::<Vec<_>>();
         let record = match if is_first { 0 } else { self.rng.below(20) } {
             0 | 1 => synchronise(promise.round + 1, chosen.0, entries(self)),
-            2 => Record::Promise(ballot(promise.round + 1)),
-            3 => Record::Learn(LearnRecord { start: chosen, entries: entries(self) }),
+            2 => WalRecord::Promise(ballot(promise.round + 1)),
+            3 => WalRecord::Learn(LearnRecord { start: chosen, entries: entries(self) }),
             4 if chosen > start && self.rng.chance(30) => {
                 log.snapshot(group, chosen);
-                Record::Snapshot(chosen)
+                WalRecord::Snapshot(chosen)
             }
-            5..=10 => Record::Chosen(Slot(length)),
+            5..=10 => WalRecord::Chosen(Slot(length)),
             _ => {
                 let chosen = Slot(chosen.0 + self.rng.below(tail.len() as u64 + 1));
-                Record::Accept(AcceptRecord { slot: Slot(length), chosen, entry: self.entry(group, length) })
+                WalRecord::Accept(AcceptRecord { slot: Slot(length), chosen, entry: self.entry(group, length) })
             }
         };
-        let news = if let Record::Learn(learn) = &record { &learn.entries } else { &tail };
+        let news = if let WalRecord::Learn(learn) = &record { &learn.entries } else { &tail };
         let all = self.chosen.entry(group).or_default();
         let news = news.iter().take(record.chosen().distance_from(chosen)).skip(all.len() - chosen.0 as usize);
         all.extend(news.cloned());
@@ -70,7 +70,7 @@ impl Run {
     }
 
     /// Damages some files. Records after the summary never vanish without a trace, because no log could notice that.
-    fn harm(&mut self, device: &mut Device, summarised: Position) -> Harm {
+    fn harm(&mut self, device: &mut Device, summarised: RecordPosition) -> Harm {
         let mut harm = Harm::default();
         for _ in 0..self.rng.below(4) {
             let mut files = device.files();
@@ -83,25 +83,25 @@ impl Run {
                 self.rng.below(used as u64) as usize
             };
             let end = size.min(at + 1 + self.rng.below(5000) as usize);
-            let is_summarised = |end: usize| matches!(file, File::Segment(segment) if Position { segment, offset: end as u32 } <= summarised);
+            let is_summarised = |end: usize| matches!(file, File::Segment(segment) if RecordPosition { segment, offset: end as u32 } <= summarised);
             let change = match self.rng.below(8) {
-                0 => Change::Missing,
-                1 => Change::Cut(at),
-                2 => Change::Unreadable(at..end),
-                3 if is_summarised(end) => Change::Bytes(at, vec![0; end - at]),
-                _ => Change::Bytes(at, vec![device.bytes(file)[at].wrapping_add(1).max(1)]),
+                0 => FaultEffect::Missing,
+                1 => FaultEffect::Cut(at),
+                2 => FaultEffect::Unreadable(at..end),
+                3 if is_summarised(end) => FaultEffect::Bytes(at, vec![0; end - at]),
+                _ => FaultEffect::Bytes(at, vec![device.bytes(file)[at].wrapping_add(1).max(1)]),
             };
             harm.tail |= matches!(file, File::Segment(_)) && !is_summarised(change.range(size).end);
             harm.summary |= file == File::Summary;
             harm.promises |= matches!(file, File::Promise(_));
             harm.is_any = true;
-            wound(device, file, change);
+            inject_fault(device, file, change);
         }
         harm
     }
 
     /// Checks that the entries of a started log are the chosen ones, or in its holes.
-    fn check_entries(&self, log: &mut Log, group: GroupId, what: &str) {
+    fn check_entries(&self, log: &mut LogFixture, group: GroupId, what: &str) {
         let state = log.state(group);
         for slot in state.start.0..state.chosen.0 {
             let is_hole = state.damage.holes.iter().any(|hole| hole.contains(&Slot(slot)));
@@ -112,12 +112,12 @@ impl Run {
 }
 
 /// Everything of a state that a vote depends on.
-fn vote(state: &Recovered) -> Recovered {
-    Recovered { start: Slot(0), damage: LogDamage::default(), ..state.clone() }
+fn vote(state: &RecoveredLog) -> RecoveredLog {
+    RecoveredLog { start: Slot(0), damage: LogDamage::default(), ..state.clone() }
 }
 
 /// How far a log has come. A learned entry may shorten it, but only as it raises the chosen length.
-fn progress(state: &Recovered) -> impl Ord + std::fmt::Debug + use<> {
+fn progress(state: &RecoveredLog) -> impl Ord + std::fmt::Debug + use<> {
     (state.accepted, state.chosen, state.tail.len())
 }
 
@@ -125,12 +125,12 @@ fn progress(state: &Recovered) -> impl Ord + std::fmt::Debug + use<> {
 fn play(seed: u64) -> BTreeSet<&'static str> {
     let mut seen = BTreeSet::new();
     let mut run = Run { rng: Rng::new(seed), chosen: BTreeMap::new(), count: 0 };
-    let mut log = Log::new(OWNER, true);
+    let mut log = LogFixture::new(OWNER, true);
     for round in 0..4 {
         let mut floor = [G1, G2].map(|group| log.state(group));
         let mut acknowledged = Vec::new();
         for step in 0..2 + run.rng.below(120) {
-            log.0.device_mut().settle();
+            log.0.device_mut().complete_ops();
             acknowledged = [G1, G2].map(|group| log.state(group)).into();
             if run.rng.chance(10) {
                 log.summarise();
@@ -143,28 +143,28 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
         let is_graceful = run.rng.chance(40);
         let crash = pick(&mut run.rng, &[TORN, Crash::Kill]);
         let mut device = if is_graceful { log.stop() } else { log.crash(crash, seed) };
-        let summary = Summary::decode(OWNER, device.bytes(File::Summary)).unwrap();
+        let summary = SegmentSummary::decode(OWNER, device.bytes(File::Summary)).unwrap();
         // A block that was unreadable may be readable again.
         for (file, _) in device.files().into_iter().filter(|_| run.rng.chance(20)) {
-            device.wounds_mut(file).unwrap().0.retain(|wound| !matches!(wound.change, Change::Unreadable(_)));
+            device.faults_mut(file).unwrap().0.retain(|wound| !matches!(wound.change, FaultEffect::Unreadable(_)));
         }
         let harm = run.harm(&mut device, summary.position);
         let what = format!("seed {seed}, round {round}, {harm:?}");
-        let Ok(read) = ReadOnly::open(device.clone(), OWNER, None, u8::MAX) else {
+        let Ok(read) = ReadOnlyStore::open(device.clone(), OWNER, None, u8::MAX) else {
             assert!(harm.summary, "{what}: refused, although it has a floor");
             break;
         };
         let is_interrupted = run.rng.chance(30);
         if is_interrupted {
             // After a kill, a power failure could take unsynced records that were readable above.
-            device = Log(Store::open(device, OWNER, SEGMENT, u8::MAX).unwrap().0).crash(crash, seed);
+            device = LogFixture(WalStore::open(device, OWNER, SEGMENT, u8::MAX).unwrap().0).crash(crash, seed);
         }
-        log = Log::open(device).0;
+        log = LogFixture::open(device).0;
         for (index, group) in [G1, G2].into_iter().enumerate() {
             if !log.0.groups().contains_key(&group) {
                 assert!(harm.summary || harm.promises, "{what}: {group} is lost");
                 seen.insert("lost");
-                log.0.enter(&[(group, Incarnation(10 + round))]).unwrap();
+                log.0.add_groups(&[(group, Incarnation(10 + round))]).unwrap();
                 log.summarise();
                 continue;
             }
@@ -203,14 +203,14 @@ fn play(seed: u64) -> BTreeSet<&'static str> {
 #[test]
 fn whatever_is_damaged_a_replica_has_its_vote_or_knows_that_it_may_not() {
     let play = |seed| std::panic::catch_unwind(|| play(seed)).unwrap_or_else(|_| ["a failure"].into());
-    let seen: BTreeSet<_> = (0..rounds(1600)).flat_map(play).collect();
+    let seen: BTreeSet<_> = (0..test_rounds(1600)).flat_map(play).collect();
     assert_eq!(seen, ["holes", "lost", "proven", "unproven", "whole"].into());
 }
 
 #[test]
 fn a_running_log_leaves_a_damaged_segment_and_a_snapshot_deletes_it() {
     for is_new_format in [false, true] {
-        let mut log = Log::new(OWNER, is_new_format);
+        let mut log = LogFixture::new(OWNER, is_new_format);
         let at = log.fill(0..9);
         flip(log.0.device_mut(), at[5], 60);
         flip(log.0.device_mut(), at[8], 60);
@@ -220,71 +220,71 @@ fn a_running_log_leaves_a_damaged_segment_and_a_snapshot_deletes_it() {
         assert!(!log.0.report(DamagedFile::Segment(at[5])).unwrap(), "it is known");
         assert_eq!([5, 6, 8].map(|slot| log.read(G1, slot)), [None, Some(entry(6)), Some(entry(8))]);
         log.snapshot(G1, Slot(8));
-        log.commit(G1, &[Record::Snapshot(Slot(8))]);
+        log.commit(G1, &[WalRecord::Snapshot(Slot(8))]);
         assert!(log.0.damaged_segments().is_empty());
-        let (log, found) = Log::open(log.kill());
-        assert_eq!((found, log.state(G1).tail), (Found::default(), vec![entry(8)]));
+        let (log, found) = LogFixture::open(log.kill());
+        assert_eq!((found, log.state(G1).tail), (LogProblems::default(), vec![entry(8)]));
     }
 }
 
 #[test]
 fn a_running_log_rewrites_its_small_files_and_leaves_garbage_behind() {
-    let mut log = Log::new(OWNER, true);
-    log.commit(G1, &[Record::Promise(ballot(3))]);
-    let unused = Position { offset: 30_000, ..log.0.position() };
+    let mut log = LogFixture::new(OWNER, true);
+    log.commit(G1, &[WalRecord::Promise(ballot(3))]);
+    let unused = RecordPosition { offset: 30_000, ..log.0.position() };
     flip(log.0.device_mut(), unused, 0);
-    wound(log.0.device_mut(), File::Summary, Change::Missing);
-    wound(log.0.device_mut(), File::Promise(G1), Change::Unreadable(0..4096));
+    inject_fault(log.0.device_mut(), File::Summary, FaultEffect::Missing);
+    inject_fault(log.0.device_mut(), File::Promise(G1), FaultEffect::Unreadable(0..4096));
     for file in [DamagedFile::Segment(unused), DamagedFile::Summary, DamagedFile::Promises(G1)] {
         assert!(log.0.report(file).unwrap());
     }
-    log.0.device_mut().settle();
-    assert_eq!((log.0.take_damage(), Log::open(log.kill()).1), (Vec::new(), Found::default()));
+    log.0.device_mut().complete_ops();
+    assert_eq!((log.0.take_damage(), LogFixture::open(log.kill()).1), (Vec::new(), LogProblems::default()));
 }
 
 #[test]
 fn a_lost_promise_costs_only_its_replica_also_if_the_start_is_interrupted() {
-    let mut log = Log::new(OWNER, true);
-    let last = log.commit(G1, &[Record::Promise(ballot(3))]);
+    let mut log = LogFixture::new(OWNER, true);
+    let last = log.commit(G1, &[WalRecord::Promise(ballot(3))]);
     let mut device = log.kill();
     flip(&mut device, last, 41);
     // The slot with the new promise.
-    wound(&mut device, File::Promise(G1), Change::Bytes(20, vec![9]));
-    assert_eq!(Log::open(device.clone()).1.lost, [G1]);
+    inject_fault(&mut device, File::Promise(G1), FaultEffect::Bytes(20, vec![9]));
+    assert_eq!(LogFixture::open(device.clone()).1.lost, [G1]);
     for seed in 0..60 {
-        let (store, _) = Store::open(device.clone(), OWNER, SEGMENT, u8::MAX).unwrap();
-        let (log, _) = Log::open(Log(store).crash(TORN, seed));
+        let (store, _) = WalStore::open(device.clone(), OWNER, SEGMENT, u8::MAX).unwrap();
+        let (log, _) = LogFixture::open(LogFixture(store).crash(TORN, seed));
         assert_eq!(log.0.groups().keys().collect::<Vec<_>>(), [&G2], "seed {seed}");
     }
 }
 
 #[test]
 fn a_hole_keeps_the_damaged_segments_in_case_that_they_can_be_read_again() {
-    let mut log = Log::new(OWNER, true);
+    let mut log = LogFixture::new(OWNER, true);
     let file = File::Segment(log.fill(0..9)[0].segment);
     let mut device = log.stop();
-    wound(&mut device, file, Change::Unreadable(0..SEGMENT as usize));
-    let (log, _) = Log::open(device);
+    inject_fault(&mut device, file, FaultEffect::Unreadable(0..SEGMENT as usize));
+    let (log, _) = LogFixture::open(device);
     assert_eq!(log.state(G1).damage.holes, Vec::from([Slot(0)..Slot(8)]));
     let mut device = log.stop();
-    device.wounds_mut(file).unwrap().0.clear();
-    let (mut log, found) = Log::open(device);
-    assert_eq!((found, log.read(G1, 0)), (Found::default(), Some(entry(0))));
+    device.faults_mut(file).unwrap().0.clear();
+    let (mut log, found) = LogFixture::open(device);
+    assert_eq!((found, log.read(G1, 0)), (LogProblems::default(), Some(entry(0))));
 }
 
 #[test]
 fn entries_after_a_damaged_base_outlive_a_second_start() {
-    let mut log = Log::new(OWNER, true);
+    let mut log = LogFixture::new(OWNER, true);
     let last = log.fill(0..3)[2];
-    assert!(log.0.report(DamagedFile::Segment(Position { offset: 30_000, ..last })).unwrap());
+    assert!(log.0.report(DamagedFile::Segment(RecordPosition { offset: 30_000, ..last })).unwrap());
     let segment = log.fill(3..9)[1].segment;
     log.snapshot(G1, Slot(5));
-    log.commit(G1, &[Record::Snapshot(Slot(5))]);
+    log.commit(G1, &[WalRecord::Snapshot(Slot(5))]);
     let mut device = log.stop();
     assert!(device.durable(File::Segment(last.segment)).is_none(), "only the summary has another base");
-    flip(&mut device, Position { segment, offset: HEADER }, 41);
+    flip(&mut device, RecordPosition { segment, offset: SEGMENT_HEADER_BYTES }, 41);
     for start in 0..2 {
-        let (mut log, _) = Log::open(device);
+        let (mut log, _) = LogFixture::open(device);
         assert_eq!(log.read(G1, 6), Some(entry(6)), "start {start}");
         device = log.stop();
     }
@@ -293,31 +293,35 @@ fn entries_after_a_damaged_base_outlive_a_second_start() {
 #[test]
 fn an_interrupted_start_keeps_the_segment_that_the_log_announces() {
     for is_new_format in [false, true] {
-        let mut log = Log::new(OWNER, is_new_format);
+        let mut log = LogFixture::new(OWNER, is_new_format);
         let last = log.fill(0..3)[2];
-        assert!(log.0.report(DamagedFile::Segment(Position { offset: 30_000, ..last })).unwrap());
-        log.0.device_mut().settle();
+        assert!(log.0.report(DamagedFile::Segment(RecordPosition { offset: 30_000, ..last })).unwrap());
+        log.0.device_mut().complete_ops();
         let mut device = log.kill();
         let next = File::Segment(last.segment + 1);
         // A power failure has torn the header of the next segment.
         let zeros = vec![0; device.bytes(next).len() - 20];
         device.damage(next, 20, &zeros);
         for seed in 0..60 {
-            let (store, _) = Store::open(device.clone(), OWNER, SEGMENT, u8::MAX).unwrap();
-            assert_eq!(Log::open(Log(store).crash(Crash::Kill, seed)).0.doubts(), [(false, false); 2], "seed {seed}");
+            let (store, _) = WalStore::open(device.clone(), OWNER, SEGMENT, u8::MAX).unwrap();
+            assert_eq!(
+                LogFixture::open(LogFixture(store).crash(Crash::Kill, seed)).0.doubts(),
+                [(false, false); 2],
+                "seed {seed}"
+            );
         }
     }
 }
 
 #[test]
 fn without_a_summary_a_segment_that_is_cut_amid_its_records_is_a_lost_tail() {
-    let mut log = Log::new(OWNER, true);
+    let mut log = LogFixture::new(OWNER, true);
     let at = log.fill(0..9)[5];
     let stopped = log.stop();
     for (left, is_lost) in [(at.offset, true), (at.offset + 60, true), (30_000, false)] {
         let mut device = stopped.clone();
-        wound(&mut device, File::Summary, Change::Missing);
-        wound(&mut device, File::Segment(at.segment), Change::Cut(left as usize));
-        assert_eq!(Log::open(device).0.doubts(), [(true, is_lost); 2], "{left} bytes are left");
+        inject_fault(&mut device, File::Summary, FaultEffect::Missing);
+        inject_fault(&mut device, File::Segment(at.segment), FaultEffect::Cut(left as usize));
+        assert_eq!(LogFixture::open(device).0.doubts(), [(true, is_lost); 2], "{left} bytes are left");
     }
 }

@@ -1,6 +1,6 @@
 //! The simulated device: files in memory, a page cache, and the effect of a crash on both.
 //!
-//! Every change is queued as an operation. [`Device::settle`] completes the queued operations: what was synced is
+//! Every change is queued as an operation. [`Device::complete_ops`] completes the queued operations: what was synced is
 //! durable, the rest is dirty. [`Device::crash`] cuts the queue at a random point. A killed process has made all calls
 //! before that point, and its writes stay in the cache. After a power loss only a random part of the dirty sectors is
 //! left. A failed sync marks the dirty bytes of its file as clean without writing all of them: the cache keeps them
@@ -13,14 +13,14 @@ use std::sync::Arc;
 
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::file::SnapshotDevice;
-use drachma_protocol::ledger::snapshot::twins::Side;
+use drachma_protocol::ledger::snapshot::mirror::SnapshotCopy;
 use drachma_protocol::lsm::RowFile;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wal::device;
-use drachma_protocol::wal::index::Position;
+use drachma_protocol::wal::index::RecordPosition;
 
-use super::wounds::{Read, Wounds};
-use super::{Crash, Trouble, rows};
+use super::faults::{FileFaults, ReadResult};
+use super::{Crash, DeviceFault, rows};
 use crate::draw::{permille, pick};
 
 /// Page size of the cache, in bytes.
@@ -40,9 +40,9 @@ pub enum File {
     /// A snapshot that is still being written.
     Unfinished(GroupId),
     /// The mirror of a complete snapshot.
-    Twin(GroupId, Slot),
+    Mirror(GroupId, Slot),
     /// The mirror of a snapshot that is still being written.
-    UnfinishedTwin(GroupId),
+    UnfinishedMirror(GroupId),
     /// The cluster map (0), or its mirror (1).
     Map(u8),
     /// The identity (0), or its mirror (1).
@@ -55,8 +55,8 @@ pub enum File {
 
 impl File {
     /// One of the two files of a snapshot.
-    pub fn of_snapshot(group: GroupId, slot: Slot, side: Side) -> File {
-        if side == Side::First { File::Snapshot(group, slot) } else { File::Twin(group, slot) }
+    pub fn of_snapshot(group: GroupId, slot: Slot, side: SnapshotCopy) -> File {
+        if side == SnapshotCopy::Primary { File::Snapshot(group, slot) } else { File::Mirror(group, slot) }
     }
 }
 
@@ -122,9 +122,9 @@ struct Content {
     /// Content on the disk.
     durable: Vec<u8>,
     /// The file was created, not only requested.
-    made: bool,
+    is_created: bool,
     /// Whether its directory entry is on the disk.
-    named: bool,
+    has_durable_name: bool,
     /// The file that had its name before a rename, until that entry is on the disk.
     replaced: Option<Box<Content>>,
     /// Content as the process sees it.
@@ -133,7 +133,7 @@ struct Content {
     /// The bytes of the file that it has replaced.
     previous: Option<Vec<u8>>,
     /// Damage that reads see.
-    wounds: Wounds,
+    faults: FileFaults,
     /// The file of the history, if this is a link to one. It has the bytes and the faults.
     linked: Option<rows::File>,
     /// The numbers of the history files that it names, if it is a snapshot.
@@ -150,7 +150,7 @@ impl Content {
     }
 
     /// A write makes its pages dirty, with everything that the cache has of them.
-    fn remember(&mut self, offset: usize, length: usize) {
+    fn mark_dirty(&mut self, offset: usize, length: usize) {
         let first = offset / PAGE;
         let last = (offset + length) / PAGE;
         for dirty in &mut self.dirty {
@@ -168,33 +168,33 @@ pub struct Device {
     /// Operations since the last completed task.
     ops: Vec<Op>,
     /// The same per group for the snapshot being written. It has its own queue because no sync of the log waits for it.
-    beside: BTreeMap<GroupId, Vec<Op>>,
+    snapshot_ops: BTreeMap<GroupId, Vec<Op>>,
     /// The files of the history, linked or not.
     pub history: rows::Files,
     /// The files of each group's unfinished snapshot.
-    writing: BTreeMap<GroupId, Vec<(Side, File)>>,
+    writing: BTreeMap<GroupId, Vec<(SnapshotCopy, File)>>,
     /// Whether a read for a peer has met damage in a snapshot, and the replica does not know yet.
-    pub has_read_around: bool,
+    pub has_unreported_damage: bool,
     /// The scrubber's cursor.
     pub cursor: Vec<u8>,
-    trouble: Option<Trouble>,
+    pending_fault: Option<DeviceFault>,
     /// It has failed; any further call is a bug.
     failed: bool,
     /// A write may have been torn since the last start.
     is_torn: bool,
     /// Whether any of its files was ever damaged.
-    pub is_harmed: bool,
+    pub was_damaged: bool,
 }
 
 impl Device {
     /// Sets the next fault.
-    pub fn expect(&mut self, fault: Trouble) {
-        self.trouble = Some(fault);
+    pub fn arm_fault(&mut self, fault: DeviceFault) {
+        self.pending_fault = Some(fault);
     }
 
     /// Clears the pending fault, as when the operator frees space.
-    pub fn relieve(&mut self) {
-        self.trouble = None;
+    pub fn disarm_fault(&mut self) {
+        self.pending_fault = None;
     }
 
     /// All files with their sizes.
@@ -208,14 +208,14 @@ impl Device {
     }
 
     /// The faults of a file.
-    pub fn wounds_mut(&mut self, file: File) -> Option<&mut Wounds> {
-        self.is_harmed = true;
-        self.files.get_mut(&file).map(|content| &mut content.wounds)
+    pub fn faults_mut(&mut self, file: File) -> Option<&mut FileFaults> {
+        self.was_damaged = true;
+        self.files.get_mut(&file).map(|content| &mut content.faults)
     }
 
     /// The faults of a file, also while a crash may bring it back.
-    pub fn wounds_of(&self, file: File) -> Option<&Wounds> {
-        self.files.get(&file).or_else(|| self.removed.get(&file)).map(|content| &content.wounds)
+    pub fn faults_of(&self, file: File) -> Option<&FileFaults> {
+        self.files.get(&file).or_else(|| self.removed.get(&file)).map(|content| &content.faults)
     }
 
     /// The bytes of a file before a rename last replaced it.
@@ -229,7 +229,7 @@ impl Device {
         let links = self.files.range(File::Linked(group, Slot(0), 0)..=File::Linked(group, Slot(u64::MAX), u64::MAX));
         let names = move |slot, number| {
             let mut snapshots =
-                Side::BOTH.into_iter().filter_map(|side| self.files.get(&File::of_snapshot(group, slot, side)));
+                SnapshotCopy::BOTH.into_iter().filter_map(|side| self.files.get(&File::of_snapshot(group, slot, side)));
             snapshots.any(|snapshot| snapshot.names.contains(&number))
         };
         links.filter_map(move |(file, content)| match file {
@@ -247,12 +247,12 @@ impl Device {
             Op::Write { file: other, .. } => *other == file && !matches!(file, File::Segment(_)),
             Op::Sync(_) | Op::FailedSync(_) | Op::SyncNames => false,
         };
-        let is_changing = self.ops.iter().chain(self.beside.values().flatten()).any(changes);
+        let is_changing = self.ops.iter().chain(self.snapshot_ops.values().flatten()).any(changes);
         let is_clean = |content: &Content| content.dirty.is_empty() || matches!(file, File::Segment(_));
         let content = self
             .files
             .get(&file)
-            .filter(|content| content.made && content.named && is_clean(content) && !is_changing)?;
+            .filter(|content| content.is_created && content.has_durable_name && is_clean(content) && !is_changing)?;
         Some(&content.durable)
     }
 
@@ -264,21 +264,21 @@ impl Device {
     /// Deletes the snapshots of a group that has left, also those that its log never recorded.
     pub(super) fn remove_group(&mut self, group: GroupId) {
         let is_own = |file: &File| match file {
-            File::Snapshot(owner, _) | File::Twin(owner, _) | File::Linked(owner, ..) => *owner == group,
+            File::Snapshot(owner, _) | File::Mirror(owner, _) | File::Linked(owner, ..) => *owner == group,
             _ => false,
         };
         for file in self.files.keys().copied().filter(is_own).collect::<Vec<_>>() {
-            self.note(Op::Remove(file));
+            self.enqueue(Op::Remove(file));
         }
-        self.note(Op::SyncNames);
+        self.enqueue(Op::SyncNames);
     }
 
     /// A copy without faults. Reading it changes nothing here.
-    pub fn unharmed(&self) -> Device {
+    pub fn without_faults(&self) -> Device {
         let mut copy = Device { history: rows::Files::default(), ..self.clone() };
         for content in copy.files.values_mut() {
-            content.wounds = Wounds::default();
-            content.linked = content.linked.as_ref().map(rows::File::unharmed);
+            content.faults = FileFaults::default();
+            content.linked = content.linked.as_ref().map(rows::File::without_faults);
         }
         copy
     }
@@ -290,7 +290,7 @@ impl Device {
 
     /// Whether a sync is going to fail, or a torn write may be there that no start has seen yet.
     pub fn may_tear(&self) -> bool {
-        self.is_torn || matches!(self.trouble, Some(Trouble::FailedSync(_)))
+        self.is_torn || matches!(self.pending_fault, Some(DeviceFault::FailedSync(_)))
     }
 
     /// A start has recovered the log.
@@ -300,11 +300,11 @@ impl Device {
 
     /// Replaces a small file atomically. That is durable at once.
     pub(super) fn replace(&mut self, file: File, bytes: Vec<u8>) {
-        let content = Content { durable: bytes.clone(), cache: bytes, made: true, ..Content::default() };
+        let content = Content { durable: bytes.clone(), cache: bytes, is_created: true, ..Content::default() };
         self.files.insert(File::Replacement, content);
-        self.carry_out(Op::Rename(File::Replacement, file), None);
+        self.apply_to_disk(Op::Rename(File::Replacement, file), None);
         self.files.entry(file).and_modify(|content| {
-            content.named = true;
+            content.has_durable_name = true;
             content.replaced = None;
         });
     }
@@ -317,7 +317,7 @@ impl Device {
 
     /// Corrupts bytes of a file, on the disk and in the cache.
     pub fn damage(&mut self, file: File, offset: usize, bytes: &[u8]) {
-        self.is_harmed = true;
+        self.was_damaged = true;
         if let Some(content) = self.files.get_mut(&file) {
             for image in [&mut content.durable, &mut content.cache] {
                 if image.len() >= offset + bytes.len() {
@@ -329,7 +329,7 @@ impl Device {
 
     /// Truncates a file, on the disk and in the cache.
     pub fn truncate(&mut self, file: File, left: usize) {
-        self.is_harmed = true;
+        self.was_damaged = true;
         if let Some(content) = self.files.get_mut(&file) {
             content.durable.truncate(left);
             content.cache.truncate(left);
@@ -338,16 +338,16 @@ impl Device {
     }
 
     /// Completes all queued operations except those of snapshots.
-    pub fn settle(&mut self) {
+    pub fn complete_ops(&mut self) {
         for op in std::mem::take(&mut self.ops) {
-            self.carry_out(op, None);
+            self.apply_to_disk(op, None);
         }
     }
 
     /// Completes the queued operations of a group's snapshot.
-    pub fn settle_snapshot(&mut self, group: GroupId) {
-        for op in self.beside.remove(&group).unwrap_or_default() {
-            self.carry_out(op, None);
+    pub fn complete_snapshot_ops(&mut self, group: GroupId) {
+        for op in self.snapshot_ops.remove(&group).unwrap_or_default() {
+            self.apply_to_disk(op, None);
         }
     }
 
@@ -357,26 +357,26 @@ impl Device {
         // A failed sync has stopped the process, so everything before it has been done.
         let cut = if self.failed { ops.len() } else { rng.below(ops.len() as u64 + 1) as usize };
         ops.truncate(cut);
-        for mut snapshot_ops in std::mem::take(&mut self.beside).into_values() {
+        for mut snapshot_ops in std::mem::take(&mut self.snapshot_ops).into_values() {
             let is_over = matches!(snapshot_ops.last(), Some(Op::FailedSync(_)));
             let cut = if is_over { snapshot_ops.len() } else { rng.below(snapshot_ops.len() as u64 + 1) as usize };
             snapshot_ops.truncate(cut);
             ops.extend(snapshot_ops);
         }
         for op in ops {
-            self.carry_out(op, Some(&mut *rng));
+            self.apply_to_disk(op, Some(&mut *rng));
         }
 
         // Writes that are only in the page cache survive a killed process, but not a power loss.
         if let Crash::PowerLoss { torn } = crash {
             self.is_torn |= torn > 0;
-            self.lose(permille(rng, torn), rng);
+            self.lose_power(permille(rng, torn), rng);
         }
         self.is_torn |= std::mem::take(&mut self.failed);
-        if self.trouble != Some(Trouble::Full) {
-            self.trouble = None;
+        if self.pending_fault != Some(DeviceFault::Full) {
+            self.pending_fault = None;
         }
-        self.files.retain(|_, content| content.made);
+        self.files.retain(|_, content| content.is_created);
         for content in self.files.values_mut() {
             content.refresh();
         }
@@ -389,7 +389,7 @@ impl Device {
 
     /// The machine has lost power: of the dirty writes the first ones have reached the disk or, if `torn`, a random set
     /// of their sectors.
-    fn lose(&mut self, torn: bool, rng: &mut Rng) {
+    fn lose_power(&mut self, torn: bool, rng: &mut Rng) {
         for (file, content) in std::mem::take(&mut self.removed) {
             if rng.chance(50) {
                 self.files.entry(file).or_insert(content);
@@ -398,11 +398,11 @@ impl Device {
         // A rename is atomic: if it is lost, the name is still that of the old file.
         self.files.retain(|_, content| {
             let replaced = content.replaced.take();
-            content.named || rng.chance(50) || replaced.map(|old| *content = *old).is_some()
+            content.has_durable_name || rng.chance(50) || replaced.map(|old| *content = *old).is_some()
         });
         let mut reached = true;
         for content in self.files.values_mut() {
-            content.named = true;
+            content.has_durable_name = true;
             for dirty in std::mem::take(&mut content.dirty) {
                 if dirty.forgotten {
                     continue;
@@ -420,15 +420,15 @@ impl Device {
     }
 
     /// Applies one operation below the cache. `crash_rng` decides what a failed sync has written.
-    fn carry_out(&mut self, op: Op, crash_rng: Option<&mut Rng>) {
+    fn apply_to_disk(&mut self, op: Op, crash_rng: Option<&mut Rng>) {
         match op {
             Op::Create { file, size } => {
                 let new = || Content { cache: vec![0; size], ..Content::default() };
                 let Content { cache, linked, names, .. } = self.files.remove(&file).unwrap_or_else(new);
                 let content = Content {
                     durable: vec![0; size],
-                    made: true,
-                    named: true,
+                    is_created: true,
+                    has_durable_name: true,
                     cache,
                     linked,
                     names,
@@ -439,16 +439,16 @@ impl Device {
             Op::Write { file, offset, bytes } => {
                 // Writing to a file creates it.
                 let content = self.files.entry(file).or_default();
-                content.made = true;
-                content.remember(offset, bytes.len());
+                content.is_created = true;
+                content.mark_dirty(offset, bytes.len());
                 content.dirty.push(Dirty { offset, bytes, forgotten: false });
             }
             Op::Replace(file, bytes) => {
                 let content = self.files.entry(file).or_default();
                 let previous = std::mem::replace(&mut content.durable, bytes);
-                content.previous = content.made.then_some(previous);
-                content.made = true;
-                content.named = true;
+                content.previous = content.is_created.then_some(previous);
+                content.is_created = true;
+                content.has_durable_name = true;
             }
             Op::Sync(file) => {
                 let Some(content) = self.files.get_mut(&file) else { return };
@@ -476,14 +476,14 @@ impl Device {
                     let replaced = self
                         .files
                         .remove(&to)
-                        .and_then(|old| if old.named { Some(Box::new(old)) } else { old.replaced });
-                    self.files.insert(to, Content { named: false, replaced, previous, ..content });
+                        .and_then(|old| if old.has_durable_name { Some(Box::new(old)) } else { old.replaced });
+                    self.files.insert(to, Content { has_durable_name: false, replaced, previous, ..content });
                 }
             }
             Op::SyncNames => {
                 self.removed.clear();
                 for content in self.files.values_mut() {
-                    content.named = true;
+                    content.has_durable_name = true;
                     content.replaced = None;
                 }
             }
@@ -491,52 +491,52 @@ impl Device {
     }
 
     /// Applies an operation to the process's view and queues it for the disk.
-    fn note(&mut self, op: Op) {
-        self.show(&op);
+    fn enqueue(&mut self, op: Op) {
+        self.apply_to_cache(&op);
         self.ops.push(op);
     }
 
     /// The same for the snapshot of a group.
-    fn note_beside(&mut self, group: GroupId, op: Op) {
-        self.show(&op);
-        self.beside.entry(group).or_default().push(op);
+    fn enqueue_for_snapshot(&mut self, group: GroupId, op: Op) {
+        self.apply_to_cache(&op);
+        self.snapshot_ops.entry(group).or_default().push(op);
     }
 
-    fn show(&mut self, op: &Op) {
+    fn apply_to_cache(&mut self, op: &Op) {
         assert!(!self.failed, "no calls after a failure");
         match op {
             Op::Create { file, size } => {
                 let content = self.files.entry(*file).or_default();
                 content.cache = vec![0; *size];
-                content.wounds = Wounds::default();
+                content.faults = FileFaults::default();
                 content.names = Vec::new();
             }
             Op::Write { file, offset, bytes } => {
                 let content = self.files.entry(*file).or_default();
                 put(&mut content.cache, *offset, bytes);
-                content.wounds.overwrite(&content.cache, &(*offset..offset + bytes.len()));
+                content.faults.overwrite(&content.cache, &(*offset..offset + bytes.len()));
             }
             Op::Replace(file, bytes) => {
                 let content = self.files.entry(*file).or_default();
                 content.cache = bytes.clone();
-                content.wounds = Wounds::default();
+                content.faults = FileFaults::default();
             }
             Op::Sync(_) | Op::FailedSync(_) | Op::Remove(_) | Op::Rename(..) | Op::SyncNames => {}
         }
     }
 
     /// Looks a file up by its name, as the process does.
-    fn seen(&mut self, file: File) -> Result<&mut Content, DeviceError> {
+    fn look_up(&mut self, file: File) -> Result<&mut Content, DeviceError> {
         assert!(!self.failed, "no calls after a failure");
         let removed = self.ops.iter().any(|op| matches!(op, Op::Remove(removed) if *removed == file));
         let content = self.files.get_mut(&file).filter(|_| !removed);
-        content.and_then(|content| content.wounds.look_up().then_some(content)).ok_or(DeviceError::Missing(file))
+        content.and_then(|content| content.faults.look_up().then_some(content)).ok_or(DeviceError::Missing(file))
     }
 
     /// Reads a part of a file, with its faults. All reads of the process go through this or
     /// [`read_file`](Self::read_file).
-    fn read_part(&mut self, file: File, offset: u64, into: &mut [u8]) -> Result<Read, DeviceError> {
-        let Content { cache, wounds: faults, .. } = self.seen(file)?;
+    fn read_part(&mut self, file: File, offset: u64, into: &mut [u8]) -> Result<ReadResult, DeviceError> {
+        let Content { cache, faults, .. } = self.look_up(file)?;
         Ok(faults.read(cache, usize::try_from(offset).unwrap_or(usize::MAX).min(cache.len()), into))
     }
 
@@ -548,22 +548,22 @@ impl Device {
         offset: u64,
         length: usize,
         into: &mut Vec<u8>,
-    ) -> Option<(usize, Read)> {
-        let mut read = |bytes: &[u8], faults: &mut Wounds| {
+    ) -> Option<(usize, ReadResult)> {
+        let mut read = |bytes: &[u8], faults: &mut FileFaults| {
             let size = faults.size(bytes.len());
             let offset = usize::try_from(offset).unwrap_or(usize::MAX).min(size);
             into.resize(length.min(size - offset), 0);
             faults.look_up().then(|| (size, faults.read(bytes, offset, into)))
         };
-        let Content { cache, wounds: faults, linked, .. } = self.seen(file).ok()?;
+        let Content { cache, faults, linked, .. } = self.look_up(file).ok()?;
         let Some(linked) = linked else { return read(cache, faults) };
-        let rows::Content { bytes, wounds: faults, .. } = &mut *linked.content();
+        let rows::Content { bytes, faults, .. } = &mut *linked.content();
         read(bytes, faults)
     }
 
     /// Reads a whole file, with its faults.
-    fn read_file(&mut self, file: File, into: &mut Vec<u8>) -> Result<Read, DeviceError> {
-        let Content { cache, wounds: faults, .. } = self.seen(file)?;
+    fn read_file(&mut self, file: File, into: &mut Vec<u8>) -> Result<ReadResult, DeviceError> {
+        let Content { cache, faults, .. } = self.look_up(file)?;
         Ok(faults.read_all(cache, into))
     }
 
@@ -574,12 +574,12 @@ impl Device {
 
     /// The next sync of a file, and whether it fails.
     fn next_sync(&mut self, file: File) -> (Op, bool) {
-        match &mut self.trouble {
-            Some(Trouble::FailedSync(0)) => {
-                self.trouble = None;
+        match &mut self.pending_fault {
+            Some(DeviceFault::FailedSync(0)) => {
+                self.pending_fault = None;
                 return (Op::FailedSync(file), true);
             }
-            Some(Trouble::FailedSync(left)) => *left -= 1,
+            Some(DeviceFault::FailedSync(left)) => *left -= 1,
             _ => {}
         }
         (Op::Sync(file), false)
@@ -587,7 +587,7 @@ impl Device {
 
     fn sync_file(&mut self, file: File) -> Result<(), DeviceError> {
         let (op, fails) = self.next_sync(file);
-        self.note(op);
+        self.enqueue(op);
         if fails { Err(self.fail(DeviceError::Sync)) } else { Ok(()) }
     }
 }
@@ -601,35 +601,36 @@ impl device::Device for Device {
             _ => None,
         });
         let numbers: Vec<u32> = numbers.collect();
-        Ok(numbers.into_iter().filter(|number| self.seen(File::Segment(*number)).is_ok()).collect())
+        Ok(numbers.into_iter().filter(|number| self.look_up(File::Segment(*number)).is_ok()).collect())
     }
 
     fn read_segment(&mut self, segment: u32, into: &mut Vec<u8>) -> Result<(), DeviceError> {
         self.read_file(File::Segment(segment), into).map(drop)
     }
 
-    fn read(&mut self, at: Position, into: &mut [u8]) -> Result<usize, DeviceError> {
-        let Read { count, .. } = self.read_part(File::Segment(at.segment), at.offset.into(), into).unwrap_or_default();
+    fn read(&mut self, at: RecordPosition, into: &mut [u8]) -> Result<usize, DeviceError> {
+        let ReadResult { count, .. } =
+            self.read_part(File::Segment(at.segment), at.offset.into(), into).unwrap_or_default();
         if count > 0
-            && let Some(Trouble::Misread(at)) = self.trouble
+            && let Some(DeviceFault::Misread(at)) = self.pending_fault
         {
-            self.trouble = None;
+            self.pending_fault = None;
             into[at as usize % count] ^= 1 << (at % 8);
         }
         Ok(count)
     }
 
-    fn write(&mut self, at: Position, bytes: &[u8]) -> Result<(), DeviceError> {
+    fn write(&mut self, at: RecordPosition, bytes: &[u8]) -> Result<(), DeviceError> {
         let file = File::Segment(at.segment);
-        let size = self.seen(file)?.cache.len();
+        let size = self.look_up(file)?.cache.len();
         let offset = at.offset as usize;
         assert!(offset + bytes.len() <= size, "the log writes within its segments");
-        self.note(Op::Write { file, offset, bytes: bytes.to_vec() });
+        self.enqueue(Op::Write { file, offset, bytes: bytes.to_vec() });
         Ok(())
     }
 
     fn sync(&mut self, segment: u32) -> Result<(), DeviceError> {
-        self.seen(File::Segment(segment))?;
+        self.look_up(File::Segment(segment))?;
         self.sync_file(File::Segment(segment))
     }
 
@@ -638,34 +639,34 @@ impl device::Device for Device {
         let size = size.max(least);
         // A prepared segment can be used like a new one.
         let prepared =
-            self.seen(file).is_ok_and(|content| content.cache.len() >= size as usize && content.wounds.0.is_empty());
+            self.look_up(file).is_ok_and(|content| content.cache.len() >= size as usize && content.faults.0.is_empty());
         if prepared && self.bytes(file).iter().all(|byte| *byte == 0) {
             return Ok(self.bytes(file).len() as u32);
         }
-        if self.trouble == Some(Trouble::Full) {
+        if self.pending_fault == Some(DeviceFault::Full) {
             return Err(self.fail(DeviceError::Full));
         }
-        self.note(Op::Create { file, size: size as usize });
+        self.enqueue(Op::Create { file, size: size as usize });
         Ok(size)
     }
 
     fn prepare(&mut self, segment: u32, size: u32) {
         let file = File::Segment(segment);
-        if self.seen(file).is_err() && self.trouble != Some(Trouble::Full) {
-            self.note(Op::Create { file, size: size as usize });
+        if self.look_up(file).is_err() && self.pending_fault != Some(DeviceFault::Full) {
+            self.enqueue(Op::Create { file, size: size as usize });
         }
     }
 
     fn remove(&mut self, segment: u32) -> Result<(), DeviceError> {
-        self.note(Op::Remove(File::Segment(segment)));
+        self.enqueue(Op::Remove(File::Segment(segment)));
         // If it is created again, it must be empty.
-        self.settle();
+        self.complete_ops();
         Ok(())
     }
 
     fn snapshots(&mut self) -> Result<Vec<(GroupId, Slot)>, DeviceError> {
         let snapshots = self.files.iter().filter_map(|(file, content)| match file {
-            File::Snapshot(group, slot) | File::Twin(group, slot) if !content.wounds.is_missing() => {
+            File::Snapshot(group, slot) | File::Mirror(group, slot) if !content.faults.is_missing() => {
                 Some((*group, *slot))
             }
             _ => None,
@@ -674,18 +675,18 @@ impl device::Device for Device {
     }
 
     fn remove_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), DeviceError> {
-        for side in Side::BOTH {
-            self.note(Op::Remove(File::of_snapshot(group, slot, side)));
+        for side in SnapshotCopy::BOTH {
+            self.enqueue(Op::Remove(File::of_snapshot(group, slot, side)));
         }
         let linked = self.files.range(File::Linked(group, slot, 0)..=File::Linked(group, slot, u64::MAX));
         for file in linked.map(|(file, _)| *file).collect::<Vec<_>>() {
-            self.note(Op::Remove(file));
+            self.enqueue(Op::Remove(file));
         }
         Ok(())
     }
 
     fn sync_names(&mut self) -> Result<(), DeviceError> {
-        self.note(Op::SyncNames);
+        self.enqueue(Op::SyncNames);
         Ok(())
     }
 
@@ -695,12 +696,12 @@ impl device::Device for Device {
     }
 
     fn write_promise(&mut self, group: GroupId, offset: usize, bytes: &[u8]) -> Result<(), DeviceError> {
-        self.note(Op::Write { file: File::Promise(group), offset, bytes: bytes.to_vec() });
+        self.enqueue(Op::Write { file: File::Promise(group), offset, bytes: bytes.to_vec() });
         Ok(())
     }
 
     fn remove_promise(&mut self, group: GroupId) -> Result<(), DeviceError> {
-        self.note(Op::Remove(File::Promise(group)));
+        self.enqueue(Op::Remove(File::Promise(group)));
         Ok(())
     }
 
@@ -714,7 +715,7 @@ impl device::Device for Device {
     }
 
     fn write_summary(&mut self, bytes: &[u8]) -> Result<(), DeviceError> {
-        self.note(Op::Replace(File::Summary, bytes.to_vec()));
+        self.enqueue(Op::Replace(File::Summary, bytes.to_vec()));
         Ok(())
     }
 }
@@ -723,12 +724,15 @@ impl SnapshotDevice for Device {
     type Error = DeviceError;
 
     fn begin_snapshot(&mut self, group: GroupId) -> Result<(), DeviceError> {
-        if self.trouble == Some(Trouble::Full) {
+        if self.pending_fault == Some(DeviceFault::Full) {
             return Err(self.fail(DeviceError::Full));
         }
-        let files = vec![(Side::First, File::Unfinished(group)), (Side::Twin, File::UnfinishedTwin(group))];
+        let files = vec![
+            (SnapshotCopy::Primary, File::Unfinished(group)),
+            (SnapshotCopy::Mirror, File::UnfinishedMirror(group)),
+        ];
         for &(_, file) in files.iter() {
-            self.note_beside(group, Op::Create { file, size: 0 });
+            self.enqueue_for_snapshot(group, Op::Create { file, size: 0 });
         }
         self.writing.insert(group, files);
         Ok(())
@@ -742,12 +746,12 @@ impl SnapshotDevice for Device {
         let size = file.size();
         let file = File::Linked(group, slot, file.number());
         // An earlier snapshot of the same slot may refer to the file.
-        if self.seen(file).is_err() {
-            self.note_beside(group, Op::Create { file, size: 0 });
+        if self.look_up(file).is_err() {
+            self.enqueue_for_snapshot(group, Op::Create { file, size: 0 });
             self.files.entry(file).or_default().linked = Some(linked);
         }
         let (op, fails) = self.next_sync(file);
-        self.note_beside(group, op);
+        self.enqueue_for_snapshot(group, op);
         if fails { Err(self.fail(DeviceError::Sync)) } else { Ok(size) }
     }
 
@@ -757,14 +761,14 @@ impl SnapshotDevice for Device {
         slot: Slot,
         number: u64,
     ) -> Result<Option<Arc<dyn RowFile>>, DeviceError> {
-        let linked = self.seen(File::Linked(group, slot, number)).ok().and_then(|content| content.linked.clone());
-        Ok(linked.filter(|file| file.content().wounds.look_up()).map(|file| Arc::new(file) as Arc<dyn RowFile>))
+        let linked = self.look_up(File::Linked(group, slot, number)).ok().and_then(|content| content.linked.clone());
+        Ok(linked.filter(|file| file.content().faults.look_up()).map(|file| Arc::new(file) as Arc<dyn RowFile>))
     }
 
     fn append_snapshot(&mut self, group: GroupId, bytes: &[u8]) -> Result<(), DeviceError> {
         for (_, file) in self.writing[&group].clone() {
             let offset = self.bytes(file).len();
-            self.note_beside(group, Op::Write { file, offset, bytes: bytes.to_vec() });
+            self.enqueue_for_snapshot(group, Op::Write { file, offset, bytes: bytes.to_vec() });
         }
         Ok(())
     }
@@ -773,21 +777,21 @@ impl SnapshotDevice for Device {
         let files = self.writing[&group].clone();
         for &(_, file) in &files {
             let (op, fails) = self.next_sync(file);
-            self.note_beside(group, op);
+            self.enqueue_for_snapshot(group, op);
             if fails {
                 return Err(self.fail(DeviceError::Sync));
             }
         }
         for (side, file) in files {
-            self.note_beside(group, Op::Rename(file, File::of_snapshot(group, slot, side)));
+            self.enqueue_for_snapshot(group, Op::Rename(file, File::of_snapshot(group, slot, side)));
         }
-        self.note_beside(group, Op::SyncNames);
+        self.enqueue_for_snapshot(group, Op::SyncNames);
         Ok(())
     }
 
     fn read_snapshot(
         &mut self,
-        (group, slot, side): (GroupId, Slot, Side),
+        (group, slot, side): (GroupId, Slot, SnapshotCopy),
         offset: u64,
         into: &mut [u8],
     ) -> Result<usize, DeviceError> {
@@ -796,7 +800,7 @@ impl SnapshotDevice for Device {
     }
 
     fn note_damaged(&mut self, _: GroupId, _: Slot) {
-        self.has_read_around = true;
+        self.has_unreported_damage = true;
     }
 }
 

@@ -3,32 +3,33 @@
 use bytes::Bytes;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::message::command::{Content, Entry};
+use drachma_protocol::message::command::{Entry, EntryContent};
 use drachma_protocol::time::{Date, LogTime, Span};
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 use drachma_protocol::wire::codec::to_vec;
 
-use super::trials::{G1, G2, Log, OWNER, accept};
+use super::trials::{G1, G2, LogFixture, OWNER, accept};
 use crate::clock::{EPOCH, HOUR};
 
 const WEEK: Span = Span(7 * 24 * HOUR);
 
 fn entry(date: u64) -> Bytes {
-    to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(date), content: Content::Commands(Vec::new()) }).into()
+    to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(date), content: EntryContent::Commands(Vec::new()) })
+        .into()
 }
 
-fn has(log: &Log, entry: &[u8]) -> bool {
+fn has(log: &LogFixture, entry: &[u8]) -> bool {
     let device = log.0.device();
     device.files().into_iter().any(|(file, _)| device.bytes(file).windows(entry.len()).any(|bytes| bytes == entry))
 }
 
 /// A step of erasure, this many hours after the first entry. `willing` takes its snapshot, after that entry, if it is
 /// asked.
-fn step(log: &mut Log, hours: u64, willing: GroupId) -> Vec<GroupId> {
+fn step(log: &mut LogFixture, hours: u64, willing: GroupId) -> Vec<GroupId> {
     let asked = log.0.erase(Date(EPOCH + hours * HOUR), WEEK, false).expect("the device does not fail");
     if asked.contains(&willing) {
         log.snapshot(willing, Slot(1));
-        log.commit(willing, &[Record::Snapshot(Slot(1))]);
+        log.commit(willing, &[WalRecord::Snapshot(Slot(1))]);
     }
     log.summarise();
     asked
@@ -36,11 +37,11 @@ fn step(log: &mut Log, hours: u64, willing: GroupId) -> Vec<GroupId> {
 
 #[test]
 fn an_idle_log_loses_its_last_entry_within_a_day_however_often_it_restarts() {
-    let mut log = Log::new(OWNER, true);
+    let mut log = LogFixture::new(OWNER, true);
     log.commit(G1, &[accept(0, entry(EPOCH))]);
     let segment = log.0.position().segment;
     for hours in 0..100 {
-        log = Log::open(log.stop()).0;
+        log = LogFixture::open(log.stop()).0;
         let asked = step(&mut log, hours, G1);
         assert_eq!(asked, if hours == 13 { vec![G1] } else { Vec::new() }, "after {hours} hours");
         assert_eq!(has(&log, &entry(EPOCH)), hours < 14, "after {hours} hours");
@@ -51,9 +52,9 @@ fn an_idle_log_loses_its_last_entry_within_a_day_however_often_it_restarts() {
 
 #[test]
 fn a_group_that_takes_no_snapshot_stalls_erasure_without_filling_the_disk() {
-    let mut log = Log::new(OWNER, true);
+    let mut log = LogFixture::new(OWNER, true);
     for group in [G1, G2] {
-        log.commit(group, &[accept(0, entry(EPOCH)), Record::Chosen(Slot(1))]);
+        log.commit(group, &[accept(0, entry(EPOCH)), WalRecord::Chosen(Slot(1))]);
     }
     let rounds = (0..100).filter(|hours| step(&mut log, *hours, G1).contains(&G2)).count();
     assert_eq!((rounds, log.0.segments(), log.0.oldest_entry()), (44, 2, Some(Date(EPOCH))));
@@ -65,7 +66,7 @@ fn a_group_that_takes_no_snapshot_stalls_erasure_without_filling_the_disk() {
 
 #[test]
 fn an_entry_from_before_the_clocks_agreed_ages_from_the_first_step_that_sees_it() {
-    let mut log = Log::new(OWNER, true);
+    let mut log = LogFixture::new(OWNER, true);
     log.commit(G1, &[accept(0, entry(HOUR))]);
     assert_eq!(step(&mut log, 1000, G1), Vec::new(), "the node's clock is still ahead");
     for hours in 0..100 {
@@ -81,11 +82,11 @@ fn an_entry_from_before_the_clocks_agreed_ages_from_the_first_step_that_sees_it(
 
 #[test]
 fn restarts_do_not_postpone_the_erasure_of_an_entry_from_before_the_clocks_agreed() {
-    let mut log = Log::new(OWNER, true);
+    let mut log = LogFixture::new(OWNER, true);
     log.commit(G1, &[accept(0, entry(HOUR))]);
     let mut rounds = Vec::new();
     for hours in 0..100 {
-        log = Log::open(log.stop()).0;
+        log = LogFixture::open(log.stop()).0;
         rounds.extend(step(&mut log, hours, G1).iter().map(|_| hours));
         assert_eq!(has(&log, &entry(HOUR)), hours == 0, "after {hours} hours");
         // An earlier date would have the node report a stall before it has had time for a snapshot.
@@ -96,7 +97,7 @@ fn restarts_do_not_postpone_the_erasure_of_an_entry_from_before_the_clocks_agree
 
 #[test]
 fn a_log_that_must_hurry_asks_for_snapshots_without_an_old_entry() {
-    let mut log = Log::new(OWNER, true);
+    let mut log = LogFixture::new(OWNER, true);
     log.commit(G1, &[accept(0, entry(EPOCH))]);
     assert_eq!(log.0.erase(Date(EPOCH), WEEK, true), Ok(vec![G1]));
 }

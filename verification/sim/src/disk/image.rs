@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use drachma_protocol::ids::{Ballot, Slot};
-use drachma_protocol::wal::record::{LearnRecord, Record, Recovered, SynchroniseRecord};
+use drachma_protocol::wal::record::{LearnRecord, RecoveredLog, SynchroniseRecord, WalRecord};
 
 /// The state after some records, with the whole log.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Image {
+pub(super) struct ReferenceLog {
     promise: Ballot,
     accepted: Ballot,
     chosen: Slot,
@@ -18,30 +18,34 @@ pub(super) struct Image {
     pub(super) snapshotted: Vec<Bytes>,
 }
 
-impl Image {
+impl ReferenceLog {
     /// Applies a record.
     ///
     /// # Errors
     /// If it does not follow from the previous ones: a bug in the replica.
-    pub(super) fn apply(&mut self, record: &Record) -> Result<(), String> {
+    pub(super) fn apply(&mut self, record: &WalRecord) -> Result<(), String> {
         match record {
-            Record::Promise(ballot) if *ballot < self.promise => {
+            WalRecord::Promise(ballot) if *ballot < self.promise => {
                 return Err(format!("promises {ballot} after {}", self.promise));
             }
-            Record::Promise(ballot) => self.promise = *ballot,
-            Record::Accept(accept) => {
+            WalRecord::Promise(ballot) => self.promise = *ballot,
+            WalRecord::Accept(accept) => {
                 if accept.slot != self.length() {
                     return Err(format!("accepts slot {} with a log of {}", accept.slot, self.length()));
                 }
                 self.log.push(accept.entry.clone());
                 self.raise_chosen(accept.chosen)?;
             }
-            Record::Synchronise(record) => self.synchronise(record)?,
-            Record::Learn(record) => self.learn(record)?,
-            Record::Chosen(chosen) => self.raise_chosen(*chosen)?,
-            Record::Doubt(_) | Record::Remember(_) | Record::Neighbours(_) | Record::Claims(_) | Record::Skip(_) => {}
-            Record::Base(_) => return Err("writes a base, which is the log's own".to_owned()),
-            Record::Snapshot(slot) => {
+            WalRecord::Synchronise(record) => self.synchronise(record)?,
+            WalRecord::Learn(record) => self.learn(record)?,
+            WalRecord::Chosen(chosen) => self.raise_chosen(*chosen)?,
+            WalRecord::Doubt(_)
+            | WalRecord::Remember(_)
+            | WalRecord::Neighbours(_)
+            | WalRecord::Claims(_)
+            | WalRecord::Skip(_) => {}
+            WalRecord::Base(_) => return Err("writes a base, which is the log's own".to_owned()),
+            WalRecord::Snapshot(slot) => {
                 if *slot < self.start || *slot > self.length() {
                     return Err(format!("begins its log at {slot} instead of {}", self.start));
                 }
@@ -128,7 +132,7 @@ impl Image {
     ///
     /// # Errors
     /// What is missing.
-    pub(super) fn resume(&mut self, acknowledged: &Recovered, found: &Recovered) -> Result<(), String> {
+    pub(super) fn resume(&mut self, acknowledged: &RecoveredLog, found: &RecoveredLog) -> Result<(), String> {
         if found.promise < acknowledged.promise {
             return Err(format!("has promised {} and remembers {}", acknowledged.promise, found.promise));
         }
@@ -156,8 +160,8 @@ impl Image {
 }
 
 /// Checks that everything acknowledged was found.
-fn covers(acknowledged: &Recovered, found: &Recovered) -> Result<(), String> {
-    let length = |state: &Recovered| state.chosen.plus(state.tail.len());
+fn covers(acknowledged: &RecoveredLog, found: &RecoveredLog) -> Result<(), String> {
+    let length = |state: &RecoveredLog| state.chosen.plus(state.tail.len());
     let have = format!("{} of {} under {}", found.chosen, length(found), found.accepted);
     let had = format!("{} of {} under {}", acknowledged.chosen, length(acknowledged), acknowledged.accepted);
     let less = found.accepted < acknowledged.accepted || found.chosen < acknowledged.chosen;

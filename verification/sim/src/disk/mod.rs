@@ -1,26 +1,26 @@
 //! The simulated disk: the real code of the log, on files in memory.
 //!
-//! Only the [`device`] is simulated. A [`Disk`] opens it with the [`Store`] of `drachma_protocol`, which also runs on
-//! the files of real nodes: every record is encoded, and every restart recovers from bytes. A commit is executed at
+//! Only the [`device`] is simulated. A [`Disk`] opens it with the [`WalStore`] of `drachma_protocol`, which also runs
+//! on the files of real nodes: every record is encoded, and every restart recovers from bytes. A commit is executed at
 //! once and takes its time afterwards: the device queues its operations, and a crash before the end cuts the queue.
 //!
 //! The disk also keeps a reference state, [`image`]: the sum of all records. Reads must match it, and a node must
 //! recover everything that was acknowledged, or report that the tail of its log may be truncated.
 
-mod anatomy;
 #[cfg(test)]
 mod damage_tests;
 pub mod device;
 #[cfg(test)]
 mod erasure_tests;
+pub mod faults;
 mod image;
-mod own_files;
+mod injection;
+mod metadata;
 pub mod rows;
 mod scrub;
 #[cfg(test)]
 mod tests;
 pub mod trials;
-pub mod wounds;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,19 +30,19 @@ use bytes::Bytes;
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::ledger::snapshot::file::{self, LoadError, SnapshotDevice, SnapshotError, SnapshotName};
-use drachma_protocol::ledger::snapshot::twins::Checker;
+use drachma_protocol::ledger::snapshot::mirror::SnapshotChecker;
 use drachma_protocol::ledger::{Genesis, Ledger, snapshot as ledger};
 use drachma_protocol::lsm::MemoryDevice;
+use drachma_protocol::mirror::needs_mirrors;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::twin::needs_new_files;
-use drachma_protocol::wal::record::{LogDamage, Record, Recovered};
-use drachma_protocol::wal::recover::{Damage, Flaw};
-use drachma_protocol::wal::segment::Owner;
-use drachma_protocol::wal::store::{self, DamagedFile, Store, StoreError};
+use drachma_protocol::wal::record::{LogDamage, RecoveredLog, WalRecord};
+use drachma_protocol::wal::recover::{Corruption, WalDamage};
+use drachma_protocol::wal::segment::LogOwner;
+use drachma_protocol::wal::store::{self, DamagedFile, StoreError, WalStore};
 
 use device::{Device, DeviceError};
-use image::Image;
+use image::ReferenceLog;
 
 /// Segment size in bytes: small, so that a log has many segments.
 pub const SEGMENT: u32 = 64 << 10;
@@ -64,7 +64,7 @@ pub enum Crash {
 
 /// A fault that the device has prepared for a later operation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Trouble {
+pub enum DeviceFault {
     /// No space for another segment until the operator frees some.
     Full,
     /// The sync after this many good ones fails.
@@ -75,7 +75,7 @@ pub enum Trouble {
 
 /// Why a node cannot continue.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Refusal {
+pub enum DiskError {
     /// The directory was never formatted, or is empty.
     NotFormatted,
     /// The device failed, or returned wrong data.
@@ -83,17 +83,17 @@ pub enum Refusal {
     /// The data on the disk is unusable.
     Unusable(String),
     /// The data is intact, and has a format version that the node does not know.
-    Newer(u8),
+    NewerFormat(u8),
     /// The store broke its guarantee: it found less than it had acknowledged, or something else.
     Broken(String),
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for DiskError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::NotFormatted => write!(f, "not formatted"),
-            Refusal::Newer(version) => write!(f, "written at format level {version}"),
-            Refusal::Failed(text) | Refusal::Unusable(text) | Refusal::Broken(text) => write!(f, "{text}"),
+            DiskError::NotFormatted => write!(f, "not formatted"),
+            DiskError::NewerFormat(version) => write!(f, "written at format level {version}"),
+            DiskError::Failed(text) | DiskError::Unusable(text) | DiskError::Broken(text) => write!(f, "{text}"),
         }
     }
 }
@@ -102,7 +102,7 @@ impl fmt::Display for Refusal {
 #[derive(Debug)]
 enum State {
     Down(Device),
-    Up(Box<Store<Device>>),
+    Up(Box<WalStore<Device>>),
 }
 
 /// The log of one node.
@@ -113,24 +113,24 @@ pub struct Disk {
     /// The write counter of the map's file; 0 until the node writes mirrors and a log summary.
     map_counter: u64,
     /// The highest format version that the process on it knows. Without a node, entries are opaque.
-    pub known_level: u8,
-    owner: Owner,
+    pub supported_format: u8,
+    owner: LogOwner,
     /// The replicas, as of the last start or completed commit.
     hosted: BTreeMap<GroupId, Incarnation>,
     state: State,
     formatted: bool,
     /// Records appended since the last commit began.
-    queued: Vec<(GroupId, Record)>,
-    images: BTreeMap<GroupId, Image>,
+    queued: Vec<(GroupId, WalRecord)>,
+    images: BTreeMap<GroupId, ReferenceLog>,
     /// What each group has been told is durable.
-    acknowledged: BTreeMap<GroupId, Recovered>,
+    acknowledged: BTreeMap<GroupId, RecoveredLog>,
     maybe_truncated: bool,
     /// The size of each group's last snapshot, if known since the start.
     sizes: BTreeMap<GroupId, u64>,
     /// What the log had after each commit.
-    marks: Vec<anatomy::Mark>,
+    commit_points: Vec<injection::CommitPoint>,
     /// The number of each fault, and its file.
-    wounded: Vec<(u64, wounds::Spot)>,
+    injected_faults: Vec<(u64, faults::FaultTarget)>,
 }
 
 impl Disk {
@@ -149,11 +149,11 @@ impl Disk {
 
     /// A disk that is not formatted yet.
     pub fn empty(cluster: ClusterId, node: NodeId, directory: DirectoryId, map: ClusterMap) -> Disk {
-        let owner = Owner { cluster, node, directory };
+        let owner = LogOwner { cluster, node, directory };
         let mut disk = Disk {
             map,
             map_counter: 0,
-            known_level: u8::MAX,
+            supported_format: u8::MAX,
             owner,
             hosted: BTreeMap::new(),
             state: State::Down(Device::default()),
@@ -163,8 +163,8 @@ impl Disk {
             acknowledged: BTreeMap::new(),
             maybe_truncated: false,
             sizes: BTreeMap::new(),
-            marks: Vec::new(),
-            wounded: Vec::new(),
+            commit_points: Vec::new(),
+            injected_faults: Vec::new(),
         };
         disk.device_mut().history = rows::Files::new(directory.0 as u64);
         disk
@@ -189,8 +189,8 @@ impl Disk {
             images: self.images.clone(),
             acknowledged: self.acknowledged.clone(),
             sizes: BTreeMap::new(),
-            marks: self.marks.clone(),
-            wounded: self.wounded.clone(),
+            commit_points: self.commit_points.clone(),
+            injected_faults: self.injected_faults.clone(),
             ..*self
         }
     }
@@ -214,7 +214,7 @@ impl Disk {
     ///
     /// # Errors
     /// If the records do not follow from the previous ones: a bug in the replica.
-    pub fn append(&mut self, group: GroupId, records: &[Record]) -> Result<(), String> {
+    pub fn append(&mut self, group: GroupId, records: &[WalRecord]) -> Result<(), String> {
         let image = self.images.entry(group).or_default();
         for record in records {
             image.apply(record)?;
@@ -235,22 +235,22 @@ impl Disk {
     ///
     /// # Errors
     /// If the device fails: the node stops at once.
-    pub fn start_sync(&mut self, snapshot_every: u64) -> Result<Option<GroupId>, Refusal> {
+    pub fn start_sync(&mut self, snapshot_every: u64) -> Result<Option<GroupId>, DiskError> {
         let State::Up(store) = &mut self.state else { return Ok(None) };
         let queued = std::mem::take(&mut self.queued);
-        let has_new_files = needs_new_files(&self.map);
+        let has_new_files = needs_mirrors(&self.map);
         let mut commit = || {
             if has_new_files {
-                store.raise_format()?;
+                store.upgrade_format()?;
             }
             queued.iter().try_for_each(|(group, record)| store.push(*group, record))?;
             store.write()?;
             store.sync()?;
-            store.keep_promises(true)?;
+            store.write_promise_copies(true)?;
             store.prepare();
             if store.position().offset.is_multiple_of(SUMMARY_EVERY) { store.write_summary() } else { Ok(()) }
         };
-        commit().map_err(|error: DeviceError| Refusal::Failed(error.to_string()))?;
+        commit().map_err(|error: DeviceError| DiskError::Failed(error.to_string()))?;
         let placement = self.map.placement_group().map(|fact| fact.group);
         Ok(store.overdue(snapshot_every, |group| self.sizes.get(&group).copied().unwrap_or(0), placement))
     }
@@ -258,11 +258,11 @@ impl Disk {
     /// Completes the commit.
     pub fn finish_sync(&mut self) {
         if let State::Up(store) = &mut self.state {
-            store.device_mut().settle();
+            store.device_mut().complete_ops();
             self.acknowledged = states(store);
             self.hosted = incarnations(&self.acknowledged);
         }
-        self.mark();
+        self.record_commit_point();
     }
 
     /// Calls the log of a running node between two commits, and completes all that is queued.
@@ -271,23 +271,23 @@ impl Disk {
     /// If the device fails: the node stops at once.
     pub fn with_store<T: Default>(
         &mut self,
-        call: impl FnOnce(&mut Store<Device>) -> Result<T, DeviceError>,
-    ) -> Result<T, Refusal> {
+        call: impl FnOnce(&mut WalStore<Device>) -> Result<T, DeviceError>,
+    ) -> Result<T, DiskError> {
         let State::Up(store) = &mut self.state else { return Ok(T::default()) };
-        let result = call(store).map_err(|error| Refusal::Failed(error.to_string()))?;
-        store.device_mut().settle();
+        let result = call(store).map_err(|error| DiskError::Failed(error.to_string()))?;
+        store.device_mut().complete_ops();
         Ok(result)
     }
 
-    /// See [`Store::report`].
+    /// See [`WalStore::report`].
     ///
     /// # Errors
     /// If the device fails: the node stops at once.
-    pub fn report(&mut self, file: DamagedFile) -> Result<bool, Refusal> {
+    pub fn report(&mut self, file: DamagedFile) -> Result<bool, DiskError> {
         self.with_store(|store| store.report(file))
     }
 
-    /// See [`Store::take_damage`].
+    /// See [`WalStore::take_damage`].
     pub fn take_damage(&mut self) -> Vec<(GroupId, LogDamage)> {
         if let State::Up(store) = &mut self.state { store.take_damage() } else { Vec::new() }
     }
@@ -296,7 +296,7 @@ impl Disk {
     ///
     /// # Errors
     /// If the device fails.
-    pub fn stop(&mut self) -> Result<(), Refusal> {
+    pub fn stop(&mut self) -> Result<(), DiskError> {
         self.with_store(|store| store.close().and_then(|()| store.write_summary()))
     }
 
@@ -304,24 +304,24 @@ impl Disk {
     ///
     /// # Errors
     /// If the device fails: the node stops at once.
-    pub fn enter(&mut self, group: GroupId, incarnation: Incarnation) -> Result<(), Refusal> {
+    pub fn create_replica(&mut self, group: GroupId, incarnation: Incarnation) -> Result<(), DiskError> {
         let State::Up(store) = &mut self.state else { return Ok(()) };
         // A crash may have kept a snapshot of the former replica, at which a start on a damaged disk begins.
         let snapshotted = self.images.remove(&group).map(|image| image.snapshotted).unwrap_or_default();
         self.images.entry(group).or_default().snapshotted = snapshotted;
-        store.enter(&[(group, incarnation)]).map_err(|error| Refusal::Failed(error.to_string()))
+        store.add_groups(&[(group, incarnation)]).map_err(|error| DiskError::Failed(error.to_string()))
     }
 
     /// Deletes a replica whose roles have stopped, in place of a commit.
     ///
     /// # Errors
     /// If the device fails: the node stops at once.
-    pub fn leave(&mut self, group: GroupId) -> Result<(), Refusal> {
+    pub fn delete_replica(&mut self, group: GroupId) -> Result<(), DiskError> {
         let State::Up(store) = &mut self.state else { return Ok(()) };
         self.queued.retain(|(other, _)| *other != group);
         self.sizes.remove(&group);
-        store.device_mut().settle_snapshot(group);
-        store.leave(group).map_err(|error| Refusal::Failed(error.to_string()))?;
+        store.device_mut().complete_snapshot_ops(group);
+        store.remove_group(group).map_err(|error| DiskError::Failed(error.to_string()))?;
         store.device_mut().remove_group(group);
         Ok(())
     }
@@ -341,31 +341,31 @@ impl Disk {
     ///
     /// # Errors
     /// If the device fails: the node stops at once.
-    pub fn start_snapshot(&mut self, group: GroupId, image: ledger::Snapshot) -> Result<Option<u64>, Refusal> {
+    pub fn start_snapshot(&mut self, group: GroupId, image: ledger::Snapshot) -> Result<Option<u64>, DiskError> {
         let cluster = self.owner.cluster;
         let written = file::write(self.device_mut(), cluster, group, image);
-        let bytes = written.map_err(|error| Refusal::Failed(error.to_string()))?;
+        let bytes = written.map_err(|error| DiskError::Failed(error.to_string()))?;
         self.sizes.extend(bytes.map(|bytes| (group, bytes)));
         Ok(bytes)
     }
 
     /// Completes the snapshot.
     pub fn finish_snapshot(&mut self, group: GroupId) {
-        self.device_mut().settle_snapshot(group);
+        self.device_mut().complete_snapshot_ops(group);
     }
 
     /// Reads a chunk of a complete snapshot.
     ///
     /// # Errors
     /// If the device fails.
-    pub fn read_snapshot(&mut self, group: GroupId, slot: Slot, offset: u64) -> Result<Option<Bytes>, Refusal> {
+    pub fn read_snapshot(&mut self, group: GroupId, slot: Slot, offset: u64) -> Result<Option<Bytes>, DiskError> {
         let read = file::read(self.device_mut(), group, slot, offset);
-        read.map_err(|error| Refusal::Failed(error.to_string()))
+        read.map_err(|error| DiskError::Failed(error.to_string()))
     }
 
     /// Whether the files of a snapshot are not both intact and equal.
     pub fn is_snapshot_damaged(&mut self, group: GroupId, slot: Slot) -> bool {
-        let checker = Checker::new(SnapshotName { cluster: self.owner.cluster, group, slot });
+        let checker = SnapshotChecker::new(SnapshotName { cluster: self.owner.cluster, group, slot });
         let device = self.device_mut();
         let verdict = checker.finish(&mut |side, at, into| device.read_snapshot((group, slot, side), at, into));
         verdict.is_ok_and(|verdict| verdict.is_damaged())
@@ -375,17 +375,17 @@ impl Disk {
     ///
     /// # Errors
     /// If the snapshot is unusable.
-    pub fn load(&mut self, slot: Slot, seed: u64, genesis: &Genesis, parts: usize) -> Result<Ledger, Refusal> {
+    pub fn load(&mut self, slot: Slot, seed: u64, genesis: &Genesis, parts: usize) -> Result<Ledger, DiskError> {
         let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
         let mut history = self.history();
-        let known_version = self.known_level;
+        let known_version = self.supported_format;
         let loaded = file::load(self.device_mut(), &mut history, name, (seed, genesis, parts), known_version);
         loaded.map_err(|error| match error {
-            LoadError::Device(error) => Refusal::Failed(error.to_string()),
-            LoadError::Snapshot(SnapshotError::Snapshot(ledger::SnapshotDecodeError::Level(version))) => {
-                Refusal::Newer(version)
+            LoadError::Device(error) => DiskError::Failed(error.to_string()),
+            LoadError::Snapshot(SnapshotError::Snapshot(ledger::SnapshotDecodeError::NewerFormat(version))) => {
+                DiskError::NewerFormat(version)
             }
-            LoadError::Snapshot(error) => Refusal::Unusable(error.to_string()),
+            LoadError::Snapshot(error) => DiskError::Unusable(error.to_string()),
         })
     }
 
@@ -393,7 +393,7 @@ impl Disk {
     /// unusable.
     pub fn peek(&self, slot: Slot, genesis: &Genesis, parts: usize) -> Option<Ledger> {
         let name = SnapshotName { cluster: self.owner.cluster, group: genesis.group, slot };
-        let mut device = self.device().unharmed();
+        let mut device = self.device().without_faults();
         let mut history = MemoryDevice::default();
         file::load(&mut device, &mut history, name, (0, genesis, parts), NEXT).ok()
     }
@@ -424,41 +424,43 @@ impl Disk {
     ///
     /// # Errors
     /// If the node must not start.
-    pub fn start(&mut self) -> Result<BTreeMap<GroupId, Recovered>, Refusal> {
+    pub fn start(&mut self) -> Result<BTreeMap<GroupId, RecoveredLog>, DiskError> {
         if !self.formatted {
-            return Err(Refusal::NotFormatted);
+            return Err(DiskError::NotFormatted);
         }
         self.open_own_files()?;
         let device = self.device().clone();
-        let (store, problems) = match Store::open(device, self.owner, SEGMENT, self.known_level) {
+        let (store, problems) = match WalStore::open(device, self.owner, SEGMENT, self.supported_format) {
             Ok(opened) => opened,
-            Err(StoreError::Device(error)) => return Err(Refusal::Failed(error.to_string())),
-            Err(StoreError::Damage(Damage { flaw: Flaw::Level(version), .. })) => return Err(Refusal::Newer(version)),
-            Err(error) => return Err(Refusal::Unusable(error.to_string())),
+            Err(StoreError::Device(error)) => return Err(DiskError::Failed(error.to_string())),
+            Err(StoreError::Damage(WalDamage { corruption: Corruption::FormatVersion(version), .. })) => {
+                return Err(DiskError::NewerFormat(version));
+            }
+            Err(error) => return Err(DiskError::Unusable(error.to_string())),
         };
-        if problems.is_damaged() && !store.device().is_harmed {
-            return Err(Refusal::Broken(format!("finds damage on a disk that never had any: {problems:?}")));
+        if problems.is_damaged() && !store.device().was_damaged {
+            return Err(DiskError::Broken(format!("finds damage on a disk that never had any: {problems:?}")));
         }
         let found = states(&store);
         self.state = State::Up(Box::new(store));
-        self.device_mut().settle();
+        self.device_mut().complete_ops();
         self.device_mut().on_started();
         for (group, recovered) in &found {
             let acknowledged = self.acknowledged.remove(group).unwrap_or_default();
             let resumed = self.images.entry(*group).or_default().resume(&acknowledged, recovered);
-            resumed.map_err(|text| Refusal::Broken(format!("{group} {text}")))?;
+            resumed.map_err(|text| DiskError::Broken(format!("{group} {text}")))?;
         }
         self.maybe_truncated = found.values().any(|recovered| recovered.maybe_truncated);
         self.acknowledged.clone_from(&found);
         self.hosted = incarnations(&found);
-        self.mark();
+        self.record_commit_point();
         Ok(found)
     }
 
     /// The node starts and goes down again before its recovery is complete.
-    pub fn start_in_vain(&mut self, crash: Crash, rng: &mut Rng) {
+    pub fn crash_during_start(&mut self, crash: Crash, rng: &mut Rng) {
         let device = self.device().clone();
-        if let Ok((store, _)) = Store::open(device, self.owner, SEGMENT, self.known_level) {
+        if let Ok((store, _)) = WalStore::open(device, self.owner, SEGMENT, self.supported_format) {
             self.state = State::Up(Box::new(store));
             self.crash(crash, rng);
         }
@@ -469,16 +471,16 @@ impl Disk {
     ///
     /// # Errors
     /// If the device returns wrong data.
-    pub fn read(&mut self, group: GroupId, from: Slot, until: Slot, bytes: usize) -> Result<Vec<Bytes>, Refusal> {
+    pub fn read(&mut self, group: GroupId, from: Slot, until: Slot, bytes: usize) -> Result<Vec<Bytes>, DiskError> {
         let State::Up(store) = &mut self.state else { return Ok(Vec::new()) };
         let read = store.entries(group, (from, until), bytes);
-        let entries = read.map_err(|error| Refusal::Failed(error.to_string()))?;
+        let entries = read.map_err(|error| DiskError::Failed(error.to_string()))?;
         let image = self.images.get(&group);
         let expected = image.map_or(&[][..], |image| image.entries(from, until));
         // Entries replaced by a snapshot may or may not be deleted yet, and damage makes holes.
-        let gone = image.is_some_and(|image| from < image.start) || store.device().is_harmed;
+        let gone = image.is_some_and(|image| from < image.start) || store.device().was_damaged;
         if !expected.starts_with(&entries) || (entries.is_empty() && !expected.is_empty() && !gone) {
-            return Err(Refusal::Broken(format!(
+            return Err(DiskError::Broken(format!(
                 "{group} reads {} entries from {from} that it never wrote",
                 entries.len()
             )));
@@ -492,7 +494,7 @@ impl Disk {
     }
 
     /// What a group has been told is durable.
-    pub fn acknowledged(&self, group: GroupId) -> Option<&Recovered> {
+    pub fn acknowledged(&self, group: GroupId) -> Option<&RecoveredLog> {
         self.acknowledged.get(&group)
     }
 
@@ -531,7 +533,7 @@ impl Disk {
         self.images.clear();
         self.acknowledged.clear();
         self.hosted.clear();
-        self.marks.clear();
+        self.commit_points.clear();
         self.formatted = false;
         self.maybe_truncated = false;
     }
@@ -546,7 +548,7 @@ impl Disk {
         self.hosted = replicas.iter().copied().collect();
         let formatted = store::format(self.take(), self.owner, replicas, SEGMENT);
         let mut device = formatted.expect("a new device does not fail");
-        device.settle();
+        device.complete_ops();
         self.state = State::Down(device);
         self.formatted = true;
         self.map_counter = 0;
@@ -554,10 +556,10 @@ impl Disk {
     }
 }
 
-fn states(store: &Store<Device>) -> BTreeMap<GroupId, Recovered> {
+fn states(store: &WalStore<Device>) -> BTreeMap<GroupId, RecoveredLog> {
     store.groups().iter().map(|(group, state)| (*group, state.recovered())).collect()
 }
 
-fn incarnations(states: &BTreeMap<GroupId, Recovered>) -> BTreeMap<GroupId, Incarnation> {
+fn incarnations(states: &BTreeMap<GroupId, RecoveredLog>) -> BTreeMap<GroupId, Incarnation> {
     states.iter().map(|(group, state)| (*group, state.incarnation)).collect()
 }

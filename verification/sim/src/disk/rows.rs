@@ -5,11 +5,11 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::ledger::snapshot::Log;
+use drachma_protocol::ledger::snapshot::HistoryLog;
 use drachma_protocol::lsm::{RowDevice, RowFile};
 use drachma_protocol::rng::Rng;
 
-use super::wounds::Wounds;
+use super::faults::FileFaults;
 
 /// A file of the history.
 #[derive(Clone, Debug)]
@@ -24,18 +24,18 @@ pub struct Content {
     /// What was written.
     pub bytes: Vec<u8>,
     /// What has happened to it since.
-    pub wounds: Wounds,
+    pub faults: FileFaults,
     /// What it is, once the simulator has seen it in a ledger.
-    pub label: Option<Label>,
+    pub label: Option<FileDescription>,
 }
 
 /// What a file of the history has.
 #[derive(Clone, Debug)]
-pub struct Label {
+pub struct FileDescription {
     /// The group.
     pub group: GroupId,
     /// The log.
-    pub log: Log,
+    pub log: HistoryLog,
     /// The position of its first row; nothing for an index.
     pub first: Option<u64>,
     /// The end of each page, in bytes.
@@ -49,9 +49,9 @@ pub struct Label {
 /// The rows of a page.
 pub const PAGE: u64 = 64;
 
-impl Label {
+impl FileDescription {
     /// Whether it has a row.
-    pub fn has(&self, log: Log, position: u64) -> bool {
+    pub fn has(&self, log: HistoryLog, position: u64) -> bool {
         self.log == log
             && self.first.is_some_and(|first| (first..first + PAGE * self.ends.len() as u64).contains(&position))
     }
@@ -64,7 +64,7 @@ impl File {
     }
 
     /// The same file without faults, and without those to come.
-    pub(super) fn unharmed(&self) -> File {
+    pub(super) fn without_faults(&self) -> File {
         let content = Content { bytes: self.content().bytes.clone(), ..Content::default() };
         File { number: self.number, content: Arc::new(Mutex::new(content)) }
     }
@@ -72,13 +72,13 @@ impl File {
 
 impl RowFile for File {
     fn read(&self, offset: u64, into: &mut [u8]) {
-        let Content { bytes, wounds: faults, .. } = &mut *self.content();
+        let Content { bytes, faults, .. } = &mut *self.content();
         faults.read(bytes, usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len()), into);
     }
 
     fn size(&self) -> u64 {
         let content = self.content();
-        content.wounds.size(content.bytes.len()) as u64
+        content.faults.size(content.bytes.len()) as u64
     }
 
     fn number(&self) -> u64 {

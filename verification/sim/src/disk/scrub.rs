@@ -1,6 +1,6 @@
 //! The simulated disk as the scrubber reads it.
 
-use drachma_protocol::scrub::{Busy, DataFile, Inventory, ReadError, ScrubDevice};
+use drachma_protocol::scrub::{DataFile, FileInventory, ReadError, ScrubDevice, TransientError};
 
 use super::device::File;
 use super::{Disk, State};
@@ -15,15 +15,15 @@ const SMALL: [(&str, File); 4] = [
 
 impl Disk {
     /// Whether any of its files has ever had a fault.
-    pub fn was_wounded(&self) -> bool {
-        !self.wounded.is_empty()
+    pub fn has_had_faults(&self) -> bool {
+        !self.injected_faults.is_empty()
     }
 }
 
 impl ScrubDevice for Disk {
-    fn inventory(&mut self) -> Result<Inventory, Busy> {
-        let State::Up(store) = &self.state else { return Err(Busy) };
-        Ok(Inventory { small_files: SMALL.map(|(name, _)| name).to_vec(), ..Inventory::of(store, self.owner) })
+    fn inventory(&mut self) -> Result<FileInventory, TransientError> {
+        let State::Up(store) = &self.state else { return Err(TransientError) };
+        Ok(FileInventory { small_files: SMALL.map(|(name, _)| name).to_vec(), ..FileInventory::of(store, self.owner) })
     }
 
     fn read(&mut self, file: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError> {
@@ -39,7 +39,7 @@ impl ScrubDevice for Disk {
         if read.has_failed { Err(ReadError::Unreadable) } else { Ok(size as u64) }
     }
 
-    fn is_intact(&mut self, name: &'static str) -> Result<bool, Busy> {
+    fn is_intact(&mut self, name: &'static str) -> Result<bool, TransientError> {
         Ok(SMALL.iter().all(|(of, file)| *of != name || !self.is_own_file_damaged(*file)))
     }
 

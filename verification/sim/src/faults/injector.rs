@@ -11,13 +11,13 @@ use drachma_protocol::rng::Rng;
 use crate::clock::{Drift, HOUR};
 use crate::disk::Crash;
 use crate::draw::{between, exponential, permille, pick, shuffle};
-use crate::network::{Endpoint, Link, Weather};
-use crate::shape::Shape;
+use crate::network::{Endpoint, Link, LinkFaultRates};
+use crate::shape::ClusterShape;
 
-use super::{FaultKind, FaultPoint, Point, Swarm, Withheld};
+use super::{FaultKind, FaultPoint, SkippedFaults, Swarm, TrapPoint};
 
 /// The state of the cluster, as far as the injector sees it.
-pub struct Seen<'a> {
+pub struct InjectorView<'a> {
     /// The nodes that are up and not paused.
     pub running: &'a [NodeId],
     /// How many nodes are down or paused.
@@ -28,7 +28,7 @@ pub struct Seen<'a> {
 
 /// Damage to a disk. The world ensures that no group suffers more than it can tolerate.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Harm {
+pub enum DiskDamage {
     /// A stored bit flips.
     Rot,
     /// A bit flips in the next read; the disk has the correct data.
@@ -50,7 +50,7 @@ pub enum Harm {
 
 /// One crash of a series.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Fall {
+pub struct LoopCrash {
     /// Time since the last start, in microseconds.
     pub up: u64,
     /// How the node crashes.
@@ -61,7 +61,7 @@ pub struct Fall {
 
 /// An action for the world. Durations are in microseconds.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Act {
+pub enum FaultAction {
     /// Cut these links for this long.
     Cut(BTreeSet<Link>, u64),
     /// Stall these links, each for its duration.
@@ -72,15 +72,15 @@ pub enum Act {
     Crash(NodeId, Crash, u64),
     /// Crash this node, or any node if there is none, when it reaches this point for the nth time; it restarts after
     /// this long.
-    CrashAt(Option<NodeId>, Point, u32, Crash, u64),
+    CrashAt(Option<NodeId>, TrapPoint, u32, Crash, u64),
     /// Crash this node during its next sync for this long, then again in each of these ways.
-    CrashLoop(NodeId, u64, Vec<Fall>),
+    CrashLoop(NodeId, u64, Vec<LoopCrash>),
     /// Pause this node for this long.
     Pause(NodeId, u64),
     /// Pause this node, or any node if there is none, for this long when it reaches this point for the nth time.
-    PauseAt(Option<NodeId>, Point, u32, u64),
+    PauseAt(Option<NodeId>, TrapPoint, u32, u64),
     /// Damage the disk of this node; if the node stops because of that, it stays down for this long.
-    Damage(NodeId, Harm, u64),
+    Damage(NodeId, DiskDamage, u64),
     /// Flip a bit on the disk of this running node.
     Rot(NodeId),
     /// Every step of this node takes the first duration, for the second.
@@ -94,7 +94,7 @@ pub enum Act {
     /// Set all wall clocks again.
     WallClock,
     /// Add these faults to these links for this long, on top of everything else.
-    Weather(BTreeSet<Link>, Weather, u64),
+    LinkFaults(BTreeSet<Link>, LinkFaultRates, u64),
     /// Restart this node at once, or start it if it is down.
     Restart(NodeId),
     /// Resume this node if it is paused.
@@ -117,13 +117,13 @@ pub struct Injector {
     streams: Rng,
     rng: Rng,
     drawn: u64,
-    withheld: Withheld,
+    withheld: SkippedFaults,
     kinds: Vec<FaultKind>,
     mean_gap: u64,
     mean_length: u64,
     leader_timeout: u64,
     inquire_after: u64,
-    most_down: usize,
+    max_down: usize,
     torn: u64,
     mean_sync: u64,
     drift: Drift,
@@ -147,7 +147,7 @@ impl Injector {
             mean_length: swarm.mean_length,
             leader_timeout: swarm.shape.leader_timeout.0,
             inquire_after: swarm.shape.inquire_after.0,
-            most_down: swarm.most_down,
+            max_down: swarm.max_down,
             torn: swarm.disk.torn,
             mean_sync: swarm.disk.mean_sync,
             drift: swarm.drift,
@@ -160,7 +160,7 @@ impl Injector {
     }
 
     /// Aims at the voters of this topology from now on.
-    pub fn follow(&mut self, topology: &Shape) {
+    pub fn set_topology(&mut self, topology: &ClusterShape) {
         self.groups = topology.groups.iter().map(|(_, nodes)| nodes.clone()).collect();
     }
 
@@ -170,14 +170,14 @@ impl Injector {
     }
 
     /// Time until the next fault, or nothing if there are none.
-    pub fn gap(&mut self) -> Option<u64> {
+    pub fn next_gap(&mut self) -> Option<u64> {
         self.rng = self.streams.fork();
         let gap = exponential(&mut self.rng, self.mean_gap);
         (!self.kinds.is_empty()).then_some(gap)
     }
 
     /// The next fault, if one is possible now.
-    pub fn act(&mut self, view: &Seen<'_>) -> Option<(FaultKind, Act)> {
+    pub fn next_fault(&mut self, view: &InjectorView<'_>) -> Option<(FaultKind, FaultAction)> {
         // There are many points, so they need a larger share.
         let mut aimed = [FaultKind::CrashPoint, FaultKind::PausePoint].into_iter();
         let aimed = aimed.find(|kind| self.kinds.contains(kind) && self.rng.chance(20));
@@ -189,46 +189,46 @@ impl Injector {
         }
         let length = exponential(&mut self.rng, self.mean_length).max(1);
         let act = match kind {
-            FaultKind::Partition | FaultKind::OneWay => Some(Act::Cut(self.sides(kind, view), length)),
-            FaultKind::Bridge => Some(Act::Cut(self.bridge(), length)),
-            FaultKind::ClientCut => Some(Act::Cut(self.clients_off(), length)),
-            FaultKind::Clog => Some(Act::Clog(self.clogs(length))),
-            FaultKind::Swizzle => Some(Act::Swizzle(self.swizzle(length))),
-            FaultKind::Kill => self.victim(view).map(|node| Act::Crash(node, Crash::Kill, length)),
-            FaultKind::PowerLoss => self.victim(view).map(|node| Act::Crash(node, self.power_loss(), length)),
+            FaultKind::Partition | FaultKind::OneWay => Some(FaultAction::Cut(self.partition(kind, view), length)),
+            FaultKind::Bridge => Some(FaultAction::Cut(self.bridge(), length)),
+            FaultKind::ClientCut => Some(FaultAction::Cut(self.client_partition(), length)),
+            FaultKind::Clog => Some(FaultAction::Clog(self.clogs(length))),
+            FaultKind::Swizzle => Some(FaultAction::Swizzle(self.swizzle(length))),
+            FaultKind::Kill => self.victim(view).map(|node| FaultAction::Crash(node, Crash::Kill, length)),
+            FaultKind::PowerLoss => self.victim(view).map(|node| FaultAction::Crash(node, self.power_loss(), length)),
             FaultKind::CrashPoint => self.victim(view).map(|node| {
                 let crash = self.crash();
                 let skip = self.rng.below(4) as u32;
                 let node = self.rng.chance(30).then_some(node);
-                Act::CrashAt(node, self.point(), skip, crash, length)
+                FaultAction::CrashAt(node, self.point(), skip, crash, length)
             }),
             FaultKind::CrashLoop => {
-                self.victim(view).map(|node| Act::CrashLoop(node, length / 4 + 1, self.falls(length)))
+                self.victim(view).map(|node| FaultAction::CrashLoop(node, length / 4 + 1, self.crash_loop(length)))
             }
-            FaultKind::Pause => self.victim(view).map(|node| Act::Pause(node, self.nap(length))),
+            FaultKind::Pause => self.victim(view).map(|node| FaultAction::Pause(node, self.pause_length(length))),
             FaultKind::PausePoint => self.victim(view).map(|node| {
                 let skip = self.rng.below(4) as u32;
                 let node = self.rng.chance(30).then_some(node);
                 // A leader has most to lose between a round and its responses.
                 let point = match self.rng.below(4) {
-                    0 | 1 => Point::After(FaultPoint::Leaves(FailpointStep::Heartbeat)),
-                    2 => Point::AfterRequest,
+                    0 | 1 => TrapPoint::After(FaultPoint::Send(FailpointStep::Heartbeat)),
+                    2 => TrapPoint::AfterRequest,
                     _ => self.point(),
                 };
-                Act::PauseAt(node, point, skip, self.nap(length))
+                FaultAction::PauseAt(node, point, skip, self.pause_length(length))
             }),
-            FaultKind::BitRot => self.harm(view, Harm::Rot, length),
-            FaultKind::Misread => self.harm(view, Harm::Misread, length),
-            FaultKind::Misdirected => self.harm(view, Harm::Misdirect, length),
-            FaultKind::DiskFull => self.harm(view, Harm::Fill, length),
-            FaultKind::FailedSync => self.harm(view, Harm::FailSync, length),
+            FaultKind::BitRot => self.disk_damage(view, DiskDamage::Rot, length),
+            FaultKind::Misread => self.disk_damage(view, DiskDamage::Misread, length),
+            FaultKind::Misdirected => self.disk_damage(view, DiskDamage::Misdirect, length),
+            FaultKind::DiskFull => self.disk_damage(view, DiskDamage::Fill, length),
+            FaultKind::FailedSync => self.disk_damage(view, DiskDamage::FailSync, length),
             FaultKind::Wipe => {
                 let formatted = self.rng.chance(50);
-                self.harm(view, Harm::Wipe { formatted }, length)
+                self.disk_damage(view, DiskDamage::Wipe { formatted }, length)
             }
             FaultKind::Slow => self.victim(view).map(|node| {
                 let step = pick(&mut self.rng, &[40, 200, 1_000, 4_000]);
-                Act::Slow(node, step, length)
+                FaultAction::Slow(node, step, length)
             }),
             // All at once is less frequent than one at a time.
             FaultKind::GroupLoss => self.rng.chance(20).then(|| self.group_loss(length)),
@@ -236,24 +236,24 @@ impl Injector {
             FaultKind::ClockJump => {
                 let longest = pick(&mut self.rng, &[100_000, 2_000_000, 60_000_000, HOUR]);
                 let by = between(&mut self.rng, 1, longest);
-                Some(Act::ClockJump(pick(&mut self.rng, &self.nodes), by))
+                Some(FaultAction::ClockJump(pick(&mut self.rng, &self.nodes), by))
             }
             FaultKind::ClockDrift => {
                 let rate = self.drift.draw(&mut self.rng);
-                Some(Act::ClockDrift(pick(&mut self.rng, &self.nodes), rate))
+                Some(FaultAction::ClockDrift(pick(&mut self.rng, &self.nodes), rate))
             }
-            FaultKind::WallClock => Some(Act::WallClock),
+            FaultKind::WallClock => Some(FaultAction::WallClock),
         };
         act.map(|act| (kind, act))
     }
 
-    fn harm(&mut self, view: &Seen<'_>, damage: Harm, length: u64) -> Option<Act> {
-        self.victim(view).map(|node| Act::Damage(node, damage, length))
+    fn disk_damage(&mut self, view: &InjectorView<'_>, damage: DiskDamage, length: u64) -> Option<FaultAction> {
+        self.victim(view).map(|node| FaultAction::Damage(node, damage, length))
     }
 
     /// Draws a running node, often a leader, unless too many are down already.
-    fn victim(&mut self, view: &Seen<'_>) -> Option<NodeId> {
-        if view.down >= self.most_down || view.running.is_empty() {
+    fn victim(&mut self, view: &InjectorView<'_>) -> Option<NodeId> {
+        if view.down >= self.max_down || view.running.is_empty() {
             return None;
         }
         let leaders: Vec<NodeId> = view.leaders.iter().copied().filter(|node| view.running.contains(node)).collect();
@@ -263,7 +263,7 @@ impl Injector {
 
     /// The duration of a pause: often just long enough for the other nodes to elect a new leader, and sometimes until
     /// nodes that wait for the group begin to ask all of its members.
-    fn nap(&mut self, length: u64) -> u64 {
+    fn pause_length(&mut self, length: u64) -> u64 {
         let timeout = self.leader_timeout;
         let inquiries = 8 * self.inquire_after;
         match self.rng.below(4) {
@@ -274,12 +274,12 @@ impl Injector {
     }
 
     /// Kills, each soon after the previous start, while recovered data may not have been synced; then a power loss.
-    fn falls(&mut self, length: u64) -> Vec<Fall> {
+    fn crash_loop(&mut self, length: u64) -> Vec<LoopCrash> {
         let kills = self.rng.below(3);
         let last = self.power_loss();
         let mean_up = 2 * self.mean_sync;
-        let mut draw_crash = |crash, down| Fall { up: 1 + exponential(&mut self.rng, mean_up), crash, down };
-        let mut crashes: Vec<Fall> = (0..kills).map(|_| draw_crash(Crash::Kill, length / 4 + 1)).collect();
+        let mut draw_crash = |crash, down| LoopCrash { up: 1 + exponential(&mut self.rng, mean_up), crash, down };
+        let mut crashes: Vec<LoopCrash> = (0..kills).map(|_| draw_crash(Crash::Kill, length / 4 + 1)).collect();
         crashes.push(draw_crash(last, length));
         crashes
     }
@@ -292,18 +292,18 @@ impl Injector {
         if self.rng.chance(50) { Crash::Kill } else { self.power_loss() }
     }
 
-    fn point(&mut self) -> Point {
+    fn point(&mut self) -> TrapPoint {
         let of_move = self.has_moves && self.rng.chance(50);
         let of_growth = self.has_changes && !of_move && self.rng.chance(25);
-        let is_meant = |point: &Point| (point.is_of_move(), point.is_of_growth()) == (of_move, of_growth);
-        let points: Vec<Point> = Point::all().into_iter().filter(is_meant).collect();
+        let is_meant = |point: &TrapPoint| (point.is_of_move(), point.is_of_growth()) == (of_move, of_growth);
+        let points: Vec<TrapPoint> = TrapPoint::all().into_iter().filter(is_meant).collect();
         match pick(&mut self.rng, &points) {
-            Point::Effects(_) => Point::Effects(between(&mut self.rng, 1, 40) as u32),
+            TrapPoint::Effects(_) => TrapPoint::Effects(between(&mut self.rng, 1, 40) as u32),
             point => point,
         }
     }
 
-    fn sides(&mut self, kind: FaultKind, view: &Seen<'_>) -> BTreeSet<Link> {
+    fn partition(&mut self, kind: FaultKind, view: &InjectorView<'_>) -> BTreeSet<Link> {
         let mut nodes = self.nodes.clone();
         shuffle(&mut self.rng, &mut nodes);
         let alone = self.rng.chance(50);
@@ -333,13 +333,13 @@ impl Injector {
         swizzle(&mut self.rng, &nodes, length)
     }
 
-    fn group_loss(&mut self, length: u64) -> Act {
+    fn group_loss(&mut self, length: u64) -> FaultAction {
         let group = self.rng.below(self.groups.len() as u64) as usize;
         let long = length.saturating_mul(between(&mut self.rng, 3, 10)).min(20_000_000);
         self.blackout(long, self.groups[group].clone())
     }
 
-    fn clients_off(&mut self) -> BTreeSet<Link> {
+    fn client_partition(&mut self) -> BTreeSet<Link> {
         let (requests, answers) = pick(&mut self.rng, &[(true, false), (false, true), (true, true)]);
         let mut links = BTreeSet::new();
         for node in self.nodes.iter().map(|node| Endpoint::Node(*node)) {
@@ -366,10 +366,10 @@ impl Injector {
         clogs
     }
 
-    fn blackout(&mut self, length: u64, nodes: Vec<NodeId>) -> Act {
+    fn blackout(&mut self, length: u64, nodes: Vec<NodeId>) -> FaultAction {
         let crash = self.crash();
         let back = nodes.into_iter().map(|node| (node, length + exponential(&mut self.rng, 100_000))).collect();
-        Act::Blackout(crash, back)
+        FaultAction::Blackout(crash, back)
     }
 }
 
@@ -422,10 +422,10 @@ mod tests {
             let swarm = Swarm::draw(&mut rng);
             let nodes = swarm.shape.nodes();
             let mut injector = Injector::new(&swarm, rng);
-            let seen = Seen { running: &nodes, down: 0, leaders: &nodes[..1] };
+            let seen = InjectorView { running: &nodes, down: 0, leaders: &nodes[..1] };
             for _ in 0..20 {
-                if injector.gap().is_some() {
-                    acted.extend(injector.act(&seen).map(|(kind, _)| kind));
+                if injector.next_gap().is_some() {
+                    acted.extend(injector.next_fault(&seen).map(|(kind, _)| kind));
                 }
             }
         }
@@ -469,10 +469,10 @@ mod tests {
             let mut rng = Rng::new(seed);
             let mut swarm = Swarm::draw(&mut rng);
             swarm.kinds = vec![FaultKind::Kill, FaultKind::Pause];
-            swarm.most_down = 1;
+            swarm.max_down = 1;
             let nodes = swarm.shape.nodes();
             let mut injector = Injector::new(&swarm, rng);
-            assert_eq!(injector.act(&Seen { running: &nodes, down: 1, leaders: &[] }), None);
+            assert_eq!(injector.next_fault(&InjectorView { running: &nodes, down: 1, leaders: &[] }), None);
         }
     }
 }

@@ -4,11 +4,11 @@
 //! The [`Swarm`] has the kinds, and the [`Injector`] draws the faults. Both only decide; the [`world`](crate::world)
 //! injects them.
 
-mod decay;
+mod bit_rot;
 mod injector;
 
-pub use decay::{DecayOptions, Manner, Place};
-pub use injector::{Act, Fall, Harm, Injector, Seen};
+pub use bit_rot::{BitRotOptions, DamageKind, DamageSite};
+pub use injector::{DiskDamage, FaultAction, Injector, InjectorView, LoopCrash};
 pub(crate) use injector::{between_sides, bridge, swizzle};
 
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ use crate::client::pending_accounts::LONGEST_TIMEOUT;
 use crate::clock::Drift;
 use crate::draw::{between, pick};
 use crate::network::NetworkOptions;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// A kind of fault with a duration. Permanent faults of the network are in [`NetworkOptions`].
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -143,7 +143,7 @@ pub enum FaultPoint {
     /// Records are written to the log.
     Append,
     /// A message leaves the node.
-    Leaves(FailpointStep),
+    Send(FailpointStep),
     /// A decision is proposed.
     Decide,
     /// The coordinator learns that a decision has been applied.
@@ -155,9 +155,9 @@ pub enum FaultPoint {
     /// The cluster map is saved.
     SaveMap,
     /// A replica is created.
-    Enter,
+    CreateReplica,
     /// A replica is deleted.
-    Leave,
+    DeleteReplica,
 }
 
 /// A step of a move, in the order in which they happen.
@@ -185,7 +185,7 @@ pub enum MoveStep {
 
 /// A point at which a node can crash or be paused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Point {
+pub enum TrapPoint {
     /// The device has finished a sync except for its last step: nothing is durable.
     BeforeSync,
     /// A sync is complete, but no role has been notified.
@@ -203,18 +203,18 @@ pub enum Point {
 }
 
 /// Every step with the names of the points before and after it.
-const DEEDS: [(FaultPoint, &str, &str); 24] = [
+const POINT_NAMES: [(FaultPoint, &str, &str); 24] = [
     (FaultPoint::Append, "before append", "after append"),
-    (FaultPoint::Leaves(FailpointStep::Promise), "before promise", "after promise"),
-    (FaultPoint::Leaves(FailpointStep::Accepted), "before accepted", "after accepted"),
-    (FaultPoint::Leaves(FailpointStep::Heartbeat), "before heartbeat", "after heartbeat"),
-    (FaultPoint::Leaves(FailpointStep::Prepare), "before prepare", "after prepare"),
-    (FaultPoint::Leaves(FailpointStep::Vote), "before vote", "after vote"),
+    (FaultPoint::Send(FailpointStep::Promise), "before promise", "after promise"),
+    (FaultPoint::Send(FailpointStep::Accepted), "before accepted", "after accepted"),
+    (FaultPoint::Send(FailpointStep::Heartbeat), "before heartbeat", "after heartbeat"),
+    (FaultPoint::Send(FailpointStep::Prepare), "before prepare", "after prepare"),
+    (FaultPoint::Send(FailpointStep::Vote), "before vote", "after vote"),
     (FaultPoint::Decide, "before decide", "after decide"),
     (FaultPoint::Decided, "before decided", "after decided"),
-    (FaultPoint::Leaves(FailpointStep::Resolve), "before resolve", "after resolve"),
-    (FaultPoint::Leaves(FailpointStep::Resolved), "before resolved", "after resolved"),
-    (FaultPoint::Leaves(FailpointStep::Answer), "before acknowledge", "after acknowledge"),
+    (FaultPoint::Send(FailpointStep::Resolve), "before resolve", "after resolve"),
+    (FaultPoint::Send(FailpointStep::Resolved), "before resolved", "after resolved"),
+    (FaultPoint::Send(FailpointStep::Answer), "before acknowledge", "after acknowledge"),
     (FaultPoint::Snapshot, "before snapshot", "after snapshot"),
     (FaultPoint::Move(MoveStep::Piece), "before piece", "after piece"),
     (FaultPoint::Move(MoveStep::Progress), "before progress", "after progress"),
@@ -226,49 +226,55 @@ const DEEDS: [(FaultPoint, &str, &str); 24] = [
     (FaultPoint::Move(MoveStep::Arrive), "before take over", "after take over"),
     (FaultPoint::Move(MoveStep::Ended), "before move ended", "after move ended"),
     (FaultPoint::SaveMap, "before map", "after map"),
-    (FaultPoint::Enter, "before enter", "after enter"),
-    (FaultPoint::Leave, "before leave", "after leave"),
+    (FaultPoint::CreateReplica, "before enter", "after enter"),
+    (FaultPoint::DeleteReplica, "before leave", "after leave"),
 ];
 
-impl Point {
-    /// Every point, with one representative of [`Point::Effects`].
-    pub fn all() -> Vec<Point> {
-        let mut points =
-            vec![Point::BeforeSync, Point::AfterSync, Point::AfterPersisted, Point::AfterRequest, Point::Effects(1)];
-        points.extend(DEEDS.into_iter().flat_map(|(step, ..)| [Point::Before(step), Point::After(step)]));
+impl TrapPoint {
+    /// Every point, with one representative of [`TrapPoint::Effects`].
+    pub fn all() -> Vec<TrapPoint> {
+        let mut points = vec![
+            TrapPoint::BeforeSync,
+            TrapPoint::AfterSync,
+            TrapPoint::AfterPersisted,
+            TrapPoint::AfterRequest,
+            TrapPoint::Effects(1),
+        ];
+        points.extend(POINT_NAMES.into_iter().flat_map(|(step, ..)| [TrapPoint::Before(step), TrapPoint::After(step)]));
         points
     }
 
     /// Whether only a move reaches it.
     fn is_of_move(self) -> bool {
-        matches!(self, Point::Before(FaultPoint::Move(_)) | Point::After(FaultPoint::Move(_)))
+        matches!(self, TrapPoint::Before(FaultPoint::Move(_)) | TrapPoint::After(FaultPoint::Move(_)))
     }
 
     /// Whether only a change of members or groups reaches it often.
     fn is_of_growth(self) -> bool {
-        let (Point::Before(step) | Point::After(step)) = self else { return false };
-        matches!(step, FaultPoint::SaveMap | FaultPoint::Enter | FaultPoint::Leave)
+        let (TrapPoint::Before(step) | TrapPoint::After(step)) = self else { return false };
+        matches!(step, FaultPoint::SaveMap | FaultPoint::CreateReplica | FaultPoint::DeleteReplica)
     }
 
     /// Its name in reports and scripts.
     pub fn name(self) -> &'static str {
-        let names = |step| DEEDS.into_iter().find(|(known, ..)| *known == step).expect("every step has its names");
+        let names =
+            |step| POINT_NAMES.into_iter().find(|(known, ..)| *known == step).expect("every step has its names");
         match self {
-            Point::BeforeSync => "before sync",
-            Point::AfterSync => "after sync",
-            Point::AfterPersisted => "after what follows a sync",
-            Point::AfterRequest => "after what follows a request",
-            Point::Effects(_) => "in the middle of a step",
-            Point::Before(step) => names(step).1,
-            Point::After(step) => names(step).2,
+            TrapPoint::BeforeSync => "before sync",
+            TrapPoint::AfterSync => "after sync",
+            TrapPoint::AfterPersisted => "after what follows a sync",
+            TrapPoint::AfterRequest => "after what follows a request",
+            TrapPoint::Effects(_) => "in the middle of a step",
+            TrapPoint::Before(step) => names(step).1,
+            TrapPoint::After(step) => names(step).2,
         }
     }
 
     /// The step, and whether the point is before it, if a real node supports a failpoint there.
     pub fn step(self) -> Option<(FailpointStep, bool)> {
         match self {
-            Point::Before(FaultPoint::Leaves(step)) => Some((step, true)),
-            Point::After(FaultPoint::Leaves(step)) => Some((step, false)),
+            TrapPoint::Before(FaultPoint::Send(step)) => Some((step, true)),
+            TrapPoint::After(FaultPoint::Send(step)) => Some((step, false)),
             _ => None,
         }
     }
@@ -287,7 +293,7 @@ pub struct DiskOptions {
 
 /// Faults that are drawn but not carried out, to find out which of them a failure needs.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Withheld {
+pub struct SkippedFaults {
     /// Only the faults before this number are carried out.
     pub from: Option<u64>,
     /// The numbers of single faults left out, from 0.
@@ -296,7 +302,7 @@ pub struct Withheld {
     pub kinds: BTreeSet<FaultKind>,
 }
 
-impl Withheld {
+impl SkippedFaults {
     fn covers(&self, number: u64, kind: FaultKind) -> bool {
         self.from.is_some_and(|from| number >= from) || self.numbers.contains(&number) || self.kinds.contains(&kind)
     }
@@ -306,34 +312,34 @@ impl Withheld {
 #[derive(Clone, Debug)]
 pub struct Swarm {
     /// The cluster.
-    pub shape: Shape,
+    pub shape: ClusterShape,
     /// The network.
     pub network: NetworkOptions,
     /// The disks.
     pub disk: DiskOptions,
     /// The damage to stored files. Only a [`Plan`](crate::plan::Plan) draws it.
-    pub decay: DecayOptions,
+    pub bit_rot: BitRotOptions,
     /// The kinds of faults in this run.
     pub kinds: Vec<FaultKind>,
     /// The faults that are left out.
-    pub withheld: Withheld,
+    pub withheld: SkippedFaults,
     /// The mean time between faults, in microseconds.
     pub mean_gap: u64,
     /// The mean duration of a fault, in microseconds.
     pub mean_length: u64,
     /// Per 1,000 proposals of a role to the leader on its node: those delivered twice.
-    pub echoes: u64,
+    pub duplicate_proposals: u64,
     /// The mean delay of the second delivery, in microseconds.
-    pub mean_echo: u64,
+    pub mean_duplicate_delay: u64,
     /// Per 1,000 inquiries about a transaction in doubt: those sent to all nodes of the group at once.
-    pub asked_around: u64,
+    pub broadcast_inquiries: u64,
     /// Per 1,000 proposals with a Begin: those delayed on the way to the leader on the same node.
-    pub late: u64,
+    pub delayed_begins: u64,
     /// The mean of that delay in microseconds. If the node loses leadership meanwhile, the proposal waits until it
     /// leads again.
-    pub mean_late: u64,
+    pub mean_begin_delay: u64,
     /// The most nodes that may be down at a time, except in a blackout.
-    pub most_down: usize,
+    pub max_down: usize,
     /// The behaviour of the clients.
     pub clients: ClientOptions,
     /// The number of clients.
@@ -354,7 +360,7 @@ pub struct Swarm {
     /// That client aims at every limit instead. Only on request, because it puts megabytes into every log.
     pub greedy: bool,
     /// Mean time between leadership transfers requested by an operator, in microseconds, if there are any.
-    pub moves: Option<u64>,
+    pub leader_transfers: Option<u64>,
     /// Mean time between two customers of the [shop](crate::shop), in microseconds, if there is one. Only a
     /// [`Plan`](crate::plan::Plan) draws it.
     pub payments: Option<u64>,
@@ -396,7 +402,7 @@ pub struct Swarm {
     /// Mean time between two steps of the cluster's creation, in microseconds, if it goes on while the first founders
     /// run. It only does in runs with faults. Only a [`Plan`](crate::plan::Plan) draws it.
     pub late_founders: Option<u64>,
-    /// How long the healed part may take to recover, in microseconds, if not [`Swarm::bound`].
+    /// How long the healed part may take to recover, in microseconds, if not [`Swarm::recovery_bound`].
     pub liveness: Option<u64>,
 }
 
@@ -415,7 +421,7 @@ impl Swarm {
         let broken_links = broken_links(rng);
         let account_moves = account_moves(rng);
         let groups = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3]);
-        let shape = Shape::draw(rng, groups);
+        let shape = ClusterShape::draw(rng, groups);
         let mut mean_gaps = [300_000, 1_000_000, 3_000_000];
         let kinds: Vec<FaultKind> = match rng.below(20) {
             0 | 1 => Vec::new(),
@@ -436,17 +442,17 @@ impl Swarm {
                 slow: pick(rng, &[0, 0, 2, 20]),
                 torn: pick(rng, &[0, 0, 500, 1000]),
             },
-            decay: DecayOptions::default(),
+            bit_rot: BitRotOptions::default(),
             kinds,
-            withheld: Withheld::default(),
+            withheld: SkippedFaults::default(),
             mean_gap: pick(rng, &mean_gaps),
             mean_length: pick(rng, &[100_000, 500_000, 2_000_000]),
-            echoes: pick(rng, &[0, 0, 10, 100]),
-            asked_around: asked_around(rng),
-            mean_echo: pick(rng, &[200, 5_000, 500_000]),
-            late: pick(rng, &[0, 0, 0, 10, 100]),
-            mean_late: pick(rng, &[5_000, 500_000]),
-            most_down: pick(rng, &[1, 1, 2, shape.nodes().len()]),
+            duplicate_proposals: pick(rng, &[0, 0, 10, 100]),
+            broadcast_inquiries: broadcast_inquiries(rng),
+            mean_duplicate_delay: pick(rng, &[200, 5_000, 500_000]),
+            delayed_begins: pick(rng, &[0, 0, 0, 10, 100]),
+            mean_begin_delay: pick(rng, &[5_000, 500_000]),
+            max_down: pick(rng, &[1, 1, 2, shape.nodes().len()]),
             clients: clients(rng, SAFETY),
             client_count: between(rng, 1, 5) as u32,
             safety: SAFETY,
@@ -456,7 +462,7 @@ impl Swarm {
             broken_links,
             greedy: false,
             wrong_majority,
-            moves,
+            leader_transfers: moves,
             payments: None,
             controls: None,
             audits: None,
@@ -503,7 +509,7 @@ impl Swarm {
     /// Sets the mean time between two turns of the operator who changes members, and gives it spare nodes.
     pub fn change_members(&mut self, mean: Option<u64>) {
         self.members = mean;
-        self.clients.changing = mean.is_some();
+        self.clients.members_change = mean.is_some();
         self.shape.spares.clear();
         // Enough to relocate a group of three after one node is removed.
         let nodes = self.shape.nodes();
@@ -524,13 +530,13 @@ impl Swarm {
     /// Sets the mean time between two turns of the operator who moves shards, and prepares the clients for it.
     pub fn move_shards(&mut self, mean: Option<u64>) {
         self.shard_moves = mean;
-        self.clients.moving = mean.is_some();
+        self.clients.shards_move = mean.is_some();
         self.clients.pages = if mean.is_some() { 8 } else { 0 };
     }
 
     /// The same run on this cluster without random faults: a network with this mean delay in microseconds, good disks
     /// and clocks, and clients that only do the necessary.
-    pub(crate) fn calm(mut self, shape: Shape, mean_delay: u64) -> Swarm {
+    pub(crate) fn without_faults(mut self, shape: ClusterShape, mean_delay: u64) -> Swarm {
         self.shape = shape;
         self.kinds.clear();
         self.rights = None;
@@ -542,15 +548,15 @@ impl Swarm {
         self.move_shards(None);
         self.members = None;
         self.policies = None;
-        self.clients.changing = false;
+        self.clients.members_change = false;
         self.drift = Drift::None;
         self.malformed_client = false;
-        self.moves = None;
+        self.leader_transfers = None;
         self.repairs = None;
-        self.echoes = 0;
-        self.late = 0;
-        self.asked_around = 0;
-        self.network = NetworkOptions::calm(mean_delay);
+        self.duplicate_proposals = 0;
+        self.delayed_begins = 0;
+        self.broadcast_inquiries = 0;
+        self.network = NetworkOptions::without_faults(mean_delay);
         self.disk.mean_sync = 500;
         self.disk.slow = 0;
         self.disk.torn = 0;
@@ -581,7 +587,7 @@ impl Swarm {
     /// before its client learns that it must retry, and the transaction that holds its locks may be inquired about or
     /// notified only at the longest backoff interval. Then the same again for the requests that waited behind it, and a
     /// second for messages and disks.
-    pub fn bound(&self) -> u64 {
+    pub fn recovery_bound(&self) -> u64 {
         if let Some(bound) = self.liveness {
             return bound;
         }
@@ -591,38 +597,38 @@ impl Swarm {
         // A client may try all other nodes of the group before the leader, and wait for each.
         let nodes = self.shape.groups.iter().map(|(_, nodes)| nodes.len() as u64).max().unwrap_or(1);
         let request = self.clients.deadline + self.clients.timeout * nodes;
-        let pause = (8 * self.shape.inquire_after.0).max(NOTICED);
+        let pause = (8 * self.shape.inquire_after.0).max(LOSS_DETECTION_TIME);
         let sync = 1_000 * self.disk.mean_sync;
         // Pending transfers end by themselves once they have expired and their coordinator was notified again. A date
         // that was ahead runs at half speed.
         let slowness = if self.wrong_majority { 2 } else { 1 };
         let has_holds = self.clients.pending_accounts + self.clients.hostile > 0 || self.payments.is_some();
-        let expiry = if has_holds { slowness * (2 * LONGEST_TIMEOUT + TOLD_AGAIN) } else { 0 };
-        let moves = if self.clients.moving { MOVE + 8 * self.late_moves } else { 0 };
+        let expiry = if has_holds { slowness * (2 * LONGEST_TIMEOUT + EXPIRY_RETRY_TIME) } else { 0 };
+        let moves = if self.clients.shards_move { MOVE_TIME + 8 * self.late_moves } else { 0 };
         // Each step of a change may need an election, and clients must then find nodes that they have never heard of.
-        let members = if self.clients.changing { CHANGE + 2 * election + 2 * request } else { 0 };
+        let members = if self.clients.members_change { MEMBER_CHANGE_TIME + 2 * election + 2 * request } else { 0 };
         // Old nodes restart, and moves wait until all groups have finalized the upgrade.
-        let upgrade = if self.upgrade.is_some() { UPGRADE + election } else { 0 };
+        let upgrade = if self.upgrade.is_some() { UPGRADE_TIME + election } else { 0 };
         // The scrubber finds the damage, and a repair may need an election, a peer's snapshot and then an own one.
-        let repair = if self.decay.gap.is_some() { 2 * self.decay.scrub_every + election + REPAIR } else { 0 };
+        let repair = if self.bit_rot.gap.is_some() { 2 * self.bit_rot.scrub_every + election + REPAIR_TIME } else { 0 };
         repair + late + sync + election + expiry + moves + members + upgrade + 2 * (request + pause) + 1_000_000
     }
 }
 
 /// The longest time until a coordinator notices that a message to a working group was lost, and the copy is lost, too.
-const NOTICED: u64 = 2_000_000;
+const LOSS_DETECTION_TIME: u64 = 2_000_000;
 /// The longest time until a coordinator is notified again that a pending transfer has expired, and until one of its own
 /// attempts ends.
-const TOLD_AGAIN: u64 = 10_000_000;
+const EXPIRY_RETRY_TIME: u64 = 10_000_000;
 /// The longest time for a move: the rest after an attempt that has failed, another attempt, and its announcement.
-const MOVE: u64 = 14_000_000;
+const MOVE_TIME: u64 = 14_000_000;
 /// The longest time for the maps to spread before and after a change of members, and for the new ones to catch up.
-const CHANGE: u64 = 10_000_000;
+const MEMBER_CHANGE_TIME: u64 = 10_000_000;
 /// The longest time for a replica to ask each peer for what it lacks, and to replace the damaged files.
-const REPAIR: u64 = 10_000_000;
+const REPAIR_TIME: u64 = 10_000_000;
 /// The longest time for finalizing an upgrade in all groups: an order that finds a replica down, another one, and the
 /// next offer of a move.
-const UPGRADE: u64 = 10_000_000;
+const UPGRADE_TIME: u64 = 10_000_000;
 
 /// Drawn from a separate stream, so that existing seeds change in nothing else.
 fn moves(rng: &Rng) -> Option<u64> {
@@ -666,7 +672,7 @@ fn wrong_majority(rng: &Rng) -> bool {
 }
 
 /// Drawn from a separate stream, like [`moves`].
-fn asked_around(rng: &Rng) -> u64 {
+fn broadcast_inquiries(rng: &Rng) -> u64 {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x6172_6f75_6e64);
     pick(&mut own, &[0, 0, 200, 1000])
 }

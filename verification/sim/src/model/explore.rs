@@ -12,15 +12,17 @@ use stateright::{Checker, CheckerBuilder, Expectation, HasDiscoveries, Model, Pa
 use super::{Options, Search};
 
 /// The requirements of the checker on a state.
-pub(super) trait Snapshot: Clone + fmt::Debug + Hash + PartialEq + Send + Sync + 'static {}
-impl<T: Clone + fmt::Debug + Hash + PartialEq + Send + Sync + 'static> Snapshot for T {}
+pub(super) trait ModelState: Clone + fmt::Debug + Hash + PartialEq + Send + Sync + 'static {}
+impl<T: Clone + fmt::Debug + Hash + PartialEq + Send + Sync + 'static> ModelState for T {}
 
 /// The requirements of the checker on a step.
-pub(super) trait Step: Clone + fmt::Debug + PartialEq + Send + Sync + 'static {}
-impl<T: Clone + fmt::Debug + PartialEq + Send + Sync + 'static> Step for T {}
+pub(super) trait ModelAction: Clone + fmt::Debug + PartialEq + Send + Sync + 'static {}
+impl<T: Clone + fmt::Debug + PartialEq + Send + Sync + 'static> ModelAction for T {}
 
 /// A model that can describe its paths.
-pub(super) trait Describe: Model<State: Snapshot, Action: Step> + Send + Sync + Sized + 'static {
+pub(super) trait Describe:
+    Model<State: ModelState, Action: ModelAction> + Send + Sync + Sized + 'static
+{
     /// Describes a step.
     fn describe(&self, action: &Self::Action) -> String;
 
@@ -62,7 +64,7 @@ pub(super) fn properties<M: Describe>(model: &M, mut always: Vec<Property<M>>) -
 
 /// The claim of a property.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Claim {
+pub enum PropertyKind {
     /// It holds in every state.
     Always,
     /// It holds in at least one state: the model does something.
@@ -71,7 +73,7 @@ pub enum Claim {
 
 /// One step of a path, with its changes.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Line {
+pub struct PathStep {
     /// The step.
     pub action: String,
     /// Its changes.
@@ -80,33 +82,33 @@ pub struct Line {
 
 /// The result for a property, with a path: a counterexample for `Always`, an example for `Sometimes`.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Verdict {
+pub struct PropertyResult {
     /// The property.
     pub name: &'static str,
     /// Its claim.
-    pub claim: Claim,
+    pub claim: PropertyKind,
     /// A path to it, if one was found within the bounds. A counterexample is shortest if the search is breadth-first;
     /// an example needs [`Options::examples`].
-    pub path: Option<Vec<Line>>,
+    pub path: Option<Vec<PathStep>>,
     /// The bounds rule it out; this option would allow it.
     pub needs: Option<&'static str>,
 }
 
-impl Verdict {
+impl PropertyResult {
     /// Whether the property is broken.
     pub fn is_broken(&self) -> bool {
-        self.claim == Claim::Always && self.path.is_some()
+        self.claim == PropertyKind::Always && self.path.is_some()
     }
 
     /// Whether it should happen but was not found.
     pub fn is_missing(&self) -> bool {
-        self.claim == Claim::Sometimes && self.path.is_none() && self.needs.is_none()
+        self.claim == PropertyKind::Sometimes && self.path.is_none() && self.needs.is_none()
     }
 }
 
 /// The progress of a search.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Progress {
+pub struct SearchProgress {
     /// States generated, repeated ones included.
     pub generated: usize,
     /// Distinct states; for a simulation, the same as `generated`.
@@ -119,13 +121,13 @@ pub struct Progress {
 
 /// The results of a search.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct SearchReport {
     /// How far it came.
-    pub progress: Progress,
+    pub progress: SearchProgress,
     /// Every state within the bounds of the model was visited; otherwise a bound of the search was reached.
     pub exhausted: bool,
     /// One verdict for every property.
-    pub verdicts: Vec<Verdict>,
+    pub verdicts: Vec<PropertyResult>,
 }
 
 /// What a search has shown.
@@ -143,15 +145,15 @@ pub enum Conclusion {
     Violated,
 }
 
-impl Report {
+impl SearchReport {
     /// Whether a property is broken.
     pub fn is_broken(&self) -> bool {
-        self.verdicts.iter().any(Verdict::is_broken)
+        self.verdicts.iter().any(PropertyResult::is_broken)
     }
 
     /// The numbers of `Sometimes` properties that were reached, and that the bounds allow.
     pub fn reached(&self) -> (usize, usize) {
-        let is_reached = |verdict: &&Verdict| verdict.claim == Claim::Sometimes && verdict.path.is_some();
+        let is_reached = |verdict: &&PropertyResult| verdict.claim == PropertyKind::Sometimes && verdict.path.is_some();
         let reached = self.verdicts.iter().filter(is_reached).count();
         (reached, reached + self.verdicts.iter().filter(|verdict| verdict.is_missing()).count())
     }
@@ -178,21 +180,21 @@ impl Report {
     }
 }
 
-struct Watch<'a> {
-    tell: &'a (dyn Fn(Progress) + Sync),
-    last: Progress,
+struct ProgressReporter<'a> {
+    on_progress: &'a (dyn Fn(SearchProgress) + Sync),
+    last: SearchProgress,
 }
 
-impl<M: Model> Reporter<M> for Watch<'_> {
+impl<M: Model> Reporter<M> for ProgressReporter<'_> {
     fn report_checking(&mut self, data: ReportData) {
-        self.last = Progress {
+        self.last = SearchProgress {
             generated: data.total_states,
             unique: data.unique_states,
             depth: data.max_depth.saturating_sub(1),
             elapsed: data.duration,
         };
         if !data.done {
-            (self.tell)(self.last);
+            (self.on_progress)(self.last);
         }
     }
 
@@ -224,14 +226,14 @@ fn builder<M: Describe>(model: M, options: &Options) -> CheckerBuilder<M> {
 pub(super) fn explore<M: Describe>(
     make: &dyn Fn() -> M,
     options: &Options,
-    on_progress: &(dyn Fn(Progress) + Sync),
-) -> Report {
+    on_progress: &(dyn Fn(SearchProgress) + Sync),
+) -> SearchReport {
     let mut report = search(make(), options, on_progress);
     if options.search != Search::Breadth {
         return report;
     }
     while let Some(steps) = report.shortest_counterexample().filter(|steps| *steps > 0) {
-        let next = search(make(), &exactly(options, steps - 1), on_progress);
+        let next = search(make(), &exhaustive_to_depth(options, steps - 1), on_progress);
         if !next.is_broken() {
             return report;
         }
@@ -244,7 +246,7 @@ pub(super) fn explore<M: Describe>(
 }
 
 /// A complete search up to some depth. With one thread, states are visited by distance, so none is left out.
-fn exactly(options: &Options, depth: usize) -> Options {
+fn exhaustive_to_depth(options: &Options, depth: usize) -> Options {
     Options { depth: Some(depth), threads: 1, ..options.clone() }
 }
 
@@ -252,16 +254,17 @@ fn exactly(options: &Options, depth: usize) -> Options {
 fn find_examples<M: Describe>(
     make: &dyn Fn() -> M,
     options: &Options,
-    on_progress: &(dyn Fn(Progress) + Sync),
-    report: &mut Report,
+    on_progress: &(dyn Fn(SearchProgress) + Sync),
+    report: &mut SearchReport,
 ) {
     let longest = report.verdicts.iter().filter_map(|verdict| verdict.path.as_ref().map(Vec::len)).max().unwrap_or(0);
-    let mut open: Vec<&mut Verdict> = report.verdicts.iter_mut().filter(|verdict| verdict.path.is_some()).collect();
+    let mut open: Vec<&mut PropertyResult> =
+        report.verdicts.iter_mut().filter(|verdict| verdict.path.is_some()).collect();
     for depth in 0..longest {
         if open.is_empty() {
             return;
         }
-        let found = search(make(), &exactly(options, depth), on_progress).verdicts;
+        let found = search(make(), &exhaustive_to_depth(options, depth), on_progress).verdicts;
         open.retain_mut(|verdict| {
             let shorter = found.iter().find(|other| other.name == verdict.name).and_then(|other| other.path.clone());
             let is_found = shorter.is_some();
@@ -273,8 +276,8 @@ fn find_examples<M: Describe>(
     }
 }
 
-fn search<M: Describe>(model: M, options: &Options, on_progress: &(dyn Fn(Progress) + Sync)) -> Report {
-    let mut reporter = Watch { tell: on_progress, last: Progress::default() };
+fn search<M: Describe>(model: M, options: &Options, on_progress: &(dyn Fn(SearchProgress) + Sync)) -> SearchReport {
+    let mut reporter = ProgressReporter { on_progress, last: SearchProgress::default() };
     let builder = builder(model, options);
     match options.search {
         Search::Breadth => report(&builder.spawn_bfs().join_and_report(&mut reporter), &reporter.last, options),
@@ -286,34 +289,35 @@ fn search<M: Describe>(model: M, options: &Options, on_progress: &(dyn Fn(Progre
     }
 }
 
-fn report<M: Describe>(checker: &impl Checker<M>, progress: &Progress, options: &Options) -> Report {
+fn report<M: Describe>(checker: &impl Checker<M>, progress: &SearchProgress, options: &Options) -> SearchReport {
     let model = checker.model();
     let mut paths = checker.discoveries();
     let mut verdict = |name, claim, needs| {
         let path = paths.remove(name).map(|path| lines(model, path));
-        Verdict { name, claim, path, needs }
+        PropertyResult { name, claim, path, needs }
     };
     let always = model.properties().into_iter().filter(|property| property.expectation == Expectation::Always);
-    let mut verdicts: Vec<Verdict> = always.map(|property| verdict(property.name, Claim::Always, None)).collect();
-    verdicts.extend(model.sometimes().into_iter().map(|one| verdict(one.name, Claim::Sometimes, one.needs)));
-    let broken = verdicts.iter().any(Verdict::is_broken);
+    let mut verdicts: Vec<PropertyResult> =
+        always.map(|property| verdict(property.name, PropertyKind::Always, None)).collect();
+    verdicts.extend(model.sometimes().into_iter().map(|one| verdict(one.name, PropertyKind::Sometimes, one.needs)));
+    let broken = verdicts.iter().any(PropertyResult::is_broken);
     // With several threads, the checker may lose updates of the greatest depth, so it may have reached the limit.
     let deep = options.depth.is_some_and(|depth| options.threads > 1 || progress.depth + 1 >= bound(depth));
     let many = options.states.is_some_and(|states| progress.generated >= states);
     let exhaustive = !matches!(options.search, Search::Simulation { .. });
     // States beyond the bound were generated but not visited.
     let depth = options.depth.map_or(progress.depth, |depth| depth.min(progress.depth));
-    let progress = Progress { depth, ..*progress };
-    Report { progress, exhausted: exhaustive && !broken && !deep && !many, verdicts }
+    let progress = SearchProgress { depth, ..*progress };
+    SearchReport { progress, exhausted: exhaustive && !broken && !deep && !many, verdicts }
 }
 
-fn lines<M: Describe>(model: &M, path: Path<M::State, M::Action>) -> Vec<Line> {
+fn lines<M: Describe>(model: &M, path: Path<M::State, M::Action>) -> Vec<PathStep> {
     let steps = path.into_vec();
     let pairs = steps.iter().zip(steps.iter().skip(1));
     pairs
         .filter_map(|((before, action), (after, _))| {
             let action = model.describe(action.as_ref()?);
-            Some(Line { action, changes: model.changes(before, after) })
+            Some(PathStep { action, changes: model.changes(before, after) })
         })
         .collect()
 }

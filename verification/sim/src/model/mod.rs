@@ -30,11 +30,11 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::panic;
 
-pub use explore::{Claim, Conclusion, Line, Progress, Report, Verdict};
+pub use explore::{Conclusion, PathStep, PropertyKind, PropertyResult, SearchProgress, SearchReport};
 
 /// The protocols that have a model.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Name {
+pub enum ModelName {
     /// Multi-Paxos within a group.
     Paxos,
     /// Two-phase commit between groups.
@@ -47,33 +47,34 @@ pub enum Name {
     Members,
 }
 
-impl Name {
+impl ModelName {
     /// Every model.
-    pub const ALL: [Name; 5] = [Name::Paxos, Name::Commit, Name::Bundles, Name::Move, Name::Members];
+    pub const ALL: [ModelName; 5] =
+        [ModelName::Paxos, ModelName::Commit, ModelName::Bundles, ModelName::Move, ModelName::Members];
 
     /// Its name on the command line.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Name::Paxos => "paxos",
-            Name::Commit => "commit",
-            Name::Bundles => "bundles",
-            Name::Move => "move",
-            Name::Members => "members",
+            ModelName::Paxos => "paxos",
+            ModelName::Commit => "commit",
+            ModelName::Bundles => "bundles",
+            ModelName::Move => "move",
+            ModelName::Members => "members",
         }
     }
 
     /// The model of this name.
-    pub fn from_name(name: &str) -> Option<Name> {
-        Name::ALL.into_iter().find(|model| model.as_str() == name)
+    pub fn from_name(name: &str) -> Option<ModelName> {
+        ModelName::ALL.into_iter().find(|model| model.as_str() == name)
     }
 
     /// The invariants that are checked only on request.
     pub const fn invariants(self) -> &'static [&'static str] {
         match self {
-            Name::Paxos | Name::Members => paxos::INVARIANTS,
-            Name::Commit => commit::INVARIANTS,
-            Name::Bundles => commit::bundles::INVARIANTS,
-            Name::Move => &[],
+            ModelName::Paxos | ModelName::Members => paxos::INVARIANTS,
+            ModelName::Commit => commit::INVARIANTS,
+            ModelName::Bundles => commit::bundles::INVARIANTS,
+            ModelName::Move => &[],
         }
     }
 }
@@ -152,21 +153,21 @@ pub struct Options {
 
 impl Options {
     /// The default bounds of a model: a search of one or two minutes.
-    pub fn of(model: Name) -> Options {
+    pub fn of(model: ModelName) -> Options {
         let (elections, crashes, doubts, timers, commands) = match model {
-            Name::Paxos => (1, 1, 1, 0, 1),
-            Name::Commit => (1, 1, 0, 1, 1),
-            Name::Bundles => (0, 1, 0, 0, 3),
-            Name::Move => (1, 1, 0, 0, 1),
-            Name::Members => (0, 0, 0, 1, 0),
+            ModelName::Paxos => (1, 1, 1, 0, 1),
+            ModelName::Commit => (1, 1, 0, 1, 1),
+            ModelName::Bundles => (0, 1, 0, 0, 3),
+            ModelName::Move => (1, 1, 0, 0, 1),
+            ModelName::Members => (0, 0, 0, 1, 0),
         };
         Options {
             elections,
             moves: 0,
-            orders: u8::from(model == Name::Move),
-            exchanged: u8::from(model == Name::Members),
+            orders: u8::from(model == ModelName::Move),
+            exchanged: u8::from(model == ModelName::Members),
             across: false,
-            lost: model == Name::Bundles,
+            lost: model == ModelName::Bundles,
             crashes,
             doubts,
             duplicates: 0,
@@ -177,7 +178,7 @@ impl Options {
             end_at_once: false,
             late_account: false,
             locked_account: false,
-            cancels: u8::from(model == Name::Bundles),
+            cancels: u8::from(model == ModelName::Bundles),
             retries: 1,
             invariants: Vec::new(),
             depth: None,
@@ -194,7 +195,7 @@ impl Options {
 enum Rule {
     Agreement,
     AppliedPrefix,
-    DurableBeforeSaid,
+    DurableBeforeSent,
     OneLogPerBallot,
     Assertion,
 }
@@ -204,7 +205,7 @@ impl fmt::Display for Rule {
         f.write_str(match self {
             Rule::Agreement => "agreement",
             Rule::AppliedPrefix => "the applied prefix never changes",
-            Rule::DurableBeforeSaid => "durable before said",
+            Rule::DurableBeforeSent => "durable before said",
             Rule::OneLogPerBallot => "one log per ballot",
             Rule::Assertion => "the roles' assertions hold",
         })
@@ -213,7 +214,7 @@ impl fmt::Display for Rule {
 
 /// A violated rule, with details. The model stops there.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
-struct Broken {
+struct RuleViolation {
     rule: Rule,
     text: String,
 }
@@ -226,13 +227,15 @@ fn panic_text(panic: &(dyn Any + Send)) -> String {
 /// Searches a model. Calls `on_progress` a few times a second.
 ///
 /// The assertions of the roles are part of what is checked, so their panics are caught and not printed.
-pub fn check(model: Name, options: &Options, on_progress: &(dyn Fn(Progress) + Sync)) -> Report {
+pub fn check(model: ModelName, options: &Options, on_progress: &(dyn Fn(SearchProgress) + Sync)) -> SearchReport {
     let hook = panic::take_hook();
     panic::set_hook(Box::new(|_| {}));
     let report = match model {
-        Name::Paxos | Name::Members => explore::explore(&|| paxos::Paxos::new(options), options, on_progress),
-        Name::Commit | Name::Bundles | Name::Move => {
-            explore::explore(&|| commit::Commit::new(model, options), options, on_progress)
+        ModelName::Paxos | ModelName::Members => {
+            explore::explore(&|| paxos::PaxosModel::new(options), options, on_progress)
+        }
+        ModelName::Commit | ModelName::Bundles | ModelName::Move => {
+            explore::explore(&|| commit::CommitModel::new(model, options), options, on_progress)
         }
     };
     panic::set_hook(hook);
@@ -243,11 +246,11 @@ pub fn check(model: Name, options: &Options, on_progress: &(dyn Fn(Progress) + S
 ///
 /// # Panics
 /// If it cannot listen on the address.
-pub fn serve(model: Name, options: &Options, address: SocketAddr) {
+pub fn serve(model: ModelName, options: &Options, address: SocketAddr) {
     match model {
-        Name::Paxos | Name::Members => explore::serve(paxos::Paxos::new(options), options, address),
-        Name::Commit | Name::Bundles | Name::Move => {
-            explore::serve(commit::Commit::new(model, options), options, address)
+        ModelName::Paxos | ModelName::Members => explore::serve(paxos::PaxosModel::new(options), options, address),
+        ModelName::Commit | ModelName::Bundles | ModelName::Move => {
+            explore::serve(commit::CommitModel::new(model, options), options, address)
         }
     }
 }

@@ -5,10 +5,10 @@ use std::hash::{Hash, Hasher};
 
 use drachma_protocol::message::address::Address;
 
-use super::shared::Shared;
+use super::shared::Hashed;
 
 /// Further copies of a message count as lost: without timers nothing is sent more often.
-const COPIES: u8 = 2;
+const MAX_COPIES: u8 = 2;
 
 /// A message with sender and receiver.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Envelope<M> {
 
 /// The messages in flight, by digest, with the number of copies.
 pub(super) struct Network<M> {
-    messages: Vec<(Shared<Envelope<M>>, u8)>,
+    messages: Vec<(Hashed<Envelope<M>>, u8)>,
 }
 
 // Derived implementations would require the same traits of the messages.
@@ -52,19 +52,19 @@ impl<M> Network<M> {
     }
 
     /// Every distinct message, in a fixed order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Shared<Envelope<M>>> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Hashed<Envelope<M>>> {
         self.messages.iter().map(|(envelope, _)| envelope)
     }
 
-    pub(super) fn add(&mut self, envelope: Shared<Envelope<M>>) {
+    pub(super) fn add(&mut self, envelope: Hashed<Envelope<M>>) {
         match self.find(&envelope) {
-            Ok(index) => self.messages[index].1 = (self.messages[index].1 + 1).min(COPIES),
+            Ok(index) => self.messages[index].1 = (self.messages[index].1 + 1).min(MAX_COPIES),
             Err(index) => self.messages.insert(index, (envelope, 1)),
         }
     }
 
     /// Removes one copy.
-    pub(super) fn take(&mut self, envelope: &Shared<Envelope<M>>) {
+    pub(super) fn take(&mut self, envelope: &Hashed<Envelope<M>>) {
         if let Ok(index) = self.find(envelope) {
             self.messages[index].1 -= 1;
             if self.messages[index].1 == 0 {
@@ -79,12 +79,12 @@ impl<M> Network<M> {
     }
 
     /// Removes one copy of the first message.
-    pub(super) fn pop(&mut self) -> Option<Shared<Envelope<M>>> {
+    pub(super) fn pop(&mut self) -> Option<Hashed<Envelope<M>>> {
         let first = self.iter().next().cloned();
         first.inspect(|envelope| self.take(envelope))
     }
 
-    fn find(&self, envelope: &Shared<Envelope<M>>) -> Result<usize, usize> {
+    fn find(&self, envelope: &Hashed<Envelope<M>>) -> Result<usize, usize> {
         self.messages.binary_search_by_key(&envelope.digest(), |(other, _)| other.digest())
     }
 }
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn copies_are_counted_and_the_order_of_sending_does_not_matter() {
         let at = |node| Address { node: NodeId(node), group: GroupId(1), role: RoleKind::Leader };
-        let envelope = |text| Shared::new(Envelope { from: at(1), to: at(2), message: text });
+        let envelope = |text| Hashed::new(Envelope { from: at(1), to: at(2), message: text });
         let mut one = Network::new();
         let mut other = Network::new();
         for text in ["a", "b", "b"] {

@@ -30,49 +30,49 @@ pub(super) fn digest(value: &impl fmt::Debug) -> u128 {
 }
 
 /// A value with its digest. Values with the same digest are equal.
-pub(super) struct Shared<T> {
+pub(super) struct Hashed<T> {
     digest: u128,
     value: Arc<T>,
 }
 
-impl<T: fmt::Debug> Shared<T> {
-    pub(super) fn new(value: T) -> Shared<T> {
-        Shared { digest: digest(&value), value: Arc::new(value) }
+impl<T: fmt::Debug> Hashed<T> {
+    pub(super) fn new(value: T) -> Hashed<T> {
+        Hashed { digest: digest(&value), value: Arc::new(value) }
     }
 }
 
-impl<T> Shared<T> {
+impl<T> Hashed<T> {
     pub(super) fn digest(&self) -> u128 {
         self.digest
     }
 }
 
-impl<T> Clone for Shared<T> {
-    fn clone(&self) -> Shared<T> {
-        Shared { digest: self.digest, value: Arc::clone(&self.value) }
+impl<T> Clone for Hashed<T> {
+    fn clone(&self) -> Hashed<T> {
+        Hashed { digest: self.digest, value: Arc::clone(&self.value) }
     }
 }
 
-impl<T> Deref for Shared<T> {
+impl<T> Deref for Hashed<T> {
     type Target = T;
     fn deref(&self) -> &T {
         &self.value
     }
 }
 
-impl<T> PartialEq for Shared<T> {
-    fn eq(&self, other: &Shared<T>) -> bool {
+impl<T> PartialEq for Hashed<T> {
+    fn eq(&self, other: &Hashed<T>) -> bool {
         self.digest == other.digest
     }
 }
 
-impl<T> Hash for Shared<T> {
+impl<T> Hash for Hashed<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u128(self.digest);
     }
 }
 
-impl<T: fmt::Debug> fmt::Debug for Shared<T> {
+impl<T: fmt::Debug> fmt::Debug for Hashed<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.value.fmt(f)
     }
@@ -116,9 +116,9 @@ mod tests {
 
     #[test]
     fn values_are_equal_by_what_they_show() {
-        let a = Shared::new(vec![1, 2]);
-        let b = Shared::new(vec![1, 2]);
-        let c = Shared::new(vec![2, 1]);
+        let a = Hashed::new(vec![1, 2]);
+        let b = Hashed::new(vec![1, 2]);
+        let c = Hashed::new(vec![2, 1]);
         assert!(a == b && a != c);
         assert_eq!(a.digest(), b.digest());
         assert_eq!(a.len(), 2);

@@ -1,15 +1,15 @@
 //! Fault scripts: which faults to inject, when, and on which nodes. The same script runs on a simulated cluster and on
 //! real processes.
 //!
-//! A [`Script`] is a list of [`Step`]s. Its [`Director`] watches the cluster and returns what is due as [`Act`]s: the
-//! simulated [`world`](crate::world) carries them out on simulated nodes, `drachma chaos` on processes. Everything that
-//! a script leaves open is drawn from a seed.
+//! A [`Script`] is a list of [`ScriptStep`]s. Its [`Director`] watches the cluster and returns what is due as
+//! [`FaultAction`]s: the simulated [`world`](crate::world) carries them out on simulated nodes, `drachma chaos` on
+//! processes. Everything that a script leaves open is drawn from a seed.
 
 mod director;
-mod growth;
-mod stage;
+mod setup;
 #[cfg(test)]
 mod tests;
+mod topology;
 mod verb;
 
 use std::collections::BTreeSet;
@@ -17,19 +17,19 @@ use std::fmt;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 
-use crate::faults::Point;
+use crate::faults::TrapPoint;
 
-pub use drachma_workload::play::Name as Workload;
+pub use drachma_workload::spec::WorkloadName as Workload;
 
-pub use director::{Cue, Director, Seen, USUAL_STEP};
-pub use stage::{shape, swarm};
+pub use director::{Director, DirectorView, DueStep, USUAL_STEP};
+pub use setup::{shape, swarm};
 pub use verb::Verb;
 
 #[cfg(doc)]
-use crate::faults::Act;
+use crate::faults::FaultAction;
 
 /// A duration in microseconds longer than any run: until something else ends the fault, or the run ends.
-pub const FOR_EVER: u64 = 1 << 50;
+pub const FOREVER: u64 = 1 << 50;
 
 /// A fault script.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,7 +51,7 @@ pub struct Script {
     /// Whether a continuous backup runs beside real processes, and is verified at the end.
     pub backup: bool,
     /// The faults.
-    pub steps: Vec<Step>,
+    pub steps: Vec<ScriptStep>,
 }
 
 impl Script {
@@ -63,17 +63,17 @@ impl Script {
 
 /// A fault to inject.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Step {
+pub struct ScriptStep {
     /// Earliest time in microseconds.
     pub at: u64,
     /// Only when this happens.
-    pub on: Option<Moment>,
+    pub on: Option<Trigger>,
     /// Repeat at this interval, in microseconds, until the end.
     pub every: Option<u64>,
     /// The kinds of fault; one of them is drawn each time.
     pub verbs: Vec<Verb>,
     /// The nodes concerned.
-    pub whom: Whom,
+    pub selector: NodeSelector,
     /// Duration in microseconds.
     pub length: u64,
     /// Frames affected, per 1,000, for faults of single frames.
@@ -84,13 +84,13 @@ pub struct Step {
     pub factor: u32,
 }
 
-impl Step {
+impl ScriptStep {
     /// The numbers of its faults in `docs/internals/testing.md#inject-faults`.
     pub fn faults(&self) -> BTreeSet<u8> {
-        let of = |verb: &Verb| match (verb, &self.whom, self.on) {
-            (Verb::Kill | Verb::Pause, _, Some(Moment::Point(_))) => vec![13],
-            (Verb::Kill, Whom::Group(_), _) => vec![16],
-            (Verb::Kill, Whom::All, _) => vec![17],
+        let of = |verb: &Verb| match (verb, &self.selector, self.on) {
+            (Verb::Kill | Verb::Pause, _, Some(Trigger::Point(_))) => vec![13],
+            (Verb::Kill, NodeSelector::Group(_), _) => vec![16],
+            (Verb::Kill, NodeSelector::All, _) => vec![17],
             (verb, ..) => verb.faults().to_vec(),
         };
         self.verbs.iter().flat_map(of).collect()
@@ -99,7 +99,7 @@ impl Step {
 
 /// The condition that a step waits for.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Moment {
+pub enum Trigger {
     /// A group has a new leader.
     Elected(GroupId),
     /// Clients have got this many `committed` responses.
@@ -107,12 +107,12 @@ pub enum Moment {
     /// A group has lost a voter.
     Removed,
     /// A node reaches a point of its work.
-    Point(Point),
+    Point(TrapPoint),
 }
 
 /// The nodes concerned. If there is a choice, it is drawn each time.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Whom {
+pub enum NodeSelector {
     /// Exactly these nodes.
     Nodes(Vec<NodeId>),
     /// All nodes.
@@ -127,17 +127,19 @@ pub enum Whom {
     Any,
 }
 
-impl fmt::Display for Whom {
+impl fmt::Display for NodeSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Whom::Nodes(nodes) => f.write_str(&nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")),
-            Whom::All => f.write_str("all"),
-            Whom::Group(group) => write!(f, "{group}"),
-            Whom::Leader(Some(group)) => write!(f, "leader of {group}"),
-            Whom::Leader(None) => f.write_str("leader"),
-            Whom::Follower(Some(group)) => write!(f, "follower of {group}"),
-            Whom::Follower(None) => f.write_str("follower"),
-            Whom::Any => f.write_str("any"),
+            NodeSelector::Nodes(nodes) => {
+                f.write_str(&nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "))
+            }
+            NodeSelector::All => f.write_str("all"),
+            NodeSelector::Group(group) => write!(f, "{group}"),
+            NodeSelector::Leader(Some(group)) => write!(f, "leader of {group}"),
+            NodeSelector::Leader(None) => f.write_str("leader"),
+            NodeSelector::Follower(Some(group)) => write!(f, "follower of {group}"),
+            NodeSelector::Follower(None) => f.write_str("follower"),
+            NodeSelector::Any => f.write_str("any"),
         }
     }
 }

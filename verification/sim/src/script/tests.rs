@@ -8,7 +8,7 @@ use drachma_protocol::placement::cluster::GroupFact;
 
 use super::*;
 use crate::disk::Crash;
-use crate::faults::{Act, FaultPoint};
+use crate::faults::{FaultAction, FaultPoint};
 
 fn groups() -> Vec<(GroupId, Vec<NodeId>)> {
     vec![(GroupId(1), [1, 2, 3].map(NodeId).to_vec()), (GroupId(2), [4, 5, 6].map(NodeId).to_vec())]
@@ -16,15 +16,25 @@ fn groups() -> Vec<(GroupId, Vec<NodeId>)> {
 
 /// The groups after their first entries.
 fn facts() -> Vec<GroupFact> {
-    let fact = |(group, nodes)| GroupFact { version: ReplicaId(3), ..GroupFact::founding(group, nodes, Vec::new()) };
+    let fact = |(group, nodes)| GroupFact { version: ReplicaId(3), ..GroupFact::bootstrap(group, nodes, Vec::new()) };
     groups().into_iter().map(fact).collect()
 }
 
-fn step(verb: Verb, whom: Whom) -> Step {
-    Step { at: 0, on: None, every: None, verbs: vec![verb], whom, length: 100, share: 10, by: 20, factor: 2 }
+fn step(verb: Verb, whom: NodeSelector) -> ScriptStep {
+    ScriptStep {
+        at: 0,
+        on: None,
+        every: None,
+        verbs: vec![verb],
+        selector: whom,
+        length: 100,
+        share: 10,
+        by: 20,
+        factor: 2,
+    }
 }
 
-fn director(steps: Vec<Step>) -> Director {
+fn director(steps: Vec<ScriptStep>) -> Director {
     let proves = String::new();
     let simulator_only = None;
     let workload = Workload::Transfer;
@@ -46,7 +56,7 @@ fn director(steps: Vec<Step>) -> Director {
 fn due(director: &mut Director, now: u64, leader: u16, committed: u64) -> Vec<String> {
     let leaders = BTreeMap::from([(GroupId(1), NodeId(leader))]);
     let running: Vec<NodeId> = (1..=6).map(NodeId).collect();
-    let seen = Seen { groups: &facts(), leaders: &leaders, running: &running, paused: &[], committed };
+    let seen = DirectorView { groups: &facts(), leaders: &leaders, running: &running, paused: &[], committed };
     director.due(now, &seen).into_iter().map(|cue| cue.text).collect()
 }
 
@@ -60,8 +70,8 @@ fn every_verb_has_its_word() {
 
 #[test]
 fn a_step_is_due_at_its_time_and_again_if_it_says_so() {
-    let once = Step { at: 50, ..step(Verb::Kill, Whom::Nodes(vec![NodeId(3)])) };
-    let again = Step { every: Some(100), ..step(Verb::Pause, Whom::Leader(Some(GroupId(1)))) };
+    let once = ScriptStep { at: 50, ..step(Verb::Kill, NodeSelector::Nodes(vec![NodeId(3)])) };
+    let again = ScriptStep { every: Some(100), ..step(Verb::Pause, NodeSelector::Leader(Some(GroupId(1)))) };
     let mut director = director(vec![once, again]);
     assert_eq!(due(&mut director, 0, 2, 0), ["pause n2"]);
     assert_eq!(due(&mut director, 60, 2, 0), ["kill n3"]);
@@ -71,9 +81,16 @@ fn a_step_is_due_at_its_time_and_again_if_it_says_so() {
 
 #[test]
 fn a_step_waits_for_its_moment() {
-    let elected =
-        Step { on: Some(Moment::Elected(GroupId(1))), every: Some(1), ..step(Verb::Kill, Whom::Leader(None)) };
-    let commits = Step { on: Some(Moment::Committed(10)), every: Some(1), ..step(Verb::Move, Whom::Group(GroupId(2))) };
+    let elected = ScriptStep {
+        on: Some(Trigger::Elected(GroupId(1))),
+        every: Some(1),
+        ..step(Verb::Kill, NodeSelector::Leader(None))
+    };
+    let commits = ScriptStep {
+        on: Some(Trigger::Committed(10)),
+        every: Some(1),
+        ..step(Verb::Move, NodeSelector::Group(GroupId(2)))
+    };
     let mut director = director(vec![elected, commits]);
     assert_eq!(due(&mut director, 0, 2, 9), ["kill n2"]);
     assert_eq!(due(&mut director, 10, 2, 10), ["move n4, n5, n6"]);
@@ -83,38 +100,40 @@ fn a_step_waits_for_its_moment() {
 
 #[test]
 fn the_first_node_at_a_point_is_chosen_unless_one_is_named() {
-    let point = Point::After(FaultPoint::Leaves(Leaves::Prepare));
-    let at_point = |whom| Step { on: Some(Moment::Point(point)), ..step(Verb::Kill, whom) };
-    let mut director = director(vec![at_point(Whom::Any), at_point(Whom::Nodes(vec![NodeId(4)]))]);
+    let point = TrapPoint::After(FaultPoint::Send(Leaves::Prepare));
+    let at_point = |whom| ScriptStep { on: Some(Trigger::Point(point)), ..step(Verb::Kill, whom) };
+    let mut director = director(vec![at_point(NodeSelector::Any), at_point(NodeSelector::Nodes(vec![NodeId(4)]))]);
     let leaders = BTreeMap::new();
-    let cues = director
-        .due(0, &Seen { groups: &facts(), leaders: &leaders, running: &[NodeId(1)], paused: &[], committed: 0 });
-    let acts: Vec<Act> = cues.into_iter().flat_map(|cue| cue.acts).collect();
-    let expected = [None, Some(NodeId(4))].map(|node| Act::CrashAt(node, point, 0, Crash::Kill, 100));
+    let cues = director.due(
+        0,
+        &DirectorView { groups: &facts(), leaders: &leaders, running: &[NodeId(1)], paused: &[], committed: 0 },
+    );
+    let acts: Vec<FaultAction> = cues.into_iter().flat_map(|cue| cue.actions).collect();
+    let expected = [None, Some(NodeId(4))].map(|node| FaultAction::CrashAt(node, point, 0, Crash::Kill, 100));
     assert_eq!(acts, expected);
 }
 
 #[test]
 fn a_step_without_a_target_waits_for_one() {
-    let mut director = director(vec![step(Verb::Partition, Whom::Leader(Some(GroupId(2))))]);
+    let mut director = director(vec![step(Verb::Partition, NodeSelector::Leader(Some(GroupId(2))))]);
     assert_eq!(due(&mut director, 0, 2, 0), [""; 0]);
     let leaders = BTreeMap::from([(GroupId(2), NodeId(6))]);
     let running = [NodeId(6)];
-    let cues =
-        director.due(9, &Seen { groups: &facts(), leaders: &leaders, running: &running, paused: &[], committed: 0 });
-    let Act::Cut(links, 100) = &cues[0].acts[0] else { panic!("{cues:?}") };
+    let cues = director
+        .due(9, &DirectorView { groups: &facts(), leaders: &leaders, running: &running, paused: &[], committed: 0 });
+    let FaultAction::Cut(links, 100) = &cues[0].actions[0] else { panic!("{cues:?}") };
     assert_eq!(links.len(), 2 * 5, "from n6 to all others and back");
 }
 
 #[test]
 fn a_change_waits_for_the_last_one_and_a_removal_is_a_moment() {
-    let replace = Step { every: Some(1), ..step(Verb::Replace, Whom::Leader(Some(GroupId(1)))) };
-    let kill = Step { on: Some(Moment::Removed), every: Some(1), ..step(Verb::Kill, Whom::All) };
+    let replace = ScriptStep { every: Some(1), ..step(Verb::Replace, NodeSelector::Leader(Some(GroupId(1)))) };
+    let kill = ScriptStep { on: Some(Trigger::Removed), every: Some(1), ..step(Verb::Kill, NodeSelector::All) };
     let mut director = director(vec![replace, kill]);
     let mut groups = facts();
     let leaders = BTreeMap::from([(GroupId(1), NodeId(2))]);
     let mut due = |now, groups: &[GroupFact]| -> Vec<String> {
-        let seen = Seen { groups, leaders: &leaders, running: &[NodeId(5)], paused: &[], committed: 0 };
+        let seen = DirectorView { groups, leaders: &leaders, running: &[NodeId(5)], paused: &[], committed: 0 };
         director.due(now, &seen).into_iter().map(|cue| cue.text).collect()
     };
     assert_eq!(due(0, &groups), ["replace g1: n2 out; n5 in"]);

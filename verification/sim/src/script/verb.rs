@@ -167,7 +167,7 @@ impl Verb {
     }
 
     /// Whether it changes members or groups.
-    pub fn is_growth(self) -> bool {
+    pub fn changes_topology(self) -> bool {
         matches!(self, Verb::Replace | Verb::Grow | Verb::Shrink | Verb::Relocate | Verb::AddGroup | Verb::RemoveGroup)
     }
 

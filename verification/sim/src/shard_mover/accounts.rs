@@ -10,7 +10,7 @@ use drachma_protocol::placement::event::{AccountsGoal, Goal};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::Nothing;
 
-use super::{Order, ShardMover};
+use super::{ScheduledOrder, ShardMover};
 use crate::client::client_accounts::ClientAccounts;
 use crate::client::names;
 use crate::client::pending_accounts::PendingAccounts;
@@ -60,7 +60,7 @@ impl Accounts {
 
 impl ShardMover {
     /// The new orders for accounts in a turn.
-    pub(super) fn account_orders(&mut self, map: &ShardMap) -> Vec<Order> {
+    pub(super) fn account_orders(&mut self, map: &ShardMap) -> Vec<ScheduledOrder> {
         if !self.rng.chance(self.accounts.percent) {
             return Vec::new();
         }
@@ -76,7 +76,10 @@ impl ShardMover {
                 let back: Vec<_> =
                     accounts.iter().map(|moved| AccountMove { from: moved.host, host: moved.from, ..*moved }).collect();
                 [1, 2, 4]
-                    .map(|times| Order { after: times * soon, ..self.start_accounts(target, source, back.clone()) })
+                    .map(|times| ScheduledOrder {
+                        after: times * soon,
+                        ..self.start_accounts(target, source, back.clone())
+                    })
                     .to_vec()
             }
             // Others at the same time, perhaps in the opposite direction.
@@ -87,19 +90,22 @@ impl ShardMover {
             // Their host or their shard is to leave, too.
             60..72 => {
                 let shard = map.ownership(pick(&mut self.rng, &[accounts[0].host, accounts[0].from]));
-                shard.map(|shard| Order { after: soon, ..self.away(shard) }).into_iter().collect()
+                shard.map(|shard| ScheduledOrder { after: soon, ..self.move_away(shard) }).into_iter().collect()
             }
             // Messages of the cancelled move are still on their way.
             72..87 => {
-                let again = Order { after: soon + soon / 4, ..self.start_accounts(source, target, accounts) };
-                vec![Order { after: soon, ..stop(MoveAction::Cancel(Nothing {})) }, again]
+                let again = ScheduledOrder { after: soon + soon / 4, ..self.start_accounts(source, target, accounts) };
+                vec![ScheduledOrder { after: soon, ..stop(MoveAction::Cancel(Nothing {})) }, again]
             }
-            87..94 => vec![Order { after: soon, ..stop(self.stop()) }, Order { after: 4 * soon, ..start.clone() }],
+            87..94 => vec![
+                ScheduledOrder { after: soon, ..stop(self.stop()) },
+                ScheduledOrder { after: 4 * soon, ..start.clone() },
+            ],
             _ => vec![self.wrong_accounts(source, target, accounts)],
         };
         // Not always just when the shards of this turn move.
         let delay = pick(&mut self.rng, &[0, 4 * self.duration, 8 * self.duration]);
-        [start].into_iter().chain(more).map(|next| Order { after: next.after + delay, ..next }).collect()
+        [start].into_iter().chain(more).map(|next| ScheduledOrder { after: next.after + delay, ..next }).collect()
     }
 
     /// A step of a reshard event, if accounts move in this run.
@@ -132,7 +138,7 @@ impl ShardMover {
         (source, target, all.into_iter().map(host).collect())
     }
 
-    fn start_accounts(&mut self, source: GroupId, target: GroupId, accounts: Vec<AccountMove>) -> Order {
+    fn start_accounts(&mut self, source: GroupId, target: GroupId, accounts: Vec<AccountMove>) -> ScheduledOrder {
         let Accounts { named, orders, .. } = &mut self.accounts;
         for moved in &accounts {
             named.entry(moved.account).or_insert(moved.from);
@@ -142,7 +148,7 @@ impl ShardMover {
     }
 
     /// An order that is invalid, or whose first account must be skipped.
-    fn wrong_accounts(&mut self, source: GroupId, target: GroupId, mut accounts: Vec<AccountMove>) -> Order {
+    fn wrong_accounts(&mut self, source: GroupId, target: GroupId, mut accounts: Vec<AccountMove>) -> ScheduledOrder {
         match self.rng.below(4) {
             0 => accounts.push(accounts[0]),
             1 => accounts[0].host = accounts[0].from,
@@ -153,6 +159,6 @@ impl ShardMover {
     }
 }
 
-pub(super) fn order(group: GroupId, order: AccountOrder) -> Order {
-    Order { after: 0, group, call: OperatorCall::MoveAccounts(MoveAccountsCall { order }) }
+pub(super) fn order(group: GroupId, order: AccountOrder) -> ScheduledOrder {
+    ScheduledOrder { after: 0, group, call: OperatorCall::MoveAccounts(MoveAccountsCall { order }) }
 }

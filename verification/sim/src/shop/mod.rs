@@ -16,7 +16,9 @@ mod transport;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use drachma_payments::{Answer, Code, Effect, Error, Kind, Lookup, Payer, Quantity, Question, Receipt, Titles, title};
+use drachma_payments::{
+    Code, DriverRequest, DriverResponse, Effect, Error, Lookup, Payer, Quantity, Receipt, ReceiptKind, Titles, title,
+};
 use drachma_protocol::ids::{NodeId, TxnId};
 use drachma_protocol::message::client::{Request, Response};
 use drachma_protocol::model::{
@@ -28,18 +30,18 @@ use drachma_protocol::time::Date;
 
 use orders::Orders;
 pub use orders::{CODE, LEDGER, Order, accounts, ledger};
-use transport::{CORRELATIONS, Got, Transport, Wanted};
+use transport::{CORRELATIONS, FinalResponse, RequestBody, Transport};
 
 use crate::clock::EPOCH;
 use crate::draw::{between, exponential};
 use crate::faults::Swarm;
-use crate::history::{Asked, CallRecord, Ended, History};
+use crate::history::{CallRecord, History, ShopRequest, ShopResult};
 
 /// The kinds of committed transactions. The coverage report counts the seeds in which each has occurred.
 pub const COMMITS: &[&str] =
     &["payment", "hold", "capture", "release", "sweep", "reversal", "freeze", "limit", "forced posting", "closing"];
 /// The other events of the shop that the coverage report counts.
-pub const TURNS: &[&str] = &[
+pub const CALL_EVENTS: &[&str] = &[
     "replay",
     "replay after a conflict",
     "name reused",
@@ -61,7 +63,7 @@ pub const TURNS: &[&str] = &[
 /// Maximum number of calls in progress before the end of the run.
 const CALLS_LIMIT: usize = 24;
 /// How long most calls wait for their results, in microseconds.
-const PATIENCE: u64 = 5_000_000;
+const CALL_TIMEOUT: u64 = 5_000_000;
 /// The call to which raw requests belong. It never ends, so they are repeated until the shop stops.
 const RAW: usize = usize::MAX;
 
@@ -86,7 +88,7 @@ pub enum ShopAction {
         /// The purpose.
         alarm: ShopAlarm,
     },
-    /// Count one of [`COMMITS`] or [`TURNS`].
+    /// Count one of [`COMMITS`] or [`CALL_EVENTS`].
     Count(&'static str),
 }
 
@@ -123,7 +125,7 @@ enum Machine {
 }
 
 /// A call in progress.
-struct Running {
+struct ActiveCall {
     client: u32,
     machine: Machine,
     /// The replies to each request of its question.
@@ -133,23 +135,23 @@ struct Running {
 /// A simulated application that uses named payments.
 pub struct Shop {
     /// Mean time between two customers, in microseconds; `None` once it has stopped.
-    mean: Option<u64>,
+    customer_interval: Option<u64>,
     /// The same for two cases of the back office.
-    cases: Option<u64>,
+    case_interval: Option<u64>,
     clients: u32,
-    founding: ShardMap,
+    initial_map: ShardMap,
     rng: Rng,
     orders: Orders,
     transport: Transport,
     /// By their index in the history.
-    calls: BTreeMap<usize, Running>,
+    calls: BTreeMap<usize, ActiveCall>,
     /// Every name in use, with whether a call has got its receipt.
     names: BTreeMap<TxnName, bool>,
     answers: usize,
 }
 
 impl Machine {
-    fn question(&self) -> Option<Question<'_>> {
+    fn question(&self) -> Option<DriverRequest<'_>> {
         match self {
             Machine::Pay(payer) => Some(payer.question()),
             Machine::Lookup(lookup) => Some(lookup.question()),
@@ -162,10 +164,10 @@ impl Shop {
     /// The shop of a run. It stays closed if the run has no payments or no clients.
     pub fn new(swarm: &Swarm, mut rng: Rng) -> Shop {
         Shop {
-            mean: swarm.payments.filter(|_| swarm.client_count > 0),
-            cases: swarm.controls,
+            customer_interval: swarm.payments.filter(|_| swarm.client_count > 0),
+            case_interval: swarm.controls,
             clients: swarm.client_count,
-            founding: swarm.shape.map.clone(),
+            initial_map: swarm.shape.map.clone(),
             orders: Orders::new(rng.fork()),
             transport: Transport::new(swarm, rng.fork()),
             rng,
@@ -176,7 +178,7 @@ impl Shop {
     }
 
     /// Whether a response on a client's connection is the shop's.
-    pub fn has_asked(&self, client: u32, correlation: u64) -> bool {
+    pub fn owns_correlation(&self, client: u32, correlation: u64) -> bool {
         client < self.clients && CORRELATIONS.contains(&correlation)
     }
 
@@ -191,7 +193,7 @@ impl Shop {
     }
 
     /// What it still waits for.
-    pub fn unrest(&self) -> Option<String> {
+    pub fn describe_unfinished(&self) -> Option<String> {
         if let Some(running) = self.calls.values().next() {
             return Some(format!(
                 "{} calls of the shop still wait, the first for {:?}",
@@ -204,16 +206,16 @@ impl Shop {
 
     /// Takes no more orders, and forces an outcome for every name without a receipt. The calls in progress go on.
     pub fn stop(&mut self, now: u64) {
-        self.mean = None;
+        self.customer_interval = None;
         self.transport.abandon(RAW);
         let open: Vec<_> =
             self.names.iter().filter(|(_, is_known)| !**is_known).map(|(name, _)| name.clone()).collect();
-        self.schedule(now, open.into_iter().map(|name| Order { after: 0, name, asked: Asked::Cancel }));
+        self.schedule(now, open.into_iter().map(|name| Order { after: 0, name, asked: ShopRequest::Cancel }));
     }
 
     /// Handles an alarm.
     pub fn on_alarm(&mut self, now: u64, alarm: ShopAlarm, history: &mut History) {
-        match (alarm, self.mean) {
+        match (alarm, self.customer_interval) {
             (ShopAlarm::Customer, Some(mean)) => {
                 let at = now + 1 + exponential(&mut self.rng, mean);
                 let orders = self.orders.draw();
@@ -221,7 +223,7 @@ impl Shop {
                 self.schedule(now, orders);
             }
             (ShopAlarm::Case, Some(_)) => {
-                let Some(mean) = self.cases else { return };
+                let Some(mean) = self.case_interval else { return };
                 let at = now + 1 + exponential(&mut self.rng, mean);
                 let orders = self.orders.draw_case();
                 self.wake(at, ShopAlarm::Case);
@@ -236,7 +238,7 @@ impl Shop {
             (ShopAlarm::Begin(order), None) if self.is_unsettled(&order.name) => self.begin(now, *order, history),
             (ShopAlarm::Resume(call), _) => {
                 let random = self.rng.next_u64() as u32;
-                self.answer(now, call, Ok(Answer::Paused(random)), history);
+                self.answer(now, call, Ok(DriverResponse::Paused(random)), history);
             }
             (ShopAlarm::GiveUp(call), Some(_)) => self.answer(now, call, Err(Status::Unknown.into()), history),
             (ShopAlarm::Retry { correlation, is_silent }, _) => self.transport.retry(now, correlation, is_silent),
@@ -251,17 +253,21 @@ impl Shop {
         let Some(running) = self.calls.get_mut(&call) else { return };
         self.answers += 1;
         let answer = match (result, running.machine.question()) {
-            (Got::Settled(outcome), _) => return self.end(now, call, Ended::Settled(outcome.into()), history),
+            (FinalResponse::Settled(outcome), _) => {
+                return self.end(now, call, ShopResult::Settled(outcome.into()), history);
+            }
             // As in the client library, only a read turns its status into an error.
-            (Got::Failed(status), Some(Question::Transact(_))) => {
-                Ok(Answer::Transacted { status, replayed: false, decision: None })
+            (FinalResponse::Failed(status), Some(DriverRequest::Transact(_))) => {
+                Ok(DriverResponse::Transacted { status, replayed: false, decision: None })
             }
-            (Got::Transacted(outcome, done), _) => {
-                Ok(Answer::Transacted { status: outcome.into(), replayed: done.replayed, decision: done.decision })
-            }
-            (Got::Failed(status), _) => Err(status.into()),
-            (Got::Replies(_), None) => unreachable!("a cancel reads nothing"),
-            (Got::Replies(replies), Some(question)) => {
+            (FinalResponse::Transacted(outcome, done), _) => Ok(DriverResponse::Transacted {
+                status: outcome.into(),
+                replayed: done.replayed,
+                decision: done.decision,
+            }),
+            (FinalResponse::Failed(status), _) => Err(status.into()),
+            (FinalResponse::Replies(_), None) => unreachable!("a cancel reads nothing"),
+            (FinalResponse::Replies(replies), Some(question)) => {
                 running.parts[index] = Some(replies);
                 let Some(parts) = running.parts.iter().cloned().collect::<Option<Vec<_>>>() else { return };
                 Ok(answer_of(&question, parts.concat()))
@@ -298,31 +304,31 @@ impl Shop {
             let at = now + exponential(&mut self.rng, 2_000_000);
             self.wake(at, ShopAlarm::Raw(action.clone()));
         }
-        let txn = action.txn(&self.founding);
+        let txn = action.txn(&self.initial_map);
         let client = self.rng.below(self.clients.into()) as u32;
         let body = match action {
-            Action::Transfer(transfer) => Wanted::Transfer(*transfer),
-            other => Wanted::Transact(txn, other.transaction().expect("the shop sends no expiry").clone()),
+            Action::Transfer(transfer) => RequestBody::Transfer(*transfer),
+            other => RequestBody::Transact(txn, other.transaction().expect("the shop sends no expiry").clone()),
         };
         self.transport.ask(now, client, body, Some((RAW, 0)));
     }
 
     fn begin(&mut self, now: u64, Order { name, asked, .. }: Order, history: &mut History) {
         let machine = match &asked {
-            Asked::Pay(payment) => {
+            ShopRequest::Pay(payment) => {
                 let payer = Payer::new(&name, Cow::Owned((**payment).clone()), Date(EPOCH + now));
                 Machine::Pay(Box::new(payer.expect("the shop draws valid payments")))
             }
-            Asked::Lookup => Machine::Lookup(Box::new(Lookup::new(&name))),
-            Asked::Cancel => Machine::Cancel,
+            ShopRequest::Lookup => Machine::Lookup(Box::new(Lookup::new(&name))),
+            ShopRequest::Cancel => Machine::Cancel,
         };
         let call = history.calls.len();
         let client = self.rng.below(self.clients.into()) as u32;
         self.names.entry(name.clone()).or_default();
-        self.calls.insert(call, Running { client, machine, parts: Vec::new() });
+        self.calls.insert(call, ActiveCall { client, machine, parts: Vec::new() });
         history.calls.push(CallRecord {
             name,
-            asked,
+            request: asked,
             invoked: now,
             read: Vec::new(),
             is_hidden: false,
@@ -330,41 +336,41 @@ impl Shop {
             is_forged: false,
             ended: None,
         });
-        let timeout = if self.rng.chance(8) { between(&mut self.rng, 50, 20_000) } else { PATIENCE };
+        let timeout = if self.rng.chance(8) { between(&mut self.rng, 50, 20_000) } else { CALL_TIMEOUT };
         self.wake(now + timeout, ShopAlarm::GiveUp(call));
         self.ask(now, call, history);
     }
 
     /// Sends the requests for the question of a call.
     fn ask(&mut self, now: u64, call: usize, history: &mut History) {
-        let Some(Running { client, machine, parts }) = self.calls.get_mut(&call) else { return };
+        let Some(ActiveCall { client, machine, parts }) = self.calls.get_mut(&call) else { return };
         let name = &history.calls[call].name;
         let mut id_to_steal = None;
         let mut forged = None;
         let each = |ids: &[TxnId], read: fn(TxnId) -> Operation| {
-            let reads = |ids: &[TxnId]| Wanted::Query(ids.iter().copied().map(read).collect());
+            let reads = |ids: &[TxnId]| RequestBody::Query(ids.iter().copied().map(read).collect());
             ids.chunk_by(|one, other| one.first == other.first).map(reads).into_iter().collect::<Vec<_>>()
         };
         let question = machine.question();
         let requests = match &question {
-            None => vec![Wanted::Cancel(name.txn(&self.founding), Some(name.clone()))],
-            Some(Question::Ledger(_)) => Vec::new(),
-            Some(Question::Record(name) | Question::Rival(name)) => {
-                each(&[name.txn(&self.founding)], Operation::Record)
+            None => vec![RequestBody::Cancel(name.txn(&self.initial_map), Some(name.clone()))],
+            Some(DriverRequest::Ledger(_)) => Vec::new(),
+            Some(DriverRequest::Record(name) | DriverRequest::ExistingRecord(name)) => {
+                each(&[name.txn(&self.initial_map)], Operation::Record)
             }
-            Some(Question::Accounts(ids)) => ids.iter().copied().map(Wanted::Read).collect(),
-            Some(Question::Outcomes(ids)) => {
-                id_to_steal = ids.first().copied().filter(|_| history.calls[call].asked != Asked::Lookup);
+            Some(DriverRequest::Accounts(ids)) => ids.iter().copied().map(RequestBody::Read).collect(),
+            Some(DriverRequest::Outcomes(ids)) => {
+                id_to_steal = ids.first().copied().filter(|_| history.calls[call].request != ShopRequest::Lookup);
                 each(ids, Operation::Outcome)
             }
-            Some(Question::Holds(ids)) => each(ids, Operation::Hold),
-            Some(Question::Titles(ids)) => each(ids, Operation::Record),
-            Some(Question::Transact(transaction)) => {
-                id_to_steal = transaction.operations.iter().find_map(Operation::named);
-                forged = forgery(transaction).map(|fake| Wanted::Transact(name.txn(&self.founding), fake));
-                vec![Wanted::Transact(name.txn(&self.founding), (*transaction).clone())]
+            Some(DriverRequest::Holds(ids)) => each(ids, Operation::ReadHold),
+            Some(DriverRequest::Titles(ids)) => each(ids, Operation::Record),
+            Some(DriverRequest::Transact(transaction)) => {
+                id_to_steal = transaction.operations.iter().find_map(Operation::own_id);
+                forged = forgery(transaction).map(|fake| RequestBody::Transact(name.txn(&self.initial_map), fake));
+                vec![RequestBody::Transact(name.txn(&self.initial_map), (*transaction).clone())]
             }
-            Some(Question::Pause) => {
+            Some(DriverRequest::Pause) => {
                 let at = now + exponential(&mut self.rng, 5_000);
                 self.count("slot taken");
                 return self.wake(at, ShopAlarm::Resume(call));
@@ -376,10 +382,10 @@ impl Shop {
         }
 
         // Now and then an attacker gets in first: it cancels an id that the call needs, or takes its name.
-        if let Some(id) = id_to_steal.filter(|_| self.mean.is_some() && self.rng.chance(4)) {
-            self.transport.ask(now, *client, Wanted::Cancel(id, None), None);
+        if let Some(id) = id_to_steal.filter(|_| self.customer_interval.is_some() && self.rng.chance(4)) {
+            self.transport.ask(now, *client, RequestBody::Cancel(id, None), None);
         }
-        if let Some(forged) = forged.filter(|_| self.mean.is_some() && self.rng.chance(4)) {
+        if let Some(forged) = forged.filter(|_| self.customer_interval.is_some() && self.rng.chance(4)) {
             history.calls[call].is_forged = true;
             self.transport.actions.push(ShopAction::Count("name forged"));
             self.transport.ask(now, *client, forged, None);
@@ -391,48 +397,48 @@ impl Shop {
     }
 
     /// Passes an answer to a call, unless that has ended.
-    fn answer(&mut self, now: u64, call: usize, answer: Result<Answer, Error>, history: &mut History) {
+    fn answer(&mut self, now: u64, call: usize, answer: Result<DriverResponse, Error>, history: &mut History) {
         let Some(running) = self.calls.get_mut(&call) else { return };
         match &answer {
-            Ok(Answer::Accounts(found)) => {
+            Ok(DriverResponse::Accounts(found)) => {
                 history.calls[call].read.extend(found.iter().flatten());
                 history.calls[call].misses_account |= found.contains(&None);
             }
-            Ok(Answer::Record(RecordReply::Hidden)) => history.calls[call].is_hidden = true,
+            Ok(DriverResponse::Record(RecordReply::Hidden)) => history.calls[call].is_hidden = true,
             _ => {}
         }
-        let has_record = matches!(answer, Ok(Answer::Record(_)));
+        let has_record = matches!(answer, Ok(DriverResponse::Record(_)));
         let ended = match &mut running.machine {
             Machine::Pay(payer) => {
-                payer.on_answer(answer).map(|result| result.map(|receipt| Ended::Paid(Box::new(receipt))))
+                payer.on_answer(answer).map(|result| result.map(|receipt| ShopResult::Paid(Box::new(receipt))))
             }
             Machine::Lookup(lookup) => {
-                lookup.on_answer(answer).map(|result| result.map(|details| Ended::Found(Box::new(details))))
+                lookup.on_answer(answer).map(|result| result.map(|details| ShopResult::Found(Box::new(details))))
             }
             Machine::Cancel => answer.err().map(Err),
         };
-        if has_record && matches!(ended, Some(Ok(Ended::Paid(_)))) {
+        if has_record && matches!(ended, Some(Ok(ShopResult::Paid(_)))) {
             self.count("replay after a conflict");
         }
         match ended {
-            Some(ended) => self.end(now, call, ended.unwrap_or_else(Ended::Failed), history),
+            Some(ended) => self.end(now, call, ended.unwrap_or_else(ShopResult::Failed), history),
             None => self.ask(now, call, history),
         }
     }
 
     /// Records the result of a call, and decides what follows.
-    fn end(&mut self, now: u64, call: usize, ended: Ended, history: &mut History) {
+    fn end(&mut self, now: u64, call: usize, ended: ShopResult, history: &mut History) {
         self.calls.remove(&call);
         self.transport.abandon(call);
-        let CallRecord { name, asked, .. } = &history.calls[call];
-        if let Some(event) = turn(&ended) {
+        let CallRecord { name, request: asked, .. } = &history.calls[call];
+        if let Some(event) = call_event(&ended) {
             self.count(event);
         }
         let again = |asked, after| Some(Order { after, name: name.clone(), asked });
         let next = match (&ended, ended.receipt()) {
             (_, Some(receipt)) => {
                 if self.names.insert(name.clone(), true) != Some(true) {
-                    if let Some(event) = commit(receipt, asked) {
+                    if let Some(event) = commit_kind(receipt, asked) {
                         self.count(event);
                     }
                     let orders = self.orders.follow(receipt);
@@ -440,9 +446,9 @@ impl Shop {
                 }
                 None
             }
-            (Ended::Settled(_), _) => again(Asked::Lookup, 0),
-            (Ended::Failed(error), _) if error.is_final() => None,
-            _ if self.mean.is_none() || self.rng.chance(70) => {
+            (ShopResult::Settled(_), _) => again(ShopRequest::Lookup, 0),
+            (ShopResult::Failed(error), _) if error.is_final() => None,
+            _ if self.customer_interval.is_none() || self.rng.chance(70) => {
                 again(asked.clone(), exponential(&mut self.rng, 200_000))
             }
             _ => None,
@@ -460,41 +466,43 @@ fn forgery(transaction: &Transaction) -> Option<Transaction> {
 }
 
 /// The answer that the replies to a question's reads make.
-fn answer_of(question: &Question<'_>, replies: Vec<Reply>) -> Answer {
+fn answer_of(question: &DriverRequest<'_>, replies: Vec<Reply>) -> DriverResponse {
     let record = |reply| if let Reply::Record(record) = reply { record } else { RecordReply::Absent };
     let mut replies = replies.into_iter();
     match question {
-        Question::Ledger(_) => Answer::Ledger(ledger()),
-        Question::Record(_) | Question::Rival(_) => Answer::Record(replies.next().map_or(RecordReply::Absent, record)),
-        Question::Accounts(_) => Answer::Accounts(
+        DriverRequest::Ledger(_) => DriverResponse::Ledger(ledger()),
+        DriverRequest::Record(_) | DriverRequest::ExistingRecord(_) => {
+            DriverResponse::Record(replies.next().map_or(RecordReply::Absent, record))
+        }
+        DriverRequest::Accounts(_) => DriverResponse::Accounts(
             replies.map(|reply| if let Reply::Account(account) = reply { Some(account) } else { None }).collect(),
         ),
-        Question::Outcomes(_) => Answer::Outcomes(
+        DriverRequest::Outcomes(_) => DriverResponse::Outcomes(
             replies.map(|reply| if let Reply::Recorded(recorded) = reply { Some(*recorded?) } else { None }).collect(),
         ),
-        Question::Holds(_) => Answer::Holds(
+        DriverRequest::Holds(_) => DriverResponse::Holds(
             replies.map(|reply| if let Reply::Hold(hold) = reply { Some(*hold?) } else { None }).collect(),
         ),
-        Question::Titles(ids) => Answer::Titles(
+        DriverRequest::Titles(ids) => DriverResponse::Titles(
             ids.iter().zip(replies).filter_map(|(id, reply)| Some((*id, title(record(reply))?))).collect::<Titles>(),
         ),
-        Question::Transact(_) | Question::Pause => unreachable!("these are no reads"),
+        DriverRequest::Transact(_) | DriverRequest::Pause => unreachable!("these are no reads"),
     }
 }
 
 /// Which of [`COMMITS`] a receipt is, if any. Only a call that has asked for a sweep can tell one.
-fn commit(receipt: &Receipt, asked: &Asked) -> Option<&'static str> {
+fn commit_kind(receipt: &Receipt, asked: &ShopRequest) -> Option<&'static str> {
     if let Some(update) = receipt.updated.first().filter(|_| receipt.outcome == Outcome::Committed) {
         let freeze = update.frozen.filter(|frozen| *frozen != Freeze::No).map(|_| "freeze");
         return freeze.or(update.overdraft_limit.map(|_| "limit"));
     }
     let moved = receipt.transfers.iter().rfind(|line| line.amount.digits() > 0)?;
     let is_sweep =
-        matches!(asked, Asked::Pay(payment) if payment.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
+        matches!(asked, ShopRequest::Pay(payment) if payment.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
     let kind = match receipt.kind {
-        Kind::Capture(_) => "capture",
-        Kind::Release(_) => "release",
-        Kind::Reversal(_) => "reversal",
+        ReceiptKind::Capture(_) => "capture",
+        ReceiptKind::Release(_) => "release",
+        ReceiptKind::Reversal(_) => "reversal",
         _ if moved.effect == Effect::Held => "hold",
         _ if moved.forced => "forced posting",
         _ if is_sweep && receipt.transfers.last() == Some(moved) => "sweep",
@@ -503,16 +511,16 @@ fn commit(receipt: &Receipt, asked: &Asked) -> Option<&'static str> {
     (receipt.outcome == Outcome::Committed).then_some(kind)
 }
 
-/// Which of [`TURNS`] the result of a call is, if any.
-fn turn(ended: &Ended) -> Option<&'static str> {
+/// Which of [`CALL_EVENTS`] the result of a call is, if any.
+fn call_event(ended: &ShopResult) -> Option<&'static str> {
     Some(match ended {
-        Ended::Paid(receipt) if receipt.replayed => "replay",
-        Ended::Found(_) => "looked up",
-        Ended::Failed(Error::Conflict(_)) => "name reused",
-        Ended::Failed(Error::Unknown(_)) => "given up",
-        Ended::Failed(error) if error.code() == Some(Code::Denied) => "refused",
-        Ended::Failed(error) if error.code() == Some(Code::Invalid) => "too early",
-        Ended::Failed(Error::Rejected(receipt)) => match receipt.outcome {
+        ShopResult::Paid(receipt) if receipt.replayed => "replay",
+        ShopResult::Found(_) => "looked up",
+        ShopResult::Failed(Error::Conflict(_)) => "name reused",
+        ShopResult::Failed(Error::Unknown(_)) => "given up",
+        ShopResult::Failed(error) if error.code() == Some(Code::Denied) => "refused",
+        ShopResult::Failed(error) if error.code() == Some(Code::Invalid) => "too early",
+        ShopResult::Failed(Error::Rejected(receipt)) => match receipt.outcome {
             Outcome::Rejected(Reason::Cancelled) => "name cancelled",
             Outcome::Rejected(Reason::ExceedsReversible) => "reversal too large",
             Outcome::Rejected(Reason::PendingAlreadyPosted | Reason::PendingAlreadyVoided) => "hold ended before",

@@ -3,8 +3,8 @@
 mod office;
 
 use drachma_payments::{
-    AccountRef, Action, Amount, Amounts, Create, Effect, Hold, Kind, Ledger, Leg, Payment, Quantity, Receipt, Rule,
-    with_home,
+    AccountRef, Action, Amount, Amounts, Create, Effect, Hold, Ledger, Leg, Payment, Quantity, Receipt, ReceiptKind,
+    Rule, with_home,
 };
 use drachma_protocol::model::{self, NewAccount, Outcome, TxnName};
 use drachma_protocol::rng::Rng;
@@ -14,7 +14,7 @@ use crate::client::names::PREFIXES;
 use crate::client::pending_accounts::LONGEST_TIMEOUT;
 use crate::clock::EPOCH;
 use crate::draw::{between, exponential, pick};
-use crate::history::Asked;
+use crate::history::ShopRequest;
 
 /// The code of the shop's accounts and transfers; no other has it.
 pub const CODE: u16 = 80;
@@ -64,7 +64,7 @@ pub struct Order {
     /// Its delay in microseconds.
     pub(super) after: u64,
     pub(super) name: TxnName,
-    pub(super) asked: Asked,
+    pub(super) asked: ShopRequest,
 }
 
 /// Draws orders.
@@ -104,7 +104,7 @@ impl Orders {
                 self.issue(0, payment);
             }
             62..85 => self.sweep(),
-            _ => self.look_back(),
+            _ => self.reuse_old_name(),
         }
         std::mem::take(&mut self.drawn)
     }
@@ -118,7 +118,7 @@ impl Orders {
         let held = amounts(&[Effect::Held]);
         let posted = amounts(&[Effect::Posted, Effect::Captured]);
         let of = || receipt.name.clone();
-        if receipt.outcome == Outcome::Committed && !matches!(receipt.kind, Kind::Reversal(_)) {
+        if receipt.outcome == Outcome::Committed && !matches!(receipt.kind, ReceiptKind::Reversal(_)) {
             self.is_open = true;
             self.follow_case(receipt);
             if held.iter().any(|amount| *amount > 0) {
@@ -153,7 +153,7 @@ impl Orders {
             self.issue(0, Payment::of(fee.into_iter().chain([leg(wallet, BANK, Quantity::Sweep)])));
             let (name, payment) = self.issued[self.issued.len() - 1].clone();
             if self.rng.chance(40) {
-                self.soon(500_000, &name, Asked::Pay(Box::new(payment)));
+                self.soon(500_000, &name, ShopRequest::Pay(Box::new(payment)));
             }
         }
         let after = exponential(&mut self.rng, 300_000);
@@ -162,12 +162,12 @@ impl Orders {
     }
 
     /// Uses a name again after a long time, so that its home may have moved.
-    fn look_back(&mut self) {
+    fn reuse_old_name(&mut self) {
         let (name, payment) = self.issued[self.rng.below(self.issued.len() as u64) as usize].clone();
         let asked = match self.rng.below(3) {
-            0 => Asked::Pay(Box::new(payment)),
-            1 => Asked::Pay(Box::new(self.vary(payment))),
-            _ => Asked::Lookup,
+            0 => ShopRequest::Pay(Box::new(payment)),
+            1 => ShopRequest::Pay(Box::new(self.vary(payment))),
+            _ => ShopRequest::Lookup,
         };
         self.soon(0, &name, asked);
     }
@@ -192,7 +192,7 @@ impl Orders {
             self.issue(after, payment);
         }
         if self.rng.chance(30) {
-            self.soon(after + 50_000, &receipt.name, Asked::Lookup);
+            self.soon(after + 50_000, &receipt.name, ShopRequest::Lookup);
         }
     }
 
@@ -204,7 +204,7 @@ impl Orders {
             self.issue(after, Action::Reverse { of: of.clone(), amounts }.into());
         }
         if self.rng.chance(40) {
-            self.soon(later, of, Asked::Lookup);
+            self.soon(later, of, ShopRequest::Lookup);
         }
     }
 
@@ -249,12 +249,12 @@ impl Orders {
             let home = payment.transfers.first().map_or_else(|| account(WALLETS[2]), |leg| leg.from.clone());
             name = with_home(&name, LEDGER, &home).expect("a valid name");
         }
-        let pay = |payment: &Payment| Asked::Pay(Box::new(payment.clone()));
+        let pay = |payment: &Payment| ShopRequest::Pay(Box::new(payment.clone()));
         let mut calls = vec![pay(&payment); pick(&mut self.rng, &[1, 1, 1, 1, 1, 2, 2, 3])];
         if self.rng.chance(10) {
             calls.push(pay(&self.vary(payment.clone())));
         }
-        calls.extend(self.rng.chance(6).then_some(Asked::Cancel));
+        calls.extend(self.rng.chance(6).then_some(ShopRequest::Cancel));
         for asked in calls {
             let mean = pick(&mut self.rng, &[0, 0, 0, 2_000, 30_000]);
             self.drawn.push(Order { after: after + exponential(&mut self.rng, mean), name: name.clone(), asked });
@@ -263,7 +263,7 @@ impl Orders {
     }
 
     /// Orders a call with this mean delay.
-    fn soon(&mut self, mean: u64, name: &TxnName, asked: Asked) {
+    fn soon(&mut self, mean: u64, name: &TxnName, asked: ShopRequest) {
         self.drawn.push(Order { after: exponential(&mut self.rng, mean), name: name.clone(), asked });
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TxnId};
 use drachma_protocol::message::client::{
-    Call, CancelCall, MapCall, QueryCall, ReadCall, Refused, Request, Response, TransactionDone, Why,
+    Call, CancelCall, MapCall, QueryCall, ReadCall, RefusalReason, Refused, Request, Response, TransactionDone,
 };
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
@@ -18,8 +18,8 @@ use drachma_protocol::wire::codec::{Nothing, to_vec};
 
 use super::{ShopAction, ShopAlarm};
 use crate::client::ClientOptions;
-use crate::client::groups::Listed;
-use crate::client::owners::{Whereabouts, says_moved};
+use crate::client::groups::KnownGroups;
+use crate::client::owners::{PlacementCache, says_moved};
 use crate::draw::{exponential, permille, pick};
 use crate::faults::Swarm;
 use crate::history::History;
@@ -28,13 +28,13 @@ use crate::history::History;
 pub(super) const CORRELATIONS: Range<u64> = 1 << 62..1 << 63;
 /// The low bits of a correlation id, which distinguish the copies of a request. The last is for its questions about the
 /// map.
-const COPIES: u64 = 1 << 24;
+const MAX_COPIES: u64 = 1 << 24;
 /// Mean pause before a retry, in microseconds.
 const PAUSE: u64 = 30_000;
 
 /// The content of a request.
 #[derive(Debug)]
-pub(super) enum Wanted {
+pub(super) enum RequestBody {
     Transact(TxnId, Transaction),
     Transfer(Transfer),
     Read(AccountId),
@@ -44,7 +44,7 @@ pub(super) enum Wanted {
 }
 
 /// The final response to a request.
-pub(super) enum Got {
+pub(super) enum FinalResponse {
     Transacted(Outcome, TransactionDone),
     Replies(Vec<Reply>),
     Settled(Outcome),
@@ -52,14 +52,14 @@ pub(super) enum Got {
 }
 
 /// A call, and the index of a request among those of its question.
-pub(super) type Part = (usize, usize);
+pub(super) type CallPart = (usize, usize);
 
 #[derive(Debug)]
 struct Exchange {
     client: u32,
-    wanted: Wanted,
+    body: RequestBody,
     /// `None` if no call waits for it any more. Responses are still evidence.
-    part: Option<Part>,
+    part: Option<CallPart>,
     invoked: u64,
     /// Where each copy went.
     copies: Vec<(GroupId, NodeId)>,
@@ -67,8 +67,8 @@ struct Exchange {
 
 /// What one connection knows about the cluster.
 struct Router {
-    map: Whereabouts,
-    listed: Listed,
+    map: PlacementCache,
+    known_groups: KnownGroups,
     routes: Routes,
 }
 
@@ -82,19 +82,21 @@ pub(super) struct Transport {
     pub(super) actions: Vec<ShopAction>,
 }
 
-impl Wanted {
+impl RequestBody {
     /// The account whose group gets it.
     fn first(&self) -> AccountId {
-        if let Wanted::Transact(txn, _) = self { txn.first } else { self.accounts()[0] }
+        if let RequestBody::Transact(txn, _) = self { txn.first } else { self.accounts()[0] }
     }
 
     /// The accounts to locate after `Moved`.
     fn accounts(&self) -> Vec<AccountId> {
         match self {
-            Wanted::Transact(_, transaction) => transaction.subjects().filter_map(Subject::anchor).collect(),
-            Wanted::Transfer(transfer) => vec![transfer.debit, transfer.credit],
-            Wanted::Read(account) | Wanted::Cancel(TxnId { first: account, .. }, _) => vec![*account],
-            Wanted::Query(reads) => reads.iter().take(1).filter_map(|read| read.subjects()[0]?.account()).collect(),
+            RequestBody::Transact(_, transaction) => transaction.subjects().filter_map(Subject::anchor).collect(),
+            RequestBody::Transfer(transfer) => vec![transfer.debit, transfer.credit],
+            RequestBody::Read(account) | RequestBody::Cancel(TxnId { first: account, .. }, _) => vec![*account],
+            RequestBody::Query(reads) => {
+                reads.iter().take(1).filter_map(|read| read.subjects()[0]?.account()).collect()
+            }
         }
     }
 }
@@ -102,8 +104,8 @@ impl Wanted {
 impl Transport {
     pub(super) fn new(swarm: &Swarm, rng: Rng) -> Transport {
         let router = |_| {
-            let known_groups = Listed::new(&swarm.shape);
-            Router { map: Whereabouts::new(&swarm.shape.map), routes: known_groups.routes(), listed: known_groups }
+            let known_groups = KnownGroups::new(&swarm.shape);
+            Router { map: PlacementCache::new(&swarm.shape.map), routes: known_groups.routes(), known_groups }
         };
         let routers = (0..swarm.client_count).map(router).collect();
         let nodes = swarm.shape.nodes();
@@ -112,8 +114,8 @@ impl Transport {
     }
 
     /// Sends a request until it has a final response; only once if it is no part of a call.
-    pub(super) fn ask(&mut self, now: u64, client: u32, body: Wanted, part: Option<Part>) {
-        self.exchanges.push(Exchange { client, wanted: body, part, invoked: now, copies: Vec::new() });
+    pub(super) fn ask(&mut self, now: u64, client: u32, body: RequestBody, part: Option<CallPart>) {
+        self.exchanges.push(Exchange { client, body, part, invoked: now, copies: Vec::new() });
         for _ in 0..=u8::from(permille(&mut self.rng, self.options.second_copy)) {
             self.send(now, self.exchanges.len() - 1);
         }
@@ -127,7 +129,7 @@ impl Transport {
     }
 
     fn send(&mut self, now: u64, number: usize) {
-        let Exchange { client, wanted, copies, .. } = &mut self.exchanges[number];
+        let Exchange { client, body: wanted, copies, .. } = &mut self.exchanges[number];
         let Router { map, routes, .. } = &self.routers[*client as usize];
         let group = map.owner_of(wanted.first()).expect("named accounts and names have owners");
         // Any node can say that it has no such group.
@@ -146,8 +148,8 @@ impl Transport {
             })
         };
         let call = match &*wanted {
-            Wanted::Transact(_, transaction) => {
-                let across = map.participants(transaction).are_several();
+            RequestBody::Transact(_, transaction) => {
+                let across = map.participants(transaction).is_cross_group();
                 let at_once = self.rng.chance(60);
                 let batch = || to_vec(&vec![transaction.clone()]);
                 let (kind, body) = match (across, at_once && transaction.is_small()) {
@@ -158,18 +160,18 @@ impl Transport {
                 };
                 command(kind, body)
             }
-            Wanted::Transfer(transfer) => {
+            RequestBody::Transfer(transfer) => {
                 let is_across = map.owner_of(transfer.credit) != Some(group);
                 let kind = if is_across { CommandKind::TransfersAcross } else { CommandKind::Transfers };
                 command(kind, to_vec(&vec![*transfer]))
             }
-            Wanted::Read(account) => Call::Read(ReadCall { account: *account, deadline, epoch }),
-            Wanted::Query(reads) => {
+            RequestBody::Read(account) => Call::Read(ReadCall { account: *account, deadline, epoch }),
+            RequestBody::Query(reads) => {
                 Call::Query(QueryCall { operations: reads.clone(), confirmed: true, deadline, epoch })
             }
-            Wanted::Cancel(txn, name) => Call::Cancel(CancelCall { txn: *txn, deadline, name: name.clone() }),
+            RequestBody::Cancel(txn, name) => Call::Cancel(CancelCall { txn: *txn, deadline, name: name.clone() }),
         };
-        let correlation = CORRELATIONS.start + number as u64 * COPIES + copies.len() as u64;
+        let correlation = CORRELATIONS.start + number as u64 * MAX_COPIES + copies.len() as u64;
         copies.push((group, node));
         self.actions.push(ShopAction::Send { client: *client, node, correlation, request: Request { group, call } });
         let alarm = ShopAlarm::Retry { correlation, is_silent: true };
@@ -183,13 +185,13 @@ impl Transport {
         if exchange.part.is_none() || exchange.copies.len() != copy + 1 {
             return;
         }
-        let Router { routes, listed: known_groups, .. } = &mut self.routers[exchange.client as usize];
+        let Router { routes, known_groups, .. } = &mut self.routers[exchange.client as usize];
         let (group, node) = exchange.copies[copy];
         // Otherwise several waiting requests would redirect each other past the leader.
         if is_silent && routes.target(group) == Some(node) {
-            routes.unanswered(group);
+            routes.on_timeout(group);
         }
-        if self.options.changing && known_groups.is_due(now) {
+        if self.options.members_change && known_groups.is_due(now) {
             let node = pick(&mut self.rng, &self.nodes);
             self.ask_for_map(number, node);
         }
@@ -197,9 +199,9 @@ impl Transport {
     }
 
     fn ask_for_map(&mut self, number: usize, node: NodeId) {
-        let Exchange { client, wanted: ref body, .. } = self.exchanges[number];
+        let Exchange { client, ref body, .. } = self.exchanges[number];
         let call = Call::Map(MapCall { epoch: self.routers[client as usize].map.epoch, accounts: body.accounts() });
-        let correlation = CORRELATIONS.start + (number as u64 + 1) * COPIES - 1;
+        let correlation = CORRELATIONS.start + (number as u64 + 1) * MAX_COPIES - 1;
         self.actions.push(ShopAction::Send {
             client,
             node,
@@ -215,12 +217,12 @@ impl Transport {
         (from, correlation): (NodeId, u64),
         response: &Response,
         history: &mut History,
-    ) -> Option<(Part, Got)> {
+    ) -> Option<(CallPart, FinalResponse)> {
         let (number, copy) = split(correlation);
         let exchange = &self.exchanges[number];
-        let Router { map, listed: known_groups, routes } = &mut self.routers[exchange.client as usize];
+        let Router { map, known_groups, routes } = &mut self.routers[exchange.client as usize];
         if let Response::Map(done) = response {
-            map.learn(&exchange.wanted.accounts(), done);
+            map.learn(&exchange.body.accounts(), done);
             known_groups.learn(done, routes);
         }
         let (group, _) = *exchange.copies.get(copy)?;
@@ -228,14 +230,20 @@ impl Transport {
         match response {
             Response::Refused(refused) => {
                 after = refused.after.0;
-                if matches!(refused.why, Why::NotLeader | Why::Deposed | Why::NoQuorum | Why::WrongNode) {
-                    routes.redirect(group, from, refused.leader, refused.why == Why::NoQuorum);
+                if matches!(
+                    refused.why,
+                    RefusalReason::NotLeader
+                        | RefusalReason::Deposed
+                        | RefusalReason::NoQuorum
+                        | RefusalReason::WrongNode
+                ) {
+                    routes.redirect(group, from, refused.leader, refused.why == RefusalReason::NoQuorum);
                 }
             }
             _ => routes.confirm(group, from),
         }
         let request = (exchange.client.into(), correlation);
-        if let Some(result) = exchange.judge(now, response, request, history) {
+        if let Some(result) = exchange.interpret(now, response, request, history) {
             return Some((self.exchanges[number].part.take()?, result));
         }
         if says_moved(response) {
@@ -250,25 +258,32 @@ impl Transport {
 /// The number of a request, and of its copy.
 fn split(correlation: u64) -> (usize, usize) {
     let own = correlation - CORRELATIONS.start;
-    ((own / COPIES) as usize, (own % COPIES) as usize)
+    ((own / MAX_COPIES) as usize, (own % MAX_COPIES) as usize)
 }
 
 /// Records the outcome of a request without a name. Every repetition must get the same.
 fn settle_raw(txn: TxnId, outcome: Outcome, history: &mut History) {
     let first = *history.raw_outcomes.entry(txn).or_insert(outcome);
     if first != outcome {
-        history.surprises.push(format!("{txn} was answered {first:?}, and later {outcome:?}"));
+        history.mismatched_responses.push(format!("{txn} was answered {first:?}, and later {outcome:?}"));
     }
 }
 
 impl Exchange {
     /// Records a response; returns what it says, unless the request must be repeated.
-    fn judge(&self, now: u64, response: &Response, request: (u64, u64), history: &mut History) -> Option<Got> {
+    fn interpret(
+        &self,
+        now: u64,
+        response: &Response,
+        request: (u64, u64),
+        history: &mut History,
+    ) -> Option<FinalResponse> {
         // Another copy may have taken effect with other rights.
-        let is_in_doubt = self.copies.len() > 1 && matches!(self.wanted, Wanted::Transact(..) | Wanted::Cancel(..));
-        let denied = Got::Failed(if is_in_doubt { Status::Unknown } else { Status::Denied });
+        let is_in_doubt =
+            self.copies.len() > 1 && matches!(self.body, RequestBody::Transact(..) | RequestBody::Cancel(..));
+        let denied = FinalResponse::Failed(if is_in_doubt { Status::Unknown } else { Status::Denied });
         // A batch leaves out a transaction without a name that has simply committed.
-        let is_raw = matches!(&self.wanted, Wanted::Transact(_, transaction) if transaction.name().is_none());
+        let is_raw = matches!(&self.body, RequestBody::Transact(_, transaction) if transaction.name().is_none());
         let unlisted = is_raw.then(|| TransactionDone::from(TransferResult::Done(Outcome::Committed)));
         let done = match response {
             Response::Transaction(done) => Some(done),
@@ -276,10 +291,10 @@ impl Exchange {
             Response::Late(item) => Some(&item.done),
             _ => None,
         };
-        match (&self.wanted, response, done) {
-            (_, Response::Refused(Refused { why: Why::Denied, .. }), _) => Some(denied),
-            (_, Response::Refused(refused), _) if refused.why != Why::Malformed => None,
-            (Wanted::Transact(txn, transaction), _, Some(done)) => match done.result {
+        match (&self.body, response, done) {
+            (_, Response::Refused(Refused { why: RefusalReason::Denied, .. }), _) => Some(denied),
+            (_, Response::Refused(refused), _) if refused.why != RefusalReason::Malformed => None,
+            (RequestBody::Transact(txn, transaction), _, Some(done)) => match done.result {
                 TransferResult::Done(outcome) => {
                     if is_raw {
                         settle_raw(*txn, outcome, history);
@@ -288,30 +303,31 @@ impl Exchange {
                     if done.decision.is_some() && outcome != Outcome::Rejected(Reason::Cancelled) {
                         history.answer_payment((self.invoked, now), request, (*txn, transaction), (outcome, done));
                     }
-                    Some(Got::Transacted(outcome, done.clone()))
+                    Some(FinalResponse::Transacted(outcome, done.clone()))
                 }
                 TransferResult::Denied => Some(denied),
                 _ => None,
             },
-            (Wanted::Transfer(transfer), Response::Transfers(done), _) => {
+            (RequestBody::Transfer(transfer), Response::Transfers(done), _) => {
                 match done.items.first().map_or(TransferResult::Done(Outcome::Committed), |item| item.result) {
                     TransferResult::Done(outcome) => {
                         settle_raw(TxnId::from(transfer), outcome, history);
-                        Some(Got::Settled(outcome))
+                        Some(FinalResponse::Settled(outcome))
                     }
                     result => (result == TransferResult::Denied).then_some(denied),
                 }
             }
-            (Wanted::Read(_), Response::Read(done), _) => {
-                Some(Got::Replies(vec![done.account.map_or(Reply::Done(Nothing {}), Reply::Account)]))
+            (RequestBody::Read(_), Response::Read(done), _) => {
+                Some(FinalResponse::Replies(vec![done.account.map_or(Reply::Done(Nothing {}), Reply::Account)]))
             }
-            (Wanted::Query(_), Response::Queried(done), _) => {
+            (RequestBody::Query(_), Response::Queried(done), _) => {
                 let replies: Vec<_> = done.found.as_ref()?.iter().map(|found| found.reply.clone()).collect();
-                (!replies.iter().any(|reply| matches!(reply, Reply::Later(_)))).then_some(Got::Replies(replies))
+                (!replies.iter().any(|reply| matches!(reply, Reply::Later(_))))
+                    .then_some(FinalResponse::Replies(replies))
             }
-            (Wanted::Cancel(..), Response::Outcome(done), _) => done.outcome.map(Got::Settled),
+            (RequestBody::Cancel(..), Response::Outcome(done), _) => done.outcome.map(FinalResponse::Settled),
             (body, ..) => {
-                history.surprises.push(format!("{body:?} was answered {response:?}"));
+                history.mismatched_responses.push(format!("{body:?} was answered {response:?}"));
                 None
             }
         }

@@ -5,60 +5,60 @@ use std::sync::Arc;
 
 use drachma_protocol::model::{Condition, Key, Operation, Reply, Transaction, Value};
 
-use super::linear::Step;
+use super::linear::KeyEffect;
 
 /// The effect on a key.
 #[derive(Default)]
 struct Change {
     // The previous value, if known.
     before: Option<String>,
-    left: Option<Left>,
+    after: Option<NewValue>,
 }
 
 /// What a transaction leaves in a key.
-enum Left {
+enum NewValue {
     Value(String),
-    With(String),
-    Something,
+    Appended(String),
+    Unknown,
 }
 
 /// The effect of a transaction on each key. A key that does not exist counts as one without a value.
-pub(super) fn steps(transaction: &Transaction, replies: &[Reply], keys: &BTreeSet<Key>) -> Vec<(Key, Step)> {
+pub(super) fn steps(transaction: &Transaction, replies: &[Reply], keys: &BTreeSet<Key>) -> Vec<(Key, KeyEffect)> {
     let mut changes: BTreeMap<&Key, Change> = BTreeMap::new();
     for condition in &transaction.conditions {
         if let Condition::Is(is) = condition {
-            changes.entry(&is.key).or_default().before = Some(held(is.value.as_ref()));
+            changes.entry(&is.key).or_default().before = Some(value_text(is.value.as_ref()));
         }
     }
     for (index, operation) in transaction.operations.iter().enumerate() {
         let reply = replies.get(index);
         match (operation, reply) {
             (Operation::Get(key), Some(Reply::Value(value))) => {
-                changes.entry(key).or_default().before = Some(held(value.as_ref()));
+                changes.entry(key).or_default().before = Some(value_text(value.as_ref()));
             }
             (Operation::Scan(scan), Some(Reply::Rows(rows))) => {
                 let is_within = |key: &&Key| scan.covers(key) && rows.next.as_ref().is_none_or(|next| *key < next);
                 for key in keys.range(&scan.from..).take_while(|key| key.part() == scan.from.part()).filter(is_within) {
                     let found = rows.rows.binary_search_by(|(other, _)| other.cmp(key));
-                    changes.entry(key).or_default().before = Some(held(found.ok().map(|at| &rows.rows[at].1)));
+                    changes.entry(key).or_default().before = Some(value_text(found.ok().map(|at| &rows.rows[at].1)));
                 }
             }
-            (Operation::Put(put), _) => changes.entry(&put.key).or_default().set(held(Some(&put.value))),
+            (Operation::Put(put), _) => changes.entry(&put.key).or_default().set(value_text(Some(&put.value))),
             (Operation::Delete(key), _) => changes.entry(key).or_default().set(String::new()),
-            (Operation::Append(put), _) => changes.entry(&put.key).or_default().append(&held(Some(&put.value))),
+            (Operation::Append(put), _) => changes.entry(&put.key).or_default().append(&value_text(Some(&put.value))),
             (Operation::Add(add), Some(Reply::Number(number))) => {
                 changes.entry(&add.key).or_default().add(*number, add.delta);
             }
-            (Operation::Add(add), _) => changes.entry(&add.key).or_default().left = Some(Left::Something),
+            (Operation::Add(add), _) => changes.entry(&add.key).or_default().after = Some(NewValue::Unknown),
             (Operation::Swap(swap), Some(Reply::Swapped(had))) => {
-                let left = held(had.left.as_ref());
-                let right = held(had.right.as_ref());
+                let left = value_text(had.left.as_ref());
+                let right = value_text(had.right.as_ref());
                 *changes.entry(&swap.left).or_default() = Change::from(left.clone(), right.clone());
                 *changes.entry(&swap.right).or_default() = Change::from(right, left);
             }
             (Operation::Swap(swap), _) => {
-                changes.entry(&swap.left).or_default().left = Some(Left::Something);
-                changes.entry(&swap.right).or_default().left = Some(Left::Something);
+                changes.entry(&swap.left).or_default().after = Some(NewValue::Unknown);
+                changes.entry(&swap.right).or_default().after = Some(NewValue::Unknown);
             }
             _ => {}
         }
@@ -67,61 +67,61 @@ pub(super) fn steps(transaction: &Transaction, replies: &[Reply], keys: &BTreeSe
 }
 
 /// One character for each byte.
-fn held(value: Option<&Value>) -> String {
+fn value_text(value: Option<&Value>) -> String {
     value.map_or_else(String::new, |value| value.as_bytes().iter().map(|byte| char::from(*byte)).collect())
 }
 
 impl Change {
     fn from(before: String, after: String) -> Change {
-        Change { before: Some(before), left: Some(Left::Value(after)) }
+        Change { before: Some(before), after: Some(NewValue::Value(after)) }
     }
 
     fn set(&mut self, value: String) {
-        self.left = Some(Left::Value(value));
+        self.after = Some(NewValue::Value(value));
     }
 
     fn append(&mut self, end: &str) {
-        self.left = Some(match self.left.take() {
-            None => Left::With(end.to_owned()),
-            Some(Left::Value(value)) => Left::Value(value + end),
-            Some(Left::With(first)) => Left::With(first + end),
-            Some(Left::Something) => Left::Something,
+        self.after = Some(match self.after.take() {
+            None => NewValue::Appended(end.to_owned()),
+            Some(NewValue::Value(value)) => NewValue::Value(value + end),
+            Some(NewValue::Appended(first)) => NewValue::Appended(first + end),
+            Some(NewValue::Unknown) => NewValue::Unknown,
         });
     }
 
     fn add(&mut self, number: i64, delta: i64) {
         // A value of 0 may have been a missing key.
-        let before = number.checked_sub(delta).filter(|before| *before != 0 && self.left.is_none());
+        let before = number.checked_sub(delta).filter(|before| *before != 0 && self.after.is_none());
         self.before = self.before.take().or(before.map(|before| before.to_string()));
         self.set(number.to_string());
     }
 
-    fn step(self) -> Option<Step> {
+    fn step(self) -> Option<KeyEffect> {
         let text = |text: String| -> Arc<str> { text.into() };
-        Some(match (self.before, self.left) {
+        Some(match (self.before, self.after) {
             (None, None) => return None,
-            (_, Some(Left::Something)) => Step::Something,
-            (Some(before), None) => Step::Read(text(before)),
-            (Some(before), Some(Left::Value(value))) => Step::Cas(text(before), text(value)),
-            (Some(before), Some(Left::With(end))) => Step::Cas(text(before.clone()), text(before + &end)),
-            (None, Some(Left::Value(value))) => Step::Write(text(value)),
-            (None, Some(Left::With(end))) => Step::Append(text(end)),
+            (_, Some(NewValue::Unknown)) => KeyEffect::UnknownWrite,
+            (Some(before), None) => KeyEffect::Read(text(before)),
+            (Some(before), Some(NewValue::Value(value))) => KeyEffect::Cas(text(before), text(value)),
+            (Some(before), Some(NewValue::Appended(end))) => KeyEffect::Cas(text(before.clone()), text(before + &end)),
+            (None, Some(NewValue::Value(value))) => KeyEffect::Write(text(value)),
+            (None, Some(NewValue::Appended(end))) => KeyEffect::Append(text(end)),
         })
     }
 }
 
 /// The text of a step in a report.
-pub(super) fn said(step: &Step) -> String {
+pub(super) fn describe_step(step: &KeyEffect) -> String {
     let short = |text: &str| match text.char_indices().nth(64) {
         Some((end, _)) => format!("\"{}..\" ({} bytes)", text[..end].escape_default(), text.chars().count()),
         None => format!("\"{}\"", text.escape_default()),
     };
     match step {
-        Step::Read(value) => format!("finds {}", short(value)),
-        Step::Write(value) => format!("leaves {}", short(value)),
-        Step::Cas(before, after) => format!("finds {}, leaves {}", short(before), short(after)),
-        Step::Append(end) => format!("appends {}", short(end)),
-        Step::Add(delta) => format!("adds {delta}"),
-        Step::Something => "leaves an unknown value".to_owned(),
+        KeyEffect::Read(value) => format!("finds {}", short(value)),
+        KeyEffect::Write(value) => format!("leaves {}", short(value)),
+        KeyEffect::Cas(before, after) => format!("finds {}, leaves {}", short(before), short(after)),
+        KeyEffect::Append(end) => format!("appends {}", short(end)),
+        KeyEffect::Add(delta) => format!("adds {delta}"),
+        KeyEffect::UnknownWrite => "leaves an unknown value".to_owned(),
     }
 }

@@ -15,32 +15,32 @@ use drachma_protocol::placement::layout::SHARDS_LIMIT;
 use drachma_protocol::wire::codec::to_vec;
 use serde_json::Value as Json;
 
-use super::changes::{said, steps};
+use super::changes::{describe_step, steps};
 use super::jepsen::{Initial, Registers, SourceOperation};
-use super::linear::{self, State, Step};
-use super::together::{self, Joint, Moved, Together};
-use super::totals::{Posted, Read};
-use super::{IsOver, Verdict, judge, totals};
-use crate::checkers::limits::within;
+use super::linear::{self, KeyEffect, RegisterState};
+use super::multi_key::{self, MultiAccountRead, MultiKeyOperation, PossibleTransfer};
+use super::totals::{PossiblePosting, Read};
+use super::{ShouldStop, Verdict, check, totals};
+use crate::checkers::limits::check_balance_rules;
 use crate::history::History;
-use crate::recorded::{BadLine, begun, each_line, ended};
+use crate::recorded::{InvalidLine, completion, each_line, invocation};
 
 /// Larger than any total that is checked. Sums of several unknown amounts still do not overflow.
-const ANYTHING: i128 = i128::MAX / 4;
+const UNKNOWN_AMOUNT_BOUND: i128 = i128::MAX / 4;
 
 /// A history that can be checked.
 #[derive(Debug)]
-pub struct Recorded {
+pub struct ClientHistory {
     operations: usize,
     registers: Registers,
     accounts: BTreeMap<AccountId, Flow>,
-    joints: Vec<Joint>,
-    reads: Vec<Together>,
-    moves: Vec<Moved>,
+    multi_key_operations: Vec<MultiKeyOperation>,
+    reads: Vec<MultiAccountRead>,
+    transfers: Vec<PossibleTransfer>,
     /// Reads that found an account beyond its limits.
-    beyond: Vec<(AccountId, usize)>,
+    over_limit: Vec<(AccountId, usize)>,
     /// The first operations on names that contradict each other, with what they are about.
-    clash: Option<(String, Vec<usize>)>,
+    name_conflict: Option<(String, Vec<usize>)>,
 }
 
 /// What happened at an account: the amounts debited and those credited.
@@ -55,35 +55,35 @@ impl Flow {
 
 #[derive(Debug, Default)]
 struct Side {
-    posted: Vec<Posted>,
+    posted: Vec<PossiblePosting>,
     reads: Vec<Read>,
 }
 
 /// One operation, even if it was sent several times.
-struct Asked {
+struct ClientOperation {
     line: usize,
     client: u64,
     start: u64,
     // Its name in a report.
     name: String,
     transaction: Transaction,
-    end: End,
+    end: Completion,
 }
 
 /// How an operation has ended, as far as its client knows.
 #[derive(Clone, Debug, Eq, PartialEq)]
-enum End {
+enum Completion {
     Unknown,
     // Line and time, with the replies if known.
     Done(usize, u64, Option<Vec<Reply>>),
-    Never,
+    Rejected,
 }
 
 /// The operation that a line belongs to.
-enum Begun {
-    Asked(usize),
+enum Invocation {
+    Operation(usize),
     Cancel(TxnId),
-    Weak,
+    WeakRead,
 }
 
 /// Whether a text has this format: operations with their content in bytes.
@@ -96,7 +96,7 @@ pub fn is_recorded(text: &str) -> bool {
 ///
 /// # Errors
 /// At the first line that is malformed or ends an operation that was never begun.
-pub fn read(text: &str) -> Result<Recorded, BadLine> {
+pub fn read(text: &str) -> Result<ClientHistory, InvalidLine> {
     let mut reader = Reader::default();
     each_line(text, |line, recorded, begun| match begun {
         None => reader.begin(line, recorded).map(Some),
@@ -105,7 +105,7 @@ pub fn read(text: &str) -> Result<Recorded, BadLine> {
     Ok(reader.finish())
 }
 
-impl Recorded {
+impl ClientHistory {
     /// The number of operations, of keys, and of accounts.
     pub fn size(&self) -> (usize, usize, usize) {
         (self.operations, self.registers.keys.len(), self.accounts.len())
@@ -116,31 +116,31 @@ impl Recorded {
         &self.registers.left_out
     }
 
-    /// Checks each key and each account separately, see [`judge`], and then all of them together.
-    pub fn judge(&self, should_stop: IsOver<'_>) -> Verdict {
+    /// Checks each key and each account separately, see [`check`], and then all of them together.
+    pub fn check(&self, should_stop: ShouldStop<'_>) -> Verdict {
         let bad = |about: String, part: Vec<usize>| {
             let part = part.into_iter().map(|name| self.registers.sources[name].clone()).collect();
             Verdict::Bad { about, part, sources: Vec::new() }
         };
-        if let Some((about, part)) = self.clash.clone() {
+        if let Some((about, part)) = self.name_conflict.clone() {
             return bad(about, part);
         }
-        if let Some((id, read)) = self.beyond.first() {
+        if let Some((id, read)) = self.over_limit.first() {
             return bad(format!("the limits of account {id}"), vec![*read]);
         }
         for (id, Flow(sides)) in &self.accounts {
-            if let Some(found) = sides.iter().find_map(|side| totals::judge(&side.posted, &side.reads)) {
+            if let Some(found) = sides.iter().find_map(|side| totals::find_violation(&side.posted, &side.reads)) {
                 return bad(format!("account {id}"), found);
             }
         }
-        let alone = judge(&self.registers, should_stop);
+        let alone = check(&self.registers, should_stop);
         if !matches!(alone, Verdict::Good | Verdict::NothingRead) {
             return alone;
         }
-        if let Some(found) = together::fracture(&self.reads, &self.moves) {
+        if let Some(found) = multi_key::find_fractured_read(&self.reads, &self.transfers) {
             return bad("several accounts".to_owned(), found);
         }
-        match together::cycle(&self.joints) {
+        match multi_key::find_cycle(&self.multi_key_operations) {
             Some(found) => bad("several keys or accounts".to_owned(), found),
             None if self.accounts.values().any(Flow::was_read) => Verdict::Good,
             None => alone,
@@ -150,7 +150,7 @@ impl Recorded {
 
 #[derive(Default)]
 struct Reader {
-    asked: Vec<Asked>,
+    operations: Vec<ClientOperation>,
     // By content: a request sent again is the same operation.
     known: BTreeMap<(&'static str, Vec<u8>), usize>,
     // The ids of names whose outcome is a rejection.
@@ -159,13 +159,13 @@ struct Reader {
 }
 
 impl Reader {
-    fn begin(&mut self, line: usize, recorded: HistoryLine) -> Result<Begun, String> {
+    fn begin(&mut self, line: usize, recorded: HistoryLine) -> Result<Invocation, String> {
         let client = recorded.client;
         let start = recorded.start;
-        let (function, transaction) = match begun(recorded)? {
+        let (function, transaction) = match invocation(recorded)? {
             (_, true) => {
                 *self.left_out.entry("reads at weaker consistency levels").or_default() += 1;
-                return Ok(Begun::Weak);
+                return Ok(Invocation::WeakRead);
             }
             (RecordedRequest::Transfer { content: transfer, .. }, _) => {
                 let operations = vec![Operation::Transfer(transfer)];
@@ -175,54 +175,54 @@ impl Reader {
             (RecordedRequest::Query { content: operations }, _) => {
                 ("query", Transaction { operations, ..Transaction::default() })
             }
-            (RecordedRequest::Cancel { content, .. }, _) => return Ok(Begun::Cancel(content)),
+            (RecordedRequest::Cancel { content, .. }, _) => return Ok(Invocation::Cancel(content)),
         };
-        let index = self.asked.len();
+        let index = self.operations.len();
         // Transactions that only read are executed for each request.
         let index = if transaction.writes() {
             *self.known.entry((function, to_vec(&transaction))).or_insert(index)
         } else {
             index
         };
-        if index == self.asked.len() {
+        if index == self.operations.len() {
             let name = match transaction.id {
                 _ if let Some(name) = transaction.name() => format!("{function} {name}"),
                 TransferId(0) => function.to_owned(),
                 id => format!("{function} {id}"),
             };
-            self.asked.push(Asked { line, client, start, name, transaction, end: End::Unknown });
+            self.operations.push(ClientOperation { line, client, start, name, transaction, end: Completion::Unknown });
         }
-        Ok(Begun::Asked(index))
+        Ok(Invocation::Operation(index))
     }
 
-    fn end(&mut self, line: usize, recorded: HistoryLine, begun: &Begun) -> Result<(), String> {
-        let (answer, at) = ended(recorded)?;
+    fn end(&mut self, line: usize, recorded: HistoryLine, begun: &Invocation) -> Result<(), String> {
+        let (answer, at) = completion(recorded)?;
         let end = match answer.outcome {
-            RecordedOutcome::Ok | RecordedOutcome::Committed => End::Done(line, at, answer.replies),
-            RecordedOutcome::Rejected => End::Never,
+            RecordedOutcome::Ok | RecordedOutcome::Committed => Completion::Done(line, at, answer.replies),
+            RecordedOutcome::Rejected => Completion::Rejected,
             _ => return Ok(()),
         };
         let name = match begun {
-            Begun::Asked(index) => self.asked[*index].transaction.name().map(|name| name.id()),
-            Begun::Cancel(txn) => txn.first.is_name_home().then_some(txn.id),
-            Begun::Weak => None,
+            Invocation::Operation(index) => self.operations[*index].transaction.name().map(|name| name.id()),
+            Invocation::Cancel(txn) => txn.first.is_name_home().then_some(txn.id),
+            Invocation::WeakRead => None,
         };
         // Neither a conflict nor a size that the client library refuses is an outcome of the name.
         let is_outcome = !matches!(answer.reason.as_deref(), Some("id_conflict" | "too_large"));
-        self.rejected.extend(name.filter(|_| end == End::Never && is_outcome));
+        self.rejected.extend(name.filter(|_| end == Completion::Rejected && is_outcome));
         match begun {
-            Begun::Asked(index) => self.asked[*index].settle(end),
-            Begun::Cancel(txn) => self.cancel(*txn, end),
-            Begun::Weak => {}
+            Invocation::Operation(index) => self.operations[*index].settle(end),
+            Invocation::Cancel(txn) => self.cancel(*txn, end),
+            Invocation::WeakRead => {}
         }
         Ok(())
     }
 
     /// Records the outcome of an id. If several contents may have had it, a commit does not say which.
-    fn cancel(&mut self, txn: TxnId, end: End) {
+    fn cancel(&mut self, txn: TxnId, end: Completion) {
         let mut meant: Vec<_> =
-            self.asked.iter_mut().filter(|asked| asked.is(txn) && asked.end != End::Never).collect();
-        if meant.len() == 1 || end == End::Never {
+            self.operations.iter_mut().filter(|asked| asked.has_id(txn) && asked.end != Completion::Rejected).collect();
+        if meant.len() == 1 || end == Completion::Rejected {
             for asked in meant.iter_mut() {
                 asked.settle(end.clone());
             }
@@ -230,16 +230,16 @@ impl Reader {
     }
 
     /// The first named transactions that cannot all have committed, with what they are about.
-    fn clash(&self) -> Option<(String, Vec<&Asked>)> {
+    fn find_name_conflict(&self) -> Option<(String, Vec<&ClientOperation>)> {
         let mut names = BTreeMap::new();
         let mut ids = BTreeMap::new();
-        for asked in &self.asked {
-            let (Some(name), End::Done(..)) = (asked.transaction.name(), &asked.end) else { continue };
+        for asked in &self.operations {
+            let (Some(name), Completion::Done(..)) = (asked.transaction.name(), &asked.end) else { continue };
             let other = names.insert(name, asked);
             if other.is_some() || self.rejected.contains(&name.id()) {
                 return Some((format!("the name {name}"), other.into_iter().chain([asked]).collect()));
             }
-            for id in asked.transaction.operations.iter().filter_map(Operation::named) {
+            for id in asked.transaction.operations.iter().filter_map(Operation::own_id) {
                 if let Some(other) = ids.insert(id, asked) {
                     return Some((format!("the transfer {id}"), vec![other, asked]));
                 }
@@ -254,42 +254,42 @@ impl Reader {
         None
     }
 
-    fn finish(self) -> Recorded {
+    fn finish(self) -> ClientHistory {
         let pending = self.pending();
         let keys = self.keys();
         let registers = Registers {
             keys: BTreeMap::new(),
             joint: Vec::new(),
             sources: Vec::new(),
-            initial: Initial::Given(State::any()),
+            initial: Initial::Given(RegisterState::any()),
             counts: (0, 0),
             left_out: self.left_out.clone(),
         };
-        let operations = self.asked.len();
-        let mut recorded = Recorded {
+        let operations = self.operations.len();
+        let mut recorded = ClientHistory {
             operations,
             registers,
             accounts: BTreeMap::new(),
-            joints: Vec::new(),
+            multi_key_operations: Vec::new(),
             reads: Vec::new(),
-            moves: Vec::new(),
-            beyond: Vec::new(),
-            clash: None,
+            transfers: Vec::new(),
+            over_limit: Vec::new(),
+            name_conflict: None,
         };
-        recorded.clash = self
-            .clash()
-            .map(|(about, all)| (about, all.into_iter().map(|asked| recorded.source(asked, "committed")).collect()));
-        for asked in self.asked.iter().filter(|asked| asked.end != End::Never) {
-            recorded.take(asked, &keys, &pending);
+        recorded.name_conflict = self.find_name_conflict().map(|(about, all)| {
+            (about, all.into_iter().map(|asked| recorded.add_source(asked, "committed")).collect())
+        });
+        for asked in self.operations.iter().filter(|asked| asked.end != Completion::Rejected) {
+            recorded.add_operation(asked, &keys, &pending);
         }
         recorded
     }
 
     /// The amount reserved by each pending transfer.
     fn pending(&self) -> BTreeMap<TxnId, u128> {
-        let operations = self.asked.iter().flat_map(|asked| &asked.transaction.operations);
+        let operations = self.operations.iter().flat_map(|asked| &asked.transaction.operations);
         let amount = |operation: &Operation| match operation {
-            Operation::Pend(hold) => Some((TxnId::from(&hold.transfer), hold.transfer.amount)),
+            Operation::Hold(hold) => Some((TxnId::from(&hold.transfer), hold.transfer.amount)),
             _ => None,
         };
         operations.filter_map(amount).collect()
@@ -298,12 +298,12 @@ impl Reader {
     /// All keys in the history, to detect that a scan has missed one.
     fn keys(&self) -> BTreeSet<Key> {
         let mut keys = BTreeSet::new();
-        for asked in &self.asked {
+        for asked in &self.operations {
             keys.extend(asked.transaction.subjects().filter_map(|subject| match subject {
                 Subject::Key(key) => Some(key.clone()),
                 Subject::Account(_) | Subject::Name(_) => None,
             }));
-            if let End::Done(_, _, Some(replies)) = &asked.end {
+            if let Completion::Done(_, _, Some(replies)) = &asked.end {
                 let rows = replies.iter().filter_map(|reply| match reply {
                     Reply::Rows(rows) => Some(&rows.rows),
                     _ => None,
@@ -315,19 +315,19 @@ impl Reader {
     }
 }
 
-impl Asked {
+impl ClientOperation {
     /// Records an end. Only the first final response counts.
-    fn settle(&mut self, end: End) {
+    fn settle(&mut self, end: Completion) {
         match (&mut self.end, end) {
-            (known @ End::Unknown, end) => *known = end,
-            (End::Done(_, _, replies @ None), End::Done(_, _, later)) => *replies = later,
+            (known @ Completion::Unknown, end) => *known = end,
+            (Completion::Done(_, _, replies @ None), Completion::Done(_, _, later)) => *replies = later,
             _ => {}
         }
     }
 
     /// Whether a cancel names it. If the first operation is on a key, the id names a reserved account of some shard
     /// instead.
-    fn is(&self, txn: TxnId) -> bool {
+    fn has_id(&self, txn: TxnId) -> bool {
         let is_first = match self.transaction.subjects().next() {
             Some(Subject::Account(account)) => account == txn.first,
             Some(Subject::Name(_)) if self.transaction.naming.is_some() => txn.first.is_name_home(),
@@ -339,7 +339,7 @@ impl Asked {
 
     fn replies(&self) -> &[Reply] {
         match &self.end {
-            End::Done(_, _, Some(replies)) => replies,
+            Completion::Done(_, _, Some(replies)) => replies,
             _ => &[],
         }
     }
@@ -362,16 +362,16 @@ impl Asked {
 }
 
 /// Converts what simulated clients saw.
-pub fn of(history: &History) -> Recorded {
+pub fn from_simulation(history: &History) -> ClientHistory {
     let mut reader = Reader::default();
     let mut add = |name: String, start, transaction, end| {
-        let line = reader.asked.len() + 1;
-        reader.asked.push(Asked { line, client: 0, start, name, transaction, end });
+        let line = reader.operations.len() + 1;
+        reader.operations.push(ClientOperation { line, client: 0, start, name, transaction, end });
     };
     let end = |answer: Option<(u64, Outcome)>, replies: Option<&Vec<Reply>>| match answer {
-        Some((at, Outcome::Committed)) => End::Done(0, at, replies.cloned()),
-        Some((_, Outcome::Rejected(_))) => End::Never,
-        None => End::Unknown,
+        Some((at, Outcome::Committed)) => Completion::Done(0, at, replies.cloned()),
+        Some((_, Outcome::Rejected(_))) => Completion::Rejected,
+        None => Completion::Unknown,
     };
     for record in history.transfers.values() {
         let id = record.transfer.id;
@@ -385,20 +385,25 @@ pub fn of(history: &History) -> Recorded {
     }
     for query in &history.queries {
         let transaction = Transaction { operations: query.operations.clone(), ..Transaction::default() };
-        add("query".to_owned(), query.invoked, transaction, End::Done(0, query.completed, Some(query.replies.clone())));
+        add(
+            "query".to_owned(),
+            query.invoked,
+            transaction,
+            Completion::Done(0, query.completed, Some(query.replies.clone())),
+        );
     }
     for read in &history.reads {
         let transaction = Transaction { operations: vec![Operation::Read(read.account)], ..Transaction::default() };
         let replies = read.found.map(|account| vec![Reply::Account(account)]);
-        add("read".to_owned(), read.invoked, transaction, End::Done(0, read.completed, replies));
+        add("read".to_owned(), read.invoked, transaction, Completion::Done(0, read.completed, replies));
     }
     reader.finish()
 }
 
-impl Recorded {
-    fn source(&mut self, asked: &Asked, what: &str) -> usize {
+impl ClientHistory {
+    fn add_source(&mut self, asked: &ClientOperation, what: &str) -> usize {
         let returned = match asked.end {
-            End::Done(line, ..) => Some(line),
+            Completion::Done(line, ..) => Some(line),
             _ => None,
         };
         let what = format!("{}: {what}", asked.name);
@@ -411,27 +416,33 @@ impl Recorded {
         self.registers.sources.len() - 1
     }
 
-    fn take(&mut self, asked: &Asked, keys: &BTreeSet<Key>, pending: &BTreeMap<TxnId, u128>) {
+    fn add_operation(&mut self, asked: &ClientOperation, keys: &BTreeSet<Key>, pending: &BTreeMap<TxnId, u128>) {
         let returned = match asked.end {
-            End::Done(_, at, _) => Some(at),
+            Completion::Done(_, at, _) => Some(at),
             _ => None,
         };
         let all = steps(&asked.transaction, asked.replies(), keys);
         let turnover = asked.turnover();
         if !all.is_empty() || !turnover.is_empty() {
-            let keys = all.iter().map(|(key, step)| format!("{key:?} {}", said(step)));
+            let keys = all.iter().map(|(key, step)| format!("{key:?} {}", describe_step(step)));
             let accounts = turnover.iter().map(|(id, turnover)| format!("account {id} had moved {turnover}"));
             let what: Vec<String> = keys.chain(accounts).collect();
-            let name = self.source(asked, &what.join(", "));
-            self.joints.push(Joint { name, call: asked.start, returned, steps: all.clone(), turnover });
+            let name = self.add_source(asked, &what.join(", "));
+            self.multi_key_operations.push(MultiKeyOperation {
+                name,
+                call: asked.start,
+                returned,
+                steps: all.clone(),
+                turnover,
+            });
         }
 
         // Each key is also checked alone, as a register.
         for (key, step) in all {
-            if returned.is_none() && matches!(step, Step::Read(_)) {
+            if returned.is_none() && matches!(step, KeyEffect::Read(_)) {
                 continue;
             }
-            let name = self.source(asked, &said(&step));
+            let name = self.add_source(asked, &describe_step(&step));
             let operation = linear::Operation::one(name, asked.start, returned, step);
             let key = key.as_bytes().escape_ascii().to_string();
             self.registers.keys.entry(key).or_default().push(operation);
@@ -439,10 +450,10 @@ impl Recorded {
 
         // Each account is checked by the amounts posted to it, and the totals read from it.
         for operation in &asked.transaction.operations {
-            let Some((debit, credit, amount)) = moves(operation, pending) else { continue };
-            self.moves.push(Moved { call: asked.start, returned, sides: [debit, credit], amount });
+            let Some((debit, credit, amount)) = movement_of(operation, pending) else { continue };
+            self.transfers.push(PossibleTransfer { call: asked.start, returned, sides: [debit, credit], amount });
             for (side, account) in [debit, credit].into_iter().enumerate() {
-                let posted = Posted { call: asked.start, returned, amount };
+                let posted = PossiblePosting { call: asked.start, returned, amount };
                 self.accounts.entry(account).or_default().0[side].posted.push(posted);
             }
         }
@@ -450,10 +461,10 @@ impl Recorded {
         self.read_together(asked, returned);
         for found in asked.accounts() {
             let name =
-                self.source(asked, &format!("{} went out, {} came in", found.debits_posted, found.credits_posted));
-            self.beyond.extend(within(found).is_err().then_some((found.id, name)));
+                self.add_source(asked, &format!("{} went out, {} came in", found.debits_posted, found.credits_posted));
+            self.over_limit.extend(check_balance_rules(found).is_err().then_some((found.id, name)));
             for (side, total) in [found.debits_posted, found.credits_posted].into_iter().enumerate() {
-                let Some(total) = i128::try_from(total).ok().filter(|total| *total < ANYTHING) else {
+                let Some(total) = i128::try_from(total).ok().filter(|total| *total < UNKNOWN_AMOUNT_BOUND) else {
                     *self.registers.left_out.entry("totals that are too large to add up").or_default() += 1;
                     continue;
                 };
@@ -464,30 +475,30 @@ impl Recorded {
     }
 
     /// Records a query of several accounts. If it also writes, it may have seen its own changes.
-    fn read_together(&mut self, asked: &Asked, returned: u64) {
+    fn read_together(&mut self, asked: &ClientOperation, returned: u64) {
         let accounts: BTreeMap<AccountId, &Account> = asked.accounts().map(|account| (account.id, account)).collect();
         if accounts.len() < 2 || asked.transaction.writes() {
             return;
         }
         let net = |account: &&Account| {
-            let part = |amount: u128| i128::try_from(amount).ok().filter(|amount| *amount < ANYTHING);
+            let part = |amount: u128| i128::try_from(amount).ok().filter(|amount| *amount < UNKNOWN_AMOUNT_BOUND);
             Some(part(account.credits_posted)? - part(account.debits_posted)?)
         };
         let Some(total) = accounts.values().map(net).try_fold(0i128, |sum, net| sum.checked_add(net?)) else { return };
-        let name = self.source(asked, &format!("{} accounts hold {total} together", accounts.len()));
+        let name = self.add_source(asked, &format!("{} accounts hold {total} together", accounts.len()));
         let accounts = accounts.into_keys().collect();
-        self.reads.push(Together { name, call: asked.start, returned, accounts, total });
+        self.reads.push(MultiAccountRead { name, call: asked.start, returned, accounts, total });
     }
 }
 
 /// Debit account, credit account, and the minimum and maximum amount.
-fn moves(operation: &Operation, pending: &BTreeMap<TxnId, u128>) -> Option<(AccountId, AccountId, (i128, i128))> {
-    let exactly = |amount: u128| i128::try_from(amount).map_or((0, ANYTHING), |amount| (amount, amount));
+fn movement_of(operation: &Operation, pending: &BTreeMap<TxnId, u128>) -> Option<(AccountId, AccountId, (i128, i128))> {
+    let exactly = |amount: u128| i128::try_from(amount).map_or((0, UNKNOWN_AMOUNT_BOUND), |amount| (amount, amount));
     match operation {
         Operation::Transfer(transfer) => Some((transfer.debit, transfer.credit, exactly(transfer.amount))),
-        Operation::Post(capture) => {
+        Operation::Capture(capture) => {
             let reserved = pending.get(&TxnId { id: capture.pending, first: capture.debit }).copied();
-            let amount = capture.amount.or(reserved).map_or((0, ANYTHING), exactly);
+            let amount = capture.amount.or(reserved).map_or((0, UNKNOWN_AMOUNT_BOUND), exactly);
             Some((capture.debit, capture.credit, amount))
         }
         _ => None,
@@ -496,14 +507,16 @@ fn moves(operation: &Operation, pending: &BTreeMap<TxnId, u128>) -> Option<(Acco
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::model::{Add, Flags, KeyIs, Put, Rows, Scan, Swap, Swapped, Transfer, Value};
+    use drachma_protocol::model::{
+        Add, Flags, KeyCondition, Put, Scan, ScanRows, Swap, SwappedValues, Transfer, Value,
+    };
     use drachma_protocol::wire::hex::to_hex;
 
     use super::*;
 
     /// The lines of a history in the format of the client library.
     #[derive(Default)]
-    struct Story {
+    struct HistoryBuilder {
         lines: Vec<String>,
         number: u64,
     }
@@ -524,7 +537,7 @@ mod tests {
         Reply::Value(Some(holds(name)))
     }
 
-    impl Story {
+    impl HistoryBuilder {
         fn begin(&mut self, start: u64, function: &str, content: String) -> u64 {
             self.number += 1;
             let number = self.number;
@@ -544,7 +557,7 @@ mod tests {
         }
 
         /// A transaction that took effect at once.
-        fn did(&mut self, at: u64, id: u128, conditions: Vec<Condition>, done: Vec<(Operation, Reply)>) {
+        fn commit(&mut self, at: u64, id: u128, conditions: Vec<Condition>, done: Vec<(Operation, Reply)>) {
             let (operations, replies) = done.into_iter().unzip();
             let transaction = Transaction::new(TransferId(id), conditions, operations);
             let number = self.begin(at, "transact", to_hex(&transaction));
@@ -558,9 +571,9 @@ mod tests {
         }
 
         /// What the wrong part is about; nothing if the history is correct.
-        fn judged(&self) -> Option<(String, usize)> {
+        fn violation(&self) -> Option<(String, usize)> {
             let recorded = read(&self.lines.join("\n")).expect("a history");
-            match recorded.judge(&|| false) {
+            match recorded.check(&|| false) {
                 Verdict::Good => None,
                 Verdict::Bad { about, part, .. } => Some((about, part.len())),
                 other => panic!("{other:?}"),
@@ -582,13 +595,13 @@ mod tests {
             transaction.named(name.parse::<drachma_protocol::model::TxnName>().expect("a name"))
         };
         let judged = |first: &str, second: Transaction| {
-            let mut history = Story::default();
+            let mut history = HistoryBuilder::default();
             for (at, transaction, outcome) in [(10, pay("a", 7, 1, None), first), (20, second, "committed")] {
                 let number = history.begin(at, "transact", to_hex(&transaction));
                 history.end(number, at + 1, outcome, None);
             }
             history.query(30, vec![(Operation::Get(key("a")), found("1"))]);
-            history.judged().map(|(about, _)| about)
+            history.violation().map(|(about, _)| about)
         };
         assert_eq!(judged("committed", pay("a", 7, 1, None)), None);
         assert_eq!(judged("unknown", pay("a", 0, 2, None)), None);
@@ -602,59 +615,59 @@ mod tests {
 
     #[test]
     fn every_operation_on_keys_is_understood() {
-        let mut history = Story::default();
+        let mut history = HistoryBuilder::default();
         let a = key("p/a");
         let b = key("p/b");
         history.query(10, vec![(Operation::Get(a.clone()), Reply::Value(None))]);
-        history.did(20, 1, vec![], vec![done(put("p/a", "x")), done(put("p/b", "7"))]);
+        history.commit(20, 1, vec![], vec![done(put("p/a", "x")), done(put("p/b", "7"))]);
         let swap = Operation::Swap(Swap { left: a.clone(), right: b.clone() });
-        let held = Reply::Swapped(Swapped { left: Some(holds("x")), right: Some(holds("7")) });
-        history.did(30, 2, vec![], vec![(swap, held)]);
+        let held = Reply::Swapped(SwappedValues { left: Some(holds("x")), right: Some(holds("7")) });
+        history.commit(30, 2, vec![], vec![(swap, held)]);
         let append = Operation::Append(Put { key: b.clone(), value: holds("y") });
-        history.did(40, 3, vec![], vec![(append, Reply::Length(2))]);
-        history.did(50, 4, vec![], vec![(Operation::Add(Add { key: a.clone(), delta: 3 }), Reply::Number(10))]);
-        let is = Condition::Is(KeyIs { key: b.clone(), value: Some(holds("xy")) });
-        history.did(60, 5, vec![is], vec![done(Operation::Delete(b.clone()))]);
+        history.commit(40, 3, vec![], vec![(append, Reply::Length(2))]);
+        history.commit(50, 4, vec![], vec![(Operation::Add(Add { key: a.clone(), delta: 3 }), Reply::Number(10))]);
+        let is = Condition::Is(KeyCondition { key: b.clone(), value: Some(holds("xy")) });
+        history.commit(60, 5, vec![is], vec![done(Operation::Delete(b.clone()))]);
         let scan = Operation::Scan(Scan { from: key("p/"), to: None, limit: 9 });
-        let rows = |rows: Vec<(Key, Value)>| Reply::Rows(Rows { rows, next: None });
+        let rows = |rows: Vec<(Key, Value)>| Reply::Rows(ScanRows { rows, next: None });
         history.query(70, vec![(scan.clone(), rows(vec![(a.clone(), holds("10"))]))]);
-        assert_eq!(history.judged(), None);
+        assert_eq!(history.violation(), None);
         history.query(80, vec![(scan.clone(), rows(vec![(a.clone(), holds("10")), (b, holds("xy"))]))]);
-        assert_eq!(history.judged(), Some(("key p/b".to_owned(), 2)), "it was deleted");
+        assert_eq!(history.violation(), Some(("key p/b".to_owned(), 2)), "it was deleted");
         history.lines.truncate(14);
         history.query(90, vec![(scan, rows(vec![]))]);
-        assert_eq!(history.judged(), Some(("key p/a".to_owned(), 2)), "a scan that misses a key");
+        assert_eq!(history.violation(), Some(("key p/a".to_owned(), 2)), "a scan that misses a key");
     }
 
     #[test]
     fn what_nobody_was_told_explains_what_is_read_later_and_what_was_rejected_nothing() {
         let unknown = |outcome: &str| {
-            let mut history = Story::default();
-            history.did(10, 1, vec![], vec![done(put("a", "1"))]);
+            let mut history = HistoryBuilder::default();
+            history.commit(10, 1, vec![], vec![done(put("a", "1"))]);
             let transaction = Transaction::new(TransferId(2), vec![], vec![put("a", "2")]);
             let number = history.begin(20, "transact", to_hex(&transaction));
             history.end(number, 21, outcome, None);
             history.query(30, vec![(Operation::Get(key("a")), found("2"))]);
             history
         };
-        assert_eq!(unknown("unknown").judged(), None);
-        assert_eq!(unknown("rejected").judged(), Some(("key a".to_owned(), 2)));
+        assert_eq!(unknown("unknown").violation(), None);
+        assert_eq!(unknown("rejected").violation(), Some(("key a".to_owned(), 2)));
         // A cancel determines the outcome. A reserved account of some shard stands for the key.
         let mut history = unknown("unknown");
         let cancel = history.begin(40, "cancel", to_hex(&TxnId { id: TransferId(2), first: AccountId(u128::MAX - 2) }));
         history.end(cancel, 41, "rejected", None);
-        assert_eq!(history.judged(), Some(("key a".to_owned(), 2)));
+        assert_eq!(history.violation(), Some(("key a".to_owned(), 2)));
         // A request sent again is the same operation, which took effect once.
         let mut history = unknown("unknown");
-        history.did(40, 3, vec![], vec![done(put("a", "3"))]);
-        history.did(50, 2, vec![], vec![done(put("a", "2"))]);
+        history.commit(40, 3, vec![], vec![done(put("a", "3"))]);
+        history.commit(50, 2, vec![], vec![done(put("a", "2"))]);
         history.query(60, vec![(Operation::Get(key("a")), found("3"))]);
-        assert_eq!(history.judged(), None);
+        assert_eq!(history.violation(), None);
     }
 
     #[test]
-    fn accounts_are_judged_by_their_totals() {
-        let mut history = Story::default();
+    fn accounts_are_checked_by_their_totals() {
+        let mut history = HistoryBuilder::default();
         let read = |out: u128, came: u128| {
             let account = Account { id: AccountId(1), debits_posted: out, credits_posted: came, ..Account::default() };
             (Operation::Read(account.id), Reply::Account(account))
@@ -665,9 +678,9 @@ mod tests {
         let number = history.begin(20, "transfer", to_hex(&transfer));
         history.end(number, 21, "committed", None);
         history.query(30, vec![read(3, 10)]);
-        assert_eq!(history.judged(), None);
+        assert_eq!(history.violation(), None);
         history.query(40, vec![read(0, 10)]);
-        assert_eq!(history.judged(), Some(("account 1".to_owned(), 2)));
+        assert_eq!(history.violation(), Some(("account 1".to_owned(), 2)));
     }
 
     #[test]
@@ -677,17 +690,17 @@ mod tests {
             let id = AccountId(1);
             let account =
                 Account { id, flags, debits_pending, debits_posted: 4, credits_posted: 5, ..Account::default() };
-            let mut history = Story::default();
+            let mut history = HistoryBuilder::default();
             history.query(10, vec![(Operation::Read(id), Reply::Account(account))]);
-            history.judged()
+            history.violation()
         };
         assert_eq!(judged(1), None);
         assert_eq!(judged(2), Some(("the limits of account 1".to_owned(), 1)));
     }
 
     /// 10,000 operations that always read and write all keys and accounts together.
-    fn long_story() -> Story {
-        let mut history = Story::default();
+    fn long_history() -> HistoryBuilder {
+        let mut history = HistoryBuilder::default();
         let transfer = |id| Transfer {
             id: TransferId(id),
             debit: AccountId(1),
@@ -698,7 +711,7 @@ mod tests {
         for number in 0..2_500u64 {
             let at = number * 100;
             let value = number.to_string();
-            history.did(at, u128::from(number) + 1, vec![], vec![done(put("x", &value)), done(put("y", &value))]);
+            history.commit(at, u128::from(number) + 1, vec![], vec![done(put("x", &value)), done(put("y", &value))]);
             history.query(
                 at + 10,
                 vec![(Operation::Get(key("x")), found(&value)), (Operation::Get(key("y")), found(&value))],
@@ -722,23 +735,23 @@ mod tests {
     fn what_is_wrong_is_found_among_ten_thousand_good_operations() {
         let at = 1_000_000;
         let get = |name: &str, value: &str| (Operation::Get(key(name)), found(value));
-        let about = |plant: &dyn Fn(&mut Story)| {
-            let mut history = long_story();
+        let about = |plant: &dyn Fn(&mut HistoryBuilder)| {
+            let mut history = long_history();
             plant(&mut history);
-            history.judged().map(|(about, _)| about)
+            history.violation().map(|(about, _)| about)
         };
         assert_eq!(about(&|_| {}), None);
         assert_eq!(about(&|history| history.query(at, vec![get("x", "7")])), Some("key x".to_owned()), "a stale read");
-        let lost_update = |history: &mut Story| {
+        let lost_update = |history: &mut HistoryBuilder| {
             for (id, value) in [(90_001, "a"), (90_002, "b")] {
-                let is = Condition::Is(KeyIs { key: key("x"), value: Some(holds("2499")) });
-                history.did(at, id, vec![is], vec![done(put("x", value))]);
+                let is = Condition::Is(KeyCondition { key: key("x"), value: Some(holds("2499")) });
+                history.commit(at, id, vec![is], vec![done(put("x", value))]);
             }
         };
         assert_eq!(about(&lost_update), Some("key x".to_owned()), "a lost update");
-        let doubled = |history: &mut Story| history.query(at, accounts(2_501, 2_501));
+        let doubled = |history: &mut HistoryBuilder| history.query(at, accounts(2_501, 2_501));
         assert_eq!(about(&doubled), Some("account 1".to_owned()), "a transfer that took effect twice");
-        let aborted = |history: &mut Story| {
+        let aborted = |history: &mut HistoryBuilder| {
             let transaction = Transaction::new(TransferId(90_003), vec![], vec![put("x", "no")]);
             let number = history.begin(at, "transact", to_hex(&transaction));
             history.end(number, at + 1, "rejected", None);
@@ -746,7 +759,7 @@ mod tests {
         };
         assert_eq!(about(&aborted), Some("key x".to_owned()), "a read of an aborted write");
         // Each key on its own is possible, because the write is still in progress.
-        let fractured = |history: &mut Story| {
+        let fractured = |history: &mut HistoryBuilder| {
             let operations = vec![put("x", "new"), put("y", "new")];
             let transaction = Transaction::new(TransferId(90_004), vec![], operations);
             let number = history.begin(at, "transact", to_hex(&transaction));
@@ -754,7 +767,7 @@ mod tests {
             history.end(number, at + 20, "committed", None);
         };
         assert_eq!(about(&fractured), Some("several keys or accounts".to_owned()), "a fractured multi-get");
-        let torn = |history: &mut Story| {
+        let torn = |history: &mut HistoryBuilder| {
             let transfer = Transfer {
                 id: TransferId(90_005),
                 debit: AccountId(1),
@@ -771,7 +784,7 @@ mod tests {
 
     #[test]
     fn what_is_no_history_is_refused_with_its_line() {
-        let mut history = Story::default();
+        let mut history = HistoryBuilder::default();
         history.query(1, vec![(Operation::Get(key("a")), found("2"))]);
         let line = |lines: &[&str]| read(&lines.join("\n")).err().map(|bad| bad.line);
         let [begin, end] = [&history.lines[0][..], &history.lines[1][..]];
@@ -785,12 +798,12 @@ mod tests {
 
     #[test]
     fn writes_and_weak_reads_alone_prove_nothing() {
-        let mut history = Story::default();
-        history.did(10, 1, vec![], vec![done(put("a", "1"))]);
+        let mut history = HistoryBuilder::default();
+        history.commit(10, 1, vec![], vec![done(put("a", "1"))]);
         history.query(20, vec![(Operation::Get(key("a")), found("2"))]);
         history.lines[2] = history.lines[2].replace("linearizable", "any");
         let recorded = read(&history.lines.join("\n")).expect("a history");
-        assert_eq!(recorded.judge(&|| false), Verdict::NothingRead);
+        assert_eq!(recorded.check(&|| false), Verdict::NothingRead);
         assert_eq!(recorded.left_out()["reads at weaker consistency levels"], 1);
     }
 }

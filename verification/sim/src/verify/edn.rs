@@ -74,11 +74,11 @@ impl fmt::Display for Edn {
 
 /// Invalid EDN.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct BadEdn {
+pub struct EdnError {
     /// The line number, from 1.
     pub line: usize,
     /// The problem.
-    pub what: String,
+    pub message: String,
 }
 
 /// Reads all values of a text, or the elements if the text is a single vector or list, each with its line number
@@ -86,7 +86,7 @@ pub struct BadEdn {
 ///
 /// # Errors
 /// At the first position where the text is not valid EDN.
-pub fn read(text: &str) -> Result<Vec<(usize, Edn)>, BadEdn> {
+pub fn read(text: &str) -> Result<Vec<(usize, Edn)>, EdnError> {
     let mut parser = Parser { rest: text, line: 1 };
     let mut values = Vec::new();
     parser.skip(0)?;
@@ -98,19 +98,19 @@ pub fn read(text: &str) -> Result<Vec<(usize, Edn)>, BadEdn> {
     while parser.skip(0)? {
         if let Some((_, _, name)) = outer.filter(|(_, close, _)| parser.rest.starts_with(*close)) {
             parser.next();
-            return if parser.skip(0)? { parser.bad(format!("something follows the {name}")) } else { Ok(values) };
+            return if parser.skip(0)? { parser.error(format!("something follows the {name}")) } else { Ok(values) };
         }
         let line = parser.line;
         values.push((line, parser.value(0)?));
     }
-    outer.map_or(Ok(values), |(_, _, name)| parser.bad(format!("the {name} is not closed")))
+    outer.map_or(Ok(values), |(_, _, name)| parser.error(format!("the {name} is not closed")))
 }
 
 /// Reads the values of one line.
 ///
 /// # Errors
 /// At the first position where the text is not valid EDN.
-pub fn read_row(text: &str) -> Result<Vec<Edn>, BadEdn> {
+pub fn read_row(text: &str) -> Result<Vec<Edn>, EdnError> {
     let mut parser = Parser { rest: text, line: 1 };
     let mut values = Vec::new();
     while parser.skip(0)? {
@@ -125,8 +125,8 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn bad<T>(&self, message: impl Into<String>) -> Result<T, BadEdn> {
-        Err(BadEdn { line: self.line, what: message.into() })
+    fn error<T>(&self, message: impl Into<String>) -> Result<T, EdnError> {
+        Err(EdnError { line: self.line, message: message.into() })
     }
 
     fn next(&mut self) -> Option<char> {
@@ -137,7 +137,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Skips blanks, commas, comments and values after `#_` up to the next value. False if there is none.
-    fn skip(&mut self, depth: u32) -> Result<bool, BadEdn> {
+    fn skip(&mut self, depth: u32) -> Result<bool, EdnError> {
         loop {
             match self.rest.chars().next() {
                 None => return Ok(false),
@@ -146,10 +146,10 @@ impl<'a> Parser<'a> {
                 Some('#') if self.rest.starts_with("#_") => {
                     self.rest = &self.rest[2..];
                     if depth > DEPTH {
-                        return self.bad(format!("values are nested deeper than {DEPTH}"));
+                        return self.error(format!("values are nested deeper than {DEPTH}"));
                     }
                     if !self.skip(depth + 1)? {
-                        return self.bad("nothing follows `#_`");
+                        return self.error("nothing follows `#_`");
                     }
                     self.value(depth + 1)?;
                 }
@@ -159,9 +159,9 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads the value that begins here.
-    fn value(&mut self, depth: u32) -> Result<Edn, BadEdn> {
+    fn value(&mut self, depth: u32) -> Result<Edn, EdnError> {
         if depth > DEPTH {
-            return self.bad(format!("values are nested deeper than {DEPTH}"));
+            return self.error(format!("values are nested deeper than {DEPTH}"));
         }
         match self.rest.chars().next() {
             Some('[') => self.list(']', depth).map(Edn::List),
@@ -174,21 +174,21 @@ impl<'a> Parser<'a> {
             }
             Some('#') if self.rest.starts_with("##") => match self.word() {
                 word @ ("##NaN" | "##Inf" | "##-Inf") => Ok(Edn::Word(word.to_owned())),
-                word => self.bad(format!("`{word}` is not ##NaN, ##Inf or ##-Inf")),
+                word => self.error(format!("`{word}` is not ##NaN, ##Inf or ##-Inf")),
             },
             Some('#') => self.tagged(depth),
-            Some(c) if "])}".contains(c) => self.bad(format!("`{c}` closes nothing")),
+            Some(c) if "])}".contains(c) => self.error(format!("`{c}` closes nothing")),
             _ => Ok(word(self.word())),
         }
     }
 
-    fn list(&mut self, close: char, depth: u32) -> Result<Vec<Edn>, BadEdn> {
+    fn list(&mut self, close: char, depth: u32) -> Result<Vec<Edn>, EdnError> {
         let opened = self.line;
         self.next();
         let mut values = Vec::new();
         loop {
             if !self.skip(depth)? {
-                return Err(BadEdn { line: opened, what: format!("what begins here is not closed by `{close}`") });
+                return Err(EdnError { line: opened, message: format!("what begins here is not closed by `{close}`") });
             }
             if self.rest.starts_with(close) {
                 self.next();
@@ -198,10 +198,10 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn map(&mut self, depth: u32) -> Result<Edn, BadEdn> {
+    fn map(&mut self, depth: u32) -> Result<Edn, EdnError> {
         let values = self.list('}', depth)?;
         if values.len() % 2 == 1 {
-            return self.bad("a map has a key without a value");
+            return self.error("a map has a key without a value");
         }
         let mut pairs = Vec::with_capacity(values.len() / 2);
         let mut values = values.into_iter();
@@ -212,21 +212,21 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads a tagged value and ignores the tag.
-    fn tagged(&mut self, depth: u32) -> Result<Edn, BadEdn> {
+    fn tagged(&mut self, depth: u32) -> Result<Edn, EdnError> {
         let tag = self.word();
         if tag == "#" || !self.skip(depth)? {
-            return self.bad("a tag without a value");
+            return self.error("a tag without a value");
         }
         self.value(depth + 1)
     }
 
-    fn text(&mut self) -> Result<Edn, BadEdn> {
+    fn text(&mut self) -> Result<Edn, EdnError> {
         let opened = self.line;
         self.next();
         let mut text = String::new();
         loop {
             match self.next() {
-                None => return Err(BadEdn { line: opened, what: "a text is not closed".to_owned() }),
+                None => return Err(EdnError { line: opened, message: "a text is not closed".to_owned() }),
                 Some('"') => return Ok(Edn::Text(text)),
                 Some('\\') => match self.next() {
                     Some('n') => text.push('\n'),
@@ -237,7 +237,7 @@ impl<'a> Parser<'a> {
                     Some('u') => self.unicode(&mut text)?,
                     Some(first @ '0'..='7') => text.push(self.octal(first)?),
                     Some(c @ ('"' | '\\')) => text.push(c),
-                    _ => return self.bad("no such escape in a text"),
+                    _ => return self.error("no such escape in a text"),
                 },
                 Some(c) => text.push(c),
             }
@@ -245,12 +245,12 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads the UTF-16 of consecutive escapes, after the first `\u`.
-    fn unicode(&mut self, text: &mut String) -> Result<(), BadEdn> {
+    fn unicode(&mut self, text: &mut String) -> Result<(), EdnError> {
         let mut units = Vec::new();
         loop {
             let digits = self.rest.get(..4).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
             let Some(unit) = digits.and_then(|digits| u16::from_str_radix(digits, 16).ok()) else {
-                return self.bad("`\\u` needs four hexadecimal digits");
+                return self.error("`\\u` needs four hexadecimal digits");
             };
             units.push(unit);
             self.rest = &self.rest[4..];
@@ -268,13 +268,13 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads an escape of up to three octal digits, after the first one.
-    fn octal(&mut self, first: char) -> Result<char, BadEdn> {
+    fn octal(&mut self, first: char) -> Result<char, EdnError> {
         let more = self.rest.bytes().take(2).take_while(|digit| matches!(digit, b'0'..=b'7')).count();
         let (digits, rest) = self.rest.split_at(more);
         self.rest = rest;
         u8::from_str_radix(&format!("{first}{digits}"), 8)
             .map(char::from)
-            .or_else(|_| self.bad("an escape beyond \\377"))
+            .or_else(|_| self.error("an escape beyond \\377"))
     }
 
     fn word(&mut self) -> &'a str {
@@ -307,7 +307,7 @@ mod tests {
 
     fn one(text: &str) -> String {
         read(text).map_or_else(
-            |bad| format!("line {}: {}", bad.line, bad.what),
+            |bad| format!("line {}: {}", bad.line, bad.message),
             |values| values.iter().map(|(line, value)| format!("{line}: {value}")).collect::<Vec<_>>().join(" | "),
         )
     }

@@ -15,12 +15,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::edn::{BadEdn, Edn};
-use super::forms::{self, Event, Events, Kind};
-use super::linear::{Operation, State, Step};
+use super::edn::{Edn, EdnError};
+use super::formats::{self, Event, Events, HistoryEventKind};
+use super::linear::{KeyEffect, Operation, RegisterState};
 
 /// Ends an element of a list in the text that represents the list.
-pub(super) const END: char = '\u{1f}';
+pub(super) const ELEMENT_END: char = '\u{1f}';
 
 /// Operations by key, and those on several keys, in parts that have no key in common.
 type Parts = (BTreeMap<String, Vec<Operation>>, Vec<(String, Vec<Operation>)>);
@@ -53,19 +53,19 @@ impl Registers {
 #[derive(Clone, Debug)]
 pub enum Initial {
     /// The given value.
-    Given(State),
+    Given(RegisterState),
     /// Unknown: this value, unless the history shows another one.
     Usual {
         /// The value.
-        state: State,
+        state: RegisterState,
         /// For each key, the time of its first write, if any, and the values of failed writes.
-        tried: BTreeMap<String, Tried>,
+        tried: BTreeMap<String, AttemptedWrites>,
     },
 }
 
 /// The writes of a key, whatever their outcome.
 #[derive(Clone, Debug)]
-pub struct Tried {
+pub struct AttemptedWrites {
     /// When the first one was called.
     pub first: u64,
     /// The values of those that failed.
@@ -90,19 +90,20 @@ pub struct SourceOperation {
 ///
 /// # Errors
 /// At the first line that is not understood: see the module.
-pub fn read(text: &str, initial: Option<&str>) -> Result<Registers, BadEdn> {
-    let Events { events, left_out } = forms::read(text)?;
+pub fn read(text: &str, initial: Option<&str>) -> Result<Registers, EdnError> {
+    let Events { events, left_out } = formats::read(text)?;
     let model = Model::of(&events)?;
     let is_keyed = model != Model::Txn && model != Model::Bank && is_keyed(&events)?;
     let content = Content::of(&events, model, is_keyed)?;
     let mut reader = Reader { model, is_keyed, content, ..Reader::default() };
     for (at, event) in (0..).zip(&events) {
-        reader.take(at, event).map_err(|what| BadEdn { line: event.line, what })?;
+        reader.on_event(at, event).map_err(|what| EdnError { line: event.line, message: what })?;
     }
     for (called, at) in std::mem::take(&mut reader.open).into_values() {
-        reader.end((called, at), None).map_err(|what| BadEdn { line: called.line, what })?;
+        reader.end((called, at), None).map_err(|what| EdnError { line: called.line, message: what })?;
     }
-    let initial = reader.initial(initial).map_err(|what| BadEdn { line: 1, what: format!("--initial: {what}") })?;
+    let initial =
+        reader.initial(initial).map_err(|what| EdnError { line: 1, message: format!("--initial: {what}") })?;
     let (keys, joint) = reader.parts(&initial);
     let count = reader.numbers.len();
     let counts = if model == Model::Bank { (0, count) } else { (count, 0) };
@@ -129,7 +130,7 @@ impl Model {
     ];
 
     /// The model that has these operations.
-    fn of(events: &[Event]) -> Result<Model, BadEdn> {
+    fn of(events: &[Event]) -> Result<Model, EdnError> {
         let uses = |word: &str| events.iter().any(|event| event.function == word);
         let (model, allowed) = if uses("txn") {
             Model::ALLOWED[0]
@@ -152,7 +153,7 @@ impl Model {
                          :append of a store, :txn, or :transfer and :read of accounts"
                     )
                 };
-                Err(BadEdn { line: *line, what })
+                Err(EdnError { line: *line, message: what })
             }
         }
     }
@@ -172,10 +173,10 @@ enum Content {
 
 impl Content {
     /// Determined by the values that reads have returned: only they distinguish a list of strings from one string.
-    fn of(events: &[Event], model: Model, is_keyed: bool) -> Result<Content, BadEdn> {
+    fn of(events: &[Event], model: Model, is_keyed: bool) -> Result<Content, EdnError> {
         let appends = |event: &Event| match &event.value {
             Some(Edn::List(steps)) if model == Model::Txn => {
-                steps.iter().any(|step| micro(step).is_some_and(|(function, ..)| function == "append"))
+                steps.iter().any(|step| micro_operation(step).is_some_and(|(function, ..)| function == "append"))
             }
             _ => event.function == "append",
         };
@@ -186,7 +187,7 @@ impl Content {
             return Ok(Content::List);
         }
         let mut known: Option<(Content, usize)> = None;
-        for event in events.iter().filter(|event| event.kind == Kind::Ok && is_read(event)) {
+        for event in events.iter().filter(|event| event.kind == HistoryEventKind::Ok && is_read(event)) {
             let value = event.value.as_ref();
             let value = if is_keyed { value.and_then(pair).map(|(_, value)| value) } else { value };
             let content = match value {
@@ -197,7 +198,7 @@ impl Content {
             let (before, line) = *known.get_or_insert((content, event.line));
             if before != content {
                 let what = format!("a text and, on line {line}, a list, or the reverse: expected one kind of value");
-                return Err(BadEdn { line: event.line, what });
+                return Err(EdnError { line: event.line, message: what });
             }
         }
         Ok(known.map_or(Content::List, |(content, _)| content))
@@ -209,13 +210,15 @@ fn is_read(event: &Event) -> bool {
 }
 
 /// Whether every operation is called with a pair of key and value, as in `jepsen.independent`.
-fn is_keyed(events: &[Event]) -> Result<bool, BadEdn> {
-    let calls = || events.iter().filter(|event| event.kind == Kind::Invoke);
+fn is_keyed(events: &[Event]) -> Result<bool, EdnError> {
+    let calls = || events.iter().filter(|event| event.kind == HistoryEventKind::Invoke);
     let with_key = calls().filter(|event| event.key.is_some()).count();
     if with_key > 0 {
         return match calls().find(|event| event.key.is_none()) {
             None => Ok(false),
-            Some(event) => Err(BadEdn { line: event.line, what: "no :key, and other operations have one".to_owned() }),
+            Some(event) => {
+                Err(EdnError { line: event.line, message: "no :key, and other operations have one".to_owned() })
+            }
         };
     }
     let is_pair = |event: &&Event| match (event.function.as_str(), &event.value) {
@@ -233,11 +236,14 @@ fn is_keyed(events: &[Event]) -> Result<bool, BadEdn> {
     if let Some(first) = first
         && writes.all(|event| is_pair(&event))
         && plain_reads.any(|event| !is_pair(&event))
-        && events.iter().filter(|event| event.kind == Kind::Ok && is_read(event)).all(|event| is_pair(&event))
+        && events
+            .iter()
+            .filter(|event| event.kind == HistoryEventKind::Ok && is_read(event))
+            .all(|event| is_pair(&event))
     {
         let what = "every value is a pair: a key and its value, or a register that holds pairs? Call reads with \
                     `[key nil]`, or name the key in `:key`";
-        return Err(BadEdn { line: first.line, what: what.to_owned() });
+        return Err(EdnError { line: first.line, message: what.to_owned() });
     }
     Ok(false)
 }
@@ -253,15 +259,15 @@ struct Reader<'a> {
     sources: Vec<SourceOperation>,
     /// The open call of each process, with its time.
     open: BTreeMap<&'a str, (&'a Event, u64)>,
-    tried: BTreeMap<u32, Tried>,
+    tried: BTreeMap<u32, AttemptedWrites>,
     /// The first spelling of each value, with its line: `3` and `"3"` may be two values or one.
     spellings: BTreeMap<String, (Edn, usize)>,
 }
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, at: u64, event: &'a Event) -> Result<(), String> {
+    fn on_event(&mut self, at: u64, event: &'a Event) -> Result<(), String> {
         let Event { process, function, .. } = event;
-        if event.kind == Kind::Invoke {
+        if event.kind == HistoryEventKind::Invoke {
             return match self.open.insert(process, (event, at)) {
                 None => self.call(event, at),
                 Some((before, _)) => Err(format!(
@@ -279,17 +285,17 @@ impl<'a> Reader<'a> {
             return Err(format!("process {process} returns from :{function}, and has called :{before} on line {line}"));
         }
         match event.kind {
-            Kind::Ok => self.end(called, Some((event, at))),
-            Kind::Info => self.end(called, None),
-            Kind::Fail | Kind::Invoke => self.fail(called.0),
+            HistoryEventKind::Ok => self.end(called, Some((event, at))),
+            HistoryEventKind::Info => self.end(called, None),
+            HistoryEventKind::Fail | HistoryEventKind::Invoke => self.fail(called.0),
         }
     }
 
     /// Notes which keys may change from here on.
     fn call(&mut self, event: &Event, at: u64) -> Result<(), String> {
         for (key, step) in self.steps(event, None)? {
-            if step.is_some_and(|step| !matches!(step, Step::Read(_))) {
-                self.tried.entry(key).or_insert_with(|| Tried { first: at, failed: BTreeSet::new() });
+            if step.is_some_and(|step| !matches!(step, KeyEffect::Read(_))) {
+                self.tried.entry(key).or_insert_with(|| AttemptedWrites { first: at, failed: BTreeSet::new() });
             }
         }
         Ok(())
@@ -298,7 +304,7 @@ impl<'a> Reader<'a> {
     /// Notes a value that was not written.
     fn fail(&mut self, called: &Event) -> Result<(), String> {
         for (key, step) in self.steps(called, None)? {
-            let left = step.as_ref().and_then(Step::leaves);
+            let left = step.as_ref().and_then(KeyEffect::written);
             if let (Some(left), Some(tried)) = (left, self.tried.get_mut(&key)) {
                 tried.failed.insert(left.clone());
             }
@@ -325,7 +331,7 @@ impl<'a> Reader<'a> {
         let process = called.process.clone();
         let line = returned.map(|(event, _)| event.line);
         self.sources.push(SourceOperation { call: called.line, returned: line, process, what });
-        let steps: Vec<(u32, Step)> = steps.into_iter().filter_map(|(key, step)| Some((key, step?))).collect();
+        let steps: Vec<(u32, KeyEffect)> = steps.into_iter().filter_map(|(key, step)| Some((key, step?))).collect();
         if !steps.is_empty() {
             let returned = returned.map(|(_, at)| at);
             self.operations.push(Operation { name, call, returned, steps });
@@ -339,7 +345,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The steps of an operation on each key; nothing for a read without a result. `returned` is its end, if known.
-    fn steps(&mut self, called: &Event, returned: Option<&Event>) -> Result<Vec<(u32, Option<Step>)>, String> {
+    fn steps(&mut self, called: &Event, returned: Option<&Event>) -> Result<Vec<(u32, Option<KeyEffect>)>, String> {
         match self.model {
             Model::Txn => self.transaction(called, returned),
             Model::Bank => self.accounts(called, returned),
@@ -347,7 +353,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn single(&mut self, called: &Event, returned: Option<&Event>) -> Result<Vec<(u32, Option<Step>)>, String> {
+    fn single(&mut self, called: &Event, returned: Option<&Event>) -> Result<Vec<(u32, Option<KeyEffect>)>, String> {
         let function = called.function.as_str();
         let argument = called.value.as_ref();
         let (key, argument) = match (&called.key, argument) {
@@ -360,7 +366,7 @@ impl<'a> Reader<'a> {
         };
         let result = match returned {
             None => None,
-            Some(event) => self.told_value(event, &key, called)?,
+            Some(event) => self.returned_value(event, &key, called)?,
         };
         let number = self.number(&key);
         let line = returned.map_or(called.line, |event| event.line);
@@ -374,20 +380,20 @@ impl<'a> Reader<'a> {
                         "the :{function} was called with a value and returned another one: which was read?"
                     ));
                 }
-                Some(Step::Read(self.held(found, event.line)?))
+                Some(KeyEffect::Read(self.whole_value(found, event.line)?))
             }
             _ => {
                 let argument = argument.ok_or_else(|| format!("the :{function} needs a :value"))?;
                 if returned.is_some() {
-                    repeats(function, argument, result)?;
+                    check_write_result(function, argument, result)?;
                 }
                 Some(match (function, argument) {
-                    ("append", _) => Step::Append(self.appended(argument, line)?),
+                    ("append", _) => KeyEffect::Append(self.appended(argument, line)?),
                     ("cas", Edn::List(pair)) if pair.len() == 2 => {
-                        Step::Cas(self.text(&pair[0], line)?, self.text(&pair[1], line)?)
+                        KeyEffect::Cas(self.text(&pair[0], line)?, self.text(&pair[1], line)?)
                     }
                     ("cas", other) => return Err(format!("`{other}` is no pair of an old and a new value")),
-                    _ => Step::Write(self.held(argument, line)?),
+                    _ => KeyEffect::Write(self.whole_value(argument, line)?),
                 })
             }
         };
@@ -395,7 +401,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The value with which an operation ended, without its key.
-    fn told_value<'e>(&self, event: &'e Event, key: &str, called: &Event) -> Result<Option<&'e Edn>, String> {
+    fn returned_value<'e>(&self, event: &'e Event, key: &str, called: &Event) -> Result<Option<&'e Edn>, String> {
         if event.key.as_ref().is_some_and(|other| called.key.is_none() || other.plain() != key) {
             return Err(format!("called for another key on line {}", called.line));
         }
@@ -430,7 +436,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The text of a key's whole value.
-    fn held(&mut self, value: &Edn, line: usize) -> Result<Arc<str>, String> {
+    fn whole_value(&mut self, value: &Edn, line: usize) -> Result<Arc<str>, String> {
         match (self.content, value) {
             (Content::Value, Edn::Nil) if self.model == Model::Store => Ok("".into()),
             (Content::Value, _) => self.text(value, line),
@@ -450,12 +456,16 @@ impl<'a> Reader<'a> {
     /// The text of a value appended to a key.
     fn appended(&mut self, value: &Edn, line: usize) -> Result<Arc<str>, String> {
         match self.content {
-            Content::Text => self.held(value, line),
-            _ => Ok(format!("{}{END}", self.text(value, line)?).into()),
+            Content::Text => self.whole_value(value, line),
+            _ => Ok(format!("{}{ELEMENT_END}", self.text(value, line)?).into()),
         }
     }
 
-    fn transaction(&mut self, called: &Event, returned: Option<&Event>) -> Result<Vec<(u32, Option<Step>)>, String> {
+    fn transaction(
+        &mut self,
+        called: &Event,
+        returned: Option<&Event>,
+    ) -> Result<Vec<(u32, Option<KeyEffect>)>, String> {
         let expected = "a transaction is a list like [[:r 1 nil] [:append 2 3]]";
         let Some(Edn::List(requested)) = &called.value else { return Err(format!("no list of steps: {expected}")) };
         let (result, line) = match returned {
@@ -467,27 +477,28 @@ impl<'a> Reader<'a> {
         };
         let mut steps = Vec::new();
         for (index, step) in requested.iter().enumerate() {
-            let (function, key, value) = micro(step).ok_or_else(|| format!("`{step}` is no step: {expected}"))?;
+            let (function, key, value) =
+                micro_operation(step).ok_or_else(|| format!("`{step}` is no step: {expected}"))?;
             let result = match result.map(|result| &result[index]) {
                 None => None,
-                Some(result) => match micro(result) {
+                Some(result) => match micro_operation(result) {
                     Some((other, same, value)) if other == function && same == key => Some(value),
                     _ => return Err(format!("`{result}` returned, and `{step}` was called on line {}", called.line)),
                 },
             };
             let number = self.number(&key.plain());
             let step = match function {
-                "r" | "read" => result.map(|result| self.held(result, line).map(Step::Read)).transpose()?,
+                "r" | "read" => result.map(|result| self.whole_value(result, line).map(KeyEffect::Read)).transpose()?,
                 "w" | "write" if self.content == Content::List => {
                     return Err("a register and a list: :w and :append do not go together".to_owned());
                 }
                 "w" | "write" | "append" => {
-                    repeats(function, value, result)?;
+                    check_write_result(function, value, result)?;
                     let is_append = function == "append";
                     Some(if is_append {
-                        Step::Append(self.appended(value, line)?)
+                        KeyEffect::Append(self.appended(value, line)?)
                     } else {
-                        Step::Write(self.held(value, line)?)
+                        KeyEffect::Write(self.whole_value(value, line)?)
                     })
                 }
                 other => return Err(format!(":{other} is no step of a transaction: expected :r, :w or :append")),
@@ -497,7 +508,7 @@ impl<'a> Reader<'a> {
         Ok(steps)
     }
 
-    fn accounts(&mut self, called: &Event, returned: Option<&Event>) -> Result<Vec<(u32, Option<Step>)>, String> {
+    fn accounts(&mut self, called: &Event, returned: Option<&Event>) -> Result<Vec<(u32, Option<KeyEffect>)>, String> {
         if called.function == "transfer" {
             let transfer = called.value.as_ref().unwrap_or(&Edn::Nil);
             let expected = || format!("`{transfer}` is no transfer: expected {{:from 1, :to 2, :amount 5}}");
@@ -506,10 +517,13 @@ impl<'a> Reader<'a> {
                 _ => return Err(expected()),
             };
             if let Some(event) = returned {
-                repeats("transfer", transfer, event.value.as_ref())?;
+                check_write_result("transfer", transfer, event.value.as_ref())?;
             }
             let less = amount.checked_neg().ok_or_else(expected)?;
-            return Ok(vec![(self.number(&from), Some(Step::Add(less))), (self.number(&to), Some(Step::Add(amount)))]);
+            return Ok(vec![
+                (self.number(&from), Some(KeyEffect::Add(less))),
+                (self.number(&to), Some(KeyEffect::Add(amount))),
+            ]);
         }
         let Some(event) = returned else { return Ok(Vec::new()) };
         let balances: Vec<(String, &Edn)> = match &event.value {
@@ -525,7 +539,7 @@ impl<'a> Reader<'a> {
             let Edn::Int(balance) = balance else {
                 return Err(format!("`{balance}` is no balance of account {account}"));
             };
-            steps.push((self.number(&account), Some(Step::Read(balance.to_string().into()))));
+            steps.push((self.number(&account), Some(KeyEffect::Read(balance.to_string().into()))));
         }
         Ok(steps)
     }
@@ -536,18 +550,18 @@ impl<'a> Reader<'a> {
         self.spellings.clear();
         let Some(given) = given else {
             if self.model == Model::Bank {
-                return Ok(Initial::Given(State::any()));
+                return Ok(Initial::Given(RegisterState::any()));
             }
-            let state = State::Known(self.held(&Edn::Nil, 0)?);
+            let state = RegisterState::Known(self.whole_value(&Edn::Nil, 0)?);
             let names: BTreeMap<u32, &String> = self.numbers.iter().map(|(name, number)| (*number, name)).collect();
             let tried = self.tried.iter().map(|(key, tried)| (names[key].clone(), tried.clone())).collect();
             return Ok(Initial::Usual { state, tried });
         };
         if given == "any" {
-            return Ok(Initial::Given(State::any()));
+            return Ok(Initial::Given(RegisterState::any()));
         }
-        match <[Edn; 1]>::try_from(super::edn::read_row(given).map_err(|bad| bad.what)?) {
-            Ok([value]) => Ok(Initial::Given(State::Known(self.held(&value, 0)?))),
+        match <[Edn; 1]>::try_from(super::edn::read_row(given).map_err(|bad| bad.message)?) {
+            Ok([value]) => Ok(Initial::Given(RegisterState::Known(self.whole_value(&value, 0)?))),
             Err(_) => Err(format!("`{given}` is not one value: expected one like `0`, or `any`")),
         }
     }
@@ -557,7 +571,7 @@ impl<'a> Reader<'a> {
         let sum = |operation: &Operation| {
             let balances = operation.steps.iter().map(|(_, step)| step.observes()?.parse::<i64>().ok());
             let sum = balances.sum::<Option<i64>>().filter(|_| operation.steps.len() == self.numbers.len())?;
-            let steps = vec![(0, Step::Read(sum.to_string().into()))];
+            let steps = vec![(0, KeyEffect::Read(sum.to_string().into()))];
             Some(Operation { steps, ..operation.clone() })
         };
         self.operations.iter().filter_map(sum).collect()
@@ -590,7 +604,7 @@ impl<'a> Reader<'a> {
                 }
             }
         }
-        let is_known = matches!(initial, Initial::Given(State::Known(_)));
+        let is_known = matches!(initial, Initial::Given(RegisterState::Known(_)));
         if self.model == Model::Bank && !is_known {
             keys.insert("the sum of all accounts".to_owned(), self.sums());
         }
@@ -619,7 +633,7 @@ fn listed(names: &[&str]) -> String {
 }
 
 /// A step of a transaction: operation, key and value.
-fn micro(step: &Edn) -> Option<(&str, &Edn, &Edn)> {
+fn micro_operation(step: &Edn) -> Option<(&str, &Edn, &Edn)> {
     match step {
         Edn::List(parts) => match &parts[..] {
             [Edn::Keyword(function) | Edn::Text(function), key, value] => Some((function, key, value)),
@@ -638,7 +652,7 @@ fn pair(value: &Edn) -> Option<(&Edn, &Edn)> {
 }
 
 /// Checks that the end of a write does not contradict its beginning: it may have the same value, `true`, or nothing.
-fn repeats(function: &str, argument: &Edn, result: Option<&Edn>) -> Result<(), String> {
+fn check_write_result(function: &str, argument: &Edn, result: Option<&Edn>) -> Result<(), String> {
     match result {
         None | Some(Edn::Nil | Edn::Bool(true)) => Ok(()),
         Some(result) if result == argument || matches!(result.plain().as_str(), "ok" | "OK") => Ok(()),

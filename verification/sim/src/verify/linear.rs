@@ -8,91 +8,93 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::IsOver;
-use super::search::Plan;
+use super::ShouldStop;
+use super::search::SearchPlan;
 
 /// Search steps to spend on finding a smaller wrong part of a history.
-const EFFORT: u64 = 400_000;
+const SHRINK_BUDGET: u64 = 400_000;
 /// Search steps for one attempt at that.
-const TRY: u64 = 20_000;
+const ATTEMPT_BUDGET: u64 = 20_000;
 
 /// The value of a register or key.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum State {
+pub enum RegisterState {
     /// This value.
     Known(Arc<str>),
     /// An unknown value that ends with this.
-    Ends(Arc<str>),
+    EndsWith(Arc<str>),
     /// An unknown number, plus this.
-    Moved(i64),
+    Offset(i64),
     /// A value that no operation has read.
     Unseen,
 }
 
-impl State {
+impl RegisterState {
     /// This value.
-    pub fn known(text: &str) -> State {
-        State::Known(text.into())
+    pub fn known(text: &str) -> RegisterState {
+        RegisterState::Known(text.into())
     }
 
     /// An unknown value.
-    pub fn any() -> State {
-        State::Ends("".into())
+    pub fn any() -> RegisterState {
+        RegisterState::EndsWith("".into())
     }
 
     /// Whether it can be this value.
     pub(super) fn may_be(&self, value: &str) -> bool {
         match self {
-            State::Known(text) => **text == *value,
-            State::Ends(end) => value.ends_with(&**end),
-            State::Moved(_) => value.parse::<i64>().is_ok(),
-            State::Unseen => false,
+            RegisterState::Known(text) => **text == *value,
+            RegisterState::EndsWith(end) => value.ends_with(&**end),
+            RegisterState::Offset(_) => value.parse::<i64>().is_ok(),
+            RegisterState::Unseen => false,
         }
     }
 
     /// Whether it can become this value by appending.
     pub(super) fn may_grow_to(&self, value: &str) -> bool {
         match self {
-            State::Known(text) => value.starts_with(&**text),
-            State::Ends(end) => value.contains(&**end),
-            State::Moved(_) => true,
-            State::Unseen => false,
+            RegisterState::Known(text) => value.starts_with(&**text),
+            RegisterState::EndsWith(end) => value.contains(&**end),
+            RegisterState::Offset(_) => true,
+            RegisterState::Unseen => false,
         }
     }
 
     /// Whether it can become this value by adding a number between these two.
     pub(super) fn may_move_to(&self, value: &str, (least, most): (i64, i64)) -> bool {
-        let (State::Known(text), Ok(value)) = (self, value.parse::<i64>()) else { return true };
+        let (RegisterState::Known(text), Ok(value)) = (self, value.parse::<i64>()) else { return true };
         text.parse::<i64>().is_ok_and(|text| (text.saturating_add(least)..=text.saturating_add(most)).contains(&value))
     }
 
     /// The state after a step; nothing if the step is impossible here.
-    pub(super) fn after(&self, step: &Step) -> Option<State> {
+    pub(super) fn after(&self, step: &KeyEffect) -> Option<RegisterState> {
         match step {
-            Step::Read(value) => self.may_be(value).then(|| State::Known(value.clone())),
-            Step::Write(value) => Some(State::Known(value.clone())),
-            Step::Cas(old, new) => self.may_be(old).then(|| State::Known(new.clone())),
-            Step::Append(end) => Some(match self {
-                State::Known(text) => State::Known(format!("{text}{end}").into()),
-                State::Ends(text) => State::Ends(format!("{text}{end}").into()),
-                State::Moved(_) => State::Ends(end.clone()),
-                State::Unseen => State::Unseen,
+            KeyEffect::Read(value) => self.may_be(value).then(|| RegisterState::Known(value.clone())),
+            KeyEffect::Write(value) => Some(RegisterState::Known(value.clone())),
+            KeyEffect::Cas(old, new) => self.may_be(old).then(|| RegisterState::Known(new.clone())),
+            KeyEffect::Append(end) => Some(match self {
+                RegisterState::Known(text) => RegisterState::Known(format!("{text}{end}").into()),
+                RegisterState::EndsWith(text) => RegisterState::EndsWith(format!("{text}{end}").into()),
+                RegisterState::Offset(_) => RegisterState::EndsWith(end.clone()),
+                RegisterState::Unseen => RegisterState::Unseen,
             }),
-            Step::Add(delta) => match self {
-                State::Known(text) => Some(State::known(&text.parse::<i64>().ok()?.checked_add(*delta)?.to_string())),
-                State::Ends(text) if text.is_empty() => Some(State::Moved(*delta)),
-                State::Ends(_) => Some(State::any()),
-                State::Moved(sum) => Some(State::Moved(sum.checked_add(*delta)?)),
-                State::Unseen => Some(State::any()),
+            KeyEffect::Add(delta) => match self {
+                RegisterState::Known(text) => {
+                    Some(RegisterState::known(&text.parse::<i64>().ok()?.checked_add(*delta)?.to_string()))
+                }
+                RegisterState::EndsWith(text) if text.is_empty() => Some(RegisterState::Offset(*delta)),
+                RegisterState::EndsWith(_) => Some(RegisterState::any()),
+                RegisterState::Offset(sum) => Some(RegisterState::Offset(sum.checked_add(*delta)?)),
+                RegisterState::Unseen => Some(RegisterState::any()),
             },
-            Step::Something => Some(State::any()),
+            KeyEffect::UnknownWrite => Some(RegisterState::any()),
         }
     }
 }
 
 /// The effect of an operation on a key.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Step {
+pub enum KeyEffect {
     /// Reads this value.
     Read(Arc<str>),
     /// Writes this value.
@@ -104,30 +106,30 @@ pub enum Step {
     /// Adds this to a number.
     Add(i64),
     /// Writes an unknown value.
-    Something,
+    UnknownWrite,
 }
 
-impl Step {
+impl KeyEffect {
     pub(super) fn observes(&self) -> Option<&Arc<str>> {
         match self {
-            Step::Read(value) | Step::Cas(value, _) => Some(value),
-            Step::Write(_) | Step::Append(_) | Step::Add(_) | Step::Something => None,
+            KeyEffect::Read(value) | KeyEffect::Cas(value, _) => Some(value),
+            KeyEffect::Write(_) | KeyEffect::Append(_) | KeyEffect::Add(_) | KeyEffect::UnknownWrite => None,
         }
     }
 
     /// The value that it writes, or the end of it, as far as known.
-    pub(super) fn leaves(&self) -> Option<&Arc<str>> {
+    pub(super) fn written(&self) -> Option<&Arc<str>> {
         match self {
-            Step::Read(_) | Step::Add(_) | Step::Something => None,
-            Step::Write(value) | Step::Cas(_, value) | Step::Append(value) => Some(value),
+            KeyEffect::Read(_) | KeyEffect::Add(_) | KeyEffect::UnknownWrite => None,
+            KeyEffect::Write(value) | KeyEffect::Cas(_, value) | KeyEffect::Append(value) => Some(value),
         }
     }
 
     /// Whether a value may be the one that this step has written.
-    pub(super) fn leaves_at_the_end_of(&self, value: &str) -> bool {
+    pub(super) fn may_have_written(&self, value: &str) -> bool {
         match self {
-            Step::Append(end) => !end.is_empty() && value.ends_with(&**end),
-            _ => self.leaves().is_some_and(|left| **left == *value),
+            KeyEffect::Append(end) => !end.is_empty() && value.ends_with(&**end),
+            _ => self.written().is_some_and(|left| **left == *value),
         }
     }
 }
@@ -142,19 +144,19 @@ pub struct Operation {
     /// When it returned; nothing if its outcome is unknown.
     pub returned: Option<u64>,
     /// Its steps in order: the number of a key, and the effect.
-    pub steps: Vec<(u32, Step)>,
+    pub steps: Vec<(u32, KeyEffect)>,
 }
 
 impl Operation {
     /// An operation on one register.
-    pub fn one(name: usize, call: u64, returned: Option<u64>, step: Step) -> Operation {
+    pub fn one(name: usize, call: u64, returned: Option<u64>, step: KeyEffect) -> Operation {
         Operation { name, call, returned, steps: vec![(0, step)] }
     }
 }
 
 /// The result of a check.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Judgement {
+pub enum SearchResult {
     /// There is a valid order.
     Good,
     /// There is no valid order for the operations up to the return at this time.
@@ -168,27 +170,27 @@ pub enum Judgement {
 /// The amount of work that a check may take.
 pub struct Budget<'a> {
     steps: u64,
-    is_over: IsOver<'a>,
+    should_stop: ShouldStop<'a>,
 }
 
 impl<'a> Budget<'a> {
-    /// At most this many steps, and only until `is_over` returns true; it is called now and then.
-    pub fn new(steps: u64, should_stop: IsOver<'a>) -> Budget<'a> {
-        Budget { steps, is_over: should_stop }
+    /// At most this many steps, and only until `should_stop` returns true; it is called now and then.
+    pub fn new(steps: u64, should_stop: ShouldStop<'a>) -> Budget<'a> {
+        Budget { steps, should_stop }
     }
 
     /// Uses one step; false if none is left.
     pub(super) fn take(&mut self) -> bool {
         self.steps = self.steps.saturating_sub(1);
-        self.steps > 0 && (!self.steps.is_multiple_of(4096) || !(self.is_over)())
+        self.steps > 0 && (!self.steps.is_multiple_of(4096) || !(self.should_stop)())
     }
 }
 
 /// Checks operations on keys that all begin with the value `initial`.
-pub fn judge(operations: &[Operation], initial: &State, budget: &mut Budget<'_>) -> Judgement {
-    match Plan::new(relevant(operations), initial) {
+pub fn check(operations: &[Operation], initial: &RegisterState, budget: &mut Budget<'_>) -> SearchResult {
+    match SearchPlan::new(relevant(operations), initial) {
         Some(plan) => plan.search(initial, budget),
-        None => Judgement::TooMany,
+        None => SearchResult::TooMany,
     }
 }
 
@@ -199,7 +201,7 @@ fn relevant(operations: &[Operation]) -> Vec<&Operation> {
     for operation in operations {
         // What an operation of unknown outcome has read may be evidence that it took effect.
         let has_evidence =
-            operation.returned.is_some() || operation.steps.iter().any(|(_, step)| step.leaves().is_some());
+            operation.returned.is_some() || operation.steps.iter().any(|(_, step)| step.written().is_some());
         for (key, step) in operation.steps.iter().filter(|_| has_evidence) {
             seen.entry(*key).or_default().extend(step.observes().map(|value| &**value));
         }
@@ -208,10 +210,10 @@ fn relevant(operations: &[Operation]) -> Vec<&Operation> {
         values.sort_unstable();
         values.dedup();
     }
-    let matters = |(key, step): &(u32, Step)| match step {
-        Step::Something | Step::Add(_) => true,
+    let matters = |(key, step): &(u32, KeyEffect)| match step {
+        KeyEffect::UnknownWrite | KeyEffect::Add(_) => true,
         _ => step
-            .leaves()
+            .written()
             .is_some_and(|left| seen.get(key).is_some_and(|seen| seen.iter().any(|value| value.contains(&**left)))),
     };
     let matters = |operation: &&Operation| operation.returned.is_some() || operation.steps.iter().any(matters);
@@ -220,13 +222,13 @@ fn relevant(operations: &[Operation]) -> Vec<&Operation> {
 
 /// For operations without a valid order up to the return at `at`: a small subset that already has none, whatever the
 /// others did. Returns their names, in the order of their calls.
-pub fn smallest(operations: &[Operation], initial: &State, at: u64, should_stop: IsOver<'_>) -> Vec<usize> {
+pub fn shrink(operations: &[Operation], initial: &RegisterState, at: u64, should_stop: ShouldStop<'_>) -> Vec<usize> {
     let mut part: Vec<Operation> = operations
         .iter()
         .filter(|operation| operation.call < at)
         .map(|operation| Operation { returned: operation.returned.filter(|end| *end <= at), ..operation.clone() })
         .collect();
-    let mut tries = Tries { initial: initial.clone(), left: EFFORT, is_over: should_stop };
+    let mut tries = Shrinker { initial: initial.clone(), left: SHRINK_BUDGET, should_stop };
     tries.end_early(&mut part);
     tries.begin_late(&mut part);
     tries.thin_out(&mut part);
@@ -236,19 +238,19 @@ pub fn smallest(operations: &[Operation], initial: &State, at: u64, should_stop:
 }
 
 /// Looks for smaller wrong subsets while the budget lasts.
-struct Tries<'a> {
-    initial: State,
+struct Shrinker<'a> {
+    initial: RegisterState,
     left: u64,
-    is_over: IsOver<'a>,
+    should_stop: ShouldStop<'a>,
 }
 
-impl Tries<'_> {
-    fn is_bad(&mut self, part: &[Operation], initial: &State) -> bool {
-        let allowed = self.left.min(TRY);
-        let mut budget = Budget::new(allowed, self.is_over);
-        let result = judge(part, initial, &mut budget);
+impl Shrinker<'_> {
+    fn is_bad(&mut self, part: &[Operation], initial: &RegisterState) -> bool {
+        let allowed = self.left.min(ATTEMPT_BUDGET);
+        let mut budget = Budget::new(allowed, self.should_stop);
+        let result = check(part, initial, &mut budget);
         self.left -= allowed - budget.steps;
-        matches!(result, Judgement::Bad(_))
+        matches!(result, SearchResult::Bad(_))
     }
 
     /// Ignores all returns after the earliest one up to which there is no valid order.
@@ -273,16 +275,16 @@ impl Tries<'_> {
     /// Leaves out operations that ended before the latest moment from which on there is no valid order, whatever the
     /// values were then.
     fn begin_late(&mut self, part: &mut Vec<Operation>) {
-        if !self.is_bad(part, &State::any()) {
+        if !self.is_bad(part, &RegisterState::any()) {
             return; // The initial values matter.
         }
-        self.initial = State::any();
+        self.initial = RegisterState::any();
         let behind = |part: &[Operation], time: u64| -> Vec<Operation> {
             part.iter().filter(|operation| operation.returned.is_none_or(|end| end > time)).cloned().collect()
         };
         let mut times: Vec<u64> = part.iter().filter_map(|operation| operation.returned).collect();
         times.sort_unstable();
-        let bad = times.partition_point(|time| self.is_bad(&behind(part, *time), &State::any()));
+        let bad = times.partition_point(|time| self.is_bad(&behind(part, *time), &RegisterState::any()));
         if let Some(time) = bad.checked_sub(1).map(|last| times[last]) {
             *part = behind(part, time);
         }
@@ -317,13 +319,13 @@ mod tests {
     use super::*;
     use crate::draw::between;
 
-    fn step(text: &str) -> Step {
+    fn step(text: &str) -> KeyEffect {
         let words: Vec<&str> = text.split(' ').collect();
         match words[..] {
-            ["r", value] => Step::Read(value.into()),
-            ["w", value] => Step::Write(value.into()),
-            ["c", old, new] => Step::Cas(old.into(), new.into()),
-            ["a", end] => Step::Append(end.into()),
+            ["r", value] => KeyEffect::Read(value.into()),
+            ["w", value] => KeyEffect::Write(value.into()),
+            ["c", old, new] => KeyEffect::Cas(old.into(), new.into()),
+            ["a", end] => KeyEffect::Append(end.into()),
             _ => panic!("{text}"),
         }
     }
@@ -340,35 +342,35 @@ mod tests {
         lines.iter().enumerate().map(read).collect()
     }
 
-    fn judged(lines: &[&str]) -> Judgement {
-        judge(&operations(lines), &State::known("0"), &mut Budget::new(u64::MAX, &|| false))
+    fn check_lines(lines: &[&str]) -> SearchResult {
+        check(&operations(lines), &RegisterState::known("0"), &mut Budget::new(u64::MAX, &|| false))
     }
 
     fn core(lines: &[&str]) -> Vec<usize> {
         let operations = operations(lines);
-        let initial = State::known("0");
-        let result = judge(&operations, &initial, &mut Budget::new(u64::MAX, &|| false));
-        let Judgement::Bad(at) = result else { panic!("{result:?}") };
-        smallest(&operations, &initial, at, &|| false)
+        let initial = RegisterState::known("0");
+        let result = check(&operations, &initial, &mut Budget::new(u64::MAX, &|| false));
+        let SearchResult::Bad(at) = result else { panic!("{result:?}") };
+        shrink(&operations, &initial, at, &|| false)
     }
 
     #[test]
     fn operations_that_overlap_take_effect_in_any_order_and_others_in_theirs() {
-        assert_eq!(judged(&["w 1: 0 10", "r 0: 1 2", "r 1: 3 4", "r 1: 11 12"]), Judgement::Good);
-        assert_eq!(judged(&["w 1: 0 10", "r 1: 1 2", "r 0: 3 4"]), Judgement::Bad(4), "back in time");
-        assert_eq!(judged(&["w 1: 0 1", "r 0: 2 3"]), Judgement::Bad(3), "stale");
-        assert_eq!(judged(&["w 1: 0 1", "w 2: 2 9", "c 1 3: 3 4", "r 2: 10 11"]), Judgement::Good);
-        assert_eq!(judged(&["w 1: 0 1", "c 1 2: 2 5", "c 1 3: 2 6"]), Judgement::Bad(6), "a lost update");
-        assert_eq!(judged(&["a x: 0 5", "a y: 1 6", "r 0yx: 7 8"]), Judgement::Good);
-        assert_eq!(judged(&["a x: 0 1", "a y: 2 6", "r 0yx: 7 8"]), Judgement::Bad(8));
+        assert_eq!(check_lines(&["w 1: 0 10", "r 0: 1 2", "r 1: 3 4", "r 1: 11 12"]), SearchResult::Good);
+        assert_eq!(check_lines(&["w 1: 0 10", "r 1: 1 2", "r 0: 3 4"]), SearchResult::Bad(4), "back in time");
+        assert_eq!(check_lines(&["w 1: 0 1", "r 0: 2 3"]), SearchResult::Bad(3), "stale");
+        assert_eq!(check_lines(&["w 1: 0 1", "w 2: 2 9", "c 1 3: 3 4", "r 2: 10 11"]), SearchResult::Good);
+        assert_eq!(check_lines(&["w 1: 0 1", "c 1 2: 2 5", "c 1 3: 2 6"]), SearchResult::Bad(6), "a lost update");
+        assert_eq!(check_lines(&["a x: 0 5", "a y: 1 6", "r 0yx: 7 8"]), SearchResult::Good);
+        assert_eq!(check_lines(&["a x: 0 1", "a y: 2 6", "r 0yx: 7 8"]), SearchResult::Bad(8));
     }
 
     #[test]
     fn what_is_unknown_may_take_effect_at_any_time_or_never() {
-        assert_eq!(judged(&["w 1: 0", "r 0: 1 2", "r 1: 3 4"]), Judgement::Good);
-        assert_eq!(judged(&["w 1: 0", "r 1: 1 2", "r 0: 3 4"]), Judgement::Bad(4));
-        assert_eq!(judged(&["w 1: 5", "r 1: 1 2"]), Judgement::Bad(2), "before it was called");
-        assert_eq!(judged(&["w 1: 0", "w 1: 0", "r 1: 1 2", "w 0: 3 4", "r 1: 5 6"]), Judgement::Good);
+        assert_eq!(check_lines(&["w 1: 0", "r 0: 1 2", "r 1: 3 4"]), SearchResult::Good);
+        assert_eq!(check_lines(&["w 1: 0", "r 1: 1 2", "r 0: 3 4"]), SearchResult::Bad(4));
+        assert_eq!(check_lines(&["w 1: 5", "r 1: 1 2"]), SearchResult::Bad(2), "before it was called");
+        assert_eq!(check_lines(&["w 1: 0", "w 1: 0", "r 1: 1 2", "w 0: 3 4", "r 1: 5 6"]), SearchResult::Good);
     }
 
     #[test]
@@ -385,17 +387,20 @@ mod tests {
     #[test]
     fn who_has_no_time_left_does_not_say_good() {
         let lines = ["w 1: 0 9", "w 2: 0 9", "w 3: 0 9", "r 2: 10 11"];
-        let result = judge(&operations(&lines), &State::known("0"), &mut Budget::new(3, &|| false));
-        assert_eq!(result, Judgement::Undecided);
-        let many: Vec<Operation> = (0..=super::super::search::OPEN)
-            .map(|name| Operation::one(name, 0, Some(1), Step::Write("1".into())))
+        let result = check(&operations(&lines), &RegisterState::known("0"), &mut Budget::new(3, &|| false));
+        assert_eq!(result, SearchResult::Undecided);
+        let many: Vec<Operation> = (0..=super::super::search::MAX_OPEN)
+            .map(|name| Operation::one(name, 0, Some(1), KeyEffect::Write("1".into())))
             .collect();
-        assert_eq!(judge(&many, &State::known("0"), &mut Budget::new(u64::MAX, &|| false)), Judgement::TooMany);
+        assert_eq!(
+            check(&many, &RegisterState::known("0"), &mut Budget::new(u64::MAX, &|| false)),
+            SearchResult::TooMany
+        );
     }
 
     /// The same check by trying every order: the next operation may be any that was called before all remaining ones
     /// had returned.
-    fn explained(left: &[&Operation], held: &BTreeMap<u32, State>) -> bool {
+    fn explained(left: &[&Operation], held: &BTreeMap<u32, RegisterState>) -> bool {
         if left.iter().all(|operation| operation.returned.is_none()) {
             return true;
         }
@@ -404,7 +409,7 @@ mod tests {
             let mut rest = left.to_vec();
             let mut held = held.clone();
             rest.remove(index);
-            let mut fits = |(key, step): &(u32, Step)| {
+            let mut fits = |(key, step): &(u32, KeyEffect)| {
                 let after = held[key].after(step);
                 after.map(|after| held.insert(*key, after)).is_some()
             };
@@ -413,20 +418,20 @@ mod tests {
     }
 
     /// A random step of one kind: on registers, on strings with appends, or on numbers with additions.
-    fn drawn(rng: &mut Rng, kind: u64) -> Step {
+    fn drawn(rng: &mut Rng, kind: u64) -> KeyEffect {
         let mut one = |values: &[&'static str]| values[rng.below(values.len() as u64) as usize];
         let numbers = ["0", "1", "2"];
         let texts = ["a", "b", "ab"];
         let longer = ["0", "0a", "0ab", "b", "ba", "aba", "0ba"];
         match (kind, one(&["read", "read", "write", "change"])) {
-            (0, "read") => Step::Read(one(&numbers).into()),
-            (0, "write") => Step::Write(one(&numbers).into()),
-            (0, _) => Step::Cas(one(&numbers).into(), one(&numbers).into()),
-            (1, "read") => Step::Read(one(&longer).into()),
-            (1, "write") => Step::Write(one(&texts).into()),
-            (1, _) => Step::Append(one(&texts).into()),
-            (_, "read") => Step::Read(one(&["0", "1", "2", "-1", "3"]).into()),
-            _ => Step::Add(if one(&["up", "down"]) == "up" { 1 } else { -1 }),
+            (0, "read") => KeyEffect::Read(one(&numbers).into()),
+            (0, "write") => KeyEffect::Write(one(&numbers).into()),
+            (0, _) => KeyEffect::Cas(one(&numbers).into(), one(&numbers).into()),
+            (1, "read") => KeyEffect::Read(one(&longer).into()),
+            (1, "write") => KeyEffect::Write(one(&texts).into()),
+            (1, _) => KeyEffect::Append(one(&texts).into()),
+            (_, "read") => KeyEffect::Read(one(&["0", "1", "2", "-1", "3"]).into()),
+            _ => KeyEffect::Add(if one(&["up", "down"]) == "up" { 1 } else { -1 }),
         }
     }
 
@@ -437,7 +442,7 @@ mod tests {
             let mut rng = Rng::new(seed);
             let kind = seed % 3;
             let keys = 1 + seed / 3 % 2;
-            let initial = if rng.chance(90) { State::known("0") } else { State::any() };
+            let initial = if rng.chance(90) { RegisterState::known("0") } else { RegisterState::any() };
             let operations: Vec<Operation> = (0..between(&mut rng, 2, 7))
                 .map(|name| {
                     let call = rng.below(16);
@@ -451,10 +456,10 @@ mod tests {
                 .collect();
             let all: Vec<&Operation> = operations.iter().collect();
             let expected = explained(&all, &(0..2).map(|key| (key, initial.clone())).collect());
-            let found = judge(&operations, &initial, &mut Budget::new(u64::MAX, &|| false));
-            assert_eq!(found == Judgement::Good, expected, "seed {seed}: {found:?} {operations:?}");
-            if let Judgement::Bad(at) = found {
-                let part = smallest(&operations, &initial, at, &|| false);
+            let found = check(&operations, &initial, &mut Budget::new(u64::MAX, &|| false));
+            assert_eq!(found == SearchResult::Good, expected, "seed {seed}: {found:?} {operations:?}");
+            if let SearchResult::Bad(at) = found {
+                let part = shrink(&operations, &initial, at, &|| false);
                 assert!(!part.is_empty(), "seed {seed}: {operations:?}");
             }
             verdicts[(kind * 2 + keys - 1) as usize][usize::from(expected)] += 1;

@@ -1,16 +1,16 @@
 //! Checks recorded histories for linearizability and strict serializability.
 //!
 //! [`jepsen`] reads the usual formats, [`clients`] our own. [`linear`] checks registers, keys and lists, [`totals`] the
-//! totals of accounts, and `together` operations on several of them at once.
+//! totals of accounts, and `multi_key` operations on several of them at once.
 
 mod changes;
 pub mod clients;
 pub mod edn;
-mod forms;
+mod formats;
 pub mod jepsen;
 pub mod linear;
+mod multi_key;
 mod search;
-mod together;
 pub mod totals;
 
 use std::collections::BTreeSet;
@@ -19,13 +19,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use jepsen::{Initial, Registers, SourceOperation};
-use linear::{Budget, Judgement, Operation, State, Step};
+use linear::{Budget, KeyEffect, Operation, RegisterState, SearchResult};
 
 /// Search steps per key in the first round; each further round has eight times as many.
 const FIRST_ROUND: u64 = 50_000;
 
 /// Whether to stop.
-pub type IsOver<'a> = &'a (dyn Fn() -> bool + Sync);
+pub type ShouldStop<'a> = &'a (dyn Fn() -> bool + Sync);
 
 /// The result for a history.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -53,12 +53,12 @@ pub enum Verdict {
 }
 
 /// Operations that are checked separately.
-struct Part<'a> {
+struct SubHistory<'a> {
     about: String,
     operations: &'a [Operation],
 }
 
-impl Part<'_> {
+impl SubHistory<'_> {
     fn has_read(&self) -> bool {
         let returned = self.operations.iter().filter(|operation| operation.returned.is_some());
         returned.flat_map(|operation| &operation.steps).any(|(_, step)| step.observes().is_some())
@@ -69,25 +69,26 @@ impl Part<'_> {
 /// 3.3), and then the operations on several keys. All processors are used, and the keys take turns, so that a wrong one
 /// is found while others are still being searched. Stops when `is_over` returns true; what has no result by then is
 /// undecided, never good.
-pub fn judge(registers: &Registers, should_stop: IsOver<'_>) -> Verdict {
+pub fn check(registers: &Registers, should_stop: ShouldStop<'_>) -> Verdict {
     let has_accounts = registers.counts.1 > 0;
-    let alone = registers.keys.iter().map(|(key, operations)| Part {
+    let alone = registers.keys.iter().map(|(key, operations)| SubHistory {
         about: if key.is_empty() || has_accounts { key.clone() } else { format!("key {key}") },
         operations,
     });
     let word = if has_accounts { "accounts" } else { "keys" };
-    let joint = registers.joint.iter().map(|(keys, operations)| Part { about: format!("{word} {keys}"), operations });
-    let parts: Vec<Part<'_>> = alone.chain(joint).collect();
+    let joint =
+        registers.joint.iter().map(|(keys, operations)| SubHistory { about: format!("{word} {keys}"), operations });
+    let parts: Vec<SubHistory<'_>> = alone.chain(joint).collect();
     let (initial, is_sure) = match initial(registers) {
         Ok(found) => found,
         // It may be wrong for any initial values.
-        Err(unclear) => match rounds(&parts, &State::any(), should_stop) {
+        Err(unclear) => match check_in_rounds(&parts, &RegisterState::any(), should_stop) {
             Ok(_) => return Verdict::Unclear(unclear),
-            Err(bad) => return tell(registers, &parts[bad.0], &State::any(), bad.1, should_stop),
+            Err(bad) => return counterexample(registers, &parts[bad.0], &RegisterState::any(), bad.1, should_stop),
         },
     };
-    match rounds(&parts, &initial, should_stop) {
-        Ok(_) if !parts.iter().any(Part::has_read) => Verdict::NothingRead,
+    match check_in_rounds(&parts, &initial, should_stop) {
+        Ok(_) if !parts.iter().any(SubHistory::has_read) => Verdict::NothingRead,
         Ok(undecided) if undecided.is_empty() => Verdict::Good,
         Ok(undecided) => {
             Verdict::Undecided { keys: undecided.into_iter().map(|index| parts[index].about.clone()).collect() }
@@ -96,15 +97,21 @@ pub fn judge(registers: &Registers, should_stop: IsOver<'_>) -> Verdict {
             let other = if is_sure { None } else { other_initial(registers, &parts[index], &initial, should_stop) };
             match other {
                 Some(unclear) => Verdict::Unclear(unclear),
-                None => tell(registers, &parts[index], &initial, at, should_stop),
+                None => counterexample(registers, &parts[index], &initial, at, should_stop),
             }
         }
     }
 }
 
 /// Shrinks a sub-history that is not linearizable to a small counterexample.
-fn tell(registers: &Registers, part: &Part<'_>, initial: &State, at: u64, should_stop: IsOver<'_>) -> Verdict {
-    let smallest = linear::smallest(part.operations, initial, at, should_stop);
+fn counterexample(
+    registers: &Registers,
+    part: &SubHistory<'_>,
+    initial: &RegisterState,
+    at: u64,
+    should_stop: ShouldStop<'_>,
+) -> Verdict {
+    let smallest = linear::shrink(part.operations, initial, at, should_stop);
     let sources = sources(part.operations, &smallest);
     let sources_of = |names: Vec<usize>| names.into_iter().map(|name| registers.sources[name].clone()).collect();
     Verdict::Bad { about: part.about.clone(), part: sources_of(smallest), sources: sources_of(sources) }
@@ -117,7 +124,7 @@ fn sources(operations: &[Operation], readers: &[usize]) -> Vec<usize> {
     for reader in operations.iter().filter(|operation| readers.contains(&operation.name)) {
         for (key, found) in reader.steps.iter().filter_map(|(key, step)| Some((key, step.observes()?))) {
             let writes = |writer: &&Operation| {
-                let leaves = |(other, step): &(u32, Step)| other == key && step.leaves_at_the_end_of(found);
+                let leaves = |(other, step): &(u32, KeyEffect)| other == key && step.may_have_written(found);
                 reader.returned.is_some_and(|end| writer.call < end) && writer.steps.iter().any(leaves)
             };
             sources.extend(operations.iter().filter(writes).max_by_key(|writer| writer.call).map(|writer| writer.name));
@@ -129,16 +136,20 @@ fn sources(operations: &[Operation], readers: &[usize]) -> Vec<usize> {
 /// Checks all parts in rounds of growing length. Returns the parts that stay undecided, or the first wrong one of the
 /// first round that finds any, with the time of the return that has no explanation. So the result does not depend on
 /// the number of threads.
-fn rounds(parts: &[Part<'_>], initial: &State, should_stop: IsOver<'_>) -> Result<Vec<usize>, (usize, u64)> {
+fn check_in_rounds(
+    parts: &[SubHistory<'_>],
+    initial: &RegisterState,
+    should_stop: ShouldStop<'_>,
+) -> Result<Vec<usize>, (usize, u64)> {
     let mut open: Vec<usize> = (0..parts.len()).collect();
     let mut given_up: Vec<usize> = Vec::new();
     let mut steps = FIRST_ROUND;
     while !open.is_empty() && !should_stop() {
-        let results = side_by_side(&open, |index| {
-            linear::judge(parts[index].operations, initial, &mut Budget::new(steps, should_stop))
+        let results = parallel_map(&open, |index| {
+            linear::check(parts[index].operations, initial, &mut Budget::new(steps, should_stop))
         });
         let bad = results.iter().filter_map(|(index, result)| match result {
-            Judgement::Bad(at) => Some((*index, *at)),
+            SearchResult::Bad(at) => Some((*index, *at)),
             _ => None,
         });
         if let Some(first) = bad.min() {
@@ -147,9 +158,9 @@ fn rounds(parts: &[Part<'_>], initial: &State, should_stop: IsOver<'_>) -> Resul
         open.clear();
         for (index, result) in results {
             match result {
-                Judgement::Undecided => open.push(index),
-                Judgement::TooMany => given_up.push(index),
-                Judgement::Good | Judgement::Bad(_) => {}
+                SearchResult::Undecided => open.push(index),
+                SearchResult::TooMany => given_up.push(index),
+                SearchResult::Good | SearchResult::Bad(_) => {}
             }
         }
         steps = steps.saturating_mul(8);
@@ -160,7 +171,7 @@ fn rounds(parts: &[Part<'_>], initial: &State, should_stop: IsOver<'_>) -> Resul
 }
 
 /// Runs a function for each index, on all processors.
-fn side_by_side<T: Send>(indexes: &[usize], each: impl Fn(usize) -> T + Sync) -> Vec<(usize, T)> {
+fn parallel_map<T: Send>(indexes: &[usize], each: impl Fn(usize) -> T + Sync) -> Vec<(usize, T)> {
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(indexes.len());
     let next = AtomicUsize::new(0);
     let results = Mutex::new(Vec::new());
@@ -184,7 +195,7 @@ fn side_by_side<T: Send>(indexes: &[usize], each: impl Fn(usize) -> T + Sync) ->
 ///
 /// # Errors
 /// If keys began with different values: which ones.
-fn initial(registers: &Registers) -> Result<(State, bool), String> {
+fn initial(registers: &Registers) -> Result<(RegisterState, bool), String> {
     let (state, tried) = match &registers.initial {
         Initial::Given(state) => return Ok((state.clone(), true)),
         Initial::Usual { state, tried } => (state, tried),
@@ -203,37 +214,42 @@ fn initial(registers: &Registers) -> Result<(State, bool), String> {
             return Err(format!(
                 "before its first write key {other_key} held `{}` (line {line}), and key {key} `{}` (line {}): if keys may \
                  begin with different values, say `--initial any`, else say which value is right",
-                shown(other),
-                shown(value),
+                display_value(other),
+                display_value(value),
                 registers.sources[name].call
             ));
         }
     }
-    Ok(found.map_or_else(|| (state.clone(), false), |(value, ..)| (State::Known(value.clone()), true)))
+    Ok(found.map_or_else(|| (state.clone(), false), |(value, ..)| (RegisterState::Known(value.clone()), true)))
 }
 
 /// Whether operations that are wrong would be correct if the key had begun with a value other than the usual one, of
 /// which the history has no write.
-fn other_initial(registers: &Registers, part: &Part<'_>, usual: &State, should_stop: IsOver<'_>) -> Option<String> {
+fn other_initial(
+    registers: &Registers,
+    part: &SubHistory<'_>,
+    usual: &RegisterState,
+    should_stop: ShouldStop<'_>,
+) -> Option<String> {
     let (key, Initial::Usual { tried, .. }) = (part.about.strip_prefix("key ").unwrap_or_default(), &registers.initial)
     else {
         return None;
     };
     // It may be read until a write has ended.
     let writes =
-        part.operations.iter().filter(|operation| operation.steps.iter().any(|(_, step)| step.leaves().is_some()));
+        part.operations.iter().filter(|operation| operation.steps.iter().any(|(_, step)| step.written().is_some()));
     let end = writes.filter_map(|operation| operation.returned).min().unwrap_or(u64::MAX);
     let early = part.operations.iter().filter(|operation| operation.call < end);
     let found: BTreeSet<&Arc<str>> = early.filter_map(|operation| operation.steps.first()?.1.observes()).collect();
     let failed = tried.get(key).map(|tried| &tried.failed);
     let mut possible = found.into_iter().filter(|value| failed.is_none_or(|failed| !failed.contains(*value)));
     let value = possible.find(|value| {
-        let initial = State::Known((*value).clone());
-        linear::judge(part.operations, &initial, &mut Budget::new(FIRST_ROUND, should_stop)) == Judgement::Good
+        let initial = RegisterState::Known((*value).clone());
+        linear::check(part.operations, &initial, &mut Budget::new(FIRST_ROUND, should_stop)) == SearchResult::Good
     })?;
-    let State::Known(usual) = usual else { return None };
-    let value = shown(value);
-    let usual = shown(usual);
+    let RegisterState::Known(usual) = usual else { return None };
+    let value = display_value(value);
+    let usual = display_value(usual);
     let about = if part.about.is_empty() { "the register" } else { &part.about };
     Some(format!(
         "bad if {about} held `{usual}` before the first operation, and good if it held `{value}`: say which, with \
@@ -242,9 +258,9 @@ fn other_initial(registers: &Registers, part: &Part<'_>, usual: &State, should_s
 }
 
 /// A value as it stands in a history.
-fn shown(value: &str) -> String {
-    match value.strip_suffix(jepsen::END) {
-        Some(elements) => format!("[{}]", elements.replace(jepsen::END, " ")),
+fn display_value(value: &str) -> String {
+    match value.strip_suffix(jepsen::ELEMENT_END) {
+        Some(elements) => format!("[{}]", elements.replace(jepsen::ELEMENT_END, " ")),
         None if value.is_empty() => "nil".to_owned(),
         None => value.to_owned(),
     }

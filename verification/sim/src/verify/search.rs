@@ -22,18 +22,18 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::linear::{Budget, Judgement, Operation, State, Step};
+use super::linear::{Budget, KeyEffect, Operation, RegisterState, SearchResult};
 
 /// Maximum number of operations open at the same time, including those of unknown outcome.
-pub(super) const OPEN: usize = 128;
+pub(super) const MAX_OPEN: usize = 128;
 /// Maximum number of cached nodes, some hundred bytes each.
-const PLACES: usize = 5_000_000;
+const MAX_NODES: usize = 5_000_000;
 /// A value must lead to the results of this many next reads.
 const NEXT_READS: usize = 8;
 
 /// The total effect of an operation on a key.
 #[derive(Clone, Debug, Default)]
-struct Use {
+struct KeyAccess {
     /// It depends on the previous value.
     reads: bool,
     /// The previous value that it requires.
@@ -46,15 +46,15 @@ enum Change {
     #[default]
     Nothing,
     Appends(Arc<str>),
-    Leaves(Arc<str>),
+    Writes(Arc<str>),
     Adds(i64),
     Anything,
 }
 
 /// An operation as the search sees it.
-struct Asked<'a> {
+struct SearchOperation<'a> {
     operation: &'a Operation,
-    uses: BTreeMap<u32, Use>,
+    uses: BTreeMap<u32, KeyAccess>,
     only_reads: bool,
     /// The only key that it writes, if it reads nothing and no operation has read any part of what it wrote.
     hidden: Option<u32>,
@@ -63,14 +63,14 @@ struct Asked<'a> {
     /// Its bit while it is open.
     bit: u128,
     /// The index of its return.
-    place: Option<usize>,
+    return_index: Option<usize>,
     /// The number of its first step.
     first_step: u32,
 }
 
 /// The return of an operation.
 struct Return {
-    asked: usize,
+    operation: usize,
     at: u64,
     /// The operations open at that time, the last to return first.
     open: Vec<u32>,
@@ -80,7 +80,7 @@ struct Return {
 
 /// The operations that read or change a key.
 #[derive(Default)]
-struct Traffic {
+struct KeyHistory {
     /// In the order of their returns; `lost_readers` are those of unknown outcome.
     readers: Vec<usize>,
     lost_readers: Vec<usize>,
@@ -93,7 +93,7 @@ struct Traffic {
     is_sum: bool,
 }
 
-impl Traffic {
+impl KeyHistory {
     /// Whether an operation has read a value that begins with this one.
     fn has_found(&self, beginning: &str) -> bool {
         let index = self.found.partition_point(|(found, _)| **found < *beginning);
@@ -102,9 +102,9 @@ impl Traffic {
 }
 
 /// What can still happen to a value.
-enum Outlook {
+enum ValueFate {
     /// The read with this return can never get its result.
-    Hopeless(usize),
+    DeadEnd(usize),
     Open,
     /// No operation will read it.
     Forgotten,
@@ -121,17 +121,22 @@ struct Elements<'a> {
 
 impl<'a> Elements<'a> {
     /// Nothing if values cannot be split, or the key may have had elements before.
-    fn of(key: &u32, traffic: &'a Traffic, asked: &'a [Asked<'_>], initial: &State) -> Option<Elements<'a>> {
+    fn of(
+        key: &u32,
+        traffic: &'a KeyHistory,
+        asked: &'a [SearchOperation<'_>],
+        initial: &RegisterState,
+    ) -> Option<Elements<'a>> {
         let writers = traffic.writers.iter().map(|(index, _)| index).chain(&traffic.lost_writers);
         let texts: Option<Vec<&Arc<str>>> = writers
             .map(|index| match &asked[*index].uses[key].change {
-                Change::Appends(text) | Change::Leaves(text) => Some(text),
+                Change::Appends(text) | Change::Writes(text) => Some(text),
                 Change::Nothing | Change::Adds(_) | Change::Anything => None,
             })
             .collect();
         let texts = texts?;
         let end = texts.first()?.chars().last()?;
-        if *initial != State::known("") || !texts.iter().all(|text| text.ends_with(end)) {
+        if *initial != RegisterState::known("") || !texts.iter().all(|text| text.ends_with(end)) {
             return None;
         }
         let mut written = BTreeMap::new();
@@ -153,32 +158,41 @@ impl<'a> Elements<'a> {
 }
 
 /// Operations, prepared for the search.
-pub(super) struct Plan<'a> {
-    asked: Vec<Asked<'a>>,
+pub(super) struct SearchPlan<'a> {
+    operations: Vec<SearchOperation<'a>>,
     returns: Vec<Return>,
-    keys: BTreeMap<u32, Traffic>,
+    keys: BTreeMap<u32, KeyHistory>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> SearchPlan<'a> {
     /// Nothing if too many operations are open at the same time.
-    pub(super) fn new(operations: Vec<&'a Operation>, initial: &State) -> Option<Plan<'a>> {
+    pub(super) fn new(operations: Vec<&'a Operation>, initial: &RegisterState) -> Option<SearchPlan<'a>> {
         let mut first_step = 0;
-        let mut asked: Vec<Asked<'a>> = operations
+        let mut asked: Vec<SearchOperation<'a>> = operations
             .into_iter()
             .map(|operation| {
                 let uses = uses(&operation.steps);
                 let only_reads = uses.values().all(|access| access.change == Change::Nothing);
                 first_step += operation.steps.len() as u32;
                 let first_step = first_step - operation.steps.len() as u32;
-                Asked { operation, uses, only_reads, hidden: None, found_by: None, bit: 0, place: None, first_step }
+                SearchOperation {
+                    operation,
+                    uses,
+                    only_reads,
+                    hidden: None,
+                    found_by: None,
+                    bit: 0,
+                    return_index: None,
+                    first_step,
+                }
             })
             .collect();
         let returns = returns(&mut asked)?;
-        let mut keys: BTreeMap<u32, Traffic> = BTreeMap::new();
+        let mut keys: BTreeMap<u32, KeyHistory> = BTreeMap::new();
         for (index, prepared) in asked.iter().enumerate() {
             for (key, how) in &prepared.uses {
                 let traffic = keys.entry(*key).or_default();
-                let is_known = prepared.place.is_some();
+                let is_known = prepared.return_index.is_some();
                 if how.reads {
                     if is_known { &mut traffic.readers } else { &mut traffic.lost_readers }.push(index);
                 }
@@ -190,7 +204,7 @@ impl<'a> Plan<'a> {
             }
         }
         for traffic in keys.values_mut() {
-            traffic.readers.sort_by_key(|index| asked[*index].place);
+            traffic.readers.sort_by_key(|index| asked[*index].return_index);
             traffic.writers.sort_by_key(|(index, _)| asked[*index].operation.call);
             let mut latest = 0;
             for (_, end) in &mut traffic.writers {
@@ -198,17 +212,17 @@ impl<'a> Plan<'a> {
                 *end = latest;
             }
         }
-        let mut plan = Plan { asked, returns, keys };
-        plan.note_found(initial);
+        let mut plan = SearchPlan { operations: asked, returns, keys };
+        plan.index_reads(initial);
         Some(plan)
     }
 
     /// Records the values that were read, and which writes they reveal.
-    fn note_found(&mut self, initial: &State) {
-        for (index, asked) in self.asked.iter().enumerate() {
+    fn index_reads(&mut self, initial: &RegisterState) {
+        for (index, asked) in self.operations.iter().enumerate() {
             for (key, step) in &asked.operation.steps {
                 let traffic = self.keys.get_mut(key).expect("every used key is listed");
-                traffic.is_sum |= matches!(step, Step::Add(_));
+                traffic.is_sum |= matches!(step, KeyEffect::Add(_));
                 traffic.found.extend(step.observes().map(|found| (found.clone(), index)));
             }
         }
@@ -219,11 +233,11 @@ impl<'a> Plan<'a> {
             let next: Vec<Arc<str>> = traffic.found.iter().skip(1).map(|(found, _)| found.clone()).collect();
             let mut next = next.into_iter();
             traffic.found.retain(|(found, _)| next.next().is_none_or(|next| !next.starts_with(&**found)));
-            let elements = Elements::of(key, traffic, &self.asked, initial);
+            let elements = Elements::of(key, traffic, &self.operations, initial);
             for (index, _) in &traffic.writers {
-                let Asked { operation, uses, .. } = &self.asked[*index];
+                let SearchOperation { operation, uses, .. } = &self.operations[*index];
                 let finds = operation.steps.iter().any(|(_, step)| step.observes().is_some());
-                let (Change::Appends(text) | Change::Leaves(text), false, 1) = (&uses[key].change, finds, uses.len())
+                let (Change::Appends(text) | Change::Writes(text), false, 1) = (&uses[key].change, finds, uses.len())
                 else {
                     continue;
                 };
@@ -235,23 +249,23 @@ impl<'a> Plan<'a> {
             }
         }
         for (index, key) in hidden {
-            self.asked[index].hidden = Some(key);
+            self.operations[index].hidden = Some(key);
         }
         for (index, finder) in found_by {
-            self.asked[index].found_by = self.asked[finder].place;
+            self.operations[index].found_by = self.operations[finder].return_index;
         }
     }
 
     /// Searches for a valid order.
-    pub(super) fn search(&self, initial: &State, budget: &mut Budget<'_>) -> Judgement {
+    pub(super) fn search(&self, initial: &RegisterState, budget: &mut Budget<'_>) -> SearchResult {
         let mut values = Values::new(initial);
-        let mut seen = Seen::default();
+        let mut seen = VisitedNodes::default();
         let mut deepest = 0;
-        let mut stack = vec![Place { next: 0, held: Rc::from([]), taken: 0 }];
+        let mut stack = vec![SearchNode { next: 0, held: Rc::from([]), taken: 0 }];
         while let Some(node) = stack.pop() {
-            let node = match self.go_on(node, &mut values) {
+            let node = match self.advance(node, &mut values) {
                 Ok(Some(node)) => node,
-                Ok(None) => return Judgement::Good,
+                Ok(None) => return SearchResult::Good,
                 Err(hopeless) => {
                     deepest = deepest.max(hopeless);
                     continue;
@@ -262,53 +276,53 @@ impl<'a> Plan<'a> {
             if !seen.insert(&node, next.unknown) {
                 continue;
             }
-            if seen.count > PLACES {
-                return Judgement::TooMany;
+            if seen.count > MAX_NODES {
+                return SearchResult::TooMany;
             }
             for index in next.open.iter().map(|index| *index as usize) {
-                if node.taken & self.asked[index].bit != 0 {
+                if node.taken & self.operations[index].bit != 0 {
                     continue;
                 }
                 if !budget.take() {
-                    return Judgement::Undecided;
+                    return SearchResult::Undecided;
                 }
-                let taken = node.taken | self.asked[index].bit | self.hidden_by(index, next);
+                let taken = node.taken | self.operations[index].bit | self.hidden_by(index, next);
                 match self.after(&node.held, index, node.next, taken, &mut values) {
-                    Ok(Some(held)) => stack.push(Place { held, taken, ..node }),
+                    Ok(Some(held)) => stack.push(SearchNode { held, taken, ..node }),
                     Ok(None) => {}
                     Err(hopeless) => deepest = deepest.max(hopeless),
                 }
             }
         }
-        Judgement::Bad(self.returns[deepest].at)
+        SearchResult::Bad(self.returns[deepest].at)
     }
 
     /// The writes that take effect immediately before this one, which overwrites them.
     fn hidden_by(&self, index: usize, next: &Return) -> u128 {
-        let asked = &self.asked[index];
+        let asked = &self.operations[index];
         let (Some((key, how)), 1) = (asked.uses.first_key_value(), asked.uses.len()) else { return 0 };
-        if how.reads || !matches!(how.change, Change::Leaves(_)) {
+        if how.reads || !matches!(how.change, Change::Writes(_)) {
             return 0;
         }
         let hidden =
-            next.open.iter().map(|index| &self.asked[*index as usize]).filter(|asked| asked.hidden == Some(*key));
+            next.open.iter().map(|index| &self.operations[*index as usize]).filter(|asked| asked.hidden == Some(*key));
         hidden.fold(0, |bits, asked| bits | asked.bit)
     }
 
     /// Passes the returns of operations that have taken effect, and lets matching reads take effect. Nothing if no
-    /// return is left; an error as from [`Plan::after`].
-    fn go_on(&self, mut node: Place, values: &mut Values) -> Result<Option<Place>, usize> {
+    /// return is left; an error as from [`SearchPlan::after`].
+    fn advance(&self, mut node: SearchNode, values: &mut Values) -> Result<Option<SearchNode>, usize> {
         loop {
             let Some(next) = self.returns.get(node.next) else { return Ok(None) };
-            let bit = self.asked[next.asked].bit;
+            let bit = self.operations[next.operation].bit;
             if node.taken & bit != 0 {
                 node.taken &= !bit;
                 node.next += 1;
                 continue;
             }
             let fits = next.open.iter().map(|index| *index as usize).find(|index| {
-                let asked = &self.asked[*index];
-                if node.taken & asked.bit != 0 || asked.place.is_none() {
+                let asked = &self.operations[*index];
+                if node.taken & asked.bit != 0 || asked.return_index.is_none() {
                     return false;
                 }
                 if asked.hidden.is_some_and(|key| node.value(key) == Values::UNSEEN) {
@@ -317,14 +331,14 @@ impl<'a> Plan<'a> {
                 if !asked.only_reads {
                     return false;
                 }
-                let changes_nothing = |(at, (key, _)): (usize, &(u32, Step))| {
+                let changes_nothing = |(at, (key, _)): (usize, &(u32, KeyEffect))| {
                     let value = node.value(*key);
                     values.after(value, asked.first_step + at as u32, &asked.operation.steps[at].1) == Some(value)
                 };
                 asked.operation.steps.iter().enumerate().all(changes_nothing)
             });
             let Some(index) = fits else { return Ok(Some(node)) };
-            node.taken |= self.asked[index].bit;
+            node.taken |= self.operations[index].bit;
             node.held = self.after(&node.held, index, node.next, node.taken, values)?.expect("it matches");
         }
     }
@@ -333,13 +347,13 @@ impl<'a> Plan<'a> {
     /// that return can then never be explained.
     fn after(
         &self,
-        held: &Held,
+        held: &KeyValues,
         index: usize,
         next: usize,
         taken: u128,
         values: &mut Values,
-    ) -> Result<Option<Held>, usize> {
-        let asked = &self.asked[index];
+    ) -> Result<Option<KeyValues>, usize> {
+        let asked = &self.operations[index];
         let mut after = held.to_vec();
         for ((key, step), number) in asked.operation.steps.iter().zip(asked.first_step..) {
             let position = after.binary_search_by_key(key, |(key, _)| *key);
@@ -355,7 +369,7 @@ impl<'a> Plan<'a> {
             if !asked.uses.contains_key(key) {
                 return true;
             }
-            if let State::Known(text) = &values.known[*value as usize]
+            if let RegisterState::Known(text) = &values.known[*value as usize]
                 && !self.keys[key].is_sum
                 && !self.keys[key].has_found(text)
             {
@@ -364,10 +378,10 @@ impl<'a> Plan<'a> {
             if *value == Values::UNSEEN {
                 hopeless = hopeless.max(asked.found_by);
             }
-            match self.outlook(*key, &values.known[*value as usize], next, taken) {
-                Outlook::Open => true,
-                Outlook::Forgotten => false,
-                Outlook::Hopeless(position) => {
+            match self.fate(*key, &values.known[*value as usize], next, taken) {
+                ValueFate::Open => true,
+                ValueFate::Forgotten => false,
+                ValueFate::DeadEnd(position) => {
                     hopeless = hopeless.max(Some(position));
                     true
                 }
@@ -377,31 +391,31 @@ impl<'a> Plan<'a> {
     }
 
     /// Whether a value of a key may lead to the result of the key's next read.
-    fn outlook(&self, key: u32, value: &State, next: usize, taken: u128) -> Outlook {
+    fn fate(&self, key: u32, value: &RegisterState, next: usize, taken: u128) -> ValueFate {
         let now = self.returns[next].at;
         let is_taken = |index: usize| {
-            let Asked { operation, bit, place: return_index, .. } = &self.asked[index];
+            let SearchOperation { operation, bit, return_index, .. } = &self.operations[index];
             return_index.is_some_and(|return_index| return_index < next) || operation.call <= now && taken & bit != 0
         };
         let traffic = &self.keys[&key];
-        let from = traffic.readers.partition_point(|index| self.asked[*index].place < Some(next));
+        let from = traffic.readers.partition_point(|index| self.operations[*index].return_index < Some(next));
         let mut readers = traffic.readers[from..].iter().copied().filter(|index| !is_taken(*index)).peekable();
         if readers.peek().is_none() && traffic.lost_readers.iter().all(|index| is_taken(*index)) {
-            return Outlook::Forgotten;
+            return ValueFate::Forgotten;
         }
 
         // Each of the next reads must be reachable from this value, by the writes that may still come before it.
         let from = traffic.writers.partition_point(|(_, latest)| *latest < now);
         let hopeless = readers.take(NEXT_READS).find_map(|reader| {
-            let return_index = self.asked[reader].place.expect("readers have returned");
-            let found = self.asked[reader].uses[&key].finds.as_ref()?;
+            let return_index = self.operations[reader].return_index.expect("readers have returned");
+            let found = self.operations[reader].uses[&key].finds.as_ref()?;
             let end = self.returns[return_index].at;
             let writers = traffic.writers[from..].iter().map(|(index, _)| *index);
-            let writers = writers.take_while(|index| self.asked[*index].operation.call <= end);
+            let writers = writers.take_while(|index| self.operations[*index].operation.call <= end);
             let changes = writers
                 .chain(traffic.lost_writers.iter().copied())
-                .filter(|index| *index != reader && self.asked[*index].operation.call <= end && !is_taken(*index))
-                .map(|index| &self.asked[index].uses[&key].change);
+                .filter(|index| *index != reader && self.operations[*index].operation.call <= end && !is_taken(*index))
+                .map(|index| &self.operations[index].uses[&key].change);
             let mut appends = false;
             let mut writes = false;
             let mut sums = (0i64, 0i64);
@@ -409,7 +423,7 @@ impl<'a> Plan<'a> {
                 match change {
                     Change::Nothing => {}
                     Change::Appends(_) => appends = true,
-                    Change::Leaves(text) => writes |= found.starts_with(&**text),
+                    Change::Writes(text) => writes |= found.starts_with(&**text),
                     Change::Adds(delta) => {
                         sums = (sums.0.saturating_add(*delta.min(&0)), sums.1.saturating_add(*delta.max(&0)));
                     }
@@ -421,29 +435,29 @@ impl<'a> Plan<'a> {
                 || if appends { value.may_grow_to(found) } else { value.may_be(found) };
             (!leads).then_some(return_index)
         });
-        hopeless.map_or(Outlook::Open, Outlook::Hopeless)
+        hopeless.map_or(ValueFate::Open, ValueFate::DeadEnd)
     }
 }
 
-fn uses(steps: &[(u32, Step)]) -> BTreeMap<u32, Use> {
-    let mut uses: BTreeMap<u32, Use> = BTreeMap::new();
+fn uses(steps: &[(u32, KeyEffect)]) -> BTreeMap<u32, KeyAccess> {
+    let mut uses: BTreeMap<u32, KeyAccess> = BTreeMap::new();
     for (key, step) in steps {
         let how = uses.entry(*key).or_default();
         // After its own write, an operation reads its own value.
-        if !matches!(how.change, Change::Leaves(_)) && step.observes().is_some() {
+        if !matches!(how.change, Change::Writes(_)) && step.observes().is_some() {
             if how.change == Change::Nothing && !how.reads {
                 how.finds = step.observes().cloned();
             }
             how.reads = true;
         }
         how.change = match (std::mem::take(&mut how.change), step) {
-            (change, Step::Read(_)) => change,
-            (_, Step::Write(text) | Step::Cas(_, text)) => Change::Leaves(text.clone()),
-            (Change::Nothing, Step::Append(text)) => Change::Appends(text.clone()),
-            (Change::Appends(first), Step::Append(text)) => Change::Appends(format!("{first}{text}").into()),
-            (Change::Leaves(first), Step::Append(text)) => Change::Leaves(format!("{first}{text}").into()),
-            (Change::Nothing, Step::Add(delta)) => Change::Adds(*delta),
-            (_, Step::Append(_) | Step::Add(_) | Step::Something) => Change::Anything,
+            (change, KeyEffect::Read(_)) => change,
+            (_, KeyEffect::Write(text) | KeyEffect::Cas(_, text)) => Change::Writes(text.clone()),
+            (Change::Nothing, KeyEffect::Append(text)) => Change::Appends(text.clone()),
+            (Change::Appends(first), KeyEffect::Append(text)) => Change::Appends(format!("{first}{text}").into()),
+            (Change::Writes(first), KeyEffect::Append(text)) => Change::Writes(format!("{first}{text}").into()),
+            (Change::Nothing, KeyEffect::Add(delta)) => Change::Adds(*delta),
+            (_, KeyEffect::Append(_) | KeyEffect::Add(_) | KeyEffect::UnknownWrite) => Change::Anything,
         };
     }
     uses
@@ -451,14 +465,14 @@ fn uses(steps: &[(u32, Step)]) -> BTreeMap<u32, Use> {
 
 /// Assigns each operation a bit for the time that it is open, and lists the returns; nothing if there are not enough
 /// bits.
-fn returns(asked: &mut [Asked<'_>]) -> Option<Vec<Return>> {
+fn returns(asked: &mut [SearchOperation<'_>]) -> Option<Vec<Return>> {
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
-    for (index, Asked { operation, .. }) in asked.iter().enumerate() {
+    for (index, SearchOperation { operation, .. }) in asked.iter().enumerate() {
         events.push((operation.call, false, index));
         events.extend(operation.returned.map(|at| (at, true, index)));
     }
     events.sort_unstable();
-    let mut slots: [Option<usize>; OPEN] = [None; OPEN];
+    let mut slots: [Option<usize>; MAX_OPEN] = [None; MAX_OPEN];
     let mut returns = Vec::new();
     let mut unknown = 0;
     for (at, is_return, index) in events {
@@ -471,8 +485,8 @@ fn returns(asked: &mut [Asked<'_>]) -> Option<Vec<Return>> {
         }
         let mut open: Vec<u32> = slots.iter().flatten().map(|index| *index as u32).collect();
         open.sort_by_key(|index| Reverse(asked[*index as usize].operation.returned.unwrap_or(u64::MAX)));
-        asked[index].place = Some(returns.len());
-        returns.push(Return { asked: index, at, open, unknown });
+        asked[index].return_index = Some(returns.len());
+        returns.push(Return { operation: index, at, open, unknown });
         for slot in slots.iter_mut().filter(|slot| **slot == Some(index)) {
             *slot = None;
         }
@@ -482,35 +496,35 @@ fn returns(asked: &mut [Asked<'_>]) -> Option<Vec<Return>> {
 
 /// A node of the search.
 #[derive(Clone)]
-struct Place {
+struct SearchNode {
     /// The next return.
     next: usize,
     /// Keys with the numbers of their values, in order. Other keys have the initial value, or one that does not matter.
-    held: Held,
+    held: KeyValues,
     /// The open operations that have taken effect.
     taken: u128,
 }
 
-impl Place {
+impl SearchNode {
     fn value(&self, key: u32) -> u32 {
         self.held.binary_search_by_key(&key, |(key, _)| *key).map_or(0, |index| self.held[index].1)
     }
 }
 
 /// The written keys, each with the number of its value.
-type Held = Rc<[(u32, u32)]>;
+type KeyValues = Rc<[(u32, u32)]>;
 
 /// The expanded nodes, each with the operations of unknown outcome that had taken effect.
 #[derive(Default)]
-struct Seen {
-    places: BTreeMap<(usize, Held, u128), Vec<u128>>,
+struct VisitedNodes {
+    nodes: BTreeMap<(usize, KeyValues, u128), Vec<u128>>,
     count: usize,
 }
 
-impl Seen {
+impl VisitedNodes {
     /// Adds a node, unless there is one that can reach everything that it can.
-    fn insert(&mut self, node: &Place, unknown: u128) -> bool {
-        let rivals = self.places.entry((node.next, node.held.clone(), node.taken & !unknown)).or_default();
+    fn insert(&mut self, node: &SearchNode, unknown: u128) -> bool {
+        let rivals = self.nodes.entry((node.next, node.held.clone(), node.taken & !unknown)).or_default();
         let spent = node.taken & unknown;
         if rivals.iter().any(|other| other & !spent == 0) {
             return false;
@@ -524,22 +538,22 @@ impl Seen {
 
 /// Every value that a key has had in the search, by number, with the results of steps on it.
 struct Values {
-    known: Vec<State>,
-    numbers: BTreeMap<State, u32>,
+    known: Vec<RegisterState>,
+    numbers: BTreeMap<RegisterState, u32>,
     steps: BTreeMap<(u32, u32), Option<u32>>,
 }
 
 impl Values {
-    /// The number of [`State::Unseen`]; the initial value has 0.
+    /// The number of [`RegisterState::Unseen`]; the initial value has 0.
     const UNSEEN: u32 = 1;
 
-    fn new(initial: &State) -> Values {
-        let numbers = BTreeMap::from([(initial.clone(), 0), (State::Unseen, Values::UNSEEN)]);
-        Values { known: vec![initial.clone(), State::Unseen], numbers, steps: BTreeMap::new() }
+    fn new(initial: &RegisterState) -> Values {
+        let numbers = BTreeMap::from([(initial.clone(), 0), (RegisterState::Unseen, Values::UNSEEN)]);
+        Values { known: vec![initial.clone(), RegisterState::Unseen], numbers, steps: BTreeMap::new() }
     }
 
     /// The number of the value after a step, which has a number itself.
-    fn after(&mut self, value: u32, number: u32, step: &Step) -> Option<u32> {
+    fn after(&mut self, value: u32, number: u32, step: &KeyEffect) -> Option<u32> {
         if let Some(known) = self.steps.get(&(value, number)) {
             return *known;
         }

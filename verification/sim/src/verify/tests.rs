@@ -5,12 +5,12 @@ use drachma_protocol::rng::Rng;
 use super::*;
 
 /// Lines of a history in which each operation takes effect at some moment between its call and return; clients overlap.
-struct Story {
+struct HistoryBuilder {
     lines: Vec<String>,
 }
 
 /// Registers with small values; each operation takes effect when it returns.
-fn registers(seed: u64, count: usize, clients: u64, keys: u64) -> Story {
+fn registers(seed: u64, count: usize, clients: u64, keys: u64) -> HistoryBuilder {
     let mut rng = Rng::new(seed);
     let mut values: Vec<Option<u64>> = vec![None; keys as usize];
     let mut open: Vec<Option<(u64, u64, u64, u64)>> = vec![None; clients as usize];
@@ -54,22 +54,22 @@ fn registers(seed: u64, count: usize, clients: u64, keys: u64) -> Story {
             }
         }
     }
-    Story { lines }
+    HistoryBuilder { lines }
 }
 
-fn judged(builder: &Story) -> Verdict {
-    judge(&jepsen::read(&builder.lines.join("\n"), None).expect("a history"), &|| false)
+fn verdict_of(builder: &HistoryBuilder) -> Verdict {
+    check(&jepsen::read(&builder.lines.join("\n"), None).expect("a history"), &|| false)
 }
 
 #[test]
 fn ten_thousand_good_operations_are_good() {
     for (seed, clients, keys) in [(1, 10, 1), (2, 50, 100), (3, 3, 3)] {
-        assert_eq!(judged(&registers(seed, 10_000, clients, keys)), Verdict::Good, "seed {seed}");
+        assert_eq!(verdict_of(&registers(seed, 10_000, clients, keys)), Verdict::Good, "seed {seed}");
     }
 }
 
 /// Inserts these events, of a process of their own, after a line.
-fn planted(behind: usize, events: &[(u64, &str, &str, &str)]) -> Story {
+fn planted(behind: usize, events: &[(u64, &str, &str, &str)]) -> HistoryBuilder {
     let mut builder = registers(7, 10_000, 10, 10);
     let lines = events.iter().map(|(process, kind, function, value)| {
         format!("{{:process {process}, :type :{kind}, :f :{function}, :value [3 {value}]}}")
@@ -79,8 +79,8 @@ fn planted(behind: usize, events: &[(u64, &str, &str, &str)]) -> Story {
     builder
 }
 
-fn part(builder: &Story) -> Vec<String> {
-    match judged(builder) {
+fn part(builder: &HistoryBuilder) -> Vec<String> {
+    match verdict_of(builder) {
         Verdict::Bad { about, part, .. } => {
             assert_eq!(about, "key 3");
             part.into_iter().map(|told| told.what).collect()
@@ -165,13 +165,13 @@ fn an_unknown_write_explains_what_is_read_and_excuses_nothing_else() {
             (91, "ok", "read", "77"),
         ],
     );
-    assert_eq!(judged(&builder), Verdict::Good);
+    assert_eq!(verdict_of(&builder), Verdict::Good);
     let builder = planted(usize::MAX, &[(91, "invoke", "read", "nil"), (91, "ok", "read", "77")]);
     assert!(part(&builder).contains(&":read 3 77".to_owned()));
 }
 
 #[test]
-fn a_store_is_judged_key_by_key() {
+fn a_store_is_checked_key_by_key() {
     let line = |process: u64, kind: &str, function: &str, key: &str, value: &str| {
         format!("{{:process {process}, :type :{kind}, :f :{function}, :key \"{key}\", :value {value}}}")
     };
@@ -185,23 +185,23 @@ fn a_store_is_judged_key_by_key() {
         line(2, "invoke", "get", "b", "nil"),
         line(2, "ok", "get", "b", "\"\""),
     ];
-    let mut builder = Story { lines: good.to_vec() };
-    assert_eq!(judged(&builder), Verdict::Good);
+    let mut builder = HistoryBuilder { lines: good.to_vec() };
+    assert_eq!(verdict_of(&builder), Verdict::Good);
     builder.lines.extend([line(2, "invoke", "get", "a", "nil"), line(2, "ok", "get", "a", "\"xy\"")]);
-    assert!(matches!(judged(&builder), Verdict::Bad { about, .. } if about == "key a"));
+    assert!(matches!(verdict_of(&builder), Verdict::Bad { about, .. } if about == "key a"));
 }
 
 #[test]
 fn who_is_out_of_time_is_undecided() {
     let builder = registers(1, 20_000, 10, 1);
     let registers = jepsen::read(&builder.lines.join("\n"), None).expect("a history");
-    assert_eq!(judge(&registers, &|| true), Verdict::Undecided { keys: vec!["key 0".into()] });
+    assert_eq!(check(&registers, &|| true), Verdict::Undecided { keys: vec!["key 0".into()] });
 }
 
 /// A key-value store as in the histories of Porcupine: half of the operations append, a tenth put, the others get. Each
 /// takes effect at its own moment between call and return. The first append from operation `lost` on is acknowledged
 /// and lost.
-fn store(seed: u64, count: usize, clients: u64, keys: u64, lost: usize) -> Story {
+fn store(seed: u64, count: usize, clients: u64, keys: u64, lost: usize) -> HistoryBuilder {
     struct Open {
         function: &'static str,
         key: usize,
@@ -251,16 +251,16 @@ fn store(seed: u64, count: usize, clients: u64, keys: u64, lost: usize) -> Story
             }
         }
     }
-    Story { lines }
+    HistoryBuilder { lines }
 }
 
 #[test]
-fn fifty_clients_of_a_store_are_judged_at_once() {
+fn fifty_clients_of_a_store_are_checked_at_once() {
     for seed in 0..4 {
-        assert_eq!(judged(&store(seed, 2_024, 50, 10, usize::MAX)), Verdict::Good, "seed {seed}");
+        assert_eq!(verdict_of(&store(seed, 2_024, 50, 10, usize::MAX)), Verdict::Good, "seed {seed}");
     }
     // A put immediately after the append hides the loss.
-    let bad = (0..8).filter(|seed| match judged(&store(*seed, 2_024, 50, 10, 1_000)) {
+    let bad = (0..8).filter(|seed| match verdict_of(&store(*seed, 2_024, 50, 10, 1_000)) {
         Verdict::Good => false,
         Verdict::Bad { part, .. } => {
             assert!(part.len() <= 4, "{part:?}");
@@ -274,8 +274,8 @@ fn fifty_clients_of_a_store_are_judged_at_once() {
 /// The verdict on a history in short form.
 fn verdict(text: &str, initial: Option<&str>) -> String {
     match jepsen::read(text, initial) {
-        Err(bad) => format!("refused, line {}: {}", bad.line, bad.what),
-        Ok(registers) => match judge(&registers, &|| false) {
+        Err(bad) => format!("refused, line {}: {}", bad.line, bad.message),
+        Ok(registers) => match check(&registers, &|| false) {
             Verdict::Good => "good".to_owned(),
             Verdict::Bad { part, .. } => {
                 let part: Vec<String> = part.iter().map(|told| told.call.to_string()).collect();
@@ -398,7 +398,7 @@ fn transactions_of_elle_are_strictly_serializable_or_not() {
 }
 
 #[test]
-fn transfers_and_reads_of_all_accounts_are_judged_together() {
+fn transfers_and_reads_of_all_accounts_are_checked_together() {
     let transfer = "transfer | {:from 0, :to 1, :amount 5} | ok | {:from 0, :to 1, :amount 5}";
     let read = |balances: &str| format!("read | nil | ok | {balances}");
     expect(&[&read("{0 10, 1 10}"), transfer, &read("{0 5, 1 15}")], "good");

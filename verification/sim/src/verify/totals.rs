@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// A transfer that was posted, or may have been.
 #[derive(Clone, Copy, Debug)]
-pub struct Posted {
+pub struct PossiblePosting {
     /// When it was requested.
     pub call: u64,
     /// When it was known to have taken effect; nothing if it never was.
@@ -56,7 +56,7 @@ impl Sums {
 }
 
 /// One or two reads without an explanation; none if all are correct.
-pub fn judge(posted: &[Posted], reads: &[Read]) -> Option<Vec<usize>> {
+pub fn find_violation(posted: &[PossiblePosting], reads: &[Read]) -> Option<Vec<usize>> {
     let certain = Sums::new(posted.iter().filter_map(|transfer| Some((transfer.returned?, transfer.amount.0))));
     let possible = Sums::new(posted.iter().map(|transfer| (transfer.call, transfer.amount.1)));
 
@@ -74,11 +74,11 @@ pub fn judge(posted: &[Posted], reads: &[Read]) -> Option<Vec<usize>> {
     if most < 0 {
         return Some(vec![lowest_read]);
     }
-    went_back(reads)
+    find_regression(reads)
 }
 
 /// A read that found less than another one that had ended before it began.
-fn went_back(reads: &[Read]) -> Option<Vec<usize>> {
+fn find_regression(reads: &[Read]) -> Option<Vec<usize>> {
     let mut begun = reads.to_vec();
     let mut ended = reads.to_vec();
     begun.sort_by_key(|read| read.call);
@@ -100,37 +100,37 @@ fn went_back(reads: &[Read]) -> Option<Vec<usize>> {
 mod tests {
     use super::*;
 
-    fn posted(call: u64, returned: Option<u64>, amount: i128) -> Posted {
-        Posted { call, returned, amount: (amount, amount) }
+    fn posted(call: u64, returned: Option<u64>, amount: i128) -> PossiblePosting {
+        PossiblePosting { call, returned, amount: (amount, amount) }
     }
 
-    fn judged(posted: &[Posted], reads: &[(u64, u64, i128)]) -> Option<Vec<usize>> {
+    fn violation(posted: &[PossiblePosting], reads: &[(u64, u64, i128)]) -> Option<Vec<usize>> {
         let read = |(name, (call, returned, total)): (usize, &(u64, u64, i128))| Read {
             name,
             call: *call,
             returned: *returned,
             total: *total,
         };
-        judge(posted, &reads.iter().enumerate().map(read).collect::<Vec<_>>())
+        find_violation(posted, &reads.iter().enumerate().map(read).collect::<Vec<_>>())
     }
 
     #[test]
     fn reads_have_what_was_answered_and_perhaps_what_ran_beside_them() {
         let transfers = [posted(10, Some(20), 5), posted(30, None, 2)];
         // For any initial total, here 100.
-        assert_eq!(judged(&transfers, &[(1, 2, 100), (11, 12, 100), (13, 14, 105), (21, 22, 105)]), None);
-        assert_eq!(judged(&transfers, &[(1, 2, 100), (31, 32, 107), (40, 41, 107)]), None);
-        assert_eq!(judged(&transfers, &[(1, 2, 100), (50, 51, 105)]), None, "an unknown one may never arrive");
+        assert_eq!(violation(&transfers, &[(1, 2, 100), (11, 12, 100), (13, 14, 105), (21, 22, 105)]), None);
+        assert_eq!(violation(&transfers, &[(1, 2, 100), (31, 32, 107), (40, 41, 107)]), None);
+        assert_eq!(violation(&transfers, &[(1, 2, 100), (50, 51, 105)]), None, "an unknown one may never arrive");
     }
 
     #[test]
     fn stale_reads_lost_and_doubled_transfers_and_money_from_nowhere_are_found() {
         let transfers = [posted(10, Some(20), 5), posted(30, None, 2)];
-        assert_eq!(judged(&transfers, &[(1, 2, 100), (21, 22, 100)]), Some(vec![0, 1]), "stale, or lost");
-        assert_eq!(judged(&transfers, &[(1, 2, 100), (21, 22, 110)]), Some(vec![1, 0]), "doubled");
-        assert_eq!(judged(&transfers, &[(1, 2, 100), (5, 6, 105)]), Some(vec![1, 0]), "before it was requested");
-        assert_eq!(judged(&transfers, &[(21, 22, 3)]), Some(vec![0]), "less than was posted");
-        assert_eq!(judged(&transfers, &[(11, 12, 105), (13, 14, 100)]), Some(vec![0, 1]), "back in time");
-        assert_eq!(judged(&transfers, &[(31, 32, 107), (33, 34, 105)]), Some(vec![0, 1]), "back in time, unknown");
+        assert_eq!(violation(&transfers, &[(1, 2, 100), (21, 22, 100)]), Some(vec![0, 1]), "stale, or lost");
+        assert_eq!(violation(&transfers, &[(1, 2, 100), (21, 22, 110)]), Some(vec![1, 0]), "doubled");
+        assert_eq!(violation(&transfers, &[(1, 2, 100), (5, 6, 105)]), Some(vec![1, 0]), "before it was requested");
+        assert_eq!(violation(&transfers, &[(21, 22, 3)]), Some(vec![0]), "less than was posted");
+        assert_eq!(violation(&transfers, &[(11, 12, 105), (13, 14, 100)]), Some(vec![0, 1]), "back in time");
+        assert_eq!(violation(&transfers, &[(31, 32, 107), (33, 34, 105)]), Some(vec![0, 1]), "back in time, unknown");
     }
 }

@@ -3,19 +3,19 @@
 use drachma_protocol::rng::Rng;
 
 use super::events::{Event, EventQueue};
-use crate::checkers::{Checker, Checkers, Class, Verdict, Violation};
-use crate::coverage::{Coverage, Kind};
-use crate::ending::{Ending, NotJudged};
+use crate::checkers::{Checker, Checkers, Verdict, Violation, ViolationClass};
+use crate::coverage::{Coverage, CoverageKind};
+use crate::ending::{NotJudged, RunVerdict};
 use crate::faults::Swarm;
 use crate::history::History;
-use crate::node::Assembly;
-use crate::trace::{Keep, Trace};
+use crate::node::SimulatedRoleFactory;
+use crate::trace::{Trace, TraceRetention};
 use crate::trace_event::TraceEvent;
 
 /// The configuration, clock, event queue and records of a run.
 pub(crate) struct Context<'a> {
     pub(crate) swarm: &'a Swarm,
-    pub(crate) assembly: &'a dyn Assembly,
+    pub(crate) assembly: &'a dyn SimulatedRoleFactory,
     /// The random stream of the parts that have none of their own.
     pub(crate) rng: Rng,
 
@@ -43,11 +43,17 @@ pub(crate) struct Context<'a> {
     pub(crate) trace: Trace,
     pub(crate) coverage: Coverage,
     /// The verdict, if the run were to stop now.
-    pub(crate) ending: Ending,
+    pub(crate) ending: RunVerdict,
 }
 
 impl<'a> Context<'a> {
-    pub(crate) fn new(swarm: &'a Swarm, assembly: &'a dyn Assembly, checkers: Checkers, rng: Rng, keep: Keep) -> Self {
+    pub(crate) fn new(
+        swarm: &'a Swarm,
+        assembly: &'a dyn SimulatedRoleFactory,
+        checkers: Checkers,
+        rng: Rng,
+        keep: TraceRetention,
+    ) -> Self {
         Context {
             swarm,
             assembly,
@@ -65,7 +71,7 @@ impl<'a> Context<'a> {
             history: History { has_users: swarm.rights.is_some(), ..History::default() },
             trace: Trace::new(keep),
             coverage: Coverage::default(),
-            ending: Ending::NotJudged(NotJudged::Unfinished),
+            ending: RunVerdict::NotJudged(NotJudged::Unfinished),
         }
     }
 
@@ -81,7 +87,7 @@ impl<'a> Context<'a> {
 
     /// Calls every checker, and fails the run if one of them objects.
     pub(crate) fn notify_checkers(&mut self, notify: impl FnMut(&mut dyn Checker) -> Verdict) {
-        let verdict = self.checkers.ask(notify);
+        let verdict = self.checkers.check_each(notify);
         self.check(verdict);
     }
 
@@ -96,7 +102,7 @@ impl<'a> Context<'a> {
     }
 
     /// Fails the run, unless it has failed already.
-    pub(crate) fn fail(&mut self, checker: &'static str, class: Class, text: String) {
+    pub(crate) fn fail(&mut self, checker: &'static str, class: ViolationClass, text: String) {
         self.check(Err(Violation { checker, class, text }));
     }
 
@@ -106,26 +112,26 @@ impl<'a> Context<'a> {
             && !self.ending.has_failed()
         {
             self.trace.violation(self.now, &violation);
-            self.ending = Ending::Failed(violation);
+            self.ending = RunVerdict::Failed(violation);
         }
     }
 
     /// Shows the checkers the configuration and the initial groups.
     pub(crate) fn start_checkers(&mut self) {
         let swarm = self.swarm;
-        let begun = self.checkers.ask(|checker| {
+        let begun = self.checkers.check_each(|checker| {
             checker.on_begin(swarm);
             for fact in swarm.shape.cluster().groups.iter() {
-                checker.on_founding(fact);
+                checker.on_bootstrap(fact);
             }
             Ok(())
         });
         self.check(begun);
     }
 
-    pub(crate) fn count(&mut self, kind: Kind, name: &str) {
+    pub(crate) fn count(&mut self, kind: CoverageKind, name: &str) {
         if let Err(text) = self.coverage.add(kind, name) {
-            self.fail("coverage", Class::Crash, text);
+            self.fail("coverage", ViolationClass::Crash, text);
         }
     }
 }

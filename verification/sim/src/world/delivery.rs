@@ -17,10 +17,10 @@ use super::cluster::transport::{FRAME_TIMEOUT, frame_limit, traced_message};
 use super::context::Context;
 use super::events::Event;
 use super::runtime::{Runtime, delays};
-use crate::checkers::Class;
-use crate::coverage::{self, Kind, Wire};
-use crate::network::{Arrival, Damage, Endpoint, Link, Stream};
-use crate::trace_event::{Content, Passing, TraceEvent};
+use crate::checkers::ViolationClass;
+use crate::coverage::{self, CoverageKind, Wire};
+use crate::network::{Arrival, Endpoint, FrameDamage, Link, ReceiveBuffer};
+use crate::trace_event::{TraceEvent, TracedContent, TracedMessage};
 
 /// A complete frame, decoded.
 enum Received {
@@ -39,27 +39,27 @@ pub(crate) fn on_frame(
     arrival: Arrival,
     bytes: &Bytes,
 ) {
-    let Some(connection) = arrival.life else {
+    let Some(connection) = arrival.connection else {
         return receive(ctx, cluster, runtime, clients, (link, number), bytes, false); // A duplicate or straggler.
     };
-    if !cluster.transport.network.holds(link, connection) {
+    if !cluster.transport.network.is_connected(link, connection) {
         ctx.record(b"reset", || {
             TraceEvent::Broken(number, link.0, link.1, format!("is gone with a frame of {} bytes", bytes.len()))
         });
-        return ctx.count(Kind::Wire, coverage::wire(Wire::Reset));
+        return ctx.count(CoverageKind::Wire, coverage::wire(Wire::Reset));
     }
     if !is_listening(&cluster.nodes, link.1) {
         return trace_undelivered(ctx, link, number);
     }
     let (stream, _) = cluster.transport.network.stream(link);
-    if stream.bytes.is_empty() && arrival.damage == Damage::None {
+    if stream.bytes.is_empty() && arrival.damage == FrameDamage::None {
         return receive(ctx, cluster, runtime, clients, (link, number), bytes, false);
     }
     stream.bytes.extend_from_slice(bytes);
-    stream.tainted |= arrival.damage == Damage::Corrupted;
+    stream.tainted |= arrival.damage == FrameDamage::Corrupted;
     drain_stream(ctx, cluster, runtime, clients, (link, number));
-    if arrival.damage == Damage::Truncated && cluster.transport.network.holds(link, connection) {
-        ctx.count(Kind::Wire, coverage::wire(Wire::Truncated));
+    if arrival.damage == FrameDamage::Truncated && cluster.transport.network.is_connected(link, connection) {
+        ctx.count(CoverageKind::Wire, coverage::wire(Wire::Truncated));
         cluster.transport.close(ctx, &cluster.nodes, link, "in the middle of a frame");
     }
 }
@@ -80,13 +80,13 @@ fn drain_stream(
             Ok(_) if stream.bytes.is_empty() => return,
             Ok(_) => return ctx.schedule_in(FRAME_TIMEOUT, Event::FrameTimeout { link, connection }),
         };
-        let Stream { bytes, tainted } = std::mem::take(stream);
+        let ReceiveBuffer { bytes, tainted } = std::mem::take(stream);
         stream.bytes = bytes[whole..].to_vec();
         // After a damaged length the decoder is not at the start of a frame, even if the following bytes are
         // correct.
         stream.tainted = tainted && !stream.bytes.is_empty();
         receive(ctx, cluster, runtime, clients, (link, number), &bytes[..whole], tainted);
-        if !cluster.transport.network.holds(link, connection) || ctx.ending.has_failed() {
+        if !cluster.transport.network.is_connected(link, connection) || ctx.ending.has_failed() {
             return; // It was rejected.
         }
     }
@@ -125,7 +125,7 @@ fn receive(
         }
     };
     if tainted {
-        return ctx.fail("wire", Class::Safety, format!("{link:?}: a damaged frame passes: {bytes:x?}"));
+        return ctx.fail("wire", ViolationClass::Safety, format!("{link:?}: a damaged frame passes: {bytes:x?}"));
     }
     match (received, link) {
         (Received::Peer(to, input), (_, Endpoint::Node(node))) => {
@@ -144,10 +144,10 @@ fn receive(
             runtime.run_node(ctx, cluster, node);
         }
         (Received::Request(correlation, request), (Endpoint::Client(client), Endpoint::Node(node))) => {
-            let to = Address { node, group: request.group, role: ctx.assembly.takes(&request) };
+            let to = Address { node, group: request.group, role: ctx.assembly.role_for(&request) };
             ctx.record(bytes, || {
-                let content = Content::Request(correlation, &request);
-                TraceEvent::Arrived(Passing { from: link.0.into(), to: to.into(), number, content })
+                let content = TracedContent::Request(correlation, &request);
+                TraceEvent::Arrived(TracedMessage { from: link.0.into(), to: to.into(), number, content })
             });
             let origin = Origin { connection: u64::from(client), correlation };
             let by = clients.grant_of(ctx, client, node, origin, &request);
@@ -155,12 +155,12 @@ fn receive(
         }
         (Received::Response(correlation, response), (Endpoint::Node(node), Endpoint::Client(client))) => {
             ctx.record(bytes, || {
-                let content = Content::Response(correlation, &response);
-                TraceEvent::Arrived(Passing { from: link.0.into(), to: link.1.into(), number, content })
+                let content = TracedContent::Response(correlation, &response);
+                TraceEvent::Arrived(TracedMessage { from: link.0.into(), to: link.1.into(), number, content })
             });
             clients.on_response(ctx, cluster, client, correlation, node, &response);
         }
-        _ => ctx.fail("wire", Class::Safety, format!("{link:?}: a frame of another kind of connection")),
+        _ => ctx.fail("wire", ViolationClass::Safety, format!("{link:?}: a frame of another kind of connection")),
     }
 }
 
@@ -170,10 +170,10 @@ fn decode(link: Link, frame: Frame<'_>) -> Result<Received, DecodeError> {
             let (from, to, message) = peer::decode(frame, from, to)?;
             Ok(Received::Peer(to, Input::Message { from, message }))
         }
-        ((Endpoint::Client(_), _), frame::Kind::Request) => {
+        ((Endpoint::Client(_), _), frame::FrameKind::Request) => {
             Ok(Received::Request(frame.correlation, from_slice(frame.body)?))
         }
-        ((_, Endpoint::Client(_)), frame::Kind::Response) => {
+        ((_, Endpoint::Client(_)), frame::FrameKind::Response) => {
             Ok(Received::Response(frame.correlation, from_slice(frame.body)?))
         }
         _ => Err(DecodeError::Expected("a frame of this connection")),

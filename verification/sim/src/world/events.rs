@@ -10,12 +10,12 @@ use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::placement::keeper::MapMessage;
+use drachma_protocol::placement::map_sync::MapMessage;
 use drachma_protocol::role::Input;
 
 use crate::client::Alarm;
-use crate::faults::Fall;
-use crate::network::{Arrival, Link, Weather};
+use crate::faults::LoopCrash;
+use crate::network::{Arrival, Link, LinkFaultRates};
 use crate::shop::ShopAlarm;
 
 /// An event at a point in simulated time. Those with a `boot` are void after that run of the process.
@@ -126,7 +126,7 @@ pub(crate) enum Event {
     /// A partition ends.
     HealLinks(BTreeSet<Link>),
     /// Temporary faults of these links end.
-    EndLinkFaults(BTreeSet<Link>, Weather),
+    EndLinkFaults(BTreeSet<Link>, LinkFaultRates),
     /// All links of a node stall.
     Clog {
         node: NodeId,
@@ -140,7 +140,7 @@ pub(crate) enum Event {
     CrashAgain {
         node: usize,
         boot: u32,
-        crashes: Vec<Fall>,
+        crashes: Vec<LoopCrash>,
     },
     Resume {
         node: usize,

@@ -147,7 +147,7 @@ fn find_voters(ctx: &mut Context<'_>, cluster: &mut Cluster, upgrader: &mut Upgr
             let mut role_slots = host.role_slots.iter().filter(|role_slot| role_slot.address.group == *group);
             role_slots.all(|role_slot| role_slot.role.may_vote())
         };
-        if !host.is_unsure() {
+        if !host.may_have_lost_votes() {
             voters.extend(host.disk.hosted().keys().copied().filter(may).map(|group| (id, group)));
         }
         if !was_up {

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::placement::keeper::{MapMessage, kept_peers};
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::placement::map_sync::{MapMessage, persistent_peers};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
 
@@ -19,7 +19,7 @@ use crate::disk::Crash;
 use crate::faults::Swarm;
 use crate::network::Endpoint;
 use crate::run::Simulation;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 const SECOND: u64 = 1_000_000;
 /// Time for the bootstrap and the last repetition of its reports, in microseconds.
@@ -83,7 +83,7 @@ pub fn measure(simulation: &Simulation<'_>, groups: u16, seed: u64) -> Result<Sc
     let nodes = world.cluster.nodes.len() as u64;
     let map = swarm.shape.cluster();
     for (node, peers) in peers.iter_mut() {
-        peers.extend(kept_peers(&map, *node));
+        peers.extend(persistent_peers(&map, *node));
     }
     peers.retain(|node, _| world.cluster.leaders.get(&GroupId(0)) != Some(node));
     let links = peers.values().map(|peers| peers.len() as u64).max().unwrap_or(0);
@@ -93,7 +93,7 @@ pub fn measure(simulation: &Simulation<'_>, groups: u16, seed: u64) -> Result<Sc
 
 fn swarm(groups: u16, rng: &mut Rng) -> Swarm {
     let drawn = Swarm::draw(rng);
-    let mut shape = Shape::draw(rng, 1);
+    let mut shape = ClusterShape::draw(rng, 1);
     shape.groups =
         (1..=groups).map(|group| (GroupId(group), (3 * group - 2..=3 * group).map(NodeId).collect())).collect();
     shape.map = ShardMap::new(Layout::hash(8 * groups), (0..8 * groups).map(|shard| GroupId(shard / 8 + 1)).collect());
@@ -101,11 +101,11 @@ fn swarm(groups: u16, rng: &mut Rng) -> Swarm {
     shape.leader_timeout = Span::from_millis(250);
     shape.has_placement = true;
     shape.snapshot_every = u64::MAX;
-    let mut swarm = drawn.calm(shape, 200);
+    let mut swarm = drawn.without_faults(shape, 200);
     swarm.client_count = 0;
     swarm.safety = 3_600 * SECOND;
     swarm.broken_links = None;
-    swarm.asked_around = 0;
+    swarm.broadcast_inquiries = 0;
     swarm
 }
 
@@ -139,7 +139,7 @@ fn run(world: &mut World<'_>, length: u64, loses_announcements: bool) -> Traffic
             // keeps.
             Event::Link { node, peer, change: LinkChange::Up, .. } => {
                 let host = &world.cluster.nodes[*node];
-                if at > SECOND || !kept_peers(&host.disk.map, host.id).contains(peer) {
+                if at > SECOND || !persistent_peers(&host.disk.map, host.id).contains(peer) {
                     continue;
                 }
             }

@@ -14,19 +14,19 @@ use drachma_protocol::model::{Member, Members};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::record::{RecoveredLog, WalRecord};
 
 use super::cluster::traps::Trap;
 use super::events::Event;
-use super::{Outcome, World, faults};
+use super::{RunOutcome, World, faults};
 use crate::checkers::Checkers;
 use crate::clock::Drift;
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::disk::Crash;
-use crate::faults::{Fall, FaultKind, FaultPoint, Point, Swarm};
+use crate::faults::{FaultKind, FaultPoint, LoopCrash, Swarm, TrapPoint};
 use crate::network::NetworkOptions;
-use crate::node::{Assembly, Hosted, Node, RoleInit};
-use crate::shape::Shape;
+use crate::node::{Node, RoleInit, SimulatedRole, SimulatedRoleFactory};
+use crate::shape::ClusterShape;
 
 /// How a fake role reacts to its inputs. All roles of a test have the same `diary`.
 type Script = Rc<dyn Fn(&mut Fake, Time, Input, &mut Effects)>;
@@ -35,7 +35,7 @@ type Diary = Rc<RefCell<Vec<String>>>;
 
 struct Fake {
     me: Address,
-    recovered: Recovered,
+    recovered: RecoveredLog,
     alarm: Option<Time>,
     last: u64,
     may_vote: bool,
@@ -51,7 +51,7 @@ impl Fake {
     fn persist(&mut self, effects: &mut Effects) {
         self.last += 1;
         let ballot = Ballot { round: self.recovered.promise.round + self.last, replica: ReplicaId(1) };
-        effects.push(Effect::Persist { token: PersistToken(self.last), records: vec![Record::Promise(ballot)] });
+        effects.push(Effect::Persist { token: PersistToken(self.last), records: vec![WalRecord::Promise(ballot)] });
     }
 }
 
@@ -66,7 +66,7 @@ impl Role for Fake {
     }
 }
 
-impl Hosted for Fake {
+impl SimulatedRole for Fake {
     fn may_vote(&self) -> bool {
         self.may_vote
     }
@@ -86,8 +86,8 @@ impl Fakes {
     }
 }
 
-impl Assembly for Fakes {
-    fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn Hosted>)> {
+impl SimulatedRoleFactory for Fakes {
+    fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn SimulatedRole>)> {
         let RoleInit { node, group, recovered, .. } = init;
         let role = RoleKind::Replica;
         let me = Address { node, group, role };
@@ -101,7 +101,7 @@ impl Assembly for Fakes {
         None
     }
 
-    fn takes(&self, _request: &Request) -> RoleKind {
+    fn role_for(&self, _request: &Request) -> RoleKind {
         RoleKind::Replica
     }
 }
@@ -109,16 +109,16 @@ impl Assembly for Fakes {
 /// A run without faults: one group on three nodes, and idle clients.
 fn calm() -> Swarm {
     let mut swarm = Swarm::draw(&mut Rng::new(1));
-    swarm.shape = Shape::draw(&mut Rng::new(2), 1);
+    swarm.shape = ClusterShape::draw(&mut Rng::new(2), 1);
     swarm.kinds.clear();
     swarm.move_shards(None);
     swarm.change_members(None);
     swarm.client_count = 0;
-    swarm.network = NetworkOptions::calm(300);
+    swarm.network = NetworkOptions::without_faults(300);
     swarm.drift = Drift::None;
     swarm.quorum_only = false;
     swarm.malformed_client = false;
-    swarm.moves = None;
+    swarm.leader_transfers = None;
     swarm.audits = None;
     swarm.stream = None;
     swarm.disasters = 0;
@@ -128,7 +128,7 @@ fn calm() -> Swarm {
     swarm
 }
 
-fn run(swarm: &Swarm, fakes: &Fakes, seed: u64) -> (Outcome, Vec<String>) {
+fn run(swarm: &Swarm, fakes: &Fakes, seed: u64) -> (RunOutcome, Vec<String>) {
     let outcome = World::new(swarm, fakes, Checkers::none(), &mut Rng::new(seed), 50).run();
     let diary = fakes.diary.borrow().clone();
     (outcome, diary)
@@ -211,7 +211,7 @@ fn one_node() -> Swarm {
 }
 
 /// Runs `persister` on a node that goes down at this point of its first sync.
-fn crash_at(point: Point, crash: Crash, seed: u64) -> Vec<String> {
+fn crash_at(point: TrapPoint, crash: Crash, seed: u64) -> Vec<String> {
     let swarm = one_node();
     let fakes = persister();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(seed), 0);
@@ -231,28 +231,28 @@ fn a_role_is_told_when_its_records_are_durable() {
 #[test]
 fn before_the_sync_ends_records_may_be_lost_and_afterwards_not() {
     let power_loss = Crash::PowerLoss { torn: 0 };
-    let lost = (0..50).filter(|seed| crash_at(Point::BeforeSync, power_loss, *seed)[1] == "n1 found 0").count();
+    let lost = (0..50).filter(|seed| crash_at(TrapPoint::BeforeSync, power_loss, *seed)[1] == "n1 found 0").count();
     assert!((5..45).contains(&lost), "{lost} of 50 lost their record");
     for seed in 0..50 {
-        assert_eq!(crash_at(Point::AfterSync, power_loss, seed), ["n1 found 0", "n1 found 1", "n1 persisted 1"]);
+        assert_eq!(crash_at(TrapPoint::AfterSync, power_loss, seed), ["n1 found 0", "n1 found 1", "n1 persisted 1"]);
     }
 }
 
 #[test]
 fn a_crash_in_the_middle_of_effects_leaves_the_rest_undone() {
-    let diary = crash_at(Point::Effects(1), Crash::Kill, 1);
+    let diary = crash_at(TrapPoint::Effects(1), Crash::Kill, 1);
     assert_eq!(diary, ["n1 found 0", "n1 found 0", "n1 persisted 1"], "the record was never written");
-    let diary = crash_at(Point::AfterPersisted, Crash::Kill, 1);
+    let diary = crash_at(TrapPoint::AfterPersisted, Crash::Kill, 1);
     assert_eq!(diary, ["n1 found 0", "n1 persisted 1", "n1 found 1", "n1 persisted 1"]);
 }
 
 #[test]
 fn a_crash_before_a_step_leaves_it_undone_and_one_after_it_does_not() {
-    let lost = crash_at(Point::Before(FaultPoint::Append), Crash::Kill, 1);
+    let lost = crash_at(TrapPoint::Before(FaultPoint::Append), Crash::Kill, 1);
     assert_eq!(lost, ["n1 found 0", "n1 found 0", "n1 persisted 1"]);
     // Appended data is on its way to the page cache, and a killed process has written all of it or nothing.
     let kept = (0..50)
-        .filter(|seed| crash_at(Point::After(FaultPoint::Append), Crash::Kill, *seed)[1] == "n1 found 1")
+        .filter(|seed| crash_at(TrapPoint::After(FaultPoint::Append), Crash::Kill, *seed)[1] == "n1 found 1")
         .count();
     assert!((5..50).contains(&kept), "{kept} of 50 found their record");
 }
@@ -262,7 +262,7 @@ fn a_pause_at_a_point_leaves_nothing_undone_and_ends() {
     let swarm = one_node();
     let fakes = persister();
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
-    let point = Point::Before(FaultPoint::Append);
+    let point = TrapPoint::Before(FaultPoint::Append);
     world.cluster.traps.armed = Some(Trap { node: 0, anyone: false, point, skip: 0, crash: None, length: 1_000_000 });
     world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 900_000);
@@ -310,7 +310,7 @@ fn a_crash_loop_ends_with_its_last_fall() {
     let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(1), 0);
     world.runtime.start(&mut world.ctx, &mut world.cluster, 0);
     until(&mut world, 2_500);
-    let fall = Fall { up: 1_500, crash: Crash::Kill, down: 1_000 };
+    let fall = LoopCrash { up: 1_500, crash: Crash::Kill, down: 1_000 };
     world.cluster.crash_again(&mut world.ctx, 0, vec![fall, fall]);
     until(&mut world, 8_500);
     assert_eq!(*fakes.diary.borrow(), ["1", "1001", "2001", "1", "1001", "1", "1001", "2001"]);
@@ -373,8 +373,8 @@ fn damaged_frames_are_refused_and_connections_go_on() {
         });
         let (outcome, _) = run(&swarm, &fakes, seed);
         assert_eq!(outcome.ending.violation(), None, "seed {seed}");
-        refused += outcome.coverage.count(Kind::Wire, "Corrupted");
-        cut += outcome.coverage.count(Kind::Wire, "Truncated");
+        refused += outcome.coverage.count(CoverageKind::Wire, "Corrupted");
+        cut += outcome.coverage.count(CoverageKind::Wire, "Truncated");
     }
     assert!(refused > 100 && cut > 100, "{refused} refused, {cut} cut short");
 }
@@ -396,7 +396,8 @@ fn faults_come_and_go_and_the_end_finds_every_node_up_whose_disk_can_be_used() {
         faults::schedule_next(&mut world.ctx, &mut world.injector);
         until(&mut world, swarm.safety + 1_000_000);
         assert!(world.cluster.nodes.iter().all(|node| node.lost || (node.is_up() && !node.paused)), "seed {seed}");
-        let happened = world.ctx.coverage.iter().filter(|(kind, _, count)| *kind == Kind::Fault && *count > 0).count();
+        let happened =
+            world.ctx.coverage.iter().filter(|(kind, _, count)| *kind == CoverageKind::Fault && *count > 0).count();
         assert!(happened > 8, "seed {seed}: {}", world.ctx.coverage);
     }
 }
@@ -417,7 +418,7 @@ fn only_replicas_that_may_vote_make_a_healed_quorum() {
             node: host.id,
             incarnation: host.disk.incarnation(group).unwrap(),
         };
-        let members = Members::first(world.cluster.nodes.iter().map(member).collect());
+        let members = Members::initial(world.cluster.nodes.iter().map(member).collect());
         world.cluster.memberships.get_mut(group).unwrap().apply(members);
         world.heal();
         assert!(

@@ -1,11 +1,11 @@
 //! Planted bugs are found, in seeds that pass without them.
 
 use drachma_protocol::planted::Bug;
-use drachma_sim::checkers::Class;
+use drachma_sim::checkers::ViolationClass;
 use drachma_sim::plan::Plan;
-use drachma_sim::planted::{Finding, Planting, Seeds, hunt, look};
+use drachma_sim::planted::{HuntResult, PlantedBugGuard, Seeds, find_seed, hunt};
 use drachma_sim::roles::REAL;
-use drachma_sim::trace::Keep;
+use drachma_sim::trace::TraceRetention;
 
 /// Seeds to try for a bug.
 const FEW: u64 = 24;
@@ -14,7 +14,7 @@ fn seeds(from: u64, count: u64) -> Seeds {
     Seeds { from, count, threads: std::thread::available_parallelism().map_or(1, usize::from) }
 }
 
-fn class(finding: &Finding) -> Option<Class> {
+fn class(finding: &HuntResult) -> Option<ViolationClass> {
     finding.found.as_ref().map(|(_, violation)| violation.class)
 }
 
@@ -22,14 +22,14 @@ fn class(finding: &Finding) -> Option<Class> {
 #[test]
 fn bugs_of_replication_commits_and_payments_are_found() {
     for bug in [Bug::AcceptedBeforeSync, Bug::SameAttempt, Bug::ReusedNameReplayed] {
-        assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
+        assert!(find_seed(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
     }
 }
 
 #[test]
 fn the_bugs_of_init_are_found() {
     for bug in [Bug::EmptiedFounderVotes, Bug::OutdatedInitObeyed, Bug::InitIgnoresRecord] {
-        let found = look(&REAL, bug, seeds(0, 4 * FEW));
+        let found = find_seed(&REAL, bug, seeds(0, 4 * FEW));
         assert_eq!(found.map(|(_, violation)| violation.checker), Some("bootstrap"), "{}", bug.name());
     }
 }
@@ -42,7 +42,7 @@ fn a_hostile_client_finds_the_derived_id_and_the_date() {
         // It neither sorts nor pairs rows with one id.
         (Bug::TwinRowsUnpaired, &["Unpaired", "out of order"]),
     ] {
-        let found = look(&REAL, bug, seeds(0, FEW));
+        let found = find_seed(&REAL, bug, seeds(0, FEW));
         let is_found =
             found.as_ref().is_some_and(|(_, violation)| parts.iter().any(|part| violation.text.contains(part)));
         assert!(is_found, "{}: {found:?}", bug.name());
@@ -59,7 +59,7 @@ fn a_plan_that_is_judged_on_its_own_sample_is_found() {
 fn a_lie_that_is_believed_is_found() {
     let of_access = [Bug::AccessHearsayTaken, Bug::AccessNumbersCompared];
     for bug in [Bug::HearsayBelieved, Bug::DeletedUnconfirmed, Bug::StrangerHeard].into_iter().chain(of_access) {
-        assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
+        assert!(find_seed(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
     }
 }
 
@@ -67,7 +67,7 @@ fn a_lie_that_is_believed_is_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn a_hasty_placer_is_found() {
     for bug in [Bug::NoRest, Bug::SilenceInherited] {
-        let found = look(&REAL, bug, seeds(0, 4 * FEW));
+        let found = find_seed(&REAL, bug, seeds(0, 4 * FEW));
         println!("{}: {found:?}", bug.name());
         assert!(found.is_some(), "{} is not found", bug.name());
     }
@@ -77,7 +77,7 @@ fn a_hasty_placer_is_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_names_are_found() {
     let bugs = Bug::ALL.iter().filter(|bug| (Bug::NameAtFirstAccount..=Bug::PosterImports).contains(bug));
-    let found: Vec<_> = bugs.map(|bug| (bug.name(), look(&REAL, *bug, seeds(0, FEW)))).into_iter().collect();
+    let found: Vec<_> = bugs.map(|bug| (bug.name(), find_seed(&REAL, *bug, seeds(0, FEW)))).into_iter().collect();
     for (name, found) in &found {
         println!("{name}: {:?}", found.as_ref().map(|(seed, violation)| (seed, violation.checker)));
     }
@@ -88,7 +88,7 @@ fn the_bugs_of_names_are_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_payments_are_found_by_their_checker() {
     for bug in Bug::ALL.iter().filter(|bug| (Bug::ReversalIgnoresSlot..=Bug::HoldReversed).contains(bug)) {
-        let found = look(&REAL, *bug, seeds(0, FEW));
+        let found = find_seed(&REAL, *bug, seeds(0, FEW));
         assert_eq!(found.map(|(_, violation)| violation.checker), Some("payments"), "{}", bug.name());
     }
 }
@@ -108,7 +108,7 @@ fn the_bugs_of_updates_and_closings_are_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_a_recovery_are_found() {
     for bug in [Bug::RecoverPresumesAbort, Bug::RecoverAbortsBundles, Bug::RecoverSkipsEntry, Bug::RecoverKeepsHalf] {
-        assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
+        assert!(find_seed(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
     }
 }
 
@@ -116,7 +116,7 @@ fn the_bugs_of_a_recovery_are_found() {
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_bundles_of_transactions_are_found() {
     for bug in [Bug::BundledVotesAllYes, Bug::BundledVotesAtFirst, Bug::BundledCommitsEarly, Bug::TxnBundleHasOneUser] {
-        assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
+        assert!(find_seed(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
     }
 }
 
@@ -124,22 +124,27 @@ fn the_bugs_of_bundles_of_transactions_are_found() {
 fn retries_of_a_report_do_not_extend_the_time_to_recover() {
     let with = "books=10000,clients=1,operations=20,safety=3s,damage=0,pages=1,controls=0,members=0,shard-moves=0,\
                 policies=0,stream=0,audits=0,payments=0,upgrade=0";
-    let _planting = Planting::new(Some(Bug::NeverResolved));
+    let _planting = PlantedBugGuard::new(Some(Bug::NeverResolved));
     // In other seeds nothing is stuck, or a client is reported first.
     let outcome = (0..40)
         .map(|seed| Plan { seed, with: with.parse().expect("it is allowed") })
-        .map(|plan| REAL.run_plan(&plan, Keep::NOTHING, u64::MAX))
+        .map(|plan| REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX))
         .find(|outcome| outcome.ending.violation().is_some_and(|found| found.text.contains("waits for its report")))
         .expect("some seed leaves a report waiting");
     assert_eq!(outcome.ending.violation().map(|found| found.checker), Some("liveness"));
-    assert!(outcome.rest < 5 * outcome.bound, "{} us, with a bound of {}", outcome.rest, outcome.bound);
+    assert!(
+        outcome.recovery_time < 5 * outcome.bound,
+        "{} us, with a bound of {}",
+        outcome.recovery_time,
+        outcome.bound
+    );
 }
 
 // The hunt runs each failing seed again without the bug, and counts it only if that passes.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn what_never_resolves_is_found_as_liveness() {
-    assert_eq!(class(&hunt(&REAL, Bug::NeverResolved, seeds(0, FEW))), Some(Class::Liveness));
+    assert_eq!(class(&hunt(&REAL, Bug::NeverResolved, seeds(0, FEW))), Some(ViolationClass::Liveness));
 }
 
 #[test]

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use drachma_protocol::planted::Bug;
 use drachma_sim::plan::Plan;
-use drachma_sim::planted::Planting;
+use drachma_sim::planted::PlantedBugGuard;
 use drachma_sim::roles::REAL;
-use drachma_sim::trace::Keep;
+use drachma_sim::trace::TraceRetention;
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
@@ -18,8 +18,8 @@ use crate::skip::skip;
 /// Runs a seed with a bug planted and writes its page; returns the violation, too.
 fn page_of(bug: Bug, seed: u64) -> (PathBuf, String) {
     let plan = Plan::of(seed);
-    let planting = Planting::new(Some(bug));
-    let mut run = REAL.run_plan(&plan, Keep::rows(64 << 20), u64::MAX);
+    let planting = PlantedBugGuard::new(Some(bug));
+    let mut run = REAL.run_plan(&plan, TraceRetention::rows(64 << 20), u64::MAX);
     drop(planting);
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}.html", bug.name()));
     let mut file = File::create(&path).expect("a file");

@@ -10,17 +10,17 @@ use drachma_protocol::message::client::{Request, Response, TransfersDone};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::txn::{Vote, VoteKind};
 use drachma_protocol::message::{Message, TxnMessage};
-use drachma_protocol::planted::{Bug, Harm};
+use drachma_protocol::planted::{Bug, BugImpact};
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::Time;
 use drachma_sim::faults::Swarm;
-use drachma_sim::node::{Assembly, Hosted, RoleInit};
+use drachma_sim::node::{RoleInit, SimulatedRole, SimulatedRoleFactory};
 use drachma_sim::plan::{Overrides, Plan};
-use drachma_sim::planted::Planting;
+use drachma_sim::planted::PlantedBugGuard;
 use drachma_sim::roles::{REAL, RealRoles};
 use drachma_sim::run::Simulation;
-use drachma_sim::shrink::{Limits, shrink};
-use drachma_sim::trace::Keep;
+use drachma_sim::shrink::{ShrinkLimits, shrink};
+use drachma_sim::trace::TraceRetention;
 
 /// Bugs compiled in and planted by name.
 const PLANTED: &[&str] =
@@ -48,7 +48,7 @@ struct Mutants {
 
 /// A role whose effects are changed.
 struct Tampered {
-    role: Box<dyn Hosted>,
+    role: Box<dyn SimulatedRole>,
     me: Address,
     mutant: Mutant,
 }
@@ -83,14 +83,14 @@ impl Role for Tampered {
     }
 }
 
-impl Hosted for Tampered {
+impl SimulatedRole for Tampered {
     fn ledger(&self) -> Option<&Ledger> {
         self.role.ledger()
     }
 }
 
-impl Assembly for Mutants {
-    fn start(&self, mut init: RoleInit) -> Vec<(RoleKind, Box<dyn Hosted>)> {
+impl SimulatedRoleFactory for Mutants {
+    fn start(&self, mut init: RoleInit) -> Vec<(RoleKind, Box<dyn SimulatedRole>)> {
         let mutant = self.mutant;
         if mutant == Mutant::LastEntryForgotten {
             init.recovered.tail.pop();
@@ -102,7 +102,7 @@ impl Assembly for Mutants {
         let group = init.group;
         let tamper = |(kind, role)| {
             let tampered = Tampered { role, me: Address { node, group, role: kind }, mutant };
-            (kind, Box::new(tampered) as Box<dyn Hosted>)
+            (kind, Box::new(tampered) as Box<dyn SimulatedRole>)
         };
         self.real.start(init).into_iter().map(tamper).collect()
     }
@@ -111,8 +111,8 @@ impl Assembly for Mutants {
         self.real.genesis(group)
     }
 
-    fn takes(&self, request: &Request) -> RoleKind {
-        self.real.takes(request)
+    fn role_for(&self, request: &Request) -> RoleKind {
+        self.real.role_for(request)
     }
 }
 
@@ -126,16 +126,16 @@ fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) ->
     let never = AtomicBool::new(false);
     let with = if gets_stuck { SMALL.parse().expect("it is allowed") } else { Overrides::default() };
     let found = (0..2000).map(|seed| Plan { seed, with: with.clone() }).find_map(|plan| {
-        let outcome = simulation.run_plan(&plan, Keep::NOTHING, u64::MAX);
+        let outcome = simulation.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
         outcome.ending.violation().is_some().then_some((plan, outcome))
     });
     let Some((plan, outcome)) = found else { panic!("{name} was not found in 2000 seeds") };
     // Limited by runs and not by time, so that the result does not depend on the machine.
-    let limits = Limits { time: Duration::from_secs(3600), runs: 600 };
+    let limits = ShrinkLimits { time: Duration::from_secs(3600), runs: 600 };
     let Some(shrunk) = shrink(simulation, &plan, &outcome, limits, &never) else { panic!("{name}: nothing to shrink") };
-    let again = simulation.run_plan(&shrunk.plan, Keep::NOTHING, u64::MAX);
+    let again = simulation.run_plan(&shrunk.plan, TraceRetention::NOTHING, u64::MAX);
     let finding =
-        |outcome: &drachma_sim::world::Outcome| outcome.ending.violation().map(|found| (found.checker, found.class));
+        |outcome: &drachma_sim::world::RunOutcome| outcome.ending.violation().map(|found| (found.checker, found.class));
     assert_eq!(finding(&again), finding(&outcome), "{name}: {}", shrunk.plan);
     println!(
         "{name}: {:?}, {} events of {} after {} runs: {}",
@@ -154,8 +154,8 @@ fn a_shrunk_failure_has_at_most_a_tenth_of_the_events() {
     let mut results = Vec::new();
     for name in PLANTED {
         let Some(bug) = Bug::from_name(name) else { panic!("there is no bug {name}") };
-        let _planting = Planting::new(Some(bug));
-        results.push((*name, find_and_shrink(name, &REAL, bug.harm() == Harm::Liveness)));
+        let _planting = PlantedBugGuard::new(Some(bug));
+        results.push((*name, find_and_shrink(name, &REAL, bug.harm() == BugImpact::Liveness)));
     }
     for (name, mutant) in [
         ("last-entry-forgotten", Mutant::LastEntryForgotten),
@@ -164,8 +164,8 @@ fn a_shrunk_failure_has_at_most_a_tenth_of_the_events() {
         ("promise-forgotten", Mutant::PromiseForgotten),
         ("rejection-hidden", Mutant::RejectionHidden),
     ] {
-        let _planting = Planting::new(None);
-        let assembly = |swarm: &Swarm| -> Box<dyn Assembly> {
+        let _planting = PlantedBugGuard::new(None);
+        let assembly = |swarm: &Swarm| -> Box<dyn SimulatedRoleFactory> {
             Box::new(Mutants { real: RealRoles::new(swarm.shape.clone()), mutant })
         };
         let simulation = Simulation { assembly: &assembly, ..REAL };

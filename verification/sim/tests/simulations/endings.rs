@@ -1,12 +1,12 @@
 //! Runs that end with moves which wait for a format version must reach their final checks, like any other run.
 
 use drachma_sim::checkers::conservation::Conservation;
-use drachma_sim::checkers::{Checker, Checkers, End, Verdict};
-use drachma_sim::coverage::Kind;
+use drachma_sim::checkers::{Checker, Checkers, FinalState, Verdict};
+use drachma_sim::coverage::CoverageKind;
 use drachma_sim::plan::Plan;
 use drachma_sim::roles::REAL;
 use drachma_sim::run::Simulation;
-use drachma_sim::trace::Keep;
+use drachma_sim::trace::TraceRetention;
 
 const NAME: &str = "planted imbalance";
 
@@ -18,16 +18,16 @@ impl Checker for PlantedImbalance {
         NAME
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         let mut groups = end.groups.clone();
         for account in groups.values_mut().flatten().flat_map(|replica| &mut replica.accounts) {
             if account.id.0 == 1 {
                 account.credits_posted += 1;
             }
         }
-        let mut altered = End::new(end.shape, end.history, &groups, end.stuck);
+        let mut altered = FinalState::new(end.shape, end.history, &groups, end.stuck);
         altered.map = end.map;
-        altered.hosts = end.hosts.clone();
+        altered.account_shards = end.account_shards.clone();
         Conservation.at_end(&altered)
     }
 }
@@ -44,7 +44,7 @@ fn an_imbalance_is_found_at_the_end_of_seeds_that_once_skipped_their_final_check
     let simulation = Simulation { checkers: &all_checkers_and_then_an_imbalance, ..REAL };
     for (seed, with) in [(36_762_087, "size=large"), (102, "size=medium"), (103, "size=large,groups=2,replicas=3")] {
         let plan = Plan { seed, with: with.parse().expect("valid overrides") };
-        let ending = simulation.run_plan(&plan, Keep::NOTHING, u64::MAX).ending;
+        let ending = simulation.run_plan(&plan, TraceRetention::NOTHING, u64::MAX).ending;
         let is_found = ending
             .violation()
             .is_some_and(|violation| violation.checker == NAME && violation.text.contains("the posted transfers make"));
@@ -58,9 +58,9 @@ fn a_move_that_waits_for_a_level_is_cancelled_and_the_run_passes() {
     let with = "upgrade=300000,shard-moves=400000,safety=6s,books=0,stream=0,payments=0,operations=10";
     for seed in 60_032..61_000 {
         let plan = Plan { seed, with: with.parse().expect("valid overrides") };
-        let outcome = REAL.run_plan(&plan, Keep::NOTHING, u64::MAX);
+        let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
         assert!(!outcome.ending.has_failed(), "{plan}: {}", outcome.ending);
-        if outcome.ending.has_passed() && outcome.coverage.count(Kind::Growth, "move blocked by a level") > 0 {
+        if outcome.ending.has_passed() && outcome.coverage.count(CoverageKind::Growth, "move blocked by a level") > 0 {
             return;
         }
     }

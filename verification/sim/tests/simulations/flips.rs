@@ -9,19 +9,20 @@ use std::rc::Rc;
 use bytes::Bytes;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::segment::{HEAD, HEADER, claimed_length};
+use drachma_protocol::wal::segment::{RECORD_HEAD_BYTES, SEGMENT_HEADER_BYTES, claimed_length};
 use drachma_sim::checkers::{
-    Applied, Checker, Checkers, Verdict, conservation, digests, exactly_once, limits, prefix, reads, serializable,
+    AppliedEntries, Checker, Checkers, Verdict, conservation, digests, exactly_once, limits, prefix, reads,
+    serializable,
 };
 use drachma_sim::clock::Drift;
 use drachma_sim::disk::device::File;
-use drachma_sim::ending::Ending;
+use drachma_sim::ending::RunVerdict;
 use drachma_sim::faults::Swarm;
 use drachma_sim::network::NetworkOptions;
 use drachma_sim::roles::RealRoles;
-use drachma_sim::shape::Shape;
+use drachma_sim::shape::ClusterShape;
 use drachma_sim::world::World;
-use drachma_sim::world::past::Past;
+use drachma_sim::world::saved::SavedWorld;
 
 /// Entries chosen before the change stay chosen.
 pub(super) struct Kept(pub(super) Rc<BTreeMap<GroupId, Vec<Bytes>>>);
@@ -31,7 +32,7 @@ impl Checker for Kept {
         "kept"
     }
 
-    fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
+    fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
         let Some(before) = self.0.get(&applied.group) else { return Ok(()) };
         let from = (applied.from.0 as usize).min(before.len());
         match before[from..].iter().zip(applied.entries).position(|(was, is)| was != is) {
@@ -69,7 +70,7 @@ pub(super) fn swarm(groups: u16, operations: u64) -> Swarm {
     let mut swarm = Swarm::draw(&mut rng);
     let members = [VICTIM, LAGGING, ABSENT].to_vec();
     swarm.shape = loop {
-        let shape = Shape::draw(&mut rng, groups);
+        let shape = ClusterShape::draw(&mut rng, groups);
         if shape.groups.iter().all(|(_, nodes)| nodes.len() == 3) {
             break shape;
         }
@@ -81,15 +82,15 @@ pub(super) fn swarm(groups: u16, operations: u64) -> Swarm {
     swarm.disasters = 0;
     swarm.move_shards(None);
     swarm.change_members(None);
-    swarm.network = NetworkOptions::calm(300);
+    swarm.network = NetworkOptions::without_faults(300);
     swarm.disk.mean_sync = 300;
     swarm.disk.slow = 0;
     swarm.drift = Drift::None;
     swarm.malformed_client = false;
-    swarm.echoes = 0;
-    swarm.late = 0;
+    swarm.duplicate_proposals = 0;
+    swarm.delayed_begins = 0;
     swarm.quorum_only = false;
-    swarm.asked_around = 0;
+    swarm.broadcast_inquiries = 0;
     swarm.repairs = None;
     swarm.stream = None;
     swarm.clients.bank = 0;
@@ -121,38 +122,40 @@ pub(super) fn swarm(groups: u16, operations: u64) -> Swarm {
     swarm
 }
 
-fn go(swarm: &Swarm, past: Past, absent: &[NodeId], damaged: Option<NodeId>, seed: u64) -> (String, Past) {
+fn go(swarm: &Swarm, past: SavedWorld, absent: &[NodeId], damaged: Option<NodeId>, seed: u64) -> (String, SavedWorld) {
     let kept = Rc::new(past.applied.clone());
     let roles = RealRoles::new(swarm.shape.clone());
     let absent: BTreeSet<NodeId> = absent.iter().copied().collect();
-    let world = World::from_past((swarm, past), &roles, checkers(&kept), &mut Rng::new(seed), (&absent, damaged));
+    let world = World::from_saved((swarm, past), &roles, checkers(&kept), &mut Rng::new(seed), (&absent, damaged));
     let (outcome, past) = world.run_and_keep();
-    assert!(!past.rested || !matches!(outcome.ending, Ending::NotJudged(_)), "{}", outcome.ending);
+    assert!(!past.has_recovered || !matches!(outcome.ending, RunVerdict::NotJudged(_)), "{}", outcome.ending);
     (outcome.ending.violation().map_or(String::new(), |found| format!("{}: {}", found.checker, found.text)), past)
 }
 
 /// The worlds in which bytes are changed: one completely recovered, and one in which `LAGGING` has missed the end.
-fn prepare(groups: u16) -> (Past, Past) {
+fn prepare(groups: u16) -> (SavedWorld, SavedWorld) {
     let long = swarm(groups, 120);
     let roles = RealRoles::new(long.shape.clone());
-    let world = World::from_past(
-        (&long, Past::default()),
+    let world = World::from_saved(
+        (&long, SavedWorld::default()),
         &roles,
         Checkers::none(),
         &mut Rng::new(7),
         (&BTreeSet::new(), None),
     );
     let (_, level) = world.run_and_keep();
-    assert!(level.rested, "the clients finish");
+    assert!(level.has_recovered, "the clients finish");
     assert!(level.history.settled() > 100, "there is data to lose");
     let (found, behind) = go(&long, level.copy(), &[LAGGING], None, 8);
     assert_eq!(found, "");
-    assert!(behind.rested && behind.applied.values().zip(level.applied.values()).all(|(b, a)| b.len() > a.len()));
+    assert!(
+        behind.has_recovered && behind.applied.values().zip(level.applied.values()).all(|(b, a)| b.len() > a.len())
+    );
     (level, behind)
 }
 
 /// Positions on the disk of a node: every field of the headers, records and promise slots, and bytes in between.
-fn places(past: &Past) -> Vec<(File, usize)> {
+fn places(past: &SavedWorld) -> Vec<(File, usize)> {
     let device = past.disks[&VICTIM].device();
     let mut places = Vec::new();
     for (file, size) in device.files() {
@@ -173,7 +176,7 @@ fn segment_offsets(bytes: &[u8]) -> Vec<usize> {
     let size = bytes.len();
     let mut offsets: Vec<_> = (0..72).chain([100, 4095, size - 1, size / 2]).collect();
     let mut records = Vec::new();
-    let mut at = HEADER as usize;
+    let mut at = SEGMENT_HEADER_BYTES as usize;
     while let Some(length) = bytes.get(at..).and_then(claimed_length) {
         records.push((at, length as usize));
         at += length as usize;
@@ -183,14 +186,15 @@ fn segment_offsets(bytes: &[u8]) -> Vec<usize> {
     for (number, (start, length)) in records.iter().enumerate() {
         // The whole header of the last records; of the others one byte of the header, a different one each time,
         // and one of the body.
-        let head = if number >= last { (0..40).step_by(2).collect() } else { vec![number * 7 % HEAD as usize] };
-        let body = HEAD as usize + number * 13 % (length - HEAD as usize).max(1);
+        let head =
+            if number >= last { (0..40).step_by(2).collect() } else { vec![number * 7 % RECORD_HEAD_BYTES as usize] };
+        let body = RECORD_HEAD_BYTES as usize + number * 13 % (length - RECORD_HEAD_BYTES as usize).max(1);
         offsets.extend(head.into_iter().chain([body.min(length - 1)]).map(|offset| start + offset));
     }
     offsets
 }
 
-fn flip(past: &Past, (file, at): (File, usize), mask: u8) -> Past {
+fn flip(past: &SavedWorld, (file, at): (File, usize), mask: u8) -> SavedWorld {
     let mut past = past.copy();
     let device = past.disks.get_mut(&VICTIM).unwrap().device_mut();
     let byte = device.bytes(file)[at] ^ mask;
@@ -211,8 +215,8 @@ fn flip_everywhere(groups: u16) {
             let (found, after) = go(&short, flip(past, place, mask), absent, Some(VICTIM), 1000 + number as u64);
             assert_eq!(found, "", "{groups} groups, variant {variant}, {place:?} ^ {mask}");
             tried += 1;
-            rested[variant] += u64::from(after.rested);
-            assert!(variant == 1 || after.rested, "the two others continue: {place:?} ^ {mask}");
+            rested[variant] += u64::from(after.has_recovered);
+            assert!(variant == 1 || after.has_recovered, "the two others continue: {place:?} ^ {mask}");
         }
     }
     println!("{groups} groups: {tried} flips; came to rest: {rested:?}");

@@ -10,7 +10,7 @@ use drachma_protocol::rng::Rng;
 use drachma_sim::checkers::Checkers;
 use drachma_sim::roles::RealRoles;
 use drachma_sim::world::World;
-use drachma_sim::world::past::Past;
+use drachma_sim::world::saved::SavedWorld;
 
 use crate::flips::{Kept, swarm};
 
@@ -19,7 +19,7 @@ const SET_BACK: [NodeId; 3] = [NodeId(4), NodeId(5), NodeId(6)];
 const SEEDS: u64 = if cfg!(debug_assertions) { 4 } else { 24 };
 
 /// Continues from `past`, and demands that no entry of `truth` is replaced.
-fn run(past: Past, truth: &Past, absent: &[NodeId], operations: u64, seed: u64) -> Past {
+fn run(past: SavedWorld, truth: &SavedWorld, absent: &[NodeId], operations: u64, seed: u64) -> SavedWorld {
     let mut swarm = swarm(2, operations);
     swarm.shape.groups = vec![(GroupId(1), HEALTHY.to_vec()), (GroupId(2), SET_BACK.to_vec())];
     swarm.shape.has_placement = false;
@@ -29,18 +29,18 @@ fn run(past: Past, truth: &Past, absent: &[NodeId], operations: u64, seed: u64) 
     let absent = absent.iter().copied().collect();
     // The clients draw their ids, so no two runs of one history may have the same seed.
     let mut rng = Rng::new((past.now << 8) + seed);
-    let (outcome, past) = World::from_past((&swarm, past), &roles, checkers, &mut rng, (&absent, None)).run_and_keep();
+    let (outcome, past) = World::from_saved((&swarm, past), &roles, checkers, &mut rng, (&absent, None)).run_and_keep();
     assert!(!outcome.ending.has_failed(), "seed {seed}: {}", outcome.ending);
     past
 }
 
-fn with_disks(mut past: Past, nodes: &[NodeId], from: &Past) -> Past {
+fn with_disks(mut past: SavedWorld, nodes: &[NodeId], from: &SavedWorld) -> SavedWorld {
     past.disks.extend(nodes.iter().map(|node| (*node, from.disks[node].copy())));
     past
 }
 
 /// The nodes that have a stop on their disks.
-fn stopped(past: &Past) -> BTreeSet<NodeId> {
+fn stopped(past: &SavedWorld) -> BTreeSet<NodeId> {
     let is_stopped = |node: &&NodeId| {
         let mut replicas =
             [GroupId(1), GroupId(2)].into_iter().filter_map(|group| past.disks[*node].acknowledged(group));
@@ -51,7 +51,7 @@ fn stopped(past: &Past) -> BTreeSet<NodeId> {
 
 #[test]
 fn a_group_that_went_back_stops_until_newer_disks_return() {
-    let old = run(Past::default(), &Past::default(), &[], 10, 1);
+    let old = run(SavedWorld::default(), &SavedWorld::default(), &[], 10, 1);
     let newest = run(old.copy(), &old, &[], 80, 2);
     for seed in 0..SEEDS {
         let mut nodes = SET_BACK;
@@ -64,6 +64,6 @@ fn a_group_that_went_back_stops_until_newer_disks_return() {
         }
         let returned = if seed % 4 < 2 { &nodes[2..] } else { &nodes[..] };
         let past = run(with_disks(past, returned, &newest), &newest, &[], 10, seed);
-        assert!(past.rested && stopped(&past).is_empty(), "seed {seed}");
+        assert!(past.has_recovered && stopped(&past).is_empty(), "seed {seed}");
     }
 }

@@ -5,15 +5,15 @@
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use drachma_protocol::rng::rounds;
-use drachma_sim::checkers::{Checkers, Class, canary::Canary};
-use drachma_sim::coverage::{Kind, READINGS};
+use drachma_protocol::rng::test_rounds;
+use drachma_sim::checkers::{Checkers, ViolationClass, canary::Canary};
+use drachma_sim::coverage::{CoverageKind, READINGS};
 use drachma_sim::faults::FaultKind;
 use drachma_sim::plan::{Overrides, Plan};
 use drachma_sim::roles::REAL;
-use drachma_sim::run::{Hunt, LINES, Progress, Simulation};
-use drachma_sim::shrink::{Limits, shrink};
-use drachma_sim::trace::Keep;
+use drachma_sim::run::{Hunt, HuntProgress, LINES, Simulation};
+use drachma_sim::shrink::{ShrinkLimits, shrink};
+use drachma_sim::trace::TraceRetention;
 
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
@@ -22,7 +22,7 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn every_seed_keeps_every_promise() {
-    let count = number("DRACHMA_SEEDS").unwrap_or(rounds(24));
+    let count = number("DRACHMA_SEEDS").unwrap_or(test_rounds(24));
     let from = number("DRACHMA_SEED_FROM").unwrap_or(0);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     println!("{count} seeds from {from}");
@@ -32,17 +32,17 @@ fn every_seed_keeps_every_promise() {
     assert!(!summary.is_inconclusive(), "{:?}", summary.not_judged);
     assert!(summary.committed > count * 20 && summary.reads > count, "the runs did something");
     for kind in ["payment", "capture", "sweep", "reversal", "closing"] {
-        let seeds = summary.coverage.count(Kind::PaymentSeeds, kind);
+        let seeds = summary.coverage.count(CoverageKind::PaymentSeeds, kind);
         // A handful of chosen seeds may well lack them.
         assert!(count < 12 || 2 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
     }
     for kind in ["freeze", "limit", "forced posting"] {
         // They need a shop with controls, which not every seed has.
-        let seeds = summary.coverage.count(Kind::PaymentSeeds, kind);
+        let seeds = summary.coverage.count(CoverageKind::PaymentSeeds, kind);
         assert!(count < 12 || 3 * seeds > count, "only {seeds} of {count} seeds have committed a {kind}");
     }
     for kind in READINGS {
-        let seeds = summary.coverage.count(Kind::BooksSeeds, kind);
+        let seeds = summary.coverage.count(CoverageKind::BooksSeeds, kind);
         assert!(count < 12 || 2 * seeds > count, "only {seeds} of {count} seeds have read: {kind}");
     }
 }
@@ -54,9 +54,9 @@ fn the_steps_of_transactions_travel_in_bundles() {
     // Without overrides, because ordinary seeds must have them.
     let mut with_bundles = 0;
     for seed in 0..24 {
-        let coverage = REAL.run_plan(&Plan::of(seed), Keep::NOTHING, u64::MAX).coverage;
-        missing.retain(|name| coverage.count(Kind::Bundled, name) == 0);
-        with_bundles += u64::from(coverage.count(Kind::Bundled, "Prepare") > 0);
+        let coverage = REAL.run_plan(&Plan::of(seed), TraceRetention::NOTHING, u64::MAX).coverage;
+        missing.retain(|name| coverage.count(CoverageKind::Bundled, name) == 0);
+        with_bundles += u64::from(coverage.count(CoverageKind::Bundled, "Prepare") > 0);
         if missing.is_empty() && seed >= 4 && 2 * with_bundles > seed + 1 {
             return;
         }
@@ -71,12 +71,15 @@ fn the_change_stream_is_followed_backed_up_and_restored() {
     let mut checks = 0;
     let mut readings = 0;
     for seed in 0..2 {
-        let outcome =
-            REAL.run_plan(&Plan { seed, with: with.parse().expect("it is allowed") }, Keep::NOTHING, u64::MAX);
+        let outcome = REAL.run_plan(
+            &Plan { seed, with: with.parse().expect("it is allowed") },
+            TraceRetention::NOTHING,
+            u64::MAX,
+        );
         assert!(outcome.ending.has_passed(), "{}", outcome.ending);
-        let count = |name| outcome.coverage.count(Kind::Backup, name);
+        let count = |name| outcome.coverage.count(CoverageKind::Backup, name);
         assert!(count("check stored") > 0 && count("restored") + count("restored without keys") == 1);
-        readings += outcome.coverage.count(Kind::Books, "read after a restore");
+        readings += outcome.coverage.count(CoverageKind::Books, "read after a restore");
         let windows = || outcome.history.windows.iter().map(|record| &record.window);
         rows += windows().map(|window| window.rows.len()).sum::<usize>();
         checks +=
@@ -94,9 +97,9 @@ fn groups_begin_although_founders_are_late_emptied_or_lost() {
         if !plan.draw().0.has(FaultKind::Wipe) {
             continue;
         }
-        let outcome = REAL.run_plan(&plan, Keep::NOTHING, u64::MAX);
+        let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
         assert!(!outcome.ending.has_failed(), "{plan}: {}", outcome.ending);
-        missing.retain(|name| !outcome.ending.has_passed() || outcome.coverage.count(Kind::Growth, name) == 0);
+        missing.retain(|name| !outcome.ending.has_passed() || outcome.coverage.count(CoverageKind::Growth, name) == 0);
         if missing.is_empty() {
             return;
         }
@@ -108,10 +111,13 @@ fn groups_begin_although_founders_are_late_emptied_or_lost() {
 fn the_access_list_changes_with_and_without_users() {
     for rights in [0, 300_000] {
         let with = format!("rights={rights},placement=1,upgrade=0,moves=1000000,kinds=none,operations=5,safety=5s");
-        let outcome =
-            REAL.run_plan(&Plan { seed: 2, with: with.parse().expect("it is allowed") }, Keep::NOTHING, u64::MAX);
+        let outcome = REAL.run_plan(
+            &Plan { seed: 2, with: with.parse().expect("it is allowed") },
+            TraceRetention::NOTHING,
+            u64::MAX,
+        );
         assert!(outcome.ending.has_passed(), "{}", outcome.ending);
-        assert!(outcome.coverage.count(Kind::Growth, "access list stored") > 0, "{with}");
+        assert!(outcome.coverage.count(CoverageKind::Growth, "access list stored") > 0, "{with}");
     }
 }
 
@@ -119,7 +125,7 @@ fn the_access_list_changes_with_and_without_users() {
 fn recoveries_keep_their_promises_and_do_not_disturb_the_run() {
     let run = |seed, disasters: u64| {
         let with = format!("disasters={disasters},restore=0,safety=4s").parse().expect("it is allowed");
-        REAL.run_plan(&Plan { seed, with }, Keep::NOTHING, u64::MAX)
+        REAL.run_plan(&Plan { seed, with }, TraceRetention::NOTHING, u64::MAX)
     };
     let outcomes = [0, 1, 2].map(|seed| run(seed, 12));
     for outcome in outcomes.iter() {
@@ -127,13 +133,16 @@ fn recoveries_keep_their_promises_and_do_not_disturb_the_run() {
     }
     assert_eq!(outcomes[0].hash, run(0, 0).hash);
     for name in ["nothing lost", "majority lost"] {
-        assert!(outcomes.iter().any(|outcome| outcome.coverage.count(Kind::Disaster, name) > 0), "never: {name}");
+        assert!(
+            outcomes.iter().any(|outcome| outcome.coverage.count(CoverageKind::Disaster, name) > 0),
+            "never: {name}"
+        );
     }
 }
 
 #[test]
 fn two_runs_of_a_seed_are_equal() {
-    for seed in 0..rounds(5) {
+    for seed in 0..test_rounds(5) {
         let first = REAL.run(seed, 0);
         let second = REAL.run(seed, 100);
         assert_eq!(
@@ -147,7 +156,7 @@ fn two_runs_of_a_seed_are_equal() {
 #[test]
 #[ignore = "slow: ./check.sh slow-tests"]
 fn the_whole_trace_of_a_seed_is_the_same_twice() {
-    let trace = |seed| REAL.run_plan(&Plan::of(seed), Keep::bytes(64 << 20), u64::MAX).lines;
+    let trace = |seed| REAL.run_plan(&Plan::of(seed), TraceRetention::bytes(64 << 20), u64::MAX).lines;
     let first = trace(7);
     let second = trace(7);
     assert!(first.len() > 1000 && first == second);
@@ -157,7 +166,7 @@ fn the_whole_trace_of_a_seed_is_the_same_twice() {
 fn the_load_does_not_grow_without_end_where_all_is_fast() {
     // No faults, and delays of 50 us: each operation is answered at once and starts several others.
     let plan = Plan { seed: 988, with: "size=large,safety=15s".parse().expect("it is allowed") };
-    let outcome = REAL.run_plan(&plan, Keep::NOTHING, u64::MAX);
+    let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
     assert!(outcome.ending.has_passed(), "{}", outcome.ending);
     assert!(outcome.events < 1_000_000, "{} events", outcome.events);
 }
@@ -169,7 +178,7 @@ fn what_is_left_out_leaves_the_rest_as_it_was() {
     // response.
     let plan = |seed: u64, text: &str| Plan { seed, with: text.parse().expect("it is allowed") };
     let first = |seed: u64, text: &str| {
-        let history = REAL.run_plan(&plan(seed, text), Keep::NOTHING, u64::MAX).history;
+        let history = REAL.run_plan(&plan(seed, text), TraceRetention::NOTHING, u64::MAX).history;
         let records = history.transfers.into_values();
         records.filter(|record| record.invoked == 1).map(|record| format!("{:?}", record.transfer)).collect::<Vec<_>>()
     };
@@ -178,7 +187,8 @@ fn what_is_left_out_leaves_the_rest_as_it_was() {
     let all = first(seed, "");
     let one = first(seed, "clients=1,faults=0,loss=0");
     assert_eq!(all, one);
-    let few = REAL.run_plan(&plan(seed, "clients=1,operations=3,batch=1,safety=0.5s"), Keep::NOTHING, u64::MAX);
+    let few =
+        REAL.run_plan(&plan(seed, "clients=1,operations=3,batch=1,safety=0.5s"), TraceRetention::NOTHING, u64::MAX);
     assert!(few.history.transfers.len() + few.history.reads.len() <= 20, "{:?}", few.history);
     assert!(few.ending.has_passed(), "{}", few.ending);
 }
@@ -210,24 +220,24 @@ fn a_canary_is_shrunk_to_almost_nothing_and_fails_again_as_told() {
     let simulation = Simulation { checkers: &only_a_canary, ..REAL };
     let plan = Plan { seed: 4, with: Overrides::default().safety(6_000_000) };
     let never = AtomicBool::new(false);
-    let outcome = simulation.run_plan(&plan, Keep::NOTHING, u64::MAX);
-    let limits = Limits { time: Duration::from_secs(600), runs: 200 };
+    let outcome = simulation.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
+    let limits = ShrinkLimits { time: Duration::from_secs(600), runs: 200 };
     let shrunk = shrink(&simulation, &plan, &outcome, limits, &never).expect("it fails");
     assert!(shrunk.events * 10 < shrunk.before && shrunk.runs <= 200, "{shrunk:?}");
     let said = shrunk.plan.with.to_string();
     let again = Plan { seed: 4, with: said.parse().expect("it is the reported run") };
-    let outcome = simulation.run_plan(&again, Keep::NOTHING, u64::MAX);
+    let outcome = simulation.run_plan(&again, TraceRetention::NOTHING, u64::MAX);
     assert_eq!(
         (outcome.events, outcome.ending.violation().map(|found| found.checker)),
         (shrunk.events, Some("canary"))
     );
 }
 
-fn canary_hunt(stop: &AtomicBool, count: u64) -> (u64, Option<Class>, u64) {
+fn canary_hunt(stop: &AtomicBool, count: u64) -> (u64, Option<ViolationClass>, u64) {
     let simulation = Simulation { checkers: &only_a_canary, ..REAL };
-    let progress = Progress::default();
+    let progress = HuntProgress::default();
     let told = std::sync::Mutex::new(Vec::new());
-    let limits = Limits { time: Duration::from_secs(600), runs: 5 };
+    let limits = ShrinkLimits { time: Duration::from_secs(600), runs: 5 };
     let hunt =
         Hunt { from: 5, count, with: short(), threads: 2, lines: 10, shrink: Some(limits), stop, progress: &progress };
     let summary = simulation.hunt_for(&hunt, &|failure| {
@@ -242,6 +252,6 @@ fn canary_hunt(stop: &AtomicBool, count: u64) -> (u64, Option<Class>, u64) {
 
 #[test]
 fn a_hunt_counts_its_failures_and_stops_when_told() {
-    assert_eq!(canary_hunt(&AtomicBool::new(false), 3), (3, Some(Class::Safety), 3));
+    assert_eq!(canary_hunt(&AtomicBool::new(false), 3), (3, Some(ViolationClass::Safety), 3));
     assert_eq!(canary_hunt(&AtomicBool::new(true), 3), (0, None, 0));
 }

@@ -6,21 +6,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use drachma_client::{Client, Options};
-use drachma_framing::{FrameCodec, Received};
-use drachma_types::ids::{AccountId, ClusterId, GroupId, NodeId, ShardId, Term, TransferId};
+use drachma_framing::{FrameCodec, ReceivedFrame};
+use drachma_types::ids::{AccountId, ClusterId, GroupId, NodeId, ShardGeneration, ShardId, TransferId};
 use drachma_types::message::client::{
-    Call, GroupNodes, MapDone, NodeAddress, PingCall, PingDone, Refused, Request, Response, TransactionDone,
-    TransactionItem, TransactionsDone, TransfersDone, Why,
+    Call, GroupNodes, MapDone, NodeAddress, PingCall, PingDone, RefusalReason, Refused, Request, Response,
+    TransactionDone, TransactionItem, TransactionsDone, TransfersDone,
 };
 use drachma_types::message::command::{ClientCommand, CommandKind};
-use drachma_types::message::hello::{Goodbye, Hello, Refusal, Welcome};
+use drachma_types::message::hello::{ConnectionRefusal, Goodbye, Hello, Welcome};
 use drachma_types::model::{ItemResult, Transaction, Transfer, TransferResult};
-use drachma_types::placement::guests::Location;
+use drachma_types::placement::account_locations::Location;
 use drachma_types::placement::layout::{AccountRange, Layout};
-use drachma_types::placement::map::{GuestTally, Ownership, ShardMap};
+use drachma_types::placement::map::{MovedAccountTally, Ownership, ShardMap};
 use drachma_types::time::Span;
 use drachma_types::wire::codec::from_slice;
-use drachma_types::wire::frame::{self, Kind, LIMIT_CLIENT};
+use drachma_types::wire::frame::{self, FrameKind, LIMIT_CLIENT};
 use futures_util::StreamExt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -30,10 +30,10 @@ use tokio_util::codec::FramedRead;
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xd7ac);
 
 /// A deadline that passes during a test.
-pub(crate) const SHORT: Option<Duration> = Some(Duration::from_millis(300));
+pub(crate) const SHORT_DEADLINE: Option<Duration> = Some(Duration::from_millis(300));
 
 /// The received requests, in order.
-pub(crate) type Seen = Arc<Mutex<Vec<Question>>>;
+pub(crate) type RequestLog = Arc<Mutex<Vec<ReceivedRequest>>>;
 
 pub(crate) fn item(index: u32, result: TransferResult) -> ItemResult {
     ItemResult { index, result, replayed: false }
@@ -44,7 +44,7 @@ pub(crate) fn committed() -> Reply {
 }
 
 /// A received request.
-pub(crate) struct Question {
+pub(crate) struct ReceivedRequest {
     pub(crate) node: u16,
     /// The number of its connection, counted over all nodes from 0.
     pub(crate) connection: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Question {
     pub(crate) request: Request,
 }
 
-impl Question {
+impl ReceivedRequest {
     /// Its command.
     pub(crate) fn command(&self) -> &ClientCommand {
         match &self.request.call {
@@ -106,10 +106,10 @@ pub(crate) enum Reply {
     Raw(Vec<u8>),
 }
 
-type Handler = dyn Fn(Question) -> Reply + Send + Sync;
+type Handler = dyn Fn(ReceivedRequest) -> Reply + Send + Sync;
 
 /// Several nodes. Accounts 1 to 100 belong to the first group, 101 to 200 to the second, and so on.
-pub(crate) struct Fake {
+pub(crate) struct FakeCluster {
     pub(crate) map: Arc<Mutex<MapDone>>,
     pub(crate) connections: Arc<AtomicU64>,
     tasks: BTreeMap<u16, JoinSet<()>>,
@@ -120,22 +120,22 @@ pub(crate) struct Fake {
     open: tokio::sync::watch::Sender<u64>,
 }
 
-impl Fake {
+impl FakeCluster {
     /// Starts groups `g1`, `g2` and so on, each with these nodes. Nodes that are `down` refuse connections.
     pub(crate) async fn start(
         groups: &[&[u16]],
         down: &[u16],
-        handler: impl Fn(Question) -> Reply + Send + Sync + 'static,
-    ) -> Fake {
-        Fake::watched(groups, down, unwatched(handler)).await
+        handler: impl Fn(ReceivedRequest) -> Reply + Send + Sync + 'static,
+    ) -> FakeCluster {
+        FakeCluster::watched(groups, down, unwatched(handler)).await
     }
 
     /// The same, with a handler that also gets the calls for the next leader.
     pub(crate) async fn watched(
         groups: &[&[u16]],
         down: &[u16],
-        handler: impl Fn(Question) -> Reply + Send + Sync + 'static,
-    ) -> Fake {
+        handler: impl Fn(ReceivedRequest) -> Reply + Send + Sync + 'static,
+    ) -> FakeCluster {
         let mut sockets = BTreeMap::new();
         for node in groups.iter().flat_map(|nodes| nodes.iter().copied()) {
             let socket = TcpSocket::new_v4().unwrap();
@@ -161,7 +161,7 @@ impl Fake {
             placement: None,
             located: Vec::new(),
         };
-        let mut fake = Fake {
+        let mut fake = FakeCluster {
             map: Arc::new(Mutex::new(map)),
             connections: Arc::default(),
             tasks: BTreeMap::new(),
@@ -183,8 +183,13 @@ impl Fake {
     /// From now on, the map of the nodes has a shard in another group.
     pub(crate) fn move_shard(&self, shard: u16, group: u16) {
         let map = &mut self.map.lock().unwrap().map;
-        let term = Term(map.terms[usize::from(shard)].0 + 1);
-        map.learn([Ownership { shard: ShardId(shard), term, owner: GroupId(group), guests: Default::default() }]);
+        let term = ShardGeneration(map.generations[usize::from(shard)].0 + 1);
+        map.learn([Ownership {
+            shard: ShardId(shard),
+            generation: term,
+            owner: GroupId(group),
+            moved_accounts: Default::default(),
+        }]);
     }
 
     /// From now on, the nodes say that these accounts have moved from one shard to another.
@@ -192,16 +197,16 @@ impl Fake {
         let count = accounts.len() as u32;
         self.cross(from, 0, u64::MAX);
         let term = self.cross(host, count, 1);
-        let location = |id: &u128| Location { account: AccountId(*id), shard: ShardId(host), term };
+        let location = |id: &u128| Location { account: AccountId(*id), shard: ShardId(host), generation: term };
         self.map.lock().unwrap().located.extend(accounts.iter().map(location));
     }
 
     /// Shows one end of a move of accounts: a shard's new generation, which is returned, with this tally.
-    pub(crate) fn cross(&self, shard: u16, count: u32, crossings: u64) -> Term {
+    pub(crate) fn cross(&self, shard: u16, count: u32, crossings: u64) -> ShardGeneration {
         let map = &mut self.map.lock().unwrap().map;
         let old = map.ownership(ShardId(shard)).unwrap();
-        let term = Term(old.term.0 + 1);
-        map.learn([Ownership { term, guests: GuestTally { count, crossings }, ..old }]);
+        let term = ShardGeneration(old.generation.0 + 1);
+        map.learn([Ownership { generation: term, moved_accounts: MovedAccountTally { count, crossings }, ..old }]);
         term
     }
 
@@ -226,7 +231,7 @@ impl Fake {
     }
 
     /// Starts a node that was down.
-    pub(crate) fn revive(&mut self, node: u16, handler: impl Fn(Question) -> Reply + Send + Sync + 'static) {
+    pub(crate) fn revive(&mut self, node: u16, handler: impl Fn(ReceivedRequest) -> Reply + Send + Sync + 'static) {
         let listener = self.down.remove(&node).unwrap().listen(1024).unwrap();
         self.serve(node, listener, Arc::new(unwatched(handler)));
     }
@@ -278,7 +283,9 @@ impl Fake {
 }
 
 /// A handler that leaves calls for the next leader without a response, so that the client must find it by its requests.
-fn unwatched(handler: impl Fn(Question) -> Reply + Send + Sync) -> impl Fn(Question) -> Reply + Send + Sync {
+fn unwatched(
+    handler: impl Fn(ReceivedRequest) -> Reply + Send + Sync,
+) -> impl Fn(ReceivedRequest) -> Reply + Send + Sync {
     move |question| if matches!(question.request.call, Call::Leader(_)) { Reply::Silence } else { handler(question) }
 }
 
@@ -301,13 +308,14 @@ async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<Map
     while let Some(Ok(frame)) = frames.next().await {
         let mut out = Vec::new();
         if !greeted {
-            greeted = greet(node, &frame.expect(Kind::Hello).unwrap().value().unwrap(), &mut out);
-        } else if frame.kind == Kind::Tunnel {
-            let goodbye = Goodbye { refusal: Refusal::Unreachable, text: "fake nodes have no tunnels".to_owned() };
-            frame::encode(&mut out, frame::NEWEST, Kind::Goodbye, 0, &goodbye);
+            greeted = greet(node, &frame.expect(FrameKind::Hello).unwrap().value().unwrap(), &mut out);
+        } else if frame.kind == FrameKind::Tunnel {
+            let goodbye =
+                Goodbye { refusal: ConnectionRefusal::Unreachable, text: "fake nodes have no tunnels".to_owned() };
+            frame::encode(&mut out, frame::NEWEST, FrameKind::Goodbye, 0, &goodbye);
         } else {
-            let Received { correlation, .. } = frame;
-            let request: Request = frame.expect(Kind::Request).unwrap().value().unwrap();
+            let ReceivedFrame { correlation, .. } = frame;
+            let request: Request = frame.expect(FrameKind::Request).unwrap().value().unwrap();
             let reply = match request.call {
                 Call::Map(ref call) => {
                     let mut map = map.lock().unwrap().clone();
@@ -318,15 +326,15 @@ async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<Map
                     Some(waiting) => Reply::Answer(Response::Ping(PingDone { request, waiting: *waiting })),
                     None => Reply::Silence,
                 },
-                _ => handler(Question { node, connection, correlation, request }),
+                _ => handler(ReceivedRequest { node, connection, correlation, request }),
             };
             match reply {
                 Reply::Answer(response) => {
-                    frame::encode(&mut out, frame::NEWEST, Kind::Response, correlation, &response)
+                    frame::encode(&mut out, frame::NEWEST, FrameKind::Response, correlation, &response)
                 }
                 Reply::Answers(answers) => {
                     for (correlation, response) in answers.iter() {
-                        frame::encode(&mut out, frame::NEWEST, Kind::Response, *correlation, response)
+                        frame::encode(&mut out, frame::NEWEST, FrameKind::Response, *correlation, response)
                     }
                 }
                 Reply::Silence => {}
@@ -334,7 +342,7 @@ async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<Map
                 Reply::Lost => drop(working.insert(correlation, false)),
                 Reply::Later(after, response) => {
                     tokio::time::sleep(after).await;
-                    frame::encode(&mut out, frame::NEWEST, Kind::Response, correlation, &response);
+                    frame::encode(&mut out, frame::NEWEST, FrameKind::Response, correlation, &response);
                 }
                 Reply::HangUp => return,
                 Reply::Raw(bytes) => out = bytes,
@@ -348,14 +356,14 @@ async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<Map
 
 fn greet(node: u16, hello: &Hello, out: &mut Vec<u8>) -> bool {
     if hello.cluster.is_some_and(|cluster| cluster != CLUSTER) {
-        let goodbye = Goodbye { refusal: Refusal::Cluster, text: "this is another cluster".to_owned() };
-        frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, &goodbye);
+        let goodbye = Goodbye { refusal: ConnectionRefusal::Cluster, text: "this is another cluster".to_owned() };
+        frame::encode(out, frame::NEWEST, FrameKind::Goodbye, 0, &goodbye);
         return false;
     }
     frame::encode(
         out,
         frame::NEWEST,
-        Kind::Welcome,
+        FrameKind::Welcome,
         0,
         &Welcome { version: frame::NEWEST, cluster: CLUSTER, node: NodeId(node) },
     );
@@ -380,6 +388,6 @@ pub(crate) fn done(items: Vec<ItemResult>) -> Response {
     Response::Transfers(TransfersDone { items })
 }
 
-pub(crate) fn refused(why: Why, leader: Option<u16>) -> Reply {
+pub(crate) fn refused(why: RefusalReason, leader: Option<u16>) -> Reply {
     Reply::Answer(Response::Refused(Refused { why, leader: leader.map(NodeId), after: Span(0) }))
 }

@@ -39,14 +39,14 @@ fn sent_by(user: u64, prepare: Prepare) -> Prepare {
 /// Bundles the commands, checks that the wire gives them back, and returns the number of steps in each result.
 #[track_caller]
 fn sizes(commands: &[Command], group: GroupId) -> Vec<usize> {
-    let bundles: Vec<Command> = from_slice(&to_vec(&bundled(commands.to_vec(), group))).unwrap();
+    let bundles: Vec<Command> = from_slice(&to_vec(&bundle_commands(commands.to_vec(), group))).unwrap();
     assert_eq!(bundles.iter().flat_map(Command::steps).collect::<Vec<_>>(), commands);
     assert!(bundles.iter().all(|bundle| matches!(bundle, Command::TxnBundle(_)) == (bundle.steps().count() > 1)));
     bundles.iter().map(|bundle| bundle.steps().count()).collect()
 }
 
 fn bundle_of(steps: u64) -> TxnBundle {
-    match bundled((0..steps).map(prepare), TARGET).pop() {
+    match bundle_commands((0..steps).map(prepare), TARGET).pop() {
         Some(Command::TxnBundle(bundle)) => bundle,
         other => panic!("{other:?}"),
     }
@@ -114,7 +114,7 @@ fn the_steps_of_a_malformed_bundle_end_at_its_first_fault() {
     }
     let (txn, attempt) = key(1);
     let tagged = |tag: u8| {
-        let mut packer = Packer::default();
+        let mut packer = TxnBundleBuilder::default();
         packer.encode(&[&tag, &txn, &attempt, &Moment::default()]);
         packer.body
     };

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{AccountId, Epoch, GroupId, ShardId, Slot, Term};
+use crate::ids::{AccountId, Epoch, GroupId, ShardGeneration, ShardId, Slot};
 use crate::message::moves::{
-    AccountOrder, CancelReason, CopyProgress, DeparturePhase, MoveMessage, MoveOrder, OrderResult, Skip,
+    AccountOrder, AccountSkipReason, CancelReason, CopyProgress, DeparturePhase, MoveMessage, MoveOrder, OrderResult,
 };
-use crate::placement::guests::GuestList;
+use crate::placement::account_locations::MovedAccountList;
 use crate::placement::map::{Ownership, ShardMap};
 use crate::wire::codec::{DecodeError, from_slice, to_vec, wire_tags};
 use crate::wire::tolerant::strict;
@@ -31,7 +31,7 @@ pub struct ShardStatus {
     /// The shard.
     pub shard: ShardId,
     /// Its generation.
-    pub term: Term,
+    pub generation: ShardGeneration,
     /// The number of accounts, without the reserved one.
     pub accounts: u64,
     /// The number of keys.
@@ -171,22 +171,22 @@ pub struct AccountOrderStatus {
     pub accounts: u64,
     /// The accounts that stay, each with the reason.
     #[serde(with = "strict")]
-    pub skipped: Vec<(AccountId, Skip)>,
+    pub skipped: Vec<(AccountId, AccountSkipReason)>,
 }
 
 /// Selects a page of moved accounts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct GuestsCall {
+pub struct MovedAccountsCall {
     /// The first shard.
     pub from: ShardId,
 }
 
 /// A page of the moved accounts of a group's shards.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct GuestsPage {
+pub struct MovedAccountsPage {
     /// The lists of the shards that have moved accounts, sorted by shard.
     #[serde(with = "strict")]
-    pub lists: Vec<GuestList>,
+    pub lists: Vec<MovedAccountList>,
     /// The start of the next page; `None` at the end.
     pub next: Option<ShardId>,
     /// The epoch of the group's own map. Pages with different epochs do not belong together.
@@ -195,28 +195,28 @@ pub struct GuestsPage {
 
 /// Selects accounts.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct WhereaboutsCall {
-    /// At most [`MOVED_ACCOUNTS_LIMIT`](crate::message::moves::MOVED_ACCOUNTS_LIMIT).
+pub struct LocateAccountsCall {
+    /// At most [`ACCOUNTS_PER_MOVE_LIMIT`](crate::message::moves::ACCOUNTS_PER_MOVE_LIMIT).
     pub accounts: Vec<AccountId>,
 }
 
-/// The response to [`WhereaboutsCall`].
+/// The response to [`LocateAccountsCall`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct WhereaboutsPage {
+pub struct LocateAccountsPage {
     /// One for each account, in the order of the request.
-    pub accounts: Vec<Whereabouts>,
+    pub accounts: Vec<AccountLocation>,
 }
 
 /// An account, as one group knows it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Whereabouts {
+pub struct AccountLocation {
     /// Its present shard, if it exists in this group.
     pub shard: Option<ShardId>,
     /// Its open pending transfers; counted up to one more than a move takes.
     pub holds: u32,
     /// Why an order would skip it now; `None` if this group would let it go.
     #[serde(with = "strict")]
-    pub obstacle: Option<Skip>,
+    pub obstacle: Option<AccountSkipReason>,
 }
 
 /// The progress of a move. The counts begin anew with each leader of the source.
@@ -225,7 +225,7 @@ pub struct MoveStatus {
     /// The shard.
     pub shard: ShardId,
     /// Its generation before the move.
-    pub term: Term,
+    pub generation: ShardGeneration,
     /// The group that gets it.
     pub target: GroupId,
     /// What the move does now.

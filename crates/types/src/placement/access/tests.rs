@@ -1,7 +1,7 @@
 use super::*;
 use crate::placement::cluster::ClusterOrder;
-use crate::placement::keeper::{Keeper, MapMessage, Output};
-use crate::placement::trust::Hosted;
+use crate::placement::map_sync::{ClusterMapSync, MapMessage, MapSyncOutput};
+use crate::placement::trust::HostedReplicas;
 use crate::wire::codec::to_vec;
 use crate::wire::frame;
 
@@ -15,18 +15,18 @@ fn list(group: GroupId, number: u64) -> Arc<AccessList> {
 /// n1 to n3 vote in g0, and n4 reads it. n5 and n6 have g1, and n7 has nothing.
 fn map() -> ClusterMap {
     let nodes = |ids: &[u16]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
-    let g0 = GroupFact { read_only: nodes(&[4]), ..GroupFact::founding_placement(G0, nodes(&[1, 2, 3])) };
-    let g1 = GroupFact::founding(GroupId(1), nodes(&[5, 6]), Vec::new());
-    ClusterMap::founding((1..=7).map(|n| (NodeId(n), format!("host:{n}"))), [g0, g1])
+    let g0 = GroupFact { read_only: nodes(&[4]), ..GroupFact::bootstrap_placement(G0, nodes(&[1, 2, 3])) };
+    let g1 = GroupFact::bootstrap(GroupId(1), nodes(&[5, 6]), Vec::new());
+    ClusterMap::bootstrap((1..=7).map(|n| (NodeId(n), format!("host:{n}"))), [g0, g1])
 }
 
 /// The cluster map sync of n5, with an instant disk.
-struct Node(Keeper);
+struct Node(ClusterMapSync);
 
 impl Node {
     fn start(last: Option<Arc<AccessList>>, stored: Option<Arc<AccessList>>) -> Node {
         let map = ClusterMap { access: last.map(|list| list.version), ..map() };
-        let mut node = Node(Keeper::new(NodeId(5), map.into(), 1));
+        let mut node = Node(ClusterMapSync::new(NodeId(5), map.into(), 1));
         node.0.on_stored_access(stored);
         assert_eq!(node.settle(), [1, 2, 3], "a start asks the voters");
         node
@@ -37,9 +37,9 @@ impl Node {
         let mut asked = Vec::new();
         while let Some(output) = self.0.pop() {
             match output {
-                Output::Access(list) => self.0.on_access_saved(list),
-                Output::Save(_) => self.0.on_saved(|_| true),
-                Output::Send(to, MapMessage::AccessWanted(_)) => asked.extend(to.iter().map(|node| node.0)),
+                MapSyncOutput::Access(list) => self.0.on_access_saved(list),
+                MapSyncOutput::Save(_) => self.0.on_saved(|_| true),
+                MapSyncOutput::Send(to, MapMessage::AccessWanted(_)) => asked.extend(to.iter().map(|node| node.0)),
                 _ => {}
             }
         }
@@ -47,7 +47,7 @@ impl Node {
     }
 
     fn hear(&mut self, from: u16, message: &MapMessage) -> Vec<u16> {
-        self.0.on_message(&Hosted::new(), NodeId(from), message);
+        self.0.on_message(&HostedReplicas::new(), NodeId(from), message);
         self.settle()
     }
 
@@ -107,7 +107,7 @@ fn only_a_full_voter_of_the_placement_group_is_believed_about_the_list() {
 }
 
 #[test]
-fn hearsay_proves_no_list() {
+fn an_unverified_claim_proves_no_list() {
     let mut node = Node::start(None, None);
     let forged = list(G0, 99);
     for (from, is_known) in [(4, false), (6, false), (2, true)] {
@@ -146,7 +146,7 @@ fn the_list_of_a_new_placement_group_replaces_any_older_one() {
     assert_eq!(node.lag(), Some(AccessLag::Behind(NodeId(6), list(SUCCESSOR, 1).version)));
     node.confirm(&list(G0, 5));
     node.0.order(ClusterOrder::AbandonGroup(G0));
-    node.0.order(ClusterOrder::FoundGroup(GroupFact::founding_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
+    node.0.order(ClusterOrder::BootstrapGroup(GroupFact::bootstrap_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
     assert_eq!((node.0.access().held(), node.lag()), (Some(&list(G0, 5)), Some(AccessLag::Orphaned(SUCCESSOR))));
     assert!(!node.takes(6, &list(G0, 6)), "a new voter's own list");
     assert!(!node.takes(2, &list(SUCCESSOR, 1)), "a voter of the old group");
@@ -167,7 +167,8 @@ fn a_node_knows_that_it_has_missed_a_list_of_the_replaced_group() {
         node.hear_of(6, &later);
         assert_eq!(missed(&node), None, "it can still fetch that list");
         node.0.order(ClusterOrder::AbandonGroup(G0));
-        node.0.order(ClusterOrder::FoundGroup(GroupFact::founding_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
+        node.0
+            .order(ClusterOrder::BootstrapGroup(GroupFact::bootstrap_placement(SUCCESSOR, vec![NodeId(1), NodeId(6)])));
         assert_eq!(missed(&node), Some((NodeId(6), later.version)));
         for _ in 0..=FORGET_ROUNDS {
             drop(node.round());
@@ -184,8 +185,8 @@ fn a_node_knows_that_it_has_missed_a_list_of_the_replaced_group() {
 fn a_peer_gets_each_list_once_a_round() {
     let mut node = Node::start(None, Some(list(G0, 1)));
     let is_sent = |node: &mut Node, from: u16| {
-        node.0.on_message(&Hosted::new(), NodeId(from), &MapMessage::AccessWanted(None));
-        matches!(node.0.pop(), Some(Output::Send(_, MapMessage::AccessList(_))))
+        node.0.on_message(&HostedReplicas::new(), NodeId(from), &MapMessage::AccessWanted(None));
+        matches!(node.0.pop(), Some(MapSyncOutput::Send(_, MapMessage::AccessList(_))))
     };
     assert_eq!([7, 7, 6].map(|from| is_sent(&mut node, from)), [true, false, true]);
     assert!(node.takes(1, &list(G0, 2)) && is_sent(&mut node, 7), "a new list does not wait");
@@ -214,7 +215,7 @@ fn a_start_waits_for_a_majority_of_the_voters_and_for_their_list() {
 fn no_peer_takes_a_list_beyond_the_limit() {
     let is_read = |bytes| {
         let list = AccessList { version: list(G0, 1).version, text: "#".repeat(bytes) };
-        MapMessage::decode(frame::Kind::AccessList, &to_vec(&list)).is_ok()
+        MapMessage::decode(frame::FrameKind::AccessList, &to_vec(&list)).is_ok()
     };
     assert_eq!([ACCESS_LIMIT, ACCESS_LIMIT + 1].map(is_read), [true, false]);
 }

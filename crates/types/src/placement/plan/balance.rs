@@ -7,9 +7,9 @@ use super::capacity::{COST_OF_SINGLES, Traffic};
 use crate::ids::{GroupId, ShardId};
 
 /// Fewer sampled transfers do not justify a choice of shards.
-const SMALLEST_SAMPLE: usize = 2_000;
+const MIN_SAMPLE: usize = 2_000;
 /// The capacity that a choice by traffic must add, on transfers that it has not seen.
-const LEAST_GAIN: f64 = 1.05;
+const MIN_GAIN: f64 = 1.05;
 
 /// New owners for the shards, so that only `groups` have any, and their counts differ by at most one. No such
 /// assignment changes fewer owners. Returns `None` if there is no group.
@@ -49,14 +49,14 @@ pub fn too_few_shards(shards: usize, groups: usize) -> Option<String> {
 /// sample, and only replaces `planned` if it raises the capacity by 5 % on the other half.
 pub fn choose_by_traffic(owners: &[GroupId], planned: Vec<GroupId>, traffic: &Traffic) -> Vec<GroupId> {
     let Traffic::Sampled(pairs) = traffic else { return planned };
-    if pairs.len() < SMALLEST_SAMPLE {
+    if pairs.len() < MIN_SAMPLE {
         return planned;
     }
     let half = |first: usize| pairs.iter().copied().skip(first).step_by(2).collect::<Vec<_>>();
     let chosen = choose(owners, &planned, &half(0));
     let unseen = Traffic::Sampled(half(1));
     let capacity = |owners: &[GroupId]| unseen.load(owners).capacity(COST_OF_SINGLES);
-    if capacity(&chosen) >= LEAST_GAIN * capacity(&planned) { chosen } else { planned }
+    if capacity(&chosen) >= MIN_GAIN * capacity(&planned) { chosen } else { planned }
 }
 
 /// Makes the moves one by one, each time the one that lowers the sum of the squared loads most.

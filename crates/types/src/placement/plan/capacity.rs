@@ -15,19 +15,19 @@ const COST_OF_NAMED: f64 = 4.1;
 
 /// The kinds of payments, single transfers first. The costs are the column "cost across" of `drachma-bench scale`; see
 /// docs/reference/performance.md#several-groups.
-pub const KINDS: [Kind; 6] = [
-    Kind { name: "single transfers", cost: COST_OF_SINGLES, has_hashed_home: false },
-    Kind { name: "large batches", cost: 3.6, has_hashed_home: false },
-    Kind { name: "holds and other transactions", cost: 5.0, has_hashed_home: false },
-    Kind { name: "payments whose names end in the payer", cost: COST_OF_NAMED, has_hashed_home: false },
+pub const KINDS: [WorkloadKind; 6] = [
+    WorkloadKind { name: "single transfers", cost: COST_OF_SINGLES, has_hashed_home: false },
+    WorkloadKind { name: "large batches", cost: 3.6, has_hashed_home: false },
+    WorkloadKind { name: "holds and other transactions", cost: 5.0, has_hashed_home: false },
+    WorkloadKind { name: "payments whose names end in the payer", cost: COST_OF_NAMED, has_hashed_home: false },
     // Most of the cost of HTTP is the same wherever the accounts are.
-    Kind { name: "such payments over HTTP", cost: 2.6, has_hashed_home: false },
-    Kind { name: "payments with plain names", cost: COST_OF_NAMED, has_hashed_home: true },
+    WorkloadKind { name: "such payments over HTTP", cost: 2.6, has_hashed_home: false },
+    WorkloadKind { name: "payments with plain names", cost: COST_OF_NAMED, has_hashed_home: true },
 ];
 
 /// A kind of payment between two accounts.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Kind {
+pub struct WorkloadKind {
     /// What to call it, in the plural.
     pub name: &'static str,
     /// Its cost across two groups relative to that within one, on nodes under full load.
@@ -36,7 +36,7 @@ pub struct Kind {
     pub has_hashed_home: bool,
 }
 
-impl Kind {
+impl WorkloadKind {
     /// The payments of this kind that a cluster can carry, relative to a single group. `owners` has the group of each
     /// shard.
     pub fn capacity(&self, traffic: &Traffic, owners: &[GroupId]) -> f64 {
@@ -63,16 +63,16 @@ struct Shares {
 
 /// The traffic of each group under one assignment of shards.
 #[derive(Clone, Debug)]
-pub struct Load(BTreeMap<GroupId, Shares>);
+pub struct GroupTraffic(BTreeMap<GroupId, Shares>);
 
 impl Traffic {
     /// `owners` has the group of each shard.
-    pub fn load(&self, owners: &[GroupId]) -> Load {
+    pub fn load(&self, owners: &[GroupId]) -> GroupTraffic {
         if let Traffic::Sampled(pairs) = self {
-            return Load::of(pairs.iter().map(|(one, other)| [*one, *other, *one]), owners);
+            return GroupTraffic::of(pairs.iter().map(|(one, other)| [*one, *other, *one]), owners);
         }
         let shares = |part: f64| Shares { within: part * part, across: 2.0 * part * (1.0 - part) };
-        Load(parts(owners).into_iter().map(|(group, part)| (group, shares(part))).collect())
+        GroupTraffic(parts(owners).into_iter().map(|(group, part)| (group, shares(part))).collect())
     }
 }
 
@@ -85,10 +85,10 @@ fn parts(owners: &[GroupId]) -> BTreeMap<GroupId, f64> {
     parts
 }
 
-impl Load {
+impl GroupTraffic {
     /// The load of some transfers, each with the shards of its two accounts and of its id. That of a name without a
     /// home is anywhere, so such payments cross groups more often than others.
-    pub fn of(transfers: impl ExactSizeIterator<Item = [ShardId; 3]>, owners: &[GroupId]) -> Load {
+    pub fn of(transfers: impl ExactSizeIterator<Item = [ShardId; 3]>, owners: &[GroupId]) -> GroupTraffic {
         let mut groups = BTreeMap::<GroupId, Shares>::new();
         let share = 1.0 / transfers.len() as f64;
         for shards in transfers {
@@ -106,11 +106,11 @@ impl Load {
                 }
             }
         }
-        Load(groups)
+        GroupTraffic(groups)
     }
 
     /// The load if each transfer also needs a random shard.
-    fn with_hashed_homes(mut self, owners: &[GroupId]) -> Load {
+    fn with_hashed_homes(mut self, owners: &[GroupId]) -> GroupTraffic {
         for (group, part) in parts(owners) {
             let shares = self.0.entry(group).or_default();
             let involved = 1.0 - (1.0 - shares.within - shares.across) * (1.0 - part);
@@ -158,13 +158,13 @@ mod tests {
 
     #[test]
     fn named_payments_cross_groups_even_between_accounts_that_are_together() {
-        let load = |all: Vec<[u16; 3]>| Load::of(all.into_iter().map(|shards| shards.map(ShardId)), &owners(3));
+        let load = |all: Vec<[u16; 3]>| GroupTraffic::of(all.into_iter().map(|shards| shards.map(ShardId)), &owners(3));
         let together = load((0..9).map(|n| [n / 3, n / 3, n % 3]).collect());
         let random = load((0..27).map(|n| [n / 9, n / 3 % 3, n % 3]).collect());
         assert!((together.across() - 2.0 / 3.0).abs() < 1e-9 && (random.across() - 8.0 / 9.0).abs() < 1e-9);
         assert!((random.capacity(2.8) - 1.03).abs() < 0.01);
         // The estimate for a kind needs no sample of homes.
-        let hashed = Kind { name: "", cost: 2.8, has_hashed_home: true };
+        let hashed = WorkloadKind { name: "", cost: 2.8, has_hashed_home: true };
         for (traffic, load) in [(sampled((0..3).map(|shard| (shard, shard))), together), (Traffic::Random, random)] {
             assert!((hashed.capacity(&traffic, &owners(3)) - load.capacity(2.8)).abs() < 1e-9);
         }

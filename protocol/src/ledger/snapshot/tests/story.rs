@@ -6,29 +6,29 @@ use crate::ids::{
     AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, ReplicaId, Session, SessionId, TransferId, TxnId,
 };
 use crate::ledger::tests::{
-    G1, G2, LONG, World, attempt, attempt_at, client, create, genesis, move_money, register, sent_by,
+    G1, G2, LONG, LedgerFixture, attempt, attempt_at, client, create, genesis, move_money, register, sent_by,
 };
-use crate::ledger::{Ledger, Limits, swapped_of};
+use crate::ledger::{Ledger, LedgerLimits, swap_replies};
 use crate::message::command::{
-    Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Forget, LeaderStart,
+    Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Decide, EntryContent, Forget, LeaderStart,
     Prepare, ReadCommand, Resolve, Verdict,
 };
 use crate::message::operator::AccountsCall;
-use crate::message::output::{CommandResult, Output, PreparedBundle, TxnOutput};
-use crate::message::txn::Refusal;
+use crate::message::output::{ApplyOutput, CommandResult, PreparedBundle, TxnOutput};
+use crate::message::txn::BundleRefusal;
 use crate::model::{
-    Action, Add, Balance, BalanceIs, Condition, Expire, Flags, Grant, Key, KeyIs, NewAccount, Operation, Pend,
-    PendingState, PendingTransfer, PostPending, Put, Reason, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction,
-    Transfer, UserRole, Value, VoidPending,
+    Action, Add, Balance, BalanceCondition, CaptureHold, Condition, Expire, Flags, Grant, Key, KeyCondition,
+    NewAccount, Operation, PendingState, PendingTransfer, PlaceHold, Put, Reason, ReleaseHold, Reply, Scan, ScanRows,
+    Sides, Swap, SwappedValues, Transaction, Transfer, UserRole, Value,
 };
 use crate::placement::map::ShardMap;
-use crate::rng::{Rng, rounds};
+use crate::rng::{Rng, test_rounds};
 use crate::time::{Date, Span};
 use crate::wire::codec::{Nothing, to_vec};
 
 /// A group, and the operations tried so far.
-pub(super) struct Story {
-    pub(super) world: World,
+pub(super) struct RandomHistory {
+    pub(super) world: LedgerFixture,
     rng: Rng,
     map: ShardMap,
     sessions: Vec<Session>,
@@ -40,12 +40,12 @@ pub(super) struct Story {
     due: Vec<Expire>,
     round: u64,
     ids: u128,
-    seen: Seen,
+    seen: Coverage,
 }
 
 /// How often each kind of data existed when it mattered.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Coverage {
     in_doubt: u64,
     coordinated: u64,
     waiting: u64,
@@ -64,9 +64,9 @@ pub(super) struct Seen {
     bundles: [u64; 2],
 }
 
-impl Seen {
-    pub(super) fn add(&mut self, story: &Story) {
-        let Seen {
+impl Coverage {
+    pub(super) fn add(&mut self, story: &RandomHistory) {
+        let Coverage {
             in_doubt,
             coordinated,
             waiting,
@@ -103,7 +103,7 @@ impl Seen {
     /// Checks that the histories contained everything.
     pub(super) fn check(&self) {
         println!("{self:?}");
-        let Seen {
+        let Coverage {
             in_doubt,
             coordinated,
             waiting,
@@ -119,16 +119,16 @@ impl Seen {
             bundles,
         } = *self;
         let all = [in_doubt, coordinated, waiting, keys, posted, sessions, committed, balances, closed];
-        assert!(all.into_iter().all(|number| number > rounds(2_000)), "{self:?}");
+        assert!(all.into_iter().all(|number| number > test_rounds(2_000)), "{self:?}");
         assert!(
-            pending.into_iter().chain(bundles).all(|number| number > rounds(500))
-                && due > rounds(50)
-                && expired_over > rounds(100),
+            pending.into_iter().chain(bundles).all(|number| number > test_rounds(500))
+                && due > test_rounds(50)
+                && expired_over > test_rounds(100),
             "{self:?}"
         );
     }
 
-    fn count(&mut self, ledger: &Ledger, outputs: &[Output]) {
+    fn count(&mut self, ledger: &Ledger, outputs: &[ApplyOutput]) {
         let own = ledger.bundles().prepared(G1, true);
         let other = ledger.bundles().prepared(G1, false);
         self.bundles[0] += (own.len() + other.len()) as u64;
@@ -141,7 +141,8 @@ impl Seen {
         self.posted += totals.posted;
         self.sessions += ledger.sessions.len() as u64;
         self.committed += outputs.len() as u64;
-        self.due += outputs.iter().filter(|output| matches!(output, Output::Txn(TxnOutput::Due(_)))).count() as u64;
+        self.due +=
+            outputs.iter().filter(|output| matches!(output, ApplyOutput::Txn(TxnOutput::Due(_)))).count() as u64;
         self.balances += ledger.history.balances().len();
         let all = AccountsCall { from: 0, limit: 8190, changed: false, reserved: false };
         let closed =
@@ -160,10 +161,10 @@ impl Seen {
     }
 }
 
-impl Story {
-    pub(super) fn new(seed: u64, limits: Limits) -> Story {
-        Story {
-            world: World::with(G1, limits),
+impl RandomHistory {
+    pub(super) fn new(seed: u64, limits: LedgerLimits) -> RandomHistory {
+        RandomHistory {
+            world: LedgerFixture::with(G1, limits),
             rng: Rng::new(seed),
             map: genesis(G1, limits).map,
             sessions: Vec::new(),
@@ -173,7 +174,7 @@ impl Story {
             due: Vec::new(),
             round: 1,
             ids: 0,
-            seen: Seen::default(),
+            seen: Coverage::default(),
         }
     }
 
@@ -183,12 +184,12 @@ impl Story {
     }
 
     /// Applies another entry and returns its outputs.
-    pub(super) fn step(&mut self) -> Vec<Output> {
+    pub(super) fn step(&mut self) -> Vec<ApplyOutput> {
         self.world.time += if self.rng.chance(3) { 2_000_000_000 } else { self.rng.below(60_000) };
         let outputs = if self.rng.chance(2) {
             self.round += 1;
             let ballot = Ballot { round: self.round, replica: ReplicaId(1) };
-            self.world.entry(Content::LeaderStart(LeaderStart {
+            self.world.entry(EntryContent::LeaderStart(LeaderStart {
                 ballot,
                 members: None,
                 capacity: crate::message::command::Capacity::default(),
@@ -199,12 +200,12 @@ impl Story {
         };
         for output in &outputs {
             match output {
-                Output::Client(output) => {
+                ApplyOutput::Client(output) => {
                     if let CommandResult::Registered(session) = output.result {
                         self.sessions.push(session);
                     }
                 }
-                Output::Txn(TxnOutput::Due(expire)) => self.due.push(*expire),
+                ApplyOutput::Txn(TxnOutput::Due(expire)) => self.due.push(*expire),
                 _ => {}
             }
         }
@@ -221,7 +222,7 @@ impl Story {
             return command;
         }
         let number = to_vec(&command).len() % 5;
-        sent_by(&Grant::new(format!("u{number}").parse().unwrap(), &UserRole::OF_DATA, None, None).unwrap(), command)
+        sent_by(&Grant::new(format!("u{number}").parse().unwrap(), &UserRole::DATA_ROLES, None, None).unwrap(), command)
     }
 
     fn command_without_user(&mut self) -> Command {
@@ -249,7 +250,7 @@ impl Story {
     /// A new bundle to or from the other group, with some ids that exist.
     fn bundle(&mut self) -> Command {
         let own = self.rng.chance(50);
-        let transfer = |story: &mut Story| {
+        let transfer = |story: &mut RandomHistory| {
             let here = story.account(true).0;
             let away = story.account(false).0;
             let (debit, credit) = if own { (here, away) } else { (away, here) };
@@ -275,8 +276,8 @@ impl Story {
         let Some(PreparedBundle { bundle, vote }) = open.get(self.rng.below(1 + open.len() as u64) as usize) else {
             return Command::BundleEnd(BundleEnd::default());
         };
-        let verdict = |(index, refusal): &(u32, Refusal)| match refusal {
-            Refusal::No(reason) => (*index, Verdict::Reject((*reason).into())),
+        let verdict = |(index, refusal): &(u32, BundleRefusal)| match refusal {
+            BundleRefusal::No(reason) => (*index, Verdict::Reject((*reason).into())),
             _ => (*index, Verdict::Abort),
         };
         let refused = vote.refused.iter().map(verdict).collect();
@@ -382,7 +383,7 @@ impl Story {
             }
             9 | 10 => {
                 let transfer = self.transfer(!here);
-                self.pend(transfer)
+                self.hold(transfer)
             }
             11..14 => self.ending(),
             14 if self.rng.chance(40) => Operation::Close(self.account(here)),
@@ -397,12 +398,12 @@ impl Story {
     }
 
     /// A pending transfer must have an id.
-    fn pend(&mut self, transfer: Transfer) -> Operation {
+    fn hold(&mut self, transfer: Transfer) -> Operation {
         let id = TransferId(transfer.id.0.max(1));
         let transfer = Transfer { id, user_data_32: self.rng.below(2) as u32, ..transfer };
         let timeout = self.rng.chance(60).then(|| Span(self.rng.below(2_000_000)));
         self.pended.push(transfer);
-        Operation::Pend(Pend { transfer, timeout })
+        Operation::Hold(PlaceHold { transfer, timeout })
     }
 
     /// The end of a pending transfer, usually a recent one.
@@ -422,19 +423,19 @@ impl Story {
         let id = if self.rng.chance(50) { TransferId(0) } else { TransferId(self.id()) };
         let amount = self.rng.chance(40).then(|| u128::from(1 + self.rng.below(6)));
         if self.rng.chance(65) {
-            Operation::Post(PostPending { id, pending, debit, credit, amount, ..PostPending::default() })
+            Operation::Capture(CaptureHold { id, pending, debit, credit, amount, ..CaptureHold::default() })
         } else {
-            Operation::Void(VoidPending { id, pending, debit, credit })
+            Operation::Release(ReleaseHold { id, pending, debit, credit })
         }
     }
 
     fn condition(&mut self, here: bool) -> Condition {
-        let is = KeyIs { key: self.key(here), value: None };
+        let is = KeyCondition { key: self.key(here), value: None };
         let balance = Balance { negative: false, magnitude: u128::from(self.rng.below(12)) };
         match self.rng.below(4) {
             0 => Condition::Is(is),
             1 | 2 => Condition::IsNot(is),
-            _ => Condition::AtLeast(BalanceIs { account: self.account(here), balance }),
+            _ => Condition::AtLeast(BalanceCondition { account: self.account(here), balance }),
         }
     }
 
@@ -449,11 +450,11 @@ impl Story {
             });
             let transaction = Transaction::new(TransferId(0), conditions, operations.collect());
             let id = match transaction.operations[..] {
-                [Operation::Pend(Pend { transfer, .. })] if self.rng.chance(50) => transfer.id,
+                [Operation::Hold(PlaceHold { transfer, .. })] if self.rng.chance(50) => transfer.id,
                 _ => TransferId(self.id()),
             };
             let transaction = Transaction { id, ..transaction };
-            if transaction.fault().is_none() {
+            if transaction.validation_error().is_none() {
                 return transaction;
             }
         }
@@ -472,7 +473,7 @@ impl Story {
                 3 | 4 => self.expiry(),
                 5 | 6 => {
                     let transfer = self.transfer(true);
-                    let operations = vec![self.pend(transfer)];
+                    let operations = vec![self.hold(transfer)];
                     Transaction::new(TransferId(transfer.id.0.max(1)), Vec::new(), operations).into()
                 }
                 7 => {
@@ -484,8 +485,8 @@ impl Story {
             (action, 1)
         };
         self.tried.push((action.clone(), number));
-        let counter = self.world.ledger.view().counter() + self.rng.below(4);
-        try_it(&self.map, action, number, counter, Span(self.rng.below(1_000_000)))
+        let counter = self.world.ledger.view().age_counter() + self.rng.below(4);
+        begin_or_prepare(&self.map, action, number, counter, Span(self.rng.below(1_000_000)))
     }
 
     /// The expiry of a pending transfer, reported by this group or by the other one.
@@ -525,7 +526,7 @@ impl Story {
         if owner(&self.map, &action) == Some(G1) {
             Command::Decide(Decide { txn, attempt, verdict, at: Date(7).into(), replies })
         } else {
-            Command::Resolve(Resolve { txn, attempt, verdict, at: Date(9).into(), values: swapped_of(&replies) })
+            Command::Resolve(Resolve { txn, attempt, verdict, at: Date(9).into(), values: swap_replies(&replies) })
         }
     }
 
@@ -554,28 +555,28 @@ fn key_of(map: &ShardMap, group: GroupId, part: usize, number: usize) -> Key {
 fn reply_to(operation: &Operation) -> Reply {
     match operation {
         Operation::Transfer(_) | Operation::Put(_) | Operation::Delete(_) => Reply::Done(Nothing {}),
-        Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => Reply::Done(Nothing {}),
+        Operation::Hold(_) | Operation::Capture(_) | Operation::Release(_) => Reply::Done(Nothing {}),
         Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::Update(_) => {
             Reply::Done(Nothing {})
         }
         Operation::List(_)
         | Operation::Record(_)
         | Operation::Label(_)
-        | Operation::Hold(_)
+        | Operation::ReadHold(_)
         | Operation::Outcome(_) => {
             unreachable!("transactions never contain one")
         }
         Operation::Append(_) => Reply::Length(7),
         Operation::Add(_) => Reply::Number(-7),
-        Operation::Swap(_) => Reply::Swapped(Swapped { left: Some(Value::from(1)), right: None }),
+        Operation::Swap(_) => Reply::Swapped(SwappedValues { left: Some(Value::from(1)), right: None }),
         Operation::Get(_) => Reply::Value(Some(Value::from(2))),
-        Operation::Scan(_) => Reply::Rows(Rows::default()),
+        Operation::Scan(_) => Reply::Rows(ScanRows::default()),
         Operation::Read(_) => Reply::Account(crate::model::Account::default()),
     }
 }
 
 /// Begins a transaction that this group coordinates, or prepares one of the other group.
-fn try_it(map: &ShardMap, action: Action, number: u64, counter: u64, deadline: Span) -> Command {
+fn begin_or_prepare(map: &ShardMap, action: Action, number: u64, counter: u64, deadline: Span) -> Command {
     let txn = action.txn(map);
     let attempt = attempt_of(map, &action, number);
     let age = Age { counter, id: txn.id };
@@ -604,10 +605,10 @@ fn try_it(map: &ShardMap, action: Action, number: u64, counter: u64, deadline: S
 }
 
 /// Begins a transaction across both groups.
-pub(super) fn over(id: u128, operations: Vec<Operation>) -> Command {
-    let map = genesis(G1, Limits::default()).map;
+pub(super) fn begin_cross_group(id: u128, operations: Vec<Operation>) -> Command {
+    let map = genesis(G1, LedgerLimits::default()).map;
     let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
-    try_it(&map, transaction.into(), 1, 1, LONG)
+    begin_or_prepare(&map, transaction.into(), 1, 1, LONG)
 }
 
 /// A write to a key of the other group.
@@ -616,14 +617,14 @@ pub(super) fn put_elsewhere(map: &ShardMap) -> Operation {
 }
 
 /// Submits a transaction within this group.
-pub(super) fn run_transaction(world: &mut World, transaction: &Transaction) {
+pub(super) fn run_transaction(world: &mut LedgerFixture, transaction: &Transaction) {
     let body = to_vec(transaction).into();
     let kind = CommandKind::Transaction;
     let session = None;
     let sequence = 0;
     let deadline = LONG;
     let epoch = Epoch(1);
-    world.one(Command::client(
+    world.run_one(Command::client(
         ClientCommand { kind, session, sequence, deadline, epoch, count: 1, body },
         Grant::UNRESTRICTED,
     ));

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use super::super::*;
 use crate::ids::{ClusterId, Incarnation, NodeId, Origin};
-use crate::ledger::snapshot::Log;
+use crate::ledger::snapshot::HistoryLog;
 use crate::ledger::snapshot::file::{self, SnapshotDevice, SnapshotName};
-use crate::ledger::snapshot::twins::Side;
-use crate::lsm::{FileLayout, Part, RowDevice, RowFile, StorageTask};
+use crate::ledger::snapshot::mirror::SnapshotCopy;
+use crate::lsm::{FileContent, FileLayout, RowDevice, RowFile, StorageTask};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Request, Response};
 use crate::message::paxos::ChosenEntries;
@@ -17,7 +17,7 @@ use crate::message::{Message, PaxosMessage};
 use crate::paxos::{Replica, ReplicaConfig};
 use crate::role::{Effect, Effects, Input, Role};
 use crate::time::Time;
-use crate::wal::record::Recovered;
+use crate::wal::record::RecoveredLog;
 
 /// A file of rows then has two pages.
 pub(super) const PARTS: usize = 2;
@@ -100,7 +100,12 @@ impl SnapshotDevice for Disk {
         Ok(())
     }
 
-    fn read_snapshot(&mut self, file: (GroupId, Slot, Side), at: u64, into: &mut [u8]) -> Result<usize, Infallible> {
+    fn read_snapshot(
+        &mut self,
+        file: (GroupId, Slot, SnapshotCopy),
+        at: u64,
+        into: &mut [u8],
+    ) -> Result<usize, Infallible> {
         let rest = self.snapshot.1.get(at as usize..).filter(|_| file.1 == self.snapshot.0).unwrap_or_default();
         let count = rest.len().min(into.len());
         into[..count].copy_from_slice(&rest[..count]);
@@ -141,19 +146,19 @@ fn config(node: usize) -> ReplicaConfig {
         founders: (1..=3).map(NodeId).collect(),
         has_fixed_founders: false,
         incarnation: Incarnation(node as u128 + 1),
-        genesis: genesis(G1, Limits::default()),
+        genesis: genesis(G1, LedgerLimits::default()),
         snapshot_every: u64::MAX,
         parts: PARTS,
-        known_level: FORMAT,
+        supported_format: FORMAT,
         seed: node as u64 + 1,
     }
 }
 
 impl Group {
     /// Replicas that have applied nothing, and can be given the entries of this world.
-    pub(super) fn new(world: &World) -> Group {
+    pub(super) fn new(world: &LedgerFixture) -> Group {
         let node = |node| {
-            let replica = Replica::new(config(node), Recovered::default());
+            let replica = Replica::new(config(node), RecoveredLog::default());
             Node { replica, disk: Disk::default(), is_cut_off: false, holds: &[], held: Vec::new() }
         };
         let nodes = (0..3).map(node).collect();
@@ -176,11 +181,11 @@ impl Group {
     }
 
     pub(super) fn receive(&mut self, node: usize, from: usize, message: PaxosMessage) {
-        self.give(node, Input::Message { from: address(from), message: Message::Paxos(message) });
+        self.deliver(node, Input::Message { from: address(from), message: Message::Paxos(message) });
     }
 
     /// Passes an input to a replica, and everything that follows without time passing.
-    pub(super) fn give(&mut self, node: usize, input: Input) {
+    pub(super) fn deliver(&mut self, node: usize, input: Input) {
         self.inputs.push_back((node, input));
         for step in 0.. {
             assert!(step < 20_000, "the replicas come to rest");
@@ -212,7 +217,7 @@ impl Group {
                 return node.held.push(task);
             }
             Effect::RunTask(task) => {
-                task.carry_out(&mut node.disk).unwrap();
+                task.execute(&mut node.disk).unwrap();
                 Input::TaskDone
             }
             Effect::Snapshot(snapshot) => {
@@ -241,7 +246,7 @@ impl Group {
         let next = |group: &Group| (0..3).filter_map(|node| Some((group.nodes[node].replica.deadline()?, node))).min();
         while let Some((at, node)) = next(self).filter(|(at, _)| *at <= end) {
             self.now = at.max(self.now + Span(1));
-            self.give(node, Input::Timer);
+            self.deliver(node, Input::Timer);
         }
         self.now = self.now.max(end);
     }
@@ -252,12 +257,12 @@ impl Group {
         for task in std::mem::take(&mut self.nodes[node].held) {
             self.carry_out(node, Effect::RunTask(task));
         }
-        self.give(node, Input::Turn);
+        self.deliver(node, Input::Turn);
     }
 
     pub(super) fn ask(&mut self, node: usize, call: Call) -> Response {
         let request = Request { group: G1, call };
-        self.give(node, Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED });
+        self.deliver(node, Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED });
         self.answers.pop().expect("the request is answered at once")
     }
 
@@ -268,28 +273,34 @@ impl Group {
         let name = SnapshotName { cluster: CLUSTER, group: G1, slot: node.disk.snapshot.0 };
         let tables = (9, &config.genesis, PARTS);
         let ledger = file::load(&mut node.disk.clone(), &mut node.disk, name, tables, FORMAT).unwrap();
-        let recovered = Recovered { start: name.slot, chosen: node.replica.chosen(), ..Recovered::default() };
+        let recovered = RecoveredLog { start: name.slot, chosen: node.replica.chosen(), ..RecoveredLog::default() };
         node.replica = Replica::with_ledger(config, recovered, ledger);
-        self.give(at, Input::Turn);
+        self.deliver(at, Input::Turn);
     }
 
     /// The first file of the postings that has such a part.
-    pub(super) fn file(&self, node: usize, is_wanted: impl Fn(Part) -> bool) -> FileLayout {
-        self.file_in(Log::Posted, node, is_wanted)
+    pub(super) fn file(&self, node: usize, is_wanted: impl Fn(FileContent) -> bool) -> FileLayout {
+        self.file_in(HistoryLog::Posted, node, is_wanted)
     }
 
-    fn file_in(&self, of: Log, node: usize, is_wanted: impl Fn(Part) -> bool) -> FileLayout {
+    fn file_in(&self, of: HistoryLog, node: usize, is_wanted: impl Fn(FileContent) -> bool) -> FileLayout {
         let mut layout = self.ledger(node).files().layout().into_iter();
         layout.find(|(log, file)| *log == of && is_wanted(file.part)).expect("there is such a file").1
     }
 
     /// Flips a bit in a page. Returns the file's number.
-    pub(super) fn flip(&mut self, node: usize, is_wanted: impl Fn(Part) -> bool, page: usize) -> u64 {
-        self.flip_in(Log::Posted, node, is_wanted, page)
+    pub(super) fn flip(&mut self, node: usize, is_wanted: impl Fn(FileContent) -> bool, page: usize) -> u64 {
+        self.flip_in(HistoryLog::Posted, node, is_wanted, page)
     }
 
     /// The same in any log.
-    pub(super) fn flip_in(&mut self, log: Log, node: usize, is_wanted: impl Fn(Part) -> bool, page: usize) -> u64 {
+    pub(super) fn flip_in(
+        &mut self,
+        log: HistoryLog,
+        node: usize,
+        is_wanted: impl Fn(FileContent) -> bool,
+        page: usize,
+    ) -> u64 {
         let file = self.file_in(log, node, is_wanted);
         self.nodes[node].disk.files[&file.number].1.lock().unwrap()[file.ends[page] as usize - 1] ^= 1;
         file.number
@@ -302,12 +313,12 @@ impl Group {
     }
 
     /// Asserts that the replicas have the state of this world and no holes, also after a restart.
-    pub(super) fn assert_healed(&mut self, world: &World) {
+    pub(super) fn assert_healed(&mut self, world: &LedgerFixture) {
         for node in 0..3 {
             for is_restarted in [false, true] {
                 assert_eq!(self.holes(node), [""; 0], "node {node}, restarted: {is_restarted}");
                 assert_eq!(self.ledger(node).view().totals(), world.ledger.view().totals(), "node {node}");
-                assert!(self.ledger(node).files().add_up(), "node {node}, restarted: {is_restarted}");
+                assert!(self.ledger(node).files().verify_sums(), "node {node}, restarted: {is_restarted}");
                 self.restart(node);
             }
         }

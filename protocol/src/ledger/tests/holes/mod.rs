@@ -6,24 +6,24 @@ use group::{Disk, Group, PARTS};
 
 use super::keys::of;
 use super::lists::ALL;
-use super::moving::{Moving, S0, move_quickly};
+use super::moving::{MoveDriver, S0, move_quickly};
 use super::*;
 use crate::ids::{Incarnation, NodeId};
-use crate::ledger::snapshot::Log;
-use crate::ledger::{Export, Pass};
-use crate::lsm::{MemoryFile, Part, Priority, RowDevice, RowFile};
+use crate::ledger::snapshot::HistoryLog;
+use crate::ledger::{MoveExport, SharedScan};
+use crate::lsm::{FileContent, MemoryFile, RowDevice, RowFile, TaskPriority};
 use crate::message::PaxosMessage;
-use crate::message::changes::{ChangesAnswer, ChangesCall, RecordsQuestion, RowsQuestion};
-use crate::message::client::{Call, Response, Why};
+use crate::message::changes::{ChangesAnswer, ChangesCall, RecordsRequest, RowsRequest};
+use crate::message::client::{Call, RefusalReason, Response};
 use crate::message::level::ReplicaReadCall;
-use crate::message::moves::{Destination, MoveAction, MoveCommand, MoveOrder, Pull};
+use crate::message::moves::{Destination, MoveAction, MoveCommand, MoveOrder, PieceRequest};
 use crate::message::operator::{OperatorCall, PageCall};
 use crate::message::paxos::{ChosenEntries, FetchRows, HistoryRows};
-use crate::message::report::{PostingsPass, ReportCall, ReportPass, ReportQuestion};
-use crate::model::{By, ChangeFilter, Grouping, Member, Operation, RecordFilter};
+use crate::message::report::{PostingsPass, ReportCall, ReportPageRequest, ReportPass};
+use crate::model::{ChangeFilter, GroupBy, Grouping, Member, Operation, RecordFilter};
 use crate::recover::Collector;
 use crate::role::Input;
-use crate::time::{Dated, Time, Timestamp};
+use crate::time::{DateBasis, Time, Timestamp};
 
 /// Enough for eight runs of ids, which are merged.
 const ROWS: u128 = 1_050;
@@ -37,35 +37,35 @@ fn payment(position: u128) -> Transfer {
 }
 
 /// A group of three members that has paid, and retried.
-fn world() -> World {
-    let ledger = Ledger::with_parts(7, &genesis(G1, Limits::default()), PARTS);
-    let mut world = World { ledger, time: 1, log: Vec::new() };
+fn world() -> LedgerFixture {
+    let ledger = Ledger::with_parts(7, &genesis(G1, LedgerLimits::default()), PARTS);
+    let mut world = LedgerFixture { ledger, time: 1, log: Vec::new() };
     let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(n.into()) };
     let ballot = Ballot { round: 1, replica: ReplicaId(1) };
     let members = Some((1..=3).map(member).collect());
-    world.entry(Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
+    world.entry(EntryContent::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() }));
     let all = transfers(&(0..ROWS).map(payment).collect::<Vec<_>>());
-    world.one(all.clone());
-    world.one(all);
+    world.run_one(all.clone());
+    world.run_one(all);
     world
 }
 
 /// Replicas that have paid, and taken a snapshot.
-fn paid(world: &World) -> Group {
+fn paid(world: &LedgerFixture) -> Group {
     let mut group = Group::new(world);
     group.choose(0..3, PAID);
     for node in 0..3 {
-        group.give(node, Input::SnapshotDue);
+        group.deliver(node, Input::SnapshotDue);
     }
     group
 }
 
-fn rows(batch: usize) -> impl Fn(Part) -> bool {
-    move |part| part == Part::Rows(batch)
+fn rows(batch: usize) -> impl Fn(FileContent) -> bool {
+    move |part| part == FileContent::Rows(batch)
 }
 
-fn is_run(part: Part) -> bool {
-    matches!(part, Part::Run(_))
+fn is_run(part: FileContent) -> bool {
+    matches!(part, FileContent::Run(_))
 }
 
 fn read(operation: Operation) -> Call {
@@ -76,18 +76,18 @@ fn read(operation: Operation) -> Call {
 
 fn stream(ledger: &Ledger) -> Call {
     let since = Timestamp(0);
-    let until = ledger.timeline().mark().timestamp;
+    let until = ledger.timeline().watermark().timestamp;
     let filter = ChangeFilter::LEDGER;
-    let question = RowsQuestion { epoch: Epoch(1), since, until, filter, position: None, needs_all_rights: false };
+    let question = RowsRequest { epoch: Epoch(1), since, until, filter, position: None, needs_all_rights: false };
     Call::Changes(ChangesCall::Rows(question))
 }
 
 fn report(ledger: &Ledger) -> Call {
-    let cut = ledger.timeline().mark().timestamp;
+    let cut = ledger.timeline().watermark().timestamp;
     let bookmark = ledger.timeline().now().bookmark;
-    let grouping = Grouping { by: By::Code, pattern: None, chart: Vec::new(), only: None };
-    let pass = PostingsPass { grouping, dated: Dated::Posted, since: Date(0), until: None, with_later: true };
-    let question = ReportQuestion { ledger: 1, cut, bookmark, pass: ReportPass::Postings(pass), from: 0 };
+    let grouping = Grouping { by: GroupBy::Code, pattern: None, chart: Vec::new(), only: None };
+    let pass = PostingsPass { grouping, dated: DateBasis::Posted, since: Date(0), until: None, with_later: true };
+    let question = ReportPageRequest { ledger: 1, cut, bookmark, pass: ReportPass::Postings(pass), from: 0 };
     Call::Report(ReportCall::Page(Box::new(question)))
 }
 
@@ -132,7 +132,7 @@ fn every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair() {
     group.flip(0, rows(0), 0);
     group.nodes[0].is_cut_off = true;
     for call in calls.iter() {
-        assert_eq!(group.ask(0, call.clone()), Response::refused(Why::Lagging), "{call:?}");
+        assert_eq!(group.ask(0, call.clone()), Response::refused(RefusalReason::Lagging), "{call:?}");
     }
     let elsewhere = read(Operation::Outcome(TxnId::from(&payment(64))));
     assert_eq!(group.ask(0, elsewhere.clone()), group.ask(1, elsewhere));
@@ -143,7 +143,7 @@ fn every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair() {
     }
     // The scrubber finds the new file damaged, too, although all of its pages can be read.
     let file = group.file(0, rows(0)).number;
-    group.give(0, Input::HistoryDamaged { file });
+    group.deliver(0, Input::HistoryDamaged { file });
     let counts = group.nodes[0].replica.damage();
     assert_eq!((counts.found, counts.repaired, counts.relapses), (2, 2, 1));
     assert_ne!(group.file(0, rows(0)).number, file);
@@ -151,19 +151,19 @@ fn every_reader_gets_lagging_at_a_hole_and_the_right_answer_after_the_repair() {
     let fetch = FetchRows { log: 0, first: 0, mark: None, snapshot: Some(Slot(1)) };
     let file = group.flip(0, rows(1), 0);
     group.receive(0, 1, PaxosMessage::FetchRows(fetch));
-    group.give(0, Input::HistoryDamaged { file });
+    group.deliver(0, Input::HistoryDamaged { file });
     assert_eq!(group.holes(0), ["the snapshot's files of the history"]);
     group.run(1_000);
-    group.give(0, Input::Turn);
+    group.deliver(0, Input::Turn);
     assert_eq!(group.holes(0), [""; 0]);
 }
 
 /// The transactions of all pages of a list; or the first refusal.
-fn listed(group: &mut Group, node: usize) -> Result<Vec<TxnId>, Why> {
+fn listed(group: &mut Group, node: usize) -> Result<Vec<TxnId>, RefusalReason> {
     let since = Timestamp(0);
-    let until = group.ledger(node).timeline().mark().timestamp;
+    let until = group.ledger(node).timeline().watermark().timestamp;
     let filter = RecordFilter::default();
-    let mut question = RecordsQuestion { epoch: Epoch(1), since, until, filter, limit: 1_000, position: None };
+    let mut question = RecordsRequest { epoch: Epoch(1), since, until, filter, limit: 1_000, position: None };
     let mut found = Vec::new();
     loop {
         let page = match group.ask(node, Call::Changes(ChangesCall::Records(question.clone()))) {
@@ -187,17 +187,17 @@ fn a_list_of_transactions_never_skips_a_hole() {
         keys::command(&names::named(&name, &[], &[keys::pay(1, 2, 1)]))
     };
     world.run((0..300).map(payment).collect::<Vec<_>>());
-    for log in [Log::Records, Log::Ids] {
+    for log in [HistoryLog::Records, HistoryLog::Ids] {
         let mut group = Group::new(&world);
         group.choose(0..3, world.log.len());
         for node in 0..3 {
-            group.give(node, Input::SnapshotDue);
+            group.deliver(node, Input::SnapshotDue);
         }
         let whole = listed(&mut group, 1).unwrap();
         assert_eq!(whole.len(), 300);
         group.flip_in(log, 0, rows(0), 0);
         group.nodes[0].is_cut_off = true;
-        assert_eq!(listed(&mut group, 0), Err(Why::Lagging), "{log:?}");
+        assert_eq!(listed(&mut group, 0), Err(RefusalReason::Lagging), "{log:?}");
         group.nodes[0].is_cut_off = false;
         group.run(1_000);
         assert_eq!(listed(&mut group, 0), Ok(whole), "{log:?}");
@@ -206,8 +206,8 @@ fn a_list_of_transactions_never_skips_a_hole() {
 
 #[test]
 fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
-    let mut world = World::found(FORMAT, Ledger::with_parts(7, &genesis(G1, Limits::default()), 1));
-    world.one(transfers(&(0..200).map(payment).collect::<Vec<_>>()));
+    let mut world = LedgerFixture::bootstrap(FORMAT, Ledger::with_parts(7, &genesis(G1, LedgerLimits::default()), 1));
+    world.run_one(transfers(&(0..200).map(payment).collect::<Vec<_>>()));
     // It waits for the decision, and then checks the id of its operation again, which is by then in a file.
     let in_doubt = move_money(5_000, 3, 11, 10);
     let late = move_money(5_001, 3, 4, 1);
@@ -227,7 +227,7 @@ fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
         ledger.begin(ledger.applied(), entry.clone());
         let ended = (0..).find(|step| {
             while let Some(task) = ledger.next_task() {
-                task.carry_out(&mut disk).unwrap();
+                task.execute(&mut disk).unwrap();
                 ledger.collect_finished();
             }
             for file in disk.files.values().filter(|_| *step >= last_good) {
@@ -245,14 +245,14 @@ fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
 }
 
 /// The same group after its shard has left.
-fn moved() -> World {
+fn moved() -> LedgerFixture {
     let mut world = world();
-    move_quickly(S0, &mut world, &mut World::new(G2));
+    move_quickly(S0, &mut world, &mut LedgerFixture::new(G2));
     world
 }
 
 #[test]
-fn a_replica_that_needs_swept_rows_installs_a_snapshot_and_repairs_then() {
+fn a_replica_that_needs_collected_rows_installs_a_snapshot_and_repairs_then() {
     let world = moved();
     let mut group = paid(&world);
     group.choose(1..3, world.log.len());
@@ -276,7 +276,7 @@ fn a_repair_leaves_the_file_of_the_last_snapshot_as_it_is() {
     assert_eq!(old.0, Slot(PAID as u64));
     group.run(5_000);
     let file = group.flip(0, rows(2), 1);
-    group.give(0, Input::HistoryDamaged { file });
+    group.deliver(0, Input::HistoryDamaged { file });
     assert_eq!(group.holes(0), [""; 0], "it has taken the gaps");
     // A crash loses the next snapshot, so the retries are applied again.
     group.release(0);
@@ -291,7 +291,7 @@ fn a_repair_leaves_the_file_of_the_last_snapshot_as_it_is() {
 fn rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt() {
     let world = world();
     let mut group = paid(&world);
-    let number = group.file(0, |part| part == Part::Attributes(0)).number;
+    let number = group.file(0, |part| part == FileContent::Attributes(0)).number;
     let call = stream(group.ledger(0));
     group.nodes[0].disk.files.remove(&number);
     group.nodes[0].is_cut_off = true;
@@ -299,7 +299,7 @@ fn rows_without_their_attribute_file_stay_in_the_stream_until_it_is_rebuilt() {
     group.restart(0);
     assert_eq!(group.holes(0), ["an index of attributes of postings"]);
     assert_eq!(group.ask(0, call.clone()), group.ask(1, call));
-    assert_eq!(group.ask(0, read(Operation::List(ALL))), Response::refused(Why::Lagging));
+    assert_eq!(group.ask(0, read(Operation::List(ALL))), Response::refused(RefusalReason::Lagging));
     group.release(0);
     group.restart(1);
     assert_eq!(group.ask(0, read(Operation::List(ALL))), group.ask(1, read(Operation::List(ALL))));
@@ -346,9 +346,9 @@ fn a_collector_rebuilds_runs_on_its_callers_device_and_reports_a_full_one() {
     let mut world = world();
     let mut disk = Disk::default();
     let mut ledger = world.ledger.clone();
-    world.one(transfers(&(0..ROWS).map(payment).collect::<Vec<_>>()));
+    world.run_one(transfers(&(0..ROWS).map(payment).collect::<Vec<_>>()));
     while let Some(task) = ledger.next_task() {
-        task.carry_out(&mut disk).unwrap();
+        task.execute(&mut disk).unwrap();
         ledger.collect_finished();
     }
     let runs = |ledger: &Ledger| {
@@ -377,16 +377,16 @@ fn a_merge_that_meets_a_hole_ends_and_a_readable_run_is_only_copied() {
     let mut group = paid(&world);
     let file = group.file(0, is_run).number;
     let before = group.nodes[0].disk.files.len();
-    group.give(0, Input::HistoryDamaged { file });
+    group.deliver(0, Input::HistoryDamaged { file });
     assert_eq!((group.holes(0).len(), group.nodes[0].disk.files.len()), (0, before + 1));
 
     let mut ledger = world.ledger.clone();
     let mut disk = Disk::default();
     while let Some(task) = ledger.next_task() {
-        if task.priority() == Priority::Background && disk.files.len() == 24 {
+        if task.priority() == TaskPriority::Background && disk.files.len() == 24 {
             disk.files.values().next_back().unwrap().overwrite(&[]);
         }
-        task.carry_out(&mut disk).unwrap();
+        task.execute(&mut disk).unwrap();
         ledger.collect_finished();
     }
     assert_eq!((ledger.files().holes().len(), disk.files.len()), (0, 24 + 1 + 8 + 1), "merged, rebuilt, merged");
@@ -397,17 +397,17 @@ fn a_merge_that_meets_a_hole_ends_and_a_readable_run_is_only_copied() {
 fn lost_rows_are_named_and_stop_only_what_needs_them() {
     let mut world = world();
     world.log.truncate(PAID);
-    world.one(transfers(&[move_money(5_000, 3, 4, 1)]));
-    world.one(transfers(&[payment(130)]));
+    world.run_one(transfers(&[move_money(5_000, 3, 4, 1)]));
+    world.run_one(transfers(&[payment(130)]));
     let mut group = paid(&world);
     let files = [0, 1, 2].map(|node| group.flip(node, rows(1), 0));
     group.flip(0, rows(1), 1);
-    group.give(0, Input::HistoryDamaged { file: files[0] });
+    group.deliver(0, Input::HistoryDamaged { file: files[0] });
     group.run(1_000);
     let lost = ["rows of postings 128 to 191!"];
     assert!((0..3).all(|node| group.holes(node) == lost), "the other page is repaired: {:?}", group.holes(0));
     group.choose(0..3, PAID + 1);
-    group.give(0, Input::SnapshotDue);
+    group.deliver(0, Input::SnapshotDue);
     assert_eq!(group.nodes[0].disk.snapshot.0, Slot(PAID as u64 + 1), "the log is still cut");
     group.restart(0);
     group.choose(0..3, PAID + 2);
@@ -430,7 +430,7 @@ fn a_snapshot_that_contains_rows_of_a_hole_is_taken_after_the_repair() {
     let before = group.nodes[0].disk.snapshot.0;
     group.flip(0, rows(4), 1);
     for node in 0..3 {
-        group.give(node, Input::SnapshotDue);
+        group.deliver(node, Input::SnapshotDue);
     }
     assert_eq!((group.nodes[0].disk.snapshot.0, group.holes(0).len()), (before, 1));
     group.nodes[0].is_cut_off = false;
@@ -447,7 +447,7 @@ fn a_new_replica_gets_a_snapshot_although_both_others_have_holes() {
     let mut group = Group::new(&world);
     group.choose(1..3, RETRIED);
     for node in 1..3 {
-        group.give(node, Input::SnapshotDue);
+        group.deliver(node, Input::SnapshotDue);
         group.restart(node);
         group.flip(node, rows(node), 1);
     }
@@ -455,11 +455,11 @@ fn a_new_replica_gets_a_snapshot_although_both_others_have_holes() {
     group.receive(0, 1, PaxosMessage::ChosenEntries(hint));
     group.run(5_000);
     assert_eq!(group.ledger(0).view().totals(), world.ledger.view().totals());
-    assert!(group.ledger(0).files().add_up() && group.nodes[1].replica.damage().repaired == 1);
+    assert!(group.ledger(0).files().verify_sums() && group.nodes[1].replica.damage().repaired == 1);
 }
 
 #[test]
-fn a_sweep_waits_for_the_repair_of_a_batch() {
+fn garbage_collection_waits_for_the_repair_of_a_batch() {
     let world = moved();
     let mut group = paid(&world);
     group.choose(0..3, RETRIED);
@@ -467,11 +467,11 @@ fn a_sweep_waits_for_the_repair_of_a_batch() {
     group.nodes[0].is_cut_off = true;
     group.choose(0..1, world.log.len());
     group.run(3_000);
-    assert!(group.ledger(0).needs_sweep() && group.holes(0) == ["rows of postings 256 to 319"]);
+    assert!(group.ledger(0).needs_gc() && group.holes(0) == ["rows of postings 256 to 319"]);
     group.nodes[0].is_cut_off = false;
     group.choose(1..3, world.log.len());
     group.run(10_000);
-    assert!(!group.ledger(0).needs_sweep());
+    assert!(!group.ledger(0).needs_gc());
     group.assert_healed(&world);
 }
 
@@ -480,33 +480,36 @@ fn a_move_reads_a_slice_with_a_hole_again_and_sends_every_row() {
     let mut world = world();
     let mut disk = Disk::default();
     while let Some(task) = world.ledger.next_task() {
-        task.carry_out(&mut disk).unwrap();
+        task.execute(&mut disk).unwrap();
         world.ledger.collect_finished();
     }
     let action = MoveAction::Start(Destination::new(G2));
-    world.one(Command::Move(MoveCommand::Order((1, MoveOrder { shard: S0, term: Term(1), action }))));
-    let mut alone = Moving::offered(S0, &world, Default::default());
+    world.run_one(Command::Move(MoveCommand::Order((
+        1,
+        MoveOrder { shard: S0, generation: ShardGeneration(1), action },
+    ))));
+    let mut alone = MoveDriver::offered(S0, &world, Default::default());
     let expected: Vec<u8> = alone.pieces(&mut world).iter().flat_map(|piece| piece.rows.to_vec()).collect();
     let number = world.ledger.files().layout()[3].1.number;
     let good = std::mem::take(&mut *disk.files[&number].1.lock().unwrap());
-    let mut export = Export::new(Pull { stream: alone.offer.stream, history: Default::default() }, 1);
+    let mut export = MoveExport::new(PieceRequest { stream: alone.offer.stream, history: Default::default() }, 1);
     let ledger = &mut world.ledger;
-    let mut pass = Pass::default();
+    let mut pass = SharedScan::default();
     let mut sent = Vec::new();
     ledger.begin_round(&mut export);
     let ended = (0..1_000).find(|step| {
         if *step == 100 {
             disk.files[&number].overwrite(&good);
-            let (task, read) = ledger.files().begin_repair(Log::Posted, 3);
-            task.carry_out(&mut disk).unwrap();
+            let (task, read) = ledger.files().begin_repair(HistoryLog::Posted, 3);
+            task.execute(&mut disk).unwrap();
             let (task, patching) = read.get().unwrap().clone().unwrap().finish(&Default::default()).unwrap();
-            task.carry_out(&mut disk).unwrap();
-            ledger.repairs().end_repair(Log::Posted, patching);
+            task.execute(&mut disk).unwrap();
+            ledger.repairs().end_repair(HistoryLog::Posted, patching);
         }
-        pass.deal(ledger, [export.backlog()].into_iter(), 0);
+        pass.distribute(ledger, [export.backlog()].into_iter(), 0);
         let task = pass.next_task(ledger, [export.backlog()].into_iter(), 1, Time(step * 10_000));
         for task in task.into_iter().flatten() {
-            task.carry_out(&mut disk).unwrap();
+            task.execute(&mut disk).unwrap();
         }
         sent.extend(export.next_piece(ledger, usize::MAX).into_iter().flat_map(|pulled| pulled.piece.rows));
         !export.is_in_round()
@@ -525,10 +528,10 @@ fn requests_and_responses_that_make_no_sense_change_nothing() {
     assert!(group.sent.iter().all(|(_, bytes)| *bytes < 20), "{:?}", group.sent);
     group.nodes[0].is_cut_off = true;
     let file = group.flip(0, rows(0), 0);
-    group.give(0, Input::HistoryDamaged { file });
+    group.deliver(0, Input::HistoryDamaged { file });
     let ends: Vec<_> = (1..=64u16).flat_map(u16::to_be_bytes).collect();
     for page in [vec![1], vec![0; 128], vec![0xff; 200], [ends.clone(), vec![0xc1; 64]].concat(), ends] {
-        let rows = HistoryRows { log: 0, first: 0, pages: vec![page.into()], swept: Slot(0) };
+        let rows = HistoryRows { log: 0, first: 0, pages: vec![page.into()], collected_at: Slot(0) };
         group.receive(0, 2, PaxosMessage::HistoryRows(rows));
     }
     assert_eq!(group.holes(0), ["rows of postings 0 to 63"]);

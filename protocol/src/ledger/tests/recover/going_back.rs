@@ -4,7 +4,7 @@ use super::*;
 
 /// Returns g1 as it was, g1 after it has gone back and spent the same money again, and g2. `lost` runs after the copy
 /// is made.
-fn fork(lost: impl FnOnce(&mut World, &mut World)) -> [World; 3] {
+fn fork(lost: impl FnOnce(&mut LedgerFixture, &mut LedgerFixture)) -> [LedgerFixture; 3] {
     let (mut g1, mut g2) = pair();
     g1.time = 10;
     g1.committed(&of(1, &[pay(5, 6, 1)]));
@@ -19,13 +19,13 @@ fn fork(lost: impl FnOnce(&mut World, &mut World)) -> [World; 3] {
 }
 
 #[test]
-fn the_mark_of_another_node_reveals_it_unless_an_operator_has_dismissed_that() {
+fn the_watermark_of_another_node_reveals_it_unless_an_operator_has_dismissed_that() {
     let [g1, copy, g2] = fork(|g1, _| drop(g1.committed(&of(2, &[pay(1, 2, 10)]))));
     let mark = (G1, g1.ledger.lineage().mark(g1.ledger.applied()).unwrap());
     let mut witness = healthy(&g2);
     witness[0].0.marks.seen.push(mark);
     let plan = merge([majority(&copy), witness.clone()]).plan;
-    assert_eq!((plan.groups[0].went_back, plan.exact_until.map(|cut| cut.date)), (true, Some(Date(10))));
+    assert_eq!((plan.groups[0].rolled_back, plan.exact_until.map(|cut| cut.date)), (true, Some(Date(10))));
     witness[1].0.marks.dismissed.push(mark);
     assert_eq!(merge([majority(&copy), witness]).plan.exact_until, None);
 }
@@ -33,7 +33,7 @@ fn the_mark_of_another_node_reveals_it_unless_an_operator_has_dismissed_that() {
 #[test]
 fn the_other_side_of_a_transfer_reveals_it_and_money_is_spent_only_once() {
     let [_, copy, g2] = fork(|g1, g2| finish(g1, g2, of(2, &[pay(1, 11, 10)])));
-    let Err(MergeError::WentBack(found)) = merge_with([majority(&copy), healthy(&g2)], &[]) else { panic!() };
+    let Err(MergeError::RolledBack(found)) = merge_with([majority(&copy), healthy(&g2)], &[]) else { panic!() };
     let after = merge_with([majority(&copy), healthy(&g2)], &[found]).unwrap();
     assert_eq!((found.group, after.kinds(), after.balances([1, 11, 3, 8])), (G1, vec!["rule"], [0, 20, 10, 11]));
 }
@@ -44,7 +44,7 @@ fn a_backup_gives_back_what_it_has_forgotten_and_no_id_pays_twice() {
     let [g1, mut copy, g2] = fork(|g1, _| drop(g1.committed(&of(4, &[pay(7, 8, 1), add(&key, 1)]))));
     copy.committed(&of(5, &[add(&key, 10)]));
     let all = || [majority(&copy), healthy(&g2), backup(rows_of(&g1), 30)];
-    let Err(MergeError::WentBack(found)) = merge_with(all(), &[]) else { panic!() };
+    let Err(MergeError::RolledBack(found)) = merge_with(all(), &[]) else { panic!() };
     let after = merge_with(all(), &[found]).unwrap();
     assert_eq!(after.kinds(), ["id_taken", "dependent"]);
     assert_eq!((after.balances([3, 8]), after.value(&key)), ([20, 11], Some("1")));
@@ -68,9 +68,9 @@ fn a_copy_whose_clock_has_gone_back_with_it_keeps_no_half_transaction() {
     });
     copy.time = 200;
     copy.run([]);
-    let Err(MergeError::WentBack(found)) = merge_with([majority(&copy), healthy(&g2)], &[]) else { panic!() };
+    let Err(MergeError::RolledBack(found)) = merge_with([majority(&copy), healthy(&g2)], &[]) else { panic!() };
     let after = merge_with([majority(&copy), healthy(&g2)], &[found]).unwrap();
-    assert_eq!((after.kinds(), after.plan.groups[0].mark.date), (vec!["incomplete"], Date(10)));
+    assert_eq!((after.kinds(), after.plan.groups[0].watermark.date), (vec!["incomplete"], Date(10)));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Makes a group drop all changes of keys, now and later.
-fn drop_changes(world: &mut World) {
+fn drop_changes(world: &mut LedgerFixture) {
     world.lead_with(2, Capacity { key_change_bytes: 1, ..Capacity::default() });
     world.run([]);
 }
@@ -27,7 +27,7 @@ fn the_writes_of_a_transaction_that_is_left_out_are_undone_with_all_that_builds_
     assert_eq!((after.kinds(), after.balances([11])), (vec!["incomplete", "dependent"], [10]));
     let values = [&new, &deleted, &counter, &replaced].map(|key| after.value(key));
     assert_eq!(values, [None, Some("old"), Some("1"), Some("second")]);
-    assert_eq!(after.findings[2..], [Finding::KeyOrder(replaced)]);
+    assert_eq!(after.findings[2..], [RecoveryFinding::KeyOrder(replaced)]);
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn an_earlier_value_that_was_dropped_comes_from_the_backup_or_the_key_is_lost() 
     finish(&mut g1, &mut g2, of(2, &[pay(1, 2, 1), put(&key, "new")]));
     let after = merge([survivor(&g1, 1), majority(&g2)]);
     assert_eq!(after.value(&key), None);
-    assert_eq!(after.findings[1..], [Finding::LostKey(key.clone(), Value::new("new"))]);
+    assert_eq!(after.findings[1..], [RecoveryFinding::LostKey(key.clone(), Value::new("new"))]);
     let after = merge([survivor(&g1, 1), majority(&g2), saved]);
     assert_eq!((after.kinds(), after.value(&key)), (vec!["incomplete"], Some("old")));
 }
@@ -56,7 +56,10 @@ fn footprints_tell_of_writes_whose_changes_are_dropped() {
     finish(&mut g1, &mut g2, of(2, &[pay(1, 2, 1), add(&bad, 1)]));
     let after = merge([survivor(&g1, 1), majority(&g2)]);
     assert_eq!([&good, &bad].map(|key| after.value(key)), [Some("1"), None]);
-    assert_eq!(after.findings[1..], [Finding::UnknownKeys(ShardId(1)), Finding::LostKey(bad, Value::new("1"))]);
+    assert_eq!(
+        after.findings[1..],
+        [RecoveryFinding::UnknownKeys(ShardId(1)), RecoveryFinding::LostKey(bad, Value::new("1"))]
+    );
 }
 
 #[test]
@@ -79,7 +82,7 @@ fn a_gap_in_a_backup_costs_only_the_keys_that_it_concerns() {
     let saved = backup_with_gap(rows_of(&g1), 10, Some(KeyParts::of(&flooded)));
     let after = merge([survivor(&g1, 2), healthy(&g2), saved.clone()]);
     assert_eq!((after.balances([2]), after.value(&other), after.value(&flooded)), ([11], Some("paid"), None));
-    assert!(after.findings.contains(&Finding::LostKey(flooded.clone(), Value::new("old"))));
+    assert!(after.findings.contains(&RecoveryFinding::LostKey(flooded.clone(), Value::new("old"))));
     g1.time = 20;
     g1.run([]);
     assert_eq!(merge([survivor(&g1, 4), healthy(&g2), saved]).value(&flooded), Some("old"));

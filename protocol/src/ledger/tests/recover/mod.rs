@@ -6,34 +6,41 @@ mod whole;
 
 use super::account_moves::move_accounts;
 use super::bundles::{bundle, id};
-use super::keys::{Over, key_of, of, pair, pay, put};
-use super::misleading::{derived, lenient_pair, twins};
-use super::moving::{Moving, S0, move_shard};
+use super::controls::{force, freeze, limit};
+use super::keys::{CrossGroupTxn, key_of, of, pair, pay, put};
+use super::misleading::{derived, lenient_pair, with_duplicate_id};
+use super::moving::{MoveDriver, S0, move_shard};
 use super::names::{name_in, named};
-use super::phases::{pend, post, void};
-use super::terms::{force, freeze, limit};
+use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
 use crate::ids::{ClusterId, Incarnation, NodeId, ShardId};
 use crate::lsm::MemoryDevice;
 use crate::message::changes::StreamOrigin;
 use crate::message::command::Forget;
 use crate::message::moves::MoveCommand;
-use crate::model::{Add, Fence, KeptTotals, KeyParts, LedgerDefinition};
+use crate::model::{Add, ClosingTotals, KeyParts, LedgerDefinition, PeriodFence};
 use crate::model::{
-    Change, Changed, Flags, Freeze, Key, Member, Operation, Record, Reply, Swap, Swapped, Transaction, Value,
+    Change, ChangeContent, Flags, Freeze, Key, Member, Operation, Record, Reply, Swap, SwappedValues, Transaction,
+    Value,
 };
 use crate::recover::{
-    self, BackupCollector, Block, Collector, Finding, Marks, Merge, MergeError, Merged, Plan, ReplicaLog, Salvage,
+    self, BackupCollector, Collector, KnownLogMarks, Merge, MergeError, MergeOutput, RecoveryFinding, RecoveryPlan,
+    ReplicaLog, Salvage, SalvageBlock,
 };
-use crate::stream::chain::{Part, Stretch, Tip};
+use crate::stream::chain::{BackupPart, BackupTip, ChangeBatch};
 use crate::stream::{Replay, Verifier};
 use crate::time::Timestamp;
 use crate::wire::codec::{Nothing, from_slice};
 
-type Disk = (Salvage, Vec<Block>);
+type Disk = (Salvage, Vec<SalvageBlock>);
 
 /// The first `count` of a group's three replicas. Each has `length` entries, of which it knows `chosen` to be chosen.
-fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Option<recover::Step>) -> Vec<Disk> {
+fn disks(
+    world: &LedgerFixture,
+    count: u16,
+    (chosen, length): (usize, usize),
+    stop: Option<recover::ApplyStep>,
+) -> Vec<Disk> {
     let group = world.ledger.shards.group();
     let incarnation = |number| Incarnation::new(u128::from(number) << 8, false);
     let member = |number: u16| Member {
@@ -42,17 +49,17 @@ fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Opti
         incarnation: incarnation(number),
     };
     let accepted = attempt(1).ballot;
-    let genesis = genesis(group, Limits::default());
+    let genesis = genesis(group, LedgerLimits::default());
     let start =
         LeaderStart { ballot: accepted, members: Some((1..=3).map(member).collect()), capacity: Capacity::default() };
-    let format = world.ledger.level();
-    let first = to_vec(&Entry { format, time: LogTime(0), date: Date(0), content: Content::LeaderStart(start) });
+    let format = world.ledger.format_version();
+    let first = to_vec(&Entry { format, time: LogTime(0), date: Date(0), content: EntryContent::LeaderStart(start) });
     let chosen = Slot(chosen as u64);
     let mut blocks = Vec::new();
     let mut collector = Collector::new(Ledger::new(3, &genesis), chosen, stop);
     let mut device = MemoryDevice::default();
     for entry in [&first].into_iter().chain(&world.log[1..length]) {
-        if collector.wants().is_some() {
+        if collector.next_slot().is_some() {
             collector.apply(entry.clone().into(), &mut device).unwrap();
         }
     }
@@ -68,7 +75,7 @@ fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Opti
             origin: origin.clone(),
             replica,
             contents: Some(contents.clone()),
-            marks: Marks::default(),
+            marks: KnownLogMarks::default(),
         };
         (from_slice(&to_vec(&salvage)).unwrap(), blocks.clone())
     };
@@ -76,25 +83,25 @@ fn disks(world: &World, count: u16, (chosen, length): (usize, usize), stop: Opti
 }
 
 /// A majority, which does not know yet that any entry but the first is chosen.
-fn healthy(world: &World) -> Vec<Disk> {
+fn healthy(world: &LedgerFixture) -> Vec<Disk> {
     disks(world, 2, (1, world.log.len()), None)
 }
 
 /// A majority that knows all its entries to be chosen.
-fn majority(world: &World) -> Vec<Disk> {
+fn majority(world: &LedgerFixture) -> Vec<Disk> {
     disks(world, 2, (world.log.len(), world.log.len()), None)
 }
 
 /// One replica, which has only the first entries.
-fn survivor(world: &World, length: usize) -> Vec<Disk> {
+fn survivor(world: &LedgerFixture, length: usize) -> Vec<Disk> {
     disks(world, 1, (length, length), None)
 }
 
 struct Recovered {
-    plan: Plan,
+    plan: RecoveryPlan,
     books: Replay,
     rows: Vec<Change>,
-    findings: Vec<Finding>,
+    findings: Vec<RecoveryFinding>,
 }
 
 /// A backup with these rows, which has all changes before a time.
@@ -107,12 +114,17 @@ fn backup_with_gap(mut rows: Vec<Change>, until: u64, gap: Option<KeyParts>) -> 
     rows.sort_by_key(|row| (row.at.timestamp, crate::stream::rank(&row.what)));
     let (salvage, _) = healthy(&pair().0).remove(0);
     let complete = Date(until);
-    let part =
-        Part::Changes(Stretch { until: complete.into(), complete, trimmed, rows, lost: gap.unwrap_or_default() });
-    let mut tip = Tip::EMPTY;
-    tip.pass(&part, 3).unwrap();
+    let part = BackupPart::Changes(ChangeBatch {
+        until: complete.into(),
+        complete,
+        trimmed,
+        rows,
+        lost: gap.unwrap_or_default(),
+    });
+    let mut tip = BackupTip::EMPTY;
+    tip.advance(&part, 3).unwrap();
     let mut blocks = Vec::new();
-    let mut store = |block: &Block| {
+    let mut store = |block: &SalvageBlock| {
         blocks.push(block.clone());
         Ok::<_, MergeError>(())
     };
@@ -123,7 +135,7 @@ fn backup_with_gap(mut rows: Vec<Change>, until: u64, gap: Option<KeyParts>) -> 
 }
 
 /// The rows of a group, with the changes of keys that it still has.
-fn rows_of(world: &World) -> Vec<Change> {
+fn rows_of(world: &LedgerFixture) -> Vec<Change> {
     let timeline = world.ledger.timeline();
     let queues = (0..3).filter_map(|shard| timeline.key_queues(ShardId(shard))).flatten();
     queues.flat_map(|queue| queue.changes(0)).chain(timeline.changes(Default::default())).collect()
@@ -134,28 +146,31 @@ fn add(key: &Key, delta: i64) -> Operation {
 }
 
 /// Merges, and verifies the result like a backup.
-fn merge_with<const N: usize>(disks: [Vec<Disk>; N], went_back: &[recover::WentBack]) -> Result<Recovered, MergeError> {
+fn merge_with<const N: usize>(
+    disks: [Vec<Disk>; N],
+    went_back: &[recover::GroupRollback],
+) -> Result<Recovered, MergeError> {
     let (salvages, blocks): (Vec<_>, Vec<_>) = disks.into_iter().flatten().unzip();
     let merge = Merge::new(&salvages, went_back)?;
     let origin = merge.origin();
-    let mut tip = Tip::EMPTY;
+    let mut tip = BackupTip::EMPTY;
     let mut ids = Vec::new();
     let mut verifier = Verifier::new(&origin);
     let mut all = Recovered { plan: merge.plan().clone(), books: Replay::new(&origin), rows: vec![], findings: vec![] };
     let read = |salvage: usize, number: u64| Ok::<_, MergeError>(blocks[salvage][number as usize].clone());
     merge.run(read, |merged| {
         match merged {
-            Merged::Finding(finding) => all.findings.push(finding),
-            Merged::Part(part) => {
-                tip.pass(&part, 3).unwrap();
+            MergeOutput::Finding(finding) => all.findings.push(finding),
+            MergeOutput::Part(part) => {
+                tip.advance(&part, 3).unwrap();
                 verifier.apply(&part, &tip, &mut ids).unwrap();
-                if let Part::Changes(stretch) = &part {
+                if let BackupPart::Changes(stretch) = &part {
                     for rows in stretch.transactions() {
                         all.books.apply(rows).unwrap();
                     }
                     all.rows.extend(stretch.rows.iter().cloned());
                 }
-                part.settle(&tip, &mut all.books).unwrap();
+                part.apply_keys_and_checks(&tip, &mut all.books).unwrap();
             }
         }
         Ok(())
@@ -182,8 +197,8 @@ impl Recovered {
 
     /// The causes of the transactions that are left out, and the kind of each lost key.
     fn kinds(&self) -> Vec<&'static str> {
-        let kind = |finding: &Finding| match finding {
-            Finding::LeftOut(left_out) => left_out.cause.name(),
+        let kind = |finding: &RecoveryFinding| match finding {
+            RecoveryFinding::LeftOut(left_out) => left_out.cause.name(),
             other => other.kind(),
         };
         self.findings.iter().map(kind).filter(|kind| *kind != "order").collect()
@@ -192,44 +207,45 @@ impl Recovered {
     /// The ids whose outcomes have rows.
     fn outcomes(&self) -> Vec<(u128, Outcome)> {
         let outcome = |row: &Change| match &row.what {
-            Changed::Outcome(decided) => Some((decided.id.id.0, decided.outcome)),
+            ChangeContent::Outcome(decided) => Some((decided.id.id.0, decided.outcome)),
             _ => None,
         };
         self.rows.iter().filter_map(outcome).collect()
     }
 
     fn record(&self) -> Record {
-        let record = |row: &Change| if let Changed::Outcome(decided) = &row.what { decided.decoded() } else { None };
+        let record =
+            |row: &Change| if let ChangeContent::Outcome(decided) = &row.what { decided.decode_record() } else { None };
         self.rows.iter().find_map(record).expect("there is a name")
     }
 }
 
 /// Commits a transaction at its home, and returns the command that would resolve it in the other group.
-fn commit(home: &mut World, other: &mut World, transaction: Transaction) -> Command {
+fn commit(home: &mut LedgerFixture, other: &mut LedgerFixture, transaction: Transaction) -> Command {
     let reply = |operation: &Operation| if operation.has_reply() { Reply::Number(0) } else { Reply::Done(Nothing {}) };
     let replies = transaction.operations.iter().map(reply).collect();
     let counter = home.log.len() as u64;
-    let over = Over::new(transaction, counter);
-    assert_eq!([votes(&home.one(over.begin())), votes(&other.one(over.prepare()))], [[VoteKind::Yes]; 2]);
+    let over = CrossGroupTxn::new(transaction, counter);
+    assert_eq!([votes(&home.run_one(over.begin())), votes(&other.run_one(over.prepare()))], [[VoteKind::Yes]; 2]);
     let txn = over.txn;
     let attempt = attempt_at(home.ledger.shards.group(), counter);
     let verdict = Verdict::Commit;
     let outputs =
-        home.one(Command::Decide(Decide { txn, attempt, verdict, at: other.ledger.timeline().next(), replies }));
-    let [Output::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
+        home.run_one(Command::Decide(Decide { txn, attempt, verdict, at: other.ledger.timeline().next(), replies }));
+    let [ApplyOutput::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
     Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() })
 }
 
-fn commit_both(home: &mut World, other: &mut World, transaction: Transaction) {
+fn commit_both(home: &mut LedgerFixture, other: &mut LedgerFixture, transaction: Transaction) {
     let resolve = commit(home, other, transaction);
-    other.one(resolve);
+    other.run_one(resolve);
 }
 
 /// Commits a transaction in both groups, after which neither has its content any more.
-fn finish(home: &mut World, other: &mut World, transaction: Transaction) {
+fn finish(home: &mut LedgerFixture, other: &mut LedgerFixture, transaction: Transaction) {
     let Command::Resolve(resolve) = commit(home, other, transaction) else { unreachable!() };
-    home.one(Command::Forget(Forget { ended: vec![(resolve.txn, resolve.attempt)], bundles: vec![] }));
-    other.one(Command::Resolve(resolve));
+    home.run_one(Command::Forget(Forget { ended: vec![(resolve.txn, resolve.attempt)], bundles: vec![] }));
+    other.run_one(Command::Resolve(resolve));
 }
 
 #[test]
@@ -238,9 +254,9 @@ fn what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_decis
     let own = key_of(G1, 0);
     let other = key_of(G2, 0);
     commit_both(&mut g1, &mut g2, of(1, &[pay(1, 11, 4), pay(2, 3, 1), put(&own, "a"), put(&other, "b")]));
-    let undecided = Over::new(of(2, &[pay(4, 12, 1)]), 9);
-    g1.one(undecided.begin());
-    g2.one(undecided.prepare());
+    let undecided = CrossGroupTxn::new(of(2, &[pay(4, 12, 1)]), 9);
+    g1.run_one(undecided.begin());
+    g2.run_one(undecided.prepare());
 
     let after = merge([survivor(&g1, 2), healthy(&g2)]);
     assert_eq!(after.balances([1, 11, 2, 3, 4, 12]), [6, 14, 9, 11, 10, 10]);
@@ -260,9 +276,9 @@ fn what_a_healthy_group_has_applied_commits_although_its_home_has_lost_the_decis
 fn bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
     let (mut g1, mut g2) = pair();
     let all = [move_money(1, 1, 11, 4), move_money(2, 2, 12, 11)];
-    g1.one(bundle(id(1, 1), &all));
-    g2.one(bundle(id(1, 1), &all));
-    g1.one(bundle(id(1, 2), &[move_money(3, 3, 13, 1)]));
+    g1.run_one(bundle(id(1, 1), &all));
+    g2.run_one(bundle(id(1, 1), &all));
+    g1.run_one(bundle(id(1, 2), &[move_money(3, 3, 13, 1)]));
     let after = merge([healthy(&g1), healthy(&g2)]);
     assert_eq!((after.plan.exact_until, after.balances([1, 11, 2, 12, 3])), (None, [6, 14, 10, 10, 10]));
     assert_eq!(after.outcomes(), [(2, Outcome::Rejected(Reason::ExceedsCredits))]);
@@ -275,7 +291,7 @@ fn bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
     let txn = transaction.txn(&names::map());
     let attempt = attempt_at(G2, 1);
     commit_both(&mut g2, &mut g1, transaction);
-    g2.one(Command::Forget(Forget { ended: vec![(txn, attempt)], bundles: vec![] }));
+    g2.run_one(Command::Forget(Forget { ended: vec![(txn, attempt)], bundles: vec![] }));
     let after = merge([survivor(&g1, 1), healthy(&g2)]);
     assert_eq!((after.balances([1, 2]), after.kinds()), ([7, 13], vec![]));
     assert!(after.books.account(AccountId(3)).unwrap().flags.has(Flags::CLOSED));
@@ -291,15 +307,15 @@ fn bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
 fn a_lost_group_without_shards_takes_its_votes_along() {
     let (mut g1, mut g2) = pair();
     let refused = bundle(id(1, 1), &[Transfer { ledger: 2, ..move_money(1, 1, 11, 4) }]);
-    g2.one(refused.clone());
+    g2.run_one(refused.clone());
     move_shard(ShardId(1), &mut g2, &mut g1);
     assert_eq!(merge([healthy(&g1), vec![]]).plan.exact_until, None, "one vote is no answer");
 
-    g1.one(refused);
+    g1.run_one(refused);
     let whole = merge([healthy(&g1), healthy(&g2)]);
     assert_eq!(whole.outcomes(), [(1, Outcome::Rejected(Reason::LedgerMismatch))]);
     assert_eq!((whole.plan.exact_until, whole.plan.awaited), (None, vec![]));
-    let Plan { damaged, awaited, exact_until, .. } = merge([healthy(&g1), vec![]]).plan;
+    let RecoveryPlan { damaged, awaited, exact_until, .. } = merge([healthy(&g1), vec![]]).plan;
     assert_eq!((damaged, awaited), (vec![], vec![G2]));
     assert!(exact_until.is_some_and(|mark| mark.timestamp <= whole.rows[0].at.timestamp));
 }
@@ -307,7 +323,7 @@ fn a_lost_group_without_shards_takes_its_votes_along() {
 #[test]
 fn the_copy_of_a_survivor_may_be_older_than_the_one_that_was_committed() {
     let (mut g1, mut g2) = pair();
-    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    let mut moving = MoveDriver::start(S0, &mut g1, &mut g2);
     moving.freeze(&mut g1, 1);
     moving.round(&mut g1, &mut g2);
     let copied = g2.log.len();
@@ -328,7 +344,8 @@ fn an_entry_that_panics_counts_up_to_the_step_before_and_nothing_after_it_does()
     let (mut g1, g2) = pair();
     g1.run([1, 2, 3].map(|number| transfers(&[move_money(number, number, 9, 1)])));
     g1.transfer(move_money(4, 4, 9, 1));
-    let with_stop = |done| merge([disks(&g1, 3, (3, 3), Some(recover::Step { slot: Slot(1), done })), healthy(&g2)]);
+    let with_stop =
+        |done| merge([disks(&g1, 3, (3, 3), Some(recover::ApplyStep { slot: Slot(1), done })), healthy(&g2)]);
     let stopped = (0..).map(with_stop).take_while(|after| after.plan.groups[0].stopped.is_some());
     let mut paid: Vec<_> = stopped.map(|after| after.balances([1, 2, 3, 4])).into_iter().collect();
     paid.dedup();
@@ -339,8 +356,8 @@ fn an_entry_that_panics_counts_up_to_the_step_before_and_nothing_after_it_does()
 fn rows_that_have_moved_with_an_account_do_not_show_that_their_transaction_is_whole() {
     let (mut g1, mut g2) = pair();
     g1.committed(&of(1, &[pay(1, 2, 3)]));
-    g1.committed(&pend(2, 3, 2, 4, None));
-    g1.committed(&post(3, (2, 3, 2), Some(1)));
+    g1.committed(&create_hold(2, 3, 2, 4, None));
+    g1.committed(&capture_hold(3, (2, 3, 2), Some(1)));
     move_accounts(&[2], ShardId(1), &mut g1, &mut g2);
     let after = merge([survivor(&g1, 1), healthy(&g2)]);
     assert_eq!((after.kinds(), after.rows), (vec!["incomplete"; 3], vec![]));
@@ -350,7 +367,7 @@ fn rows_that_have_moved_with_an_account_do_not_show_that_their_transaction_is_wh
 #[test]
 fn moved_rows_commit_no_other_content_under_their_id() {
     let (mut g1, mut g2) = pair();
-    g2.one(Over::new(of(1, &[pay(1, 2, 1), pay(11, 12, 5)]), 1).prepare());
+    g2.run_one(CrossGroupTxn::new(of(1, &[pay(1, 2, 1), pay(11, 12, 5)]), 1).prepare());
     g1.time = 50;
     g1.committed(&of(1, &[pay(1, 2, 3)]));
     move_accounts(&[2], ShardId(1), &mut g1, &mut g2);
@@ -401,14 +418,20 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     let right = key_of(G2, 0);
     g1.committed(&of(1, &[put(&left, "l")]));
     g2.committed(&of(2, &[put(&right, "r")]));
-    let over = Over::new(of(3, &[Operation::Swap(Swap { left: left.clone(), right: right.clone() })]), 1);
-    g1.one(over.begin());
-    g2.one(over.prepare());
+    let over = CrossGroupTxn::new(of(3, &[Operation::Swap(Swap { left: left.clone(), right: right.clone() })]), 1);
+    g1.run_one(over.begin());
+    g2.run_one(over.prepare());
     let value = |text: &'static str| Value::new(text);
-    let swapped = Reply::Swapped(Swapped { left: value("l"), right: value("r") });
+    let swapped = Reply::Swapped(SwappedValues { left: value("l"), right: value("r") });
     let txn = over.txn;
     let at = g2.ledger.timeline().next();
-    g1.one(Command::Decide(Decide { txn, attempt: attempt(1), verdict: Verdict::Commit, at, replies: vec![swapped] }));
+    g1.run_one(Command::Decide(Decide {
+        txn,
+        attempt: attempt(1),
+        verdict: Verdict::Commit,
+        at,
+        replies: vec![swapped],
+    }));
     let after = merge([healthy(&g1), survivor(&g2, 3)]);
     assert_eq!((after.value(&left), after.value(&right)), (Some("r"), Some("l")));
     assert_eq!(merge([healthy(&g1), survivor(&g2, 2)]).kinds(), ["incomplete"], "the survivor has not prepared it");
@@ -420,7 +443,7 @@ fn keys_come_from_the_newest_copy_and_a_swap_needs_both_values() {
     let after = merge([vec![], healthy(&heir)]);
     assert!(after.kinds().contains(&"incomplete"), "the old value has not moved with its shard");
     assert_eq!((after.plan.awaited, after.plan.exact_until.is_some()), (vec![G1], true));
-    g1.one(Command::Forget(Forget { ended: vec![(txn, attempt(1))], bundles: vec![] }));
+    g1.run_one(Command::Forget(Forget { ended: vec![(txn, attempt(1))], bundles: vec![] }));
     let after = merge([healthy(&g1), survivor(&g2, 3)]);
     assert_eq!((after.kinds(), after.value(&left), after.value(&right)), (vec!["incomplete"], Some("l"), Some("r")));
 }
@@ -444,7 +467,10 @@ fn a_group_is_healthy_if_the_collected_voters_could_elect_the_replica_in_use() {
     assert!(!is_healthy(&|_, log| log.incarnation = Incarnation::new(99 << 8, false)), "it was never admitted");
     let mut foreign = healthy(&g2);
     foreign[0].0.cluster = ClusterId(8);
-    assert_eq!(merge_with([healthy(&g1), foreign], &[]).err(), Some(MergeError::Clusters(ClusterId(7), ClusterId(8))));
+    assert_eq!(
+        merge_with([healthy(&g1), foreign], &[]).err(),
+        Some(MergeError::MixedClusters(ClusterId(7), ClusterId(8)))
+    );
 }
 
 #[test]
@@ -457,7 +483,7 @@ fn a_vote_on_an_id_that_has_committed_before_writes_nothing() {
     commit_both(&mut g1, &mut earlier, again(&key));
     // As if the key's shard had come from a third group, which alone has the note of that commit.
     g2.time = 50;
-    g2.one(Over::new(again(&key), 7).prepare());
+    g2.run_one(CrossGroupTxn::new(again(&key), 7).prepare());
     let after = merge([healthy(&g1), healthy(&g2)]);
     assert_eq!((after.value(&key), after.kinds()), (Some("new"), vec![]));
 }
@@ -476,9 +502,9 @@ fn the_cursors_of_all_ancestors_end_where_something_may_be_lost() {
 fn no_forged_byte_panics_a_merge() {
     let (mut g1, mut g2) = pair();
     commit_both(&mut g1, &mut g2, named(&name_in(G1, "shop", 0), &[], &[pay(1, 11, 4), put(&key_of(G1, 0), "a")]));
-    commit_both(&mut g1, &mut g2, pend(2, 2, 12, 3, Span::from_millis(9)));
-    g1.one(bundle(id(1, 1), &[move_money(3, 3, 13, 1)]));
-    g2.one(bundle(id(1, 1), &[move_money(3, 3, 13, 1)]));
+    commit_both(&mut g1, &mut g2, create_hold(2, 2, 12, 3, Span::from_millis(9)));
+    g1.run_one(bundle(id(1, 1), &[move_money(3, 3, 13, 1)]));
+    g2.run_one(bundle(id(1, 1), &[move_money(3, 3, 13, 1)]));
     let genuine = to_vec(&[disks(&g1, 1, (2, 6), None), healthy(&g2)].concat());
     for (at, mask) in (0..genuine.len()).flat_map(|at| [(at, 1), (at, 0x7f)]) {
         let mut forged = genuine.clone();
@@ -500,9 +526,9 @@ fn no_forged_byte_panics_a_merge() {
 #[test]
 fn postings_with_one_id_are_told_from_copies() {
     let (mut g1, mut g2) = lenient_pair();
-    commit_both(&mut g1, &mut g2, twins(1, 11, (11, 1)));
-    commit_both(&mut g1, &mut g2, twins(2, 12, (12, 2)));
-    g1.committed(&twins(3, 2, (2, 1)));
+    commit_both(&mut g1, &mut g2, with_duplicate_id(1, 11, (11, 1)));
+    commit_both(&mut g1, &mut g2, with_duplicate_id(2, 12, (12, 2)));
+    g1.committed(&with_duplicate_id(3, 2, (2, 1)));
     let accounts = [1, 11, 12, 2];
     assert_eq!(
         merge([survivor(&g1, 1), healthy(&g2)]).balances(accounts),
@@ -533,10 +559,10 @@ fn an_accepted_payment_is_adopted_although_a_client_has_used_its_derived_id() {
 #[test]
 fn an_expiry_does_not_commit_a_transaction_under_its_id() {
     let (mut g1, mut g2) = pair();
-    g1.committed(&pend(1, 1, 2, 1, Span(10)));
-    let id = TxnId { id: TransferId(1), first: AccountId(1) }.expiry(Date(10));
-    let over = Over::new(of(id.0, &[pay(1, 11, 3), pay(2, 11, 3)]), 1);
-    g2.one(over.prepare());
+    g1.committed(&create_hold(1, 1, 2, 1, Span(10)));
+    let id = TxnId { id: TransferId(1), first: AccountId(1) }.expiry_id(Date(10));
+    let over = CrossGroupTxn::new(of(id.0, &[pay(1, 11, 3), pay(2, 11, 3)]), 1);
+    g2.run_one(over.prepare());
     g1.time = 10;
     g1.run([]);
     let after = merge([healthy(&g1), healthy(&g2)]);
@@ -547,9 +573,9 @@ fn an_expiry_does_not_commit_a_transaction_under_its_id() {
 fn a_transaction_that_finds_no_room_beside_a_hold_whose_end_is_lost_is_left_out() {
     let (mut g1, mut g2) = pair();
     g1.create(&[101, 102].map(|id| NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(id), 1) }));
-    g1.committed(&pend(2, 101, 102, u128::MAX, None));
+    g1.committed(&create_hold(2, 101, 102, u128::MAX, None));
     let kept = g1.log.len();
-    g1.committed(&void(3, (2, 101, 102)));
+    g1.committed(&release_hold(3, (2, 101, 102)));
     commit_both(&mut g1, &mut g2, of(4, &[pay(101, 11, 1)]));
     let after = merge([survivor(&g1, kept), healthy(&g2)]);
     assert_eq!((after.kinds(), after.books.holds().count()), (vec!["rule"], 1));
@@ -566,17 +592,17 @@ fn a_recovery_completes_updates_and_keeps_accounts_below_their_floors() {
     g1.committed(&of(5, &[pay(4, 3, 10)]));
     let after = merge([healthy(&g1), healthy(&g2)]);
     assert_eq!((after.balances([11, 12, 3]), after.kinds()), ([-20, -5, -40], vec![]));
-    assert_eq!(after.books.account(AccountId(13)).unwrap().terms.frozen, Freeze::All);
+    assert_eq!(after.books.account(AccountId(13)).unwrap().controls.frozen, Freeze::All);
 }
 
 fn totals(ledger: u32, date: u64) -> Key {
-    KeptTotals::key(Fence { ledger, before: Date(date) }, &[])
+    ClosingTotals::key(PeriodFence { ledger, before: Date(date) }, &[])
 }
 
 /// Defines a ledger whose definition and kept totals are in g2, and returns its number.
-fn define_ledger(g2: &mut World) -> u32 {
+fn define_ledger(g2: &mut LedgerFixture) -> u32 {
     let defined = |number| LedgerDefinition { name: format!("L{number}").parse().unwrap(), number, scale: 0 };
-    let map = genesis(G2, Limits::default()).map;
+    let map = genesis(G2, LedgerLimits::default()).map;
     let is_in_g2 = |definition: &LedgerDefinition| {
         definition.accounts().iter().all(|new| map.owner_of(new.id) == Some(G2))
             && map.owner_of_key(&totals(definition.number, 1)) == G2
@@ -591,7 +617,7 @@ fn define_ledger(g2: &mut World) -> u32 {
 fn no_change_is_adopted_into_a_period_that_stays_closed() {
     for (date, expected) in [(49, vec!["rule"]), (50, vec![])] {
         let (mut g1, mut g2) = pair();
-        let fence = Fence { ledger: define_ledger(&mut g2), before: Date(50) };
+        let fence = PeriodFence { ledger: define_ledger(&mut g2), before: Date(50) };
         g1.create(
             &[101, 102].map(|id| NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(id), fence.ledger) }),
         );
@@ -616,7 +642,7 @@ fn a_closing_after_the_first_loss_is_dropped_with_its_totals() {
     let ledger = define_ledger(&mut g2);
     // The survivor of g1 has seen the time between the two closings.
     for (now, date) in [(100, 50), (300, 250)] {
-        let fence = Fence { ledger, before: Date(date) };
+        let fence = PeriodFence { ledger, before: Date(date) };
         g2.time = now;
         g2.fence(fence);
         g2.committed(&fence.record(TransferId(now.into())));
@@ -631,7 +657,7 @@ fn a_closing_after_the_first_loss_is_dropped_with_its_totals() {
     assert_eq!(after.kinds(), ["open_period"; 2]);
 
     g1.time = 260;
-    g1.fence(Fence { ledger, before: Date(250) });
+    g1.fence(PeriodFence { ledger, before: Date(250) });
     let after = merge([survivor(&g1, g1.log.len()), healthy(&g2)]);
     assert_eq!(after.books.closed_before(ledger), Date(250), "the survivor had the fence before its loss");
 

@@ -14,9 +14,9 @@ fn any_lost_effect_takes_the_fee_along_unless_a_record_has_it() {
     let effects = [
         pay(1, 2, 3),
         Operation::Transfer(move_money(7, 1, 2, 3)),
-        only(pend(7, 1, 2, 3, None)),
-        only(post(7, (1, 3, 4), None)),
-        only(void(7, (1, 3, 4))),
+        only(create_hold(7, 1, 2, 3, None)),
+        only(capture_hold(7, (1, 3, 4), None)),
+        only(release_hold(7, (1, 3, 4))),
         create(101),
         Operation::Close(AccountId(1)),
         freeze(1, Freeze::Debits),
@@ -25,7 +25,7 @@ fn any_lost_effect_takes_the_fee_along_unless_a_record_has_it() {
         let operations = [pay(11, 12, 1), effect];
         for transaction in [of(2, &operations), named(&name_in(G2, "sale", 0), &[], &operations)] {
             let (mut g1, mut g2) = pair();
-            g1.committed(&pend(1, 3, 4, 2, None));
+            g1.committed(&create_hold(1, 3, 4, 2, None));
             finish(&mut g2, &mut g1, transaction.clone());
             let whole = merge([healthy(&g1), healthy(&g2)]).rows;
             let after = merge([survivor(&g1, 2), healthy(&g2)]);
@@ -44,19 +44,23 @@ fn a_chain_is_whole_with_one_side_of_each_transfer_and_without_rows_for_what_was
     let (mut g1, mut g2) = pair();
     let transfers = [move_money(7, 1, 11, 3), move_money(8, 12, 2, 1)].map(Operation::Transfer);
     finish(&mut g1, &mut g2, of(1, &[&transfers[..], &[Operation::Open(AccountId(13))]].concat()));
-    finish(&mut g1, &mut g2, pend(2, 3, 14, 2, None));
+    finish(&mut g1, &mut g2, create_hold(2, 3, 14, 2, None));
     assert_eq!(merge([survivor(&g1, 1), healthy(&g2)]).rows, merge([healthy(&g1), healthy(&g2)]).rows);
 }
 
 #[test]
-fn nothing_is_invented_for_a_payment_whose_funds_account_or_terms_are_lost() {
+fn nothing_is_invented_for_a_payment_whose_funds_account_or_controls_are_lost() {
     let nothing = pay(9, 10, 1);
     for (kept, lost, payment) in [
         (nothing.clone(), pay(2, 1, 5), pay(1, 11, 15)),
         (nothing.clone(), limit(1, 5), pay(1, 11, 15)),
         (nothing, create(101), pay(11, 101, 1)),
         (freeze(1, Freeze::All), freeze(1, Freeze::No), pay(11, 1, 1)),
-        (Operation::Close(AccountId(1)), Operation::Open(AccountId(1)), pend(7, 11, 1, 1, None).operations[0].clone()),
+        (
+            Operation::Close(AccountId(1)),
+            Operation::Open(AccountId(1)),
+            create_hold(7, 11, 1, 1, None).operations[0].clone(),
+        ),
     ] {
         let (mut g1, mut g2) = pair();
         g1.committed(&of(1, &[kept]));
@@ -70,22 +74,22 @@ fn nothing_is_invented_for_a_payment_whose_funds_account_or_terms_are_lost() {
 #[test]
 fn a_healthy_group_loses_only_what_depends_on_the_loss_and_keeps_its_rejections() {
     let (mut g1, mut g2) = pair();
-    let hold = pend(7, 14, 15, 1, None).operations[0].clone();
+    let hold = create_hold(7, 14, 15, 1, None).operations[0].clone();
     finish(&mut g1, &mut g2, of(1, &[pay(1, 2, 1), pay(1, 11, 5), hold, limit(16, 5)]));
     g2.committed(&of(2, &[pay(11, 12, 12)]));
     g2.committed(&of(3, &[pay(11, 13, 3)]));
     g2.transfer(move_money(4, 11, 12, 1));
-    g2.one(cancel(move_money(5, 11, 12, 1)));
-    g2.committed(&post(6, (7, 14, 15), None));
+    g2.run_one(cancel(move_money(5, 11, 12, 1)));
+    g2.committed(&capture_hold(6, (7, 14, 15), None));
     g2.committed(&named(&name_in(G2, "freeze", 0), &[], &[freeze(16, Freeze::All)]));
     let after = merge([survivor(&g1, 1), healthy(&g2)]);
     assert_eq!(after.kinds(), ["incomplete", "rule", "dependent"]);
     let rejected = Outcome::Rejected;
     let expected = [(3, Outcome::Committed), (4, rejected(Reason::ExceedsCredits)), (5, rejected(Reason::Cancelled))];
     assert_eq!(after.outcomes()[..3], expected);
-    let terms = after.books.account(AccountId(16)).unwrap().terms;
+    let terms = after.books.account(AccountId(16)).unwrap().controls;
     assert_eq!((terms.frozen, terms.overdraft_limit), (Freeze::All, 0));
-    assert_eq!(after.findings[3..], [11, 16].map(|id| Finding::AccountOrder((AccountId(id), None))));
+    assert_eq!(after.findings[3..], [11, 16].map(|id| RecoveryFinding::AccountOrder((AccountId(id), None))));
 }
 
 /// The pages of an import's manifest form such a chain.

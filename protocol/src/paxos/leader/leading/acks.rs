@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::collections::tally::Tally;
+use crate::collections::usage::UsageByUser;
 use crate::ids::{Origin, Slot};
 use crate::message::client::DEADLINE_LIMIT;
 use crate::message::client::Response;
@@ -24,7 +24,7 @@ pub(super) enum AckLevel {
 
 /// Three quarters of the way to a deadline. The leader then reports that a level is not met while the client still
 /// waits. At most [`DEADLINE_LIMIT`], so that a request does not long outlive its connection.
-pub(super) fn give_up(now: Time, deadline: Span) -> Time {
+pub(super) fn level_deadline(now: Time, deadline: Span) -> Time {
     now + Span(deadline.0 - deadline.0 / 4).min(DEADLINE_LIMIT)
 }
 
@@ -33,20 +33,20 @@ pub(super) fn give_up(now: Time, deadline: Span) -> Time {
 pub(super) struct PendingAcks {
     // The second number distinguishes those for the same slot.
     waiting: BTreeMap<(Slot, u64), PendingAck>,
-    ends: BTreeSet<(Time, (Slot, u64))>,
+    deadlines: BTreeSet<(Time, (Slot, u64))>,
     last: u64,
-    askers: Tally<UserName>,
+    position_requests: UsageByUser<UserName>,
 }
 
 #[derive(Clone, Debug)]
 struct PendingAck {
     origin: Origin,
     until: Time,
-    asked: Asked,
+    request: AckRequest,
 }
 
 #[derive(Clone, Debug)]
-enum Asked {
+enum AckRequest {
     /// A command with this result.
     Write(WriteResult),
     /// The group's position, by this user.
@@ -55,13 +55,13 @@ enum Asked {
 
 impl PendingAcks {
     /// The requests for the group's position.
-    pub(super) fn askers(&self) -> &Tally<UserName> {
-        &self.askers
+    pub(super) fn position_requests(&self) -> &UsageByUser<UserName> {
+        &self.position_requests
     }
 
     /// The next deadline of a response.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.ends.first().map(|(at, _)| *at)
+        self.deadlines.first().map(|(at, _)| *at)
     }
 
     /// The waiting clients.
@@ -90,7 +90,7 @@ impl PendingAcks {
         // An applied command is chosen, so the chosen length includes it.
         let slot = if level == Level::Any { Slot(0) } else { chosen };
         if level == Level::All {
-            self.wait(slot, PendingAck { origin, until, asked: Asked::Write(result) });
+            self.wait(slot, PendingAck { origin, until, request: AckRequest::Write(result) });
         } else {
             effects.reply(origin, Response::Written(WriteDone { result, slot, level_met: true }));
         }
@@ -99,14 +99,14 @@ impl PendingAcks {
     /// Responds to a request for the group's position when every replica has accepted the log up to `slot`, or at
     /// `until`.
     pub(super) fn await_position(&mut self, (origin, user): (Origin, Option<UserName>), slot: Slot, until: Time) {
-        self.askers.add(user.as_ref(), 1);
-        self.wait(slot, PendingAck { origin, until, asked: Asked::Position(user) });
+        self.position_requests.add(user.as_ref(), 1);
+        self.wait(slot, PendingAck { origin, until, request: AckRequest::Position(user) });
     }
 
     fn wait(&mut self, slot: Slot, ack: PendingAck) {
         self.last += 1;
         let key = (slot, self.last);
-        assert!(self.ends.insert((ack.until, key)), "each response has its own number");
+        assert!(self.deadlines.insert((ack.until, key)), "each response has its own number");
         self.waiting.insert(key, ack);
     }
 
@@ -120,7 +120,7 @@ impl PendingAcks {
 
     /// Sends the responses whose deadline has passed, saying that not every replica has the entry.
     pub(super) fn on_timer(&mut self, now: Time, effects: &mut Effects) {
-        while let Some((_, key)) = self.ends.first().copied().filter(|(at, _)| *at <= now) {
+        while let Some((_, key)) = self.deadlines.first().copied().filter(|(at, _)| *at <= now) {
             effects.timer(Timer::LeaderAckDeadline);
             self.end(key, false, effects);
         }
@@ -128,12 +128,12 @@ impl PendingAcks {
 
     fn end(&mut self, key: (Slot, u64), met: bool, effects: &mut Effects) {
         let ack = self.waiting.remove(&key).expect("a response waits until it is sent");
-        assert!(self.ends.remove(&(ack.until, key)), "every waiting response has a deadline");
+        assert!(self.deadlines.remove(&(ack.until, key)), "every waiting response has a deadline");
         let slot = key.0;
-        let response = match ack.asked {
-            Asked::Write(result) => Response::Written(WriteDone { result, slot, level_met: met }),
-            Asked::Position(user) => {
-                self.askers.remove(user.as_ref(), 1);
+        let response = match ack.request {
+            AckRequest::Write(result) => Response::Written(WriteDone { result, slot, level_met: met }),
+            AckRequest::Position(user) => {
+                self.position_requests.remove(user.as_ref(), 1);
                 Response::Position(PositionDone { slot, everywhere: met })
             }
         };
@@ -142,6 +142,6 @@ impl PendingAcks {
 
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
-        assert_eq!(self.waiting.len(), self.ends.len(), "every waiting response has a deadline");
+        assert_eq!(self.waiting.len(), self.deadlines.len(), "every waiting response has a deadline");
     }
 }

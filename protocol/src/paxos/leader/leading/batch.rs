@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::collections::turns::{Queue, Turns};
+use crate::collections::round_robin::{Queue, RoundRobin};
 use crate::ids::{Origin, TxnId};
 use crate::message::command::{COMMAND_LIMIT, Cancel, ClientCommand, Command};
 use crate::model::{Grant, TxnName, UserName};
@@ -19,18 +19,18 @@ use super::acks::AckLevel;
 use super::shares::{LARGE_STEP, Sender};
 
 /// The minimum size in bytes that a command is charged for, because small commands cost time, too.
-const SMALLEST: usize = 96;
+const MIN_COMMAND_BYTES: usize = 96;
 /// Maximum size of waiting clients' commands in bytes: about a second's work, whether they are large or small.
 const WAITING_BYTES: usize = 16 * 1024 * 1024;
 /// If a connection's next command has waited this long, no more of its commands are accepted, so that clients still
 /// wait for the responses to those that are.
-const OLDEST: Span = Span::from_millis(1_000);
+const MAX_QUEUE_DELAY: Span = Span::from_millis(1_000);
 
 /// A client's waiting command.
 #[derive(Clone, Debug)]
-pub(in crate::paxos::leader) struct Pending {
+pub(in crate::paxos::leader) struct PendingCommand {
     pub(super) origin: Origin,
-    pub(super) wanted: AckLevel,
+    pub(super) ack_level: AckLevel,
     pub(super) arrived: Time,
     pub(super) deadline: Span,
     pub(super) command: ClientWork,
@@ -45,18 +45,18 @@ pub(super) enum ClientWork {
 }
 
 /// The bytes that a command is charged for in an entry: never less than its encoding.
-fn room_for(command: &Command) -> usize {
-    command.encoded_len().max(SMALLEST)
+fn charged_bytes(command: &Command) -> usize {
+    command.encoded_len().max(MIN_COMMAND_BYTES)
 }
 
-impl Pending {
+impl PendingCommand {
     /// The bytes that the command is charged for in an entry.
     pub(super) fn bytes(&self) -> usize {
         let bytes = match &self.command {
             ClientWork::Command(command) => (0u8, (command, &self.by)).encoded_len(),
             ClientWork::Cancel(txn, name) => (0u8, (txn, &self.by, name)).encoded_len(),
         };
-        bytes.max(SMALLEST)
+        bytes.max(MIN_COMMAND_BYTES)
     }
 
     /// The command for the log, after it has waited this long.
@@ -72,12 +72,12 @@ impl Pending {
 
 /// The waiting commands of one user.
 #[derive(Clone, Debug, Default)]
-struct OfUser {
-    connections: Turns<u64, VecDeque<Pending>>,
+struct UserQueue {
+    connections: RoundRobin<u64, VecDeque<PendingCommand>>,
     bytes: usize,
 }
 
-impl Queue for OfUser {
+impl Queue for UserQueue {
     fn is_empty(&self) -> bool {
         self.connections.len() == 0
     }
@@ -91,7 +91,7 @@ pub(super) struct Batch {
     // Older ones, which wait for their share, and how many of them each transaction has.
     parked: VecDeque<(Command, usize)>,
     parked_steps: BTreeMap<TxnId, usize>,
-    users: Turns<Option<UserName>, OfUser>,
+    users: RoundRobin<Option<UserName>, UserQueue>,
     bytes: usize,
 }
 
@@ -106,14 +106,14 @@ impl Batch {
 
     /// Whether the commands take at least this many bytes.
     pub(super) fn has_bytes(&self, least: usize) -> bool {
-        // Each takes at least `SMALLEST`, so a long queue need not be added up.
-        let internal = self.internal.iter().chain(&self.parked).take(least.div_ceil(SMALLEST));
+        // Each takes at least `MIN_COMMAND_BYTES`, so a long queue need not be added up.
+        let internal = self.internal.iter().chain(&self.parked).take(least.div_ceil(MIN_COMMAND_BYTES));
         self.bytes + internal.map(|(_, bytes)| bytes).sum::<usize>() >= least
     }
 
     /// Adds a command of this node's roles; returns false if it fits no frame.
     pub(super) fn push_internal(&mut self, command: Command) -> bool {
-        let bytes = room_for(&command);
+        let bytes = charged_bytes(&command);
         if bytes <= COMMAND_LIMIT {
             self.internal.push_back((command, bytes));
         }
@@ -121,14 +121,14 @@ impl Batch {
     }
 
     /// Adds a client's command; returns false if too many commands wait already, or have waited too long.
-    pub(super) fn push(&mut self, pending: Pending) -> bool {
+    pub(super) fn push(&mut self, pending: PendingCommand) -> bool {
         let bytes = pending.bytes();
         let user = pending.by.user().cloned();
         let connection = pending.origin.connection;
         let own = self.users.get(&user);
         let pool = Pool { limit: WAITING_BYTES, used: self.bytes, own: Some(own.map_or(0, |own| own.bytes)) };
         let first = own.and_then(|own| own.connections.get(&connection)?.front());
-        let is_old = first.is_some_and(|first| pending.arrived.since(first.arrived) >= OLDEST);
+        let is_old = first.is_some_and(|first| pending.arrived.since(first.arrived) >= MAX_QUEUE_DELAY);
         if bytes > COMMAND_LIMIT || is_old || !pending.by.may_take(bytes, pool) {
             return false;
         }
@@ -173,7 +173,7 @@ impl Batch {
                     let steps: Vec<_> = command.steps().collect();
                     self.internal.pop_front();
                     for step in steps.into_iter().rev() {
-                        let bytes = room_for(&step);
+                        let bytes = charged_bytes(&step);
                         self.internal.push_front((step, bytes));
                     }
                 }
@@ -183,7 +183,7 @@ impl Batch {
     }
 
     /// The next command of a client whose user is not `blocked`, if it fits in `space` bytes.
-    pub(super) fn pop(&mut self, space: usize, blocked: &[Sender]) -> Option<Pending> {
+    pub(super) fn pop(&mut self, space: usize, blocked: &[Sender]) -> Option<PendingCommand> {
         if !blocked.is_empty() && !self.users.skip_to(|user| !blocked.contains(&Sender::User(user.clone()))) {
             return None;
         }
@@ -218,11 +218,11 @@ mod tests {
     use crate::ids::{AccountId, TransferId};
     use crate::model::UserRole;
 
-    fn cancel(connection: u64, millis: u64) -> Pending {
+    fn cancel(connection: u64, millis: u64) -> PendingCommand {
         let txn = TxnId { id: TransferId(1), first: AccountId(1) };
-        Pending {
+        PendingCommand {
             origin: Origin { connection, correlation: millis },
-            wanted: AckLevel::Result,
+            ack_level: AckLevel::Result,
             arrived: Time(0) + Span::from_millis(millis),
             deadline: Span::from_millis(10_000),
             command: ClientWork::Cancel(txn, None),
@@ -230,8 +230,8 @@ mod tests {
         }
     }
 
-    fn of(user: &str, connection: u64) -> Pending {
-        Pending { by: Grant::new(user.parse().unwrap(), &[], None, None).unwrap(), ..cancel(connection, 0) }
+    fn of(user: &str, connection: u64) -> PendingCommand {
+        PendingCommand { by: Grant::new(user.parse().unwrap(), &[], None, None).unwrap(), ..cancel(connection, 0) }
     }
 
     #[test]
@@ -255,8 +255,8 @@ mod tests {
         assert!((0..100).all(|_| batch.push(of("modest", 20))));
         while batch.push(cancel(21, 0)) {}
         let passes = [UserRole::Poster, UserRole::Manager, UserRole::Operator].map(|role| {
-            let by = Grant::new(role.word().parse().unwrap(), &[role], None, None).unwrap();
-            batch.push(Pending { by, ..cancel(22, 0) })
+            let by = Grant::new(role.as_str().parse().unwrap(), &[role], None, None).unwrap();
+            batch.push(PendingCommand { by, ..cancel(22, 0) })
         });
         assert_eq!(passes, [false, true, true]);
         batch.check();

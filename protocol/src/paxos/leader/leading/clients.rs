@@ -1,18 +1,18 @@
 //! Converts client requests for the leader.
 
 use crate::ids::Origin;
-use crate::message::client::{Call, CancelCall, DEADLINE_LIMIT, ReadCall, Why};
+use crate::message::client::{Call, CancelCall, DEADLINE_LIMIT, ReadCall, RefusalReason};
 use crate::message::command::CommandKind;
 use crate::message::cut::CutCall;
 use crate::message::level::{PositionCall, WriteCall};
-use crate::message::local::{QueryTicket, Read, ReadTicket};
-use crate::message::members::{MembersCall, RaiseCall};
+use crate::message::local::{PendingRead, QueryTicket, ReadTicket};
+use crate::message::members::{FinalizeUpgradeCall, MembersCall};
 use crate::message::operator::{LeaderTransferCall, OperatorCall, ReplaceDiskCall};
 use crate::model::Grant;
 use crate::time::{Span, Time};
 
-use super::acks::{AckLevel, give_up};
-use super::batch::{ClientWork, Pending};
+use super::acks::{AckLevel, level_deadline};
+use super::batch::{ClientWork, PendingCommand};
 
 /// A client's request to a leader.
 #[derive(Debug)]
@@ -20,25 +20,37 @@ pub(in crate::paxos::leader) enum ClientCall {
     LeaderTransfer(LeaderTransferCall),
     ReplaceDisk(ReplaceDiskCall),
     ChangeMembers(MembersCall),
-    Raise(RaiseCall),
-    Command(Pending),
+    FinalizeUpgrade(FinalizeUpgradeCall),
+    Command(PendingCommand),
     Position(PositionCall, Grant),
-    Read(Read),
+    Read(PendingRead),
     Cut(CutCall, Grant),
 }
 
 impl ClientCall {
     /// Converts a request received at `now`; returns an error if no leader accepts it.
-    pub(in crate::paxos::leader) fn new(origin: Origin, call: Call, by: Grant, now: Time) -> Result<ClientCall, Why> {
+    pub(in crate::paxos::leader) fn new(
+        origin: Origin,
+        call: Call,
+        by: Grant,
+        now: Time,
+    ) -> Result<ClientCall, RefusalReason> {
         let pending = |deadline: Span, wanted, command| {
             let deadline = deadline.min(DEADLINE_LIMIT);
-            ClientCall::Command(Pending { origin, wanted, arrived: now, deadline, command, by: by.clone() })
+            ClientCall::Command(PendingCommand {
+                origin,
+                ack_level: wanted,
+                arrived: now,
+                deadline,
+                command,
+                by: by.clone(),
+            })
         };
         Ok(match call {
             Call::Operator(OperatorCall::LeaderTransfer(call)) => ClientCall::LeaderTransfer(call),
             Call::Operator(OperatorCall::ReplaceDisk(call)) => ClientCall::ReplaceDisk(call),
             Call::Operator(OperatorCall::ChangeMembers(call)) => ClientCall::ChangeMembers(call),
-            Call::Operator(OperatorCall::Raise(call)) => ClientCall::Raise(call),
+            Call::Operator(OperatorCall::FinalizeUpgrade(call)) => ClientCall::FinalizeUpgrade(call),
             // The coordinator handles coordinated commands.
             Call::Command(command) if !command.kind.is_coordinated() => {
                 pending(command.deadline, AckLevel::Result, ClientWork::Command(command))
@@ -48,26 +60,26 @@ impl ClientCall {
             }
             Call::Write(WriteCall { level, command }) => match command.kind {
                 CommandKind::Transfers | CommandKind::Transaction => {
-                    let wanted = AckLevel::At(level, give_up(now, command.deadline));
+                    let wanted = AckLevel::At(level, level_deadline(now, command.deadline));
                     pending(command.deadline, wanted, ClientWork::Command(command))
                 }
-                kind if kind.is_coordinated() => return Err(Why::Level),
-                _ => return Err(Why::Malformed),
+                kind if kind.is_coordinated() => return Err(RefusalReason::Level),
+                _ => return Err(RefusalReason::Malformed),
             },
             Call::Cut(call) => ClientCall::Cut(CutCall { deadline: call.deadline.min(DEADLINE_LIMIT), ..call }, by),
             Call::Position(call) => ClientCall::Position(call, by),
-            Call::Read(ReadCall { account, deadline, .. }) => ClientCall::Read(Read::Account(ReadTicket {
+            Call::Read(ReadCall { account, deadline, .. }) => ClientCall::Read(PendingRead::Account(ReadTicket {
                 origin,
                 account,
                 deadline: deadline.min(DEADLINE_LIMIT),
                 by,
             })),
-            Call::Query(query) if query.is_sound() => {
+            Call::Query(query) if query.is_valid() => {
                 let operations = query.operations.into();
                 let deadline = query.deadline.min(DEADLINE_LIMIT);
-                ClientCall::Read(Read::Query(QueryTicket { origin, operations, deadline, by }))
+                ClientCall::Read(PendingRead::Query(QueryTicket { origin, operations, deadline, by }))
             }
-            _ => return Err(Why::Malformed),
+            _ => return Err(RefusalReason::Malformed),
         })
     }
 }

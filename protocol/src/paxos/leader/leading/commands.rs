@@ -7,7 +7,8 @@ use crate::ids::{CommandRef, Origin, Slot};
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
 use crate::message::client::{
-    CreatedDone, OutcomeDone, Refused, Response, TransactionDone, TransactionItem, TransactionsDone, TransfersDone, Why,
+    CreatedDone, OutcomeDone, RefusalReason, Refused, Response, TransactionDone, TransactionItem, TransactionsDone,
+    TransfersDone,
 };
 use crate::message::command::Command;
 use crate::message::level::{Level, WriteDone, WriteResult};
@@ -22,25 +23,25 @@ use crate::time::{Span, Time};
 use crate::wire::codec::Nothing;
 
 use super::acks::{AckLevel, PendingAcks};
-use super::batch::{Batch, ClientWork, Pending};
-use super::gathering::{ENOUGH_BYTES, Gathering};
-use super::relief::{self, Passing, Thinned};
+use super::batch::{Batch, ClientWork, PendingCommand};
+use super::gathering::{BatchDelay, ENOUGH_BYTES};
+use super::load_shedding::{self, AdmittedPart, PartialBatch};
 use super::shares::Shares;
 
 /// Maximum size of an entry's commands in bytes; a larger command gets its own entry. Limited, because one step copies
 /// the entry for up to six followers.
 const ENTRY_BYTES: usize = 512 * 1024;
 /// Maximum number of waiting commands that are refused at once.
-const REFUSED_SLICE: usize = 256;
+const MAX_REFUSALS_PER_STEP: usize = 256;
 /// The refusal of a command for lack of capacity: about a second's work is waiting, or memory is full.
-const OVERLOADED: Refused = Refused { why: Why::Overloaded, leader: None, after: Span::from_millis(50) };
+const OVERLOADED: Refused = Refused { why: RefusalReason::Overloaded, leader: None, after: Span::from_millis(50) };
 
 /// The commands that are not applied yet, and the clients that wait for their results.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Commands {
     batch: Batch,
     // The clients of the proposed commands.
-    waiting: BTreeMap<CommandRef, Waiting>,
+    waiting: BTreeMap<CommandRef, WaitingClient>,
     // Commands acknowledged when their entry is on the local disk, in the order of the log.
     unwritten: VecDeque<CommandRef>,
     // Whether the last entry had no space for any of the waiting clients' commands.
@@ -50,14 +51,14 @@ pub(super) struct Commands {
     pub(super) is_memory_low: bool,
     pub(super) open: OpenShards,
     pub(super) shares: Shares,
-    pub(super) gathering: Gathering,
+    pub(super) gathering: BatchDelay,
 }
 
 /// A client that waits for the response to a command in the log.
 #[derive(Clone, Debug)]
-struct Waiting {
+struct WaitingClient {
     origin: Origin,
-    wanted: AckLevel,
+    ack_level: AckLevel,
     // For a batch: the results so far, and the number still missing once the entry is applied.
     items: Vec<ItemResult>,
     open: Option<u32>,
@@ -68,21 +69,12 @@ struct Waiting {
     at_once: bool,
     held: Vec<TransactionItem>,
     // Set if only a part of the batch was proposed.
-    thinned: Option<Box<Thinned>>,
+    partial: Option<Box<PartialBatch>>,
 }
 
-impl Waiting {
-    fn new(origin: Origin, ack_level: AckLevel, at_once: bool, partial: Option<Box<Thinned>>) -> Waiting {
-        Waiting {
-            origin,
-            wanted: ack_level,
-            items: Vec::new(),
-            open: None,
-            early: 0,
-            at_once,
-            held: Vec::new(),
-            thinned: partial,
-        }
+impl WaitingClient {
+    fn new(origin: Origin, ack_level: AckLevel, at_once: bool, partial: Option<Box<PartialBatch>>) -> WaitingClient {
+        WaitingClient { origin, ack_level, items: Vec::new(), open: None, early: 0, at_once, held: Vec::new(), partial }
     }
 
     fn is_complete(&self) -> bool {
@@ -91,7 +83,7 @@ impl Waiting {
 
     /// Adds a result. Returns the response once it is complete.
     fn on_result(&mut self, mut result: CommandResult) -> Option<Response> {
-        if let Some(partial) = &self.thinned {
+        if let Some(partial) = &self.partial {
             partial.restore(&mut result);
         }
         match result {
@@ -136,7 +128,7 @@ impl Waiting {
             }
             (response, _) => {
                 let early = std::mem::take(&mut self.held);
-                let open = response.late().len().checked_sub(early.len());
+                let open = response.waiting_indexes().len().checked_sub(early.len());
                 self.open = Some(open.expect("only those that wait have late results") as u32);
                 effects.reply(self.origin, response);
                 for item in early {
@@ -160,15 +152,19 @@ impl Commands {
 
     /// Decides whether a client's command is proposed in full (`None`), in part, or refused. `waited` is the time since
     /// its arrival.
-    fn admit(&self, pending: &mut Pending, waited: Span) -> Result<Option<Box<Thinned>>, Refused> {
+    fn admit(&self, pending: &mut PendingCommand, waited: Span) -> Result<Option<Box<PartialBatch>>, Refused> {
         match &mut pending.command {
-            _ if waited >= pending.deadline => Err(Refused { why: Why::Expired, leader: None, after: Span(0) }),
+            _ if waited >= pending.deadline => {
+                Err(Refused { why: RefusalReason::Expired, leader: None, after: Span(0) })
+            }
             ClientWork::Cancel(..) if self.pressure == Pressure::Exhausted => Err(OVERLOADED),
-            ClientWork::Command(command) if self.pressure.is_full() => match relief::sift(command, self.pressure) {
-                Passing::All => Ok(None),
-                Passing::Part(partial) => Ok(Some(Box::new(partial))),
-                Passing::Nothing => Err(OVERLOADED),
-            },
+            ClientWork::Command(command) if self.pressure.is_full() => {
+                match load_shedding::admit(command, self.pressure) {
+                    AdmittedPart::All => Ok(None),
+                    AdmittedPart::Part(partial) => Ok(Some(Box::new(partial))),
+                    AdmittedPart::Nothing => Err(OVERLOADED),
+                }
+            }
             _ => Ok(None),
         }
     }
@@ -188,13 +184,13 @@ impl Commands {
             }
             let kind = command.kind();
             if !self.batch.push_internal(command) {
-                effects.note(Event::IgnoreMalformed, format!("a {kind} command is too large for a log entry"));
+                effects.notice(Event::IgnoreMalformed, format!("a {kind} command is too large for a log entry"));
             }
         }
     }
 
     /// Adds a client's command, or refuses it if too many are waiting.
-    pub(super) fn push(&mut self, pending: Pending, effects: &mut Effects) {
+    pub(super) fn push(&mut self, pending: PendingCommand, effects: &mut Effects) {
         let origin = pending.origin;
         self.shares.on_command(&pending.by, pending.arrived);
         if !self.batch.push(pending) {
@@ -204,8 +200,8 @@ impl Commands {
 
     /// Refuses all clients' commands that are not proposed yet, because the group stopped writing.
     pub(super) fn refuse(&mut self, cx: &mut Context<'_>) {
-        let refused = |origin| (origin, Response::refused(Why::NoQuorum));
-        cx.common.answers.tell(self.batch.take_clients().into_origins().map(refused), cx.effects);
+        let refused = |origin| (origin, Response::refused(RefusalReason::NoQuorum));
+        cx.common.answers.send(self.batch.take_clients().into_origins().map(refused), cx.effects);
     }
 
     /// The commands of the entry at `slot`; `None` if there are none, or they wait for more. Refuses clients' commands
@@ -241,7 +237,7 @@ impl Commands {
                 Err(refusal) => {
                     effects.reply(pending.origin, Response::Refused(refusal));
                     refused += 1;
-                    if refused == REFUSED_SLICE {
+                    if refused == MAX_REFUSALS_PER_STEP {
                         effects.push(Effect::Continue); // After a pause, thousands may have expired.
                         break;
                     }
@@ -253,14 +249,16 @@ impl Commands {
             let position = CommandRef { slot, index: commands.len() as u32 };
             let at_once =
                 matches!(&pending.command, ClientWork::Command(request) if request.kind.is_answered_at_once());
-            if let (AckLevel::At(Level::Any, until), ClientWork::Command(command)) = (pending.wanted, &pending.command)
-                && !self.open.take(command, commands.is_empty())
+            if let (AckLevel::At(Level::Any, until), ClientWork::Command(command)) =
+                (pending.ack_level, &pending.command)
+                && !self.open.accepts(command, commands.is_empty())
             {
-                pending.wanted = AckLevel::At(Level::Session, until); // The client gets the real results.
+                pending.ack_level = AckLevel::At(Level::Session, until); // The client gets the real results.
             }
-            let before = self.waiting.insert(position, Waiting::new(pending.origin, pending.wanted, at_once, partial));
+            let before =
+                self.waiting.insert(position, WaitingClient::new(pending.origin, pending.ack_level, at_once, partial));
             assert!(before.is_none(), "each command has its own place in the log");
-            if matches!(pending.wanted, AckLevel::At(Level::Any, _)) {
+            if matches!(pending.ack_level, AckLevel::At(Level::Any, _)) {
                 assert!(self.unwritten.back().is_none_or(|last| *last < position), "commands are proposed in order");
                 self.unwritten.push_back(position);
             }
@@ -304,7 +302,7 @@ impl Commands {
             return;
         }
         let origin = waiting.origin;
-        let wanted = waiting.wanted;
+        let wanted = waiting.ack_level;
         self.waiting.remove(&output.command);
         acks.answer(origin, wanted, response, chosen, effects);
     }
@@ -332,7 +330,7 @@ mod tests {
     use crate::message::command::{ClientCommand, CommandKind};
     use crate::message::command::{Decide, Resolve, Verdict};
     use crate::message::moves::{Handover, MoveCommand, ShardSummary};
-    use crate::model::{Grant, KEY_LIMIT, Key, Reply, Rows, Transfer, UserName};
+    use crate::model::{Grant, KEY_LIMIT, Key, Reply, ScanRows, Transfer, UserName};
     use crate::paxos::leader::leading::ClientCall;
     use crate::placement::layout::{AccountRange, Layout};
     use crate::placement::map::ShardMap;
@@ -350,8 +348,14 @@ mod tests {
             let command = ClientWork::Cancel(TxnId { id: TransferId(1), first: AccountId(1) }, None);
             let origin = Origin { connection: 1, correlation: slot };
             let by = Grant::UNRESTRICTED;
-            let pending =
-                Pending { origin, wanted: AckLevel::Result, arrived: Time(0), deadline: Span(1), command, by };
+            let pending = PendingCommand {
+                origin,
+                ack_level: AckLevel::Result,
+                arrived: Time(0),
+                deadline: Span(1),
+                command,
+                by,
+            };
             commands.push(pending, &mut effects);
             matches!(commands.next_entry(Slot(slot), Time(0), &mut effects).unwrap()[0], Command::Cancel(_))
         });
@@ -364,7 +368,7 @@ mod tests {
 
     /// A decision whose replies are `scans` keys of the maximum length.
     fn decision(scans: usize) -> Command {
-        let replies = vec![Reply::Rows(Rows { rows: Vec::new(), next: Key::new(vec![b'k'; KEY_LIMIT]) }); scans];
+        let replies = vec![Reply::Rows(ScanRows { rows: Vec::new(), next: Key::new(vec![b'k'; KEY_LIMIT]) }); scans];
         let txn = TxnId::default();
         let attempt = Attempt::default();
         Command::Decide(Decide { txn, attempt, verdict: Verdict::Commit, at: Moment::default(), replies })
@@ -414,7 +418,10 @@ mod tests {
             let by = Grant::new(user.parse().unwrap(), &[], None, None).unwrap();
             let origin = Origin::default();
             let wanted = AckLevel::Result;
-            self.0.push(Pending { origin, wanted, arrived: Time(0), deadline, command, by }, &mut effects());
+            self.0.push(
+                PendingCommand { origin, ack_level: wanted, arrived: Time(0), deadline, command, by },
+                &mut effects(),
+            );
         }
 
         /// The commands that can be proposed now, each as its user or its kind.
@@ -481,7 +488,7 @@ mod tests {
         // Only the first bundle of transactions has a step that must wait.
         let later =
             [0, 1].map(resolve).into_iter().chain([Command::Bundle(Bundle::default())]).chain([2, 3].map(resolve));
-        let later = crate::message::bundle::bundled(later, GroupId(9));
+        let later = crate::message::bundle::bundle_commands(later, GroupId(9));
         leader.0.push_internal([vec![decision(2100); 2], later].concat(), Time(0), &mut effects());
         assert_eq!((leader.proposed(0).as_str(), leader.0.len()), ("Decide Resolve Bundle TxnBundle", 2));
         leader.apply(1);
@@ -494,7 +501,7 @@ mod tests {
     fn a_deadline_beyond_the_limit_counts_as_the_limit() {
         let call = Call::Cancel(CancelCall { txn: TxnId::default(), deadline: Span(u64::MAX), name: None });
         let call = ClientCall::new(Origin::default(), call, Grant::UNRESTRICTED, Time(0));
-        assert!(matches!(call, Ok(ClientCall::Command(Pending { deadline: DEADLINE_LIMIT, .. }))), "{call:?}");
+        assert!(matches!(call, Ok(ClientCall::Command(PendingCommand { deadline: DEADLINE_LIMIT, .. }))), "{call:?}");
     }
 
     #[test]
@@ -509,8 +516,14 @@ mod tests {
         let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
         let wanted = AckLevel::At(Level::Any, Time(1));
         let command = ClientWork::Command(command);
-        let write =
-            Pending { origin: Origin::default(), wanted, arrived: Time(0), deadline, command, by: Grant::UNRESTRICTED };
+        let write = PendingCommand {
+            origin: Origin::default(),
+            ack_level: wanted,
+            arrived: Time(0),
+            deadline,
+            command,
+            by: Grant::UNRESTRICTED,
+        };
         let mut is_acknowledged = |commands: &mut Commands, slot: Slot| {
             commands.push(write.clone(), &mut effects);
             commands.next_entry(slot, Time(0), &mut effects);

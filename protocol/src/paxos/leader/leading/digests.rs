@@ -15,75 +15,75 @@ use crate::quorum::Quorum;
 use crate::role::Event;
 
 /// Number of digests kept per node, because one may be a few positions behind the others.
-const KEEP: usize = 4;
+const DIGESTS_PER_NODE: usize = 4;
 
 /// The digests reported by the replicas.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Digests {
     // The last digests of each node, the newest at the end.
-    told: BTreeMap<NodeId, Vec<StateDigest>>,
-    differ: Vec<NodeId>,
+    reported: BTreeMap<NodeId, Vec<StateDigest>>,
+    diverged: Vec<NodeId>,
 }
 
 impl Digests {
     /// The nodes whose states differ: the minority, or all if there is no majority. Empty if all agree.
-    pub(super) fn differ(&self) -> &[NodeId] {
-        &self.differ
+    pub(super) fn diverged(&self) -> &[NodeId] {
+        &self.diverged
     }
 
     /// Handles a digest in a response to a heartbeat. Returns whether the set of diverged nodes has changed.
     pub(super) fn on_digest(&mut self, node: NodeId, digest: StateDigest, cx: &mut Context<'_>) -> bool {
         planted!(Bug::DigestIgnored => return false, else {});
-        let before = self.differ.clone();
-        self.note(node, digest, cx.common.majority());
-        if self.differ == before {
+        let before = self.diverged.clone();
+        self.record(node, digest, cx.common.majority());
+        if self.diverged == before {
             return false;
         }
         let slot = digest.slot;
-        if self.differ.is_empty() {
+        if self.diverged.is_empty() {
             let detail = format!("the replicas agree again after {slot} entries: writing goes on");
-            cx.effects.note(Event::Agreed, detail);
+            cx.effects.notice(Event::Agreed, detail);
         } else {
-            let names = self.differ.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let names = self.diverged.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             let detail = format!("the state of {names} differs after {slot} entries: the group writes nothing more");
-            cx.effects.note(Event::Diverged, detail);
+            cx.effects.notice(Event::Diverged, detail);
         }
         true
     }
 
     /// Records a digest. A second one for the same position replaces the first, because the replica may have restarted.
-    fn note(&mut self, node: NodeId, digest: StateDigest, quorum: Quorum) {
-        let reported = self.told.entry(node).or_default();
+    fn record(&mut self, node: NodeId, digest: StateDigest, quorum: Quorum) {
+        let reported = self.reported.entry(node).or_default();
         if reported.last() == Some(&digest) {
             return;
         }
         reported.retain(|other| other.slot != digest.slot);
         reported.push(digest);
-        reported.drain(..reported.len().saturating_sub(KEEP));
-        self.judge(quorum);
+        reported.drain(..reported.len().saturating_sub(DIGESTS_PER_NODE));
+        self.compare(quorum);
     }
 
     /// Removes the digests of a node whose replica was replaced.
     pub(super) fn forget(&mut self, node: NodeId, quorum: Quorum) {
-        self.told.remove(&node);
-        self.judge(quorum);
+        self.reported.remove(&node);
+        self.compare(quorum);
     }
 
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
-        assert!(self.differ.iter().all(|node| self.told.contains_key(node)), "only reported states differ");
+        assert!(self.diverged.iter().all(|node| self.reported.contains_key(node)), "only reported states differ");
     }
 
     /// Compares each node with the others at the last position that it shares with any of them. Earlier differences do
     /// not matter once the states are equal.
-    fn judge(&mut self, quorum: Quorum) {
+    fn compare(&mut self, quorum: Quorum) {
         let shared = |node: &NodeId| {
-            let others = || self.told.iter().filter(|(other, _)| *other != node).flat_map(|(_, reported)| reported);
-            let slots = self.told[node].iter().map(|digest| digest.slot);
+            let others = || self.reported.iter().filter(|(other, _)| *other != node).flat_map(|(_, reported)| reported);
+            let slots = self.reported[node].iter().map(|digest| digest.slot);
             slots.filter(|slot| others().any(|other| other.slot == *slot)).max()
         };
         let mut diverged = Vec::new();
-        for slot in self.told.keys().filter_map(shared) {
+        for slot in self.reported.keys().filter_map(shared) {
             let values = self.at(slot);
             let majority_value =
                 values.values().find(|value| quorum.is_quorum(values.values().filter(|other| other == value).count()));
@@ -94,14 +94,14 @@ impl Digests {
         }
         diverged.sort_unstable();
         diverged.dedup();
-        self.differ = diverged;
+        self.diverged = diverged;
     }
 
     fn at(&self, slot: Slot) -> BTreeMap<NodeId, u128> {
         let at_slot = |reported: &Vec<StateDigest>| {
             reported.iter().find(|digest| digest.slot == slot).map(|digest| digest.digest)
         };
-        self.told.iter().filter_map(|(node, reported)| Some((*node, at_slot(reported)?))).collect()
+        self.reported.iter().filter_map(|(node, reported)| Some((*node, at_slot(reported)?))).collect()
     }
 }
 
@@ -115,9 +115,9 @@ mod tests {
     fn differ(reported: &[(u16, u64, u128)]) -> Vec<u16> {
         let mut digests = Digests::default();
         for (node, slot, digest) in reported {
-            digests.note(NodeId(*node), StateDigest { slot: Slot(*slot), digest: *digest }, Quorum::new(3));
+            digests.record(NodeId(*node), StateDigest { slot: Slot(*slot), digest: *digest }, Quorum::new(3));
         }
-        digests.differ().iter().map(|node| node.0).collect()
+        digests.diverged().iter().map(|node| node.0).collect()
     }
 
     #[test]
@@ -141,9 +141,9 @@ mod tests {
     fn digests_of_a_replaced_replica_are_forgotten() {
         let mut digests = Digests::default();
         for (node, digest) in [(1, 7), (2, 7), (3, 6)] {
-            digests.note(NodeId(node), StateDigest { slot: Slot(8), digest }, Quorum::new(3));
+            digests.record(NodeId(node), StateDigest { slot: Slot(8), digest }, Quorum::new(3));
         }
         digests.forget(NodeId(3), Quorum::new(3));
-        assert!(digests.differ().is_empty());
+        assert!(digests.diverged().is_empty());
     }
 }

@@ -14,10 +14,10 @@ use crate::message::members::FollowerStatus;
 use crate::message::memory::Pressure;
 use crate::message::paxos::{Accepted, Acknowledged, HeartbeatAck, Promise};
 use crate::model::Member;
-use crate::paxos::leader::candidate::Promised;
+use crate::paxos::leader::candidate::PromisedReplica;
 use crate::paxos::leader::common::Common;
 use crate::paxos::membership::Membership;
-use crate::paxos::memory::Reached;
+use crate::paxos::peer_progress::AcceptedPosition;
 use crate::planted::{Bug, planted};
 use crate::time::{Span, Time};
 
@@ -31,7 +31,7 @@ pub(super) struct Followers {
     own: NodeId,
     all: BTreeMap<NodeId, Follower>,
     // Numbers the requests for promises.
-    questions: u64,
+    last_request: u64,
 }
 
 /// What a leader knows about the replica on a node.
@@ -43,26 +43,26 @@ pub(super) struct Follower {
     pub(super) voter: Option<ReplicaId>,
     pub(super) synchronised: bool,
     pub(super) accepted: Slot,
-    pub(super) heard: Time,
+    pub(super) last_heard: Time,
     // The chosen length and the version of the members on its disk.
     chosen: Slot,
     pub(super) members: ReplicaId,
     // `None` until its process has responded to a heartbeat.
-    condition: Option<Condition>,
+    condition: Option<FollowerHealth>,
     // When the connection to it last broke.
     connection_lost: Option<Time>,
     // The missing entries last sent to it, and when.
     resent: Option<(Range<Slot>, Time)>,
-    life: Option<Life>,
+    process: Option<FollowerProcess>,
     // The first request for a promise whose response counts. Responses to earlier ones are of a replaced replica.
-    first_question: u64,
+    first_request: u64,
 }
 
 /// The state of a follower's disk and memory.
 #[derive(Clone, Copy, Debug)]
-struct Condition {
+struct FollowerHealth {
     // The bytes that copies of shards may take on its disk.
-    room: u64,
+    free_space: u64,
     is_memory_full: bool,
     disk: Pressure,
     has_hole: bool,
@@ -73,20 +73,20 @@ struct Condition {
 /// If another process answers a request that was made after this one had responded, it started later. Its disk then
 /// must have everything that this process had promised and acknowledged, or it is an old copy.
 #[derive(Clone, Copy, Debug)]
-struct Life {
+struct FollowerProcess {
     incarnation: Incarnation,
     number: u64,
     // The number of the last request when this process last responded.
-    question: u64,
+    last_request: u64,
     // The greatest length that this process, or an earlier one, has acknowledged under this ballot.
     acknowledged: Slot,
     // `None` until this process has responded to a heartbeat.
-    levels: Option<LevelReport>,
+    formats: Option<FormatReport>,
 }
 
 /// The format versions in the latest response of a process to a heartbeat.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LevelReport {
+pub(super) struct FormatReport {
     pub(super) round: u64,
     pub(super) known: u8,
     pub(super) stored: u8,
@@ -101,12 +101,12 @@ impl Follower {
             members: ReplicaId(0),
             synchronised: false,
             accepted: Slot(0),
-            heard: now,
+            last_heard: now,
             condition: None,
             connection_lost: None,
             resent: None,
-            life: None,
-            first_question: 0,
+            process: None,
+            first_request: 0,
         }
     }
 
@@ -119,8 +119,8 @@ impl Follower {
         self.condition.map(|health| health.has_hole)
     }
 
-    fn room(&self) -> Option<u64> {
-        self.condition.map(|health| health.room)
+    fn free_space(&self) -> Option<u64> {
+        self.condition.map(|health| health.free_space)
     }
 
     fn is_memory_full(&self) -> bool {
@@ -138,13 +138,13 @@ impl Follower {
     }
 
     /// The format versions that the follower's current process has reported.
-    pub(super) fn levels(&self) -> Option<LevelReport> {
-        self.life.filter(|_| self.promised.is_some())?.levels
+    pub(super) fn formats(&self) -> Option<FormatReport> {
+        self.process.filter(|_| self.promised.is_some())?.formats
     }
 
     /// Whether the follower has reported that it does not support a format version.
     pub(super) fn is_older_than(&self, version: u8) -> bool {
-        self.levels().is_some_and(|report| report.known < version)
+        self.formats().is_some_and(|report| report.known < version)
     }
 
     /// Whether it has promised, and responded recently.
@@ -153,7 +153,7 @@ impl Follower {
     }
 
     fn has_responded_within(&self, timeout: Span, now: Time) -> bool {
-        self.promised.is_some() && now.since(self.heard) < timeout
+        self.promised.is_some() && now.since(self.last_heard) < timeout
     }
 
     /// Whether it is a voter, and knows that.
@@ -162,40 +162,42 @@ impl Follower {
         self.voter.is_some_and(|voter| is_founder(voter) || self.members >= voter)
     }
 
-    fn is_alive(&self, process_nonce: u64) -> bool {
-        self.life.is_some_and(|known| known.number == process_nonce)
+    fn is_process(&self, process_nonce: u64) -> bool {
+        self.process.is_some_and(|known| known.number == process_nonce)
     }
 
     /// Whether a promise is new, and not a late one of an earlier process.
-    pub(super) fn is_news(&self, promise: &Promise) -> bool {
-        let counts = self.promised.is_some() && self.is_alive(promise.life);
-        let is_late = self.life.is_some_and(|known| promise.question <= known.question);
-        !counts && !is_late && promise.question >= self.first_question
+    pub(super) fn is_new_promise(&self, promise: &Promise) -> bool {
+        let counts = self.promised.is_some() && self.is_process(promise.process_nonce);
+        let is_late = self.process.is_some_and(|known| promise.request_number <= known.last_request);
+        !counts && !is_late && promise.request_number >= self.first_request
     }
 
     /// Whether a restarted replica has lost something that it had promised or acknowledged under `ballot`. A possibly
     /// truncated log may have lost entries, but no promise.
-    pub(super) fn has_lost(&self, ballot: Ballot, promise: &Promise) -> bool {
-        let before =
-            self.life.filter(|before| before.incarnation == promise.incarnation && before.number != promise.life);
+    pub(super) fn has_lost_state(&self, ballot: Ballot, promise: &Promise) -> bool {
+        let before = self
+            .process
+            .filter(|before| before.incarnation == promise.incarnation && before.number != promise.process_nonce);
         let shown = (promise.accepted, promise.reached);
-        let has_less =
-            |before: Life| promise.recovered < ballot || !promise.maybe_truncated && shown < before.reached(ballot);
+        let has_less = |before: FollowerProcess| {
+            promise.recovered < ballot || !promise.maybe_truncated && shown < before.reached(ballot)
+        };
         planted!(Bug::OldCopyVotes => false, else before.is_some_and(has_less))
     }
 }
 
-impl Life {
+impl FollowerProcess {
     /// The ballot and length that its disk certainly has.
-    fn reached(&self, ballot: Ballot) -> Reached {
-        if self.acknowledged == Slot(0) { Reached::default() } else { (ballot, self.acknowledged) }
+    fn reached(&self, ballot: Ballot) -> AcceptedPosition {
+        if self.acknowledged == Slot(0) { AcceptedPosition::default() } else { (ballot, self.acknowledged) }
     }
 }
 
 impl Followers {
-    /// Creates an empty set, which [`follow`](Self::follow) fills.
+    /// Creates an empty set, which [`update_members`](Self::update_members) fills.
     pub(super) fn new(common: &Common) -> Followers {
-        Followers { own: common.config.node, all: BTreeMap::new(), questions: 0 }
+        Followers { own: common.config.node, all: BTreeMap::new(), last_request: 0 }
     }
 
     /// The follower on a node of the group.
@@ -228,7 +230,7 @@ impl Followers {
 
     /// The length that a quorum has accepted under this ballot.
     pub(super) fn accepted_by_quorum(&self, membership: &Membership) -> Slot {
-        planted!(Bug::OwnDiskAlone => self.written(), else membership.length(|member| self.accepted_by(member)))
+        planted!(Bug::OwnDiskAlone => self.written(), else membership.quorum_length(|member| self.accepted_by(member)))
     }
 
     /// The length that all voters have accepted under this ballot. Learners do not count, so they cannot delay writes
@@ -238,7 +240,7 @@ impl Followers {
     }
 
     /// The length that all full replicas have on their disks as chosen: the voters, and the learners that may soon be.
-    pub(super) fn kept(&self, membership: &Membership) -> Slot {
+    pub(super) fn chosen_on_all_disks(&self, membership: &Membership) -> Slot {
         let voters = membership.voters().filter(|member| !member.incarnation.is_witness());
         let voters = voters.map(|member| self.member(member).map_or(Slot(0), |follower| follower.chosen));
         let joining = membership.known().into_iter().flat_map(|members| &members.change.add);
@@ -255,11 +257,12 @@ impl Followers {
 
     /// The bytes that copies of shards may take on the disks of all responding voters; `None` until this node's one is
     /// known.
-    pub(super) fn room(&self, common: &Common) -> Option<u64> {
-        let own = self.get(self.own)?.room()?;
+    pub(super) fn free_space(&self, common: &Common) -> Option<u64> {
+        let own = self.get(self.own)?.free_space()?;
         let voters = self.all.values().filter(|follower| follower.voter.is_some() && follower.responds(common));
         // A copy only passes through the log of a witness.
-        let sizes = voters.filter_map(|follower| follower.room().filter(|bytes| *bytes == 0 || !follower.is_witness()));
+        let sizes =
+            voters.filter_map(|follower| follower.free_space().filter(|bytes| *bytes == 0 || !follower.is_witness()));
         Some(sizes.fold(own, u64::min))
     }
 
@@ -310,7 +313,7 @@ impl Followers {
     /// Whether a quorum of these members has responded within `timeout`. A follower that does not support their format
     /// version accepts nothing, so it must not keep this leader in office.
     pub(super) fn hears_quorum(&self, membership: &Membership, timeout: Span, now: Time) -> bool {
-        let version = membership.level().unwrap_or_default();
+        let version = membership.format_version().unwrap_or_default();
         let counts =
             |follower: &Follower| follower.has_responded_within(timeout, now) && !follower.is_older_than(version);
         membership.is_quorum_of(|member| self.member(member).is_some_and(counts))
@@ -318,8 +321,8 @@ impl Followers {
 
     /// The follower on `node`, if it has responded recently, and since the connection to it last broke, after which
     /// another process may run there.
-    pub(super) fn heard(&self, common: &Common, node: NodeId) -> Option<&Follower> {
-        let is_newer = |follower: &&Follower| follower.connection_lost.is_none_or(|lost| follower.heard > lost);
+    pub(super) fn responsive(&self, common: &Common, node: NodeId) -> Option<&Follower> {
+        let is_newer = |follower: &&Follower| follower.connection_lost.is_none_or(|lost| follower.last_heard > lost);
         self.get(node).filter(is_newer).filter(|follower| follower.responds(common))
     }
 
@@ -327,7 +330,7 @@ impl Followers {
     pub(super) fn status(&self, common: &Common, chosen: Slot) -> Vec<FollowerStatus> {
         let status = |(node, follower): (NodeId, &Follower)| FollowerStatus {
             node,
-            is_heard: self.heard(common, node).is_some(),
+            is_heard: self.responsive(common, node).is_some(),
             votes: follower.voter.is_some(),
             lag: chosen.distance_from(follower.accepted.max(follower.chosen).min(chosen)) as u64,
             has_hole: follower.has_hole() == Some(true),
@@ -342,25 +345,25 @@ impl Followers {
 
     /// Removes what a node has promised and accepted. Responses that are still on their way do not count either.
     pub(super) fn forget(&mut self, node: NodeId, now: Time) {
-        self.all.insert(node, Follower { first_question: self.questions + 1, ..Follower::new(now) });
+        self.all.insert(node, Follower { first_request: self.last_request + 1, ..Follower::new(now) });
     }
 
     /// Adds and removes followers, and decides which of them vote, after the members have changed. Returns the nodes
     /// whose replicas have ceased to vote.
-    pub(super) fn follow(&mut self, membership: &Membership, now: Time) -> Vec<NodeId> {
+    pub(super) fn update_members(&mut self, membership: &Membership, now: Time) -> Vec<NodeId> {
         let nodes = membership.nodes();
         let mut gone = Vec::new();
         for (node, follower) in &mut self.all {
-            let voter = follower.promised.and_then(|incarnation| membership.counted(*node, incarnation));
+            let voter = follower.promised.and_then(|incarnation| membership.voter_id(*node, incarnation));
             if std::mem::replace(&mut follower.voter, voter).is_some() && voter.is_none() {
                 gone.push(*node);
             }
         }
         self.all.retain(|node, _| nodes.contains(node));
         // A node may have had a follower before, whose responses are still on their way.
-        let first_request = if self.questions == 0 { 0 } else { self.questions + 1 };
+        let first_request = if self.last_request == 0 { 0 } else { self.last_request + 1 };
         for node in nodes {
-            self.all.entry(node).or_insert_with(|| Follower { first_question: first_request, ..Follower::new(now) });
+            self.all.entry(node).or_insert_with(|| Follower { first_request, ..Follower::new(now) });
         }
         gone
     }
@@ -371,54 +374,49 @@ impl Followers {
         ballot: Ballot,
         node: NodeId,
         replica: Incarnation,
-        shown: Reached,
+        shown: AcceptedPosition,
     ) -> bool {
         let process =
-            self.get(node).and_then(|follower| follower.life).filter(|process| process.incarnation == replica);
+            self.get(node).and_then(|follower| follower.process).filter(|process| process.incarnation == replica);
         process.is_some_and(|process| shown < process.reached(ballot))
     }
 
     /// Handles a replica's promise of this ballot: from now on the messages of this process count.
-    pub(super) fn count(&mut self, promised: &Promised, common: &Common) {
+    pub(super) fn on_promise(&mut self, promised: &PromisedReplica, common: &Common) {
         let Some(follower) = self.all.get_mut(&promised.node) else { return };
-        let Promised { node, incarnation, life: number, .. } = *promised;
-        let last_request = self.questions;
-        assert!(follower.promised.is_none() || !follower.is_alive(number), "a process is counted once");
-        let before = follower.life.filter(|before| before.incarnation == incarnation);
+        let PromisedReplica { node, incarnation, process_nonce: number, .. } = *promised;
+        let last_request = self.last_request;
+        assert!(follower.promised.is_none() || !follower.is_process(number), "a process is counted once");
+        let before = follower.process.filter(|before| before.incarnation == incarnation);
         let acknowledged = before.map_or(Slot(0), |before| before.acknowledged);
-        let process = Some(Life { incarnation, number, question: last_request, acknowledged, levels: None });
-        let first_request = follower.first_question;
-        let voter = common.membership.counted(node, incarnation);
-        *follower = Follower {
-            promised: Some(incarnation),
-            voter,
-            life: process,
-            first_question: first_request,
-            ..Follower::new(common.now)
-        };
+        let process = Some(FollowerProcess { incarnation, number, last_request, acknowledged, formats: None });
+        let first_request = follower.first_request;
+        let voter = common.membership.voter_id(node, incarnation);
+        *follower =
+            Follower { promised: Some(incarnation), voter, process, first_request, ..Follower::new(common.now) };
     }
 
     /// Records a response under this ballot. Returns the follower if the response counts, which requires that the same
     /// process has promised. After a restart it may have another disk.
     pub(super) fn heard_from(&mut self, node: NodeId, process_nonce: u64, now: Time) -> Option<&mut Follower> {
-        let follower = self.all.get_mut(&node).filter(|follower| follower.is_alive(process_nonce))?;
-        follower.heard = now;
+        let follower = self.all.get_mut(&node).filter(|follower| follower.is_process(process_nonce))?;
+        follower.last_heard = now;
         follower.promised.is_some().then_some(follower)
     }
 
     /// Records the response to a heartbeat under this ballot. Returns the replica's id if it counts as a voter's.
     pub(super) fn on_heartbeat_ack(&mut self, node: NodeId, ack: &HeartbeatAck, now: Time) -> Option<ReplicaId> {
-        let follower = self.heard_from(node, ack.life, now)?;
+        let follower = self.heard_from(node, ack.process_nonce, now)?;
         // Not a maximum: a replica reports less after it finds a hole, so that witnesses keep the entries it needs.
         follower.chosen = ack.chosen;
         follower.members = follower.members.max(ack.members);
-        let report = LevelReport { round: ack.round, known: ack.known_level, stored: ack.stored_level };
+        let report = FormatReport { round: ack.round, known: ack.supported_format, stored: ack.snapshot_format };
         if let Some(process) =
-            follower.life.as_mut().filter(|process| process.levels.is_none_or(|last| last.round <= ack.round))
+            follower.process.as_mut().filter(|process| process.formats.is_none_or(|last| last.round <= ack.round))
         {
-            process.levels = Some(report);
-            follower.condition = Some(Condition {
-                room: ack.room,
+            process.formats = Some(report);
+            follower.condition = Some(FollowerHealth {
+                free_space: ack.free_space,
                 is_memory_full: ack.is_memory_full,
                 disk: ack.disk,
                 has_hole: ack.has_hole,
@@ -429,12 +427,12 @@ impl Followers {
 
     /// Counts an acknowledgement under this ballot. Returns false if it does not count.
     pub(super) fn on_accepted(&mut self, node: NodeId, accepted: &Accepted, now: Time) -> bool {
-        let Some(follower) = self.heard_from(node, accepted.life, now) else { return false };
+        let Some(follower) = self.heard_from(node, accepted.process_nonce, now) else { return false };
         // Only a synchronised replica acknowledges. It never asks for a synchronisation, even if it had to promise
         // again.
         follower.synchronised = true;
         follower.accepted = follower.accepted.max(accepted.length);
-        if let Some(process) = &mut follower.life {
+        if let Some(process) = &mut follower.process {
             process.acknowledged = process.acknowledged.max(accepted.length);
         }
         true
@@ -444,18 +442,15 @@ impl Followers {
     /// promise. Nothing from it counts until it promises again. Returns whether it counted before.
     pub(super) fn on_unpromised(&mut self, node: NodeId, now: Time) -> bool {
         let Some(follower) = self.all.get_mut(&node) else { return false };
-        let Follower { life: process, first_question: first_request, .. } = *follower;
-        let before = std::mem::replace(
-            follower,
-            Follower { life: process, first_question: first_request, ..Follower::new(now) },
-        );
+        let Follower { process, first_request, .. } = *follower;
+        let before = std::mem::replace(follower, Follower { process, first_request, ..Follower::new(now) });
         before.promised.is_some()
     }
 
     /// Numbers a request for a promise.
-    pub(super) fn next_question(&mut self) -> u64 {
-        self.questions += 1;
-        self.questions
+    pub(super) fn next_request(&mut self) -> u64 {
+        self.last_request += 1;
+        self.last_request
     }
 
     /// Records that the whole log is sent to a follower. Returns the number of its process.
@@ -466,7 +461,7 @@ impl Followers {
         let follower = self.all.get_mut(&node).filter(|follower| follower.promised.is_some());
         let follower = follower.expect("only a replica that has promised is synchronised");
         follower.synchronised = true;
-        follower.life.expect("a replica counts with its process").number
+        follower.process.expect("a replica counts with its process").number
     }
 
     /// Records that these missing entries were sent to a follower.
@@ -518,8 +513,8 @@ mod tests {
             incarnation: Incarnation(1),
             clock: Date(0),
             reached: Slot(0),
-            question,
-            life,
+            request_number: question,
+            process_nonce: life,
             recovered: Ballot::default(),
             evidence: Box::default(),
         }
@@ -529,8 +524,8 @@ mod tests {
     fn a_late_promise_of_a_replaced_replica_does_not_count() {
         let node = NodeId(3);
         let all = BTreeMap::from([(node, Follower::new(Time(0)))]);
-        let mut followers = Followers { own: NodeId(1), all, questions: 4 };
-        let is_news = |followers: &Followers, question| followers.all[&node].is_news(&promise(question, 7));
+        let mut followers = Followers { own: NodeId(1), all, last_request: 4 };
+        let is_news = |followers: &Followers, question| followers.all[&node].is_new_promise(&promise(question, 7));
         assert!(is_news(&followers, 0), "a promise of the election may come late");
         followers.forget(node, Time(0));
         assert!(!is_news(&followers, 0) && !is_news(&followers, 4) && is_news(&followers, 5));

@@ -15,13 +15,13 @@ const BUSY_BYTES: usize = 512;
 /// The size in bytes from which waiting commands are worth an entry anyway, so that large batches keep their pipeline.
 pub(super) const ENOUGH_BYTES: usize = 32 * 1024;
 /// The longest wait. Between distant nodes, a round trip would cost clients more than a further entry costs the nodes.
-const LONGEST: Span = Span::from_millis(2);
+const MAX_WAIT: Span = Span::from_millis(2);
 
 /// The entry for which commands wait, and until when.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Gathering(Option<(Slot, Time)>);
+pub(super) struct BatchDelay(Option<(Slot, Time)>);
 
-impl Gathering {
+impl BatchDelay {
     /// Whether commands wait for others, unless they have [`ENOUGH_BYTES`].
     pub(super) fn is_open(&self) -> bool {
         self.0.is_some()
@@ -34,7 +34,7 @@ impl Gathering {
     /// Notes the commands of a new entry.
     pub(super) fn on_proposed(&mut self, slot: Slot, commands: &[Command], now: Time) {
         let bundled = |command: &Command| if let Command::TxnBundle(bundle) = command { bundle.body.len() } else { 0 };
-        self.0 = (commands.iter().map(bundled).sum::<usize>() >= BUSY_BYTES).then_some((slot, now + LONGEST));
+        self.0 = (commands.iter().map(bundled).sum::<usize>() >= BUSY_BYTES).then_some((slot, now + MAX_WAIT));
     }
 
     /// Ends the wait if the entry is among the `chosen` ones. The next entry follows a turn later, so that it also has
@@ -62,7 +62,7 @@ mod tests {
     fn a_chosen_entry_ends_the_wait_with_one_more_turn() {
         let bundle = |bytes| Command::TxnBundle(TxnBundle { body: vec![0; bytes].into(), ..TxnBundle::default() });
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Leader });
-        let mut gathering = Gathering::default();
+        let mut gathering = BatchDelay::default();
         gathering.on_proposed(Slot(4), &[bundle(BUSY_BYTES - 1)], Time(0));
         assert!(!gathering.is_open());
         gathering.on_proposed(Slot(5), &[bundle(BUSY_BYTES - 1), bundle(1)], Time(0));

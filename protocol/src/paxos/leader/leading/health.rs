@@ -4,7 +4,7 @@
 //! nothing about its followers or its disk, so only the time in which it ran counts. If the followers have elected
 //! another leader meanwhile, their first response deposes this one.
 
-use crate::message::local::AppliedTo;
+use crate::message::local::ApplyProgress;
 use crate::paxos::leader::common::{Common, Context};
 use crate::planted::{Bug, planted};
 use crate::role::Event;
@@ -14,11 +14,11 @@ use super::replication::Replication;
 
 /// Minimum time that an entry may wait for one task of the history; the limit is four times the log's if that is more.
 /// A task reads many pages, and all groups of a node take turns. A disk that does not write is detected by the log.
-const HISTORY_PATIENCE: Span = Span::from_millis(1_000);
+const HISTORY_TIMEOUT: Span = Span::from_millis(1_000);
 
 /// The health of a leader's node.
 #[derive(Clone, Debug)]
-pub(super) struct Health {
+pub(super) struct LeaderHealth {
     // When to check the quorum and the local disk next. Rounds for reads do not postpone it.
     next_check: Time,
     // The pauses within the last election timeout of running time.
@@ -59,10 +59,10 @@ impl StepDown {
     }
 }
 
-impl Health {
+impl LeaderHealth {
     /// The health of a new leader; the first check is due after `period`.
-    pub(super) fn new(now: Time, period: Span) -> Health {
-        Health { next_check: now + period, pauses: Vec::new(), history: None, lags: false }
+    pub(super) fn new(now: Time, period: Span) -> LeaderHealth {
+        LeaderHealth { next_check: now + period, pauses: Vec::new(), history: None, lags: false }
     }
 
     pub(super) fn deadline(&self) -> Time {
@@ -98,14 +98,14 @@ impl Health {
     }
 
     /// Records the progress of the local replica.
-    pub(super) fn on_applied(&mut self, applied: &AppliedTo, now: Time) {
+    pub(super) fn on_applied(&mut self, applied: &ApplyProgress, now: Time) {
         self.lags = applied.lags;
         let known = self.history;
         self.history = applied.awaits.map(|parts| known.filter(|(before, _)| *before == parts).unwrap_or((parts, now)));
     }
 
     fn history_hangs(&self, now: Time, timeout: Span) -> bool {
-        let limit = self.with_pauses(HISTORY_PATIENCE.max(Span(4 * timeout.0)));
+        let limit = self.with_pauses(HISTORY_TIMEOUT.max(Span(4 * timeout.0)));
         self.history.is_some_and(|(_, since)| now.since(since) >= limit)
     }
 
@@ -114,7 +114,7 @@ impl Health {
         let now = cx.common.now;
         let timeout = cx.common.config.leader_timeout;
         let cause = planted!(Bug::LeadsAlone => None, else self.check(replication, cx.common))?;
-        cx.effects.note(Event::StepDown, cause.reason().to_owned());
+        cx.effects.notice(Event::StepDown, cause.reason().to_owned());
         if self.history_hangs(now, timeout) {
             cx.effects.trace(Event::HistoryDiskStalled, String::new);
         }

@@ -15,7 +15,7 @@ use crate::ids::{Ballot, NodeId, Origin};
 use crate::message::PaxosMessage;
 use crate::message::address::RoleKind;
 use crate::message::client::Response;
-use crate::message::operator::{LeaderTransferCall, LeaderTransferDone, LeaderTransferEnd, OperatorAnswer};
+use crate::message::operator::{LeaderTransferCall, LeaderTransferDone, LeaderTransferResult, OperatorAnswer};
 use crate::message::paxos::StartElection;
 use crate::paxos::leader::common::{Common, Context};
 use crate::planted::{Bug, planted};
@@ -47,7 +47,7 @@ struct LeaderTransfer {
     // When the current step fails.
     until: Time,
     // Whether the successor is up to date and was told to take over.
-    told: bool,
+    is_notified: bool,
     // Whether a replica has promised a higher ballot, so that this leader cannot continue.
     superseded: bool,
 }
@@ -55,9 +55,9 @@ struct LeaderTransfer {
 /// What the leader does after a step of a transfer.
 #[derive(Debug)]
 #[must_use]
-pub(super) enum AfterStep {
+pub(super) enum TransferAction {
     /// Nothing changes.
-    GoOn,
+    Continue,
     /// Serve again, because the transfer has failed.
     Resume,
     /// Follow until this time, because another ballot was promised meanwhile.
@@ -71,8 +71,8 @@ impl LeaderTransfers {
     }
 
     /// Whether the successor was told to take over.
-    pub(super) fn is_told(&self) -> bool {
-        self.open.as_ref().is_some_and(|open| open.told)
+    pub(super) fn is_successor_notified(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.is_notified)
     }
 
     /// When the current step fails.
@@ -95,20 +95,20 @@ impl LeaderTransfers {
         }
         let own = (cx.common.config.node, replication.ballot());
         if call.target == Some(cx.common.config.node) {
-            return answer(origin, LeaderTransferEnd::Already, own, cx.effects);
+            return answer(origin, LeaderTransferResult::Already, own, cx.effects);
         }
         if is_busy {
-            return answer(origin, LeaderTransferEnd::Busy, own, cx.effects);
+            return answer(origin, LeaderTransferResult::Busy, own, cx.effects);
         }
         if let Some(open) = &mut self.open {
             if call.target.is_none_or(|node| node == open.to) && open.requesters.len() < REQUESTERS_LIMIT {
                 return open.requesters.push(origin);
             }
-            return answer(origin, LeaderTransferEnd::Busy, own, cx.effects);
+            return answer(origin, LeaderTransferResult::Busy, own, cx.effects);
         }
         let chosen = match call.target {
             Some(node) => check_successor(node, replication, cx.common).map(|()| node),
-            None => closest(&[], replication, cx.common).ok_or(LeaderTransferEnd::Down),
+            None => best_successor(&[], replication, cx.common).ok_or(LeaderTransferResult::Down),
         };
         match chosen {
             Ok(to) => self.begin(to, call.target.is_none(), vec![origin], replication, cx),
@@ -127,7 +127,7 @@ impl LeaderTransfers {
         }
         let as_full: Vec<NodeId> =
             followers.iter().filter(|(_, follower)| follower.pressure() >= own).map(|(node, _)| node).collect();
-        if let Some(successor) = closest(&as_full, replication, cx.common) {
+        if let Some(successor) = best_successor(&as_full, replication, cx.common) {
             self.next_attempt = cx.common.now + Span(TIMEOUTS_BETWEEN_ATTEMPTS * cx.common.config.leader_timeout.0);
             self.begin(successor, false, Vec::new(), replication, cx);
         }
@@ -145,18 +145,19 @@ impl LeaderTransfers {
         assert!(self.open.is_none(), "only one leadership transfer at a time");
         assert!(to != cx.common.config.node, "a leader transfers leadership to another node");
         let until = cx.common.now + cx.common.config.leader_timeout;
-        self.open = Some(LeaderTransfer { to, any, requesters, until, told: false, superseded: false });
+        self.open = Some(LeaderTransfer { to, any, requesters, until, is_notified: false, superseded: false });
         let log = replication.log();
-        cx.effects.note(Event::LeaderTransfer, format!("to {to}, {} of {}", log.chosen(), log.length()));
-        self.tell_successor(replication, cx);
+        cx.effects.notice(Event::LeaderTransfer, format!("to {to}, {} of {}", log.chosen(), log.length()));
+        self.notify_successor(replication, cx);
     }
 
     /// Tells the successor to take over once it has all entries, and all of them are chosen.
-    pub(super) fn tell_successor(&mut self, replication: &Replication, cx: &mut Context<'_>) {
-        let Some(open) = self.open.as_mut().filter(|open| !open.told && has_drained(open.to, replication)) else {
+    pub(super) fn notify_successor(&mut self, replication: &Replication, cx: &mut Context<'_>) {
+        let Some(open) = self.open.as_mut().filter(|open| !open.is_notified && has_drained(open.to, replication))
+        else {
             return;
         };
-        open.told = true;
+        open.is_notified = true;
         open.until = cx.common.now + cx.common.config.leader_timeout;
         // Without this, the successor would have to request the chosen length before it can lead.
         replication.send_commit(open.to, cx);
@@ -167,53 +168,63 @@ impl LeaderTransfers {
     /// Handles the promise of a higher ballot. Returns true if it may be the successor's. This leader then waits for
     /// the successor's first heartbeat, proposes nothing, and cannot continue.
     pub(super) fn supersede(&mut self) -> bool {
-        let Some(open) = self.open.as_mut().filter(|open| open.told) else { return false };
+        let Some(open) = self.open.as_mut().filter(|open| open.is_notified) else { return false };
         open.superseded = true;
         true
     }
 
     /// Handles a broken connection to a node's process.
-    pub(super) fn on_link_lost(&mut self, node: NodeId, replication: &Replication, cx: &mut Context<'_>) -> AfterStep {
+    pub(super) fn on_link_lost(
+        &mut self,
+        node: NodeId,
+        replication: &Replication,
+        cx: &mut Context<'_>,
+    ) -> TransferAction {
         match &self.open {
-            Some(open) if open.to == node => self.fail(LeaderTransferEnd::Down, replication, cx),
-            _ => AfterStep::GoOn,
+            Some(open) if open.to == node => self.fail(LeaderTransferResult::Down, replication, cx),
+            _ => TransferAction::Continue,
         }
     }
 
     /// Ends the transfer if the current step has timed out.
-    pub(super) fn on_timer(&mut self, replication: &Replication, cx: &mut Context<'_>) -> AfterStep {
-        let Some(open) = self.open.as_ref().filter(|open| cx.common.now >= open.until) else { return AfterStep::GoOn };
-        let end = if open.told { LeaderTransferEnd::NotTaken } else { LeaderTransferEnd::Lagging };
+    pub(super) fn on_timer(&mut self, replication: &Replication, cx: &mut Context<'_>) -> TransferAction {
+        let Some(open) = self.open.as_ref().filter(|open| cx.common.now >= open.until) else {
+            return TransferAction::Continue;
+        };
+        let end = if open.is_notified { LeaderTransferResult::NotTaken } else { LeaderTransferResult::Lagging };
         cx.effects.timer(Timer::LeaderTransferEnd);
         self.fail(end, replication, cx)
     }
 
     /// Ends a failed transfer, or tries another successor if any would do. A superseded leader cannot continue.
-    fn fail(&mut self, end: LeaderTransferEnd, replication: &Replication, cx: &mut Context<'_>) -> AfterStep {
-        planted!(Bug::TransferWithoutEnd => return self.put_off(cx.common), else {});
+    fn fail(&mut self, end: LeaderTransferResult, replication: &Replication, cx: &mut Context<'_>) -> TransferAction {
+        planted!(Bug::TransferWithoutEnd => return self.postpone(cx.common), else {});
         if self.open.as_ref().is_some_and(|open| open.superseded) {
             cx.common.leader = None; // The successor does not lead yet.
-            return AfterStep::Follow(cx.common.back_off());
+            return TransferAction::Follow(cx.common.back_off());
         }
-        let Some(LeaderTransfer { to, any, requesters, .. }) = self.open.take() else { return AfterStep::GoOn };
-        cx.effects.note(Event::LeaderTransferEnded, format!("to {to}: {end:?}"));
-        let next = if any && end == LeaderTransferEnd::Down { closest(&[], replication, cx.common) } else { None };
+        let Some(LeaderTransfer { to, any, requesters, .. }) = self.open.take() else {
+            return TransferAction::Continue;
+        };
+        cx.effects.notice(Event::LeaderTransferEnded, format!("to {to}: {end:?}"));
+        let next =
+            if any && end == LeaderTransferResult::Down { best_successor(&[], replication, cx.common) } else { None };
         if let Some(next) = next {
             self.begin(next, any, requesters, replication, cx);
-            return AfterStep::GoOn;
+            return TransferAction::Continue;
         }
         let own = (cx.common.config.node, replication.ballot());
         for requester in requesters {
             answer(requester, end, own, cx.effects);
         }
-        AfterStep::Resume
+        TransferAction::Resume
     }
 
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, replication: &Replication) {
         let Some(open) = &self.open else { return };
-        assert!(open.told || !open.superseded, "only the successor's ballot may leave this leader waiting");
-        assert!(!open.told || replication.in_flight() == 0, "nothing is proposed after the successor was told");
+        assert!(open.is_notified || !open.superseded, "only the successor's ballot may leave this leader waiting");
+        assert!(!open.is_notified || replication.in_flight() == 0, "nothing is proposed after the successor was told");
     }
 
     /// Handles the end of this leadership: operators that wait for a transfer get the ballot that ended it. `own` is
@@ -222,12 +233,12 @@ impl LeaderTransfers {
         let Some(open) = self.open else { return };
         let newer = cx.common.leader.filter(|(ballot, _)| *ballot > own);
         if let Some((ballot, node)) = newer {
-            cx.effects.note(Event::LeaderTransferred, format!("{node} leads with {ballot}"));
+            cx.effects.notice(Event::LeaderTransferred, format!("{node} leads with {ballot}"));
         }
         let refusal = cx.common.refusal();
         for requester in open.requesters {
             match newer {
-                Some((ballot, node)) => answer(requester, LeaderTransferEnd::Moved, (node, ballot), cx.effects),
+                Some((ballot, node)) => answer(requester, LeaderTransferResult::Moved, (node, ballot), cx.effects),
                 None => cx.effects.reply(requester, refusal.clone()),
             }
         }
@@ -237,31 +248,31 @@ impl LeaderTransfers {
 #[cfg(any(feature = "planted", debug_assertions))]
 impl LeaderTransfers {
     /// Repeats a failed step instead of ending the transfer.
-    fn put_off(&mut self, common: &Common) -> AfterStep {
+    fn postpone(&mut self, common: &Common) -> TransferAction {
         if let Some(open) = &mut self.open {
             open.until = open.until + common.config.leader_timeout;
         }
-        AfterStep::GoOn
+        TransferAction::Continue
     }
 }
 
 /// Checks whether a follower can take over; otherwise returns the reason.
-fn check_successor(node: NodeId, replication: &Replication, common: &Common) -> Result<(), LeaderTransferEnd> {
-    let follower = replication.followers.get(node).ok_or(LeaderTransferEnd::NotMember)?;
+fn check_successor(node: NodeId, replication: &Replication, common: &Common) -> Result<(), LeaderTransferResult> {
+    let follower = replication.followers.get(node).ok_or(LeaderTransferResult::NotMember)?;
     let voter = common.membership.known().and_then(|members| members.voter(node));
     if voter.is_none_or(|voter| voter.incarnation.is_witness()) {
-        return Err(LeaderTransferEnd::NotMember);
+        return Err(LeaderTransferResult::NotMember);
     }
-    let silent = common.now.since(follower.heard) >= common.config.leader_timeout;
+    let silent = common.now.since(follower.last_heard) >= common.config.leader_timeout;
     if common.failure_detector.is_down(node) || silent || follower.voter.is_none() {
-        return Err(LeaderTransferEnd::Down);
+        return Err(LeaderTransferResult::Down);
     }
-    let is_ready = replication.is_near(follower) && follower.knows_it_votes(common);
-    if is_ready { Ok(()) } else { Err(LeaderTransferEnd::Lagging) }
+    let is_ready = replication.is_nearly_caught_up(follower) && follower.knows_it_votes(common);
+    if is_ready { Ok(()) } else { Err(LeaderTransferResult::Lagging) }
 }
 
 /// The most up-to-date follower that can take over, `except` these.
-pub(super) fn closest(except: &[NodeId], replication: &Replication, common: &Common) -> Option<NodeId> {
+pub(super) fn best_successor(except: &[NodeId], replication: &Replication, common: &Common) -> Option<NodeId> {
     let others = replication.followers.iter().filter(|(node, _)| *node != common.config.node && !except.contains(node));
     let fit = others.filter(|(node, _)| check_successor(*node, replication, common).is_ok());
     fit.max_by_key(|(node, follower)| (follower.accepted, std::cmp::Reverse(*node))).map(|(node, _)| node)
@@ -274,7 +285,7 @@ fn has_drained(successor: NodeId, replication: &Replication) -> bool {
     accepted && replication.in_flight() == 0
 }
 
-fn answer(origin: Origin, end: LeaderTransferEnd, (leader, ballot): (NodeId, Ballot), effects: &mut Effects) {
+fn answer(origin: Origin, end: LeaderTransferResult, (leader, ballot): (NodeId, Ballot), effects: &mut Effects) {
     let done = LeaderTransferDone { end, leader, ballot };
     effects.reply(origin, Response::Operator(OperatorAnswer::LeaderTransfer(done)));
 }

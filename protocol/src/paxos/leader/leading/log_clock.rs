@@ -1,7 +1,7 @@
 //! Tracks log time at the leader, and decides when an entry must advance it.
 
-use crate::message::local::{AppliedTo, Serve};
-use crate::paxos::leader::clocks::Clocks;
+use crate::message::local::{ApplyProgress, Serve};
+use crate::paxos::leader::clocks::GroupClock;
 use crate::time::{Date, LogTime, Span, Time};
 
 /// Log time and date at a leader.
@@ -9,7 +9,7 @@ use crate::time::{Date, LogTime, Span, Time};
 pub(super) struct LogClock {
     // The log time at a moment of the local clock, once the first entry is applied.
     serving: Option<(LogTime, Time)>,
-    pub(super) clocks: Clocks,
+    pub(super) clocks: GroupClock,
     // The log time at which the next waiting operation expires, and the date at which the next hold or old value does.
     expiry: Option<LogTime>,
     due: Option<Date>,
@@ -17,20 +17,20 @@ pub(super) struct LogClock {
 
 impl LogClock {
     /// The clock of a leader whose first entry is not applied.
-    pub(super) fn new(clocks: Clocks) -> LogClock {
+    pub(super) fn new(clocks: GroupClock) -> LogClock {
         LogClock { serving: None, clocks, expiry: None, due: None }
     }
 
     /// A clock that does not wait for the first entry.
     #[cfg(any(feature = "planted", debug_assertions))]
-    pub(super) fn started(clocks: Clocks, now: Time) -> LogClock {
+    pub(super) fn started(clocks: GroupClock, now: Time) -> LogClock {
         LogClock { serving: Some((LogTime(0), now)), ..LogClock::new(clocks) }
     }
 
     /// Starts log time, because the first entry of this ballot is applied.
     pub(super) fn start(&mut self, serve: &Serve, now: Time) {
         self.serving = Some((serve.time, now));
-        self.clocks.go_on_from(serve.date, now);
+        self.clocks.continue_from(serve.date, now);
     }
 
     /// Whether the first entry is applied.
@@ -49,7 +49,7 @@ impl LogClock {
     }
 
     /// Records what expires next.
-    pub(super) fn on_applied(&mut self, applied: &AppliedTo) {
+    pub(super) fn on_applied(&mut self, applied: &ApplyProgress) {
         self.expiry = applied.expiry;
         self.due = applied.due;
     }
@@ -58,7 +58,7 @@ impl LogClock {
     pub(super) fn deadline(&self) -> Option<Time> {
         let (time, since) = self.serving?;
         let expiry = self.expiry.map(|expiry| since + Span(expiry.0.saturating_sub(time.0)));
-        let due = self.due.map(|due| self.clocks.when(due));
+        let due = self.due.map(|due| self.clocks.time_of(due));
         expiry.into_iter().chain(due).min()
     }
 

@@ -11,7 +11,7 @@
 //! - **A replaced disk.** The new replica on a voter's node is a learner. When it has caught up, it takes the old one's
 //!   place with a new id, so nothing that the lost one promised or accepted counts any more.
 //! - **An operator's order**, which is first only recorded in the log, so that later leaders continue it.
-//! - **A higher format version**: see [`raise`].
+//! - **A higher format version**: see [`upgrade`].
 //! - **The steps of a recorded order**: see [`member_plan`].
 //!
 //! # Invariants
@@ -23,25 +23,25 @@ use std::collections::BTreeSet;
 
 use crate::ids::{NodeId, Origin};
 use crate::message::client::Response;
-use crate::message::command::Content;
-use crate::message::members::{MembersCall, MembersDone, MembersResult, RaiseCall, RaiseResult};
-use crate::message::operator::{OperatorAnswer, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd};
+use crate::message::command::EntryContent;
+use crate::message::members::{FinalizeUpgradeCall, FinalizeUpgradeResult, MembersCall, MembersDone, MembersResult};
+use crate::message::operator::{OperatorAnswer, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult};
 use crate::model::{Member, Members};
 use crate::paxos::leader::common::{Common, Context};
 use crate::role::Event;
 use crate::time::{Span, Time};
 
 use super::followers::Follower;
-use super::member_plan::{self, Step};
-use super::raise::{self, Raise};
+use super::member_plan::{self, MemberChangeStep};
 use super::replication::Replication;
+use super::upgrade::{self, PendingUpgrade};
 
 /// Time without a response from a new voter after which the operator is told that it is down.
-const PATIENCE: Span = Span::from_millis(5_000);
+const NEW_VOTER_TIMEOUT: Span = Span::from_millis(5_000);
 /// Maximum number of operators that wait for the same disk.
 const REQUESTERS_LIMIT: usize = 64;
 /// Minimum interval between two attempts to hand over, in election timeouts. One that fails makes requests wait.
-const TRANSFER_AGAIN: u64 = 8;
+const TIMEOUTS_BETWEEN_TRANSFERS: u64 = 8;
 
 /// The member changes of a leader.
 #[derive(Clone, Debug, Default)]
@@ -53,7 +53,7 @@ pub(super) struct MemberChanges {
     replacement: Option<(NodeId, Vec<Origin>)>,
     // Who waits for an order to be recorded, and the members then.
     order: Option<(Origin, Members)>,
-    raise: Option<Raise>,
+    upgrade: Option<PendingUpgrade>,
     next_transfer: Time,
 }
 
@@ -71,9 +71,9 @@ enum Phase {
 /// What the leader does next.
 #[derive(Debug)]
 #[must_use]
-pub(super) enum AfterAdvance {
+pub(super) enum ChangeAction {
     /// Nothing changes.
-    GoOn,
+    Continue,
     /// Propose other entries again, because no change is possible now.
     Resume,
     /// Transfer leadership to this node.
@@ -98,7 +98,7 @@ impl MemberChanges {
 
     /// The clients that wait.
     pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
-        let orders = self.order.map(|(origin, _)| origin).into_iter().chain(self.raise.map(|upgrade| upgrade.origin));
+        let orders = self.order.map(|(origin, _)| origin).into_iter().chain(self.upgrade.map(|upgrade| upgrade.origin));
         self.replacement.into_iter().flat_map(|(_, requesters)| requesters).chain(orders)
     }
 
@@ -114,7 +114,7 @@ impl MemberChanges {
             return cx.effects.reply(origin, cx.common.refusal());
         };
         let is_heard = |member: &Member| {
-            replication.followers.heard(cx.common, member.node).is_some_and(|follower| follower.voter.is_some())
+            replication.followers.responsive(cx.common, member.node).is_some_and(|follower| follower.voter.is_some())
         };
         // Read-only members leave with the order itself, before any successor has caught up.
         let leaving = call.remove.iter().filter(|node| call.add.is_empty() || members.voter(**node).is_none());
@@ -131,32 +131,34 @@ impl MemberChanges {
 
     /// Handles an operator's order to finalize an upgrade, which advances the format version by one. `round` is the
     /// last round of heartbeats.
-    pub(super) fn on_raise(
+    pub(super) fn on_finalize_upgrade(
         &mut self,
         origin: Origin,
-        call: RaiseCall,
+        call: FinalizeUpgradeCall,
         round: u64,
         replication: &Replication,
         cx: &mut Context<'_>,
     ) {
         let Some(version) =
-            cx.common.membership.known().filter(|_| replication.is_serving()).map(|members| members.level)
+            cx.common.membership.known().filter(|_| replication.is_serving()).map(|members| members.format_version)
         else {
             return cx.effects.reply(origin, cx.common.refusal());
         };
-        match self.raise {
-            _ if call.level <= version => raise::answer(origin, (RaiseResult::Raised, None), cx),
-            Some(_) => raise::answer(origin, (RaiseResult::Busy, None), cx),
-            None => self.raise = Some(Raise::new(origin, version + 1, round, cx.common)),
+        match self.upgrade {
+            _ if call.format_version <= version => {
+                upgrade::answer(origin, (FinalizeUpgradeResult::Finalized, None), cx)
+            }
+            Some(_) => upgrade::answer(origin, (FinalizeUpgradeResult::Busy, None), cx),
+            None => self.upgrade = Some(PendingUpgrade::new(origin, version + 1, round, cx.common)),
         }
     }
 
     /// Refuses the pending upgrade if it cannot be proposed.
-    fn refuse_raise(&mut self, replication: &Replication, cx: &mut Context<'_>) {
-        let (Some(order), Some(members)) = (self.raise, cx.common.membership.known()) else { return };
+    fn refuse_blocked_upgrade(&mut self, replication: &Replication, cx: &mut Context<'_>) {
+        let (Some(order), Some(members)) = (self.upgrade, cx.common.membership.known()) else { return };
         if let Some(refusal) = order.refusal(members, &replication.followers, cx.common.now) {
-            self.raise = None;
-            raise::answer(order.origin, refusal, cx);
+            self.upgrade = None;
+            upgrade::answer(order.origin, refusal, cx);
         }
     }
 
@@ -172,17 +174,19 @@ impl MemberChanges {
             return cx.effects.reply(origin, cx.common.refusal());
         };
         let node = call.node;
-        let end = match (&mut self.replacement, replication.followers.heard(cx.common, node)) {
-            _ if members.voter(node).is_none() => ReplaceDiskEnd::NotMember,
+        let end = match (&mut self.replacement, replication.followers.responsive(cx.common, node)) {
+            _ if members.voter(node).is_none() => ReplaceDiskResult::NotMember,
             (Some((open, requesters)), _) if *open == node && requesters.len() < REQUESTERS_LIMIT => {
                 return requesters.push(origin);
             }
-            (Some(_), _) => ReplaceDiskEnd::Busy,
-            (None, None) => ReplaceDiskEnd::Down,
-            (None, Some(follower)) if is_admitted(follower, members, replication, cx.common) => ReplaceDiskEnd::Already,
+            (Some(_), _) => ReplaceDiskResult::Busy,
+            (None, None) => ReplaceDiskResult::Down,
+            (None, Some(follower)) if is_admitted(follower, members, replication, cx.common) => {
+                ReplaceDiskResult::Already
+            }
             (None, Some(_)) => {
                 self.replacement = Some((node, vec![origin]));
-                return cx.effects.note(Event::Admit, format!("the new replica on {node}"));
+                return cx.effects.notice(Event::Admit, format!("the new replica on {node}"));
             }
         };
         answer_replacement([origin], node, end, replication, cx);
@@ -194,38 +198,39 @@ impl MemberChanges {
         is_transferring: bool,
         replication: &mut Replication,
         cx: &mut Context<'_>,
-    ) -> AfterAdvance {
-        let is_ordered = self.order.is_some() || self.replacement.is_some() || self.raise.is_some();
+    ) -> ChangeAction {
+        let is_ordered = self.order.is_some() || self.replacement.is_some() || self.upgrade.is_some();
         let is_wanted = is_ordered || !self.old_copies.is_empty();
         let is_settled = cx.common.membership.known().is_none_or(Members::is_settled);
         let is_ready = self.phase != Phase::Change && replication.is_serving() && !is_transferring;
         if !is_ready || is_settled && !is_wanted && self.phase == Phase::Idle {
-            return AfterAdvance::GoOn;
+            return ChangeAction::Continue;
         }
 
         self.end_replacement(replication, cx);
-        self.refuse_raise(replication, cx);
+        self.refuse_blocked_upgrade(replication, cx);
         let before = std::mem::take(&mut self.phase);
         match self.next_step(replication, cx.common) {
-            Some(Step::Propose(_)) if replication.in_flight() > 0 => self.phase = Phase::Drain,
-            Some(Step::Propose(members)) => self.propose(members, replication, cx),
-            Some(Step::TransferLeader(to)) if cx.common.now >= self.next_transfer => {
-                self.next_transfer = cx.common.now + Span(TRANSFER_AGAIN * cx.common.config.leader_timeout.0);
-                return AfterAdvance::TransferLeader(to);
+            Some(MemberChangeStep::Propose(_)) if replication.in_flight() > 0 => self.phase = Phase::Drain,
+            Some(MemberChangeStep::Propose(members)) => self.propose(members, replication, cx),
+            Some(MemberChangeStep::TransferLeader(to)) if cx.common.now >= self.next_transfer => {
+                self.next_transfer =
+                    cx.common.now + Span(TIMEOUTS_BETWEEN_TRANSFERS * cx.common.config.leader_timeout.0);
+                return ChangeAction::TransferLeader(to);
             }
-            _ if before == Phase::Drain => return AfterAdvance::Resume,
+            _ if before == Phase::Drain => return ChangeAction::Resume,
             _ => {}
         }
-        AfterAdvance::GoOn
+        ChangeAction::Continue
     }
 
     /// The first step that is wanted and possible.
-    fn next_step(&self, replication: &Replication, common: &Common) -> Option<Step> {
+    fn next_step(&self, replication: &Replication, common: &Common) -> Option<MemberChangeStep> {
         let members = common.membership.known()?;
         let dismissed = self.old_copies.iter().find_map(|node| members.voter(*node));
         let dismissal = dismissed.map(|member| members.admit(member.node, member.incarnation.vacated()));
         let order = self.order.as_ref().map(|(_, next)| next.clone());
-        let upgrade = self.raise.and_then(|upgrade| upgrade.members(members, &replication.followers));
+        let upgrade = self.upgrade.and_then(|upgrade| upgrade.members(members, &replication.followers));
         let wanted = [
             dismissal,
             self.admission(replication, common),
@@ -233,11 +238,14 @@ impl MemberChanges {
             upgrade,
             member_plan::release(members, replication),
         ];
-        let steps =
-            wanted.into_iter().flatten().map(Step::Propose).chain(member_plan::exchange(members, replication, common));
+        let steps = wanted.into_iter().flatten().map(MemberChangeStep::Propose).chain(member_plan::exchange(
+            members,
+            replication,
+            common,
+        ));
         steps.into_iter().find(|step| match step {
-            Step::Propose(next) => can_be_chosen(next, replication, common),
-            Step::TransferLeader(_) => true,
+            MemberChangeStep::Propose(next) => can_be_chosen(next, replication, common),
+            MemberChangeStep::TransferLeader(_) => true,
         })
     }
 
@@ -251,26 +259,27 @@ impl MemberChanges {
     /// Tells the operators who wait for a disk, if its replica [is admitted](is_admitted), or cannot be now.
     fn end_replacement(&mut self, replication: &Replication, cx: &mut Context<'_>) {
         let (Some((node, _)), Some(members)) = (&self.replacement, cx.common.membership.known()) else { return };
-        let may_return =
-            |follower: &Follower| follower.voter.is_some() && cx.common.now.since(follower.heard) < PATIENCE;
+        let may_return = |follower: &Follower| {
+            follower.voter.is_some() && cx.common.now.since(follower.last_heard) < NEW_VOTER_TIMEOUT
+        };
         let may_learn = |member: &Member| replication.followers.member(member).is_some_and(may_return);
         let is_stuck = |next: Members| !can_be_chosen(&next, replication, cx.common);
-        let end = match replication.followers.heard(cx.common, *node) {
-            _ if members.voter(*node).is_none() => ReplaceDiskEnd::NotMember,
+        let end = match replication.followers.responsive(cx.common, *node) {
+            _ if members.voter(*node).is_none() => ReplaceDiskResult::NotMember,
             None if replication.followers.get(*node).is_some_and(may_return) => return,
-            None => ReplaceDiskEnd::Down,
-            Some(follower) if is_admitted(follower, members, replication, cx.common) => ReplaceDiskEnd::Admitted,
+            None => ReplaceDiskResult::Down,
+            Some(follower) if is_admitted(follower, members, replication, cx.common) => ReplaceDiskResult::Admitted,
             Some(follower) if follower.voter.is_some() && !member_plan::is_established(members, may_learn) => {
-                ReplaceDiskEnd::NoQuorum
+                ReplaceDiskResult::NoQuorum
             }
 
-            Some(_) if self.admission(replication, cx.common).is_some_and(is_stuck) => ReplaceDiskEnd::NoQuorum,
+            Some(_) if self.admission(replication, cx.common).is_some_and(is_stuck) => ReplaceDiskResult::NoQuorum,
             Some(_) => return,
         };
         let Some((node, requesters)) = self.replacement.take() else { return };
         match end {
-            ReplaceDiskEnd::Admitted => cx.effects.note(Event::Admitted, format!("the new replica on {node}")),
-            _ => cx.effects.note(Event::NotAdmitted, format!("{node}: {end:?}")),
+            ReplaceDiskResult::Admitted => cx.effects.notice(Event::Admitted, format!("the new replica on {node}")),
+            _ => cx.effects.notice(Event::NotAdmitted, format!("{node}: {end:?}")),
         }
         answer_replacement(requesters, node, end, replication, cx);
     }
@@ -281,13 +290,13 @@ impl MemberChanges {
         let own = cx.common.config.node;
         let me = cx.common.me();
         assert_eq!(members.voter(own).map(|member| member.replica), me, "no entry removes its own proposer");
-        cx.effects.note(Event::ChangeMembers, members.to_string());
+        cx.effects.notice(Event::ChangeMembers, members.to_string());
         self.phase = Phase::Change;
 
         // The new voters join the quorum before the entry is sent, so it needs a majority of both sets.
         cx.common.membership = cx.common.membership.with(members.clone());
-        replication.followers.follow(&cx.common.membership, cx.common.now);
-        replication.append(Content::Members(members), cx);
+        replication.followers.update_members(&cx.common.membership, cx.common.now);
+        replication.append(EntryContent::Members(members), cx);
     }
 
     /// Handles a change of the applied members.
@@ -299,12 +308,12 @@ impl MemberChanges {
         let Some(members) = membership.known() else { return };
         self.phase = Phase::Idle;
         self.old_copies.retain(|node| members.voter(*node).is_some() && !membership.is_vacant(*node));
-        let finalized = self.raise.take_if(|upgrade| upgrade.level <= members.level);
+        let finalized = self.upgrade.take_if(|upgrade| upgrade.format_version <= members.format_version);
         if let Some((origin, next)) = self.order.take() {
             answer_order(origin, if next == *members { MembersResult::Ordered } else { MembersResult::Outdated }, cx);
         }
         if let Some(order) = finalized {
-            raise::answer(order.origin, (RaiseResult::Raised, None), cx);
+            upgrade::answer(order.origin, (FinalizeUpgradeResult::Finalized, None), cx);
         }
     }
 
@@ -342,7 +351,7 @@ fn answer_order(origin: Origin, result: MembersResult, cx: &mut Context<'_>) {
 fn answer_replacement(
     requesters: impl IntoIterator<Item = Origin>,
     node: NodeId,
-    end: ReplaceDiskEnd,
+    end: ReplaceDiskResult,
     replication: &Replication,
     cx: &mut Context<'_>,
 ) {

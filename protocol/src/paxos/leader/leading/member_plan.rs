@@ -9,7 +9,7 @@ use crate::quorum::Quorum;
 use crate::time::Span;
 
 use super::followers::Follower;
-use super::leader_transfer::closest;
+use super::leader_transfer::best_successor;
 use super::replication::Replication;
 
 /// Time without a response after which a replica no longer counts as a source of repairs. It covers a restart.
@@ -17,7 +17,7 @@ const SOURCE_TIMEOUT: Span = Span::from_millis(5_000);
 
 /// The next step of a leader.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum MemberChangeStep {
     /// Propose these members.
     Propose(Members),
     /// Transfer leadership to this node, because no entry removes its own proposer.
@@ -54,7 +54,7 @@ pub(super) fn record(
     if next.change.is_empty() {
         return Ok(next); // Only read-only members change.
     }
-    if !Members::may_have(voters, witnesses) {
+    if !Members::is_valid_size(voters, witnesses) {
         return Err(MembersResult::NoState);
     }
     if voters.is_multiple_of(2) && !call.even {
@@ -107,15 +107,16 @@ pub(super) fn caught_up(
     replication: &Replication,
     common: &Common,
 ) -> Option<Incarnation> {
-    let follower = replication.followers.heard(common, node).filter(|follower| replication.is_near(follower))?;
+    let follower =
+        replication.followers.responsive(common, node).filter(|follower| replication.is_nearly_caught_up(follower))?;
     // It must know the present members, whom it asks if the leader is lost in the midst of the change. So must its
     // node, which might delete it otherwise.
-    let is_informed = follower.members >= members.last && !follower.is_older_than(members.level);
+    let is_informed = follower.members >= members.last && !follower.is_older_than(members.format_version);
     follower.promised.filter(|promised| is_informed && promised.is_witness() == members.is_witness(node))
 }
 
 /// The next step of the change in progress, once all that join have caught up.
-pub(super) fn exchange(members: &Members, replication: &Replication, common: &Common) -> Option<Step> {
+pub(super) fn exchange(members: &Members, replication: &Replication, common: &Common) -> Option<MemberChangeStep> {
     let change = &members.change;
     let own = common.config.node;
     let joining = change.joining().map(|node| Some((node, caught_up(node, members, replication, common)?)));
@@ -123,12 +124,12 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
 
     // A leader that is to be removed hands over first.
     if change.remove.contains(&own) {
-        if let Some(successor) = closest(&change.remove, replication, common) {
-            return Some(Step::TransferLeader(successor));
+        if let Some(successor) = best_successor(&change.remove, replication, common) {
+            return Some(MemberChangeStep::TransferLeader(successor));
         }
         let may_follow = |member: &Member| {
             let is_heard =
-                replication.followers.heard(common, member.node).is_some_and(|follower| follower.voter.is_some());
+                replication.followers.responsive(common, member.node).is_some_and(|follower| follower.voter.is_some());
             is_heard && !member.incarnation.is_witness() && !change.remove.contains(&member.node)
         };
         if change.add.is_empty() || members.voters.iter().any(may_follow) {
@@ -157,7 +158,9 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
     }
 
     let next = leaving.iter().fold(members.clone(), |next, node| next.retire(*node));
-    Some(Step::Propose(joining.into_iter().fold(next, |next, (node, incarnation)| next.admit(node, incarnation))))
+    Some(MemberChangeStep::Propose(
+        joining.into_iter().fold(next, |next, (node, incarnation)| next.admit(node, incarnation)),
+    ))
 }
 
 /// Whether one of the `leaving` replicas runs while a remaining full voter has a hole, of which it may have the last
@@ -172,7 +175,7 @@ pub(super) fn may_lose_last_copy(
     let staying =
         members.voters.iter().filter(|member| !member.incarnation.is_witness() && !leaving.contains(&member.node));
     let mut heard = staying
-        .filter_map(|member| replication.followers.heard(common, member.node))
+        .filter_map(|member| replication.followers.responsive(common, member.node))
         .filter(|follower| follower.voter.is_some());
     heard.any(has_hole) && leaving.iter().any(|node| is_source(*node, members, replication, common))
 }
@@ -183,7 +186,7 @@ fn is_source(node: NodeId, members: &Members, replication: &Replication, common:
     let is_replaced = |follower: &Follower| {
         follower.voter.is_none() && members.voter(node).zip(follower.promised).is_some_and(|(old, new)| !old.is(new))
     };
-    let runs = |follower: &Follower| common.now.since(follower.heard) < SOURCE_TIMEOUT && !is_replaced(follower);
+    let runs = |follower: &Follower| common.now.since(follower.last_heard) < SOURCE_TIMEOUT && !is_replaced(follower);
     planted!(Bug::RemovedBesideHole => false, else replication.followers.get(node).is_some_and(runs))
 }
 
@@ -214,14 +217,14 @@ mod tests {
     fn members() -> Members {
         let member =
             |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(n.into()) };
-        Members { read_only: nodes(&[4]), retired: nodes(&[5]), ..Members::first((1..=3).map(member).collect()) }
+        Members { read_only: nodes(&[4]), retired: nodes(&[5]), ..Members::initial((1..=3).map(member).collect()) }
     }
 
     fn call(add: &[u16], remove: &[u16]) -> MembersCall {
         MembersCall { after: ReplicaId(3), add: nodes(add), remove: nodes(remove), ..MembersCall::default() }
     }
 
-    fn judge(members: &Members, call: &MembersCall) -> Result<Members, MembersResult> {
+    fn validate(members: &Members, call: &MembersCall) -> Result<Members, MembersResult> {
         let next = record(members, call, |member| member.node != NodeId(3))?;
         assert!(next.check().is_ok() && next.last > members.last);
         Ok(next)
@@ -247,28 +250,28 @@ mod tests {
             (MembersCall { even: true, ..call(&[], &[2]) }, MembersResult::NoQuorum),
         ];
         for (call, result) in cases {
-            assert_eq!(judge(&members(), &call), Err(result), "{call:?}");
+            assert_eq!(validate(&members(), &call), Err(result), "{call:?}");
         }
     }
 
     #[test]
     fn a_read_only_member_is_promoted_or_removed_and_one_change_is_made_at_a_time() {
         assert_eq!(
-            judge(&members(), &call(&[], &[4])).map(|next| (next.read_only, next.change.is_empty())),
+            validate(&members(), &call(&[], &[4])).map(|next| (next.read_only, next.change.is_empty())),
             Ok((vec![], true))
         );
-        let open = judge(&members(), &call(&[4], &[3])).unwrap();
+        let open = validate(&members(), &call(&[4], &[3])).unwrap();
         assert_eq!((&open.read_only, &open.change.add), (&nodes(&[4]), &nodes(&[4])));
         assert_eq!(open.admit(NodeId(4), Incarnation(4)).read_only, []);
-        assert_eq!(judge(&open, &MembersCall { after: open.last, ..call(&[6], &[2]) }), Err(MembersResult::Busy));
-        let cancelled = judge(&open, &MembersCall { after: open.last, cancel: true, ..call(&[], &[]) }).unwrap();
+        assert_eq!(validate(&open, &MembersCall { after: open.last, ..call(&[6], &[2]) }), Err(MembersResult::Busy));
+        let cancelled = validate(&open, &MembersCall { after: open.last, cancel: true, ..call(&[], &[]) }).unwrap();
         assert_eq!(cancelled, Members { last: cancelled.last, ..members() });
     }
 
     #[test]
     fn an_order_for_earlier_members_is_refused_even_after_a_mere_removal() {
-        let ordered = judge(&members(), &MembersCall { even: true, ..call(&[], &[3]) }).unwrap();
+        let ordered = validate(&members(), &MembersCall { even: true, ..call(&[], &[3]) }).unwrap();
         let late = MembersCall { after: ordered.last, even: true, ..call(&[6], &[]) };
-        assert_eq!(judge(&ordered.retire(NodeId(3)), &late), Err(MembersResult::Outdated));
+        assert_eq!(validate(&ordered.retire(NodeId(3)), &late), Err(MembersResult::Outdated));
     }
 }

@@ -5,11 +5,11 @@
 //! - **The log.** [`replication`] appends entries, synchronises the other logs and counts acknowledgements.
 //!   [`followers`] tracks the other replicas, and [`log_clock`] advances log time.
 //! - **Writes.** [`clients`] converts requests, [`batch`] queues commands, and [`commands`] packs them into entries and
-//!   responds to them. [`gathering`] lets small commands wait, [`shares`] paces large ones, and [`relief`] refuses
-//!   writes when memory or disks are full.
+//!   responds to them. [`gathering`] lets small commands wait, [`shares`] paces large ones, and [`load_shedding`]
+//!   refuses writes when memory or disks are full.
 //! - **Consistency levels.** [`reads`] confirms linearizable reads, and [`acks`] implements the other levels.
 //! - **The group.** [`health`] decides when to step down, [`leader_transfer`] hands leadership over, and [`digests`]
-//!   compares the replicas' states. [`member_change`] executes the changes of [`member_plan`] and [`raise`].
+//!   compares the replicas' states. [`member_change`] executes the changes of [`member_plan`] and [`upgrade`].
 //!
 //! # Invariants
 //!
@@ -27,46 +27,46 @@ mod followers;
 mod gathering;
 mod health;
 mod leader_transfer;
+mod load_shedding;
 mod log_clock;
 mod member_change;
 mod member_plan;
 mod open_shards;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
-mod raise;
 mod reads;
-mod relief;
 mod replication;
 mod shares;
+mod upgrade;
 
 pub(super) use clients::ClientCall;
 
 use crate::ids::{Ballot, NodeId, Origin, ReplicaId, Slot};
 use crate::message::address::RoleKind;
-use crate::message::client::{Response, Why};
-use crate::message::command::{Content, LeaderStart};
-use crate::message::local::{CutTicket, Read, Serve};
+use crate::message::client::{RefusalReason, Response};
+use crate::message::command::{EntryContent, LeaderStart};
+use crate::message::local::{CutTicket, PendingRead, Serve};
 use crate::message::operator::{LeaderPhase, LeaderStatus};
 use crate::message::paxos::{Accepted, HeartbeatAck, Promise, Refused};
 use crate::message::{LocalMessage, PaxosMessage};
-use crate::paxos::memory::Reached;
-use crate::paxos::window::Window;
+use crate::paxos::peer_progress::AcceptedPosition;
+use crate::paxos::window::LogWindow;
 use crate::planted::{Bug, planted};
-use crate::role::{Effect, Event, Summary, Timer};
+use crate::role::{Effect, Event, RoleSummary, Timer};
 use crate::time::{Date, Time};
 use crate::wal::claim::Claims;
 use crate::wal::lineage::{Leadership, Lineage, LogMark};
 use open_shards::OpenShards;
 
-use super::candidate::{ElectionResult, Promised};
-use super::common::{Common, Context, Next};
+use super::candidate::{ElectionResult, PromisedReplica};
+use super::common::{Common, Context, PhaseChange};
 use acks::PendingAcks;
 use commands::Commands;
 use digests::Digests;
-use health::Health;
-use leader_transfer::{AfterStep, LeaderTransfers};
+use health::LeaderHealth;
+use leader_transfer::{LeaderTransfers, TransferAction};
 use log_clock::LogClock;
-use member_change::{AfterAdvance, MemberChanges};
+use member_change::{ChangeAction, MemberChanges};
 use reads::ReadRounds;
 use replication::Replication;
 
@@ -81,7 +81,7 @@ pub(super) struct Leading {
     commands: Commands,
     rounds: ReadRounds,
     acks: PendingAcks,
-    health: Health,
+    health: LeaderHealth,
     // Nothing is proposed while a transfer is in progress.
     transfers: LeaderTransfers,
     members: MemberChanges,
@@ -89,7 +89,7 @@ pub(super) struct Leading {
     // The last leaders in its log, up to itself.
     lineage: Lineage,
     // The free disk space last reported to the mover.
-    room: Option<u64>,
+    reported_space: Option<u64>,
 }
 
 impl Leading {
@@ -99,30 +99,30 @@ impl Leading {
         let common = &mut *cx.common;
         let now = common.now;
         let mut clocks = result.clocks;
-        clocks.agree(common);
+        clocks.update_offset(common);
         common.leader = Some((result.ballot, common.config.node));
         common.no_quorum = false;
-        cx.effects.note(Event::Lead, format!("with {} from {}", result.ballot, result.start));
+        cx.effects.notice(Event::Lead, format!("with {} from {}", result.ballot, result.start));
 
         // Append the first entry before synchronising any follower, so that each accepts it together with the adopted
         // log. Once it is chosen, so is every adopted entry.
-        let log = Window::new(result.start, result.ballot, result.entries);
+        let log = LogWindow::new(result.start, result.ballot, result.entries);
         let clock = planted!(Bug::ServesUnapplied => LogClock::started(clocks, now), else LogClock::new(clocks));
         let mut replication = Replication::new(result.ballot, log, clock, common);
         let capacity = common.config.capacity;
         let start = LeaderStart { ballot: result.ballot, members: result.members, capacity };
-        replication.append(Content::LeaderStart(start), cx);
+        replication.append(EntryContent::LeaderStart(start), cx);
         let log = replication.log();
-        let open = log.from(log.start(), log.length(), usize::MAX);
-        let mut lineage = cx.common.past.lineage.clone();
+        let open = log.entries_from(log.start(), log.length(), usize::MAX);
+        let mut lineage = cx.common.forks.lineage.clone();
         for leadership in Leadership::among(log.start(), &open) {
             lineage.push(leadership);
         }
 
-        cx.common.membership.expect(&open);
-        replication.followers.follow(&cx.common.membership, now);
+        cx.common.membership.set_pending(&open);
+        replication.followers.update_members(&cx.common.membership, now);
         for promised in result.followers {
-            replication.followers.count(&promised, cx.common);
+            replication.followers.on_promise(&promised, cx.common);
             replication.synchronise(promised.node, promised.chosen, cx);
         }
 
@@ -131,19 +131,19 @@ impl Leading {
             commands: Commands::default(),
             rounds: ReadRounds::default(),
             acks: PendingAcks::default(),
-            health: Health::new(now, cx.common.config.heartbeat),
+            health: LeaderHealth::new(now, cx.common.config.heartbeat),
             transfers: LeaderTransfers::default(),
             members: MemberChanges::default(),
             digests: Digests::default(),
             lineage,
-            room: None,
+            reported_space: None,
         };
         for node in result.old_copies {
-            leading.distrust(node, cx);
+            leading.exclude_old_copy(node, cx);
         }
-        cx.common.past.claims.remove_met(|_| true);
-        cx.spread_claims();
-        leading.rounds.beat(&mut leading.replication, cx);
+        cx.common.forks.claims.remove_satisfied(|_| true);
+        cx.broadcast_claims();
+        leading.rounds.broadcast_heartbeat(&mut leading.replication, cx);
         leading
     }
 
@@ -162,8 +162,8 @@ impl Leading {
     }
 
     /// The nodes whose states differ from the others'.
-    pub(super) fn differ(&self) -> &[NodeId] {
-        self.digests.differ()
+    pub(super) fn diverged(&self) -> &[NodeId] {
+        self.digests.diverged()
     }
 
     pub(super) fn on_paxos(&mut self, node: NodeId, message: PaxosMessage, cx: &mut Context<'_>) {
@@ -207,7 +207,7 @@ impl Leading {
         }
         self.replication.clock.start(serve, cx.common.now);
         self.commands.open = OpenShards::new(&serve.map, cx.common.config.group);
-        cx.effects.note(Event::Serve, format!("with {}", serve.ballot));
+        cx.effects.notice(Event::Serve, format!("with {}", serve.ballot));
         self.propose(cx);
     }
 
@@ -218,22 +218,24 @@ impl Leading {
             }
             ClientCall::ReplaceDisk(call) => {
                 self.members.on_replace_disk(origin, call, &self.replication, cx);
-                self.go_on_changing_members(cx);
+                self.advance_member_changes(cx);
             }
             ClientCall::ChangeMembers(call) => {
                 self.members.on_order(origin, &call, &self.replication, cx);
-                self.go_on_changing_members(cx);
+                self.advance_member_changes(cx);
             }
-            ClientCall::Raise(call) => self.members.on_raise(origin, call, self.rounds.last(), &self.replication, cx),
-            ClientCall::Command(_) if !self.differ().is_empty() => {
-                cx.effects.reply(origin, Response::refused(Why::NoQuorum));
+            ClientCall::FinalizeUpgrade(call) => {
+                self.members.on_finalize_upgrade(origin, call, self.rounds.last(), &self.replication, cx)
+            }
+            ClientCall::Command(_) if !self.diverged().is_empty() => {
+                cx.effects.reply(origin, Response::refused(RefusalReason::NoQuorum));
             }
             ClientCall::Command(pending) => self.commands.push(pending, cx.effects),
             ClientCall::Position(call, by) => self.rounds.on_position((origin, &by), &call, &self.acks, cx),
             ClientCall::Read(read) => self.rounds.on_read(read, cx.effects),
             ClientCall::Cut(call, by) => {
                 let ticket = CutTicket { origin, call, today: self.date(cx.common.now), by };
-                self.rounds.on_read(Read::Cut(Box::new(ticket)), cx.effects);
+                self.rounds.on_read(PendingRead::Cut(Box::new(ticket)), cx.effects);
             }
         }
     }
@@ -251,7 +253,7 @@ impl Leading {
     }
 
     pub(super) fn next_deadline(&self) -> Time {
-        let expiry = self.replication.clock.deadline().filter(|_| self.has_room());
+        let expiry = self.replication.clock.deadline().filter(|_| self.can_propose());
         let gathering = self.commands.gathering.deadline();
         [self.replication.deadline(), expiry, gathering, self.transfers.deadline(), self.acks.deadline()]
             .into_iter()
@@ -259,7 +261,7 @@ impl Leading {
             .fold(self.rounds.deadline().min(self.health.deadline()), Time::min)
     }
 
-    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) -> PhaseChange {
         let now = cx.common.now;
         if self.commands.gathering.on_timer(now) {
             self.propose(cx);
@@ -269,15 +271,15 @@ impl Leading {
         self.expire(cx);
         let step = self.transfers.on_timer(&self.replication, cx);
 
-        if let next @ Next::Follow { .. } = self.after_transfer_step(step, cx) {
+        if let next @ PhaseChange::Follow { .. } = self.after_transfer_step(step, cx) {
             return next;
         }
-        self.go_on_changing_members(cx);
+        self.advance_member_changes(cx);
 
         if self.health.is_due(cx.common) {
             cx.effects.timer(Timer::LeaderQuorumCheck);
             if let Some(until) = self.health.step_down(&mut self.replication, cx) {
-                return Next::Follow { until, tell: false };
+                return PhaseChange::Follow { until, notify: false };
             }
             self.replication.clock.clocks.report(cx);
             if self.is_serving() && !self.members.is_exclusive() {
@@ -285,15 +287,15 @@ impl Leading {
             }
         }
         self.rounds.on_timer(&mut self.replication, cx);
-        Next::Stay
+        PhaseChange::Stay
     }
 
     /// Whether another entry may be proposed.
-    fn has_room(&self) -> bool {
+    fn can_propose(&self) -> bool {
         // The successor must have all entries, and nothing may follow a member change. If the states of the replicas
         // differ, it is unknown which one is right.
-        let is_stopped = self.transfers.is_open() || self.members.is_exclusive() || !self.differ().is_empty();
-        !is_stopped && !self.health.lags() && self.replication.has_room()
+        let is_stopped = self.transfers.is_open() || self.members.is_exclusive() || !self.diverged().is_empty();
+        !is_stopped && !self.health.lags() && self.replication.has_capacity()
     }
 
     /// Fills the pipeline. A batch is closed when there is space for it, so an idle group adds no delay, and a busy one
@@ -301,13 +303,13 @@ impl Leading {
     fn propose(&mut self, cx: &mut Context<'_>) {
         let mut bytes = 0;
         while bytes < STEP_BYTES {
-            if !self.is_serving() || !self.has_room() {
+            if !self.is_serving() || !self.can_propose() {
                 return;
             }
             let slot = self.replication.log().length();
             let now = cx.common.now;
             let Some(commands) = self.commands.next_entry(slot, now, cx.effects) else { return };
-            bytes += self.replication.append(Content::Commands(commands), cx);
+            bytes += self.replication.append(EntryContent::Commands(commands), cx);
         }
         cx.effects.push(Effect::Continue);
     }
@@ -315,9 +317,9 @@ impl Leading {
     /// Proposes an empty entry if a waiting operation, a hold or an old value expires now, because log time and
     /// date only advance with entries.
     fn expire(&mut self, cx: &mut Context<'_>) {
-        if self.is_serving() && self.has_room() && self.replication.clock.take_expired(cx.common.now) {
+        if self.is_serving() && self.can_propose() && self.replication.clock.take_expired(cx.common.now) {
             cx.effects.timer(Timer::LeaderExpiry);
-            self.replication.append(Content::Commands(Vec::new()), cx);
+            self.replication.append(EntryContent::Commands(Vec::new()), cx);
         }
     }
 
@@ -331,8 +333,8 @@ impl Leading {
             self.propose(cx);
             self.expire(cx);
         }
-        self.transfers.tell_successor(&self.replication, cx);
-        self.go_on_changing_members(cx);
+        self.transfers.notify_successor(&self.replication, cx);
+        self.advance_member_changes(cx);
     }
 
     /// Sends the responses that waited for disks, as far as these have progressed.
@@ -352,13 +354,13 @@ impl Leading {
         }
         let now = cx.common.now;
         let voter = self.replication.followers.on_heartbeat_ack(node, ack, now);
-        self.go_on_changing_members(cx);
+        self.advance_member_changes(cx);
         let Some(voter) = voter else { return };
 
         let pressure = self.replication.followers.pressure(self.commands.is_memory_low, cx.common);
         self.commands.set_pressure(pressure, cx.effects);
-        if let Some(space) = self.replication.followers.room(cx.common).filter(|_| self.is_serving())
-            && self.room.replace(space) != Some(space)
+        if let Some(space) = self.replication.followers.free_space(cx.common).filter(|_| self.is_serving())
+            && self.reported_space.replace(space) != Some(space)
         {
             cx.effects.send_local(RoleKind::Mover, LocalMessage::Room(space));
         }
@@ -366,12 +368,12 @@ impl Leading {
         if let Some(digest) = ack.digest
             && self.digests.on_digest(node, digest, cx)
         {
-            if self.differ().is_empty() { self.propose(cx) } else { self.commands.refuse(cx) }
+            if self.diverged().is_empty() { self.propose(cx) } else { self.commands.refuse(cx) }
         }
 
         let clocks = &mut self.replication.clock.clocks;
         if clocks.on_answer(voter, ack.round, ack.clock, now) {
-            clocks.agree(cx.common);
+            clocks.update_offset(cx.common);
         }
 
         if let Some(round) = self.rounds.on_ack(voter, ack.round, &cx.common.membership) {
@@ -387,7 +389,7 @@ impl Leading {
             return;
         }
         // The successor in a transfer will confirm them, or this leader if the transfer fails.
-        let is_handed_over = self.transfers.is_told();
+        let is_handed_over = self.transfers.is_successor_notified();
         planted!(
             Bug::ReadUnconfirmed => if !is_handed_over { self.answer_unconfirmed(cx) },
             Bug::ReadWhileHandingOver => if self.transfers.is_open() { self.answer_unconfirmed(cx) },
@@ -399,21 +401,21 @@ impl Leading {
     }
 
     /// Handles a promise that arrives after the election.
-    pub(super) fn on_late_promise(&mut self, node: NodeId, promise: &Promise, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_late_promise(&mut self, node: NodeId, promise: &Promise, cx: &mut Context<'_>) -> PhaseChange {
         assert_eq!(promise.ballot, self.ballot(), "a promise only counts for its own ballot");
-        let is_new = self.replication.followers.get(node).is_some_and(|follower| follower.is_news(promise));
+        let is_new = self.replication.followers.get(node).is_some_and(|follower| follower.is_new_promise(promise));
         if !is_new || !promise.last || self.members.is_old_copy(node) {
-            return Next::Stay;
+            return PhaseChange::Stay;
         }
 
         let chosen = self.replication.log().chosen();
-        let is_own_start_applied = cx.common.past.lineage.last() == self.lineage.last();
+        let is_own_start_applied = cx.common.forks.lineage.last() == self.lineage.last();
         if !cx.compare_logs(node, promise, if is_own_start_applied { chosen } else { Slot(0) }) {
             self.replication.followers.forget(node, cx.common.now);
         } else if !is_own_start_applied && promise.evidence.mark.is_some_and(|mark| self.is_outdated_by(mark)) {
             // Nothing may be chosen yet in place of these entries. The next election includes this replica.
-            cx.effects.note(Event::StepDown, format!("{node} has chosen entries that the election has missed"));
-            return Next::Follow { until: cx.common.back_off(), tell: false };
+            cx.effects.notice(Event::StepDown, format!("{node} has chosen entries that the election has missed"));
+            return PhaseChange::Follow { until: cx.common.back_off(), notify: false };
         } else {
             self.add_follower(node, promise, cx);
         }
@@ -429,37 +431,37 @@ impl Leading {
 
     /// Steps down if its log lacks the entries of a known claim. Otherwise tells a replica which of its `stored` claims
     /// are met or dismissed.
-    pub(super) fn on_claims(&self, node: NodeId, stored: &Claims, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_claims(&self, node: NodeId, stored: &Claims, cx: &mut Context<'_>) -> PhaseChange {
         let log = self.replication.log();
-        if let Some(claim) = cx.common.past.unmet(&self.lineage, log.length()).first() {
-            cx.effects.note(Event::StepDown, format!("{} knows of chosen entries that this log lacks", claim.source));
-            cx.spread_claims();
-            return Next::Follow { until: cx.common.back_off(), tell: false };
+        if let Some(claim) = cx.common.forks.unmet(&self.lineage, log.length()).first() {
+            cx.effects.notice(Event::StepDown, format!("{} knows of chosen entries that this log lacks", claim.source));
+            cx.broadcast_claims();
+            return PhaseChange::Follow { until: cx.common.back_off(), notify: false };
         }
-        cx.common.past.claims.remove_met(|_| true);
+        cx.common.forks.claims.remove_satisfied(|_| true);
         let met = stored.open().map(|claim| claim.mark).filter(|mark| self.lineage.has(log.chosen(), *mark));
         cx.send_claims(node, met.collect());
-        Next::Stay
+        PhaseChange::Stay
     }
 
     /// Synchronises a replica that has promised, unless it runs on an old copy of its disk.
     fn add_follower(&mut self, node: NodeId, promise: &Promise, cx: &mut Context<'_>) {
         let own = (self.ballot(), self.replication.log().length());
         let Some(follower) = self.replication.followers.get(node) else { return };
-        let voter = cx.common.membership.counted(node, promise.incarnation);
+        let voter = cx.common.membership.voter_id(node, promise.incarnation);
         let contradicts =
-            |voter| cx.common.past.memory.contradicts(voter, own.0, (promise.accepted, promise.reached), own);
-        if follower.has_lost(own.0, promise) || !promise.maybe_truncated && voter.is_some_and(contradicts) {
+            |voter| cx.common.forks.peer_progress.contradicts(voter, own.0, (promise.accepted, promise.reached), own);
+        if follower.has_lost_state(own.0, promise) || !promise.maybe_truncated && voter.is_some_and(contradicts) {
             // A learner has not helped to choose anything, so it only starts over.
             return if voter.is_some() {
-                self.distrust(node, cx)
+                self.exclude_old_copy(node, cx)
             } else {
                 self.replication.followers.forget(node, cx.common.now)
             };
         }
         // Its chosen length says nothing about this log, because it may have learned entries chosen under a newer
         // ballot. Only what it accepts under this one counts.
-        self.replication.followers.count(&Promised::new(node, promise), cx.common);
+        self.replication.followers.on_promise(&PromisedReplica::new(node, promise), cx.common);
         planted!(
             Bug::LatePromiseChooses => self.replication.followers.assume(node, promise.chosen.min(own.1)),
             Bug::OlderAcceptanceCounted => self.replication.followers.assume(node, promise.length.min(own.1)),
@@ -469,40 +471,40 @@ impl Leading {
     }
 
     /// Handles a refusal: the replica has promised a higher ballot than this one, or not this one.
-    pub(super) fn on_refused(&mut self, node: NodeId, refused: &Refused, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_refused(&mut self, node: NodeId, refused: &Refused, cx: &mut Context<'_>) -> PhaseChange {
         let promised = refused.promised;
         let own = (self.ballot(), self.replication.log().length());
-        let is_of_old_copy = |(replica, shown): (ReplicaId, Reached)| {
+        let is_of_old_copy = |(replica, shown): (ReplicaId, AcceptedPosition)| {
             // It acknowledged entries under this ballot before it promised a higher one.
             promised > own.0
                 && self.replication.followers.has_acknowledged_more(own.0, node, refused.incarnation, shown)
-                || cx.common.past.memory.contradicts(replica, promised, shown, own)
+                || cx.common.forks.peer_progress.contradicts(replica, promised, shown, own)
         };
-        if cx.common.shown_by(node, refused).is_some_and(is_of_old_copy) {
-            self.distrust(node, cx); // Its later promises cannot elect a leader either.
-            return Next::Stay;
+        if cx.common.progress_in_refusal(node, refused).is_some_and(is_of_old_copy) {
+            self.exclude_old_copy(node, cx); // Its later promises cannot elect a leader either.
+            return PhaseChange::Stay;
         }
 
         cx.common.ballots.highest = cx.common.ballots.highest.max(promised);
         if promised > own.0 {
             // During a leadership transfer, a heartbeat of the successor will follow soon, so waiting requests stay.
-            return if self.supersede(promised) { Next::Stay } else { cx.depose(own.0, promised) };
+            return if self.supersede(promised) { PhaseChange::Stay } else { cx.depose(own.0, promised) };
         }
         // A replica that has learned entries of this ballot names it, but has not promised it.
         if refused.ballot == own.0 {
             self.replication.on_unpromised(node, cx);
         }
-        Next::Stay
+        PhaseChange::Stay
     }
 
     /// Excludes a node that has less than it had acknowledged, because it runs on an old copy of its disk. Nothing from
     /// it counts any more, and a member change follows as soon as possible.
-    fn distrust(&mut self, node: NodeId, cx: &mut Context<'_>) {
+    fn exclude_old_copy(&mut self, node: NodeId, cx: &mut Context<'_>) {
         if self.members.add_old_copy(node) {
             self.replication.followers.forget(node, cx.common.now);
             self.digests.forget(node, cx.common.majority());
             let detail = format!("{node} has less than it had acknowledged: it counts as a lost disk");
-            cx.effects.note(Event::OldDisk, detail);
+            cx.effects.notice(Event::OldDisk, detail);
         }
     }
 
@@ -513,59 +515,59 @@ impl Leading {
     }
 
     /// Handles a broken connection to a node's process.
-    pub(super) fn on_link_lost(&mut self, node: NodeId, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_link_lost(&mut self, node: NodeId, cx: &mut Context<'_>) -> PhaseChange {
         self.replication.followers.on_link_lost(node, cx.common.now);
         let step = self.transfers.on_link_lost(node, &self.replication, cx);
         self.after_transfer_step(step, cx)
     }
 
-    fn after_transfer_step(&mut self, step: AfterStep, cx: &mut Context<'_>) -> Next {
+    fn after_transfer_step(&mut self, step: TransferAction, cx: &mut Context<'_>) -> PhaseChange {
         match step {
-            AfterStep::GoOn => Next::Stay,
-            AfterStep::Resume => {
+            TransferAction::Continue => PhaseChange::Stay,
+            TransferAction::Resume => {
                 self.start_read_round(cx);
                 self.propose(cx);
-                Next::Stay
+                PhaseChange::Stay
             }
-            AfterStep::Follow(until) => Next::Follow { until, tell: false },
+            TransferAction::Follow(until) => PhaseChange::Follow { until, notify: false },
         }
     }
 
     /// Handles a change of the known members. `leader` is the last leader whose first entry is applied.
-    pub(super) fn on_members(&mut self, leader: Ballot, cx: &mut Context<'_>) -> Next {
+    pub(super) fn on_members(&mut self, leader: Ballot, cx: &mut Context<'_>) -> PhaseChange {
         // A deposed leader may have counted the wrong members until now.
         if self.ballot() < leader {
-            cx.effects.note(Event::Deposed, format!("{leader} has led"));
-            return Next::Follow { until: cx.common.back_off(), tell: false };
+            cx.effects.notice(Event::Deposed, format!("{leader} has led"));
+            return PhaseChange::Follow { until: cx.common.back_off(), notify: false };
         }
         if cx.common.me().is_none() {
             return self.resign(cx);
         }
-        for node in self.replication.followers.follow(&cx.common.membership, cx.common.now) {
+        for node in self.replication.followers.update_members(&cx.common.membership, cx.common.now) {
             self.digests.forget(node, cx.common.majority());
         }
         self.members.on_applied(cx);
         // Some may have waited for a voter that is gone.
         self.acknowledge(cx);
         self.propose(cx);
-        Next::Stay
+        PhaseChange::Stay
     }
 
     /// Ends a leadership whose replica was removed by an entry that it has adopted. All followers learn that this
     /// entry is chosen, and suspect their leader in the order of succession.
-    fn resign(&self, cx: &mut Context<'_>) -> Next {
-        cx.effects.note(Event::StepDown, "its replica is no longer a voter".to_owned());
+    fn resign(&self, cx: &mut Context<'_>) -> PhaseChange {
+        cx.effects.notice(Event::StepDown, "its replica is no longer a voter".to_owned());
         for (node, _) in self.replication.followers.iter() {
             self.replication.send_commit(node, cx);
         }
-        Next::Follow { until: cx.common.back_off(), tell: false }
+        PhaseChange::Follow { until: cx.common.back_off(), notify: false }
     }
 
-    fn go_on_changing_members(&mut self, cx: &mut Context<'_>) {
+    fn advance_member_changes(&mut self, cx: &mut Context<'_>) {
         match self.members.advance(self.transfers.is_open(), &mut self.replication, cx) {
-            AfterAdvance::GoOn => {}
-            AfterAdvance::Resume => self.propose(cx),
-            AfterAdvance::TransferLeader(to) => self.transfers.begin(to, false, Vec::new(), &self.replication, cx),
+            ChangeAction::Continue => {}
+            ChangeAction::Resume => self.propose(cx),
+            ChangeAction::TransferLeader(to) => self.transfers.begin(to, false, Vec::new(), &self.replication, cx),
         }
     }
 
@@ -580,7 +582,7 @@ impl Leading {
         let (proposed, queued) = self.commands.into_origins();
         let taken = proposed.chain(self.acks.into_origins()).map(|origin| (origin, deposed.clone()));
         let others = queued.chain(self.rounds.into_origins()).chain(self.members.into_origins());
-        cx.common.answers.tell(taken.chain(others.map(|origin| (origin, refusal.clone()))), cx.effects);
+        cx.common.answers.send(taken.chain(others.map(|origin| (origin, refusal.clone()))), cx.effects);
     }
 
     /// Adds the leader's data to `status`.
@@ -590,14 +592,14 @@ impl Leading {
             waiting: self.commands.len() as u64,
             in_flight: self.replication.in_flight() as u64,
             clocks: Some(Box::new(self.replication.clock.clocks.status(common))),
-            differ: self.differ().to_vec(),
+            differ: self.diverged().to_vec(),
             followers: self.replication.followers.status(common, self.replication.log().chosen()),
             ..status
         }
     }
 
     /// A readable summary of its state.
-    pub(super) fn summary(&self) -> Summary {
+    pub(super) fn summary(&self) -> RoleSummary {
         let log = self.replication.log();
         let accepted = self.replication.followers.iter().map(|(node, follower)| {
             if follower.synchronised { format!("{node} {}", follower.accepted) } else { format!("{node} not in line") }

@@ -26,7 +26,7 @@ impl OpenShards {
 
     /// Whether a command uses only open shards. A costly transaction must also be the first of its entry, because
     /// others may use up its user's budget there.
-    pub(super) fn take(&self, command: &ClientCommand, is_first: bool) -> bool {
+    pub(super) fn accepts(&self, command: &ClientCommand, is_first: bool) -> bool {
         let Some((map, open)) = &self.0 else { return false };
         let is_open = |shard: ShardId| open.binary_search(&shard).is_ok();
         if command.kind == CommandKind::Transaction {

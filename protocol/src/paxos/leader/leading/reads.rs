@@ -12,12 +12,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::collections::tally::Tally;
+use crate::collections::usage::UsageByUser;
 use crate::ids::{NodeId, Origin, ReplicaId, Slot};
 use crate::message::address::RoleKind;
-use crate::message::client::{Refused, Response, Why};
+use crate::message::client::{RefusalReason, Refused, Response};
 use crate::message::level::{PositionCall, PositionDone};
-use crate::message::local::{ConfirmedReads, Read};
+use crate::message::local::{ConfirmedReads, PendingRead};
 use crate::message::paxos::{ReadIndex, ReadIndexReply};
 use crate::message::{LocalMessage, PaxosMessage};
 use crate::model::{Grant, UserName};
@@ -27,7 +27,7 @@ use crate::planted::{Bug, planted};
 use crate::role::{Effects, Timer};
 use crate::time::{Span, Time};
 
-use super::acks::{PendingAcks, give_up};
+use super::acks::{PendingAcks, level_deadline};
 use super::replication::Replication;
 
 /// Maximum number of reads that wait for confirmation.
@@ -36,7 +36,7 @@ const READS_LIMIT: usize = 65_536;
 const POSITIONS_LIMIT: usize = 65_536;
 
 /// Time after which the fastest quorum is replaced if it has not responded.
-const QUICK: Span = Span::from_millis(5);
+const FAST_QUORUM_TIMEOUT: Span = Span::from_millis(5);
 
 /// The rounds of heartbeats of a leader.
 #[derive(Clone, Debug, Default)]
@@ -45,7 +45,7 @@ pub(super) struct ReadRounds {
     // The latest time for the next round to all.
     next_heartbeat: Time,
     // The last round to all, with its responses, until a quorum has responded.
-    of_all: Option<u64>,
+    full_round: Option<u64>,
     answered: BTreeSet<ReplicaId>,
     // The first quorum that responded to such a round.
     quickest: BTreeSet<ReplicaId>,
@@ -58,10 +58,10 @@ pub(super) struct ReadRounds {
 /// Requests that are answered when a quorum has confirmed the leader.
 #[derive(Clone, Debug, Default)]
 struct Requests {
-    reads: Vec<Read>,
-    readers: Tally<UserName>,
+    reads: Vec<PendingRead>,
+    readers: UsageByUser<UserName>,
     positions: Vec<Position>,
-    askers: Tally<UserName>,
+    position_requests: UsageByUser<UserName>,
     // The last request of each replica for the chosen length.
     read_indexes: BTreeMap<NodeId, ReadIndex>,
 }
@@ -80,7 +80,7 @@ struct Position {
 pub(super) struct ReadRound {
     number: u64,
     // When to ask all, if only a quorum was asked.
-    patience: Option<Time>,
+    ask_all_at: Option<Time>,
     answered: BTreeSet<ReplicaId>,
     // The chosen length when the round began, after the last request had arrived.
     at: Slot,
@@ -102,7 +102,7 @@ impl ReadRound {
             cx.effects.send_local(RoleKind::Replica, LocalMessage::Read(ConfirmedReads { at, reads }));
         }
         for (node, question) in read_indexes {
-            cx.send(node, PaxosMessage::ReadIndexReply(ReadIndexReply { question, chosen: at }));
+            cx.send(node, PaxosMessage::ReadIndexReply(ReadIndexReply { request: question, chosen: at }));
         }
         for Position { origin, user, everywhere, until } in positions {
             if everywhere {
@@ -121,8 +121,8 @@ impl ReadRounds {
     }
 
     /// Handles a linearizable read, which waits for the next round.
-    pub(super) fn on_read(&mut self, read: Read, effects: &mut Effects) {
-        if !read.by().may_take(1, Tally::pool(&[&self.arrived.readers], read.by().user(), READS_LIMIT)) {
+    pub(super) fn on_read(&mut self, read: PendingRead, effects: &mut Effects) {
+        if !read.by().may_take(1, UsageByUser::pool(&[&self.arrived.readers], read.by().user(), READS_LIMIT)) {
             return refuse(read.origin(), effects);
         }
         // A read must not join the round in progress, whose responses may have been sent before it arrived.
@@ -143,11 +143,14 @@ impl ReadRounds {
         acks: &PendingAcks,
         cx: &mut Context<'_>,
     ) {
-        if !by.may_take(1, Tally::pool(&[&self.arrived.askers, acks.askers()], by.user(), POSITIONS_LIMIT)) {
+        if !by.may_take(
+            1,
+            UsageByUser::pool(&[&self.arrived.position_requests, acks.position_requests()], by.user(), POSITIONS_LIMIT),
+        ) {
             return refuse(origin, cx.effects);
         }
-        let until = give_up(cx.common.now, call.deadline);
-        self.arrived.askers.add(by.user(), 1);
+        let until = level_deadline(cx.common.now, call.deadline);
+        self.arrived.position_requests.add(by.user(), 1);
         self.arrived.positions.push(Position { origin, user: by.user().cloned(), everywhere: call.everywhere, until });
     }
 
@@ -171,9 +174,9 @@ impl ReadRounds {
             return None;
         }
         let number = self.last + 1;
-        let ask_all_at = Some(now + QUICK);
+        let ask_all_at = Some(now + FAST_QUORUM_TIMEOUT);
         let answered = BTreeSet::new();
-        Some(ReadRound { number, patience: ask_all_at, answered, at, requests: std::mem::take(&mut self.arrived) })
+        Some(ReadRound { number, ask_all_at, answered, at, requests: std::mem::take(&mut self.arrived) })
     }
 
     /// Sends heartbeats to the fastest quorum, or to all if none is known.
@@ -181,7 +184,7 @@ impl ReadRounds {
         let membership = &cx.common.membership;
         let quickest = &self.quickest;
         if !membership.is_quorum(|replica| quickest.contains(&replica)) {
-            return self.beat(replication, cx);
+            return self.broadcast_heartbeat(replication, cx);
         }
         let nodes: Vec<NodeId> = quickest.iter().filter_map(|replica| membership.node(*replica)).collect();
         self.last += 1;
@@ -189,20 +192,20 @@ impl ReadRounds {
     }
 
     /// Sends heartbeats to all.
-    pub(super) fn beat(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {
+    pub(super) fn broadcast_heartbeat(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {
         self.last += 1;
         self.next_heartbeat = cx.common.now + cx.common.config.heartbeat;
-        self.of_all = Some(self.last);
+        self.full_round = Some(self.last);
         self.answered.clear();
         if let Some(open) = &mut self.open {
-            open.patience = None;
+            open.ask_all_at = None;
         }
-        replication.beat(self.last, cx);
+        replication.broadcast_heartbeat(self.last, cx);
     }
 
     /// When to send heartbeats to all: at regular intervals, or because the fastest quorum takes too long.
     pub(super) fn deadline(&self) -> Time {
-        let ask_all_at = self.open.as_ref().and_then(|open| open.patience);
+        let ask_all_at = self.open.as_ref().and_then(|open| open.ask_all_at);
         ask_all_at.map_or(self.next_heartbeat, |ask_all_at| ask_all_at.min(self.next_heartbeat))
     }
 
@@ -212,7 +215,7 @@ impl ReadRounds {
             return;
         }
         cx.effects.timer(if now >= self.next_heartbeat { Timer::LeaderHeartbeat } else { Timer::LeaderReadRound });
-        self.beat(replication, cx);
+        self.broadcast_heartbeat(replication, cx);
     }
 
     /// Handles a member's response to a round. Returns the round for requests once a quorum has responded to it.
@@ -228,20 +231,20 @@ impl ReadRounds {
 
     /// Updates the fastest quorum after a response.
     fn measure(&mut self, voter: ReplicaId, round: u64, membership: &Membership) {
-        if self.of_all != Some(round) {
+        if self.full_round != Some(round) {
             return;
         }
         self.answered.insert(voter);
         if membership.is_quorum(|replica| self.answered.contains(&replica)) {
             self.quickest = std::mem::take(&mut self.answered);
-            self.of_all = None;
+            self.full_round = None;
         }
     }
 
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
         assert!(self.open.as_ref().is_none_or(|open| open.number <= self.last), "an open round has begun");
-        assert!(self.of_all.is_some() || self.answered.is_empty(), "only an open round has responses");
+        assert!(self.full_round.is_some() || self.answered.is_empty(), "only an open round has responses");
     }
 
     /// The clients that wait.
@@ -255,6 +258,6 @@ impl ReadRounds {
 
 /// Refuses a request because too many are waiting.
 fn refuse(origin: Origin, effects: &mut Effects) {
-    let refused = Refused { why: Why::Overloaded, leader: None, after: Span::from_millis(5) };
+    let refused = Refused { why: RefusalReason::Overloaded, leader: None, after: Span::from_millis(5) };
     effects.reply(origin, Response::Refused(refused));
 }

@@ -12,13 +12,13 @@ use bytes::Bytes;
 
 use crate::ids::{Ballot, NodeId, Slot};
 use crate::message::PaxosMessage;
-use crate::message::command::{COMMAND_LIMIT, Content, Entry};
+use crate::message::command::{COMMAND_LIMIT, Entry, EntryContent};
 use crate::message::paxos::{
     Accept, Accepted, Acknowledged, ChosenEntries, Commit, Heartbeat, Missing, Prepare, Synchronise,
 };
 use crate::paxos::leader::common::{Common, Context};
-use crate::paxos::window::Window;
-use crate::paxos::{PART_BYTES, parts};
+use crate::paxos::window::LogWindow;
+use crate::paxos::{PART_BYTES, split_into_parts};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
 use crate::time::{Span, Time};
@@ -50,11 +50,11 @@ const NEAR_BYTES: usize = 8 * 1024 * 1024;
 #[derive(Clone, Debug)]
 pub(super) struct Replication {
     ballot: Ballot,
-    log: Window,
+    log: LogWindow,
     pub(super) clock: LogClock,
     pub(super) followers: Followers,
     // The chosen length last sent to the followers, and when to send the next.
-    committed: Slot,
+    announced_chosen: Slot,
     commit_at: Option<Time>,
     // When the local disk last made progress, or had nothing to do.
     written_at: Time,
@@ -62,25 +62,17 @@ pub(super) struct Replication {
 
 impl Replication {
     /// The log with which an election was won. No replica has accepted it under this ballot yet.
-    pub(super) fn new(ballot: Ballot, log: Window, clock: LogClock, common: &Common) -> Replication {
+    pub(super) fn new(ballot: Ballot, log: LogWindow, clock: LogClock, common: &Common) -> Replication {
         let announced_chosen = log.chosen();
         let followers = Followers::new(common);
-        Replication {
-            ballot,
-            log,
-            clock,
-            followers,
-            committed: announced_chosen,
-            commit_at: None,
-            written_at: common.now,
-        }
+        Replication { ballot, log, clock, followers, announced_chosen, commit_at: None, written_at: common.now }
     }
 
     pub(super) fn ballot(&self) -> Ballot {
         self.ballot
     }
 
-    pub(super) fn log(&self) -> &Window {
+    pub(super) fn log(&self) -> &LogWindow {
         &self.log
     }
 
@@ -95,14 +87,14 @@ impl Replication {
     }
 
     /// Whether a follower is synchronised, and lacks so little that requests can wait for it.
-    pub(super) fn is_near(&self, follower: &Follower) -> bool {
+    pub(super) fn is_nearly_caught_up(&self, follower: &Follower) -> bool {
         let lacks = self.log.length().distance_from(follower.accepted);
         let is_in_memory = follower.synchronised && follower.accepted >= self.log.start();
         is_in_memory && lacks <= NEAR_SLOTS && self.log.bytes_from(follower.accepted) <= NEAR_BYTES
     }
 
     /// Whether the pipeline has space for another entry.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         // The local disk limits proposals like a quorum does: the same window bounds what it has not written.
         let chosen = self.log.chosen();
         let written = self.followers.written().max(self.log.start());
@@ -114,8 +106,8 @@ impl Replication {
     }
 
     /// Appends an entry to the log and sends it to the followers; returns its size in bytes.
-    pub(super) fn append(&mut self, content: Content, cx: &mut Context<'_>) -> usize {
-        let is_first = matches!(content, Content::LeaderStart(_));
+    pub(super) fn append(&mut self, content: EntryContent, cx: &mut Context<'_>) -> usize {
+        let is_first = matches!(content, EntryContent::LeaderStart(_));
         assert!(self.is_serving() || is_first, "nothing is proposed before the first entry is applied");
         let now = cx.common.now;
         self.note_idle_disk(now);
@@ -124,8 +116,8 @@ impl Replication {
         let time = self.clock.log_time(now);
         let date = self.clock.date(now);
         let config = &cx.common.config;
-        let version = cx.common.membership.level().unwrap_or(config.first_level);
-        let format = planted!(Bug::LeaderWritesOwnLevel => config.known_level, else version);
+        let version = cx.common.membership.format_version().unwrap_or(config.initial_format);
+        let format = planted!(Bug::LeaderWritesOwnLevel => config.supported_format, else version);
         let entry = Bytes::from(to_vec(&Entry { format, time, date, content }));
         let slot = self.log.length();
         let chosen = self.log.chosen();
@@ -133,7 +125,7 @@ impl Replication {
         assert!(bytes <= ENTRY_LIMIT, "an entry fits a frame, or no follower could accept it");
 
         self.log.append(entry.clone());
-        self.committed = chosen;
+        self.announced_chosen = chosen;
         self.commit_at = None; // The entry carries the chosen length.
         let accept = Accept { ballot: self.ballot, slot, chosen, entry };
         for (node, _) in self.followers.iter().filter(|(_, follower)| follower.synchronised) {
@@ -151,8 +143,8 @@ impl Replication {
 
         let process_nonce = self.followers.on_synchronised(node);
         let from = chosen.min(self.log.length());
-        let entries = self.log.from(from, self.log.length(), usize::MAX);
-        let parts = parts(&entries);
+        let entries = self.log.entries_from(from, self.log.length(), usize::MAX);
+        let parts = split_into_parts(&entries);
         let count = parts.len();
         let mut start = from;
         for (index, entries) in parts.into_iter().enumerate() {
@@ -160,7 +152,7 @@ impl Replication {
             let last = index + 1 == count;
             let ballot = self.ballot;
             let chosen = self.log.chosen();
-            let message = Synchronise { ballot, from, start, entries, last, chosen, life: process_nonce };
+            let message = Synchronise { ballot, from, start, entries, last, chosen, process_nonce };
             cx.send(node, PaxosMessage::Synchronise(message));
             start = next;
         }
@@ -189,7 +181,7 @@ impl Replication {
             chosen: self.log.chosen(),
             incarnation: cx.common.config.incarnation,
             reached: Some(self.log.length()),
-            question: self.followers.next_question(),
+            request_number: self.followers.next_request(),
         };
         cx.send(node, PaxosMessage::Prepare(prepare));
         // It may know other members than these, and therefore not accept this leader.
@@ -199,7 +191,7 @@ impl Replication {
     /// Handles a replica that says it has not promised this ballot.
     pub(super) fn on_unpromised(&mut self, node: NodeId, cx: &mut Context<'_>) {
         if self.followers.on_unpromised(node, cx.common.now) {
-            cx.effects.note(Event::PromiseMissing, format!("{node} has not promised {}", self.ballot));
+            cx.effects.notice(Event::PromiseMissing, format!("{node} has not promised {}", self.ballot));
             self.prepare_late(node, cx);
         }
     }
@@ -210,7 +202,7 @@ impl Replication {
             return;
         }
         let now = cx.common.now;
-        if self.followers.heard_from(node, missing.life, now).is_none() {
+        if self.followers.heard_from(node, missing.process_nonce, now).is_none() {
             return self.prepare_late(node, cx); // It has not promised, or has restarted since.
         }
         if self.followers.is_resent(node, missing.from, now) {
@@ -230,7 +222,7 @@ impl Replication {
     /// Resends entries; returns the position after the last.
     fn resend(&self, node: NodeId, from: Slot, cx: &mut Context<'_>) -> Slot {
         let until = self.log.length().min(from.plus(RESEND_SLOTS));
-        let entries = self.log.from(from, until, PART_BYTES);
+        let entries = self.log.entries_from(from, until, PART_BYTES);
         let until = from.plus(entries.len());
         for (index, entry) in entries.into_iter().enumerate() {
             let ballot = self.ballot;
@@ -249,7 +241,7 @@ impl Replication {
         let now = cx.common.now;
         let length = self.log.length();
         if accepted.length > length {
-            cx.effects.note(Event::IgnoreAccepted, format!("{} of {length} from {node}", accepted.length));
+            cx.effects.notice(Event::IgnoreAccepted, format!("{} of {length} from {node}", accepted.length));
             return false;
         }
         let counts = self.followers.on_accepted(node, accepted, now);
@@ -301,8 +293,8 @@ impl Replication {
         }
         self.commit_at = None;
         cx.effects.timer(Timer::LeaderCommit);
-        if self.committed < self.log.chosen() {
-            self.committed = self.log.chosen();
+        if self.announced_chosen < self.log.chosen() {
+            self.announced_chosen = self.log.chosen();
             let own = cx.common.config.node;
             for (node, _) in self.followers.iter().filter(|(node, _)| *node != own) {
                 self.send_commit(node, cx);
@@ -321,17 +313,26 @@ impl Replication {
         let length = self.log.length();
         let chosen = self.log.chosen();
         let succession = self.followers.succession();
-        let kept = planted!(Bug::WitnessForgets => chosen, else self.followers.kept(&cx.common.membership));
+        let kept =
+            planted!(Bug::WitnessForgets => chosen, else self.followers.chosen_on_all_disks(&cx.common.membership));
         let excuses_exhausted = self.followers.excuses_exhausted(cx.common);
-        let heartbeat =
-            Heartbeat { ballot: self.ballot, round, length, chosen, succession, acknowledged, kept, excuses_exhausted };
+        let heartbeat = Heartbeat {
+            ballot: self.ballot,
+            round,
+            length,
+            chosen,
+            succession,
+            acknowledged,
+            chosen_on_all_disks: kept,
+            excuses_exhausted,
+        };
         for node in nodes {
             cx.send(node, PaxosMessage::Heartbeat(heartbeat.clone()));
         }
     }
 
     /// Sends a round of heartbeats to all, with what each member has acknowledged. Also requests missing promises.
-    pub(super) fn beat(&mut self, round: u64, cx: &mut Context<'_>) {
+    pub(super) fn broadcast_heartbeat(&mut self, round: u64, cx: &mut Context<'_>) {
         self.clock.clocks.begin_round(round, cx.common.now);
         let nodes = self.followers.iter().map(|(node, _)| node).collect();
         self.send_heartbeats(round, nodes, self.followers.acknowledged(&cx.common.membership), cx);
@@ -358,7 +359,7 @@ impl Replication {
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, common: &Common) {
         assert!(self.ballot <= common.ballots.highest, "`highest` includes the own ballot");
-        let is_unannounced = self.committed < self.log.chosen();
+        let is_unannounced = self.announced_chosen < self.log.chosen();
         assert_eq!(self.commit_at.is_some(), is_unannounced, "a new chosen length is sent, and only once");
         self.log.check();
         self.followers.check(self.log.length());

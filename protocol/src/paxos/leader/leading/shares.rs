@@ -23,9 +23,9 @@ const SOLE_SHARE: usize = 4 * SHARE;
 /// The size in bytes from which a step of a transaction across groups takes a share, and waits if that is full.
 pub(super) const LARGE_STEP: usize = 4096;
 /// How long a user counts as active after a command.
-const ACTIVE: Span = Span::from_millis(60_000);
+const ACTIVE_PERIOD: Span = Span::from_millis(60_000);
 /// The size in bytes from which an entry is followed by a pause.
-const HUGE: usize = 1024 * 1024;
+const HUGE_ENTRY: usize = 1024 * 1024;
 /// The length of a pause, as a multiple of the time from proposing the entry to applying it. Replicas that were not in
 /// the majority, and the preparation of the next log segment, take about as long again.
 const PAUSE_FACTOR: u64 = 3;
@@ -68,7 +68,7 @@ impl Shares {
             self.shared_until = self.last.1;
             self.last.0 = by.user().cloned();
         }
-        self.last.1 = now + ACTIVE;
+        self.last.1 = now + ACTIVE_PERIOD;
     }
 
     /// Counts the commands of a new entry.
@@ -95,7 +95,7 @@ impl Shares {
     /// Frees the shares of the first `applied` entries.
     pub(super) fn on_applied(&mut self, applied: Slot, now: Time) {
         while let Some(load) = self.loads.pop_front_if(|load| load.slot < applied) {
-            if load.bytes >= HUGE && now < self.shared_until {
+            if load.bytes >= HUGE_ENTRY && now < self.shared_until {
                 let pause = Span(now.since(load.proposed).0.saturating_mul(PAUSE_FACTOR));
                 self.pauses.push((load.sender, now + pause.min(LONGEST_PAUSE)));
             }

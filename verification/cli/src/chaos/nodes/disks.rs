@@ -14,29 +14,29 @@ use drachma_protocol::rng::Rng;
 /// Size of a moved block in bytes.
 const BLOCK: u64 = 512;
 /// Polling interval for a replica.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout of a replica's response, and for the admission of a new disk.
-const ANSWER: Duration = Duration::from_millis(500);
-const ADMITS: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A file that is not empty, and its used length.
-struct Used {
+struct DataFile {
     path: PathBuf,
     size: u64,
     used: u64,
 }
 
-impl Used {
+impl DataFile {
     fn name(&self) -> String {
         self.path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     }
 }
 
 /// Files without data: the lock and the boot count.
-const OTHERS: [&str; 2] = ["lock", "boot"];
+const NON_DATA_FILES: [&str; 2] = ["lock", "boot"];
 
 /// Every data file below a directory that has anything other than zeros.
-fn files(directory: &Path) -> io::Result<Vec<Used>> {
+fn files(directory: &Path) -> io::Result<Vec<DataFile>> {
     let mut found = Vec::new();
     let mut directories = vec![directory.to_owned()];
     while let Some(directory) = directories.pop() {
@@ -51,17 +51,17 @@ fn files(directory: &Path) -> io::Result<Vec<Used>> {
             }
             let mut bytes = Vec::new();
             File::open(&path)?.read_to_end(&mut bytes)?;
-            let is_data = !OTHERS.iter().any(|other| path.ends_with(other));
+            let is_data = !NON_DATA_FILES.iter().any(|other| path.ends_with(other));
             if let Some(last) = bytes.iter().rposition(|byte| *byte != 0).filter(|_| is_data) {
-                found.push(Used { path, size: bytes.len() as u64, used: last as u64 + 1 });
+                found.push(DataFile { path, size: bytes.len() as u64, used: last as u64 + 1 });
             }
         }
     }
     Ok(found)
 }
 
-fn draw(directory: &Path, rng: &mut Rng, fits: impl Fn(&Used) -> bool) -> io::Result<Option<Used>> {
-    let mut files: Vec<Used> = files(directory)?.into_iter().filter(fits).collect();
+fn draw(directory: &Path, rng: &mut Rng, fits: impl Fn(&DataFile) -> bool) -> io::Result<Option<DataFile>> {
+    let mut files: Vec<DataFile> = files(directory)?.into_iter().filter(fits).collect();
     let index = if files.is_empty() { None } else { Some(rng.below(files.len() as u64) as usize) };
     Ok(index.map(|index| files.swap_remove(index)))
 }
@@ -107,18 +107,18 @@ pub(super) fn truncate(directory: &Path, rng: &mut Rng) -> io::Result<Option<Str
 pub(super) async fn heal(client: Client, node: NodeId, groups: Vec<GroupId>) -> NodeId {
     for group in groups {
         loop {
-            match client.operator(node, group, OperatorCall::ReplicaStatus(NoArguments {}), ANSWER).await {
+            match client.operator(node, group, OperatorCall::ReplicaStatus(NoArguments {}), RESPONSE_TIMEOUT).await {
                 Ok(OperatorAnswer::ReplicaStatus(status)) if status.foreign => {
-                    if let Some((leader, _)) = client.leader(group, ANSWER).await {
+                    if let Some((leader, _)) = client.leader(group, RESPONSE_TIMEOUT).await {
                         let call = OperatorCall::ReplaceDisk(ReplaceDiskCall { node });
                         // The next poll shows whether it was admitted.
-                        drop(client.operator(leader, group, call, ADMITS).await);
+                        drop(client.operator(leader, group, call, ADMISSION_TIMEOUT).await);
                     }
                 }
                 Ok(OperatorAnswer::ReplicaStatus(status)) if !status.maybe_truncated && status.applied.0 > 0 => break,
                 _ => {}
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     node

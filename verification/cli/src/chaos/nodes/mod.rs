@@ -2,12 +2,12 @@
 //! files, and makes the nodes themselves drop, delay and damage frames.
 //!
 //! [`Nodes::tick`] is called repeatedly: it ends expired faults, notices which nodes have ended or are paused, and
-//! repairs disks as an operator would (`looks`).
+//! repairs disks as an operator would (`monitor`).
 
+mod bit_rot;
 mod disks;
-mod looks;
-mod obedience;
-mod rot;
+mod fault_delivery;
+mod monitor;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,54 +18,56 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep};
 use drachma_protocol::message::moves::{Destination, MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{
-    LeaderTransferCall, LeaderTransferEnd, MoveCall, NoArguments, OperatorAnswer, OperatorCall,
+    LeaderTransferCall, LeaderTransferResult, MoveCall, NoArguments, OperatorAnswer, OperatorCall,
 };
 use drachma_protocol::rng::Rng;
-use drachma_sim::faults::{Act, Harm, Point};
+use drachma_sim::faults::{DiskDamage, FaultAction, TrapPoint};
 use drachma_sim::network::Link;
-use drachma_sim::script::{FOR_EVER, USUAL_STEP};
+use drachma_sim::script::{FOREVER, USUAL_STEP};
 use tokio::task::JoinSet;
 
-use obedience::Obedience;
-use rot::Rot;
-use rules::{Rule, What};
+use bit_rot::BitRot;
+use fault_delivery::FaultDelivery;
+use rules::{LinkFault, Rule};
 
-use super::effects::Effect;
-use super::growth::Growth;
+use super::effects::FaultEvidence;
 use super::leaders::Leaders;
+use super::topology::TopologyChanges;
 use drachma::cli::exit::Failure;
 use drachma::cli::output::list;
 use drachma::local::{LocalCluster, data};
 
 /// Timeout of a leadership transfer, and of an order to move a shard.
-const MOVES: Duration = Duration::from_secs(2);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The file size limit of a node with a full disk, in bytes.
-const FULL: u64 = 4096;
+const FULL_DISK_FILE_LIMIT: u64 = 4096;
 
 /// A scheduled action.
 #[derive(Debug)]
-enum Later {
+enum ScheduledAction {
     Start(NodeId),
     Resume(NodeId),
-    Hasten(NodeId),
-    Mend(u64),
+    EndSlowdown(NodeId),
+    RemoveRule(u64),
     /// Stall all links of a node until then.
     Clog(NodeId, Instant),
 }
 
-impl Later {
+impl ScheduledAction {
     /// The node whose process it concerns.
     fn node(&self) -> Option<NodeId> {
         match self {
-            Later::Start(node) | Later::Resume(node) | Later::Hasten(node) => Some(*node),
-            Later::Mend(_) | Later::Clog(..) => None,
+            ScheduledAction::Start(node) | ScheduledAction::Resume(node) | ScheduledAction::EndSlowdown(node) => {
+                Some(*node)
+            }
+            ScheduledAction::RemoveRule(_) | ScheduledAction::Clog(..) => None,
         }
     }
 }
 
 /// A trap, and how long the node that triggers it stays down or paused.
 #[derive(Clone, Copy, Debug)]
-struct Set {
+struct ArmedTrap {
     node: NodeId,
     trap: Failpoint,
     length: u64,
@@ -76,34 +78,34 @@ pub(super) struct Nodes {
     /// The processes.
     pub(super) local: LocalCluster,
     /// Their groups, and changes to them.
-    pub(super) growth: Growth,
+    pub(super) topology: TopologyChanges,
     client: Client,
     leaders: Leaders,
     /// Each action with its due time and, if it concerns a process, that process's incarnation.
-    later: Vec<(Instant, u64, Later)>,
+    scheduled: Vec<(Instant, u64, ScheduledAction)>,
     /// Counts each node's exits and starts, so that an action meant for an earlier process is dropped.
-    lives: BTreeMap<NodeId, u64>,
+    incarnations: BTreeMap<NodeId, u64>,
     rules: Vec<Rule>,
     last_rule: u64,
-    trap: Option<Set>,
+    trap: Option<ArmedTrap>,
     /// Nodes that may still trigger an earlier trap.
-    armed: BTreeMap<NodeId, Set>,
-    effects: BTreeSet<Effect>,
+    armed: BTreeMap<NodeId, ArmedTrap>,
+    effects: BTreeSet<FaultEvidence>,
     /// Orders to move a leader or a shard, each with its effect if it succeeds.
-    orders: JoinSet<Option<Effect>>,
-    obedience: Obedience,
+    orders: JoinSet<Option<FaultEvidence>>,
+    delivery: FaultDelivery,
     /// Nodes that are down or paused on purpose.
     down: BTreeSet<NodeId>,
     paused: BTreeSet<NodeId>,
     /// Nodes with a full disk, and how long each will be down after it has ended because of that.
-    ending: BTreeMap<NodeId, u64>,
+    full_disks: BTreeMap<NodeId, u64>,
     /// The slowdown factor of each slow node, which runs for one tick in that many.
     slow: BTreeMap<NodeId, u64>,
-    beat: u64,
+    ticks: u64,
     /// Nodes whose disk was damaged and is not repaired yet.
-    hurt: BTreeSet<NodeId>,
+    damaged: BTreeSet<NodeId>,
     /// The bits that were flipped under running nodes.
-    pub(super) rot: Rot,
+    pub(super) rot: BitRot,
     /// Nodes that were started and do not serve requests yet.
     starting: BTreeSet<NodeId>,
     admissions: JoinSet<(NodeId, u64)>,
@@ -111,39 +113,45 @@ pub(super) struct Nodes {
     /// Events that are not in the script.
     pub(super) notes: Vec<String>,
     /// Descriptions of unexpected exits, which fail the run.
-    pub(super) flaws: Vec<String>,
+    pub(super) failures: Vec<String>,
 }
 
 impl Nodes {
     /// Running nodes without faults.
-    pub(super) fn new(local: LocalCluster, client: Client, leaders: Leaders, topology: Growth, rng: Rng) -> Nodes {
-        let delivery = Obedience::new(client.clone());
+    pub(super) fn new(
+        local: LocalCluster,
+        client: Client,
+        leaders: Leaders,
+        topology: TopologyChanges,
+        rng: Rng,
+    ) -> Nodes {
+        let delivery = FaultDelivery::new(client.clone());
         Nodes {
             local,
-            growth: topology,
+            topology,
             client,
             leaders,
-            later: Vec::new(),
-            lives: BTreeMap::new(),
+            scheduled: Vec::new(),
+            incarnations: BTreeMap::new(),
             rules: Vec::new(),
             last_rule: 0,
             trap: None,
             armed: BTreeMap::new(),
             effects: BTreeSet::new(),
             orders: JoinSet::new(),
-            obedience: delivery,
+            delivery,
             down: BTreeSet::new(),
             paused: BTreeSet::new(),
-            ending: BTreeMap::new(),
+            full_disks: BTreeMap::new(),
             slow: BTreeMap::new(),
-            beat: 0,
-            hurt: BTreeSet::new(),
-            rot: Rot::default(),
+            ticks: 0,
+            damaged: BTreeSet::new(),
+            rot: BitRot::default(),
             starting: BTreeSet::new(),
             admissions: JoinSet::new(),
             rng,
             notes: Vec::new(),
-            flaws: Vec::new(),
+            failures: Vec::new(),
         }
     }
 
@@ -163,10 +171,10 @@ impl Nodes {
     }
 
     /// The effects of all faults so far. Waits for the responses to open orders.
-    pub(super) async fn effects(&mut self) -> BTreeSet<Effect> {
+    pub(super) async fn effects(&mut self) -> BTreeSet<FaultEvidence> {
         self.effects.extend(std::mem::take(&mut self.orders).join_all().await.into_iter().flatten());
-        self.effects.extend(self.obedience.has_confirmed_link_fault.then_some(Effect::LinksFaulty));
-        self.effects.extend(&self.growth.effects);
+        self.effects.extend(self.delivery.has_confirmed_link_fault.then_some(FaultEvidence::LinksFaulty));
+        self.effects.extend(&self.topology.effects);
         self.effects.clone()
     }
 
@@ -174,89 +182,95 @@ impl Nodes {
     ///
     /// # Errors
     /// If a system call fails.
-    pub(super) fn befall(&mut self, act: Act) -> Result<(), Failure> {
+    pub(super) fn inject(&mut self, act: FaultAction) -> Result<(), Failure> {
         match act {
-            Act::Cut(links, length) => self.rule(links, What::Cut, length),
-            Act::Weather(links, faults, length) => self.rule(links, What::Weather(faults), length),
-            Act::Clog(clogs) => {
+            FaultAction::Cut(links, length) => self.add_rule(links, LinkFault::Cut, length),
+            FaultAction::LinkFaults(links, faults, length) => {
+                self.add_rule(links, LinkFault::Unreliable(faults), length)
+            }
+            FaultAction::Clog(clogs) => {
                 let mut by_length: BTreeMap<u64, BTreeSet<Link>> = BTreeMap::new();
                 for (link, length) in clogs {
                     by_length.entry(length).or_default().insert(link);
                 }
                 for (length, links) in by_length {
-                    self.rule(links, What::Held, length);
+                    self.add_rule(links, LinkFault::Held, length);
                 }
             }
-            Act::Swizzle(stops) => {
+            FaultAction::Swizzle(stops) => {
                 for (node, from, until) in stops {
                     let until = Instant::now() + Duration::from_micros(until);
-                    self.after(from, Later::Clog(node, until));
+                    self.schedule(from, ScheduledAction::Clog(node, until));
                 }
             }
-            Act::Crash(node, _, length) => self.kill(&[(node, length)])?,
-            Act::Blackout(_, nodes) => self.kill(&nodes)?,
-            Act::CrashAt(node, point, _, _, length) => self.set_trap(node, point, false, length),
-            Act::PauseAt(node, point, _, length) => self.set_trap(node, point, true, length),
-            Act::Pause(node, length) => self.pause(node, length)?,
-            Act::Resume(node) => self.resume(node)?,
-            Act::Restart(node) => {
-                self.kill(&[(node, FOR_EVER)])?;
+            FaultAction::Crash(node, _, length) => self.kill(&[(node, length)])?,
+            FaultAction::Blackout(_, nodes) => self.kill(&nodes)?,
+            FaultAction::CrashAt(node, point, _, _, length) => self.set_trap(node, point, false, length),
+            FaultAction::PauseAt(node, point, _, length) => self.set_trap(node, point, true, length),
+            FaultAction::Pause(node, length) => self.pause(node, length)?,
+            FaultAction::Resume(node) => self.resume(node)?,
+            FaultAction::Restart(node) => {
+                self.kill(&[(node, FOREVER)])?;
                 self.start(node)?;
             }
-            Act::Slow(node, step, length) if !self.down.contains(&node) => {
+            FaultAction::Slow(node, step, length) if !self.down.contains(&node) => {
                 self.slow.insert(node, (step / USUAL_STEP).max(2));
-                self.after(length, Later::Hasten(node));
+                self.schedule(length, ScheduledAction::EndSlowdown(node));
             }
-            Act::Damage(node, Harm::Fill, length) if !self.down.contains(&node) => {
-                self.local.limit_files(node, FULL)?;
-                self.ending.insert(node, length);
+            FaultAction::Damage(node, DiskDamage::Fill, length) if !self.down.contains(&node) => {
+                self.local.limit_files(node, FULL_DISK_FILE_LIMIT)?;
+                self.full_disks.insert(node, length);
             }
-            Act::Damage(node, harm, length) => self.damage(node, harm, length)?,
-            Act::Rot(node) => self.flip(node),
-            Act::LeaderTransfer(group) => self.leader_transfer(group),
-            Act::MoveShard(source, target, number) => self.move_shard(source, target, number),
-            Act::ChangeMembers(group, call) => self.growth.change_members(group, call),
-            Act::AddGroup(fact) => self.growth.add_group(fact),
-            Act::RemoveGroup(group) => self.growth.remove_group(group),
+            FaultAction::Damage(node, harm, length) => self.damage(node, harm, length)?,
+            FaultAction::Rot(node) => self.flip(node),
+            FaultAction::LeaderTransfer(group) => self.leader_transfer(group),
+            FaultAction::MoveShard(source, target, number) => self.move_shard(source, target, number),
+            FaultAction::ChangeMembers(group, call) => self.topology.change_members(group, call),
+            FaultAction::AddGroup(fact) => self.topology.add_group(fact),
+            FaultAction::RemoveGroup(group) => self.topology.remove_group(group),
             // These only exist in the simulator; the parser has refused such scripts.
-            Act::Slow(..) | Act::CrashLoop(..) | Act::ClockJump(..) | Act::ClockDrift(..) | Act::WallClock => {}
+            FaultAction::Slow(..)
+            | FaultAction::CrashLoop(..)
+            | FaultAction::ClockJump(..)
+            | FaultAction::ClockDrift(..)
+            | FaultAction::WallClock => {}
         }
         Ok(())
     }
 
-    fn life(&self, node: NodeId) -> u64 {
-        self.lives.get(&node).copied().unwrap_or(0)
+    fn incarnation(&self, node: NodeId) -> u64 {
+        self.incarnations.get(&node).copied().unwrap_or(0)
     }
 
-    fn after(&mut self, delay: u64, action: Later) {
-        if delay < FOR_EVER {
-            let incarnation = action.node().map_or(0, |node| self.life(node));
-            self.later.push((Instant::now() + Duration::from_micros(delay), incarnation, action));
+    fn schedule(&mut self, delay: u64, action: ScheduledAction) {
+        if delay < FOREVER {
+            let incarnation = action.node().map_or(0, |node| self.incarnation(node));
+            self.scheduled.push((Instant::now() + Duration::from_micros(delay), incarnation, action));
         }
     }
 
-    fn rule(&mut self, links: BTreeSet<Link>, fault: What, length: u64) {
+    fn add_rule(&mut self, links: BTreeSet<Link>, fault: LinkFault, length: u64) {
         self.last_rule += 1;
-        self.rules.push(Rule { number: self.last_rule, links, what: fault });
-        self.after(length, Later::Mend(self.last_rule));
+        self.rules.push(Rule { number: self.last_rule, links, fault });
+        self.schedule(length, ScheduledAction::RemoveRule(self.last_rule));
     }
 
     /// Makes a node end or pause at a point of its work. Without a given node, one that will reach it soon is chosen.
-    fn set_trap(&mut self, node: Option<NodeId>, point: Point, pause: bool, length: u64) {
+    fn set_trap(&mut self, node: Option<NodeId>, point: TrapPoint, pause: bool, length: u64) {
         let Some((step, before)) = point.step() else { return };
         let leaders = self.leaders.known();
         let is_follower = matches!(step, FailpointStep::Promise | FailpointStep::Accepted);
         let mut all = self.running();
         all.retain(|node| leaders.values().any(|leader| leader == node) != is_follower);
         let drawn = if all.is_empty() { None } else { Some(all[self.rng.below(all.len() as u64) as usize]) };
-        self.trap = node.or(drawn).map(|node| Set { node, trap: Failpoint { step, before, pause }, length });
+        self.trap = node.or(drawn).map(|node| ArmedTrap { node, trap: Failpoint { step, before, pause }, length });
         self.armed.extend(self.trap.map(|set| (set.node, set)));
     }
 
-    fn sprung(&mut self, set: Set) {
-        let name = |point: &Point| point.step() == Some((set.trap.step, set.trap.before));
-        let point = Point::all().into_iter().find(name).map(Point::name);
-        self.effects.extend(point.map(if set.trap.pause { Effect::PausedAt } else { Effect::KilledAt }));
+    fn on_trap_triggered(&mut self, set: ArmedTrap) {
+        let name = |point: &TrapPoint| point.step() == Some((set.trap.step, set.trap.before));
+        let point = TrapPoint::all().into_iter().find(name).map(TrapPoint::name);
+        self.effects.extend(point.map(if set.trap.pause { FaultEvidence::PausedAt } else { FaultEvidence::KilledAt }));
         self.armed.remove(&set.node);
         self.trap = self.trap.filter(|trap| trap.node != set.node);
     }
@@ -265,29 +279,29 @@ impl Nodes {
         let up: Vec<(NodeId, u64)> = nodes.iter().copied().filter(|(node, _)| !self.down.contains(node)).collect();
         self.local.kill_all(&up.iter().map(|(node, _)| *node).collect::<Vec<_>>())?;
         for (node, length) in up {
-            self.is_down(node, length);
+            self.mark_down(node, length);
         }
         Ok(())
     }
 
     /// A node has ended and will be restarted after a while.
-    fn is_down(&mut self, node: NodeId, length: u64) {
-        *self.lives.entry(node).or_default() += 1;
+    fn mark_down(&mut self, node: NodeId, length: u64) {
+        *self.incarnations.entry(node).or_default() += 1;
         self.down.insert(node);
         self.paused.remove(&node);
         self.starting.remove(&node);
-        self.ending.remove(&node);
+        self.full_disks.remove(&node);
         self.slow.remove(&node);
         self.armed.remove(&node);
-        self.after(length, Later::Start(node));
+        self.schedule(length, ScheduledAction::Start(node));
     }
 
     fn start(&mut self, node: NodeId) -> Result<(), Failure> {
         if self.down.remove(&node) {
-            *self.lives.entry(node).or_default() += 1;
+            *self.incarnations.entry(node).or_default() += 1;
             self.local.start(node)?;
             self.starting.insert(node);
-            self.obedience.forget(node);
+            self.delivery.forget(node);
         }
         Ok(())
     }
@@ -295,7 +309,7 @@ impl Nodes {
     fn pause(&mut self, node: NodeId, length: u64) -> Result<(), Failure> {
         if !self.down.contains(&node) && self.paused.insert(node) {
             self.local.pause(node)?;
-            self.after(length, Later::Resume(node));
+            self.schedule(length, ScheduledAction::Resume(node));
         }
         Ok(())
     }
@@ -312,9 +326,9 @@ impl Nodes {
         let client = self.client.clone();
         self.orders.spawn(async move {
             let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: None });
-            let answer = client.operator(leader, group, call, MOVES).await;
+            let answer = client.operator(leader, group, call, MOVE_TIMEOUT).await;
             let Ok(OperatorAnswer::LeaderTransfer(done)) = answer else { return None };
-            (done.end == LeaderTransferEnd::Moved).then_some(Effect::LeaderMoved)
+            (done.end == LeaderTransferResult::Moved).then_some(FaultEvidence::LeaderMoved)
         });
     }
 
@@ -323,27 +337,27 @@ impl Nodes {
         let Some(leader) = self.leaders.known().get(&source).copied() else { return };
         let client = self.client.clone();
         self.orders.spawn(async move {
-            let shards = client.operator(leader, source, OperatorCall::Shards(NoArguments {}), MOVES).await;
+            let shards = client.operator(leader, source, OperatorCall::Shards(NoArguments {}), MOVE_TIMEOUT).await;
             let Ok(OperatorAnswer::Shards(page)) = shards else { return None };
             let shard = page.shards[number.checked_rem(page.shards.len())?];
             let action = MoveAction::Start(Destination::new(target));
-            let order = MoveOrder { shard: shard.shard, term: shard.term, action };
-            let answer = client.operator(leader, source, OperatorCall::Move(MoveCall { order }), MOVES).await;
+            let order = MoveOrder { shard: shard.shard, generation: shard.generation, action };
+            let answer = client.operator(leader, source, OperatorCall::Move(MoveCall { order }), MOVE_TIMEOUT).await;
             let Ok(OperatorAnswer::Move(done)) = answer else { return None };
-            (done.result == OrderResult::Accepted).then_some(Effect::ShardMoving)
+            (done.result == OrderResult::Accepted).then_some(FaultEvidence::ShardMoving)
         });
     }
 
     /// Whether no other node of its groups has a damaged disk, since a majority must always have all data.
     fn may_damage(&self, node: NodeId) -> bool {
-        let groups = self.growth.groups_of(node);
+        let groups = self.topology.groups_of(node);
         !self
-            .hurt
+            .damaged
             .iter()
-            .any(|other| *other == node || self.growth.groups_of(*other).iter().any(|g| groups.contains(g)))
+            .any(|other| *other == node || self.topology.groups_of(*other).iter().any(|g| groups.contains(g)))
     }
 
-    fn damage(&mut self, node: NodeId, harm: Harm, length: u64) -> Result<(), Failure> {
+    fn damage(&mut self, node: NodeId, harm: DiskDamage, length: u64) -> Result<(), Failure> {
         if !self.may_damage(node) {
             self.notes.push(format!("skipped {node}: another disk of its group is already damaged"));
             return Ok(());
@@ -351,19 +365,19 @@ impl Nodes {
         self.kill(&[(node, length)])?;
         let directory = data::directory(self.local.data(), node);
         let done = match harm {
-            Harm::Rot => disks::flip(&directory, &mut self.rng)?,
-            Harm::Misdirect => disks::misplace(&directory, &mut self.rng)?,
-            Harm::Truncate => disks::truncate(&directory, &mut self.rng)?,
-            Harm::Wipe { .. } => {
-                self.renew(node)?;
+            DiskDamage::Rot => disks::flip(&directory, &mut self.rng)?,
+            DiskDamage::Misdirect => disks::misplace(&directory, &mut self.rng)?,
+            DiskDamage::Truncate => disks::truncate(&directory, &mut self.rng)?,
+            DiskDamage::Wipe { .. } => {
+                self.replace_disk(node)?;
                 Some("its disk was replaced by an empty one".to_owned())
             }
-            Harm::Fill | Harm::Misread | Harm::FailSync => return Ok(()),
+            DiskDamage::Fill | DiskDamage::Misread | DiskDamage::FailSync => return Ok(()),
         };
         match done {
             Some(done) => {
-                self.hurt.insert(node);
-                self.effects.insert(Effect::DiskDamaged);
+                self.damaged.insert(node);
+                self.effects.insert(FaultEvidence::DiskDamaged);
                 self.notes.push(format!("{node}: {done}"));
             }
             None => self.notes.push(format!("skipped {node}: there is too little data on its disk")),
@@ -373,13 +387,13 @@ impl Nodes {
 
     /// Flips a bit in a file of a running node.
     fn flip(&mut self, node: NodeId) {
-        let groups = self.growth.groups().into_iter().filter(|fact| fact.voters.contains(&node));
+        let groups = self.topology.groups().into_iter().filter(|fact| fact.voters.contains(&node));
         let peers: Vec<_> =
             groups.map(|fact| fact.voters.into_iter().filter(|voter| *voter != node).collect()).collect();
         let directory = data::directory(self.local.data(), node);
         self.notes.push(match self.rot.flip(node, &directory, &peers, &mut self.rng) {
             Some(done) => {
-                self.effects.insert(Effect::DiskDamaged);
+                self.effects.insert(FaultEvidence::DiskDamaged);
                 format!("{node}: {done}")
             }
             None => format!("skipped {node}: a unit would lose its last good copy"),
@@ -387,7 +401,7 @@ impl Nodes {
     }
 
     /// Gives a node that is down an empty disk.
-    fn renew(&mut self, node: NodeId) -> Result<(), Failure> {
+    fn replace_disk(&mut self, node: NodeId) -> Result<(), Failure> {
         data::wipe(self.local.data(), node)?;
         data::format(self.local.settings(), self.local.data(), node)?;
         Ok(())
@@ -399,11 +413,11 @@ impl Nodes {
     /// If a system call fails.
     pub(super) fn heal(&mut self) -> Result<(), Failure> {
         self.rules.clear();
-        self.later.clear();
+        self.scheduled.clear();
         self.slow.clear();
         self.paused.clear();
         self.trap = None;
-        let full: Vec<(NodeId, u64)> = self.ending.keys().map(|node| (*node, FOR_EVER)).collect();
+        let full: Vec<(NodeId, u64)> = self.full_disks.keys().map(|node| (*node, FOREVER)).collect();
         self.kill(&full)?;
         for node in self.all() {
             // A node paused by a trap may not have been noticed yet.
@@ -414,29 +428,29 @@ impl Nodes {
     }
 
     /// Whether every node serves requests on an intact disk, without any faults, and every change is complete.
-    pub(super) fn is_well(&mut self) -> bool {
+    pub(super) fn is_healthy(&mut self) -> bool {
         let all = self.all();
         self.down.is_empty()
             && self.paused.is_empty()
             && self.starting.is_empty()
-            && self.hurt.is_empty()
+            && self.damaged.is_empty()
             && self.rot.unrepaired().is_empty()
-            && self.growth.open() == 0
-            && all.into_iter().all(|node| self.obedience.is_calm(node))
+            && self.topology.pending_count() == 0
+            && all.into_iter().all(|node| self.delivery.is_fault_free(node))
     }
 
     /// Describes why the cluster is not healthy.
-    pub(super) fn complaint(&mut self) -> String {
-        let changes = self.growth.open();
+    pub(super) fn describe_problems(&mut self) -> String {
+        let changes = self.topology.pending_count();
         format!(
             "down: [{}], paused: [{}], starting: [{}], disk not recovered: [{}], bits not repaired: [{}], links not restored: [{}], \
              changes of members or groups not complete: {changes}",
             list(&self.down),
             list(&self.paused),
             list(&self.starting),
-            list(&self.hurt),
+            list(&self.damaged),
             list(self.rot.unrepaired()),
-            list(self.all().into_iter().filter(|node| !self.obedience.is_calm(*node)))
+            list(self.all().into_iter().filter(|node| !self.delivery.is_fault_free(*node)))
         )
     }
 }

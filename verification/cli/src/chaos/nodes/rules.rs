@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
 use drachma_protocol::time::Span;
-use drachma_sim::network::{Endpoint, Link, Weather};
+use drachma_sim::network::{Endpoint, Link, LinkFaultRates};
 
 /// A fault of a link.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum What {
+pub(super) enum LinkFault {
     /// All frames are lost.
     Cut,
     /// Frames are held back and then delivered at once.
     Held,
     /// Some frames are lost, damaged or delayed.
-    Weather(Weather),
+    Unreliable(LinkFaultRates),
 }
 
 /// A fault of some links.
@@ -23,11 +23,11 @@ pub(super) enum What {
 pub(super) struct Rule {
     pub(super) number: u64,
     pub(super) links: BTreeSet<Link>,
-    pub(super) what: What,
+    pub(super) fault: LinkFault,
 }
 
 /// All links of a node with other nodes.
-pub(super) fn around(nodes: &[NodeId], node: NodeId) -> BTreeSet<Link> {
+pub(super) fn links_of(nodes: &[NodeId], node: NodeId) -> BTreeSet<Link> {
     let others = nodes.iter().copied().filter(|other| *other != node).map(Endpoint::Node);
     others.flat_map(|other| [(Endpoint::Node(node), other), (other, Endpoint::Node(node))]).collect()
 }
@@ -38,7 +38,7 @@ pub(super) fn call(rules: &[Rule], node: NodeId) -> FaultsCall {
     for rule in rules {
         for (from, to) in &rule.links {
             match (from, to) {
-                (Endpoint::Node(from), Endpoint::Node(to)) if *from == node => add(&mut call.links, *to, rule.what),
+                (Endpoint::Node(from), Endpoint::Node(to)) if *from == node => add(&mut call.links, *to, rule.fault),
                 (Endpoint::Node(from), Endpoint::Client(_)) if *from == node => call.answers_lost = true,
                 (Endpoint::Client(_), Endpoint::Node(to)) if *to == node => call.requests_lost = true,
                 _ => {}
@@ -48,16 +48,16 @@ pub(super) fn call(rules: &[Rule], node: NodeId) -> FaultsCall {
     call
 }
 
-fn add(links: &mut Vec<LinkFaults>, to: NodeId, fault: What) {
+fn add(links: &mut Vec<LinkFaults>, to: NodeId, fault: LinkFault) {
     let index = links.iter().position(|link| link.to == to).unwrap_or_else(|| {
         links.push(LinkFaults { to, ..LinkFaults::default() });
         links.len() - 1
     });
     let link = &mut links[index];
     match fault {
-        What::Cut => link.cut = true,
-        What::Held => link.held = true,
-        What::Weather(faults) => {
+        LinkFault::Cut => link.cut = true,
+        LinkFault::Held => link.held = true,
+        LinkFault::Unreliable(faults) => {
             link.delay = Span(link.delay.0.max(faults.delay));
             link.lost = link.lost.max(faults.loss);
             link.doubled = link.doubled.max(faults.duplicate);
@@ -77,13 +77,14 @@ mod tests {
 
     #[test]
     fn a_node_does_what_is_to_happen_to_what_it_sends() {
-        let unreliable = |loss, delay| What::Weather(Weather { loss, delay, ..Weather::default() });
+        let unreliable =
+            |loss, delay| LinkFault::Unreliable(LinkFaultRates { loss, delay, ..LinkFaultRates::default() });
         let links = BTreeSet::from([link(1, 2), link(2, 1)]);
         let client = (Endpoint::Client(3), Endpoint::Node(NodeId(1)));
         let rules = [
-            Rule { number: 1, links: links.clone(), what: unreliable(10, 500) },
-            Rule { number: 2, links, what: unreliable(40, 0) },
-            Rule { number: 3, links: BTreeSet::from([link(3, 1), client]), what: What::Cut },
+            Rule { number: 1, links: links.clone(), fault: unreliable(10, 500) },
+            Rule { number: 2, links, fault: unreliable(40, 0) },
+            Rule { number: 3, links: BTreeSet::from([link(3, 1), client]), fault: LinkFault::Cut },
         ];
         let to_second = LinkFaults { to: NodeId(2), lost: 40, delay: Span(500), ..LinkFaults::default() };
         let first = FaultsCall { links: vec![to_second], requests_lost: true, ..FaultsCall::default() };
@@ -96,6 +97,6 @@ mod tests {
     #[test]
     fn a_node_has_links_both_ways() {
         let nodes = [1, 2, 3].map(NodeId);
-        assert_eq!(around(&nodes, NodeId(2)), BTreeSet::from([link(2, 1), link(1, 2), link(2, 3), link(3, 2)]));
+        assert_eq!(links_of(&nodes, NodeId(2)), BTreeSet::from([link(2, 1), link(1, 2), link(2, 3), link(3, 2)]));
     }
 }

@@ -4,30 +4,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::message::cut::Check;
-use drachma_protocol::model::{Change, ChangeFilter, Changed, Key, Outcome, Value};
-use drachma_protocol::stream::chain::{FIRST, Part, Tip};
-use drachma_protocol::stream::{Replay, Verifier, Window};
+use drachma_protocol::message::cut::StateCheck;
+use drachma_protocol::model::{Change, ChangeContent, ChangeFilter, Key, Outcome, Value};
+use drachma_protocol::stream::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP};
+use drachma_protocol::stream::{ChangeWindow, Replay, Verifier};
 use drachma_protocol::time::Timestamp;
 
-use super::replay::State;
-use super::windows::is_exact;
+use super::replay::ReplayState;
+use super::windows::check_rows;
 use crate::backup;
-use crate::checkers::{End, Verdict};
+use crate::checkers::{FinalState, Verdict};
 use crate::history::WindowRecord;
 
 /// `all` is the order of all changes, and `last` the state of the cluster.
-pub(super) fn judge(all: &[Change], last: &State, end: &End<'_>) -> Verdict {
+pub(super) fn check(all: &[Change], last: &ReplayState, end: &FinalState<'_>) -> Verdict {
     let (header, mut parts) = end.history.backup.read().map_err(|corruption| format!("an object {corruption}"))?;
     let origin = &header.origin;
     let tips = backup::tips(&header.origin, &parts)?;
     verify(origin, &parts, &tips)?;
-    let rows = backup::rows(&parts).filter(|row| !matches!(row.what, Changed::Key(_))).cloned().collect();
-    let window = Window { since: FIRST, until: Timestamp(u64::MAX), rows, ..Window::default() };
-    is_exact(all, &WindowRecord { filter: ChangeFilter::LEDGER, window })?;
-    let books = keep_books(all, origin, parts.iter().zip(&tips), &end.history.checks)?;
-    State { accounts: books.accounts().map(|account| (account.id, *account)).collect(), keys: books.keys }
-        .equals(last)?;
+    let rows = backup::rows(&parts).filter(|row| !matches!(row.what, ChangeContent::Key(_))).cloned().collect();
+    let window = ChangeWindow { since: FIRST_TIMESTAMP, until: Timestamp(u64::MAX), rows, ..ChangeWindow::default() };
+    check_rows(all, &WindowRecord { filter: ChangeFilter::LEDGER, window })?;
+    let books = replay_parts(all, origin, parts.iter().zip(&tips), &end.history.checks)?;
+    ReplayState { accounts: books.accounts().map(|account| (account.id, *account)).collect(), keys: books.keys }
+        .check_equal(last)?;
 
     // The verifier must also notice a loss that changes no sum.
     match parts.iter_mut().find_map(lose_rejection) {
@@ -37,7 +37,7 @@ pub(super) fn judge(all: &[Change], last: &State, end: &End<'_>) -> Verdict {
 }
 
 /// What `backup verify` requires.
-pub(super) fn verify(origin: &StreamOrigin, parts: &[Part], tips: &[Tip]) -> Verdict {
+pub(super) fn verify(origin: &StreamOrigin, parts: &[BackupPart], tips: &[BackupTip]) -> Verdict {
     let mut verifier = Verifier::new(origin);
     let mut decided = Vec::new();
     let mut seen = BTreeSet::new();
@@ -47,24 +47,24 @@ pub(super) fn verify(origin: &StreamOrigin, parts: &[Part], tips: &[Tip]) -> Ver
 }
 
 /// Removes a rejection, which changes no sum.
-fn lose_rejection(part: &mut Part) -> Option<Change> {
-    let Part::Changes(batch) = part else { return None };
+fn lose_rejection(part: &mut BackupPart) -> Option<Change> {
+    let BackupPart::Changes(batch) = part else { return None };
     let is_rejection =
-        |row: &Change| matches!(&row.what, Changed::Outcome(decided) if decided.outcome != Outcome::Committed);
+        |row: &Change| matches!(&row.what, ChangeContent::Outcome(decided) if decided.outcome != Outcome::Committed);
     batch.rows.iter().position(is_rejection).map(|index| batch.rows.remove(index))
 }
 
 /// What the cluster had at cuts, which are visited in ascending order.
-struct Truth<'a> {
+struct ExpectedState<'a> {
     keys: BTreeMap<Key, Value>,
     rest: &'a [Change],
     /// The auditor's checks, the next one last.
-    checks: Vec<&'a Check>,
+    checks: Vec<&'a StateCheck>,
 }
 
-impl Truth<'_> {
+impl ExpectedState<'_> {
     /// The books have exactly the changes below `cut`.
-    fn has_checks(&mut self, books: &Replay, tip: &Tip, cut: Timestamp) -> Verdict {
+    fn check_digests(&mut self, books: &Replay, tip: &BackupTip, cut: Timestamp) -> Verdict {
         while let Some(check) = self.checks.pop_if(|check| check.cut <= cut) {
             books.check(check, tip.has_keys_at(check.cut)).map_err(|error| format!("the auditor's check: {error}"))?;
         }
@@ -73,13 +73,13 @@ impl Truth<'_> {
 
     /// Checks the keys at a cut: a scan must neither undo a change nor keep a deleted key. In a
     /// gap, only the keys that it does not concern count.
-    fn has_keys(&mut self, books: &Replay, cut: Timestamp, is_in_gap: bool) -> Verdict {
+    fn check_keys(&mut self, books: &Replay, cut: Timestamp, is_in_gap: bool) -> Verdict {
         let (below, rest) = self.rest.split_at(self.rest.partition_point(|row| row.at.timestamp < cut));
         self.rest = rest;
         for row in below {
             match &row.what {
-                Changed::Key((key, Some(value))) => _ = self.keys.insert(key.clone(), value.clone()),
-                Changed::Key((key, None)) => _ = self.keys.remove(key),
+                ChangeContent::Key((key, Some(value))) => _ = self.keys.insert(key.clone(), value.clone()),
+                ChangeContent::Key((key, None)) => _ = self.keys.remove(key),
                 _ => {}
             }
         }
@@ -90,29 +90,29 @@ impl Truth<'_> {
 }
 
 /// Replays all parts. The keys are compared at the first and the last restorable cut of each.
-fn keep_books<'a>(
+fn replay_parts<'a>(
     all: &[Change],
     origin: &StreamOrigin,
-    parts: impl Iterator<Item = (&'a Part, &'a Tip)>,
-    checks: &[Check],
+    parts: impl Iterator<Item = (&'a BackupPart, &'a BackupTip)>,
+    checks: &[StateCheck],
 ) -> Result<Replay, String> {
     let mut books = Replay::new(origin);
-    let mut truth = Truth { keys: BTreeMap::new(), rest: all, checks: checks.iter().collect() };
+    let mut truth = ExpectedState { keys: BTreeMap::new(), rest: all, checks: checks.iter().collect() };
     truth.checks.sort_by_key(|check| std::cmp::Reverse(check.cut));
     for (part, tip) in parts {
         let mut is_compared = false;
-        for rows in part.below(FIRST, tip.end.next()).unwrap_or_default() {
+        for rows in part.transactions_below(FIRST_TIMESTAMP, tip.end.next()).unwrap_or_default() {
             let cut = rows[0].at.timestamp;
-            truth.has_checks(&books, tip, cut)?;
+            truth.check_digests(&books, tip, cut)?;
             if !is_compared && tip.has_keys_at(cut) {
                 is_compared = true;
-                truth.has_keys(&books, cut, false)?;
+                truth.check_keys(&books, cut, false)?;
             }
             books.apply(rows).map_err(|error| error.to_string())?;
         }
-        part.settle(tip, &mut books).map_err(|error| error.to_string())?;
-        truth.has_checks(&books, tip, tip.end)?;
-        truth.has_keys(&books, tip.end, !tip.has_keys_at(tip.end))?;
+        part.apply_keys_and_checks(tip, &mut books).map_err(|error| error.to_string())?;
+        truth.check_digests(&books, tip, tip.end)?;
+        truth.check_keys(&books, tip.end, !tip.has_keys_at(tip.end))?;
     }
     Ok(books)
 }

@@ -13,20 +13,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use drachma_payments::{
-    Effect, Event, EventId, EventKind, Happened, Kind, LedgerRef, Ledgers, Line, Outcomes, Receipt, Report,
-    ReportRequest, Stored, TransactionFilter,
+    Effect, Event, EventContent, EventId, EventKind, LedgerRef, Ledgers, Line, Outcomes, Receipt, ReceiptKind, Report,
+    ReportRequest, TransactionFilter, VerifiedRecord,
 };
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{
-    By, Change, Changed, Chart, Freeze, Grouping, Label, LineKey, LineSums, Operation, Outcome, Pattern, Pend,
-    PendingState, Posting, Record, Selector, Sides, Transition, Turnover, TxnName,
+    AccountSelector, Change, ChangeContent, Chart, Freeze, GroupBy, Grouping, Label, LineKey, LineSums, Operation,
+    Outcome, Pattern, PendingState, PlaceHold, Posting, Record, Sides, Transition, Turnover, TxnName,
 };
-use drachma_protocol::stream::report::{Sorted, SortedRequest, Summed, SumsRequest};
-use drachma_protocol::time::{Date, Dated, Moment, Timestamp};
+use drachma_protocol::stream::report::{ReportSums, SortedAccounts, SortedRequest, SumsRequest};
+use drachma_protocol::time::{Date, DateBasis, Moment, Timestamp};
 
-use super::replay::{State, transition};
+use super::replay::{ReplayState, transition};
 use crate::checkers::Verdict;
-use crate::history::{BooksRecord, History, ListedPage, Place, Reading};
+use crate::history::{BooksRead, BooksRecord, History, ListedPage, StreamPosition};
 use crate::users::Rights;
 
 /// A debit account, a credit account and an amount.
@@ -47,33 +47,35 @@ struct Account {
 struct Books<'a> {
     all: &'a [Change],
     accounts: BTreeMap<AccountId, Account>,
-    records: BTreeMap<Place, (Record, Receipt)>,
+    records: BTreeMap<StreamPosition, (Record, Receipt)>,
 }
 
 /// `all` is the order of all changes, and `opening` the state before them.
-pub(super) fn judge(all: &[Change], opening: &State, history: &History) -> Verdict {
+pub(super) fn check(all: &[Change], opening: &ReplayState, history: &History) -> Verdict {
     let books = Books::of(all, opening);
     let mut ids = BTreeMap::new();
     for BooksRecord { invoked, rights, reading } in &history.books {
         let found = match reading {
-            Reading::Report(request, sums) => {
-                books.report(request, sums).map_err(|error| format!("{request:?}: {error}"))
+            BooksRead::Report(request, sums) => {
+                books.check_report(request, sums).map_err(|error| format!("{request:?}: {error}"))
             }
-            Reading::Accounts(request, page) => {
-                books.sorted(request, page).map_err(|error| format!("{request:?}: {error}"))
+            BooksRead::Accounts(request, page) => {
+                books.check_accounts_page(request, page).map_err(|error| format!("{request:?}: {error}"))
             }
-            Reading::Transactions { filter, limit, cut, pages } => {
-                books.list((filter, rights), (*limit, *cut), pages).map_err(|error| format!("{filter:?}: {error}"))
-            }
-            Reading::Period { request, chart, report } => {
+            BooksRead::Transactions { filter, limit, cut, pages } => books
+                .check_list((filter, rights), (*limit, *cut), pages)
+                .map_err(|error| format!("{filter:?}: {error}")),
+            BooksRead::Period { request, chart, report } => {
                 let mut known =
                     history.closings.iter().filter(|closing| closing.closed.is_some_and(|at| at < *invoked));
                 let is_due = known.any(|closing| request.until <= Some(closing.before));
-                books.period(request, chart.as_ref(), report, is_due).map_err(|error| format!("{request:?}: {error}"))
+                books
+                    .check_period(request, chart.as_ref(), report, is_due)
+                    .map_err(|error| format!("{request:?}: {error}"))
             }
-            Reading::Events(span, events) => {
-                books.events(span, rights, events, &mut ids).map_err(|error| format!("the events of {span:?}: {error}"))
-            }
+            BooksRead::Events(span, events) => books
+                .check_events(span, rights, events, &mut ids)
+                .map_err(|error| format!("the events of {span:?}: {error}")),
         };
         found.map_err(|text| format!("asked by {} at {invoked} us, {text}", rights.user))?;
     }
@@ -97,16 +99,16 @@ fn is_within(date: Date, since: Option<Date>, until: Option<Date>) -> bool {
 }
 
 impl Account {
-    fn is_selected(&self, selector: &Selector) -> bool {
+    fn is_selected(&self, selector: &AccountSelector) -> bool {
         matches(selector.pattern.as_ref(), self.name.as_deref()) && selector.code.is_none_or(|code| code == self.code)
     }
 
     fn line(&self, Grouping { by, pattern, chart, only }: &Grouping) -> Option<LineKey> {
         let index = chart.iter().take_while(|selector| !self.is_selected(selector)).count();
         let line = match (by, &self.name) {
-            (By::Chart, _) if index < chart.len() => LineKey::Chart(index as u8),
-            (By::Code, _) => LineKey::Code(self.code),
-            (By::Name(depth), Some(name)) => {
+            (GroupBy::Chart, _) if index < chart.len() => LineKey::Chart(index as u8),
+            (GroupBy::Code, _) => LineKey::Code(self.code),
+            (GroupBy::Name(depth), Some(name)) => {
                 LineKey::Name(name.split(':').take(usize::from(*depth)).collect::<Vec<_>>().join(":"))
             }
             _ => LineKey::Unassigned,
@@ -132,8 +134,8 @@ fn may_see(rights: &Rights, record: &Record) -> bool {
 
 fn has_text(receipt: &Receipt, text: &str) -> bool {
     let earlier = match &receipt.kind {
-        Kind::Capture(of) | Kind::Release(of) | Kind::Reversal(of) => Some(of),
-        Kind::Payment | Kind::Other => None,
+        ReceiptKind::Capture(of) | ReceiptKind::Release(of) | ReceiptKind::Reversal(of) => Some(of),
+        ReceiptKind::Payment | ReceiptKind::Other => None,
     };
     let names = earlier.into_iter().chain([&receipt.name]).map(TxnName::as_str);
     let names = names.flat_map(|name| name.split('@').take(1).chain([name]));
@@ -146,7 +148,9 @@ fn selects(filter: &TransactionFilter, (record, receipt): &(Record, Receipt)) ->
     let ledger = if let Some(LedgerRef::Number(number)) = filter.ledger { Some(number) } else { None };
     let operations = || record.operations.iter().map(|(_, operation)| operation);
     let effective = operations().find_map(|operation| match operation {
-        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) if transfer.effective_at > Date(0) => {
+        Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. })
+            if transfer.effective_at > Date(0) =>
+        {
             Some(transfer.effective_at)
         }
         _ => None,
@@ -170,7 +174,7 @@ fn selects(filter: &TransactionFilter, (record, receipt): &(Record, Receipt)) ->
         && filter.metadata.iter().all(|(key, value)| receipt.metadata.get(key) == Some(value))
         && (least.or(most).is_none() || receipt.transfers.iter().any(has_amount))
         && is_within(date, filter.since, filter.until);
-    let is_forged = receipt.kind == Kind::Other && record.operations.is_empty() && !record.note.is_empty();
+    let is_forged = receipt.kind == ReceiptKind::Other && record.operations.is_empty() && !record.note.is_empty();
     (!(filter.effective && is_forged)).then_some(is_selected)
 }
 
@@ -180,7 +184,7 @@ fn movement(line: &Line) -> Movement {
 
 /// What an event says, as far as the rows of its transaction can tell.
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Told {
+enum ComparableEvent {
     Created(AccountId),
     Switched(AccountId),
     /// With the freeze and the limit before and after it.
@@ -203,26 +207,29 @@ fn sorted(movements: impl Iterator<Item = Movement>) -> Vec<Movement> {
     movements
 }
 
-fn told(event: &Event) -> Told {
+fn summarize(event: &Event) -> ComparableEvent {
     match &event.what {
-        Happened::Named(receipt) => {
+        EventContent::Named(receipt) => {
             let lines = if event.kind() == EventKind::TransactionCommitted { &receipt.transfers[..] } else { &[] };
-            Told::Named(receipt.name.to_string(), (receipt.kind != Kind::Other).then(|| posted(lines)))
+            ComparableEvent::Named(
+                receipt.name.to_string(),
+                (receipt.kind != ReceiptKind::Other).then(|| posted(lines)),
+            )
         }
-        Happened::Raw { txn, transfers } => Told::Raw(*txn, posted(transfers)),
-        Happened::Expired { hold, .. } => Told::Expired(*hold),
-        Happened::Created { account, .. } => Told::Created(account.id),
-        Happened::Switched { ledger, name, .. } => Told::Switched(name.id(ledger.number)),
-        Happened::PeriodClosed { ledger, before, .. } => Told::Closed(ledger.number, *before),
-        Happened::Updated { ledger, name, change } => {
+        EventContent::Raw { txn, transfers } => ComparableEvent::Raw(*txn, posted(transfers)),
+        EventContent::Expired { hold, .. } => ComparableEvent::Expired(*hold),
+        EventContent::Created { account, .. } => ComparableEvent::Created(account.id),
+        EventContent::Switched { ledger, name, .. } => ComparableEvent::Switched(name.id(ledger.number)),
+        EventContent::PeriodClosed { ledger, before, .. } => ComparableEvent::Closed(ledger.number, *before),
+        EventContent::Updated { ledger, name, change } => {
             let controls = [change.before, change.after].map(|state| (state.frozen, state.overdraft_limit.digits()));
-            Told::Updated(name.id(ledger.number), controls)
+            ComparableEvent::Updated(name.id(ledger.number), controls)
         }
     }
 }
 
 impl<'a> Books<'a> {
-    fn of(all: &'a [Change], opening: &State) -> Books<'a> {
+    fn of(all: &'a [Change], opening: &ReplayState) -> Books<'a> {
         let mut accounts = BTreeMap::<AccountId, Account>::new();
         let mut records = BTreeMap::new();
         for (id, account) in &opening.accounts {
@@ -238,17 +245,17 @@ impl<'a> Books<'a> {
                 account.created = at.timestamp;
                 account.name =
                     if let Some(Label::Account { name, .. }) = label { Some(name.to_string()) } else { None };
-            } else if let Changed::Posted(Posting { transfer, sides, .. }) = what {
+            } else if let ChangeContent::Posted(Posting { transfer, sides, .. }) = what {
                 let (id, amounts) = match sides {
                     Sides::Debit => (transfer.debit, turnover(transfer.amount, 0)),
                     _ => (transfer.credit, turnover(0, transfer.amount)),
                 };
                 let effective = if transfer.effective_at > Date(0) { transfer.effective_at } else { at.date };
                 accounts.entry(id).or_default().postings.push((*at, effective, amounts));
-            } else if let Changed::Outcome(decided) = what
-                && let Some(record) = decided.decoded()
+            } else if let ChangeContent::Outcome(decided) = what
+                && let Some(record) = decided.decode_record()
             {
-                let receipt = Stored::from(record.clone()).receipt(&Ledgers::default(), false);
+                let receipt = VerifiedRecord::from(record.clone()).receipt(&Ledgers::default(), false);
                 records.insert((at.timestamp, *txn), (record, receipt));
             }
         }
@@ -256,13 +263,13 @@ impl<'a> Books<'a> {
     }
 
     /// Checks that a report equals a replay of the postings below its cut.
-    fn report(&self, request: &SumsRequest, sums: &Summed) -> Verdict {
+    fn check_report(&self, request: &SumsRequest, sums: &ReportSums) -> Verdict {
         let lines = self.lines(request, sums.cut, sums.is_complete)?;
         if lines == sums.lines { Ok(()) } else { Err(format!("it has {sums:?}, but a replay gives {lines:?}")) }
     }
 
     /// A complete report has every posting that its period ever gets. It `is_due` if its closing was known.
-    fn period(&self, request: &ReportRequest, chart: Option<&Chart>, report: &Report, is_due: bool) -> Verdict {
+    fn check_period(&self, request: &ReportRequest, chart: Option<&Chart>, report: &Report, is_due: bool) -> Verdict {
         if !report.complete {
             return if is_due { Err("its period is closed, but it is not complete".to_owned()) } else { Ok(()) };
         }
@@ -290,7 +297,7 @@ impl<'a> Books<'a> {
         for (id, account) in self.accounts.iter().filter(|(_, account)| account.ledger == request.ledger) {
             let mut own = LineSums::default();
             for (at, effective, amounts) in &account.postings {
-                let date = if request.dated == Dated::Effective { *effective } else { at.date };
+                let date = if request.dated == DateBasis::Effective { *effective } else { at.date };
                 match (is_within(date, None, request.until), at.timestamp < cut) {
                     (true, true) if is_within(date, request.since, None) => own.during += *amounts,
                     (true, true) if request.balances => own.before += *amounts,
@@ -307,7 +314,7 @@ impl<'a> Books<'a> {
         Ok(lines)
     }
 
-    fn sorted(&self, request: &SortedRequest, page: &Sorted) -> Verdict {
+    fn check_accounts_page(&self, request: &SortedRequest, page: &SortedAccounts) -> Verdict {
         let after = request.after.as_ref().map(ToString::to_string);
         let is_wanted = |account: &Account| {
             account.ledger == request.ledger && account.is_selected(&request.selector) && account.name > after
@@ -339,7 +346,7 @@ impl<'a> Books<'a> {
 
     /// Checks that the pages of a list have exactly the records that its filter selects and its user may see, newest
     /// first.
-    fn list(
+    fn check_list(
         &self,
         (filter, rights): (&TransactionFilter, &Rights),
         (limit, cut): (u32, Timestamp),
@@ -371,36 +378,38 @@ impl<'a> Books<'a> {
     }
 
     /// The events of one transaction.
-    fn expected(&self, rows: &[Change], rights: &Rights) -> BTreeSet<Told> {
+    fn expected_events(&self, rows: &[Change], rights: &Rights) -> BTreeSet<ComparableEvent> {
         let is_own = |ledger| rights.ledger.is_none_or(|own| own == ledger);
         let mut events = BTreeSet::new();
         let mut postings = Vec::new();
         let mut moves = false;
         for row in rows {
             match (&row.what, transition(&row.what).filter(|change| is_own(change.ledger()))) {
-                (Changed::Posted(Posting { transfer, sides: Sides::Debit, .. }), _) if is_own(transfer.ledger) => {
+                (ChangeContent::Posted(Posting { transfer, sides: Sides::Debit, .. }), _)
+                    if is_own(transfer.ledger) =>
+                {
                     postings.push((transfer.debit, transfer.credit, transfer.amount));
                 }
                 (_, Some(Transition::Created((new, _)))) if !new.id.is_definition() => {
-                    events.insert(Told::Created(new.id));
+                    events.insert(ComparableEvent::Created(new.id));
                 }
-                (_, Some(Transition::Switched(switch))) => _ = events.insert(Told::Switched(switch.account)),
+                (_, Some(Transition::Switched(switch))) => _ = events.insert(ComparableEvent::Switched(switch.account)),
                 (_, Some(Transition::Updated(update))) if update.account.is_definition() => {
                     events.extend(
                         (update.before != update.after)
-                            .then_some(Told::Closed(update.ledger, update.after.closed_before)),
+                            .then_some(ComparableEvent::Closed(update.ledger, update.after.closed_before)),
                     );
                 }
                 (_, Some(Transition::Updated(update)))
                     if !update.forced || update.metadata || update.before != update.after =>
                 {
-                    events.insert(Told::Updated(
+                    events.insert(ComparableEvent::Updated(
                         update.account,
                         [update.before, update.after].map(|controls| (controls.frozen, controls.overdraft_limit)),
                     ));
                 }
                 (_, Some(Transition::Hold(hold))) if hold.state == PendingState::Expired => {
-                    events.insert(Told::Expired(TxnId::from(&hold.transfer)));
+                    events.insert(ComparableEvent::Expired(TxnId::from(&hold.transfer)));
                 }
                 (_, Some(Transition::Hold(_))) => moves = true,
                 _ => {}
@@ -410,32 +419,33 @@ impl<'a> Books<'a> {
         let postings = sorted(postings.into_iter());
         events.extend(
             match self.records.get(&(rows[0].at.timestamp, rows[0].txn)).filter(|(record, _)| may_see(rights, record)) {
-                Some((_, receipt)) => {
-                    Some(Told::Named(receipt.name.to_string(), (receipt.kind != Kind::Other).then_some(postings)))
-                }
-                None => moves.then_some(Told::Raw(rows[0].txn, postings)),
+                Some((_, receipt)) => Some(ComparableEvent::Named(
+                    receipt.name.to_string(),
+                    (receipt.kind != ReceiptKind::Other).then_some(postings),
+                )),
+                None => moves.then_some(ComparableEvent::Raw(rows[0].txn, postings)),
             },
         );
         events
     }
 
     /// Checks the events of a span of timestamps. `ids` has the stream position of each event so far, by its id.
-    fn events(
+    fn check_events(
         &self,
         span: &Range<Timestamp>,
         rights: &Rights,
         events: &[Event],
-        ids: &mut BTreeMap<EventId, Place>,
+        ids: &mut BTreeMap<EventId, StreamPosition>,
     ) -> Verdict {
         let index = |at: Timestamp| self.all.partition_point(|row| row.at.timestamp < at);
         let position = |row: &Change| (row.at.timestamp, row.txn);
         let mut rest = events;
         for rows in self.all[index(span.start)..index(span.end)].chunk_by(|one, other| position(one) == position(other))
         {
-            let expected = self.expected(rows, rights);
+            let expected = self.expected_events(rows, rights);
             let here = position(&rows[0]);
             let (own, later) = rest.split_at(expected.len().min(rest.len()));
-            if own.iter().map(told).collect::<BTreeSet<Told>>() != expected {
+            if own.iter().map(summarize).collect::<BTreeSet<ComparableEvent>>() != expected {
                 return Err(format!("{here:?} must give {expected:?}, but the next ones are {own:?}"));
             }
             let own_ids: BTreeSet<_> = own.iter().map(|event| event.id).collect();

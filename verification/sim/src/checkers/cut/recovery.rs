@@ -20,13 +20,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use drachma_protocol::ids::{GroupId, Slot, TxnId};
 use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::message::command::{Begin, Command, CommandKind, Content, Entry, Submission};
+use drachma_protocol::message::command::{Begin, Command, CommandKind, Entry, EntryContent, Submission};
 use drachma_protocol::model::{
-    Change, Changed, Condition, Decided, Flags, KeptTotals, Key, Operation, Outcome, PendingState, Posting,
-    PostingKind, Sides, Transaction, Transfer, Transition, Value,
+    Change, ChangeContent, ClosingTotals, Condition, Flags, Key, Operation, Outcome, OutcomeChange, PendingState,
+    Posting, PostingKind, Sides, Transaction, Transfer, Transition, Value,
 };
-use drachma_protocol::recover::{Cause, Finding, LeftOut, Plan};
-use drachma_protocol::stream::chain::Part;
+use drachma_protocol::recover::{OmissionCause, OmittedTransaction, RecoveryFinding, RecoveryPlan};
+use drachma_protocol::stream::chain::BackupPart;
 use drachma_protocol::time::{Date, Moment, Timestamp};
 use drachma_protocol::wire::codec::from_slice;
 
@@ -34,22 +34,22 @@ use super::Cut;
 use super::backups::verify;
 use super::replay::{decided, transition, with_sides};
 use crate::backup;
-use crate::checkers::{Chosen, End, Verdict};
+use crate::checkers::{ChosenEntry, FinalState, Verdict};
 use crate::shop::LEDGER;
 
 /// The number of a run's recoveries after which the requests are resent. That needs a restore.
-const RESENT: usize = 4;
+const MAX_RESENT_RECOVERIES: usize = 4;
 
 /// A loss, and its recovery.
 pub struct Disaster<'a> {
     /// The simulated time in microseconds.
     pub at: u64,
     /// What the recovery says it has used and lost.
-    pub plan: &'a Plan,
+    pub plan: &'a RecoveryPlan,
     /// The replicas that it has used.
-    pub used: Vec<Used<'a>>,
+    pub used: Vec<UsedReplica<'a>>,
     /// The entry that is said to panic, if there is one.
-    pub stop: Option<&'a Stop>,
+    pub stop: Option<&'a PanickingEntry>,
     /// Whether it had a backup, too.
     pub has_backup: bool,
     /// Whether every group has a survivor with all entries that any replica has applied.
@@ -61,13 +61,13 @@ pub struct Disaster<'a> {
     /// The origin of the result.
     pub origin: &'a StreamOrigin,
     /// The result.
-    pub parts: &'a [Part],
+    pub parts: &'a [BackupPart],
     /// The report.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<RecoveryFinding>,
 }
 
 /// The replica whose state stands for a group.
-pub struct Used<'a> {
+pub struct UsedReplica<'a> {
     /// The group.
     pub group: GroupId,
     /// Whether it has all entries that any replica has applied, and could be elected.
@@ -79,7 +79,7 @@ pub struct Used<'a> {
 }
 
 /// A chosen entry that the only survivor of its group cannot apply to its end.
-pub struct Stop {
+pub struct PanickingEntry {
     /// The group.
     pub group: GroupId,
     /// The entry.
@@ -88,10 +88,10 @@ pub struct Stop {
     pub rows: Vec<Change>,
 }
 
-type Place = (Timestamp, TxnId);
+type StreamPosition = (Timestamp, TxnId);
 
 /// A row, and the entry that has written it.
-struct Fact {
+struct WrittenRow {
     group: GroupId,
     slot: Slot,
     row: Change,
@@ -101,24 +101,24 @@ struct Fact {
 #[derive(Default)]
 pub(super) struct Recoveries {
     /// All rows, in the order in which they were first applied.
-    facts: Vec<Fact>,
+    written_rows: Vec<WrittenRow>,
     /// The last entry of each group around which rows may have been copied, or left behind.
     moved: BTreeMap<GroupId, Slot>,
     /// The transactions in all logs, by the checksums of their digests.
     requests: BTreeMap<u128, Transaction>,
-    results: Vec<Recovered>,
+    results: Vec<RecoveryResult>,
 }
 
 /// Transactions without their keys, each side of a transfer as a row of its own.
 #[derive(Default)]
 struct Stream {
-    transactions: BTreeMap<Place, (Date, Vec<Changed>)>,
+    transactions: BTreeMap<StreamPosition, (Date, Vec<ChangeContent>)>,
     outcomes: BTreeMap<TxnId, Outcome>,
 }
 
 /// What the healthy groups have after their tails.
 #[derive(Default)]
-struct Healthy {
+struct HealthyGroups {
     groups: BTreeSet<GroupId>,
     tails: Vec<Change>,
     /// The transfers of the bundles that are open in two of them, each with the timestamp that follows from the votes.
@@ -126,39 +126,39 @@ struct Healthy {
 }
 
 /// The result of a recovery.
-struct Recovered {
+struct RecoveryResult {
     at: u64,
-    plan: Plan,
+    plan: RecoveryPlan,
     /// The number of rows written before the disaster.
     applied: usize,
-    healthy: Healthy,
+    healthy: HealthyGroups,
     origin: StreamOrigin,
     /// Only if the requests are to be resent.
-    parts: Option<Vec<Part>>,
+    parts: Option<Vec<BackupPart>>,
     /// The transactions of which a survivor has a row.
-    traces: BTreeSet<Place>,
+    traces: BTreeSet<StreamPosition>,
     stream: Stream,
     keys: BTreeMap<Key, Value>,
-    findings: Vec<Finding>,
+    findings: Vec<RecoveryFinding>,
 }
 
-fn place(row: &Change) -> Place {
+fn position_of(row: &Change) -> StreamPosition {
     (row.at.timestamp, row.txn)
 }
 
-fn sides(row: &Changed) -> Vec<Changed> {
-    match row.sided() {
+fn sides(row: &ChangeContent) -> Vec<ChangeContent> {
+    match row.transfer_and_sides() {
         Some((_, Sides::Both)) => vec![with_sides(row, Sides::Debit), with_sides(row, Sides::Credit)],
         Some((_, side)) => vec![with_sides(row, side)],
-        None if matches!(row, Changed::Key(_)) => Vec::new(),
+        None if matches!(row, ChangeContent::Key(_)) => Vec::new(),
         None => vec![row.clone()],
     }
 }
 
 /// A posting may have got an outcome of its own beside it, from a participant's note.
-fn is_same(one: &Changed, other: &Changed) -> bool {
-    if matches!((one, other), (Changed::Posted(_), Changed::Posted(_))) {
-        one.sided() == other.sided()
+fn is_same(one: &ChangeContent, other: &ChangeContent) -> bool {
+    if matches!((one, other), (ChangeContent::Posted(_), ChangeContent::Posted(_))) {
+        one.transfer_and_sides() == other.transfer_and_sides()
     } else {
         one == other
     }
@@ -168,7 +168,7 @@ fn is_same(one: &Changed, other: &Changed) -> bool {
 /// own date, which is unknown until it applies the commit.
 fn with_whole_timeout(row: &Change) -> Change {
     let mut row = row.clone();
-    if let Changed::Transition(change) = &mut row.what
+    if let ChangeContent::Transition(change) = &mut row.what
         && let Transition::Hold(hold) = &mut **change
     {
         hold.expires_at = hold.expires_at.and(hold.timeout.map(|timeout| hold.made_at + timeout));
@@ -177,9 +177,9 @@ fn with_whole_timeout(row: &Change) -> Change {
 }
 
 /// The row of a transaction's own outcome.
-fn own_outcome(txn: TxnId, rows: &[Changed]) -> Option<&Decided> {
+fn own_outcome(txn: TxnId, rows: &[ChangeContent]) -> Option<&OutcomeChange> {
     rows.iter().find_map(|row| match row {
-        Changed::Outcome(decided) if decided.id == txn => Some(&**decided),
+        ChangeContent::Outcome(decided) if decided.id == txn => Some(&**decided),
         _ => None,
     })
 }
@@ -188,9 +188,9 @@ fn own_outcome(txn: TxnId, rows: &[Changed]) -> Option<&Decided> {
 type Side = (Transfer, Sides, Option<(PendingState, u128)>);
 
 /// The sides of a transaction's postings and holds, in order.
-fn money(rows: &[Changed]) -> Vec<Side> {
-    let side = |row: &Changed| {
-        let (transfer, sides) = row.sided()?;
+fn money(rows: &[ChangeContent]) -> Vec<Side> {
+    let side = |row: &ChangeContent| {
+        let (transfer, sides) = row.transfer_and_sides()?;
         Some((*transfer, sides, row.hold().map(|hold| (hold.state, hold.posted))))
     };
     let mut sides: Vec<_> = rows.iter().filter_map(side).collect();
@@ -221,8 +221,8 @@ fn write_keys(keys: &mut BTreeMap<Key, Value>, transaction: &Transaction) {
     }
 }
 
-fn posted(row: &Changed) -> Option<&Transfer> {
-    if let Changed::Posted(posting) = row { Some(&posting.transfer) } else { None }
+fn posted(row: &ChangeContent) -> Option<&Transfer> {
+    if let ChangeContent::Posted(posting) = row { Some(&posting.transfer) } else { None }
 }
 
 impl Stream {
@@ -231,19 +231,19 @@ impl Stream {
         for row in rows {
             for side in sides(&row.what) {
                 stream.outcomes.extend(decided(row.txn, &side));
-                stream.transactions.entry(place(row)).or_insert((row.at.date, Vec::new())).1.push(side);
+                stream.transactions.entry(position_of(row)).or_insert((row.at.date, Vec::new())).1.push(side);
             }
         }
         stream
     }
 
-    fn rows(&self, place: Place) -> &[Changed] {
+    fn rows(&self, place: StreamPosition) -> &[ChangeContent] {
         self.transactions.get(&place).map_or(&[], |(_, rows)| rows)
     }
 
     /// The date before which a ledger is closed.
     fn closed_before(&self, ledger: u32) -> Date {
-        let updates = self.transactions.values().flat_map(|(_, rows)| rows).filter_map(Changed::updated);
+        let updates = self.transactions.values().flat_map(|(_, rows)| rows).filter_map(ChangeContent::updated);
         updates
             .filter(|update| update.ledger == ledger)
             .map(|update| update.after.closed_before)
@@ -252,9 +252,9 @@ impl Stream {
     }
 
     /// Checks that the stream has the outcome that a row gives, if any, and the row itself unless `may_differ`.
-    fn has(&self, row: &Change, may_differ: bool, why: &str) -> Verdict {
-        let found = self.rows(place(row));
-        let is_there = |side: &Changed| {
+    fn check_contains(&self, row: &Change, may_differ: bool, why: &str) -> Verdict {
+        let found = self.rows(position_of(row));
+        let is_there = |side: &ChangeContent| {
             decided(row.txn, side).is_none_or(|(id, outcome)| self.outcomes.get(&id) == Some(&outcome))
                 && (may_differ || found.iter().any(|own| is_same(own, side)))
         };
@@ -267,16 +267,16 @@ impl Stream {
 
 impl Cut {
     /// What the healthy groups have after their tails.
-    fn healthy(&self, used: &[Used<'_>]) -> Result<Healthy, String> {
-        let mut healthy = Healthy::default();
+    fn healthy(&self, used: &[UsedReplica<'_>]) -> Result<HealthyGroups, String> {
+        let mut healthy = HealthyGroups::default();
         let mut votes = BTreeMap::new();
         let mut scratch = Cut { key_changes: self.key_changes.clone(), ..Cut::default() };
-        for &Used { group, log, .. } in used.iter().filter(|survivor| survivor.is_healthy) {
+        for &UsedReplica { group, log, .. } in used.iter().filter(|survivor| survivor.is_healthy) {
             // A new group that has applied nothing has no shard.
             let Some(mut ledger) = self.ledgers.get(&group).cloned() else { continue };
             while let Some(bytes) = log.get(ledger.applied().0 as usize) {
                 let entry = from_slice(bytes).map_err(|error| format!("{group} has accepted no entry: {error}"))?;
-                let chosen = Chosen { group, slot: ledger.applied(), entry: &entry };
+                let chosen = ChosenEntry { group, slot: ledger.applied(), entry: &entry };
                 healthy.tails.extend(scratch.apply(&mut ledger, &chosen)?.0);
             }
             for open in [true, false].into_iter().flat_map(|own| ledger.bundles().prepared(group, own)) {
@@ -292,7 +292,7 @@ impl Cut {
     }
 
     /// Runs the checks that need no future rows, and keeps the result for the end of the run.
-    pub(super) fn judge_disaster(&mut self, disaster: &Disaster<'_>) -> Verdict {
+    pub(super) fn check_disaster(&mut self, disaster: &Disaster<'_>) -> Verdict {
         let Disaster { at, plan, origin, parts, .. } = *disaster;
         let tips = backup::tips(origin, parts)?;
         verify(origin, parts, &tips)?;
@@ -303,31 +303,31 @@ impl Cut {
         // Collect the requests in the survivors' logs, to compare the result with them.
         let healthy = self.healthy(&disaster.used)?;
         let Some(recoveries) = &mut self.recoveries else { return Ok(()) };
-        let pages = parts.iter().filter_map(|part| if let Part::Keys(page) = part { Some(page) } else { None });
+        let pages = parts.iter().filter_map(|part| if let BackupPart::Keys(page) = part { Some(page) } else { None });
         for used in &disaster.used {
             // An entry may be chosen before any replica has applied it.
             let noted = self.ledgers.get(&used.group).map_or(Slot(0), |ledger| ledger.applied()).min(used.chosen);
             for entry in used.log.iter().skip(noted.0 as usize).filter_map(|bytes| from_slice(bytes).ok()) {
-                recoveries.note_requests(&entry);
+                recoveries.record_requests(&entry);
             }
         }
         let resent = recoveries.results.iter().filter(|result| result.parts.is_some()).count();
-        let result = Recovered {
+        let result = RecoveryResult {
             at,
             plan: plan.clone(),
-            applied: recoveries.facts.len(),
+            applied: recoveries.written_rows.len(),
             healthy,
             origin: origin.clone(),
-            parts: (plan.exact_until.is_some() && resent < RESENT).then(|| parts.to_vec()),
-            traces: disaster.traces.iter().map(place).collect(),
+            parts: (plan.exact_until.is_some() && resent < MAX_RESENT_RECOVERIES).then(|| parts.to_vec()),
+            traces: disaster.traces.iter().map(position_of).collect(),
             stream: Stream::of(backup::rows(parts)),
             keys: pages.flat_map(|page| page.rows.iter().cloned()).collect(),
             findings: disaster.findings.clone(),
         };
-        result.lists_the_rest(&disaster.traces, recoveries)?;
-        result.follows_requests(recoveries)?;
-        recoveries.has_applied(&result, disaster)?;
-        disaster.stop.map_or(Ok(()), |stop| recoveries.has_stopped(&result, disaster, stop))?;
+        result.check_left_out(&disaster.traces, recoveries)?;
+        result.check_request_effects(recoveries)?;
+        recoveries.check_applied_rows(&result, disaster)?;
+        disaster.stop.map_or(Ok(()), |stop| recoveries.check_panicking_entry(&result, disaster, stop))?;
         recoveries.results.push(result);
         Ok(())
     }
@@ -335,16 +335,21 @@ impl Cut {
 
 impl Recoveries {
     /// Records the rows of an entry. `has_moved` if the group has gained or lost data with it, or is copying data out.
-    pub(super) fn note(&mut self, &Chosen { group, slot, entry }: &Chosen<'_>, rows: &[Change], has_moved: bool) {
-        self.note_requests(entry);
-        self.facts.extend(rows.iter().map(|row| Fact { group, slot, row: row.clone() }));
+    pub(super) fn record_entry(
+        &mut self,
+        &ChosenEntry { group, slot, entry }: &ChosenEntry<'_>,
+        rows: &[Change],
+        has_moved: bool,
+    ) {
+        self.record_requests(entry);
+        self.written_rows.extend(rows.iter().map(|row| WrittenRow { group, slot, row: row.clone() }));
         if has_moved {
             self.moved.insert(group, slot);
         }
     }
 
-    fn note_requests(&mut self, entry: &Entry) {
-        let Content::Commands(commands) = &entry.content else { return };
+    fn record_requests(&mut self, entry: &Entry) {
+        let EntryContent::Commands(commands) = &entry.content else { return };
         for step in commands.iter().flat_map(Command::steps) {
             let transactions: Vec<Transaction> = match step {
                 Command::Client(Submission { command, .. }) => match command.kind {
@@ -362,18 +367,18 @@ impl Recoveries {
     }
 
     /// The transaction whose commit is among some rows.
-    fn committed(&self, txn: TxnId, rows: &[Changed]) -> Option<&Transaction> {
+    fn committed(&self, txn: TxnId, rows: &[ChangeContent]) -> Option<&Transaction> {
         let commit = own_outcome(txn, rows).filter(|decided| decided.outcome == Outcome::Committed)?;
         self.requests.get(&commit.digest?.checksum())
     }
 
-    fn has_stayed(&self, group: GroupId, since: Slot) -> bool {
+    fn has_no_move_since(&self, group: GroupId, since: Slot) -> bool {
         self.moved.get(&group).is_none_or(|last| *last < since)
     }
 
     /// Nothing is lost before the cut or the report's date, or with current survivors. What a survivor knows to be
     /// chosen is kept or listed, and its rejections are kept.
-    fn has_applied(&self, result: &Recovered, disaster: &Disaster<'_>) -> Verdict {
+    fn check_applied_rows(&self, result: &RecoveryResult, disaster: &Disaster<'_>) -> Verdict {
         let mut known: BTreeMap<_, _> = disaster.used.iter().map(|used| (used.group, used.chosen)).collect();
         known.extend(disaster.stop.map(|stop| (stop.group, stop.slot)));
         // No disk shows that a survivor is current. So a shard that has moved after the cut, and has dropped changes of
@@ -381,98 +386,107 @@ impl Recoveries {
         // Likewise, a closing may lack a posting.
         let has_moved = result.plan.groups.iter().any(|plan| self.moved.contains_key(&plan.group));
         let may_hide_writes = (has_moved || disaster.has_backup)
-            && result.findings.iter().any(|line| matches!(line, Finding::UnknownKeys(_)));
-        for Fact { group, slot, row } in &self.facts {
-            let has_survived = known.get(group).is_some_and(|known| slot < known) && self.has_stayed(*group, *slot);
-            let is_rejection = matches!(&row.what, Changed::Outcome(own) if own.outcome != Outcome::Committed);
+            && result.findings.iter().any(|line| matches!(line, RecoveryFinding::UnknownKeys(_)));
+        for WrittenRow { group, slot, row } in &self.written_rows {
+            let has_survived =
+                known.get(group).is_some_and(|known| slot < known) && self.has_no_move_since(*group, *slot);
+            let is_rejection = matches!(&row.what, ChangeContent::Outcome(own) if own.outcome != Outcome::Committed);
             if result.is_exact(row.at.timestamp) {
-                result.stream.has(row, false, "which is before the cut")?;
+                result.stream.check_contains(row, false, "which is before the cut")?;
             } else if disaster.resend_from.is_none_or(|date| row.at.date < date) {
-                result.has(row, "which is before the report's date")?;
-            } else if disaster.is_current && !may_hide_writes && result.cause(row.txn) != Some(Cause::OpenPeriod) {
-                result.has(row, "although all survivors are current")?;
+                result.check_contains(row, "which is before the report's date")?;
+            } else if disaster.is_current
+                && !may_hide_writes
+                && result.cause(row.txn) != Some(OmissionCause::OpenPeriod)
+            {
+                result.check_contains(row, "although all survivors are current")?;
             } else if has_survived && (is_rejection || result.cause(row.txn).is_none()) {
-                result.has(row, "which a survivor has")?;
+                result.check_contains(row, "which a survivor has")?;
             }
         }
         let mut tails = result.healthy.tails.iter().filter(|row| result.is_exact(row.at.timestamp));
-        tails.try_for_each(|row| result.stream.has(row, false, "which a healthy group has"))
+        tails.try_for_each(|row| result.stream.check_contains(row, false, "which a healthy group has"))
     }
 
     /// The first commands of an entry that panics are kept, and nothing after them is applied.
-    fn has_stopped(&self, result: &Recovered, disaster: &Disaster<'_>, stop: &Stop) -> Verdict {
-        let Stop { group, slot, rows } = stop;
+    fn check_panicking_entry(
+        &self,
+        result: &RecoveryResult,
+        disaster: &Disaster<'_>,
+        stop: &PanickingEntry,
+    ) -> Verdict {
+        let PanickingEntry { group, slot, rows } = stop;
         if !result.plan.groups.iter().any(|plan| (plan.group, plan.stopped) == (*group, Some(*slot))) {
             return Err(format!("{group} does not stop at {slot}"));
         }
-        if !self.has_stayed(*group, *slot) {
+        if !self.has_no_move_since(*group, *slot) {
             return Ok(());
         }
         for row in rows.iter().filter(|row| result.cause(row.txn).is_none()) {
-            result.has(row, "which was applied before the panic")?;
+            result.check_contains(row, "which was applied before the panic")?;
         }
         let is_private = |row: &Change| {
-            matches!(row.what, Changed::Posted(Posting { sides: Sides::Both, kind: PostingKind::Alone, .. }))
+            matches!(row.what, ChangeContent::Posted(Posting { sides: Sides::Both, kind: PostingKind::Alone, .. }))
         };
         let later = self
-            .facts
+            .written_rows
             .iter()
             .filter(|written| written.group == *group && written.slot >= *slot && !disaster.has_backup);
         let mut later = later.map(|written| &written.row).filter(|row| is_private(row) && !rows.contains(row));
-        match later.find(|row| !result.stream.rows(place(row)).is_empty()) {
+        match later.find(|row| !result.stream.rows(position_of(row)).is_empty()) {
             Some(row) => Err(format!("it has {row:?}, which {group} has only written after the panic")),
             None => Ok(()),
         }
     }
 
     /// Checks all results against the rows of the whole run.
-    pub(super) fn judge(&self, end: &End<'_>) -> Verdict {
-        let truth = Stream::of(self.facts.iter().map(|fact| &fact.row));
+    pub(super) fn check(&self, end: &FinalState<'_>) -> Verdict {
+        let truth = Stream::of(self.written_rows.iter().map(|fact| &fact.row));
         self.results.iter().try_for_each(|result| {
             let mut transactions = result.stream.transactions.keys();
             transactions
-                .try_for_each(|place| result.is_true(*place, &truth))
-                .and_then(|()| result.has_future(&self.facts[result.applied..]))
-                .and_then(|()| result.has_closed_periods(&self.facts))
-                .and_then(|()| result.has_answers(&truth, end))
-                .and_then(|()| resend::judge(self, result, &truth))
+                .try_for_each(|place| result.check_transaction(*place, &truth))
+                .and_then(|()| result.check_future_rows(&self.written_rows[result.applied..]))
+                .and_then(|()| result.check_closed_periods(&self.written_rows))
+                .and_then(|()| result.check_answers(&truth, end))
+                .and_then(|()| resend::check(self, result, &truth))
                 .map_err(|text| format!("a recovery at {} us: {text}; the plan is {:?}", result.at, result.plan))
         })
     }
 }
 
-impl Recovered {
-    fn left_out(&self) -> impl Iterator<Item = &LeftOut> {
+impl RecoveryResult {
+    fn left_out(&self) -> impl Iterator<Item = &OmittedTransaction> {
         self.findings
             .iter()
-            .filter_map(|line| if let Finding::LeftOut(left_out) = line { Some(left_out) } else { None })
+            .filter_map(|line| if let RecoveryFinding::LeftOut(left_out) = line { Some(left_out) } else { None })
     }
 
-    fn cause(&self, txn: TxnId) -> Option<Cause> {
+    fn cause(&self, txn: TxnId) -> Option<OmissionCause> {
         self.left_out().find(|left_out| left_out.txn == txn).map(|left_out| left_out.cause)
     }
 
     /// Whether a key is absent, and the report says that it may have had a value.
     fn has_lost(&self, key: &Key) -> bool {
         let shard = self.origin.layout.shard_of_key(key);
-        let is_about_key = |finding: &Finding| match finding {
-            Finding::LostKey(lost, _) => lost == key,
-            other => *other == Finding::UnknownKeys(shard),
+        let is_about_key = |finding: &RecoveryFinding| match finding {
+            RecoveryFinding::LostKey(lost, _) => lost == key,
+            other => *other == RecoveryFinding::UnknownKeys(shard),
         };
         !self.keys.contains_key(key) && self.findings.iter().any(is_about_key)
     }
 
     /// It has a row from after the cut. The rows of an account's state may differ there, because an earlier change may
     /// be left out, and so may the expiry of a hold that is derived from its credit side. Other checks cover these.
-    fn has(&self, row: &Change, why: &str) -> Verdict {
-        if self.stream.rows(place(row)).is_empty() && row.txn.id.0 != 0 {
+    fn check_contains(&self, row: &Change, why: &str) -> Verdict {
+        if self.stream.rows(position_of(row)).is_empty() && row.txn.id.0 != 0 {
             return Err(format!("it lacks {row:?}, {why}; the report has {:?}", self.cause(row.txn)));
         }
-        self.stream.has(row, transition(&row.what).is_some(), why)
+        self.stream.check_contains(row, transition(&row.what).is_some(), why)
     }
 
     /// A transaction with a trace is kept, or listed and free. The record of a name gives all its effects on accounts.
-    fn lists_the_rest(&self, traces: &[Change], recoveries: &Recoveries) -> Verdict {
+    fn check_left_out(&self, traces: &[Change], recoveries: &Recoveries) -> Verdict {
         // A client may use the id of an expiry, which has no outcome within a group.
         let is_expiry = |txn: TxnId| {
             let mut holds = traces.iter().filter(|row| row.txn == txn).filter_map(|row| row.what.hold());
@@ -483,7 +497,7 @@ impl Recovered {
         {
             return Err(format!("it lists {used:?}, whose id is not free"));
         }
-        for row in traces.iter().filter(|row| self.stream.rows(place(row)).is_empty()) {
+        for row in traces.iter().filter(|row| self.stream.rows(position_of(row)).is_empty()) {
             let rows = std::slice::from_ref(&row.what);
             let is_in_record = |operation: &Operation| operation.is_recorded() || !operation.writes();
             let follows_from_record = own_outcome(row.txn, rows).is_some_and(|own| own.record.is_some())
@@ -492,7 +506,7 @@ impl Recovered {
                 None if row.txn.id.0 != 0 && !self.stream.outcomes.contains_key(&row.txn) => {
                     return Err(format!("it neither keeps nor lists {row:?}"));
                 }
-                Some(own) if own.cause == Cause::Incomplete && own.at == row.at && follows_from_record => {
+                Some(own) if own.cause == OmissionCause::Incomplete && own.at == row.at && follows_from_record => {
                     return Err(format!("it leaves out {row:?}, although its record has all its effects"));
                 }
                 _ => {}
@@ -503,7 +517,7 @@ impl Recovered {
 
     /// Each kept request follows the names that it requires, and has had all its effects on the state of accounts, and
     /// on keys.
-    fn follows_requests(&self, recoveries: &Recoveries) -> Verdict {
+    fn check_request_effects(&self, recoveries: &Recoveries) -> Verdict {
         let mut keys = BTreeMap::new();
         let mut names = BTreeSet::new();
         let mut closed = BTreeMap::new();
@@ -523,7 +537,7 @@ impl Recovered {
                 Operation::Close(account) if is_named => closed.get(account) == Some(&true),
                 Operation::Open(account) if is_named => closed.get(account) != Some(&true),
                 Operation::Update(update) => {
-                    rows.iter().filter_map(Changed::updated).any(|row| update.applied_to(row.before) == *row)
+                    rows.iter().filter_map(ChangeContent::updated).any(|row| update.applied_to(row.before) == *row)
                 }
                 _ => true,
             };
@@ -552,11 +566,11 @@ impl Recovered {
     }
 
     /// Whether both the result and the run have decided a request at this place, and in the same way.
-    fn is_real(&self, place: Place, truth: &Stream) -> bool {
+    fn matches_run(&self, place: StreamPosition, truth: &Stream) -> bool {
         let decision = |stream: &Stream| {
             let (date, rows) = stream.transactions.get(&place)?;
             let of_transfer = || Some((Outcome::Committed, Some(rows.iter().find_map(posted)?.digest())));
-            let is_expiry = rows.iter().filter_map(Changed::hold).any(|hold| hold.state == PendingState::Expired);
+            let is_expiry = rows.iter().filter_map(ChangeContent::hold).any(|hold| hold.state == PendingState::Expired);
             let own = own_outcome(place.1, rows).filter(|_| !is_expiry);
             Some((*date, own.map(|own| (own.outcome, own.digest)).or_else(of_transfer)))
         };
@@ -565,14 +579,14 @@ impl Recovered {
 
     /// A transaction has all the postings, holds and ids that it has in the run, and no others. If the run has
     /// discarded it, a survivor had accepted it, or both groups had voted on its bundle.
-    fn is_true(&self, place: Place, truth: &Stream) -> Verdict {
+    fn check_transaction(&self, place: StreamPosition, truth: &Stream) -> Verdict {
         let rows = self.stream.rows(place);
         let real = truth.rows(place);
-        let is_right = if self.is_real(place, truth) {
-            let is_nested = |row: &&Changed| matches!(row, Changed::Outcome(own) if own.id != place.1);
-            let is_state = |row: &&Changed| transition(row).is_some() && row.hold().is_none();
-            let is_kept = |row: &Changed| rows.contains(row);
-            let has_state = |row: &Changed| {
+        let is_right = if self.matches_run(place, truth) {
+            let is_nested = |row: &&ChangeContent| matches!(row, ChangeContent::Outcome(own) if own.id != place.1);
+            let is_state = |row: &&ChangeContent| transition(row).is_some() && row.hold().is_none();
+            let is_kept = |row: &ChangeContent| rows.contains(row);
+            let has_state = |row: &ChangeContent| {
                 let mut earlier = self.stream.transactions.range(..=place).flat_map(|(_, (_, rows))| rows);
                 !matches!(transition(row), Some(Transition::Created(_)))
                     || earlier.any(|own| own.accounts() == row.accounts())
@@ -584,9 +598,9 @@ impl Recovered {
                 && real.iter().filter(is_nested).all(is_kept)
                 && real.iter().filter(is_state).all(|row| is_kept(row) || !self.is_exact(place.0) && has_state(row))
         } else {
-            let is_of_bundle = |row: &Changed| match row {
-                Changed::Posted(posting) => posting.kind != PostingKind::Within,
-                Changed::Outcome(own) => own.outcome != Outcome::Committed && own.record.is_none(),
+            let is_of_bundle = |row: &ChangeContent| match row {
+                ChangeContent::Posted(posting) => posting.kind != PostingKind::Within,
+                ChangeContent::Outcome(own) => own.outcome != Outcome::Committed && own.record.is_none(),
                 _ => false,
             };
             // Below the cut, only the tail of a healthy group may differ from the run.
@@ -601,29 +615,30 @@ impl Recovered {
     }
 
     /// Whether a healthy group has prepared what it writes later, and the result must have it.
-    fn is_due(&self, Fact { group, row, .. }: &Fact) -> bool {
+    fn is_due(&self, WrittenRow { group, row, .. }: &WrittenRow) -> bool {
         self.healthy.groups.contains(group)
             && self.is_exact(row.at.timestamp)
-            && (self.healthy.voted.contains(&(row.at.timestamp, row.txn)) || !self.stream.rows(place(row)).is_empty())
+            && (self.healthy.voted.contains(&(row.at.timestamp, row.txn))
+                || !self.stream.rows(position_of(row)).is_empty())
     }
 
     /// Below the cut, what healthy groups had in doubt is whole if it is there at all, and their bundles
     /// are there.
-    fn has_future(&self, future: &[Fact]) -> Verdict {
-        future.iter().filter(|fact| self.is_due(fact)).try_for_each(|Fact { row, .. }| {
+    fn check_future_rows(&self, future: &[WrittenRow]) -> Verdict {
+        future.iter().filter(|fact| self.is_due(fact)).try_for_each(|WrittenRow { row, .. }| {
             // A posting may stand for its outcome, and an account that is closed and opened again needs no row.
-            let may_differ = matches!(row.what, Changed::Outcome(_))
+            let may_differ = matches!(row.what, ChangeContent::Outcome(_))
                 || matches!(transition(&row.what), Some(Transition::Switched(_)));
-            let has = |row: &Change| self.stream.has(row, may_differ, "which a healthy group had prepared");
+            let has = |row: &Change| self.stream.check_contains(row, may_differ, "which a healthy group had prepared");
             has(row).or_else(|error| has(&with_whole_timeout(row)).or(Err(error)))
         })
     }
 
     /// A period that stays closed has every posting that it ever had, and only such a period keeps its totals.
-    fn has_closed_periods(&self, facts: &[Fact]) -> Verdict {
+    fn check_closed_periods(&self, facts: &[WrittenRow]) -> Verdict {
         let closed = self.stream.closed_before(LEDGER);
         if let Some(key) =
-            self.keys.keys().find(|key| KeptTotals::closing_of(key).is_some_and(|closing| closing.before > closed))
+            self.keys.keys().find(|key| ClosingTotals::closing_of(key).is_some_and(|closing| closing.before > closed))
         {
             return Err(format!("it keeps {key:?}, but is only closed before {closed:?}"));
         }
@@ -632,12 +647,12 @@ impl Recovered {
                 .is_some_and(|transfer| transfer.ledger == LEDGER && transfer.effective_date(row.at.date) < closed)
         };
         let mut rows = facts.iter().map(|fact| &fact.row).filter(is_closed);
-        rows.try_for_each(|row| self.stream.has(row, false, "which is in a closed period"))
+        rows.try_for_each(|row| self.stream.check_contains(row, false, "which is in a closed period"))
     }
 
     /// Checks that the result has every outcome from before the cut that a client had received. Some rejections are not
     /// recorded.
-    fn has_answers(&self, truth: &Stream, End { history, .. }: &End<'_>) -> Verdict {
+    fn check_answers(&self, truth: &Stream, FinalState { history, .. }: &FinalState<'_>) -> Verdict {
         let transfers = history.transfers.iter().map(|(txn, record)| (txn, record.answers.first().copied()));
         let transactions = history.all_transactions();
         let transactions =

@@ -9,35 +9,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::message::cut::CodeTotals;
 use drachma_protocol::model::{
-    Account, Change, Changed, Flags, Key, Operation, Outcome, PendingState, Posting, PostingKind, Reply, Sides,
+    Account, Change, ChangeContent, Flags, Key, Operation, Outcome, PendingState, Posting, PostingKind, Reply, Sides,
     Transition, Value,
 };
 use drachma_protocol::time::{Date, Moment, Timestamp};
 
-use super::terms::{self, Lives};
-use crate::checkers::{End, Verdict};
+use super::controls::{self, AccountHistories};
+use crate::checkers::{FinalState, Verdict};
 use crate::history::{AuditRecord, History, TransactionRecord};
 
 /// The rows of all groups, by transaction. A row with both sides is kept as two, as it is after a move.
 #[derive(Default)]
-pub(super) struct Order(BTreeMap<(Timestamp, TxnId), (Date, Vec<Changed>)>);
+pub(super) struct SerialOrder(BTreeMap<(Timestamp, TxnId), (Date, Vec<ChangeContent>)>);
 
 /// Accounts and keys.
 #[derive(Clone, Default)]
-pub(super) struct State {
+pub(super) struct ReplayState {
     pub(super) accounts: BTreeMap<AccountId, Account>,
     pub(super) keys: BTreeMap<Key, Value>,
 }
 
-pub(super) fn transition(row: &Changed) -> Option<&Transition> {
-    if let Changed::Transition(transition) = row { Some(transition) } else { None }
+pub(super) fn transition(row: &ChangeContent) -> Option<&Transition> {
+    if let ChangeContent::Transition(transition) = row { Some(transition) } else { None }
 }
 
 /// The id that a row of `txn` decides, and the outcome.
-pub(super) fn decided(txn: TxnId, row: &Changed) -> Option<(TxnId, Outcome)> {
+pub(super) fn decided(txn: TxnId, row: &ChangeContent) -> Option<(TxnId, Outcome)> {
     match row {
-        Changed::Outcome(decided) => Some((decided.id, decided.outcome)),
-        Changed::Posted(Posting { kind: PostingKind::Alone, sides: Sides::Debit, .. }) => {
+        ChangeContent::Outcome(decided) => Some((decided.id, decided.outcome)),
+        ChangeContent::Posted(Posting { kind: PostingKind::Alone, sides: Sides::Debit, .. }) => {
             Some((txn, Outcome::Committed))
         }
         _ => None,
@@ -45,38 +45,40 @@ pub(super) fn decided(txn: TxnId, row: &Changed) -> Option<(TxnId, Outcome)> {
 }
 
 /// Whether the rows of `txn` commit `id`.
-fn commits(txn: TxnId, rows: &[Changed], id: TxnId) -> bool {
+fn commits(txn: TxnId, rows: &[ChangeContent], id: TxnId) -> bool {
     rows.iter().any(|row| decided(txn, row) == Some((id, Outcome::Committed)))
 }
 
-pub(super) fn with_sides(row: &Changed, sides: Sides) -> Changed {
+pub(super) fn with_sides(row: &ChangeContent, sides: Sides) -> ChangeContent {
     match (row, transition(row)) {
         // An id moves with its debit account, so only that side says whether a posting is also an outcome.
-        (Changed::Posted(posted), _) if (sides, posted.kind) == (Sides::Credit, PostingKind::Alone) => {
-            Changed::Posted(Posting { sides, kind: PostingKind::Recorded, ..*posted })
+        (ChangeContent::Posted(posted), _) if (sides, posted.kind) == (Sides::Credit, PostingKind::Alone) => {
+            ChangeContent::Posted(Posting { sides, kind: PostingKind::Recorded, ..*posted })
         }
-        (Changed::Posted(posted), _) => Changed::Posted(Posting { sides, ..*posted }),
-        (_, Some(Transition::Hold(hold))) => Changed::Transition(Box::new(Transition::Hold(hold.with_sides(sides)))),
+        (ChangeContent::Posted(posted), _) => ChangeContent::Posted(Posting { sides, ..*posted }),
+        (_, Some(Transition::Hold(hold))) => {
+            ChangeContent::Transition(Box::new(Transition::Hold(hold.with_sides(sides))))
+        }
         _ => row.clone(),
     }
 }
 
 /// The account that a row with one side changes.
-fn account_of(row: &Changed) -> Option<AccountId> {
-    match (row.sided(), row) {
+fn account_of(row: &ChangeContent) -> Option<AccountId> {
+    match (row.transfer_and_sides(), row) {
         (Some((transfer, sides)), _) => Some(if sides == Sides::Debit { transfer.debit } else { transfer.credit }),
-        (_, Changed::Transition(transition)) => Some(transition.accounts()[0]),
+        (_, ChangeContent::Transition(transition)) => Some(transition.accounts()[0]),
         _ => None,
     }
 }
 
-impl Order {
+impl SerialOrder {
     pub(super) fn add(&mut self, Change { at, txn, what, .. }: Change) -> Verdict {
         let (date, rows) = self.0.entry((at.timestamp, txn)).or_insert((at.date, Vec::new()));
         if *date != at.date {
             return Err(format!("{txn} has the date {date:?}, but {at:?} in {what:?}"));
         }
-        match what.sided() {
+        match what.transfer_and_sides() {
             Some((_, Sides::Both)) => rows.extend([Sides::Debit, Sides::Credit].map(|side| with_sides(&what, side))),
             Some((_, side)) => rows.push(with_sides(&what, side)),
             None => rows.push(what),
@@ -95,7 +97,7 @@ impl Order {
     }
 
     /// Moves change no row: the groups have at the end what they had when each row was new.
-    pub(super) fn equals(&self, kept: &Order) -> Verdict {
+    pub(super) fn check_equal(&self, kept: &SerialOrder) -> Verdict {
         for key in self.0.keys().chain(kept.0.keys()) {
             let [new, now] = [self, kept].map(|order| order.0.get(key));
             let is_same = new.zip(now).is_some_and(|((date, new), (kept_date, now))| {
@@ -125,7 +127,7 @@ impl Order {
     }
 
     /// Returns the state after all changes.
-    pub(super) fn replay(&self, mut state: State, end: &End<'_>) -> Result<State, String> {
+    pub(super) fn replay(&self, mut state: ReplayState, end: &FinalState<'_>) -> Result<ReplayState, String> {
         let history = end.history;
         let outcomes = self.outcomes()?;
         let mut audits: Vec<_> = history.audits.iter().collect();
@@ -133,41 +135,41 @@ impl Order {
         let cuts =
             audits.iter().map(|audit| (audit.invoked, audit.balance.cut)).chain(history.backup.checked.iter().copied());
         let of_books = history.books.iter().filter_map(|record| Some((record.invoked, record.reading.cut()?)));
-        have_acknowledged(cuts.chain(of_books), history, &outcomes)?;
+        check_cuts_are_fresh(cuts.chain(of_books), history, &outcomes)?;
 
         // Apply each transaction in turn, and check each trial balance when the replay reaches its cut.
-        let mut histories = Lives::new(history);
+        let mut histories = AccountHistories::new(history);
         for ((timestamp, txn), (date, rows)) in &self.0 {
             while let Some(audit) = audits.pop_if(|audit| audit.balance.cut <= *timestamp) {
-                state.has_sums(audit, end)?;
+                state.check_trial_balance(audit, end)?;
             }
             let record = history.transactions.get(txn).or_else(|| history.pending_accounts.get(txn));
-            is_whole((*timestamp, *txn), rows, &outcomes)
-                .and_then(|()| record.map_or(Ok(()), |record| state.was_read(*txn, record, rows)))
+            check_whole((*timestamp, *txn), rows, &outcomes)
+                .and_then(|()| record.map_or(Ok(()), |record| state.check_reads(*txn, record, rows)))
                 .and_then(|()| state.apply(rows, *date))
                 .and_then(|changed| histories.add(*txn, rows, &changed))
                 .map_err(|text| format!("{txn} at {timestamp:?}: {text}"))?;
         }
-        audits.iter().try_for_each(|audit| state.has_sums(audit, end))?;
-        histories.judge()?;
+        audits.iter().try_for_each(|audit| state.check_trial_balance(audit, end))?;
+        histories.check()?;
         Ok(state)
     }
 }
 
 /// All rows of a transaction have its timestamp, and the outcome of an operation names the transaction.
-fn is_whole(
+fn check_whole(
     (timestamp, txn): (Timestamp, TxnId),
-    rows: &[Changed],
+    rows: &[ChangeContent],
     outcomes: &BTreeMap<TxnId, (Timestamp, Outcome)>,
 ) -> Verdict {
     for row in rows {
-        if let Some((transfer, sides)) = row.sided() {
+        if let Some((transfer, sides)) = row.transfer_and_sides() {
             let other = if sides == Sides::Debit { Sides::Credit } else { Sides::Debit };
-            if !rows.iter().any(|candidate| candidate.sided() == Some((transfer, other))) {
+            if !rows.iter().any(|candidate| candidate.transfer_and_sides() == Some((transfer, other))) {
                 return Err(format!("the other side of {row:?} is elsewhere"));
             }
         }
-        let Changed::Posted(posted) = row else { continue };
+        let ChangeContent::Posted(posted) = row else { continue };
         for id in [txn, TxnId::from(&posted.transfer)] {
             let found = outcomes.get(&id).filter(|_| !commits(txn, rows, id));
             // A derived id has no outcome of its own, so one under that id belongs to another request.
@@ -180,7 +182,7 @@ fn is_whole(
 }
 
 /// A trial balance, a backup, a report or a list has everything that was acknowledged before it was asked for.
-fn have_acknowledged(
+fn check_cuts_are_fresh(
     cuts: impl Iterator<Item = (u64, Timestamp)>,
     history: &History,
     outcomes: &BTreeMap<TxnId, (Timestamp, Outcome)>,
@@ -207,16 +209,16 @@ fn have_acknowledged(
     Ok(())
 }
 
-impl State {
+impl ReplayState {
     fn account(&mut self, id: AccountId) -> Result<&mut Account, String> {
         self.accounts.get_mut(&id).ok_or_else(|| format!("{id} does not exist yet"))
     }
 
     /// Applies a transaction with this date; returns the accounts that it has changed.
-    fn apply(&mut self, rows: &[Changed], date: Date) -> Result<Vec<Account>, String> {
+    fn apply(&mut self, rows: &[ChangeContent], date: Date) -> Result<Vec<Account>, String> {
         let mut before = BTreeMap::new();
         let mut reopened = BTreeSet::new();
-        rows.iter().try_for_each(|row| self.is_in_open_period(row, date))?;
+        rows.iter().try_for_each(|row| self.check_open_period(row, date))?;
         // Creations come first, because the rows of different logs are in no order.
         for row in rows {
             if let Some(Transition::Created((new, _))) = transition(row)
@@ -230,8 +232,8 @@ impl State {
                 before.entry(id).or_insert(*self.account(id)?);
             }
             match (row, transition(row)) {
-                (Changed::Key((key, Some(value))), _) => _ = self.keys.insert(key.clone(), value.clone()),
-                (Changed::Key((key, None)), _) => _ = self.keys.remove(key),
+                (ChangeContent::Key((key, Some(value))), _) => _ = self.keys.insert(key.clone(), value.clone()),
+                (ChangeContent::Key((key, None)), _) => _ = self.keys.remove(key),
                 (_, Some(Transition::Switched(switch))) => {
                     let account = self.account(switch.account)?;
                     if account.flags.has(Flags::CLOSED) == switch.is_closed {
@@ -243,35 +245,38 @@ impl State {
                 }
                 (_, Some(Transition::Updated(updated))) => {
                     let account = self.account(updated.account)?;
-                    terms::may_update(account, updated, date)?;
-                    account.terms = updated.after;
+                    controls::check_update(account, updated, date)?;
+                    account.controls = updated.after;
                 }
                 _ => self.add_amount(row)?,
             }
         }
-        for row in rows.iter().filter(|row| matches!(row, Changed::Posted(_))) {
+        for row in rows.iter().filter(|row| matches!(row, ChangeContent::Posted(_))) {
             let id = account_of(row).filter(|id| !reopened.contains(id));
             if id.is_some_and(|id| self.accounts[&id].flags.has(Flags::CLOSED)) {
                 return Err(format!("a closed account gets {row:?}"));
             }
         }
-        before.iter().try_for_each(|(id, before)| terms::obeys(before, &self.accounts[id], rows))?;
+        before.iter().try_for_each(|(id, before)| controls::check_controls(before, &self.accounts[id], rows))?;
         Ok(before.keys().map(|id| self.accounts[id]).collect())
     }
 
     /// No posting follows the closing of its period.
-    fn is_in_open_period(&self, row: &Changed, date: Date) -> Verdict {
-        let Changed::Posted(Posting { transfer, .. }) = row else { return Ok(()) };
+    fn check_open_period(&self, row: &ChangeContent, date: Date) -> Verdict {
+        let ChangeContent::Posted(Posting { transfer, .. }) = row else { return Ok(()) };
         let effective = if transfer.effective_at > Date(0) { transfer.effective_at } else { date };
-        match self.accounts.get(&AccountId::of_ledger(transfer.ledger)).map(|definition| definition.terms.closed_before)
+        match self
+            .accounts
+            .get(&AccountId::of_ledger(transfer.ledger))
+            .map(|definition| definition.controls.closed_before)
         {
             Some(closed) if effective < closed => Err(format!("{row:?} follows the closing before {closed:?}")),
             _ => Ok(()),
         }
     }
 
-    fn add_amount(&mut self, row: &Changed) -> Verdict {
-        let (Some((transfer, sides)), Some(id)) = (row.sided(), account_of(row)) else { return Ok(()) };
+    fn add_amount(&mut self, row: &ChangeContent) -> Verdict {
+        let (Some((transfer, sides)), Some(id)) = (row.transfer_and_sides(), account_of(row)) else { return Ok(()) };
         let account = self.account(id)?;
         let (posted, pending) = match sides {
             Sides::Debit => (&mut account.debits_posted, &mut account.debits_pending),
@@ -289,7 +294,7 @@ impl State {
     }
 
     /// What a transaction has read, and not changed, is as the changes before it have left it.
-    fn was_read(&self, txn: TxnId, record: &TransactionRecord, rows: &[Changed]) -> Verdict {
+    fn check_reads(&self, txn: TxnId, record: &TransactionRecord, rows: &[ChangeContent]) -> Verdict {
         let first = record.answers.iter().filter(|answer| !answer.replayed).find_map(|answer| answer.replies.as_ref());
         let is_decided_here = record.is_recorded() && commits(txn, rows, txn);
         let Some(replies) = first.filter(|_| is_decided_here) else { return Ok(()) };
@@ -297,7 +302,7 @@ impl State {
             let is_right = match (operation, reply) {
                 (Operation::Get(key), Reply::Value(value)) => {
                     self.keys.get(key) == value.as_ref()
-                        || rows.iter().any(|row| matches!(row, Changed::Key((changed, _)) if changed == key))
+                        || rows.iter().any(|row| matches!(row, ChangeContent::Key((changed, _)) if changed == key))
                 }
                 (Operation::Read(id), Reply::Account(account)) => {
                     self.accounts.get(id) == Some(account) || rows.iter().any(|row| account_of(row) == Some(*id))
@@ -312,7 +317,7 @@ impl State {
     }
 
     /// Checks a trial balance against this state, which is the one at its cut.
-    fn has_sums(&self, audit: &AuditRecord, end: &End<'_>) -> Verdict {
+    fn check_trial_balance(&self, audit: &AuditRecord, end: &FinalState<'_>) -> Verdict {
         let mut codes: BTreeMap<u16, CodeTotals> = BTreeMap::new();
         for account in
             self.accounts.values().filter(|account| account.ledger == audit.ledger && !account.id.is_definition())
@@ -330,7 +335,7 @@ impl State {
     }
 
     /// The changes lead to the state of the cluster.
-    pub(super) fn equals(&self, last: &State) -> Verdict {
+    pub(super) fn check_equal(&self, last: &ReplayState) -> Verdict {
         for id in self.accounts.keys().chain(last.accounts.keys()) {
             let replayed = self.accounts.get(id);
             let found = last.accounts.get(id);

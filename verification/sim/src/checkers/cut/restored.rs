@@ -7,25 +7,25 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::moves::HistoryCursor;
-use drachma_protocol::model::{Change, Changed, Flags, Key, Outcome, Reason, Sides, Value};
+use drachma_protocol::model::{Change, ChangeContent, Flags, Key, Outcome, Reason, Sides, Value};
 use drachma_protocol::time::Timestamp;
 
-use super::replay::{Order, State};
+use super::replay::{ReplayState, SerialOrder};
 use super::windows::order_of;
-use super::{accounts, books, has_fences, keys};
-use crate::checkers::{End, Verdict, rows};
+use super::{accounts, books, check_fences, keys};
+use crate::checkers::{FinalState, Verdict, rows};
 use crate::history::History;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 
 /// What a backup has at a cut.
-pub struct Restored {
+pub struct RestorePoint {
     cut: Timestamp,
-    order: Order,
+    order: SerialOrder,
     outcomes: BTreeMap<TxnId, (Timestamp, Outcome)>,
     keys: BTreeMap<Key, Value>,
 }
 
-impl Restored {
+impl RestorePoint {
     /// From all rows of a backup, and its keys at the cut.
     ///
     /// # Errors
@@ -34,10 +34,10 @@ impl Restored {
         rows: impl Iterator<Item = &'a Change>,
         keys: BTreeMap<Key, Value>,
         cut: Timestamp,
-    ) -> Result<Restored, String> {
+    ) -> Result<RestorePoint, String> {
         let order =
-            order_of(rows.filter(|row| row.at.timestamp < cut && !matches!(row.what, Changed::Key(_))).cloned())?;
-        Ok(Restored { cut, outcomes: order.outcomes()?, order, keys })
+            order_of(rows.filter(|row| row.at.timestamp < cut && !matches!(row.what, ChangeContent::Key(_))).cloned())?;
+        Ok(RestorePoint { cut, outcomes: order.outcomes()?, order, keys })
     }
 
     /// The outcome of an id, if it is below the cut.
@@ -50,15 +50,15 @@ impl Restored {
     ///
     /// # Errors
     /// The first difference.
-    pub fn judge(
+    pub fn check(
         &self,
-        shape: &Shape,
+        shape: &ClusterShape,
         ledgers: &BTreeMap<GroupId, &Ledger>,
         answers: &[(TxnId, Outcome)],
         history: &History,
     ) -> Verdict {
-        let mut opening = State { keys: self.keys.clone(), ..State::default() };
-        let mut last = State::default();
+        let mut opening = ReplayState { keys: self.keys.clone(), ..ReplayState::default() };
+        let mut last = ReplayState::default();
         let mut all = Vec::new();
         for (group, ledger) in ledgers {
             let initial = Ledger::with_parts(0, &Genesis { ancestors: Vec::new(), ..shape.genesis(*group) }, 16);
@@ -66,17 +66,17 @@ impl Restored {
             last.accounts.extend(accounts(ledger));
             last.keys.extend(keys(ledger));
             let own = ledger.timeline().changes(HistoryCursor::default());
-            has_running_balances(ledger, &own)?;
+            check_running_balances(ledger, &own)?;
             all.extend(own);
         }
-        self.order.equals(&order_of(all.iter().filter(|row| row.at.timestamp < self.cut).cloned())?)?;
+        self.order.check_equal(&order_of(all.iter().filter(|row| row.at.timestamp < self.cut).cloned())?)?;
         let order = order_of(all)?;
         let groups = BTreeMap::new();
-        books::judge(&order.changes(), &opening, history)?;
-        order.replay(opening, &End::new(shape, history, &groups, None))?.equals(&last)?;
+        books::check(&order.changes(), &opening, history)?;
+        order.replay(opening, &FinalState::new(shape, history, &groups, None))?.check_equal(&last)?;
         let definitions = last.accounts.values().filter(|account| account.id == AccountId::of_ledger(account.ledger));
-        let closed = definitions.map(|account| (account.ledger, account.terms.closed_before)).collect();
-        ledgers.iter().try_for_each(|(group, ledger)| has_fences(*group, ledger, &closed))?;
+        let closed = definitions.map(|account| (account.ledger, account.controls.closed_before)).collect();
+        ledgers.iter().try_for_each(|(group, ledger)| check_fences(*group, ledger, &closed))?;
         let outcomes = order.outcomes()?;
         for (id, (_, outcome)) in &outcomes {
             let home = shape.map.owner_of(id.first).and_then(|group| ledgers.get(&group));
@@ -102,10 +102,10 @@ impl Restored {
 
 /// The stored balances of an account begin at zero, and rise by one of its postings at a time. `own` are the rows of
 /// the group.
-fn has_running_balances(ledger: &Ledger, own: &[Change]) -> Verdict {
+fn check_running_balances(ledger: &Ledger, own: &[Change]) -> Verdict {
     let mut postings = BTreeMap::<AccountId, Vec<(u128, u128)>>::new();
     for row in own {
-        let Changed::Posted(posting) = &row.what else { continue };
+        let ChangeContent::Posted(posting) = &row.what else { continue };
         let transfer = posting.transfer;
         let sides = posting.sides;
         postings.entry(transfer.debit).or_default().extend((sides != Sides::Credit).then_some((transfer.amount, 0)));

@@ -1,18 +1,18 @@
 //! Compares the windows of the change stream with the order of all changes.
 
-use drachma_protocol::model::{Change, Changed, Sides};
-use drachma_protocol::stream::Window;
+use drachma_protocol::model::{Change, ChangeContent, Sides};
+use drachma_protocol::stream::ChangeWindow;
 use drachma_protocol::time::Timestamp;
 
-use super::replay::Order;
-use crate::checkers::{End, Verdict};
+use super::replay::SerialOrder;
+use crate::checkers::{FinalState, Verdict};
 use crate::history::WindowRecord;
 
-pub(super) fn judge(all: &[Change], end: &End<'_>) -> Verdict {
+pub(super) fn check(all: &[Change], end: &FinalState<'_>) -> Verdict {
     for record @ WindowRecord { filter, window } in &end.history.windows {
-        let Window { since, until, .. } = window;
-        is_exact(all, record)
-            .and_then(|()| gives_proofs(all, window))
+        let ChangeWindow { since, until, .. } = window;
+        check_rows(all, record)
+            .and_then(|()| check_cursors(all, window))
             .map_err(|text| format!("the window from {since:?} to {until:?} of {filter:?}: {text}"))?;
     }
     Ok(())
@@ -20,9 +20,10 @@ pub(super) fn judge(all: &[Change], end: &End<'_>) -> Verdict {
 
 /// Checks that the cursors of a window pass all its rows, and rest on rows that the cluster keeps for good. Such a row
 /// lets a reader detect that the cluster was rolled back.
-fn gives_proofs(all: &[Change], window: &Window) -> Verdict {
-    let is_kept = |row: &&Change| !matches!(row.what, Changed::Key(_));
-    let kept = |at: Timestamp| from(all, at).iter().take_while(move |row| row.at.timestamp == at).filter(is_kept);
+fn check_cursors(all: &[Change], window: &ChangeWindow) -> Verdict {
+    let is_kept = |row: &&Change| !matches!(row.what, ChangeContent::Key(_));
+    let kept =
+        |at: Timestamp| changes_since(all, at).iter().take_while(move |row| row.at.timestamp == at).filter(is_kept);
     if let Some(row) = window.rows.iter().find(|row| kept(row.at.timestamp).all(|permanent| permanent.txn != row.txn)) {
         return Err(format!("no permanent row proves a cursor after {row:?}"));
     }
@@ -36,38 +37,42 @@ fn gives_proofs(all: &[Change], window: &Window) -> Verdict {
 }
 
 /// The changes from a timestamp on.
-fn from(all: &[Change], since: Timestamp) -> &[Change] {
+fn changes_since(all: &[Change], since: Timestamp) -> &[Change] {
     &all[all.partition_point(|row| row.at.timestamp < since)..]
 }
 
-pub(super) fn order_of(rows: impl IntoIterator<Item = Change>) -> Result<Order, String> {
-    let mut order = Order::default();
+pub(super) fn order_of(rows: impl IntoIterator<Item = Change>) -> Result<SerialOrder, String> {
+    let mut order = SerialOrder::default();
     rows.into_iter().try_for_each(|row| order.add(row))?;
     Ok(order)
 }
 
 /// A window has its part of the order and nothing else. It may lack changes of keys only if it says so.
-pub(super) fn is_exact(all: &[Change], WindowRecord { filter, window }: &WindowRecord) -> Verdict {
+pub(super) fn check_rows(all: &[Change], WindowRecord { filter, window }: &WindowRecord) -> Verdict {
     if !window.rows.is_sorted_by_key(|row| (row.at.timestamp, row.txn)) {
         return Err("its rows are out of order".to_owned());
     }
-    if let Some(row) = window.rows.iter().find(|row| row.what.sided().is_some_and(|(_, sides)| sides != Sides::Both)) {
+    if let Some(row) =
+        window.rows.iter().find(|row| row.what.transfer_and_sides().is_some_and(|(_, sides)| sides != Sides::Both))
+    {
         return Err(format!("{row:?} has one side"));
     }
-    if let Some(row) = from(all, window.until).iter().find(|row| row.at.date < window.complete) {
+    if let Some(row) = changes_since(all, window.until).iter().find(|row| row.at.date < window.complete) {
         return Err(format!("it is complete up to {:?}, but {row:?} follows", window.complete));
     }
     let is_excused = |row: &Change| {
-        let mut peers =
-            from(&window.rows, row.at.timestamp).iter().take_while(|peer| peer.at.timestamp == row.at.timestamp);
-        matches!(&row.what, Changed::Key((key, _)) if window.lost.has(key))
+        let mut peers = changes_since(&window.rows, row.at.timestamp)
+            .iter()
+            .take_while(|peer| peer.at.timestamp == row.at.timestamp);
+        matches!(&row.what, ChangeContent::Key((key, _)) if window.lost.has(key))
             && window.trimmed.is_some_and(|trimmed| row.at.timestamp <= trimmed)
             && !peers.any(|peer| peer.txn == row.txn && peer.what == row.what)
     };
-    let part = from(all, window.since).iter().take_while(|row| row.at.timestamp < window.until);
-    let mut expected = Window { rows: part.filter(|row| !is_excused(row)).cloned().collect(), ..Window::default() };
+    let part = changes_since(all, window.since).iter().take_while(|row| row.at.timestamp < window.until);
+    let mut expected =
+        ChangeWindow { rows: part.filter(|row| !is_excused(row)).cloned().collect(), ..ChangeWindow::default() };
     // The filter expects outcomes last.
-    expected.rows.sort_by_key(|row| (row.at.timestamp, row.txn, matches!(row.what, Changed::Outcome(_))));
+    expected.rows.sort_by_key(|row| (row.at.timestamp, row.txn, matches!(row.what, ChangeContent::Outcome(_))));
     expected.retain(filter);
-    order_of(expected.rows)?.equals(&order_of(window.rows.iter().cloned())?)
+    order_of(expected.rows)?.check_equal(&order_of(window.rows.iter().cloned())?)
 }

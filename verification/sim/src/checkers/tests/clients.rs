@@ -11,9 +11,9 @@ const NOTHING: [&str; 0] = [];
 #[test]
 fn a_stale_read_a_read_of_the_future_and_reads_that_go_back_are_found() {
     let after = |id, from, until, debits, credits| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.across(transfer(1, 1, 6, 3), 10, 20).read(id, from, until, debits, credits);
-        builder.found()
+        builder.failing_checkers()
     };
     // The checker of all accounts finds real-time violations of a single account, too.
     assert_eq!(after(1, 21, 22, 0, 10), ["reads", "serializable"]);
@@ -22,9 +22,9 @@ fn a_stale_read_a_read_of_the_future_and_reads_that_go_back_are_found() {
     assert_eq!(after(6, 5, 10, 0, 13), NOTHING);
     assert_eq!(after(6, 12, 13, 0, 11), ["reads"], "a state that never existed");
     let back = |second| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.across(transfer(1, 1, 6, 3), 10, 20).read(6, 11, 12, 0, 13).read(6, second, 14, 0, 10);
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(back(13), ["reads", "serializable"]);
     assert_eq!(back(12), NOTHING);
@@ -33,10 +33,10 @@ fn a_stale_read_a_read_of_the_future_and_reads_that_go_back_are_found() {
 #[test]
 fn a_read_that_does_not_find_an_account_that_exists_is_found() {
     let absent = |id: u128| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         let record = ReadRecord { account: AccountId(id), invoked: 1, completed: 2, found: None };
         builder.history.reads.push(record);
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(absent(1), ["reads"]);
     assert_eq!(absent(99), NOTHING);
@@ -45,9 +45,9 @@ fn a_read_that_does_not_find_an_account_that_exists_is_found() {
 #[test]
 fn a_rejection_that_no_moment_justifies_is_found() {
     let judged = |amount, credit_answered| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.across(transfer(1, 6, 1, 9), 10, credit_answered);
-        builder.rejected(transfer(2, 1, 2, amount), 30, 40, Reason::ExceedsCredits).found()
+        builder.rejected(transfer(2, 1, 2, amount), 30, 40, Reason::ExceedsCredits).failing_checkers()
     };
     assert_eq!(judged(15, 20), ["rejections"], "the credit was answered before");
     assert_eq!(judged(15, 30), NOTHING, "the credit may have come later");
@@ -58,9 +58,9 @@ fn a_rejection_that_no_moment_justifies_is_found() {
 #[test]
 fn debits_that_were_asked_for_later_justify_nothing() {
     let judged = |debit_invoked| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.within(transfer(1, 1, 2, 9), debit_invoked, 90);
-        builder.rejected(transfer(2, 1, 3, 5), 30, 40, Reason::ExceedsCredits).found()
+        builder.rejected(transfer(2, 1, 3, 5), 30, 40, Reason::ExceedsCredits).failing_checkers()
     };
     assert_eq!(judged(41), ["rejections"]);
     assert_eq!(judged(40), NOTHING);
@@ -72,11 +72,11 @@ fn a_debit_rejected_though_a_decided_credit_covers_it_is_found() {
     let judged = |credit_answered| {
         let credit = transfer(1, 6, 1, 9);
         let other = transfer(2, 1, 2, 1);
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         // g1 posts the credit after a debit that was requested after the rejection.
-        builder.asked(credit, 10, credit_answered, Outcome::Committed).posted(credit, Sides::Debit);
+        builder.requested(credit, 10, credit_answered, Outcome::Committed).posted(credit, Sides::Debit);
         builder.within(other, 50, 60).posted(credit, Sides::Credit);
-        builder.rejected(transfer(3, 1, 2, 12), 30, 40, Reason::ExceedsCredits).found()
+        builder.rejected(transfer(3, 1, 2, 12), 30, 40, Reason::ExceedsCredits).failing_checkers()
     };
     assert_eq!(judged(20), ["rejections"]);
     assert_eq!(judged(35), NOTHING);
@@ -85,8 +85,8 @@ fn a_debit_rejected_though_a_decided_credit_covers_it_is_found() {
 #[test]
 fn a_reason_that_is_not_true_is_found() {
     let judged = |transfer, reason| {
-        let mut builder = Story::new();
-        builder.rejected(transfer, 1, 2, reason).found()
+        let mut builder = RunBuilder::new();
+        builder.rejected(transfer, 1, 2, reason).failing_checkers()
     };
     let plain = transfer(1, 1, 2, 3);
     for reason in [Reason::NoSuchAccount, Reason::SameAccount, Reason::ZeroAmount, Reason::LedgerMismatch] {
@@ -102,23 +102,23 @@ fn a_reason_that_is_not_true_is_found() {
     assert_eq!(judged(transfer(1, 1, 2, u128::MAX), Reason::Overflow), NOTHING);
 }
 
-fn answer(builder: &mut Story, client: u32, transfer: Transfer, answers: &[(u64, Outcome)]) {
+fn answer(builder: &mut RunBuilder, client: u32, transfer: Transfer, answers: &[(u64, Outcome)]) {
     let record = TransferRecord { transfer, invoked: 1, answers: answers.to_vec() };
-    builder.happens(move |checker| checker.on_answer(&Answered { client, record: &record }));
+    builder.happens(move |checker| checker.on_answer(&TransferAnswer { client, record: &record }));
 }
 
 #[test]
 fn an_answer_cancelled_without_a_cancel_in_the_log_is_found() {
     let judged = |is_logged: bool| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         let t = transfer(1, 1, 2, 3);
         if is_logged {
             let cancel = Command::Cancel(Cancel { txn: TxnId::from(&t), by: Grant::UNRESTRICTED, name: None });
             // Only calls the checker of rejections, because others would require the entry to be on disk.
             let bytes: Entry = from_slice(&entry(1, vec![cancel])).unwrap();
-            builder.happens(move |checker| checker.on_entry(&Chosen { group: G1, slot: Slot(0), entry: &bytes }));
+            builder.happens(move |checker| checker.on_entry(&ChosenEntry { group: G1, slot: Slot(0), entry: &bytes }));
         }
-        builder.rejected(t, 1, 2, Reason::Cancelled).found()
+        builder.rejected(t, 1, 2, Reason::Cancelled).failing_checkers()
     };
     assert_eq!(judged(false), ["rejections"]);
     assert_eq!(judged(true), NOTHING);
@@ -127,9 +127,9 @@ fn an_answer_cancelled_without_a_cancel_in_the_log_is_found() {
 #[test]
 fn contradicting_answers_are_found_at_once() {
     let judged = |second| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         answer(&mut builder, 0, transfer(1, 1, 2, 3), &[(2, Outcome::Committed), (3, second)]);
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(judged(Outcome::Rejected(Reason::ExceedsCredits)), ["exactly once"]);
     assert_eq!(judged(Outcome::Committed), NOTHING);
@@ -139,33 +139,33 @@ fn contradicting_answers_are_found_at_once() {
 fn an_answer_that_does_not_agree_with_what_was_posted_is_found() {
     let t = transfer(1, 1, 2, 3);
     let good = Outcome::Committed;
-    let mut lost = Story::new();
-    lost.asked(t, 1, 2, good);
-    assert_eq!(lost.found(), ["exactly once"]);
-    assert_eq!(lost.posted(t, Sides::Both).found(), NOTHING);
-    let mut surprise = Story::new();
+    let mut lost = RunBuilder::new();
+    lost.requested(t, 1, 2, good);
+    assert_eq!(lost.failing_checkers(), ["exactly once"]);
+    assert_eq!(lost.posted(t, Sides::Both).failing_checkers(), NOTHING);
+    let mut surprise = RunBuilder::new();
     surprise.rejected(t, 1, 2, Reason::Cancelled).posted(t, Sides::Both);
-    assert_eq!(surprise.found(), ["exactly once", "rejections"], "and nobody had cancelled it");
+    assert_eq!(surprise.failing_checkers(), ["exactly once", "rejections"], "and nobody had cancelled it");
 }
 
 #[test]
 fn a_double_posting_and_one_that_nobody_asked_for_are_found() {
     let t = transfer(1, 1, 2, 3);
-    let mut twice = Story::new();
+    let mut twice = RunBuilder::new();
     twice.within(t, 1, 2).posted(t, Sides::Both);
-    assert_eq!(twice.found(), ["exactly once"]);
-    let mut invented = Story::new();
+    assert_eq!(twice.failing_checkers(), ["exactly once"]);
+    let mut invented = RunBuilder::new();
     invented.posted(t, Sides::Both);
-    assert_eq!(invented.found(), ["exactly once"]);
-    let mut other = Story::new();
-    other.asked(t, 1, 2, Outcome::Committed).posted(Transfer { amount: 4, ..t }, Sides::Both);
-    assert_eq!(other.found(), ["exactly once"], "other content than was asked for");
+    assert_eq!(invented.failing_checkers(), ["exactly once"]);
+    let mut other = RunBuilder::new();
+    other.requested(t, 1, 2, Outcome::Committed).posted(Transfer { amount: 4, ..t }, Sides::Both);
+    assert_eq!(other.failing_checkers(), ["exactly once"], "other content than was asked for");
 }
 
 #[test]
 fn what_one_client_reads_never_goes_back_and_has_its_own_writes() {
     let told = |client: u32, from: u64, debits: u128| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         let read = |from, until, debits| {
             let found = Some(account(AccountId(1), debits, 10));
             ReadRecord { account: AccountId(1), invoked: from, completed: until, found }
@@ -175,7 +175,7 @@ fn what_one_client_reads_never_goes_back_and_has_its_own_writes() {
         let second = read(from, 30, debits);
         builder.happens(move |checker| checker.on_read(0, &first));
         builder.happens(move |checker| checker.on_read(client, &second));
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(told(0, 11, 6), ["levels"], "it had read 7");
     assert_eq!(told(0, 10, 6), NOTHING, "the reads overlap");
@@ -187,22 +187,22 @@ fn what_one_client_reads_never_goes_back_and_has_its_own_writes() {
 #[test]
 fn a_read_from_before_what_was_applied_elsewhere_when_it_was_sent_is_found() {
     let served = |slot: u64| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.happens(move |checker| {
             if checker.name() != "freshness" {
                 return Ok(()); // Other checkers would require the log.
             }
             let applied: Entry = from_slice(&entry(1, Vec::new())).unwrap();
-            checker.on_entry(&Chosen { group: G1, slot: Slot(4), entry: &applied })?;
+            checker.on_entry(&ChosenEntry { group: G1, slot: Slot(4), entry: &applied })?;
             let call = ReadCall { account: AccountId(1), deadline: Span(1), epoch: Epoch(1) };
-            checker.on_copy(1, 7, &Request { group: G1, call: Call::Read(call) })?;
-            checker.on_entry(&Chosen { group: G1, slot: Slot(5), entry: &applied })?;
+            checker.on_request_copy(1, 7, &Request { group: G1, call: Call::Read(call) })?;
+            checker.on_entry(&ChosenEntry { group: G1, slot: Slot(5), entry: &applied })?;
             let response = Response::Read(ReadDone { account: None, slot: Slot(slot) });
             let from = address(G1, 1, RoleKind::Replica);
             let to = Origin { connection: 1, correlation: 7 };
-            checker.on_reply(&Reply { from, to, response: &response, applied: Slot(9), clock: Time(0) })
+            checker.on_reply(&SentReply { from, to, response: &response, applied: Slot(9), clock: Time(0) })
         });
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(served(5), NOTHING);
     assert_eq!(served(4), ["freshness"]);

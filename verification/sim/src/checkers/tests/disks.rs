@@ -1,6 +1,6 @@
 //! Tests the checkers of properties 1 to 3, which concern disks and applied entries.
 
-use drachma_protocol::durable::{Durable, Gate};
+use drachma_protocol::durable::{DurabilityGate, Durable};
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{Ballot, Incarnation, ReplicaId};
 use drachma_protocol::message::command::LeaderStart;
@@ -23,53 +23,54 @@ fn word(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn synchronise(round: u64, from: u64, words: &str, chosen: u64) -> Record {
+fn synchronise(round: u64, from: u64, words: &str, chosen: u64) -> WalRecord {
     let entries = words.split_whitespace().map(word).collect();
     let from = Slot(from);
     let chosen = Slot(chosen);
-    Record::Synchronise(SynchroniseRecord { ballot: ballot(round, 1), from, entries, chosen })
+    WalRecord::Synchronise(SynchroniseRecord { ballot: ballot(round, 1), from, entries, chosen })
 }
 
-fn accept(slot: u64, text: &str, chosen: u64) -> Record {
-    Record::Accept(AcceptRecord { slot: Slot(slot), chosen: Slot(chosen), entry: word(text) })
+fn accept(slot: u64, text: &str, chosen: u64) -> WalRecord {
+    WalRecord::Accept(AcceptRecord { slot: Slot(slot), chosen: Slot(chosen), entry: word(text) })
 }
 
-fn learn(start: u64, words: &str) -> Record {
+fn learn(start: u64, words: &str) -> WalRecord {
     let entries = words.split_whitespace().map(word).collect();
-    Record::Learn(LearnRecord { start: Slot(start), entries })
+    WalRecord::Learn(LearnRecord { start: Slot(start), entries })
 }
 
 /// The disks of g1, on nodes 1 to 3.
 struct Disks {
-    story: Story,
+    story: RunBuilder,
     tokens: u64,
 }
 
 impl Disks {
     fn new() -> Disks {
-        let mut disks = Disks { story: Story::new(), tokens: 0 };
+        let mut disks = Disks { story: RunBuilder::new(), tokens: 0 };
         for node in 1..=3 {
-            disks.starts(node, Recovered::default());
+            disks.starts(node, RecoveredLog::default());
         }
         disks
     }
 
-    fn starts(&mut self, node: u16, recovered: Recovered) {
+    fn starts(&mut self, node: u16, recovered: RecoveredLog) {
         self.recovers(node, recovered, false);
     }
 
-    fn recovers(&mut self, node: u16, recovered: Recovered, damaged: bool) {
+    fn recovers(&mut self, node: u16, recovered: RecoveredLog, damaged: bool) {
         let node = NodeId(node);
-        self.story
-            .happens(move |checker| checker.on_restart(&Restarted { node, group: G1, recovered: &recovered, damaged }));
+        self.story.happens(move |checker| {
+            checker.on_restart(&ReplicaStart { node, group: G1, recovered: &recovered, damaged })
+        });
     }
 
-    fn writes(&mut self, node: u16, record: Record) {
+    fn writes(&mut self, node: u16, record: WalRecord) {
         self.tokens += 1;
         let node = NodeId(node);
         let token = PersistToken(self.tokens);
         self.story.happens(move |checker| {
-            checker.on_persist(&Persisted { node, group: G1, token, records: std::slice::from_ref(&record) })
+            checker.on_persist(&LogWrite { node, group: G1, token, records: std::slice::from_ref(&record) })
         });
     }
 
@@ -80,7 +81,7 @@ impl Disks {
         self.story.happens(move |checker| checker.on_durable(node, G1, token));
     }
 
-    fn stores(&mut self, node: u16, record: Record) {
+    fn stores(&mut self, node: u16, record: WalRecord) {
         self.writes(node, record);
         self.syncs(node);
     }
@@ -89,59 +90,60 @@ impl Disks {
         let from = address(G1, node, role);
         let to = address(G1, 9, role);
         let message = Message::Paxos(message);
-        self.story.happens(move |checker| checker.on_message(&Sent { from, to, message: &message, bytes: 1, at: 0 }));
+        self.story
+            .happens(move |checker| checker.on_message(&SentMessage { from, to, message: &message, bytes: 1, at: 0 }));
     }
 
     fn tells_accepted(&mut self, node: u16, round: u64, length: u64) {
-        let accepted = Accepted { ballot: ballot(round, 1), length: Slot(length), life: node.into() };
+        let accepted = Accepted { ballot: ballot(round, 1), length: Slot(length), process_nonce: node.into() };
         self.sends(node, RoleKind::Replica, durable(accepted, PaxosMessage::Accepted));
     }
 
     fn found(&self) -> Vec<&'static str> {
-        self.story.found()
+        self.story.failing_checkers()
     }
 }
 
 /// A message whose claim is on disk.
 fn durable<T>(value: T, message: fn(Durable<T>) -> PaxosMessage) -> PaxosMessage {
-    let mut gate = Gate::default();
+    let mut gate = DurabilityGate::default();
     gate.hold(NodeId(9), value, message);
     gate.release(|_| false).expect("nothing else was to be persisted").1
 }
 
-fn recovered(promise: u64, accepted: u64, chosen: u64, tail: &str) -> Recovered {
-    Recovered {
+fn recovered(promise: u64, accepted: u64, chosen: u64, tail: &str) -> RecoveredLog {
+    RecoveredLog {
         start: Slot(0),
         promise: if promise == 0 { Ballot::default() } else { ballot(promise, 1) },
         accepted: if accepted == 0 { Ballot::default() } else { ballot(accepted, 1) },
         chosen: Slot(chosen),
         tail: tail.split_whitespace().map(word).collect(),
-        ..Recovered::default()
+        ..RecoveredLog::default()
     }
 }
 
 #[test]
 fn promises_that_go_back_and_acceptances_below_them_are_found() {
-    let writes = |records: Vec<Record>| {
+    let writes = |records: Vec<WalRecord>| {
         let mut disks = Disks::new();
         for record in records {
             disks.stores(1, record);
         }
         disks.found()
     };
-    assert_eq!(writes(vec![Record::Promise(ballot(3, 1)), Record::Promise(ballot(2, 2))]), ["ballots"]);
-    assert_eq!(writes(vec![Record::Promise(ballot(3, 1)), Record::Promise(ballot(3, 2))]), NOTHING);
-    let below = vec![synchronise(1, 0, "a", 0), Record::Promise(ballot(2, 2)), accept(1, "b", 0)];
+    assert_eq!(writes(vec![WalRecord::Promise(ballot(3, 1)), WalRecord::Promise(ballot(2, 2))]), ["ballots"]);
+    assert_eq!(writes(vec![WalRecord::Promise(ballot(3, 1)), WalRecord::Promise(ballot(3, 2))]), NOTHING);
+    let below = vec![synchronise(1, 0, "a", 0), WalRecord::Promise(ballot(2, 2)), accept(1, "b", 0)];
     assert_eq!(writes(below), ["ballots"]);
-    assert_eq!(writes(vec![Record::Promise(ballot(2, 2)), synchronise(1, 0, "a", 0)]), ["ballots"]);
-    assert_eq!(writes(vec![Record::Promise(ballot(1, 1)), synchronise(1, 0, "a", 0), accept(1, "b", 0)]), NOTHING);
+    assert_eq!(writes(vec![WalRecord::Promise(ballot(2, 2)), synchronise(1, 0, "a", 0)]), ["ballots"]);
+    assert_eq!(writes(vec![WalRecord::Promise(ballot(1, 1)), synchronise(1, 0, "a", 0), accept(1, "b", 0)]), NOTHING);
 }
 
 #[test]
 fn a_promise_that_a_restart_lost_is_found() {
-    let restarts = |found: Recovered, is_synced: bool, damaged: bool| {
+    let restarts = |found: RecoveredLog, is_synced: bool, damaged: bool| {
         let mut disks = Disks::new();
-        disks.writes(1, Record::Promise(ballot(3, 1)));
+        disks.writes(1, WalRecord::Promise(ballot(3, 1)));
         if is_synced {
             disks.syncs(1);
         }
@@ -157,7 +159,7 @@ fn a_promise_that_a_restart_lost_is_found() {
 
 #[test]
 fn entries_that_a_restart_lost_are_found() {
-    let restarts = |found: Recovered| {
+    let restarts = |found: RecoveredLog| {
         let mut disks = Disks::new();
         disks.stores(1, synchronise(1, 0, "a b", 0));
         disks.writes(1, accept(2, "c", 0));
@@ -173,7 +175,7 @@ fn entries_that_a_restart_lost_are_found() {
 fn what_is_told_before_it_is_on_disk_is_found() {
     let promise = |is_synced: bool| {
         let mut disks = Disks::new();
-        disks.writes(1, Record::Promise(ballot(3, 2)));
+        disks.writes(1, WalRecord::Promise(ballot(3, 2)));
         if is_synced {
             disks.syncs(1);
         }
@@ -196,8 +198,8 @@ fn what_is_told_before_it_is_on_disk_is_found() {
             incarnation,
             clock: Date(0),
             reached: slot,
-            question: 0,
-            life: 0,
+            request_number: 0,
+            process_nonce: 0,
             recovered: Ballot::default(),
         };
         disks.sends(1, RoleKind::Replica, durable(promise, PaxosMessage::Promise));
@@ -218,7 +220,7 @@ fn what_is_told_before_it_is_on_disk_is_found() {
 fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
     let stands = |is_synced: bool| {
         let mut disks = Disks::new();
-        disks.writes(1, Record::Promise(ballot(3, 1)));
+        disks.writes(1, WalRecord::Promise(ballot(3, 1)));
         if is_synced {
             disks.syncs(1);
         }
@@ -228,25 +230,26 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
         let ballot = ballot(3, 1);
         let reached = Some(slot);
         let question = 0;
-        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, question };
+        let prepare =
+            Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, request_number: question };
         disks.sends(1, RoleKind::Leader, PaxosMessage::Prepare(prepare));
         disks.found()
     };
     assert_eq!((stands(false), stands(true)), (vec!["ballots"], vec![]));
     let follows = |round| {
         let mut disks = Disks::new();
-        disks.writes(2, Record::Promise(ballot(3, 1)));
+        disks.writes(2, WalRecord::Promise(ballot(3, 1)));
         let ack = HeartbeatAck {
-            room: u64::MAX,
+            free_space: u64::MAX,
             ballot: ballot(round, 1),
             round: 0,
             chosen: Slot(0),
-            life: 2,
+            process_nonce: 2,
             clock: Date(0),
             digest: None,
             members: Default::default(),
-            known_level: FORMAT,
-            stored_level: FORMAT,
+            supported_format: FORMAT,
+            snapshot_format: FORMAT,
             is_memory_full: false,
             has_hole: false,
             disk: Pressure::None,
@@ -276,18 +279,19 @@ fn a_ballot_that_is_continued_after_a_restart_or_by_another_is_found() {
 fn an_old_copy_may_stand_under_a_ballot_that_it_has_led_but_not_lead() {
     let after_restart = |is_old_copy: bool, leads: bool| {
         let mut disks = Disks::new();
-        disks.stores(1, Record::Promise(ballot(3, 1)));
+        disks.stores(1, WalRecord::Promise(ballot(3, 1)));
         let commit = PaxosMessage::Commit(Commit { ballot: ballot(3, 1), chosen: Slot(0) });
         disks.sends(1, RoleKind::Leader, commit.clone());
         disks.recovers(1, if is_old_copy { recovered(0, 0, 0, "") } else { recovered(3, 0, 0, "") }, is_old_copy);
-        disks.stores(1, Record::Promise(ballot(3, 1)));
+        disks.stores(1, WalRecord::Promise(ballot(3, 1)));
         let accepted = Ballot::default();
         let slot = Slot(0);
         let incarnation = Incarnation(0xd1_0001);
         let ballot = ballot(3, 1);
         let reached = Some(slot);
         let question = 0;
-        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, question };
+        let prepare =
+            Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, request_number: question };
         disks.sends(1, RoleKind::Leader, if leads { commit } else { PaxosMessage::Prepare(prepare) });
         disks.found()
     };
@@ -298,7 +302,7 @@ fn an_old_copy_may_stand_under_a_ballot_that_it_has_led_but_not_lead() {
 
 #[test]
 fn two_sequences_under_one_ballot_are_found() {
-    let judged = |other: Record| {
+    let judged = |other: WalRecord| {
         let mut disks = Disks::new();
         disks.stores(1, synchronise(1, 0, "a b", 0));
         disks.stores(2, synchronise(1, 0, "a", 0));
@@ -313,7 +317,7 @@ fn two_sequences_under_one_ballot_are_found() {
 
 #[test]
 fn what_no_majority_has_on_disk_is_not_chosen() {
-    let judged = |is_synced: bool, claim: Record| {
+    let judged = |is_synced: bool, claim: WalRecord| {
         let mut disks = Disks::new();
         disks.stores(1, synchronise(1, 0, "a", 0));
         disks.writes(2, synchronise(1, 0, "a", 0));
@@ -328,12 +332,12 @@ fn what_no_majority_has_on_disk_is_not_chosen() {
     assert_eq!(judged(true, learn(0, "x")), ["agreement"], "chosen is something else");
     assert_eq!(judged(true, synchronise(2, 0, "a", 1)), NOTHING);
     assert_eq!(judged(true, synchronise(2, 0, "a b", 2)), ["agreement"]);
-    assert_eq!(judged(true, Record::Chosen(Slot(1))), ["agreement"], "it does not have it");
+    assert_eq!(judged(true, WalRecord::Chosen(Slot(1))), ["agreement"], "it does not have it");
 }
 
 #[test]
 fn a_later_ballot_without_what_was_chosen_is_found() {
-    let judged = |record: Record| {
+    let judged = |record: WalRecord| {
         let mut disks = Disks::new();
         for node in 1..=2 {
             disks.stores(node, synchronise(2, 0, "a b", 0));
@@ -362,22 +366,22 @@ fn a_log_that_learned_something_else_is_not_counted_for_its_ballot() {
     assert_eq!(disks.found(), NOTHING);
 }
 
-fn applies(builder: &mut Story, node: u16, from: u64, times: &[u64]) {
+fn applies(builder: &mut RunBuilder, node: u16, from: u64, times: &[u64]) {
     let entries: Vec<Bytes> = times.iter().map(|time| entry(*time, Vec::new())).collect();
     let known = builder.entries.get(&G1).copied().unwrap_or_default();
     if from + entries.len() as u64 > known {
         // Chosen, as far as the checker of disks knows.
-        let records: Vec<Record> = (from..)
+        let records: Vec<WalRecord> = (from..)
             .zip(&entries)
             .map(|(slot, entry)| {
-                Record::Accept(AcceptRecord { slot: Slot(slot), chosen: Slot(0), entry: entry.clone() })
+                WalRecord::Accept(AcceptRecord { slot: Slot(slot), chosen: Slot(0), entry: entry.clone() })
             })
             .collect();
         for node in (1..=3).map(NodeId) {
             let records = records.clone();
             let token = PersistToken(from + 1);
             builder.happens(move |checker| {
-                checker.on_persist(&Persisted { node, group: G1, token, records: &records })?;
+                checker.on_persist(&LogWrite { node, group: G1, token, records: &records })?;
                 checker.on_durable(node, G1, token)
             });
         }
@@ -388,10 +392,10 @@ fn applies(builder: &mut Story, node: u16, from: u64, times: &[u64]) {
 #[test]
 fn a_committed_prefix_that_changes_is_found() {
     let judged = |node: u16, times: &[u64]| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         applies(&mut builder, 1, 0, &[1, 2, 3]);
         applies(&mut builder, node, 0, times);
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(judged(2, &[1, 9, 3]), ["prefix"]);
     assert_eq!(judged(1, &[1, 9, 3]), ["prefix"], "itself, after a restart");
@@ -400,32 +404,40 @@ fn a_committed_prefix_that_changes_is_found() {
 
 #[test]
 fn applying_what_the_log_does_not_have_is_found() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.happens(|checker| {
         let node = NodeId(1);
         let from = Slot(0);
         let until = Slot(0);
-        let seen =
-            Applied { node, group: G1, from, until, begun: until, entries: &[word("a")], posted: &[], state: None };
+        let seen = AppliedEntries {
+            node,
+            group: G1,
+            from,
+            until,
+            begun: until,
+            entries: &[word("a")],
+            posted: &[],
+            state: None,
+        };
         checker.on_applied(&seen)
     });
-    assert_eq!(builder.found(), ["prefix"]);
+    assert_eq!(builder.failing_checkers(), ["prefix"]);
 }
 
 #[test]
 fn applying_what_is_not_chosen_is_found() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.applied(G1, 1, 0, vec![entry(1, Vec::new())], Vec::new());
-    assert_eq!(builder.found(), ["agreement"]);
+    assert_eq!(builder.failing_checkers(), ["agreement"]);
 }
 
-fn state(builder: &mut Story, node: u16, until: u64, digest: u128, time: u64) {
+fn state(builder: &mut RunBuilder, node: u16, until: u64, digest: u128, time: u64) {
     let totals = Totals { digest, ..totals(until) };
     builder.happens(move |checker| {
-        let state = Some(State { totals: &totals, time: LogTime(time), date: Date(time) });
+        let state = Some(AppliedState { totals: &totals, time: LogTime(time), date: Date(time) });
         let node = NodeId(node);
         let at = Slot(until);
-        checker.on_applied(&Applied {
+        checker.on_applied(&AppliedEntries {
             node,
             group: G1,
             from: at,
@@ -441,12 +453,12 @@ fn state(builder: &mut Story, node: u16, until: u64, digest: u128, time: u64) {
 #[test]
 fn two_states_at_a_length_and_a_log_time_that_goes_back_are_found() {
     let judged = |digest: u128, time: u64| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         // The second entry has an earlier time, so log time stays.
         applies(&mut builder, 1, 0, &[5, 3]);
         state(&mut builder, 1, 2, 7, 5);
         state(&mut builder, 2, 2, digest, time);
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(judged(7, 5), NOTHING);
     assert_eq!(judged(8, 5), ["digests"]);
@@ -455,11 +467,11 @@ fn two_states_at_a_length_and_a_log_time_that_goes_back_are_found() {
 
 #[test]
 fn replicas_that_end_unequal_are_found_and_those_that_lag_are_not() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.replica(G1, 2).totals.digest = 1;
-    assert_eq!(builder.found(), ["digests"]);
+    assert_eq!(builder.failing_checkers(), ["digests"]);
     builder.replica(G1, 2).totals.applied = Slot(8);
-    assert_eq!(builder.found(), NOTHING);
+    assert_eq!(builder.failing_checkers(), NOTHING);
 }
 
 /// The result of the checker of elections if node 1 leads after these promises: node, directory, possibly truncated.
@@ -469,11 +481,11 @@ fn elected(promises: &[(u16, u128, bool)], to: u16) -> Vec<&'static str> {
 
 /// As [`elected`], after the directory of node 3 was replaced by 33, which node 1 may or may not have applied.
 fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) -> Vec<&'static str> {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     let member =
         |n: u16| Member { replica: ReplicaId(u32::from(n)), node: NodeId(n), incarnation: Incarnation(u128::from(n)) };
     let members = Some((1..=3).map(member).collect());
-    let content = Content::LeaderStart(LeaderStart {
+    let content = EntryContent::LeaderStart(LeaderStart {
         ballot: ballot(1, 1),
         members,
         capacity: drachma_protocol::message::command::Capacity::default(),
@@ -484,17 +496,26 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
         if checker.name() != "elections" {
             return Ok(()); // Other checkers would require the log.
         }
-        checker.on_entry(&Chosen { group: G1, slot, entry: &first })?;
+        checker.on_entry(&ChosenEntry { group: G1, slot, entry: &first })?;
         let Some(has_applied) = change else { return Ok(()) };
         let new = Member { incarnation: Incarnation(33), replica: ReplicaId(4), ..member(3) };
         let members = Members { last: new.replica, voters: vec![member(1), member(2), new], ..Members::default() };
-        let change = Entry { content: Content::Members(members), ..first.clone() };
-        checker.on_entry(&Chosen { group: G1, slot: Slot(1), entry: &change })?;
+        let change = Entry { content: EntryContent::Members(members), ..first.clone() };
+        checker.on_entry(&ChosenEntry { group: G1, slot: Slot(1), entry: &change })?;
         let until = Slot(1 + u64::from(has_applied));
         let node = NodeId(1);
         let entries = &[][..];
         let posted = &[][..];
-        checker.on_applied(&Applied { node, group: G1, from: slot, until, begun: until, entries, posted, state: None })
+        checker.on_applied(&AppliedEntries {
+            node,
+            group: G1,
+            from: slot,
+            until,
+            begun: until,
+            entries,
+            posted,
+            state: None,
+        })
     });
     let mut says = |from: Address, to: u16, message: PaxosMessage| {
         let to = address(G1, to, RoleKind::Replica);
@@ -503,7 +524,7 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
             if checker.name() != "elections" {
                 return Ok(());
             }
-            checker.on_message(&Sent { from, to, message: &message, bytes: 1, at: 0 })
+            checker.on_message(&SentMessage { from, to, message: &message, bytes: 1, at: 0 })
         });
     };
     for (node, incarnation, maybe_truncated) in promises {
@@ -521,8 +542,8 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
             incarnation: Incarnation(*incarnation),
             clock: Date(0),
             reached: slot,
-            question: 0,
-            life: 0,
+            request_number: 0,
+            process_nonce: 0,
             recovered: Ballot::default(),
         };
         let from = address(G1, *node, RoleKind::Replica);
@@ -530,9 +551,9 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
     }
     let ballot = ballot(2, 1);
     let entries = Vec::new();
-    let message = Synchronise { ballot, from: slot, start: slot, entries, last: true, chosen: slot, life: 0 };
+    let message = Synchronise { ballot, from: slot, start: slot, entries, last: true, chosen: slot, process_nonce: 0 };
     says(address(G1, 1, RoleKind::Leader), to, PaxosMessage::Synchronise(message));
-    builder.found()
+    builder.failing_checkers()
 }
 
 #[test]
@@ -586,35 +607,35 @@ fn node_of(incarnation: Incarnation) -> NodeId {
 }
 
 /// The first entry of a group.
-fn founding(incarnations: &[Incarnation]) -> Entry {
+fn bootstrap_entry(incarnations: &[Incarnation]) -> Entry {
     let capacity = drachma_protocol::message::command::Capacity::default();
     let start = LeaderStart { ballot: ballot(1, 1), members: Some(voters(incarnations)), capacity };
-    Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::LeaderStart(start) }
+    Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: EntryContent::LeaderStart(start) }
 }
 
 impl Disks {
     /// Starts a replica that has these entries on disk, and knows that the first `chosen` are chosen.
     fn has(&mut self, incarnation: Incarnation, entries: &[Entry], chosen: u64) {
         let node = node_of(incarnation).0;
-        self.starts(node, Recovered { incarnation, ..Recovered::default() });
+        self.starts(node, RecoveredLog { incarnation, ..RecoveredLog::default() });
         let entries = entries.iter().map(|entry| to_vec(entry).into()).collect();
         let record = SynchroniseRecord { ballot: ballot(1, 1), from: Slot(0), entries, chosen: Slot(chosen) };
-        self.stores(node, Record::Synchronise(record));
+        self.stores(node, WalRecord::Synchronise(record));
     }
 
     /// Shows that some replica has applied these entries.
     fn applied(&mut self, entries: &[Entry]) {
         for (slot, entry) in (0..).map(Slot).zip(entries.to_vec()) {
-            self.story.happens(move |checker| checker.on_entry(&Chosen { group: G1, slot, entry: &entry }));
+            self.story.happens(move |checker| checker.on_entry(&ChosenEntry { group: G1, slot, entry: &entry }));
         }
     }
 }
 
 /// The disks of a group whose first entry is chosen, and its log: that entry, and one that replaces n3 by n4.
 fn replacing() -> (Disks, [Entry; 2]) {
-    let first = founding(&[1, 2, 3].map(Incarnation));
-    let content = Content::Members(Members::first(voters(&[1, 2, 4].map(Incarnation))));
-    let mut disks = Disks { story: Story::new(), tokens: 0 };
+    let first = bootstrap_entry(&[1, 2, 3].map(Incarnation));
+    let content = EntryContent::Members(Members::initial(voters(&[1, 2, 4].map(Incarnation))));
+    let mut disks = Disks { story: RunBuilder::new(), tokens: 0 };
     let log = [first.clone(), Entry { content, ..first }];
     disks.has(Incarnation(1), &log, 0);
     disks.has(Incarnation(3), &log, 0);
@@ -626,7 +647,7 @@ fn a_change_that_no_majority_of_the_new_voters_has_is_not_chosen() {
     let judged = |other: u128| {
         let (mut disks, log) = replacing();
         disks.has(Incarnation(other), &log, 0);
-        disks.stores(1, Record::Chosen(Slot(2)));
+        disks.stores(1, WalRecord::Chosen(Slot(2)));
         disks.found()
     };
     assert_eq!((judged(2), judged(4)), (vec![], vec![]));
@@ -636,11 +657,13 @@ fn a_change_that_no_majority_of_the_new_voters_has_is_not_chosen() {
 
 #[test]
 fn what_a_voter_accepted_as_a_learner_of_a_deposed_leader_is_not_chosen() {
-    let first = founding(&[1, 2, 3].map(Incarnation));
-    let change =
-        Entry { content: Content::Members(Members::first(voters(&[1, 2, 4].map(Incarnation)))), ..first.clone() };
-    let at = |time| Entry { time: LogTime(time), content: Content::Commands(Vec::new()), ..first.clone() };
-    let mut disks = Disks { story: Story::new(), tokens: 0 };
+    let first = bootstrap_entry(&[1, 2, 3].map(Incarnation));
+    let change = Entry {
+        content: EntryContent::Members(Members::initial(voters(&[1, 2, 4].map(Incarnation)))),
+        ..first.clone()
+    };
+    let at = |time| Entry { time: LogTime(time), content: EntryContent::Commands(Vec::new()), ..first.clone() };
+    let mut disks = Disks { story: RunBuilder::new(), tokens: 0 };
     for node in 1..=4 {
         let lost = if node == 1 || node == 4 { vec![at(1), at(2)] } else { Vec::new() };
         disks.has(Incarnation(node), &[vec![first.clone()], lost].concat(), 0);
@@ -648,9 +671,9 @@ fn what_a_voter_accepted_as_a_learner_of_a_deposed_leader_is_not_chosen() {
     let entries: Vec<Bytes> = [change, at(3)].iter().map(|entry| to_vec(entry).into()).collect();
     let record = SynchroniseRecord { ballot: ballot(2, 2), from: Slot(1), entries, chosen: Slot(1) };
     for node in 2..=4 {
-        disks.stores(node, Record::Synchronise(record.clone()));
+        disks.stores(node, WalRecord::Synchronise(record.clone()));
     }
-    disks.stores(1, Record::Promise(ballot(2, 2)));
+    disks.stores(1, WalRecord::Promise(ballot(2, 2)));
     assert_eq!(disks.found(), NOTHING);
 }
 
@@ -661,11 +684,11 @@ fn a_replica_that_is_deleted_too_soon_is_found() {
         disks.has(Incarnation(4), &log, 0);
         disks.applied(&log);
         for node in informed.iter() {
-            disks.stores(*node, Record::Chosen(Slot(2)));
+            disks.stores(*node, WalRecord::Chosen(Slot(2)));
         }
         let incarnation = Incarnation(deleted);
-        let left = Left { node: node_of(incarnation), group: G1, incarnation, is_closed };
-        disks.story.happens(move |checker| checker.on_leave(&left));
+        let left = ReplicaDeletion { node: node_of(incarnation), group: G1, incarnation, is_closed };
+        disks.story.happens(move |checker| checker.on_replica_deletion(&left));
         disks.found()
     };
     assert_eq!(judged(3, &[1, 4], false), NOTHING);
@@ -675,27 +698,27 @@ fn a_replica_that_is_deleted_too_soon_is_found() {
 }
 
 #[test]
-fn a_witness_that_stands_or_drops_too_much_and_a_second_founding_are_found() {
+fn a_witness_that_campaigns_or_drops_too_much_and_a_second_bootstrap_are_found() {
     let all = [Incarnation(1), Incarnation(2), Incarnation::new(3, true)];
     let founded = |on_n2: usize| {
-        let mut disks = Disks { story: Story::new(), tokens: 0 };
-        let log = [founding(&all)];
+        let mut disks = Disks { story: RunBuilder::new(), tokens: 0 };
+        let log = [bootstrap_entry(&all)];
         disks.has(all[2], &log, 0);
         disks.has(all[0], &log, 0);
-        disks.stores(1, Record::Chosen(Slot(1)));
+        disks.stores(1, WalRecord::Chosen(Slot(1)));
         disks.has(all[1], &log[..on_n2], 0);
         disks.applied(&log);
         disks
     };
     let drops = |on_n2| {
         let mut disks = founded(on_n2);
-        disks.stores(3, Record::Snapshot(Slot(1)));
+        disks.stores(3, WalRecord::Snapshot(Slot(1)));
         disks.found()
     };
     assert_eq!((drops(0), drops(1)), (vec!["members"], vec![]));
     let proposes = |node: u16, first: &[Incarnation]| {
         let mut disks = founded(1);
-        let entry = to_vec(&founding(first)).into();
+        let entry = to_vec(&bootstrap_entry(first)).into();
         let accept = Accept { ballot: ballot(1, node.into()), slot: Slot(0), chosen: Slot(0), entry };
         disks.sends(node, RoleKind::Leader, PaxosMessage::Accept(accept));
         disks.found()

@@ -1,6 +1,6 @@
 //! Tests the checkers of properties 6, 7, 9 and 10, which concern postings and logs of groups.
 
-use drachma_protocol::ids::{Age, Attempt, Ballot, ReplicaId, Term};
+use drachma_protocol::ids::{Age, Attempt, Ballot, ReplicaId, ShardGeneration};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::command::{Begin, Decide, Forget, Prepare, Resolve, Verdict as Ending};
 use drachma_protocol::message::paxos::Accept;
@@ -14,25 +14,25 @@ const NOTHING: [&str; 0] = [];
 
 #[test]
 fn an_account_that_does_not_hold_what_was_posted_is_found() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     for index in 0..3 {
         builder.replica(G1, index).accounts[0].credits_posted += 1;
     }
-    assert_eq!(builder.found(), ["conservation"]);
+    assert_eq!(builder.failing_checkers(), ["conservation"]);
 }
 
 #[test]
 fn money_made_in_a_group_is_found_when_it_is_made() {
     let judged = |credits| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         let ledgers = vec![LedgerTotals { ledger: 1, debits: 5, credits, ..LedgerTotals::default() }];
         let totals = Totals { ledgers, ..totals(0) };
         builder.happens(move |checker| {
-            let state = Some(State { totals: &totals, time: LogTime(0), date: Date(0) });
+            let state = Some(AppliedState { totals: &totals, time: LogTime(0), date: Date(0) });
             let node = NodeId(1);
             let from = Slot(0);
             let until = Slot(0);
-            checker.on_applied(&Applied {
+            checker.on_applied(&AppliedEntries {
                 node,
                 group: G1,
                 from,
@@ -43,7 +43,7 @@ fn money_made_in_a_group_is_found_when_it_is_made() {
                 state,
             })
         });
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(judged(4), ["conservation"]);
     assert_eq!(judged(5), NOTHING);
@@ -51,51 +51,54 @@ fn money_made_in_a_group_is_found_when_it_is_made() {
 
 #[test]
 fn counters_of_what_was_sent_that_lie_are_found() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.across(transfer(1, 1, 6, 3), 1, 2);
     for index in 0..3 {
         let ledger = &mut builder.replica(G1, index).totals.ledgers[0];
         ledger.sent = 5;
         ledger.received = 2; // The difference is right.
     }
-    assert_eq!(builder.found(), ["conservation"]);
+    assert_eq!(builder.failing_checkers(), ["conservation"]);
 }
 
 #[test]
 fn a_transfer_that_was_posted_in_one_group_only_is_found() {
     let t = transfer(1, 1, 6, 3);
-    let mut builder = Story::new();
-    builder.asked(t, 1, 2, Outcome::Committed).posted(t, Sides::Debit);
-    assert_eq!(builder.found(), ["atomicity"], "counted in both groups, no money is missing");
+    let mut builder = RunBuilder::new();
+    builder.requested(t, 1, 2, Outcome::Committed).posted(t, Sides::Debit);
+    assert_eq!(builder.failing_checkers(), ["atomicity"], "counted in both groups, no money is missing");
     builder.posted(t, Sides::Credit);
-    assert_eq!(builder.found(), NOTHING);
+    assert_eq!(builder.failing_checkers(), NOTHING);
 }
 
 #[test]
 fn what_is_left_over_in_a_majority_is_found() {
     let judged = |replicas: usize| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         for index in 0..replicas {
             let replica = builder.replica(G2, index);
             replica.totals.coordinated = 1;
             replica.totals.applied = Slot(8); // Lagging replicas may have a different state.
         }
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(judged(2), ["atomicity"]);
     assert_eq!(judged(1), NOTHING);
 }
 
 /// The records of one attempt at a transfer from account 1 to 6.
-struct Try {
+struct AttemptFixture {
     transfer: Transfer,
     attempt: Attempt,
 }
 
-impl Try {
-    fn new(number: u64) -> Try {
+impl AttemptFixture {
+    fn new(number: u64) -> AttemptFixture {
         let ballot = Ballot { round: 1, replica: ReplicaId(1) };
-        Try { transfer: transfer(1, 1, 6, 3), attempt: Attempt { ballot, number, home: G1, term: Term(1) } }
+        AttemptFixture {
+            transfer: transfer(1, 1, 6, 3),
+            attempt: Attempt { ballot, number, home: G1, generation: ShardGeneration(1) },
+        }
     }
 
     fn participants(&self) -> Participants {
@@ -157,8 +160,8 @@ impl Try {
 
 /// The result of the checker of atomicity for logs that grow in this order, with one command per entry and its posting.
 fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
-    let mut builder = Story::new();
-    let t = Try::new(0).transfer;
+    let mut builder = RunBuilder::new();
+    let t = AttemptFixture::new(0).transfer;
     for (slot, (group, command, sides)) in (0..).zip(steps) {
         let bytes: Entry = from_slice(&entry(1, vec![command.clone()])).unwrap();
         let group = *group;
@@ -167,16 +170,16 @@ fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
             if checker.name() != "atomicity" {
                 return Ok(()); // Other checkers would require the records of the log.
             }
-            checker.on_entry(&Chosen { group, slot: Slot(slot), entry: &bytes })?;
-            let posted: Vec<Posted> = sides
+            checker.on_entry(&ChosenEntry { group, slot: Slot(slot), entry: &bytes })?;
+            let posted: Vec<PostedTransfer> = sides
                 .into_iter()
-                .map(|sides| Posted { transfer: t, sides, posted_at: Date(0), transaction: None })
+                .map(|sides| PostedTransfer { transfer: t, sides, posted_at: Date(0), transaction: None })
                 .collect();
             let node = NodeId(1);
             let from = Slot(slot);
             let until = Slot(slot + 1);
             let totals = totals(slot + 1);
-            checker.on_applied(&Applied {
+            checker.on_applied(&AppliedEntries {
                 node,
                 group,
                 from,
@@ -184,17 +187,17 @@ fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
                 begun: until,
                 entries: &[],
                 posted: &posted,
-                state: Some(State { totals: &totals, time: LogTime(0), date: Date(0) }),
+                state: Some(AppliedState { totals: &totals, time: LogTime(0), date: Date(0) }),
             })
         });
     }
-    builder.found()
+    builder.failing_checkers()
 }
 
 #[test]
 fn a_transaction_by_the_book_passes() {
-    let first = Try::new(1);
-    let second = Try::new(2);
+    let first = AttemptFixture::new(1);
+    let second = AttemptFixture::new(2);
     let debit = Some(Sides::Debit);
     let credit = Some(Sides::Credit);
     let book = [
@@ -214,8 +217,8 @@ fn a_transaction_by_the_book_passes() {
 
 #[test]
 fn logs_that_do_not_agree_on_the_end_of_an_attempt_are_found() {
-    let first = Try::new(1);
-    let second = Try::new(2);
+    let first = AttemptFixture::new(1);
+    let second = AttemptFixture::new(2);
     let debit = Some(Sides::Debit);
     let credit = Some(Sides::Credit);
     let undecided = [(G1, first.begin(), None), (G2, first.resolve(Ending::Commit), None)];
@@ -238,7 +241,7 @@ fn logs_that_do_not_agree_on_the_end_of_an_attempt_are_found() {
 
 #[test]
 fn an_abort_that_went_astray_to_a_group_without_a_part_is_no_finding() {
-    let t = Try::new(1);
+    let t = AttemptFixture::new(1);
     let debit = Some(Sides::Debit);
     let credit = Some(Sides::Credit);
     let aborted_by = |group: GroupId, before: bool| {
@@ -255,8 +258,8 @@ fn an_abort_that_went_astray_to_a_group_without_a_part_is_no_finding() {
 
 #[test]
 fn a_commit_without_a_prepare_of_its_attempt_and_one_that_posts_nothing_are_found() {
-    let first = Try::new(1);
-    let second = Try::new(2);
+    let first = AttemptFixture::new(1);
+    let second = AttemptFixture::new(2);
     let debit = Some(Sides::Debit);
     let credit = Some(Sides::Credit);
     let logged = |prepare: Command, sides: Option<Sides>| {
@@ -274,7 +277,7 @@ fn a_commit_without_a_prepare_of_its_attempt_and_one_that_posts_nothing_are_foun
 
 #[test]
 fn a_commit_that_is_forgotten_too_early_is_found() {
-    let t = Try::new(1);
+    let t = AttemptFixture::new(1);
     let begin = (G1, t.begin(), None);
     let decide = (G1, t.decide(Ending::Commit), Some(Sides::Debit));
     let resolve = (G2, t.resolve(Ending::Commit), Some(Sides::Credit));
@@ -288,31 +291,31 @@ fn a_commit_that_is_forgotten_too_early_is_found() {
 #[test]
 fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
     let sample = |account: Account| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         let map = builder.swarm.shape.map.clone();
         builder.happens(move |checker| {
-            checker.on_sample(&Sample {
+            checker.on_sample(&AccountSample {
                 node: NodeId(1),
                 group: G1,
                 accounts: &[account],
                 map: &map,
-                guests: &BTreeMap::new(),
+                moved_accounts: &BTreeMap::new(),
             })
         });
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(sample(account(AccountId(1), 11, 10)), ["limits"]);
     assert_eq!(sample(account(AccountId(1), 10, 10)), NOTHING);
     assert_eq!(sample(Account { debits_pending: 1, ..account(AccountId(1), 10, 10) }), ["limits"]);
     let posts = |amounts: [(u128, u128, u128); 2]| {
-        let mut builder = Story::new();
-        let row = |(debit, credit, amount)| Posted {
+        let mut builder = RunBuilder::new();
+        let row = |(debit, credit, amount)| PostedTransfer {
             transfer: transfer(amount, debit, credit, amount),
             sides: Sides::Both,
             posted_at: Date(0),
             transaction: None,
         };
-        let posted: Vec<Posted> = amounts.into_iter().map(row).collect();
+        let posted: Vec<PostedTransfer> = amounts.into_iter().map(row).collect();
         builder.happens(move |checker| {
             if checker.name() == "atomicity" {
                 return Ok(()); // It would require the records of the log.
@@ -320,7 +323,7 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
             let node = NodeId(1);
             let from = Slot(0);
             let until = Slot(0);
-            checker.on_applied(&Applied {
+            checker.on_applied(&AppliedEntries {
                 node,
                 group: G1,
                 from,
@@ -331,7 +334,7 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
                 state: None,
             })
         });
-        builder.found()
+        builder.failing_checkers()
     };
     // The final balances are valid, but meanwhile account 1 had paid 12 of 10.
     assert_eq!(posts([(1, 2, 12), (3, 1, 5)]), ["limits"]);
@@ -340,24 +343,24 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
 
 #[test]
 fn accounts_and_postings_in_the_wrong_group_are_found() {
-    let mut strange = Story::new();
+    let mut strange = RunBuilder::new();
     strange.replica(G2, 0).accounts.push(account(AccountId(1), 0, 10));
     strange.replica(G2, 1).accounts.push(account(AccountId(1), 0, 10));
     strange.replica(G2, 2).accounts.push(account(AccountId(1), 0, 10));
-    assert_eq!(strange.found(), ["ownership", "accounts"]);
-    let mut nowhere = Story::new();
+    assert_eq!(strange.failing_checkers(), ["ownership", "accounts"]);
+    let mut nowhere = RunBuilder::new();
     for index in 0..3 {
         nowhere.replica(G1, index).accounts.remove(4);
     }
-    assert_eq!(nowhere.found(), ["ownership"]);
+    assert_eq!(nowhere.failing_checkers(), ["ownership"]);
     let posts = |sides| {
-        let mut builder = Story::new();
-        let row = Posted { transfer: transfer(1, 1, 6, 3), sides, posted_at: Date(0), transaction: None };
+        let mut builder = RunBuilder::new();
+        let row = PostedTransfer { transfer: transfer(1, 1, 6, 3), sides, posted_at: Date(0), transaction: None };
         builder.happens(move |checker| {
             let node = NodeId(1);
             let from = Slot(0);
             let until = Slot(0);
-            checker.on_applied(&Applied {
+            checker.on_applied(&AppliedEntries {
                 node,
                 group: G1,
                 from,
@@ -368,7 +371,7 @@ fn accounts_and_postings_in_the_wrong_group_are_found() {
                 state: None,
             })
         });
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(posts(Sides::Both), ["ownership"]);
     assert_eq!(posts(Sides::Debit), NOTHING);
@@ -376,15 +379,15 @@ fn accounts_and_postings_in_the_wrong_group_are_found() {
 
 #[test]
 fn dates_that_are_ahead_or_behind_or_differ_between_groups_are_found() {
-    let mut differ = Story::new();
+    let mut differ = RunBuilder::new();
     differ.across(transfer(1, 1, 6, 3), 10, 20);
     for index in 0..3 {
         differ.replica(G2, index).posted[0].posted_at = Date(1);
     }
-    assert_eq!(differ.found(), ["dates"]);
+    assert_eq!(differ.failing_checkers(), ["dates"]);
 
     let sent = |ahead: u64, wrong_majority: bool| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.swarm.wrong_majority = wrong_majority;
         builder.happens(move |checker| {
             if checker.name() != "dates" {
@@ -397,15 +400,15 @@ fn dates_that_are_ahead_or_behind_or_differ_between_groups_are_found() {
             let message = Message::Paxos(PaxosMessage::Accept(Accept { ballot, slot, chosen: slot, entry }));
             let from = address(G1, 1, RoleKind::Leader);
             let to = address(G1, 2, RoleKind::Replica);
-            checker.on_message(&Sent { from, to, message: &message, bytes: 1, at })
+            checker.on_message(&SentMessage { from, to, message: &message, bytes: 1, at })
         });
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!((sent(5_000_007, false), sent(5_000_008, false)), (vec![], vec!["dates"]));
     assert_eq!(sent(5_000_008, true), NOTHING, "then the date cannot be known");
 
     let at_end = |date: u64| {
-        let builder = Story::new();
+        let builder = RunBuilder::new();
         let mut end = builder.end();
         end.dates.push((G1, Date(EPOCH + date), Date(EPOCH + 10_000_000)));
         dates::Dates::default().at_end(&end)

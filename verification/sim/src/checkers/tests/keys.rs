@@ -1,10 +1,12 @@
 //! Tests property 5 for keys, with one invalid history for each rule.
 
-use drachma_protocol::model::{Add, Condition, KeyIs, Operation, Put, Reply, Rows, Scan, Swap, Swapped, Transaction};
+use drachma_protocol::model::{
+    Add, Condition, KeyCondition, Operation, Put, Reply, Scan, ScanRows, Swap, SwappedValues, Transaction,
+};
 use drachma_protocol::wire::codec::Nothing;
 
 use super::*;
-use crate::client::key_ranges::{KeyRange, KeyRanges, RING, SEATS};
+use crate::client::key_ranges::{KeyRange, KeyRanges, RING_KEYS, SWAP_KEYS};
 use crate::history::{QueryRecord, TransactionAnswer};
 
 const COMMITTED: Outcome = Outcome::Committed;
@@ -38,7 +40,7 @@ fn held(text: &str) -> Reply {
 const NOTHING: Reply = Reply::Value(None);
 const DONE: Reply = Reply::Done(Nothing {});
 
-impl Story {
+impl RunBuilder {
     /// Requests a transaction across groups; returns its identity.
     fn transacts(&mut self, id: u128, from: u64, conditions: Vec<Condition>, operations: Vec<Operation>) -> TxnId {
         let transaction = Transaction::new(TransferId(id), conditions, operations);
@@ -47,7 +49,7 @@ impl Story {
         txn
     }
 
-    fn told(&mut self, txn: TxnId, at: u64, outcome: Outcome, replies: Option<Vec<Reply>>) -> &mut Story {
+    fn told(&mut self, txn: TxnId, at: u64, outcome: Outcome, replies: Option<Vec<Reply>>) -> &mut RunBuilder {
         self.history.answer_transaction(txn, TransactionAnswer { at, outcome, replayed: false, replies });
         self
     }
@@ -59,13 +61,13 @@ impl Story {
         txn
     }
 
-    fn asks(&mut self, from: u64, until: u64, operations: Vec<Operation>, replies: Vec<Reply>) -> &mut Story {
+    fn asks(&mut self, from: u64, until: u64, operations: Vec<Operation>, replies: Vec<Reply>) -> &mut RunBuilder {
         self.history.queries.push(QueryRecord { operations, replies, invoked: from, completed: until });
         self
     }
 
     /// Sets the final value of a key on all replicas of its group.
-    fn holds(&mut self, key: &Key, text: &str) -> &mut Story {
+    fn holds(&mut self, key: &Key, text: &str) -> &mut RunBuilder {
         let group = self.swarm.shape.map.owner_of_key(key);
         for view in self.groups.get_mut(&group).unwrap() {
             view.keys.insert(key.clone(), value(text));
@@ -74,20 +76,20 @@ impl Story {
     }
 }
 
-fn fails(builder: &Story, part: &str) {
-    assert_eq!(builder.found(), ["keys"]);
-    let said = builder.tell(&mut super::super::keys::Keys).unwrap_err();
+fn fails(builder: &RunBuilder, part: &str) {
+    assert_eq!(builder.failing_checkers(), ["keys"]);
+    let said = builder.run_checker(&mut super::super::keys::Keys).unwrap_err();
     assert!(said.contains(part), "{said}");
 }
 
-fn passes(builder: &Story) {
-    assert_eq!(builder.tell(&mut super::super::keys::Keys), Ok(()));
-    assert_eq!(builder.found(), Vec::<&str>::new());
+fn passes(builder: &RunBuilder) {
+    assert_eq!(builder.run_checker(&mut super::super::keys::Keys), Ok(()));
+    assert_eq!(builder.failing_checkers(), Vec::<&str>::new());
 }
 
 /// Two lists with two appends each, in the same order everywhere.
-fn good() -> Story {
-    let mut builder = Story::new();
+fn good() -> RunBuilder {
+    let mut builder = RunBuilder::new();
     builder.did(1, 10, 20, vec![append(0, "aaaaaa"), get(1)], vec![Reply::Length(6), NOTHING]);
     builder.did(2, 21, 30, vec![append(1, "bbbbbb"), append(0, "cccccc")], vec![Reply::Length(6), Reply::Length(12)]);
     builder.holds(&list(0), "aaaaaacccccc").holds(&list(1), "bbbbbb");
@@ -122,7 +124,7 @@ fn a_fractured_read_is_a_cycle() {
 
 #[test]
 fn write_skew_is_a_cycle() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.did(1, 10, 20, vec![get(1), append(0, "aaaaaa")], vec![NOTHING, Reply::Length(6)]);
     builder.did(2, 10, 20, vec![get(0), append(1, "bbbbbb")], vec![NOTHING, Reply::Length(6)]);
     builder.holds(&list(0), "aaaaaa").holds(&list(1), "bbbbbb");
@@ -131,8 +133,8 @@ fn write_skew_is_a_cycle() {
 
 #[test]
 fn a_condition_that_held_is_a_read() {
-    let mut builder = Story::new();
-    let absent = |place| vec![Condition::Is(KeyIs { key: list(place), value: None })];
+    let mut builder = RunBuilder::new();
+    let absent = |place| vec![Condition::Is(KeyCondition { key: list(place), value: None })];
     for (id, place, token) in [(1, 0, "aaaaaa"), (2, 1, "bbbbbb")] {
         let txn = builder.transacts(id, 10, absent(1 - place), vec![append(place, token)]);
         builder.told(txn, 20, COMMITTED, Some(vec![Reply::Length(6)])).holds(&list(place), token);
@@ -142,15 +144,15 @@ fn a_condition_that_held_is_a_read() {
 
 #[test]
 fn a_phantom_is_a_cycle() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     let (from, to) = key_ranges().range(0, KeyRange::List);
     let scan = || Operation::Scan(Scan { from: from.clone(), to: Some(to.clone()), limit: 9 });
     builder.did(1, 10, 20, vec![append(0, "aaaaaa"), append(1, "bbbbbb")], vec![Reply::Length(6), Reply::Length(6)]);
     builder.holds(&list(0), "aaaaaa").holds(&list(1), "bbbbbb");
     let row = (list(0), value("aaaaaa"));
-    builder.asks(21, 30, vec![scan()], vec![Reply::Rows(Rows { rows: vec![row], next: None })]);
+    builder.asks(21, 30, vec![scan()], vec![Reply::Rows(ScanRows { rows: vec![row], next: None })]);
     passes(&builder);
-    builder.asks(21, 30, vec![scan()], vec![Reply::Rows(Rows::default())]);
+    builder.asks(21, 30, vec![scan()], vec![Reply::Rows(ScanRows::default())]);
     fails(&builder, "no serial order");
 }
 
@@ -176,7 +178,7 @@ fn a_read_that_is_no_prefix_is_found_and_an_append_is_where_it_says() {
     let mut builder = good();
     builder.asks(31, 40, vec![get(0)], vec![held("cccccc")]);
     fails(&builder, "never held");
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.did(1, 10, 20, vec![append(0, "aaaaaa")], vec![Reply::Length(12)]);
     builder.holds(&list(0), "aaaaaa");
     fails(&builder, "was not 12 long");
@@ -184,7 +186,7 @@ fn a_read_that_is_no_prefix_is_found_and_an_append_is_where_it_says() {
 
 #[test]
 fn an_operation_does_not_read_what_it_writes_itself() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.did(1, 10, 20, vec![append(0, "aaaaaa"), get(0)], vec![Reply::Length(6), held("aaaaaa")]);
     builder.holds(&list(0), "aaaaaa");
     fails(&builder, "what it wrote itself");
@@ -227,14 +229,14 @@ fn a_rejection_has_a_reason_that_can_be() {
     builder.told(txn, 20, REFUSED, None);
     fails(&builder, "was not to be rejected so");
     let mut builder = good();
-    let key = key_ranges().key(0, KeyRange::Odd, 0);
+    let key = key_ranges().key(0, KeyRange::Unordered, 0);
     builder.did(3, 10, 20, vec![Operation::Add(Add { key, delta: 1 })], vec![Reply::Number(1)]);
     fails(&builder, "was to be rejected");
 }
 
 #[test]
 fn a_condition_that_held_all_the_time_does_not_reject() {
-    let is = |text| vec![Condition::Is(KeyIs { key: list(1), value: Some(value(text)) })];
+    let is = |text| vec![Condition::Is(KeyCondition { key: list(1), value: Some(value(text)) })];
     let mut builder = good();
     let txn = builder.transacts(3, 31, is("bbbbbb"), vec![append(0, "dddddd")]);
     builder.told(txn, 40, REFUSED, None);
@@ -249,7 +251,7 @@ fn a_condition_that_held_all_the_time_does_not_reject() {
 fn a_counter_has_what_was_added_to_it() {
     let key = key_ranges().key(0, KeyRange::Counter, 0);
     let add = || vec![Operation::Add(Add { key: key.clone(), delta: 1 })];
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.did(1, 10, 20, add(), vec![Reply::Number(1)]);
     builder.transacts(2, 10, Vec::new(), add());
     passes(builder.holds(&key, "1"));
@@ -267,8 +269,8 @@ fn put_all(key_range: KeyRange, text: &str) -> Vec<Operation> {
 #[test]
 fn one_value_takes_the_place_of_another_once() {
     let keys = key_ranges().everywhere(KeyRange::Chain);
-    let is = |text: Option<&str>| vec![Condition::Is(KeyIs { key: keys[1].clone(), value: text.map(value) })];
-    let mut builder = Story::new();
+    let is = |text: Option<&str>| vec![Condition::Is(KeyCondition { key: keys[1].clone(), value: text.map(value) })];
+    let mut builder = RunBuilder::new();
     let first = builder.transacts(1, 10, is(None), put_all(KeyRange::Chain, "first."));
     let second = builder.transacts(2, 20, is(Some("first.")), put_all(KeyRange::Chain, "second"));
     builder.told(first, 15, COMMITTED, Some(vec![DONE, DONE])).told(second, 25, COMMITTED, Some(vec![DONE, DONE]));
@@ -284,9 +286,9 @@ fn one_value_takes_the_place_of_another_once() {
 
 #[test]
 fn what_is_written_together_is_seen_together() {
-    let keys = key_ranges().everywhere(KeyRange::Board);
-    let mut builder = Story::new();
-    builder.did(1, 10, 20, put_all(KeyRange::Board, "first."), vec![DONE, DONE]);
+    let keys = key_ranges().everywhere(KeyRange::Broadcast);
+    let mut builder = RunBuilder::new();
+    builder.did(1, 10, 20, put_all(KeyRange::Broadcast, "first."), vec![DONE, DONE]);
     for key in &keys {
         builder.holds(key, "first.");
     }
@@ -294,28 +296,28 @@ fn what_is_written_together_is_seen_together() {
     let get = keys.iter().cloned().map(Operation::Get).collect();
     builder.asks(11, 30, get, vec![held("first."), NOTHING]);
     fails(&builder, "a mixture");
-    let mut builder = Story::new();
-    builder.did(1, 10, 20, put_all(KeyRange::Board, "first."), vec![DONE, DONE]);
+    let mut builder = RunBuilder::new();
+    builder.did(1, 10, 20, put_all(KeyRange::Broadcast, "first."), vec![DONE, DONE]);
     fails(builder.holds(&keys[0], "first."), "at the end: a mixture");
 }
 
 #[test]
 fn a_ring_is_one_ring_and_numbers_that_are_exchanged_stay() {
-    let ring = key_ranges().spread(KeyRange::Ring, RING);
-    let mut builder = Story::new();
+    let ring = key_ranges().spread(KeyRange::Ring, RING_KEYS);
+    let mut builder = RunBuilder::new();
     for (number, key) in ring.iter().enumerate() {
-        builder.holds(key, &((number + 1) % RING).to_string());
+        builder.holds(key, &((number + 1) % RING_KEYS).to_string());
     }
     passes(&builder);
     builder.holds(&ring[0], "3");
     fails(&builder, "the ring is broken");
-    let role_slots = key_ranges().spread(KeyRange::RoleSlot, SEATS);
-    let mut builder = Story::new();
+    let role_slots = key_ranges().spread(KeyRange::Swapped, SWAP_KEYS);
+    let mut builder = RunBuilder::new();
     for (number, key) in role_slots.iter().enumerate() {
         builder.holds(key, &number.to_string());
     }
     let swap = Swap { left: role_slots[0].clone(), right: role_slots[1].clone() };
-    let swapped = Swapped { left: Some(value("1")), right: Some(value("0")) };
+    let swapped = SwappedValues { left: Some(value("1")), right: Some(value("0")) };
     builder.did(1, 10, 20, vec![Operation::Swap(swap)], vec![Reply::Swapped(swapped)]);
     passes(&builder);
     fails(builder.holds(&role_slots[0], "1"), "lost or doubled");

@@ -4,13 +4,13 @@ use drachma_protocol::durable::Durable;
 use drachma_protocol::ids::Ballot;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::client::Call;
-use drachma_protocol::message::client::Found as FoundOne;
+use drachma_protocol::message::client::VersionedReply as FoundOne;
 use drachma_protocol::message::level::{Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone};
 use drachma_protocol::message::paxos::{Accepted, ReadIndex};
 use drachma_protocol::model::{Operation, Reply as Found};
 
 use super::*;
-use crate::history::{SessionKnown, SessionRead};
+use crate::history::{SessionRead, SessionWrite};
 
 const NOTHING: [&str; 0] = [];
 const CLIENT: u32 = 1;
@@ -25,13 +25,13 @@ fn session_read(level: Level, from: u64, until: u64, debits: u128, credits: u128
 #[test]
 fn a_session_that_misses_what_it_knows_or_falls_back_is_found() {
     let judged = |reads: Vec<SessionRead>, known_at: u64| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.across(transfer(1, 1, 6, 3), 10, 20);
         let session = (1, 0);
         let account = AccountId(1);
-        builder.history.session_known.push(SessionKnown { session, at: known_at, account, debit: 3, credit: 0 });
+        builder.history.session_writes.push(SessionWrite { session, at: known_at, account, debit: 3, credit: 0 });
         builder.history.session_reads.extend(reads);
-        builder.found()
+        builder.failing_checkers()
     };
     let old = |from, until| session_read(Level::Session, from, until, 0, 10);
     let new = |from, until| session_read(Level::Session, from, until, 3, 10);
@@ -51,7 +51,7 @@ fn a_session_that_misses_what_it_knows_or_falls_back_is_found() {
 
 /// The findings for a response of a replica, with one entry applied before and one after its request.
 fn replica(after: u64, asked: u64, done: impl Fn() -> ReplicaReadDone + 'static) -> Vec<&'static str> {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.happens(move |checker| {
         if checker.name() != "replicas" {
             return Ok(()); // Other checkers would require the log.
@@ -59,20 +59,20 @@ fn replica(after: u64, asked: u64, done: impl Fn() -> ReplicaReadDone + 'static)
         let from = address(G1, 2, RoleKind::Replica);
         let to = address(G1, 1, RoleKind::Leader);
         let applied: Entry = from_slice(&entry(1, Vec::new())).unwrap();
-        checker.on_entry(&Chosen { group: G1, slot: Slot(4), entry: &applied })?;
-        let message = Message::Paxos(PaxosMessage::ReadIndex(ReadIndex { nonce: 1, asked: Time(asked) }));
-        checker.on_message(&Sent { from, to, message: &message, bytes: 1, at: 1 })?;
+        checker.on_entry(&ChosenEntry { group: G1, slot: Slot(4), entry: &applied })?;
+        let message = Message::Paxos(PaxosMessage::ReadIndex(ReadIndex { nonce: 1, sent_at: Time(asked) }));
+        checker.on_message(&SentMessage { from, to, message: &message, bytes: 1, at: 1 })?;
         let operations = vec![Operation::Read(AccountId(1))];
         let deadline = Span(1);
         let epoch = Epoch(1);
         let call = ReplicaReadCall { operations, after: Slot(after), settled: true, deadline, epoch };
-        checker.on_copy(CLIENT, 7, &Request { group: G1, call: Call::ReplicaRead(call) })?;
-        checker.on_entry(&Chosen { group: G1, slot: Slot(5), entry: &applied })?;
+        checker.on_request_copy(CLIENT, 7, &Request { group: G1, call: Call::ReplicaRead(call) })?;
+        checker.on_entry(&ChosenEntry { group: G1, slot: Slot(5), entry: &applied })?;
         let response = Response::ReplicaRead(done());
         let to = Origin { connection: CLIENT.into(), correlation: 7 };
-        checker.on_reply(&Reply { from, to, response: &response, applied: Slot(6), clock: Time(100) })
+        checker.on_reply(&SentReply { from, to, response: &response, applied: Slot(6), clock: Time(100) })
     });
-    builder.found()
+    builder.failing_checkers()
 }
 
 fn done(slot: u64, age: Option<u64>) -> ReplicaReadDone {
@@ -91,7 +91,7 @@ fn an_age_that_does_not_hold_and_a_read_below_what_was_asked_for_are_found() {
 #[test]
 fn two_replicas_that_tell_different_things_at_one_position_are_found() {
     let judged = |second: u128| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.happens(move |checker| {
             if checker.name() != "replicas" {
                 return Ok(());
@@ -103,18 +103,18 @@ fn two_replicas_that_tell_different_things_at_one_position_are_found() {
                 let deadline = Span(1);
                 let epoch = Epoch(1);
                 let call = Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch });
-                checker.on_copy(CLIENT, correlation, &Request { group: G1, call })?;
+                checker.on_request_copy(CLIENT, correlation, &Request { group: G1, call })?;
                 let account = Account { id: AccountId(1), debits_posted: debits, ..Account::default() };
                 let found = vec![FoundOne { reply: Found::Account(account), version: Slot(1) }];
                 let done = ReplicaReadDone { slot: Slot(5), age: None, found: Some(found) };
                 let response = Response::ReplicaRead(done);
                 let from = address(G1, correlation as u16, RoleKind::Replica);
                 let to = Origin { connection: CLIENT.into(), correlation };
-                checker.on_reply(&Reply { from, to, response: &response, applied: Slot(5), clock: Time(1) })?;
+                checker.on_reply(&SentReply { from, to, response: &response, applied: Slot(5), clock: Time(1) })?;
             }
             Ok(())
         });
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(judged(3), NOTHING);
     assert_eq!(judged(4), ["replicas"]);
@@ -123,7 +123,7 @@ fn two_replicas_that_tell_different_things_at_one_position_are_found() {
 #[test]
 fn what_is_said_to_be_everywhere_and_is_not_is_found() {
     let judged = |lengths: [u64; 3], slot: u64, everywhere: bool| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.happens(move |checker| {
             if checker.name() != "replicas" {
                 return Ok(());
@@ -131,21 +131,22 @@ fn what_is_said_to_be_everywhere_and_is_not_is_found() {
             for (node, length) in (1..).zip(lengths) {
                 let ballot = Ballot::default();
                 let length = Slot(length);
-                let accepted: Durable<Accepted> = from_slice(&to_vec(&Accepted { ballot, length, life: node.into() }))
-                    .expect("what a replica may say");
+                let accepted: Durable<Accepted> =
+                    from_slice(&to_vec(&Accepted { ballot, length, process_nonce: node.into() }))
+                        .expect("what a replica may say");
                 let message = Message::Paxos(PaxosMessage::Accepted(accepted));
                 let from = address(G1, node, RoleKind::Replica);
                 let to = address(G1, 1, RoleKind::Leader);
-                checker.on_message(&Sent { from, to, message: &message, bytes: 1, at: 1 })?;
+                checker.on_message(&SentMessage { from, to, message: &message, bytes: 1, at: 1 })?;
             }
             let call = Call::Position(PositionCall { everywhere: true, deadline: Span(1), epoch: Epoch(1) });
-            checker.on_copy(CLIENT, 7, &Request { group: G1, call })?;
+            checker.on_request_copy(CLIENT, 7, &Request { group: G1, call })?;
             let response = Response::Position(PositionDone { slot: Slot(slot), everywhere });
             let from = address(G1, 1, RoleKind::Leader);
             let to = Origin { connection: CLIENT.into(), correlation: 7 };
-            checker.on_reply(&Reply { from, to, response: &response, applied: Slot(5), clock: Time(1) })
+            checker.on_reply(&SentReply { from, to, response: &response, applied: Slot(5), clock: Time(1) })
         });
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(judged([5, 5, 5], 5, true), NOTHING);
     assert_eq!(judged([5, 5, 4], 5, true), ["replicas"]);

@@ -14,9 +14,9 @@ mod whole;
 
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, Epoch, Slot, TransferId};
-use drachma_protocol::ledger::Limits as LedgerLimits;
+use drachma_protocol::ledger::LedgerLimits;
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::command::{Command, Content};
+use drachma_protocol::message::command::{Command, EntryContent};
 use drachma_protocol::message::operator::LedgerTotals;
 use drachma_protocol::model::{Flags, Outcome, Reason, Sides, Transfer};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
@@ -35,7 +35,7 @@ fn swarm() -> Swarm {
     let mut swarm = Swarm { rights: None, ..Swarm::draw(&mut Rng::new(1)) };
     let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
     let nodes = |first: u16| (first..first + 3).map(NodeId).collect();
-    swarm.shape = Shape {
+    swarm.shape = ClusterShape {
         groups: vec![(G1, nodes(1)), (G2, nodes(4))],
         has_placement: false,
         zones: 0,
@@ -105,14 +105,14 @@ fn address(group: GroupId, node: u16, role: RoleKind) -> Address {
 
 /// An entry with these commands.
 fn entry(time: u64, commands: Vec<Command>) -> Bytes {
-    let content = Content::Commands(commands);
+    let content = EntryContent::Commands(commands);
     Bytes::from(to_vec(&Entry { format: FORMAT, time: LogTime(time), date: Date(time), content }))
 }
 
 type Check = Box<dyn Fn(&mut dyn Checker) -> Verdict>;
 
 /// A run that is being constructed.
-struct Story {
+struct RunBuilder {
     swarm: Swarm,
     history: History,
     checks: Vec<Check>,
@@ -125,8 +125,8 @@ struct Story {
     extra: Vec<serializable::Observation>,
 }
 
-impl Story {
-    fn new() -> Story {
+impl RunBuilder {
+    fn new() -> RunBuilder {
         let swarm = swarm();
         let mut groups = BTreeMap::new();
         for (group, nodes) in &swarm.shape.groups {
@@ -147,10 +147,10 @@ impl Story {
         let checks = Vec::new();
         let entries = BTreeMap::new();
         let extra = Vec::new();
-        Story { swarm, history: History::default(), checks, entries, groups, stuck: None, map: None, extra }
+        RunBuilder { swarm, history: History::default(), checks, entries, groups, stuck: None, map: None, extra }
     }
 
-    fn happens(&mut self, check: impl Fn(&mut dyn Checker) -> Verdict + 'static) -> &mut Story {
+    fn happens(&mut self, check: impl Fn(&mut dyn Checker) -> Verdict + 'static) -> &mut RunBuilder {
         self.checks.push(Box::new(check));
         self
     }
@@ -162,8 +162,8 @@ impl Story {
         node: u16,
         from: u64,
         entries: Vec<Bytes>,
-        posted: Vec<Posted>,
-    ) -> &mut Story {
+        posted: Vec<PostedTransfer>,
+    ) -> &mut RunBuilder {
         let known = self.entries.entry(group).or_default();
         let new: Vec<(u64, Entry)> = (from..)
             .zip(&entries)
@@ -174,29 +174,37 @@ impl Story {
         let until = Slot(from + entries.len() as u64);
         self.happens(move |checker| {
             for (slot, entry) in &new {
-                checker.on_entry(&Chosen { group, slot: Slot(*slot), entry })?;
+                checker.on_entry(&ChosenEntry { group, slot: Slot(*slot), entry })?;
             }
             let node = NodeId(node);
             let from = Slot(from);
-            let seen =
-                Applied { node, group, from, until, begun: until, entries: &entries, posted: &posted, state: None };
+            let seen = AppliedEntries {
+                node,
+                group,
+                from,
+                until,
+                begun: until,
+                entries: &entries,
+                posted: &posted,
+                state: None,
+            };
             checker.on_applied(&seen)
         })
     }
 
     /// Adds a transfer with its request and answer.
-    fn asked(&mut self, transfer: Transfer, from: u64, until: u64, outcome: Outcome) -> &mut Story {
+    fn requested(&mut self, transfer: Transfer, from: u64, until: u64, outcome: Outcome) -> &mut RunBuilder {
         self.history.invoke(from, transfer);
         self.history.answer(until, TxnId::from(&transfer), outcome);
         self
     }
 
     /// Posts one side of a transfer in its group.
-    fn posted(&mut self, transfer: Transfer, sides: Sides) -> &mut Story {
+    fn posted(&mut self, transfer: Transfer, sides: Sides) -> &mut RunBuilder {
         let id = if sides == Sides::Credit { transfer.credit } else { transfer.debit };
         let group = self.swarm.shape.map.owner_of(id).unwrap();
         for view in self.groups.get_mut(&group).unwrap() {
-            view.posted.push(Posted { transfer, sides, posted_at: Date(0), transaction: None });
+            view.posted.push(PostedTransfer { transfer, sides, posted_at: Date(0), transaction: None });
             let ledger = &mut view.totals.ledgers[0];
             for account in &mut view.accounts {
                 if account.id == transfer.debit {
@@ -215,21 +223,21 @@ impl Story {
     }
 
     /// Adds a committed transfer between groups, with its postings.
-    fn across(&mut self, transfer: Transfer, from: u64, until: u64) -> &mut Story {
-        self.asked(transfer, from, until, Outcome::Committed);
+    fn across(&mut self, transfer: Transfer, from: u64, until: u64) -> &mut RunBuilder {
+        self.requested(transfer, from, until, Outcome::Committed);
         self.posted(transfer, Sides::Debit).posted(transfer, Sides::Credit)
     }
 
     /// A transfer within a group.
-    fn within(&mut self, transfer: Transfer, from: u64, until: u64) -> &mut Story {
-        self.asked(transfer, from, until, Outcome::Committed).posted(transfer, Sides::Both)
+    fn within(&mut self, transfer: Transfer, from: u64, until: u64) -> &mut RunBuilder {
+        self.requested(transfer, from, until, Outcome::Committed).posted(transfer, Sides::Both)
     }
 
-    fn rejected(&mut self, transfer: Transfer, from: u64, until: u64, reason: Reason) -> &mut Story {
-        self.asked(transfer, from, until, Outcome::Rejected(reason))
+    fn rejected(&mut self, transfer: Transfer, from: u64, until: u64, reason: Reason) -> &mut RunBuilder {
+        self.requested(transfer, from, until, Outcome::Rejected(reason))
     }
 
-    fn read(&mut self, id: u128, from: u64, until: u64, debits: u128, credits: u128) -> &mut Story {
+    fn read(&mut self, id: u128, from: u64, until: u64, debits: u128, credits: u128) -> &mut RunBuilder {
         let found = Some(account(AccountId(id), debits, credits));
         self.history.reads.push(ReadRecord { account: AccountId(id), invoked: from, completed: until, found });
         self
@@ -239,26 +247,26 @@ impl Story {
         &mut self.groups.get_mut(&group).unwrap()[index]
     }
 
-    fn end(&self) -> End<'_> {
-        let end = End::new(&self.swarm.shape, &self.history, &self.groups, self.stuck);
-        End { map: self.map.as_ref().unwrap_or(end.map), ..end }
+    fn end(&self) -> FinalState<'_> {
+        let end = FinalState::new(&self.swarm.shape, &self.history, &self.groups, self.stuck);
+        FinalState { map: self.map.as_ref().unwrap_or(end.map), ..end }
     }
 
-    fn tell(&self, checker: &mut dyn Checker) -> Verdict {
+    fn run_checker(&self, checker: &mut dyn Checker) -> Verdict {
         checker.on_begin(&self.swarm);
         for fact in self.swarm.shape.cluster().groups.iter() {
-            checker.on_founding(fact);
+            checker.on_bootstrap(fact);
         }
         self.checks.iter().try_for_each(|check| check(checker))?;
         checker.at_end(&self.end())
     }
 
     /// The checkers that find a violation, each called separately.
-    fn found(&self) -> Vec<&'static str> {
+    fn failing_checkers(&self) -> Vec<&'static str> {
         let mut all = Checkers::all();
         all.checkers
             .iter_mut()
-            .filter_map(|checker| self.tell(checker.as_mut()).err().map(|_| checker.name()))
+            .filter_map(|checker| self.run_checker(checker.as_mut()).err().map(|_| checker.name()))
             .collect()
     }
 
@@ -266,16 +274,16 @@ impl Story {
     fn cycle(&self) -> Option<String> {
         let mut observations = serializable::observations(&self.history);
         observations.extend(self.extra.iter().cloned());
-        serializable::build(&self.end(), &observations).cycle().map(|cycle| cycle.to_string())
+        serializable::build(&self.end(), &observations).smallest_cycle().map(|cycle| cycle.to_string())
     }
 }
 
 #[test]
 fn a_good_run_passes() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.across(transfer(1, 1, 6, 3), 10, 20).rejected(transfer(2, 1, 7, 99), 10, 20, Reason::ExceedsCredits);
     builder.read(1, 30, 40, 3, 10).read(6, 15, 18, 0, 10).read(6, 15, 19, 0, 13);
-    assert_eq!(builder.found(), Vec::<&str>::new());
+    assert_eq!(builder.failing_checkers(), Vec::<&str>::new());
 }
 
 #[test]
@@ -285,9 +293,12 @@ fn every_property_has_its_number_and_the_first_finding_is_reported() {
         let file = checker.name().replace(' ', "_");
         assert!(table.contains(&format!("[`{file}`]")), "{file} is in no row of the table");
     }
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.stuck = Some("stuck");
     let end = builder.end();
-    assert_eq!(Checkers::all().ask(|checker| checker.at_end(&end)).err().map(|v| v.class), Some(Class::Liveness));
+    assert_eq!(
+        Checkers::all().check_each(|checker| checker.at_end(&end)).err().map(|v| v.class),
+        Some(ViolationClass::Liveness)
+    );
     assert!(canary::Canary.at_end(&end).is_err());
 }

@@ -1,8 +1,8 @@
 //! Shards that move.
 
-use drachma_protocol::ids::{MoveId, ShardId, Term};
+use drachma_protocol::ids::{MoveId, ShardGeneration, ShardId};
 use drachma_protocol::message::moves::{CancelReason, DeparturePhase, Destination};
-use drachma_protocol::placement::map::{GuestTally, Ownership};
+use drachma_protocol::placement::map::{MovedAccountTally, Ownership};
 use drachma_protocol::time::{Moment, Timestamp};
 
 use super::*;
@@ -16,16 +16,16 @@ fn map(has_moved: bool) -> ShardMap {
     let mut map = swarm().shape.map;
     map.learn(has_moved.then_some(Ownership {
         shard: ShardId(0),
-        term: Term(2),
+        generation: ShardGeneration(2),
         owner: G2,
-        guests: Default::default(),
+        moved_accounts: Default::default(),
     }));
     map
 }
 
-impl Story {
+impl RunBuilder {
     /// A group has this map, and a record of that move in this phase.
-    fn shards(&mut self, group: GroupId, has_moved: bool, phase: Option<DeparturePhase>) -> &mut Story {
+    fn shards(&mut self, group: GroupId, has_moved: bool, phase: Option<DeparturePhase>) -> &mut RunBuilder {
         self.shards_with(group, has_moved, phase, Vec::new())
     }
 
@@ -36,24 +36,24 @@ impl Story {
         has_moved: bool,
         phase: Option<DeparturePhase>,
         frozen: Vec<Account>,
-    ) -> &mut Story {
-        let id = MoveId { shard: ShardId(0), term: Term(1), source: G1, slot: Slot(1), order: 0 };
+    ) -> &mut RunBuilder {
+        let id = MoveId { shard: ShardId(0), generation: ShardGeneration(1), source: G1, slot: Slot(1), order: 0 };
         let frozen: Vec<_> = frozen.into_iter().map(|account| (id, account)).collect();
         let record = phase.map(|phase| Departure {
             id,
             to: Destination::new(G2),
             size: Default::default(),
             phase,
-            term: Term(0),
+            generation: ShardGeneration(0),
         });
         let map = map(has_moved);
         self.happens(move |checker| {
-            checker.on_shards(&Shards {
+            checker.on_shards(&ShardsUpdate {
                 group,
                 map: &map,
                 departures: record.as_slice(),
                 frozen: &frozen,
-                named: &BTreeMap::new(),
+                account_shards: &BTreeMap::new(),
                 leader: Ballot::default(),
                 at: 50,
             })
@@ -61,7 +61,7 @@ impl Story {
     }
 
     /// The final state has the accounts and postings of the first group in the second.
-    fn merged(&mut self) -> &mut Story {
+    fn merged(&mut self) -> &mut RunBuilder {
         for index in 0..3 {
             let empty = ReplicaView {
                 totals: Totals { epoch: Epoch(2), ..totals(9) },
@@ -86,8 +86,8 @@ impl Story {
     }
 
     /// A transfer from the first group to the second, and then the move.
-    fn moved() -> Story {
-        let mut builder = Story::new();
+    fn moved() -> RunBuilder {
+        let mut builder = RunBuilder::new();
         builder.across(transfer(1, 1, 6, 3), 10, 20);
         builder.shards(G1, true, Some(COMMITTED)).shards(G2, true, None).merged();
         builder
@@ -96,30 +96,34 @@ impl Story {
 
 #[test]
 fn a_shard_arrives_once_after_its_commit() {
-    assert_eq!(Story::moved().found(), NOTHING);
-    assert_eq!(Story::new().shards(G2, true, None).merged().found(), ["moves"], "without a commit");
-    assert_eq!(Story::new().shards(G1, true, Some(COMMITTED)).merged().found(), ["moves"], "it never arrives");
-    let mut twice = Story::new();
+    assert_eq!(RunBuilder::moved().failing_checkers(), NOTHING);
+    assert_eq!(RunBuilder::new().shards(G2, true, None).merged().failing_checkers(), ["moves"], "without a commit");
+    assert_eq!(
+        RunBuilder::new().shards(G1, true, Some(COMMITTED)).merged().failing_checkers(),
+        ["moves"],
+        "it never arrives"
+    );
+    let mut twice = RunBuilder::new();
     twice.shards(G1, false, Some(COMMITTED)).shards(G2, true, None).shards(G1, true, None).merged();
-    assert_eq!(twice.found(), ["moves"], "the source still has it");
+    assert_eq!(twice.failing_checkers(), ["moves"], "the source still has it");
 }
 
 #[test]
 fn a_decision_is_final_and_no_copy_differs() {
     let cancelled = |reason| Some(DeparturePhase::Cancelled(reason));
-    assert_eq!(Story::new().shards(G1, false, cancelled(CancelReason::Ordered)).found(), NOTHING);
-    assert_eq!(Story::new().shards(G1, false, cancelled(CancelReason::CopyDiffers)).found(), ["moves"]);
-    assert_eq!(Story::moved().shards(G1, true, cancelled(CancelReason::Ordered)).found(), ["moves"]);
+    assert_eq!(RunBuilder::new().shards(G1, false, cancelled(CancelReason::Ordered)).failing_checkers(), NOTHING);
+    assert_eq!(RunBuilder::new().shards(G1, false, cancelled(CancelReason::CopyDiffers)).failing_checkers(), ["moves"]);
+    assert_eq!(RunBuilder::moved().shards(G1, true, cancelled(CancelReason::Ordered)).failing_checkers(), ["moves"]);
 }
 
 #[test]
 fn an_account_of_a_frozen_shard_changes_only_between_attempts() {
     let changed = |attempt| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.shards_with(G1, false, Some(DeparturePhase::Frozen(1)), vec![account(AccountId(1), 0, 10)]);
         builder
             .shards_with(G1, false, Some(DeparturePhase::Frozen(attempt)), vec![account(AccountId(1), 1, 10)])
-            .found()
+            .failing_checkers()
     };
     assert_eq!(changed(2), NOTHING);
     assert_eq!(changed(1), ["moves"]);
@@ -127,13 +131,13 @@ fn an_account_of_a_frozen_shard_changes_only_between_attempts() {
 
 #[test]
 fn a_side_that_a_move_loses_doubles_or_leaves_behind_is_found() {
-    let changed = |change: fn(&mut Story, usize, Posted)| {
-        let mut builder = Story::moved();
+    let changed = |change: fn(&mut RunBuilder, usize, PostedTransfer)| {
+        let mut builder = RunBuilder::moved();
         let debit = builder.replica(G2, 0).posted[1];
         for index in 0..3 {
             change(&mut builder, index, debit);
         }
-        builder.found()
+        builder.failing_checkers()
     };
     assert!(changed(|builder, index, _| builder.replica(G2, index).posted.truncate(1)).contains(&"atomicity"));
     assert!(changed(|builder, index, row| builder.replica(G2, index).posted.push(row)).contains(&"exactly once"));
@@ -143,11 +147,12 @@ fn a_side_that_a_move_loses_doubles_or_leaves_behind_is_found() {
 #[test]
 fn the_target_posts_only_the_side_that_the_source_has_not() {
     let posts = |sides| {
-        let row = |sides| Posted { transfer: transfer(1, 1, 6, 3), sides, posted_at: Date(0), transaction: None };
-        let mut builder = Story::new();
+        let row =
+            |sides| PostedTransfer { transfer: transfer(1, 1, 6, 3), sides, posted_at: Date(0), transaction: None };
+        let mut builder = RunBuilder::new();
         builder.across(transfer(1, 1, 6, 3), 10, 20).applied(G1, 1, 0, Vec::new(), vec![row(Sides::Debit)]);
         builder.shards(G1, true, Some(COMMITTED)).shards(G2, true, None).merged();
-        builder.applied(G2, 4, 0, Vec::new(), vec![row(sides)]).found()
+        builder.applied(G2, 4, 0, Vec::new(), vec![row(sides)]).failing_checkers()
     };
     assert_eq!(posts(Sides::Credit), NOTHING);
     assert_eq!(posts(Sides::Both), ["ownership"]);
@@ -156,7 +161,7 @@ fn the_target_posts_only_the_side_that_the_source_has_not() {
 #[test]
 fn pages_with_a_gap_or_a_repetition_or_without_the_newest_row_are_found() {
     let listed = |newest, pages: &[&[u128]], is_complete: bool| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         for id in 1..=3 {
             builder.within(transfer(id, 1, 2, 1), 10, 20);
         }
@@ -167,7 +172,7 @@ fn pages_with_a_gap_or_a_repetition_or_without_the_newest_row_are_found() {
         };
         let pages = pages.iter().enumerate().map(page).collect();
         builder.history.lists.push(ListRecord { account: AccountId(1), newest, pages });
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!(listed(false, &[&[1], &[], &[2, 3]], true), NOTHING);
     assert_eq!(listed(false, &[&[1], &[2]], false), NOTHING);
@@ -181,36 +186,39 @@ fn pages_with_a_gap_or_a_repetition_or_without_the_newest_row_are_found() {
 }
 
 #[test]
-fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_term_is_found() {
+fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_generation_is_found() {
     let account = account(AccountId(1), 0, 10);
     let id = MoveId { shard: ShardId::NONE, source: G1, ..MoveId::default() };
-    let see = |checker: &mut guests::Guests, (group, shard, term), phase: Option<DeparturePhase>, is_here: bool| {
+    let see = |checker: &mut account_moves::AccountMoves,
+               (group, shard, term),
+               phase: Option<DeparturePhase>,
+               is_here: bool| {
         let mut map = map(false);
         let shard = ShardId(shard);
-        let guests = GuestTally { count: 0, crossings: (term > 1).into() };
-        map.learn([Ownership { shard, term: Term(term), owner: group, guests }]);
+        let guests = MovedAccountTally { count: 0, crossings: (term > 1).into() };
+        map.learn([Ownership { shard, generation: ShardGeneration(term), owner: group, moved_accounts: guests }]);
         let record = phase.map(|phase| Departure {
             id,
             to: Destination::new(G2),
             size: Default::default(),
             phase,
-            term: Term(0),
+            generation: ShardGeneration(0),
         });
         let frozen: Vec<_> = (phase == Some(DeparturePhase::Frozen(1))).then_some((id, account)).into_iter().collect();
         let named = &[(account.id, is_here.then_some(shard))].into();
         let leader = Ballot::default();
-        checker.on_shards(&Shards {
+        checker.on_shards(&ShardsUpdate {
             group,
             map: &map,
             departures: record.as_slice(),
             frozen: &frozen,
-            named,
+            account_shards: named,
             leader,
             at: 50,
         })
     };
     let moved = |phase, has_left: bool, term| {
-        let mut checker = guests::Guests::default();
+        let mut checker = account_moves::AccountMoves::default();
         checker.on_begin(&swarm());
         see(&mut checker, (G1, 0, 2), Some(DeparturePhase::Frozen(1)), true)?;
         see(&mut checker, (G1, 0, 3), phase, !has_left)?;
@@ -225,7 +233,7 @@ fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_term_i
 #[test]
 fn an_opening_balance_moves_only_with_its_account() {
     let judged = |hosts: &[(AccountId, ShardId)], carried: u128| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         for index in 0..3 {
             let totals = &mut builder.replica(G1, index).totals;
             totals.epoch = Epoch(2);
@@ -237,7 +245,7 @@ fn an_opening_balance_moves_only_with_its_account() {
             totals.ledgers[0].received = carried;
         }
         let mut end = builder.end();
-        end.hosts = hosts.iter().copied().collect();
+        end.account_shards = hosts.iter().copied().collect();
         conservation::Conservation.at_end(&end).is_ok()
     };
     let guest = [(AccountId(1), ShardId(1))];

@@ -1,19 +1,19 @@
 //! Takes the end of a real run, and makes one thing in it false at a time.
 
-use drachma_payments::{Amount, Cancellation, Error, Kind};
+use drachma_payments::{Amount, Cancellation, Error, ReceiptKind};
 use drachma_protocol::model::PendingState;
 
 use super::*;
-use crate::history::{CallRecord, Ended};
+use crate::history::{CallRecord, ShopResult};
 use crate::plan::Plan;
 use crate::roles::REAL;
 use crate::run::Simulation;
 use crate::shop::CODE;
-use crate::trace::Keep;
+use crate::trace::TraceRetention;
 
 /// Changes a call or a replica; returns `None` if it has nothing of the kind.
 enum Lie {
-    Call(fn(&mut Ended) -> Option<()>),
+    Call(fn(&mut ShopResult) -> Option<()>),
     Ledger(fn(&mut ReplicaView) -> Option<()>),
 }
 
@@ -21,36 +21,36 @@ const LIES: [(&str, Lie); 8] = [
     (
         "a replay with another date",
         Lie::Call(|ended| {
-            let Ended::Paid(receipt) = ended else { return None };
+            let ShopResult::Paid(receipt) = ended else { return None };
             (receipt.replayed && receipt.at > Date(1)).then(|| receipt.at = Date(1))
         }),
     ),
     (
         "a replay as a conflict",
         Lie::Call(|ended| {
-            let Ended::Paid(receipt) = ended.clone() else { return None };
-            receipt.replayed.then(|| *ended = Ended::Failed(Error::Conflict(Some(receipt))))
+            let ShopResult::Paid(receipt) = ended.clone() else { return None };
+            receipt.replayed.then(|| *ended = ShopResult::Failed(Error::Conflict(Some(receipt))))
         }),
     ),
     (
         "a conflict as a replay",
         Lie::Call(|ended| {
-            let Ended::Failed(Error::Conflict(Some(receipt))) = ended.clone() else { return None };
-            (receipt.outcome == Outcome::Committed).then(|| *ended = Ended::Paid(receipt))
+            let ShopResult::Failed(Error::Conflict(Some(receipt))) = ended.clone() else { return None };
+            (receipt.outcome == Outcome::Committed).then(|| *ended = ShopResult::Paid(receipt))
         }),
     ),
     (
         "a cancel that misses a commit",
         Lie::Call(|ended| {
-            matches!(ended, Ended::Settled(Cancellation::AlreadyCommitted))
-                .then(|| *ended = Ended::Settled(Cancellation::Never(Reason::Cancelled)))
+            matches!(ended, ShopResult::Settled(Cancellation::AlreadyCommitted))
+                .then(|| *ended = ShopResult::Settled(Cancellation::Never(Reason::Cancelled)))
         }),
     ),
     (
         "a lookup with too much reversed",
         Lie::Call(|ended| {
-            let Ended::Found(details) = ended else { return None };
-            let is_payment = details.receipt.kind == Kind::Payment;
+            let ShopResult::Found(details) = ended else { return None };
+            let is_payment = details.receipt.kind == ReceiptKind::Payment;
             details.reversed.iter_mut().flatten().find(|_| is_payment).map(|amount| *amount = Amount::of(1_000_000, 2))
         }),
     ),
@@ -85,7 +85,7 @@ impl Checker for Liar {
         "liar"
     }
 
-    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+    fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {
         use crate::checkers::payments::Payments;
         Payments.at_end(end)?;
         for (what, lie) in LIES {
@@ -97,7 +97,7 @@ impl Checker for Liar {
                 }
                 Lie::Ledger(lie) => groups.values_mut().flatten().filter_map(lie).count(),
             };
-            if lies == 0 || Payments.at_end(&End::new(end.shape, &history, &groups, None)).is_ok() {
+            if lies == 0 || Payments.at_end(&FinalState::new(end.shape, &history, &groups, None)).is_ok() {
                 return Err(format!("{what} passes, in {lies} places"));
             }
         }
@@ -111,6 +111,7 @@ fn every_lie_about_a_payment_is_found() {
     let calm =
         "groups=1,kinds=none,loss=0,members=0,shard-moves=0,upgrade=0,rights=0,stream=0,disasters=0,operations=0";
     let with = format!("{calm},payments=30000,controls=0,safety=3s").parse().unwrap();
-    let outcome = Simulation { checkers: &checkers, ..REAL }.run_plan(&Plan { seed: 1, with }, Keep::NOTHING, u64::MAX);
+    let outcome =
+        Simulation { checkers: &checkers, ..REAL }.run_plan(&Plan { seed: 1, with }, TraceRetention::NOTHING, u64::MAX);
     assert_eq!(outcome.ending.violation().unwrap().text, "all were found");
 }

@@ -12,24 +12,24 @@ const NOTHING: [&str; 0] = [];
 
 #[test]
 fn what_is_stuck_is_found_as_liveness() {
-    let mut builder = Story::new();
+    let mut builder = RunBuilder::new();
     builder.stuck = Some("a client waits");
-    assert_eq!(builder.found(), ["liveness"]);
-    assert_eq!(liveness::Liveness.class(), Class::Liveness);
+    assert_eq!(builder.failing_checkers(), ["liveness"]);
+    assert_eq!(liveness::Liveness.class(), ViolationClass::Liveness);
     builder.stuck = None;
-    assert_eq!(builder.found(), NOTHING);
+    assert_eq!(builder.failing_checkers(), NOTHING);
 }
 
 fn leader(round: u64) -> Ballot {
     Ballot { round, replica: ReplicaId(1) }
 }
 
-fn sends(builder: &mut Story, message: PaxosMessage, bytes: usize, times: usize, at: u64) {
+fn sends(builder: &mut RunBuilder, message: PaxosMessage, bytes: usize, times: usize, at: u64) {
     let from = address(G1, 1, RoleKind::Leader);
     let to = address(G1, 2, RoleKind::Replica);
     let message = Message::Paxos(message);
     builder.happens(move |checker| {
-        (0..times).try_for_each(|_| checker.on_message(&Sent { from, to, message: &message, bytes, at }))
+        (0..times).try_for_each(|_| checker.on_message(&SentMessage { from, to, message: &message, bytes, at }))
     });
 }
 
@@ -40,8 +40,8 @@ fn commit() -> PaxosMessage {
 #[test]
 fn messages_out_of_proportion_to_the_work_are_found() {
     let judge = |requests: usize, messages: usize, is_calm: bool, moves: Option<u64>| {
-        let mut builder = Story::new();
-        builder.swarm.moves = moves;
+        let mut builder = RunBuilder::new();
+        builder.swarm.leader_transfers = moves;
         builder.swarm.network.loss = u64::from(!is_calm);
         builder.happens(move |checker| {
             let read = ReadCall { account: AccountId(1), deadline: Span(1), epoch: Epoch(1) };
@@ -49,7 +49,7 @@ fn messages_out_of_proportion_to_the_work_are_found() {
             (0..requests).try_for_each(|_| checker.on_request(0, &request))
         });
         sends(&mut builder, commit(), 10, messages, 1_000_000);
-        builder.found()
+        builder.failing_checkers()
     };
     let judged = |requests, messages, is_calm| judge(requests, messages, is_calm, None);
     assert_eq!(judged(10, 1_080, true), NOTHING);
@@ -63,17 +63,17 @@ fn messages_out_of_proportion_to_the_work_are_found() {
 #[test]
 fn a_message_longer_than_a_frame_and_a_window_that_does_not_close_are_found() {
     let length = |bytes| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         sends(&mut builder, commit(), bytes, 1, 0);
-        builder.found()
+        builder.failing_checkers()
     };
     let frame = (4 << 20) + (64 << 10);
     assert_eq!((length(frame), length(frame + 1)), (vec![], vec!["bounds"]));
     let window = |slot| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         let accept = Accept { ballot: leader(1), slot: Slot(slot), chosen: Slot(3), entry: Bytes::new() };
         sends(&mut builder, PaxosMessage::Accept(accept), 10, 1, 0);
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!((window(19), window(20)), (vec![], vec!["bounds"]));
 }
@@ -81,15 +81,15 @@ fn a_message_longer_than_a_frame_and_a_window_that_does_not_close_are_found() {
 #[test]
 fn a_log_out_of_proportion_to_the_work_is_found() {
     let judged = |bytes: usize| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         builder.happens(move |checker| {
             let entry = Bytes::from(vec![0; bytes]);
-            let record = Record::Accept(AcceptRecord { slot: Slot(0), chosen: Slot(0), entry });
+            let record = WalRecord::Accept(AcceptRecord { slot: Slot(0), chosen: Slot(0), entry });
             let node = NodeId(1);
             let token = PersistToken(1);
-            checker.on_persist(&Persisted { node, group: G1, token, records: &[record] })
+            checker.on_persist(&LogWrite { node, group: G1, token, records: &[record] })
         });
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!((judged(90_000), judged(90_001)), (vec![], vec!["bounds"]));
 }
@@ -97,13 +97,13 @@ fn a_log_out_of_proportion_to_the_work_is_found() {
 #[test]
 fn more_that_waits_than_was_asked_for_is_found() {
     let judged = |waiting| {
-        let mut builder = Story::new();
+        let mut builder = RunBuilder::new();
         let totals = Totals { waiting, ..totals(0) };
         builder.happens(move |checker| {
-            let state = Some(State { totals: &totals, time: LogTime(0), date: Date(0) });
+            let state = Some(AppliedState { totals: &totals, time: LogTime(0), date: Date(0) });
             let node = NodeId(1);
             let at = Slot(0);
-            checker.on_applied(&Applied {
+            checker.on_applied(&AppliedEntries {
                 node,
                 group: G1,
                 from: at,
@@ -114,7 +114,7 @@ fn more_that_waits_than_was_asked_for_is_found() {
                 state,
             })
         });
-        builder.found()
+        builder.failing_checkers()
     };
     assert_eq!((judged(0), judged(1)), (vec![], vec!["bounds"]));
 }

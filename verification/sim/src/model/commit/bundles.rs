@@ -9,13 +9,13 @@ use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::bundle::TxnBundleReply;
 use drachma_protocol::message::command::{Command, Verdict};
-use drachma_protocol::model::{Operation, Outcome, Pend, Reason, Transaction, Transfer, TxnName};
+use drachma_protocol::model::{Operation, Outcome, PlaceHold, Reason, Transaction, Transfer, TxnName};
 
 use super::node::{Answer, GROUPS, transfer};
-use super::{Commit, State, VOTES_ARE_APPLIED};
+use super::{CommitModel, State, VOTES_ARE_APPLIED};
 use crate::model::Options;
 use crate::model::explore::Sometimes;
-use crate::model::shared::Shared;
+use crate::model::shared::Hashed;
 
 /// The numbers of the transactions that the properties name.
 const PAYMENT: usize = 0;
@@ -48,8 +48,8 @@ pub(super) fn transaction(number: u8) -> Transaction {
     match usize::from(number) {
         PAYMENT => of_legs(&[leg(1, 3, 6), leg(1, 5, 1)]).named("t1@~1".parse::<TxnName>().expect("a valid name")),
         HOLD => {
-            let pend = Pend { transfer: Transfer { id, ..leg(2, 4, 6) }, timeout: None };
-            Transaction::of_chain(vec![Operation::Pend(pend)])
+            let pend = PlaceHold { transfer: Transfer { id, ..leg(2, 4, 6) }, timeout: None };
+            Transaction::of_chain(vec![Operation::Hold(pend)])
         }
         OVERDRAFT => of_legs(&[leg(1, 5, 1), leg(6, 1, 11)]),
         _ => of_legs(&[leg(2, 4, 6)]),
@@ -58,24 +58,24 @@ pub(super) fn transaction(number: u8) -> Transaction {
 
 impl State {
     /// The number of groups that are not lost. They come first.
-    pub(super) fn living(&self) -> usize {
-        if self.spent.lost { THIRD } else { self.groups.len() }
+    pub(super) fn live_groups(&self) -> usize {
+        if self.usage.lost { THIRD } else { self.groups.len() }
     }
 
     /// Loses the third group. Only its ledger stays, for the properties.
-    pub(super) fn lose(&mut self) {
-        self.spent.lost = true;
+    pub(super) fn lose_third_group(&mut self) {
+        self.usage.lost = true;
         let group = &mut self.groups[THIRD];
         group.pending = Vec::new();
         group.deposed = None;
         for node in self.nodes[2 * THIRD..].iter_mut() {
-            *node = Shared::new(node.restarted());
+            *node = Hashed::new(node.restarted());
         }
         self.network.retain(|packet| packet.to.group != GROUPS[THIRD]);
     }
 
     fn outcome(&self, group: usize, number: usize) -> Option<Outcome> {
-        self.groups[group].books.sides[number].0
+        self.groups[group].applied.sides[number].0
     }
 
     fn has_committed(&self, group: usize, number: usize) -> bool {
@@ -83,7 +83,7 @@ impl State {
     }
 
     fn holds(&self, group: usize, number: usize) -> bool {
-        self.groups[group].books.sides[number].1
+        self.groups[group].applied.sides[number].1
     }
 
     fn has_reply(&self, is: fn(&TxnBundleReply) -> bool) -> bool {
@@ -92,7 +92,7 @@ impl State {
 }
 
 /// What must always hold, besides the properties of `commit`.
-pub(super) fn always(model: &Commit) -> Vec<Property<Commit>> {
+pub(super) fn always(model: &CommitModel) -> Vec<Property<CommitModel>> {
     let mut always =
         vec![Property::always("a transaction needs only its own groups", |_, state: &State| ends_alone(state))];
     if model.setup.timestamps {
@@ -104,7 +104,7 @@ pub(super) fn always(model: &Commit) -> Vec<Property<Commit>> {
 /// Once nothing is in flight, the hold has committed in both its groups, whatever has become of the payment and the
 /// third group. Only a lost message or a failover takes a timer to repair, and only a timer ends the hold early.
 fn ends_alone(state: &State) -> bool {
-    let is_undisturbed = (state.spent.drops, state.spent.failures, state.spent.timers) == (0, 0, 0);
+    let is_undisturbed = (state.usage.drops, state.usage.failures, state.usage.timers) == (0, 0, 0);
     let is_due = is_undisturbed && state.is_quiet() && state.clients.get(HOLD).is_some_and(|client| client.sends > 0);
     !is_due || PARTICIPANTS[HOLD].iter().all(|group| state.has_committed(*group, HOLD))
 }
@@ -112,9 +112,9 @@ fn ends_alone(state: &State) -> bool {
 /// No commit has an earlier date or a lower timestamp than a vote for it. All its participants still hold it in the
 /// state right after the decision.
 fn decisions_follow_votes(state: &State) -> bool {
-    let mut records = state.groups[0].books.ledger.view().coordinated();
+    let mut records = state.groups[0].applied.ledger.view().coordinated();
     records.retain(|record| record.verdict == Some(Verdict::Commit));
-    state.groups.iter().flat_map(|group| group.books.ledger.view().in_doubt()).all(|held| {
+    state.groups.iter().flat_map(|group| group.applied.ledger.view().in_doubt()).all(|held| {
         let mut decided = records.iter().filter(|record| (record.txn, record.attempt) == (held.txn, held.attempt));
         decided.all(|record| record.at.latest(held.since) == record.at)
     })
@@ -132,13 +132,13 @@ fn cancel_has_won(state: &State) -> bool {
 }
 
 /// What should happen, and the bounds that it needs.
-pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
-    let two = |one: Sometimes<Commit>| one.needs("--commands 2", bounds.commands > 1);
-    let three = |one: Sometimes<Commit>| one.needs("--commands 3", bounds.commands > 2);
-    let lost = |one: Sometimes<Commit>| two(one).needs("--lost 1", bounds.lost);
+pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
+    let two = |one: Sometimes<CommitModel>| one.needs("--commands 2", bounds.commands > 1);
+    let three = |one: Sometimes<CommitModel>| one.needs("--commands 3", bounds.commands > 2);
+    let lost = |one: Sometimes<CommitModel>| two(one).needs("--lost 1", bounds.lost);
     let may_be_late = bounds.locked_account || bounds.duplicates > 0 || bounds.elections > 0;
     vec![
-        three(Sometimes::new("every group logs a bundle", |_, state: &State| state.spent.bundled == [true; 3])),
+        three(Sometimes::new("every group logs a bundle", |_, state: &State| state.usage.bundled == [true; 3])),
         two(Sometimes::new("several votes travel together", |_, state: &State| {
             state.has_reply(|reply| reply.yes.len() > 1)
         })),
@@ -157,14 +157,16 @@ pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
             .needs("--cancels 1", bounds.cancels > 0),
         lost(Sometimes::new("the hold commits while the payment waits for a lost group", |_, state: &State| {
             let waits = state.outcome(0, PAYMENT).is_none() && state.holds(1, PAYMENT);
-            state.spent.lost && state.is_quiet() && waits && state.has_committed(1, HOLD)
+            state.usage.lost && state.is_quiet() && waits && state.has_committed(1, HOLD)
         })),
         lost(Sometimes::new("the payment commits with the vote of a lost group", |_, state: &State| {
-            state.spent.lost && state.holds(THIRD, PAYMENT) && state.has_committed(1, PAYMENT)
+            state.usage.lost && state.holds(THIRD, PAYMENT) && state.has_committed(1, PAYMENT)
         })),
-        two(Sometimes::new("an outcome follows its response", |_, state: &State| state.spent.told_late))
+        two(Sometimes::new("an outcome follows its response", |_, state: &State| state.usage.answered_late))
             .needs("--locked-account", may_be_late),
-        two(Sometimes::new("a new coordinator decides", |_, state: &State| state.groups[0].books.decided_for_another))
-            .needs("--elections 1", bounds.elections > 0),
+        two(Sometimes::new("a new coordinator decides", |_, state: &State| {
+            state.groups[0].applied.decided_for_another
+        }))
+        .needs("--elections 1", bounds.elections > 0),
     ]
 }

@@ -7,21 +7,21 @@ use std::fmt;
 
 use drachma_protocol::ids::{Ballot, GroupId, Incarnation, ReplicaId};
 use drachma_protocol::ledger::Ledger;
-use drachma_protocol::message::client::Why;
-use drachma_protocol::message::command::{Content, Entry, FORMAT, LeaderStart};
+use drachma_protocol::message::client::RefusalReason;
+use drachma_protocol::message::command::{Entry, EntryContent, FORMAT, LeaderStart};
 use drachma_protocol::message::local::Serve;
 use drachma_protocol::message::operator::AccountsCall;
-use drachma_protocol::message::output::{ClientOutput, CommandResult, Output, TxnOutput};
+use drachma_protocol::message::output::{ApplyOutput, ClientOutput, CommandResult, TxnOutput};
 use drachma_protocol::model::{Member, Operation, Outcome};
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::moves::Holdings;
+use super::moves::ShardState;
 use super::node::{Answer, BALANCE, GROUPS, Setup, answer_of, node_id};
 
 /// The applied state of a group, with what the properties need to know of it.
 #[derive(Clone)]
-pub(super) struct Books {
+pub(super) struct ModelLedger {
     pub(super) group: GroupId,
     pub(super) ledger: Ledger,
     /// Per transfer or transaction: its outcome here, and whether it is held here after a yes to another group.
@@ -42,12 +42,12 @@ pub(super) struct Books {
     pub(super) tried_again: bool,
     /// The balances are those of the committed transfers and holds, each applied once, and none is overdrawn.
     pub(super) balanced: bool,
-    pub(super) holdings: Holdings,
+    pub(super) shard_state: ShardState,
 }
 
 /// The results of an entry.
 #[derive(Default)]
-pub(super) struct Results {
+pub(super) struct EntryResults {
     pub(super) events: Vec<TxnOutput>,
     /// The final response to a cancellation or to a transfer within the group, if the entry has one and gives it at
     /// once.
@@ -57,7 +57,7 @@ pub(super) struct Results {
 }
 
 /// The ledger determines all other fields.
-impl fmt::Debug for Books {
+impl fmt::Debug for ModelLedger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.ledger.fmt(f)
     }
@@ -68,13 +68,13 @@ pub(super) fn ballot(round: u64, leader: usize) -> Ballot {
     Ballot { round, replica: ReplicaId(leader as u32 % 2 + 1) }
 }
 
-impl Books {
+impl ModelLedger {
     /// A group before its first entry.
-    pub(super) fn new(group: usize, setup: Setup) -> Books {
-        Books::of(GROUPS[group], Ledger::with_parts(1, &setup.genesis(GROUPS[group]), 1), setup)
+    pub(super) fn new(group: usize, setup: Setup) -> ModelLedger {
+        ModelLedger::of(GROUPS[group], Ledger::with_parts(1, &setup.genesis(GROUPS[group]), 1), setup)
     }
 
-    fn of(group: GroupId, ledger: Ledger, setup: Setup) -> Books {
+    fn of(group: GroupId, ledger: Ledger, setup: Setup) -> ModelLedger {
         let in_doubt = ledger.view().in_doubt();
         let coordinated = ledger.view().coordinated();
         let side = |number| {
@@ -90,7 +90,7 @@ impl Books {
             && coordinated.iter().all(|record| record.verdict.is_some())
             && ledger.view().next_expiry().is_none()
             && ledger.view().next_due().is_none();
-        Books {
+        ModelLedger {
             group,
             sides: (0..setup.commands).map(side).collect(),
             holds_after_outcome: in_doubt.iter().any(|held| ledger.view().outcome(held.txn).is_some()),
@@ -102,13 +102,13 @@ impl Books {
                 || ledger.bundles().ends().iter().any(|end| end.id.ballot < leader),
             tried_again: coordinated.iter().any(|record| record.attempt.number > 1),
             balanced: is_balanced(&ledger, setup),
-            holdings: Holdings::of(&ledger, setup.commands),
+            shard_state: ShardState::of(&ledger, setup.commands),
             ledger,
         }
     }
 
     /// Applies an entry; returns its results.
-    pub(super) fn apply(&self, time: LogTime, content: Content, setup: Setup) -> (Books, Results) {
+    pub(super) fn apply(&self, time: LogTime, content: EntryContent, setup: Setup) -> (ModelLedger, EntryResults) {
         let mut ledger = self.ledger.clone();
         // At so late a date all timestamps are the greatest one, so the order of changes adds no states. Where
         // timestamps count, each group is ahead of the one before, so that a decision is only late enough because of
@@ -120,35 +120,42 @@ impl Books {
         let mut outputs = Vec::new();
         ledger.begin(ledger.applied(), entry);
         while !ledger.apply(usize::MAX, &mut outputs) {}
-        let mut results = Results::default();
+        let mut results = EntryResults::default();
         for output in outputs {
             match output {
-                Output::Txn(event) => results.events.push(event),
-                Output::Client(ClientOutput { result: CommandResult::Transfers { items, waiting: 0 }, .. }) => {
+                ApplyOutput::Txn(event) => results.events.push(event),
+                ApplyOutput::Client(ClientOutput {
+                    result: CommandResult::Transfers { items, waiting: 0 }, ..
+                }) => {
                     results.answer = answer_of(&items);
                 }
-                Output::Client(ClientOutput { result: CommandResult::Outcome(outcome), .. }) => {
+                ApplyOutput::Client(ClientOutput { result: CommandResult::Outcome(outcome), .. }) => {
                     results.answer =
                         Some(if outcome == Outcome::Committed { Answer::Committed } else { Answer::Rejected });
                 }
-                Output::Client(ClientOutput { result: CommandResult::Refused(Why::Overloaded), .. }) => {
+                ApplyOutput::Client(ClientOutput {
+                    result: CommandResult::Refused(RefusalReason::Overloaded), ..
+                }) => {
                     results.is_deferred = true;
                 }
-                Output::Client(_) | Output::Read(..) | Output::ReadExpired(_) | Output::Catalog(..) => {}
+                ApplyOutput::Client(_)
+                | ApplyOutput::Read(..)
+                | ApplyOutput::ReadExpired(_)
+                | ApplyOutput::Catalog(..) => {}
             }
         }
-        (Books::of(self.group, ledger, setup), results)
+        (ModelLedger::of(self.group, ledger, setup), results)
     }
 
     /// The first entry of a leader. The group's very first entry also names its members.
-    pub(super) fn start(&self, group: usize, ballot: Ballot) -> Content {
+    pub(super) fn start(&self, group: usize, ballot: Ballot) -> EntryContent {
         let member = |place: usize| Member {
             replica: ReplicaId(place as u32 + 1),
             node: node_id(2 * group + place),
             incarnation: Incarnation(place as u128 + 1),
         };
         let members = self.ledger.view().members().is_none().then(|| vec![member(0), member(1)]);
-        Content::LeaderStart(LeaderStart {
+        EntryContent::LeaderStart(LeaderStart {
             ballot,
             members,
             capacity: drachma_protocol::message::command::Capacity::default(),
@@ -161,14 +168,14 @@ impl Books {
             ballot: self.ledger.view().leader(),
             time: self.ledger.time(),
             date: self.ledger.date(),
-            counter: self.ledger.view().counter(),
+            counter: self.ledger.view().age_counter(),
             map: self.ledger.view().map().clone(),
             coordinated: self.ledger.view().coordinated(),
             in_doubt: self.ledger.view().in_doubt(),
             bundles: [true, false].map(|own| self.ledger.bundles().prepared(self.group, own)).concat(),
             bundle_ends: self.ledger.bundles().ends(),
             departures: self.ledger.view().departures(),
-            level: FORMAT,
+            format_version: FORMAT,
         }
     }
 }
@@ -180,7 +187,7 @@ fn is_balanced(ledger: &Ledger, setup: Setup) -> bool {
     for operation in (0..setup.commands).filter(is_committed).flat_map(|number| setup.operations(number)) {
         match operation {
             Operation::Transfer(transfer) => posted.push(transfer),
-            Operation::Pend(hold) => pending.push(hold.transfer),
+            Operation::Hold(hold) => pending.push(hold.transfer),
             _ => unreachable!("the models only transfer and hold"),
         }
     }

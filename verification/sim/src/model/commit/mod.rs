@@ -23,7 +23,7 @@ use stateright::{Model, Property};
 
 use drachma_protocol::ids::{Attempt, TxnId};
 use drachma_protocol::message::TxnMessage;
-use drachma_protocol::message::command::{Bundle, BundleEnd, Command, Content};
+use drachma_protocol::message::command::{Bundle, BundleEnd, Command, EntryContent};
 use drachma_protocol::message::moves::MoveOrder;
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::txn::{Vote, VoteKind};
@@ -32,34 +32,34 @@ use drachma_protocol::time::{LogTime, Moment, Time};
 
 use super::explore::{self, Sometimes};
 use super::network::{Envelope, Network};
-use super::shared::{Memo, Shared, digest};
-use super::{Broken, Name, Options, Rule, panic_text};
-use group::{Books, Results, ballot};
-use moves::{Copying, Facts};
-use node::{Answer, GROUPS, Node, Said, Setup, Stimulus, cancel, closing, create_account};
+use super::shared::{Hashed, Memo, digest};
+use super::{ModelName, Options, Rule, RuleViolation, panic_text};
+use group::{EntryResults, ModelLedger, ballot};
+use moves::{ActiveExport, PermanentFacts};
+use node::{Answer, GROUPS, Node, NodeEffect, NodeInput, Setup, cancel, closing, create_account};
 
-type Letter = Shared<Envelope<TxnMessage>>;
-type Turn = (Shared<Node>, Arc<Vec<Said>>, Option<String>);
-type Applied = (Shared<Books>, Arc<Results>, Option<String>);
+type Packet = Hashed<Envelope<TxnMessage>>;
+type StepResult = (Hashed<Node>, Arc<Vec<NodeEffect>>, Option<String>);
+type ApplyResult = (Hashed<ModelLedger>, Arc<EntryResults>, Option<String>);
 
 /// The most timers that may fire until all transactions have ended.
-const PATIENCE: usize = 100;
+const MAX_TIMER_ROUNDS: usize = 100;
 
 /// One group.
 #[derive(Clone, Debug, Hash, PartialEq)]
 struct Group {
-    books: Shared<Books>,
+    applied: Hashed<ModelLedger>,
     leader: usize,
     /// A deposed leader that does not know it yet.
     deposed: Option<usize>,
     round: u64,
     /// A log time, and the time of the leader's clock that it belongs to.
     clock: (LogTime, Time),
-    pending: Vec<Shared<Vec<Command>>>,
+    pending: Vec<Hashed<Vec<Command>>>,
     /// Every yes vote that an applied entry has produced here. Kept only for the invariant about it.
     voted: BTreeSet<(TxnId, Attempt)>,
     /// What the replica of its leader reads of a shard that leaves.
-    copying: Option<Shared<Copying>>,
+    copying: Option<Hashed<ActiveExport>>,
 }
 
 /// A client with its transfer or transaction.
@@ -67,17 +67,17 @@ struct Group {
 struct Client {
     sends: u8,
     /// The node that must answer it.
-    waits: Option<usize>,
+    waits_for: Option<usize>,
     answer: Option<Answer>,
     /// If shards move: the groups that it has asked.
     asked: [bool; 2],
     /// It has got two different final responses.
-    is_confused: bool,
+    has_conflicting_answers: bool,
 }
 
 /// How much of each bound has been used, and events that the `Sometimes` properties look for.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
-struct Spent {
+struct Usage {
     failures: u8,
     crashes: u8,
     duplicates: u8,
@@ -86,9 +86,9 @@ struct Spent {
     orders: u8,
     /// The other group's epoch that each node has heard of.
     heard: [u8; 4],
-    told_again: bool,
+    vote_repeated: bool,
     /// A group has lost its leader while it held something for the other one.
-    held_over: bool,
+    failed_over_in_doubt: bool,
     /// The late account exists.
     created: bool,
     /// The locked account is free.
@@ -101,27 +101,27 @@ struct Spent {
     /// The groups that have applied a bundle of transactions.
     bundled: [bool; 3],
     /// An outcome has followed the response that had left it out.
-    told_late: bool,
+    answered_late: bool,
 }
 
 /// A state of the model.
 #[derive(Clone, Debug, Hash, PartialEq)]
 pub(super) struct State {
     groups: Vec<Group>,
-    nodes: Vec<Shared<Node>>,
+    nodes: Vec<Hashed<Node>>,
     network: Network<TxnMessage>,
     clients: Vec<Client>,
-    spent: Spent,
-    facts: Facts,
-    broken: Option<Broken>,
+    usage: Usage,
+    facts: PermanentFacts,
+    violation: Option<RuleViolation>,
 }
 
 /// One step of the model.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
-    Deliver(Letter),
-    Duplicate(Letter),
-    Drop(Letter),
+    Deliver(Packet),
+    Duplicate(Packet),
+    Drop(Packet),
     /// The first proposal in the queue is chosen and applied.
     Choose(usize),
     /// The leader fails, and this many proposals in the queue are adopted. It crashes, or continues without knowing.
@@ -157,20 +157,20 @@ pub(super) enum Action {
 }
 
 /// The model with its bounds.
-pub(super) struct Commit {
+pub(super) struct CommitModel {
     options: Options,
     setup: Setup,
     initial: State,
-    turns: Memo<Turn>,
-    entries: Memo<Applied>,
-    pieces: Memo<moves::Made>,
+    step_cache: Memo<StepResult>,
+    apply_cache: Memo<ApplyResult>,
+    piece_cache: Memo<moves::PieceResult>,
 }
 
-impl Commit {
-    pub(super) fn new(name: Name, options: &Options) -> Commit {
+impl CommitModel {
+    pub(super) fn new(name: ModelName, options: &Options) -> CommitModel {
         let commands = options.commands;
-        let moves = name == Name::Move;
-        let general = name == Name::Bundles;
+        let moves = name == ModelName::Move;
+        let general = name == ModelName::Bundles;
         let setup = Setup {
             commands,
             funded: match (general, options.late_account) {
@@ -186,7 +186,7 @@ impl Commit {
             timestamps: options.invariants.iter().any(|name| name == bundles::DECISIONS_FOLLOW_VOTES),
         };
         let group = |index: usize| Group {
-            books: Shared::new(Books::new(index, setup)),
+            applied: Hashed::new(ModelLedger::new(index, setup)),
             leader: 2 * index,
             deposed: None,
             round: 0,
@@ -197,28 +197,35 @@ impl Commit {
         };
         let empty = State {
             groups: (0..setup.groups()).map(group).collect(),
-            nodes: (0..2 * setup.groups()).map(|index| Shared::new(Node::new(index, setup))).collect(),
+            nodes: (0..2 * setup.groups()).map(|index| Hashed::new(Node::new(index, setup))).collect(),
             network: Network::new(),
             clients: vec![Client::default(); usize::from(commands)],
-            spent: Spent::default(),
-            facts: Facts::default(),
-            broken: None,
+            usage: Usage::default(),
+            facts: PermanentFacts::default(),
+            violation: None,
         };
         let turns = Memo::new();
         let entries = Memo::new();
         let pieces = Memo::new();
-        let mut model = Commit { options: options.clone(), setup, initial: empty.clone(), turns, entries, pieces };
+        let mut model = CommitModel {
+            options: options.clone(),
+            setup,
+            initial: empty.clone(),
+            step_cache: turns,
+            apply_cache: entries,
+            piece_cache: pieces,
+        };
         model.initial = empty;
         for group in 0..setup.groups() {
             let mut state = model.initial.clone();
-            model.lead(&mut state, group, 2 * group);
+            model.elect(&mut state, group, 2 * group);
             model.initial = state;
         }
         if options.locked_account {
             let mut state = model.initial.clone();
             let [prepare, _] = closing(setup);
-            model.put_first(&mut state, vec![prepare]);
-            assert!(!state.groups[1].books.ledger.view().in_doubt().is_empty(), "the attempt holds the account");
+            model.apply_ahead(&mut state, vec![prepare]);
+            assert!(!state.groups[1].applied.ledger.view().in_doubt().is_empty(), "the attempt holds the account");
             // Its vote would only add states.
             state.network = Network::new();
             model.initial = state;
@@ -227,61 +234,61 @@ impl Commit {
     }
 
     /// Runs a node on an input, and carries out the effects.
-    fn give(&self, state: &mut State, index: usize, input: &Stimulus) {
+    fn step_node(&self, state: &mut State, index: usize, input: &NodeInput) {
         let node = &state.nodes[index];
         let input_digest = match input {
-            Stimulus::Letter(packet) => packet.digest(),
+            NodeInput::Packet(packet) => packet.digest(),
             other => digest(other),
         };
-        let (node, effects, panic) = self.turns.get(digest(&(node.digest(), input_digest)), || {
+        let (node, effects, panic) = self.step_cache.get(digest(&(node.digest(), input_digest)), || {
             let step = || {
                 let mut next = (**node).clone();
-                let effects = next.take(input);
+                let effects = next.handle(input);
                 (next, effects)
             };
             match catch_unwind(AssertUnwindSafe(step)) {
-                Ok((next, effects)) => (Shared::new(next), Arc::new(effects), None),
+                Ok((next, effects)) => (Hashed::new(next), Arc::new(effects), None),
                 Err(panic) => (node.clone(), Arc::default(), Some(panic_text(panic.as_ref()))),
             }
         });
         state.nodes[index] = node;
         if let Some(text) = panic {
-            state.breaks(text);
+            state.record_violation(text);
         }
-        let living = state.living();
+        let living = state.live_groups();
         let group = &mut state.groups[index / 2];
         for effect in effects.iter() {
             match effect {
-                Said::Send(packet) if index_of(packet) / 2 >= living => {}
-                Said::Send(packet) => state.network.add(packet.clone()),
-                Said::Propose(commands) if group.leader == index => group.pending.push(commands.clone()),
-                Said::Pull(pull) if group.leader == index => group.pull(*pull),
-                Said::Propose(_) | Said::Pull(_) => {} // Its leader role no longer leads.
-                Said::Answer(number, answer) => state.clients[usize::from(*number)].take(*answer),
-                Said::Late(number, answer) => {
-                    state.spent.told_late |= answer.is_some();
-                    state.clients[usize::from(*number)].take(*answer);
+                NodeEffect::Send(packet) if index_of(packet) / 2 >= living => {}
+                NodeEffect::Send(packet) => state.network.add(packet.clone()),
+                NodeEffect::Propose(commands) if group.leader == index => group.pending.push(commands.clone()),
+                NodeEffect::Pull(pull) if group.leader == index => group.pull(*pull),
+                NodeEffect::Propose(_) | NodeEffect::Pull(_) => {} // Its leader role no longer leads.
+                NodeEffect::Answer(number, answer) => state.clients[usize::from(*number)].on_response(*answer),
+                NodeEffect::Late(number, answer) => {
+                    state.usage.answered_late |= answer.is_some();
+                    state.clients[usize::from(*number)].on_response(*answer);
                 }
             }
         }
     }
 
     /// Chooses and applies an entry; returns its results.
-    fn apply(&self, state: &mut State, index: usize, time: LogTime, content: Content) -> Arc<Results> {
-        let books = &state.groups[index].books;
+    fn apply(&self, state: &mut State, index: usize, time: LogTime, content: EntryContent) -> Arc<EntryResults> {
+        let books = &state.groups[index].applied;
         let key = digest(&(books.digest(), time, &content));
-        let (books, events, panic) = self.entries.get(key, || {
+        let (books, events, panic) = self.apply_cache.get(key, || {
             let step = || books.apply(time, content.clone(), self.setup);
             match catch_unwind(AssertUnwindSafe(step)) {
-                Ok((next, events)) => (Shared::new(next), Arc::new(events), None),
+                Ok((next, events)) => (Hashed::new(next), Arc::new(events), None),
                 Err(panic) => (books.clone(), Arc::default(), Some(panic_text(panic.as_ref()))),
             }
         });
-        if let Content::Commands(commands) = &content {
-            state.spent.bundled[index] |= commands.iter().any(|command| matches!(command, Command::TxnBundle(_)));
+        if let EntryContent::Commands(commands) = &content {
+            state.usage.bundled[index] |= commands.iter().any(|command| matches!(command, Command::TxnBundle(_)));
         }
         let group = &mut state.groups[index];
-        group.books = books;
+        group.applied = books;
         if self.keeps_votes() {
             group.keep_votes(&events.events);
         }
@@ -289,74 +296,74 @@ impl Commit {
             state.note_facts(index);
         }
         if let Some(text) = panic {
-            state.breaks(text);
+            state.record_violation(text);
         }
         events
     }
 
     /// A node is elected, and its first entry applied.
-    fn lead(&self, state: &mut State, index: usize, leader: usize) {
+    fn elect(&self, state: &mut State, index: usize, leader: usize) {
         let group = &mut state.groups[index];
         group.round += 1;
         group.leader = leader;
         group.copying = None;
-        let content = group.books.start(index, ballot(group.round, leader));
+        let content = group.applied.start(index, ballot(group.round, leader));
         self.apply(state, index, LogTime(0), content);
         let group = &mut state.groups[index];
-        group.clock = (group.books.ledger.time(), state.nodes[leader].now);
-        let serve = Box::new(group.books.serve());
-        self.give(state, leader, &Stimulus::Serve(serve));
+        group.clock = (group.applied.ledger.time(), state.nodes[leader].now);
+        let serve = Box::new(group.applied.serve());
+        self.step_node(state, leader, &NodeInput::Serve(serve));
     }
 
     fn choose(&self, state: &mut State, index: usize) {
         let commands = state.groups[index].pending.remove(0);
         let time = state.log_time(index);
-        let epoch = state.groups[index].books.ledger.view().map().epoch;
-        let results = self.apply(state, index, time, Content::Commands((*commands).clone()));
-        let Group { books, leader, .. } = state.groups[index].clone();
+        let epoch = state.groups[index].applied.ledger.view().map().epoch;
+        let results = self.apply(state, index, time, EntryContent::Commands((*commands).clone()));
+        let Group { applied: books, leader, .. } = state.groups[index].clone();
         if books.ledger.view().map().epoch != epoch {
-            self.give(state, leader, &Stimulus::Owners(books.ledger.view().map().moved()));
+            self.step_node(state, leader, &NodeInput::Owners(books.ledger.view().map().moved()));
         }
         if let [Command::Client(submission)] = commands.as_slice() {
-            state.clients[submission.command.sequence as usize].take(results.answer);
+            state.clients[submission.command.sequence as usize].on_response(results.answer);
         }
         if let [Command::Cancel(_)] = commands.as_slice() {
-            state.spent.cancel_deferred |= results.is_deferred;
-            state.clients[0].learn(results.answer);
+            state.usage.cancel_deferred |= results.is_deferred;
+            state.clients[0].record_answer(results.answer);
         }
-        self.pass_on(state, index, &results.events);
+        self.notify_leader(state, index, &results.events);
     }
 
     /// The second group applies an entry before those that its leader has proposed.
-    fn put_first(&self, state: &mut State, commands: Vec<Command>) {
-        state.groups[1].pending.insert(0, Shared::new(commands));
+    fn apply_ahead(&self, state: &mut State, commands: Vec<Command>) {
+        state.groups[1].pending.insert(0, Hashed::new(commands));
         self.choose(state, 1);
     }
 
-    fn pass_on(&self, state: &mut State, index: usize, events: &[TxnOutput]) {
+    fn notify_leader(&self, state: &mut State, index: usize, events: &[TxnOutput]) {
         if !events.is_empty() {
             let leader = state.groups[index].leader;
-            self.give(state, leader, &Stimulus::Events(events.to_vec()));
+            self.step_node(state, leader, &NodeInput::Events(events.to_vec()));
         }
     }
 
-    fn fail(&self, state: &mut State, index: usize, adopted: usize, crash: bool) {
+    fn fail_over(&self, state: &mut State, index: usize, adopted: usize, crash: bool) {
         let old = state.groups[index].leader;
         let pending = std::mem::take(&mut state.groups[index].pending);
         for commands in pending.into_iter().take(adopted) {
             let time = state.log_time(index);
-            self.apply(state, index, time, Content::Commands((*commands).clone()));
+            self.apply(state, index, time, EntryContent::Commands((*commands).clone()));
         }
         if crash {
-            state.nodes[old] = Shared::new(state.nodes[old].restarted());
-            for client in state.clients.iter_mut().filter(|client| client.waits == Some(old)) {
-                client.waits = None;
+            state.nodes[old] = Hashed::new(state.nodes[old].restarted());
+            for client in state.clients.iter_mut().filter(|client| client.waits_for == Some(old)) {
+                client.waits_for = None;
             }
         }
         state.groups[index].deposed = (!crash).then_some(old);
-        let mut sides = state.groups[index].books.sides.iter().enumerate();
-        state.spent.held_over |= sides.any(|(number, side)| side.1 && self.home(number) != index);
-        self.lead(state, index, old ^ 1);
+        let mut sides = state.groups[index].applied.sides.iter().enumerate();
+        state.usage.failed_over_in_doubt |= sides.any(|(number, side)| side.1 && self.home(number) != index);
+        self.elect(state, index, old ^ 1);
     }
 
     /// The group that coordinates a transfer or transaction.
@@ -370,9 +377,9 @@ impl Commit {
         for number in self.setup.request(number) {
             let client = &mut state.clients[usize::from(number)];
             client.sends = client.sends + 1;
-            client.waits = Some(leader);
+            client.waits_for = Some(leader);
         }
-        self.give(state, leader, &Stimulus::Request(number));
+        self.step_node(state, leader, &NodeInput::Request(number));
     }
 
     /// The requests that clients may send, each by its first number.
@@ -382,7 +389,7 @@ impl Commit {
             let home = self.home(usize::from(*number));
             client.answer.is_none()
                 && client.sends <= self.options.retries
-                && client.waits != Some(state.groups[home].leader)
+                && client.waits_for != Some(state.groups[home].leader)
         };
         let open = (0..self.setup.commands).filter(is_open);
         let mut requests: Vec<_> = open.map(|number| self.setup.request(number).start).into_iter().collect();
@@ -390,31 +397,31 @@ impl Commit {
         requests
     }
 
-    fn learn(&self, state: &mut State, index: usize) {
+    fn notify_deposed(&self, state: &mut State, index: usize) {
         let group = &mut state.groups[index];
         let leader = node::node_id(group.leader);
         if let Some(old) = group.deposed.take() {
-            self.give(state, old, &Stimulus::Follow(leader));
+            self.step_node(state, old, &NodeInput::Follow(leader));
         }
     }
 
     fn expire(&self, state: &mut State, index: usize) {
-        let time = state.groups[index].books.ledger.view().next_expiry().unwrap_or_default();
-        let results = self.apply(state, index, time, Content::Commands(Vec::new()));
-        self.pass_on(state, index, &results.events);
+        let time = state.groups[index].applied.ledger.view().next_expiry().unwrap_or_default();
+        let results = self.apply(state, index, time, EntryContent::Commands(Vec::new()));
+        self.notify_leader(state, index, &results.events);
     }
 
     /// Delivers, chooses and learns everything until nothing is in doubt. False if that does not end. Decisions that a
     /// lost group cannot acknowledge may stay.
     fn comes_to_rest(&self, state: &State) -> bool {
         let mut state = state.clone();
-        let living = state.living();
-        for _ in 0..PATIENCE {
+        let living = state.live_groups();
+        for _ in 0..MAX_TIMER_ROUNDS {
             for group in 0..living {
-                self.learn(&mut state, group);
+                self.notify_deposed(&mut state, group);
             }
             while let Some(packet) = state.network.pop() {
-                self.give(&mut state, index_of(&packet), &Stimulus::Letter(packet));
+                self.step_node(&mut state, index_of(&packet), &NodeInput::Packet(packet));
             }
             for group in 0..living {
                 while !state.groups[group].pending.is_empty() {
@@ -425,16 +432,17 @@ impl Commit {
             if !state.is_quiet() {
                 continue;
             }
-            let rests = |group: &Group| if state.spent.lost { group.books.holds_nothing } else { group.books.at_rest };
+            let rests =
+                |group: &Group| if state.usage.lost { group.applied.holds_nothing } else { group.applied.at_rest };
             if state.groups[..living].iter().all(rests) && state.has_no_move() {
-                return state.broken.is_none() && (self.setup.moves || atomic(self, &state));
+                return state.violation.is_none() && (self.setup.moves || is_atomic(self, &state));
             }
 
             // Nothing is in flight, so only timers can make progress.
-            let waiting = (0..living).find(|group| state.groups[*group].books.ledger.view().next_expiry().is_some());
+            let waiting = (0..living).find(|group| state.groups[*group].applied.ledger.view().next_expiry().is_some());
             for index in 0..state.nodes.len() {
                 if state.nodes[index].deadline().is_some() {
-                    self.give(&mut state, index, &Stimulus::Timer);
+                    self.step_node(&mut state, index, &NodeInput::Timer);
                 }
             }
             if let (Some(group), true) = (waiting, state.is_quiet()) {
@@ -460,21 +468,21 @@ impl Group {
 }
 
 impl Client {
-    fn take(&mut self, answer: Option<Answer>) {
-        self.waits = None;
-        self.learn(answer);
+    fn on_response(&mut self, answer: Option<Answer>) {
+        self.waits_for = None;
+        self.record_answer(answer);
     }
 
     /// Notes a response to the transfer or to its cancellation.
-    fn learn(&mut self, answer: Option<Answer>) {
-        self.is_confused |= self.answer.zip(answer).is_some_and(|(first, next)| first != next);
+    fn record_answer(&mut self, answer: Option<Answer>) {
+        self.has_conflicting_answers |= self.answer.zip(answer).is_some_and(|(first, next)| first != next);
         self.answer = self.answer.or(answer);
     }
 }
 
 impl State {
-    fn breaks(&mut self, text: String) {
-        self.broken.get_or_insert(Broken { rule: Rule::Assertion, text });
+    fn record_violation(&mut self, text: String) {
+        self.violation.get_or_insert(RuleViolation { rule: Rule::Assertion, text });
     }
 
     /// The log time that the group's leader gives to its next entry.
@@ -489,7 +497,7 @@ impl State {
     }
 }
 
-impl Model for Commit {
+impl Model for CommitModel {
     type State = State;
     type Action = Action;
 
@@ -498,10 +506,10 @@ impl Model for Commit {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.broken.is_some() {
+        if state.violation.is_some() {
             return;
         }
-        let usage = &state.spent;
+        let usage = &state.usage;
         let bounds = &self.options;
         for packet in state.network.iter() {
             actions.push(Action::Deliver(packet.clone()));
@@ -512,14 +520,14 @@ impl Model for Commit {
                 actions.push(Action::Drop(packet.clone()));
             }
         }
-        for (index, group) in state.groups[..state.living()].iter().enumerate() {
+        for (index, group) in state.groups[..state.live_groups()].iter().enumerate() {
             if !group.pending.is_empty() {
                 actions.push(Action::Choose(index));
             }
             if group.deposed.is_some() {
                 actions.push(Action::Learn(index));
             }
-            if usage.timers < bounds.timers && group.books.ledger.view().next_expiry().is_some() {
+            if usage.timers < bounds.timers && group.applied.ledger.view().next_expiry().is_some() {
                 actions.push(Action::Expire(index));
             }
             if usage.failures < bounds.elections {
@@ -567,55 +575,55 @@ impl Model for Commit {
                 self.deliver(&mut state, packet);
             }
             Action::Duplicate(packet) => {
-                state.spent.duplicates += 1;
+                state.usage.duplicates += 1;
                 self.deliver(&mut state, packet);
             }
             Action::Drop(packet) => {
-                state.spent.drops += 1;
+                state.usage.drops += 1;
                 state.network.take(&packet);
             }
             Action::Choose(group) => self.choose(&mut state, group),
             Action::Fail { group, adopted, crash } => {
-                state.spent.failures += 1;
-                state.spent.crashes += u8::from(crash);
-                self.fail(&mut state, group, adopted, crash);
+                state.usage.failures += 1;
+                state.usage.crashes += u8::from(crash);
+                self.fail_over(&mut state, group, adopted, crash);
             }
-            Action::Learn(group) => self.learn(&mut state, group),
+            Action::Learn(group) => self.notify_deposed(&mut state, group),
             Action::Submit(number) => self.submit(&mut state, number),
             Action::Repeat => {
-                state.spent.duplicates += 1;
+                state.usage.duplicates += 1;
                 self.submit(&mut state, 0);
             }
-            Action::Lose => state.lose(),
+            Action::Lose => state.lose_third_group(),
             Action::Timer(index) => {
-                state.spent.timers += 1;
-                self.give(&mut state, index, &Stimulus::Timer);
+                state.usage.timers += 1;
+                self.step_node(&mut state, index, &NodeInput::Timer);
             }
             Action::Expire(group) => {
-                state.spent.timers += 1;
+                state.usage.timers += 1;
                 self.expire(&mut state, group);
             }
             Action::SubmitTo(number, group) => self.submit_to(&mut state, number, group),
             Action::Order(group, order) => {
-                state.spent.orders += 1;
+                state.usage.orders += 1;
                 let leader = state.groups[group].leader;
-                self.give(&mut state, leader, &Stimulus::Order(order));
+                self.step_node(&mut state, leader, &NodeInput::Order(order));
             }
             Action::Export(group) => self.export(&mut state, group),
-            Action::Hear(node) => self.hear(&mut state, node),
+            Action::Hear(node) => self.announce_owners(&mut state, node),
             Action::Cancel(group) => {
-                state.spent.cancels += 1;
-                state.groups[group].pending.push(Shared::new(vec![cancel(self.setup)]));
+                state.usage.cancels += 1;
+                state.groups[group].pending.push(Hashed::new(vec![cancel(self.setup)]));
             }
             Action::CreateAccount => {
-                state.spent.created = true;
-                let commands = create_account(state.groups[1].books.ledger.applied());
-                self.put_first(&mut state, commands);
+                state.usage.created = true;
+                let commands = create_account(state.groups[1].applied.ledger.applied());
+                self.apply_ahead(&mut state, commands);
             }
             Action::Unlock => {
-                state.spent.unlocked = true;
+                state.usage.unlocked = true;
                 let [_, abort] = closing(self.setup);
-                self.put_first(&mut state, vec![abort]);
+                self.apply_ahead(&mut state, vec![abort]);
             }
         }
         Some(state)
@@ -625,19 +633,19 @@ impl Model for Commit {
         explore::Describe::describe(self, action)
     }
 
-    fn properties(&self) -> Vec<Property<Commit>> {
+    fn properties(&self) -> Vec<Property<CommitModel>> {
         let commit = vec![
-            Property::always("atomicity", atomic),
+            Property::always("atomicity", is_atomic),
             Property::always("conservation, and nothing takes effect twice", |_, state: &State| {
-                state.groups.iter().all(|group| group.books.balanced)
+                state.groups.iter().all(|group| group.applied.balanced)
             }),
-            Property::always("what is answered is what happened", told_true),
+            Property::always("what is answered is what happened", answers_are_true),
             Property::always("a final response never changes", |_, state: &State| {
-                state.clients.iter().all(|client| !client.is_confused)
+                state.clients.iter().all(|client| !client.has_conflicting_answers)
             }),
             // Not so if shards move: the outcome may arrive with the shard of its id.
             Property::always("no attempt is held under an id with an outcome", |_, state: &State| {
-                state.groups.iter().all(|group| !group.books.holds_after_outcome)
+                state.groups.iter().all(|group| !group.applied.holds_after_outcome)
             }),
         ];
         let mut always = if self.setup.moves { moves::always() } else { commit };
@@ -645,9 +653,9 @@ impl Model for Commit {
             always.extend(bundles::always(self));
         }
         always.extend([
-            Property::always("the roles' assertions hold", |_, state: &State| state.broken.is_none()),
-            Property::always("without faults everything comes to rest", |model: &Commit, state: &State| {
-                !state.is_quiet() || state.broken.is_some() || model.comes_to_rest(state)
+            Property::always("the roles' assertions hold", |_, state: &State| state.violation.is_none()),
+            Property::always("without faults everything comes to rest", |model: &CommitModel, state: &State| {
+                !state.is_quiet() || state.violation.is_some() || model.comes_to_rest(state)
             }),
         ]);
         if self.keeps_votes() {
@@ -661,73 +669,79 @@ impl Model for Commit {
 }
 
 /// What should happen, and the bounds that it needs.
-fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
-    let command = |one: Sometimes<Commit>| one.needs("--commands 1", bounds.commands > 0);
+fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
+    let command = |one: Sometimes<CommitModel>| one.needs("--commands 1", bounds.commands > 0);
     let may_reject = bounds.commands > 1 || bounds.late_account || bounds.cancels > 0;
-    let commands = |one: Sometimes<Commit>| one.needs("--commands 2", may_reject);
-    let election = |one: Sometimes<Commit>| one.needs("--elections 1", bounds.elections > 0);
-    let timer = |one: Sometimes<Commit>| one.needs("--timers 1", bounds.timers > 0);
-    let alone = |one: Sometimes<Commit>| one.needs("no --bundles", !bounds.bundles);
-    let bundled = |one: Sometimes<Commit>| one.needs("--bundles", bounds.bundles);
-    let cancels = |one: Sometimes<Commit>| one.needs("--cancels 1", bounds.cancels > 0);
+    let commands = |one: Sometimes<CommitModel>| one.needs("--commands 2", may_reject);
+    let election = |one: Sometimes<CommitModel>| one.needs("--elections 1", bounds.elections > 0);
+    let timer = |one: Sometimes<CommitModel>| one.needs("--timers 1", bounds.timers > 0);
+    let alone = |one: Sometimes<CommitModel>| one.needs("no --bundles", !bounds.bundles);
+    let bundled = |one: Sometimes<CommitModel>| one.needs("--bundles", bounds.bundles);
+    let cancels = |one: Sometimes<CommitModel>| one.needs("--cancels 1", bounds.cancels > 0);
     let may_end = !bounds.bundles || bounds.end_at_once || bounds.timers > 1;
     // Preparing ends before anything is sent again, so this needs a copy, or a new coordinator that asks again.
-    let copy = |one: Sometimes<Commit>| one.needs("--duplicating 1", bounds.elections + bounds.duplicates > 0);
+    let copy = |one: Sometimes<CommitModel>| one.needs("--duplicating 1", bounds.elections + bounds.duplicates > 0);
     vec![
-        command(Sometimes::new("a client is told `committed`", |_, state: &State| is_told(state, Answer::Committed))),
+        command(Sometimes::new("a client is told `committed`", |_, state: &State| {
+            has_answer(state, Answer::Committed)
+        })),
         commands(command(Sometimes::new("a client is told `rejected`", |_, state: &State| {
-            is_told(state, Answer::Rejected)
+            has_answer(state, Answer::Rejected)
         }))),
         command(Sometimes::new("a transfer ends in both groups", |_, state: &State| {
-            state.groups.iter().all(|group| group.books.sides.iter().any(|(outcome, _)| outcome.is_some()))
+            state.groups.iter().all(|group| group.applied.sides.iter().any(|(outcome, _)| outcome.is_some()))
         }))
         .needs("--end-at-once", may_end),
         election(command(Sometimes::new("a new coordinator decides", |_, state: &State| {
-            state.groups.iter().any(|group| group.books.decided_for_another)
+            state.groups.iter().any(|group| group.applied.decided_for_another)
         }))),
         election(command(Sometimes::new("a participant fails over with a transfer in doubt", |_, state: &State| {
-            state.spent.held_over
+            state.usage.failed_over_in_doubt
         }))),
         election(Sometimes::new("a deposed leader goes on", |_, state: &State| {
             state.groups.iter().any(|group| group.deposed.is_some())
         })),
         alone(timer(command(Sometimes::new("an aborted transfer is tried again", |_, state: &State| {
-            state.groups.iter().any(|group| group.books.tried_again)
+            state.groups.iter().any(|group| group.applied.tried_again)
         }))))
         .needs("--retries 1", bounds.retries > 0),
         bundled(election(timer(command(Sometimes::new(
             "a bundle and an attempt hold the same id",
-            |_, state: &State| state.groups.iter().any(|group| group.books.holds_twice),
+            |_, state: &State| state.groups.iter().any(|group| group.applied.holds_twice),
         )))))
         .needs("--retries 1", bounds.retries > 0),
         cancels(command(Sometimes::new("a transfer is cancelled", |_, state: &State| {
-            state.groups[0].books.sides.first().is_some_and(|side| side.0 == Some(Outcome::Rejected(Reason::Cancelled)))
+            state.groups[0]
+                .applied
+                .sides
+                .first()
+                .is_some_and(|side| side.0 == Some(Outcome::Rejected(Reason::Cancelled)))
         }))),
         cancels(bundled(command(Sometimes::new("a cancellation must wait for a bundle", |_, state: &State| {
-            state.spent.cancel_deferred
+            state.usage.cancel_deferred
         })))),
-        copy(command(Sometimes::new("a vote is told again", |_, state: &State| state.spent.told_again))),
+        copy(command(Sometimes::new("a vote is told again", |_, state: &State| state.usage.vote_repeated))),
     ]
 }
 
-fn is_told(state: &State, answer: Answer) -> bool {
+fn has_answer(state: &State, answer: Answer) -> bool {
     state.clients.iter().any(|client| client.answer == Some(answer))
 }
 
-impl Commit {
+impl CommitModel {
     fn keeps_votes(&self) -> bool {
         self.options.invariants.iter().any(|name| name == VOTES_ARE_APPLIED)
     }
 
-    fn deliver(&self, state: &mut State, packet: Letter) {
+    fn deliver(&self, state: &mut State, packet: Packet) {
         let index = index_of(&packet);
-        let is_vote = |packet: &&Letter| matches!(packet.message, TxnMessage::Vote(_) | TxnMessage::BundleVote(_));
+        let is_vote = |packet: &&Packet| matches!(packet.message, TxnMessage::Vote(_) | TxnMessage::BundleVote(_));
         let votes = |state: &State| state.network.iter().filter(is_vote).count();
         let before = votes(state);
         let asks = matches!(packet.message, TxnMessage::Prepare(_) | TxnMessage::Bundle(_) | TxnMessage::Probe(_));
-        self.give(state, index, &Stimulus::Letter(packet));
+        self.step_node(state, index, &NodeInput::Packet(packet));
         // Nothing was applied, so the vote existed before.
-        state.spent.told_again |= !self.setup.general && asks && votes(state) > before;
+        state.usage.vote_repeated |= !self.setup.general && asks && votes(state) > before;
     }
 }
 
@@ -737,9 +751,9 @@ const ENDS_ARE_KNOWN: &str = "ends-are-known";
 const VOTES_ARE_APPLIED: &str = "votes-are-applied";
 
 /// No group has posted its side unless its home has, and every other one has posted its side or holds it.
-fn atomic(model: &Commit, state: &State) -> bool {
+fn is_atomic(model: &CommitModel, state: &State) -> bool {
     (0..state.clients.len()).all(|number| {
-        let side = |group: &usize| state.groups[*group].books.sides[number];
+        let side = |group: &usize| state.groups[*group].applied.sides[number];
         let (decided, _) = side(&model.home(number));
         model.setup.participants(number)[1..].iter().map(side).all(|(other, held)| match (decided, other) {
             (Some(Outcome::Committed), None) => held,
@@ -751,9 +765,9 @@ fn atomic(model: &Commit, state: &State) -> bool {
 }
 
 /// Every response to a client matches the log of the coordinator's group. Those about a bundle come before its end.
-fn told_true(model: &Commit, state: &State) -> bool {
+fn answers_are_true(model: &CommitModel, state: &State) -> bool {
     state.clients.iter().enumerate().all(|(number, client)| {
-        let books = &state.groups[model.home(number)].books;
+        let books = &state.groups[model.home(number)].applied;
         let (decided, _) = books.sides[number];
         match client.answer {
             None => true,
@@ -765,7 +779,7 @@ fn told_true(model: &Commit, state: &State) -> bool {
 }
 
 /// Every yes vote in flight is the result of an applied entry: no leader votes on the basis of a mere proposal.
-fn votes_are_applied(_: &Commit, state: &State) -> bool {
+fn votes_are_applied(_: &CommitModel, state: &State) -> bool {
     let is_applied = |vote: &Vote| {
         let mut groups = GROUPS.iter().zip(&state.groups);
         groups.any(|(id, group)| *id == vote.group && group.voted.contains(&(vote.txn, vote.attempt)))
@@ -779,15 +793,15 @@ fn votes_are_applied(_: &Commit, state: &State) -> bool {
 
 /// A target that has neither held nor posted a transfer would not acknowledge an end that commits it. Only a
 /// faulty home sends such an end, so it is applied to a copy of the target's ledger.
-fn ends_are_known(model: &Commit, state: &State) -> bool {
+fn ends_are_known(model: &CommitModel, state: &State) -> bool {
     (0..state.groups.len()).all(|home| {
-        let target = &state.groups[1 - home].books;
-        let open = state.groups[home].books.ledger.bundles().prepared(GROUPS[home], true);
+        let target = &state.groups[1 - home].applied;
+        let open = state.groups[home].applied.ledger.bundles().prepared(GROUPS[home], true);
         target.sides.iter().any(|side| *side != (None, false))
             || open.into_iter().all(|prepared| {
                 let Bundle { id, count, body, .. } = prepared.bundle;
                 let end = BundleEnd { id, count, at: Some(Moment::default()), refused: Default::default(), body };
-                let content = Content::Commands(vec![Command::BundleEnd(end)]);
+                let content = EntryContent::Commands(vec![Command::BundleEnd(end)]);
                 let (_, results) = target.apply(target.ledger.time(), content, model.setup);
                 !results.events.iter().any(|event| matches!(event, TxnOutput::BundleEnded(_)))
             })

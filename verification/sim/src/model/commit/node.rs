@@ -4,16 +4,17 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, Session, SessionId, Slot, Term, TransferId, TxnId,
+    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, Session, SessionId, ShardGeneration, Slot,
+    TransferId, TxnId,
 };
-use drachma_protocol::ledger::{Genesis, Limits};
+use drachma_protocol::ledger::{Genesis, LedgerLimits};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{
     Cancel, ClientCommand, Command, CommandKind, Prepare, Resolve, Submission, Verdict,
 };
 use drachma_protocol::message::local::{Follow, LocalMessage, Serve};
-use drachma_protocol::message::moves::{MoveOrder, Pull, Pulled};
+use drachma_protocol::message::moves::{MoveOrder, PieceRequest, PieceResponse};
 use drachma_protocol::message::operator::{MoveCall, OperatorCall};
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::{Message, TxnMessage};
@@ -28,10 +29,10 @@ use drachma_protocol::time::{Moment, Span, Time};
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::Letter;
+use super::Packet;
 use super::bundles::{PARTICIPANTS, transaction};
 use crate::model::network::Envelope;
-use crate::model::shared::Shared;
+use crate::model::shared::Hashed;
 
 /// The groups; group `n` has the nodes `2n-1` and `2n`, of which one leads. Only `bundles` has the third.
 pub(super) const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
@@ -81,7 +82,7 @@ pub(super) fn closing(setup: Setup) -> [Command; 2] {
     let other = Transfer { id: TransferId(0), debit: AccountId(2), credit: AccountId(4), ..transfer(0) };
     let operations = vec![Operation::Transfer(other), Operation::Close(transfer(0).credit)];
     let action = Action::from(Transaction::new(id, Vec::new(), operations));
-    let attempt = Attempt { term: Term(0), home: GROUPS[0], ballot: Ballot::default(), number: 1 };
+    let attempt = Attempt { generation: ShardGeneration(0), home: GROUPS[0], ballot: Ballot::default(), number: 1 };
     // Only older transactions wait for it.
     let age = Age { counter: if setup.general { 1000 } else { 0 }, id };
     let txn = action.txn(&map);
@@ -187,7 +188,7 @@ impl Setup {
             map: self.map(),
             accounts: self.funded,
             initial_balance: BALANCE,
-            limits: Limits::default(),
+            limits: LedgerLimits::default(),
             ancestors: Vec::new(),
         }
     }
@@ -207,19 +208,19 @@ pub(super) enum Answer {
 
 /// An effect of a node's step.
 #[derive(Clone)]
-pub(super) enum Said {
-    Send(Letter),
-    Propose(Shared<Vec<Command>>),
+pub(super) enum NodeEffect {
+    Send(Packet),
+    Propose(Hashed<Vec<Command>>),
     Answer(u8, Option<Answer>),
     /// A result that its response had left out.
     Late(u8, Option<Answer>),
-    Pull(Pull),
+    Pull(PieceRequest),
 }
 
 /// An input of a node.
 #[derive(Clone, Debug)]
-pub(super) enum Stimulus {
-    Letter(Letter),
+pub(super) enum NodeInput {
+    Packet(Packet),
     Request(u8),
     Events(Vec<TxnOutput>),
     Serve(Box<Serve>),
@@ -228,7 +229,7 @@ pub(super) enum Stimulus {
     Owners(Vec<Ownership>),
     /// Owners from another group's announcement.
     Announced(Vec<Ownership>),
-    Pulled(Box<Pulled>),
+    Pulled(Box<PieceResponse>),
     Timer,
 }
 
@@ -278,7 +279,7 @@ impl Node {
     }
 
     /// Processes an input, then runs the roles until none has anything left to do.
-    pub(super) fn take(&mut self, node_input: &Stimulus) -> Vec<Said> {
+    pub(super) fn handle(&mut self, node_input: &NodeInput) -> Vec<NodeEffect> {
         let mut outputs = Vec::new();
         let mut inputs = self.inputs(node_input);
         while let Some((role, input)) = inputs.pop_front() {
@@ -290,23 +291,23 @@ impl Node {
         {}
         // An end that is lost while a role keeps it is equivalent to a proposal that is not adopted.
         if self.setup.end_at_once && self.deadline() == Some(self.now + END_DELAY) {
-            outputs.extend(self.take(&Stimulus::Timer));
+            outputs.extend(self.handle(&NodeInput::Timer));
         }
         outputs
     }
 
-    fn inputs(&mut self, node_input: &Stimulus) -> VecDeque<(RoleKind, Input)> {
+    fn inputs(&mut self, node_input: &NodeInput) -> VecDeque<(RoleKind, Input)> {
         let all = [RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover];
         let local = |role, message| {
             let from = Address { node: self.id, group: self.group, role: RoleKind::Replica };
             (role, Input::Message { from, message: Message::Local(message) })
         };
         match node_input {
-            Stimulus::Letter(packet) => {
+            NodeInput::Packet(packet) => {
                 let input = Input::Message { from: packet.from, message: Message::Txn(packet.message.clone()) };
                 VecDeque::from([(packet.to.role, input)])
             }
-            Stimulus::Request(number) => {
+            NodeInput::Request(number) => {
                 let origin = Origin { connection: 1, correlation: u64::from(*number) };
                 VecDeque::from([(
                     RoleKind::Coordinator,
@@ -317,8 +318,8 @@ impl Node {
                     },
                 )])
             }
-            Stimulus::Events(events) => all.map(|role| local(role, LocalMessage::Events(events.clone()))).into(),
-            Stimulus::Serve(serve) => all
+            NodeInput::Events(events) => all.map(|role| local(role, LocalMessage::Events(events.clone()))).into(),
+            NodeInput::Serve(serve) => all
                 .map(|role| {
                     let mut serve = (**serve).clone();
                     serve
@@ -327,24 +328,24 @@ impl Node {
                     local(role, LocalMessage::Serve(serve))
                 })
                 .into(),
-            Stimulus::Follow(leader) => {
+            NodeInput::Follow(leader) => {
                 let follow = Follow { leader: Some(*leader), no_quorum: false };
                 all.map(|role| local(role, LocalMessage::Follow(follow))).into()
             }
-            Stimulus::Order(order) => {
+            NodeInput::Order(order) => {
                 let call = Call::Operator(OperatorCall::Move(MoveCall { order: *order }));
                 let origin = Origin { connection: OPERATOR, correlation: 0 };
                 let request = Request { group: self.group, call };
                 VecDeque::from([(RoleKind::Mover, Input::Request { origin, request, by: Grant::UNRESTRICTED })])
             }
-            Stimulus::Owners(owners) => [RoleKind::Coordinator, RoleKind::Mover]
+            NodeInput::Owners(owners) => [RoleKind::Coordinator, RoleKind::Mover]
                 .map(|role| local(role, LocalMessage::Owners(owners.clone())))
                 .into(),
-            Stimulus::Announced(owners) => VecDeque::from([(RoleKind::Coordinator, Input::Owners(owners.clone()))]),
-            Stimulus::Pulled(pulled) => {
+            NodeInput::Announced(owners) => VecDeque::from([(RoleKind::Coordinator, Input::Owners(owners.clone()))]),
+            NodeInput::Pulled(pulled) => {
                 VecDeque::from([local(RoleKind::Mover, LocalMessage::Pulled((**pulled).clone()))])
             }
-            Stimulus::Timer => {
+            NodeInput::Timer => {
                 self.now = self.deadline().map_or(self.now, |at| at.max(self.now));
                 all.map(|role| (role, Input::Timer)).into()
             }
@@ -352,7 +353,7 @@ impl Node {
     }
 
     /// Returns whether the role wants another step.
-    fn step(&mut self, role: RoleKind, input: Input, outputs: &mut Vec<Said>) -> bool {
+    fn step(&mut self, role: RoleKind, input: Input, outputs: &mut Vec<NodeEffect>) -> bool {
         let me = Address { node: self.id, group: self.group, role };
         let mut effects = Effects::new(me);
         match (role, &mut self.mover) {
@@ -366,10 +367,10 @@ impl Node {
             match effect {
                 Effect::Send { to, message: Message::Txn(message) } => outputs.push(send(me, to, message)),
                 Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
-                    outputs.push(Said::Propose(Shared::new(commands)));
+                    outputs.push(NodeEffect::Propose(Hashed::new(commands)));
                 }
                 Effect::Send { message: Message::Local(LocalMessage::Pull(pull)), .. } => {
-                    outputs.push(Said::Pull(pull))
+                    outputs.push(NodeEffect::Pull(pull))
                 }
                 Effect::Reply { to, .. } if to.connection == OPERATOR => {}
                 Effect::Reply { to, response } => {
@@ -382,7 +383,7 @@ impl Node {
                 Effect::Send { .. }
                 | Effect::Owners(_)
                 | Effect::Access(_)
-                | Effect::Guests(_)
+                | Effect::AccountLocations(_)
                 | Effect::Persist { .. }
                 | Effect::Fetch { .. }
                 | Effect::Snapshot(_)
@@ -395,12 +396,12 @@ impl Node {
     }
 }
 
-fn send(from: Address, to: Address, message: TxnMessage) -> Said {
-    Said::Send(Shared::new(Envelope { from, to, message }))
+fn send(from: Address, to: Address, message: TxnMessage) -> NodeEffect {
+    NodeEffect::Send(Hashed::new(Envelope { from, to, message }))
 }
 
 /// What a response says about one number of its request; `None` if that is still to come.
-fn answer(response: &Response, number: u8) -> Option<Said> {
+fn answer(response: &Response, number: u8) -> Option<NodeEffect> {
     let index = u32::from(number);
     let answer = match response {
         Response::Transfers(done) => answer_of(&done.items),
@@ -410,11 +411,11 @@ fn answer(response: &Response, number: u8) -> Option<Said> {
             None => Some(Answer::Committed),
         },
         Response::Late(item) => {
-            return (item.index == index).then(|| Said::Late(number, final_answer(item.done.result)));
+            return (item.index == index).then(|| NodeEffect::Late(number, final_answer(item.done.result)));
         }
         _ => None,
     };
-    Some(Said::Answer(number, answer))
+    Some(NodeEffect::Answer(number, answer))
 }
 
 /// The answer to a batch of one transfer, given its listed results.

@@ -6,15 +6,15 @@ use drachma_protocol::message::bundle::TxnBundle;
 use drachma_protocol::message::command::Command;
 
 use super::node::{Answer, GROUPS, node_id};
-use super::{Action, Commit, Group, Letter, State};
+use super::{Action, CommitModel, Group, Packet, State};
 use crate::model::explore::{Describe, Sometimes};
 
-impl Describe for Commit {
+impl Describe for CommitModel {
     fn describe(&self, action: &Action) -> String {
         match action {
-            Action::Deliver(packet) => show_letter(packet, "gets"),
-            Action::Duplicate(packet) => show_letter(packet, "gets a copy of"),
-            Action::Drop(packet) => show_letter(packet, "never gets"),
+            Action::Deliver(packet) => show_packet(packet, "gets"),
+            Action::Duplicate(packet) => show_packet(packet, "gets a copy of"),
+            Action::Drop(packet) => show_packet(packet, "never gets"),
             Action::Choose(group) => format!("{} chooses and applies its next entry", GROUPS[*group]),
             Action::Fail { group, adopted, crash } => {
                 let how = if *crash { "crashes" } else { "is deposed and does not know it" };
@@ -39,7 +39,7 @@ impl Describe for Commit {
         }
     }
 
-    fn sometimes(&self) -> Vec<Sometimes<Commit>> {
+    fn sometimes(&self) -> Vec<Sometimes<CommitModel>> {
         match (self.setup.moves, self.setup.general) {
             (true, _) => super::moves::sometimes(&self.options),
             (_, true) => super::bundles::sometimes(&self.options),
@@ -65,19 +65,19 @@ impl Describe for Commit {
                 lines.push(format!("the client is told that t{} is {word}", number + 1));
             }
         }
-        if let Some(broken) = &after.broken {
+        if let Some(broken) = &after.violation {
             lines.push(format!("BROKEN: {}: {}", broken.rule, broken.text));
         }
         lines
     }
 }
 
-fn show_letter(packet: &Letter, verb: &str) -> String {
+fn show_packet(packet: &Packet, verb: &str) -> String {
     format!("{} {verb} {} from {}", packet.to.node, show(&packet.message), packet.from.node)
 }
 
 fn show_group(group: &Group) -> String {
-    let sides = group.books.sides.iter().enumerate().map(|(number, (outcome, held))| {
+    let sides = group.applied.sides.iter().enumerate().map(|(number, (outcome, held))| {
         let status = match outcome {
             Some(outcome) => format!("{outcome:?}"),
             None if *held => "held".to_owned(),
@@ -90,8 +90,8 @@ fn show_group(group: &Group) -> String {
     let sides = sides.collect::<Vec<_>>().join(", ");
     let pending = pending.collect::<Vec<_>>().join(", ");
     let leader = node_id(group.leader);
-    let applied = group.books.ledger.applied();
-    let moves = group.books.holdings.shown();
+    let applied = group.applied.ledger.applied();
+    let moves = group.applied.shard_state.describe();
     format!("led by {leader}, {applied} entries applied: {sides}{moves}; proposed [{pending}]")
 }
 

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::wal::index::Position;
-use drachma_protocol::wal::record::{DoubtRecord, Record, Recovered};
+use drachma_protocol::wal::index::RecordPosition;
+use drachma_protocol::wal::record::{RecoveredLog, TruncationRecord, WalRecord};
 use drachma_protocol::wal::state::{self, GroupLog};
 
-use crate::model::shared::{Shared, digest};
+use crate::model::shared::{Hashed, digest};
 
 /// An entry of the log with its digest.
-pub(super) type Entry = Shared<Bytes>;
+pub(super) type Entry = Hashed<Bytes>;
 
 /// The log of one node.
 #[derive(Clone, Debug, Default)]
@@ -22,23 +22,23 @@ pub(super) struct Disk {
     /// Every entry of the log as the replica sees it.
     written: Vec<Entry>,
     /// Written but not synced.
-    writing: Vec<(PersistToken, Vec<Record>)>,
+    writing: Vec<(PersistToken, Vec<WalRecord>)>,
     /// What remains if the last record with entries turns out to be damaged. Kept only while that may happen.
     intact: Option<Box<(GroupLog, Vec<Entry>)>>,
     /// The tail of the log was lost, and no synced synchronisation has restored it.
     in_doubt: bool,
     /// With proven losses: what remains after the first write of entries, and before the last one.
-    floors: Option<Vec<(GroupLog, Vec<Entry>)>>,
+    rollback_points: Option<Vec<(GroupLog, Vec<Entry>)>>,
 }
 
 impl Disk {
     /// An empty disk, whose losses are proven or not.
     pub(super) fn new(are_losses_proven: bool) -> Disk {
-        Disk { floors: are_losses_proven.then(Vec::new), ..Disk::default() }
+        Disk { rollback_points: are_losses_proven.then(Vec::new), ..Disk::default() }
     }
 
     /// Writes records. A crash loses them until they are synced.
-    pub(super) fn write(&mut self, token: PersistToken, records: Vec<Record>) {
+    pub(super) fn write(&mut self, token: PersistToken, records: Vec<WalRecord>) {
         for record in &records {
             write_entries(&mut self.written, record);
         }
@@ -66,13 +66,13 @@ impl Disk {
                     self.intact = Some(Box::new((self.durable.clone(), self.synced.clone())));
                 }
                 if let Some(floors) =
-                    self.floors.as_mut().filter(|_| !record.entries().is_empty() && !self.synced.is_empty())
+                    self.rollback_points.as_mut().filter(|_| !record.entries().is_empty() && !self.synced.is_empty())
                 {
                     floors.truncate(1);
                     floors.push((self.durable.clone(), self.synced.clone()));
                 }
-                let nowhere = Position { segment: 0, offset: 0 };
-                self.in_doubt &= !matches!(record, Record::Synchronise(_));
+                let nowhere = RecordPosition { segment: 0, offset: 0 };
+                self.in_doubt &= !matches!(record, WalRecord::Synchronise(_));
                 self.durable.apply(record, nowhere).map_err(|violation| violation.to_string())?;
                 write_entries(&mut self.synced, record);
             }
@@ -100,32 +100,35 @@ impl Disk {
     /// outside the log.
     pub(super) fn rot(&mut self) {
         let intact = self.intact.take();
-        self.go_back(intact.map(|intact| *intact));
+        self.roll_back(intact.map(|intact| *intact));
     }
 
     /// The disks that a proven loss may leave.
     pub(super) fn losses(&self) -> impl Iterator<Item = Disk> {
-        self.floors.iter().flatten().map(|floor| {
+        self.rollback_points.iter().flatten().map(|floor| {
             let mut disk = self.clone();
-            disk.go_back(Some(floor.clone()));
+            disk.roll_back(Some(floor.clone()));
             disk
         })
     }
 
     /// Identifies the disks that a proven loss may leave.
-    pub(super) fn floors_digest(&self) -> u128 {
+    pub(super) fn losses_digest(&self) -> u128 {
         digest(&self.losses().map(|disk| disk.durable_digest()).collect::<Vec<_>>())
     }
 
-    fn go_back(&mut self, floor: Option<(GroupLog, Vec<Entry>)>) {
+    fn roll_back(&mut self, floor: Option<(GroupLog, Vec<Entry>)>) {
         let promise = self.durable.promise();
         if let Some(floor) = floor {
             (self.durable, self.synced) = floor;
         }
         self.crash(false);
         self.in_doubt = true;
-        for record in [Record::Promise(promise), Record::Doubt(DoubtRecord { lost_tail: self.floors.is_some() })] {
-            let nowhere = Position { segment: 0, offset: 0 };
+        for record in [
+            WalRecord::Promise(promise),
+            WalRecord::Doubt(TruncationRecord { lost_tail: self.rollback_points.is_some() }),
+        ] {
+            let nowhere = RecordPosition { segment: 0, offset: 0 };
             self.durable.apply(&record, nowhere).expect("promises and doubts may follow any record");
         }
     }
@@ -136,15 +139,15 @@ impl Disk {
     }
 
     /// What a starting node recovers.
-    pub(super) fn recovered(&self) -> Recovered {
+    pub(super) fn recovered(&self) -> RecoveredLog {
         self.durable.recovered()
     }
 
     /// Identifies the durable state.
     pub(super) fn durable_digest(&self) -> u128 {
-        let Recovered { promise, accepted, chosen, maybe_truncated, lost_tail, reached, remembered, .. } =
+        let RecoveredLog { promise, accepted, chosen, maybe_truncated, lost_tail, reached, remembered, .. } =
             self.recovered();
-        let entries: Vec<u128> = self.synced.iter().map(Shared::digest).collect();
+        let entries: Vec<u128> = self.synced.iter().map(Hashed::digest).collect();
         digest(&(promise, accepted, chosen, maybe_truncated, lost_tail, reached, remembered, entries))
     }
 
@@ -160,14 +163,14 @@ impl Disk {
 }
 
 /// The log after a record, as [`GroupLog`] computes it, but with the chosen entries kept.
-fn write_entries(log: &mut Vec<Entry>, record: &Record) {
-    let whole = matches!(record, Record::Synchronise(_));
+fn write_entries(log: &mut Vec<Entry>, record: &WalRecord) {
+    let whole = matches!(record, WalRecord::Synchronise(_));
     let Some((start, entries)) = state::entries(record.clone()) else { return };
     let start = start.0 as usize;
     let end = start + entries.len();
     for (index, entry) in entries.into_iter().enumerate() {
         let slot = start + index;
-        let entry = Shared::new(entry);
+        let entry = Hashed::new(entry);
         if log.get(slot).is_some_and(|own| *own != entry) {
             log.truncate(slot);
         }

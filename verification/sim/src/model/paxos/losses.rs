@@ -10,28 +10,32 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use drachma_protocol::ids::NodeId;
 
-use super::members::{CALM, deliver, elects};
+use super::members::{FAULT_FREE, deliver, elects};
 use super::node::{FOUNDERS, Node};
-use super::{Paxos, State, node_at};
-use crate::model::shared::{Shared, digest};
+use super::{PaxosModel, State, node_at};
+use crate::model::shared::{Hashed, digest};
 
 /// The name of the invariant.
 pub(super) const LOST_TAILS: &str = "lost-tails";
 
 /// The logs of the leaders that some disks can elect, as digests; `None` if a role panics.
-pub(super) type Elected = Option<Vec<Vec<u128>>>;
+pub(super) type LeaderLogs = Option<Vec<Vec<u128>>>;
 
 /// Whether the invariant holds for every combination of lost tails in this state.
-pub(super) fn holds(model: &Paxos, state: &State) -> bool {
-    if state.broken.is_some() {
+pub(super) fn holds(model: &PaxosModel, state: &State) -> bool {
+    if state.violation.is_some() {
         return true;
     }
     let is_deleted = |index: &usize| model.is_deleted(state, *index);
-    let disks: Vec<_> = state.nodes.iter().map(|node| (node.durable(), node.disk.floors_digest())).collect();
+    let disks: Vec<_> = state.nodes.iter().map(|node| (node.durable(), node.disk.losses_digest())).collect();
     model.recoveries.get(digest(&(disks, state.is_released, &state.chosen)), || {
         let mut all: Vec<Vec<Option<Node>>> = vec![Vec::new()];
         for (index, node) in state.nodes.iter().enumerate() {
-            let ways = if is_deleted(&index) { vec![None] } else { node.returns(CALM).into_iter().map(Some).collect() };
+            let ways = if is_deleted(&index) {
+                vec![None]
+            } else {
+                node.possible_restarts(FAULT_FREE).into_iter().map(Some).collect()
+            };
             let extend = |some: &Vec<Option<Node>>| {
                 ways.iter().map(|way| [some.clone(), vec![way.clone()]].concat()).collect::<Vec<_>>()
             };
@@ -41,7 +45,7 @@ pub(super) fn holds(model: &Paxos, state: &State) -> bool {
     })
 }
 
-fn is_sound(model: &Paxos, nodes: &[Option<Node>], chosen: &[u128]) -> bool {
+fn is_sound(model: &PaxosModel, nodes: &[Option<Node>], chosen: &[u128]) -> bool {
     let has_lost = |id: &NodeId| nodes[usize::from(id.0) - 1].as_ref().is_none_or(|node| node.disk.is_in_doubt());
     let exchanged = usize::from(model.options.exchanged);
     let new = FOUNDERS[..FOUNDERS.len() - exchanged].iter().copied().chain((FOUNDERS.len()..nodes.len()).map(node_at));
@@ -57,11 +61,11 @@ fn is_sound(model: &Paxos, nodes: &[Option<Node>], chosen: &[u128]) -> bool {
 fn leaders(nodes: &[Option<Node>], may_wait: bool) -> Vec<Vec<u128>> {
     let log = |nodes: &[Option<Node>]| {
         let leader = nodes.iter().flatten().find(|node| node.leader.is_serving())?;
-        Some(leader.disk.log().iter().map(Shared::digest).collect::<Vec<_>>())
+        Some(leader.disk.log().iter().map(Hashed::digest).collect::<Vec<_>>())
     };
     let campaign = |index: usize| {
         let mut nodes = nodes.to_vec();
-        let outputs = nodes[index].as_mut()?.stand(CALM);
+        let outputs = nodes[index].as_mut()?.campaign(FAULT_FREE);
         deliver(&mut nodes, outputs, |_| true);
         log(&nodes)
     };

@@ -12,16 +12,16 @@ use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::members::MembersCall;
 use drachma_protocol::model::Members;
 
-use super::node::{Drive, FOUNDERS, Node, Said};
-use super::{Letter, Paxos, State, index_of, node_at};
+use super::node::{FOUNDERS, Node, NodeEffect, StepMode};
+use super::{Packet, PaxosModel, State, index_of, node_at};
 use crate::model::Options;
 use crate::model::explore::Sometimes;
-use crate::model::shared::{Shared, digest};
+use crate::model::shared::{Hashed, digest};
 
 /// Everything is synced, and heartbeats are sent.
-pub(super) const CALM: Drive = Drive { sync: true, rots: false, chatter: true };
+pub(super) const FAULT_FREE: StepMode = StepMode { sync: true, rots: false, sends_heartbeats: true };
 /// How many timers of each node may fire until there is a leader.
-const PATIENCE: usize = 40;
+const MAX_TIMER_ROUNDS: usize = 40;
 
 /// Whether the members contain the exchange.
 fn is_exchanged(members: &Members) -> bool {
@@ -33,17 +33,21 @@ fn members(node: &Node) -> Members {
 }
 
 /// Delivers messages and those that they cause, in order, as long as they `pass`. Returns the others.
-pub(super) fn deliver(nodes: &mut [Option<Node>], outputs: Vec<Said>, pass: impl Fn(&Letter) -> bool) -> Vec<Letter> {
+pub(super) fn deliver(
+    nodes: &mut [Option<Node>],
+    outputs: Vec<NodeEffect>,
+    pass: impl Fn(&Packet) -> bool,
+) -> Vec<Packet> {
     let mut outputs = VecDeque::from(outputs);
     let mut held = Vec::new();
     while let Some(output) = outputs.pop_front() {
         match output {
-            Said::Send(packet) if pass(&packet) => {
-                outputs.extend(nodes[index_of(&packet)].iter_mut().flat_map(|node| node.deliver(CALM, &packet)));
+            NodeEffect::Send(packet) if pass(&packet) => {
+                outputs.extend(nodes[index_of(&packet)].iter_mut().flat_map(|node| node.deliver(FAULT_FREE, &packet)));
             }
-            Said::Send(packet) => held.push(packet),
-            Said::Broken(_, text) => panic!("{text}"),
-            Said::Committed(_) | Said::Released => {}
+            NodeEffect::Send(packet) => held.push(packet),
+            NodeEffect::Violation(_, text) => panic!("{text}"),
+            NodeEffect::Committed(_) | NodeEffect::Released => {}
         }
     }
     held
@@ -54,29 +58,29 @@ pub(super) fn propose_exchange(state: &mut State, count: usize, are_losses_prove
     let add: Vec<NodeId> = (FOUNDERS.len()..FOUNDERS.len() + count).map(node_at).collect();
     let old = state.nodes.iter().map(|node| (**node).clone());
     let mut nodes: Vec<Option<Node>> =
-        old.chain(add.iter().map(|id| Node::new(*id, CALM, are_losses_proven).0)).map(Some).collect();
+        old.chain(add.iter().map(|id| Node::new(*id, FAULT_FREE, are_losses_proven).0)).map(Some).collect();
     let after = members(&state.nodes[0]).last;
     let call =
         MembersCall { after, add, remove: FOUNDERS[FOUNDERS.len() - count..].to_vec(), ..MembersCall::default() };
     // The first entry bootstrapped the group, and the second records the order.
-    let is_earlier = |packet: &Letter| !matches!(&packet.message, PaxosMessage::Accept(accept) if accept.slot.0 > 1);
-    let mut outputs = nodes[0].iter_mut().flat_map(|node| node.change_members(CALM, call.clone())).collect();
-    for _ in 0..PATIENCE {
+    let is_earlier = |packet: &Packet| !matches!(&packet.message, PaxosMessage::Accept(accept) if accept.slot.0 > 1);
+    let mut outputs = nodes[0].iter_mut().flat_map(|node| node.change_members(FAULT_FREE, call.clone())).collect();
+    for _ in 0..MAX_TIMER_ROUNDS {
         let held = deliver(&mut nodes, outputs, is_earlier);
         if !held.is_empty() {
             for packet in held {
                 state.network.add(packet);
             }
-            state.nodes = nodes.into_iter().flatten().map(Shared::new).collect();
-            state.chosen = state.nodes[0].chosen().iter().map(Shared::digest).collect();
+            state.nodes = nodes.into_iter().flatten().map(Hashed::new).collect();
+            state.chosen = state.nodes[0].chosen().iter().map(Hashed::digest).collect();
             return;
         }
-        outputs = nodes[0].iter_mut().flat_map(|node| node.timer(CALM)).collect();
+        outputs = nodes[0].iter_mut().flat_map(|node| node.timer(FAULT_FREE)).collect();
     }
     panic!("the exchange is proposed");
 }
 
-impl Paxos {
+impl PaxosModel {
     /// Whether a node's replica is deleted.
     pub(super) fn is_deleted(&self, state: &State, index: usize) -> bool {
         state.is_released && (FOUNDERS.len() - usize::from(self.options.exchanged)..FOUNDERS.len()).contains(&index)
@@ -88,7 +92,7 @@ impl Paxos {
         let disks: Vec<_> =
             (0..state.nodes.len()).map(|index| returns(&index).then(|| state.nodes[index].durable())).collect();
         self.recoveries.get(digest(&disks), || {
-            let restart = |index: usize| returns(&index).then(|| state.nodes[index].crash(CALM).0);
+            let restart = |index: usize| returns(&index).then(|| state.nodes[index].crash(FAULT_FREE).0);
             catch_unwind(AssertUnwindSafe(|| elects(&mut (0..state.nodes.len()).map(restart).collect::<Vec<_>>())))
                 .unwrap_or(false)
         })
@@ -97,9 +101,9 @@ impl Paxos {
 
 /// Lets the timers of the nodes fire in turn until one of them serves.
 pub(super) fn elects(nodes: &mut [Option<Node>]) -> bool {
-    (0..PATIENCE * nodes.len()).any(|turn| {
+    (0..MAX_TIMER_ROUNDS * nodes.len()).any(|turn| {
         let index = turn % nodes.len();
-        let outputs = nodes[index].iter_mut().flat_map(|node| node.timer(CALM)).collect();
+        let outputs = nodes[index].iter_mut().flat_map(|node| node.timer(FAULT_FREE)).collect();
         deliver(nodes, outputs, |_| true);
         nodes.iter().flatten().any(|node| node.leader.is_serving())
     })
@@ -109,12 +113,12 @@ pub(super) fn elects(nodes: &mut [Option<Node>]) -> bool {
 pub(super) const RECOVERS: &str = "after a loss of power and of any one node, a leader is elected";
 
 /// Whether a leader is elected after a power loss, whichever single node does not return.
-pub(super) fn recovers(model: &Paxos, state: &State) -> bool {
-    state.broken.is_some() || (0..state.nodes.len()).all(|lost| model.recovers_without(state, lost))
+pub(super) fn recovers(model: &PaxosModel, state: &State) -> bool {
+    state.violation.is_some() || (0..state.nodes.len()).all(|lost| model.recovers_without(state, lost))
 }
 
 /// What should happen, and the bounds that it needs.
-pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<Paxos>> {
+pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<PaxosModel>> {
     vec![
         Sometimes::new("the exchange is applied", |_, state: &State| {
             state.nodes.iter().any(|node| is_exchanged(&members(node)))
@@ -125,7 +129,7 @@ pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<Paxos>> {
             state.nodes[FOUNDERS.len()..].iter().any(|node| node.leader.is_serving())
         })
         .needs("--elections 1", bounds.elections > 0 && bounds.timers > 0),
-        Sometimes::new("a command is answered", |_, state: &State| state.spent.answered != 0)
+        Sometimes::new("a command is answered", |_, state: &State| state.usage.answered != 0)
             .needs("--commands 1", bounds.commands > 0),
     ]
 }

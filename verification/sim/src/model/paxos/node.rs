@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, Ballot, Epoch, GroupId, Incarnation, NodeId, Origin, Slot, TransferId};
-use drachma_protocol::ledger::{Genesis, Limits};
+use drachma_protocol::ledger::{Genesis, LedgerLimits};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
@@ -23,22 +23,22 @@ use drachma_protocol::wire::codec::to_vec;
 use super::disk::{Disk, Entry};
 use crate::model::Rule;
 use crate::model::network::Envelope;
-use crate::model::shared::Shared;
+use crate::model::shared::Hashed;
 
 pub(super) const GROUP: GroupId = GroupId(1);
 pub(super) const FOUNDERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// An effect of a node's step.
 #[derive(Clone)]
-pub(super) enum Said {
+pub(super) enum NodeEffect {
     /// A message to another node.
-    Send(Shared<Envelope<PaxosMessage>>),
+    Send(Hashed<Envelope<PaxosMessage>>),
     /// The response to a command: it is committed.
     Committed(u64),
     /// Members on its disk that no longer name the removed voters.
     Released,
     /// A violated rule.
-    Broken(Rule, String),
+    Violation(Rule, String),
 }
 
 /// One node with its disk.
@@ -55,28 +55,35 @@ pub(super) struct Node {
 
 /// How a node is run in one step.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Drive {
+pub(super) struct StepMode {
     /// Writes are synced at once: there are no more crashes.
     pub(super) sync: bool,
     /// A synced record may still be damaged.
     pub(super) rots: bool,
     /// Heartbeats and pre-votes are sent.
-    pub(super) chatter: bool,
+    pub(super) sends_heartbeats: bool,
 }
 
 struct Run<'a> {
     node: &'a mut Node,
-    drive: Drive,
-    standing: bool,
+    drive: StepMode,
+    is_campaigning: bool,
     inputs: VecDeque<(RoleKind, Input)>,
     again: bool,
-    said: Vec<Said>,
+    outputs: Vec<NodeEffect>,
 }
 
 fn genesis() -> Genesis {
     let all = AccountRange { first: AccountId(1), last: AccountId(2) };
     let map = ShardMap::new(Layout::Range(vec![all]), vec![GROUP]);
-    Genesis { group: GROUP, map, accounts: 2, initial_balance: 1000, limits: Limits::default(), ancestors: Vec::new() }
+    Genesis {
+        group: GROUP,
+        map,
+        accounts: 2,
+        initial_balance: 1000,
+        limits: LedgerLimits::default(),
+        ancestors: Vec::new(),
+    }
 }
 
 /// A client's command: transfers that differ only in their number.
@@ -104,11 +111,11 @@ fn request(command: u64) -> Request {
 
 impl Node {
     /// A node that has never run.
-    pub(super) fn new(id: NodeId, mode: Drive, are_losses_proven: bool) -> (Node, Vec<Said>) {
+    pub(super) fn new(id: NodeId, mode: StepMode, are_losses_proven: bool) -> (Node, Vec<NodeEffect>) {
         Node::start(id, Disk::new(are_losses_proven), 0, mode)
     }
 
-    fn start(id: NodeId, disk: Disk, starts: u64, mode: Drive) -> (Node, Vec<Said>) {
+    fn start(id: NodeId, disk: Disk, starts: u64, mode: StepMode) -> (Node, Vec<NodeEffect>) {
         let recovered = disk.recovered();
         let incarnation = Incarnation(u128::from(id.0));
         let seed = u64::from(id.0) + 100 * (starts + 1);
@@ -123,8 +130,8 @@ impl Node {
             promise: recovered.promise,
             capacity: drachma_protocol::message::command::Capacity::default(),
             seed,
-            known_level: FORMAT,
-            first_level: FORMAT,
+            supported_format: FORMAT,
+            initial_format: FORMAT,
             first_members: None,
         });
         let group = GROUP;
@@ -142,7 +149,7 @@ impl Node {
             snapshot_every,
             parts,
             seed,
-            known_level: FORMAT,
+            supported_format: FORMAT,
         };
         let replica = Replica::new(config, recovered);
         let mut node = Node { id, leader, replica, disk, now: Time(0), starts };
@@ -151,50 +158,50 @@ impl Node {
     }
 
     /// The process restarts from the durable state.
-    pub(super) fn crash(&self, mode: Drive) -> (Node, Vec<Said>) {
+    pub(super) fn crash(&self, mode: StepMode) -> (Node, Vec<NodeEffect>) {
         let mut disk = self.disk.clone();
         disk.crash(mode.rots);
         Node::start(self.id, disk, self.starts + 1, mode)
     }
 
     /// The same, but the tail of its log is found damaged.
-    pub(super) fn rot(&self, mode: Drive) -> (Node, Vec<Said>) {
+    pub(super) fn rot(&self, mode: StepMode) -> (Node, Vec<NodeEffect>) {
         let mut disk = self.disk.clone();
         disk.rot();
         Node::start(self.id, disk, self.starts + 1, mode)
     }
 
     /// Its next process after a crash, and after each proven loss.
-    pub(super) fn returns(&self, mode: Drive) -> Vec<Node> {
+    pub(super) fn possible_restarts(&self, mode: StepMode) -> Vec<Node> {
         let losses = self.disk.losses().map(|disk| Node::start(self.id, disk, self.starts + 1, mode).0);
         losses.chain([self.crash(mode).0]).collect()
     }
 
     /// A message arrives.
-    pub(super) fn deliver(&mut self, mode: Drive, envelope: &Envelope<PaxosMessage>) -> Vec<Said> {
+    pub(super) fn deliver(&mut self, mode: StepMode, envelope: &Envelope<PaxosMessage>) -> Vec<NodeEffect> {
         let message = Message::Paxos(envelope.message.clone());
         let input = Input::Message { from: envelope.from, message };
         self.run(mode, false, VecDeque::from([(envelope.to.role, input)]))
     }
 
     /// The disk syncs all writes.
-    pub(super) fn sync(&mut self, mode: Drive) -> Vec<Said> {
+    pub(super) fn sync(&mut self, mode: StepMode) -> Vec<NodeEffect> {
         match self.disk.sync(mode.rots) {
             Ok(None) => Vec::new(),
             Ok(Some(token)) => self.run(mode, false, VecDeque::from([(RoleKind::Replica, Input::Persisted(token))])),
-            Err(text) => vec![Said::Broken(Rule::Assertion, text)],
+            Err(text) => vec![NodeEffect::Violation(Rule::Assertion, text)],
         }
     }
 
     /// A client's command arrives.
-    pub(super) fn submit(&mut self, mode: Drive, command: u64) -> Vec<Said> {
+    pub(super) fn submit(&mut self, mode: StepMode, command: u64) -> Vec<NodeEffect> {
         let origin = Origin { connection: 1, correlation: command };
         let input = Input::Request { origin, request: request(command), by: Grant::UNRESTRICTED };
         self.run(mode, false, VecDeque::from([(RoleKind::Leader, input)]))
     }
 
     /// An operator asks it to transfer its leadership.
-    pub(super) fn leader_transfer(&mut self, mode: Drive, target: NodeId) -> Vec<Said> {
+    pub(super) fn leader_transfer(&mut self, mode: StepMode, target: NodeId) -> Vec<NodeEffect> {
         let origin = Origin { connection: 2, correlation: 0 };
         let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(target) }));
         let input = Input::Request { origin, request: Request { group: GROUP, call }, by: Grant::UNRESTRICTED };
@@ -202,7 +209,7 @@ impl Node {
     }
 
     /// An operator orders a change of the members.
-    pub(super) fn change_members(&mut self, mode: Drive, call: MembersCall) -> Vec<Said> {
+    pub(super) fn change_members(&mut self, mode: StepMode, call: MembersCall) -> Vec<NodeEffect> {
         let request = Request { group: GROUP, call: Call::Operator(OperatorCall::ChangeMembers(call)) };
         let input =
             Input::Request { origin: Origin { connection: 2, correlation: 0 }, request, by: Grant::UNRESTRICTED };
@@ -210,11 +217,11 @@ impl Node {
     }
 
     /// Its clock advances until it has sent a round of heartbeats, or no longer serves.
-    pub(super) fn beat(&mut self, mode: Drive) -> Vec<Said> {
-        let is_heartbeat = |outputs: &Said| matches!(outputs, Said::Send(letter) if matches!(letter.message, PaxosMessage::Heartbeat(_)));
+    pub(super) fn send_heartbeats(&mut self, mode: StepMode) -> Vec<NodeEffect> {
+        let is_heartbeat = |outputs: &NodeEffect| matches!(outputs, NodeEffect::Send(letter) if matches!(letter.message, PaxosMessage::Heartbeat(_)));
         let mut outputs = Vec::new();
         while self.leader.is_serving() && !outputs.iter().any(is_heartbeat) {
-            outputs.extend(self.timer(Drive { chatter: true, ..mode }));
+            outputs.extend(self.timer(StepMode { sends_heartbeats: true, ..mode }));
         }
         outputs
     }
@@ -225,13 +232,13 @@ impl Node {
     }
 
     /// It starts an election: it has lost its leader, and so have all nodes that it asks.
-    pub(super) fn stand(&mut self, mode: Drive) -> Vec<Said> {
+    pub(super) fn campaign(&mut self, mode: StepMode) -> Vec<NodeEffect> {
         self.now = self.leader.deadline().map_or(self.now, |at| at.max(self.now));
         self.run(mode, true, VecDeque::from([(RoleKind::Leader, Input::Timer)]))
     }
 
     /// Its clock reaches the next deadline.
-    pub(super) fn timer(&mut self, mode: Drive) -> Vec<Said> {
+    pub(super) fn timer(&mut self, mode: StepMode) -> Vec<NodeEffect> {
         let deadlines = [self.leader.deadline(), self.replica.deadline()];
         let Some(at) = deadlines.into_iter().flatten().min() else { return Vec::new() };
         self.now = self.now.max(at);
@@ -253,10 +260,10 @@ impl Node {
         &log[..(self.replica.ledger().applied().0 as usize).min(log.len())]
     }
 
-    fn run(&mut self, mode: Drive, is_campaigning: bool, inputs: VecDeque<(RoleKind, Input)>) -> Vec<Said> {
-        let mut run = Run { node: self, drive: mode, standing: is_campaigning, inputs, again: false, said: Vec::new() };
+    fn run(&mut self, mode: StepMode, is_campaigning: bool, inputs: VecDeque<(RoleKind, Input)>) -> Vec<NodeEffect> {
+        let mut run = Run { node: self, drive: mode, is_campaigning, inputs, again: false, outputs: Vec::new() };
         run.until_rest();
-        let outputs = run.said;
+        let outputs = run.outputs;
         let log = self.disk.log();
         for (slot, written) in (0..).map(Slot).zip(log) {
             let own = self.replica.entry(slot);
@@ -285,7 +292,7 @@ impl Run<'_> {
             match self.node.disk.sync(self.drive.rots) {
                 Ok(Some(token)) => self.inputs.push_back((RoleKind::Replica, Input::Persisted(token))),
                 Ok(None) => return,
-                Err(text) => return self.said.push(Said::Broken(Rule::Assertion, text)),
+                Err(text) => return self.outputs.push(NodeEffect::Violation(Rule::Assertion, text)),
             }
         }
     }
@@ -299,11 +306,11 @@ impl Run<'_> {
             RoleKind::Coordinator | RoleKind::Participant | RoleKind::Mover | RoleKind::Placer => return,
         }
         while let Some(effect) = effects.pop() {
-            self.carry_out(me, effect);
+            self.execute(me, effect);
         }
     }
 
-    fn carry_out(&mut self, me: Address, effect: Effect) {
+    fn execute(&mut self, me: Address, effect: Effect) {
         match effect {
             Effect::Send { to, message } => self.send(me, to, message),
             Effect::Persist { token, records } => self.node.disk.write(token, records),
@@ -314,13 +321,19 @@ impl Run<'_> {
                 self.inputs.push_back((me.role, Input::Fetched { start: from, entries }));
             }
             Effect::Reply { to, response: Response::Transfers(done) } if done.items.is_empty() => {
-                self.said.push(Said::Committed(to.correlation));
+                self.outputs.push(NodeEffect::Committed(to.correlation));
             }
             Effect::Snapshot(_) | Effect::ReadSnapshot { .. } | Effect::RunTask(_) => {
                 unreachable!("a model's log is short")
             }
-            Effect::Reply { .. } | Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) | Effect::Access(_) => {}
-            Effect::Group(fact) if fact.voters != FOUNDERS && fact.retired.is_empty() => self.said.push(Said::Released),
+            Effect::Reply { .. }
+            | Effect::Trace(_)
+            | Effect::Owners(_)
+            | Effect::AccountLocations(_)
+            | Effect::Access(_) => {}
+            Effect::Group(fact) if fact.voters != FOUNDERS && fact.retired.is_empty() => {
+                self.outputs.push(NodeEffect::Released)
+            }
             Effect::Group(_) => {}
             Effect::Continue => self.again = true,
         }
@@ -328,15 +341,15 @@ impl Run<'_> {
 
     fn send(&mut self, from: Address, to: Address, message: Message) {
         if let Message::Paxos(message) = &message
-            && let Err(text) = self.is_durable(message)
+            && let Err(text) = self.check_durable(message)
         {
-            self.said.push(Said::Broken(Rule::DurableBeforeSaid, text));
+            self.outputs.push(NodeEffect::Violation(Rule::DurableBeforeSent, text));
         }
         match message {
             message if to.node == self.node.id => {
                 self.inputs.push_back((to.role, Input::Message { from, message }));
             }
-            Message::Paxos(PaxosMessage::PreVoteRequest(check)) if self.standing => {
+            Message::Paxos(PaxosMessage::PreVoteRequest(check)) if self.is_campaigning => {
                 // The node asked has lost the leader, too; it may know of no higher ballot.
                 let reply = PreVoteReply { round: check.round, lost: true, ballot: Ballot::default() };
                 let message = Message::Paxos(PaxosMessage::PreVoteReply(reply));
@@ -347,14 +360,14 @@ impl Run<'_> {
                 | PaxosMessage::HeartbeatAck(_)
                 | PaxosMessage::PreVoteRequest(_)
                 | PaxosMessage::PreVoteReply(_),
-            ) if !self.drive.chatter => {}
-            Message::Paxos(message) => self.said.push(Said::Send(Shared::new(Envelope { from, to, message }))),
+            ) if !self.drive.sends_heartbeats => {}
+            Message::Paxos(message) => self.outputs.push(NodeEffect::Send(Hashed::new(Envelope { from, to, message }))),
             Message::Txn(_) | Message::Local(_) => {}
         }
     }
 
     /// Whether everything that a message promises is on this node's disk.
-    fn is_durable(&self, message: &PaxosMessage) -> Result<(), String> {
+    fn check_durable(&self, message: &PaxosMessage) -> Result<(), String> {
         let disk = &self.node.disk;
         let found = disk.recovered();
         let id = self.node.id;

@@ -4,32 +4,32 @@ use bytes::Bytes;
 
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
-use drachma_trace::Words;
+use drachma_trace::Description;
 
 use super::node::Node;
-use super::{Action, Letter, Paxos, State, node_at};
+use super::{Action, Packet, PaxosModel, State, node_at};
 use crate::model::explore::{Describe, Sometimes};
 
-impl Describe for Paxos {
+impl Describe for PaxosModel {
     fn describe(&self, action: &Action) -> String {
         match action {
-            Action::Deliver(packet) => show_letter(packet, "gets"),
-            Action::Duplicate(packet) => show_letter(packet, "gets a copy of"),
-            Action::Drop(packet) => show_letter(packet, "never gets"),
+            Action::Deliver(packet) => show_packet(packet, "gets"),
+            Action::Duplicate(packet) => show_packet(packet, "gets a copy of"),
+            Action::Drop(packet) => show_packet(packet, "never gets"),
             Action::Sync(index) => format!("{}'s disk syncs", node_at(*index)),
             Action::Crash(index) => format!("{} crashes and comes back", node_at(*index)),
             Action::Rot(index) => {
                 format!("{} crashes; its last record is damaged, and it comes back in doubt", node_at(*index))
             }
-            Action::Stand(index) => format!("{} has lost its leader and stands", node_at(*index)),
+            Action::Campaign(index) => format!("{} has lost its leader and stands", node_at(*index)),
             Action::Move(index, target) => format!("{} is to hand over to {}", node_at(*index), node_at(*target)),
             Action::Submit(index, command) => format!("a client sends transfer {} to {}", command + 1, node_at(*index)),
-            Action::Beat(index) => format!("{} sends heartbeats, and all answer at once", node_at(*index)),
+            Action::Heartbeats(index) => format!("{} sends heartbeats, and all answer at once", node_at(*index)),
             Action::Timer(index) => format!("{}'s clock reaches its next deadline", node_at(*index)),
         }
     }
 
-    fn sometimes(&self) -> Vec<Sometimes<Paxos>> {
+    fn sometimes(&self) -> Vec<Sometimes<PaxosModel>> {
         if self.options.exchanged > 0 {
             super::members::sometimes(&self.options)
         } else {
@@ -52,20 +52,20 @@ impl Describe for Paxos {
         if after.chosen.len() > before.chosen.len() {
             lines.push(format!("{} entries are known to be chosen", after.chosen.len()));
         }
-        for command in (0..8).filter(|command| after.spent.answered & !before.spent.answered & (1 << command) != 0) {
+        for command in (0..8).filter(|command| after.usage.answered & !before.usage.answered & (1 << command) != 0) {
             lines.push(format!("the client is told that transfer {} is committed", command + 1));
         }
         if after.is_released && !before.is_released {
             lines.push("the removed replicas are deleted".to_owned());
         }
-        if let Some(broken) = &after.broken {
+        if let Some(broken) = &after.violation {
             lines.push(format!("BROKEN: {}: {}", broken.rule, broken.text));
         }
         lines
     }
 }
 
-fn show_letter(packet: &Letter, verb: &str) -> String {
+fn show_packet(packet: &Packet, verb: &str) -> String {
     let role = if packet.to.role == RoleKind::Leader { "leader" } else { "replica" };
     format!("{}'s {role} {verb} {} from {}", packet.to.node, show(&packet.message), packet.from.node)
 }
@@ -89,9 +89,9 @@ fn show_node(node: &Node) -> String {
 }
 
 fn show_entry(entry: &Bytes) -> String {
-    Words::of_entries(std::slice::from_ref(entry)).text
+    Description::of_entries(std::slice::from_ref(entry)).text
 }
 
 fn show(message: &PaxosMessage) -> String {
-    format!("{} {}", message.kind(), Words::of_paxos(message).text)
+    format!("{} {}", message.kind(), Description::of_paxos(message).text)
 }

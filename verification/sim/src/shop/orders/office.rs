@@ -3,7 +3,7 @@
 
 use drachma_payments::{AccountUpdate, Leg, Payment, Quantity, Receipt};
 use drachma_protocol::ids::TransferId;
-use drachma_protocol::model::{Action, Freeze, Operation, Pend, PostPending, Transaction, Transfer};
+use drachma_protocol::model::{Action, CaptureHold, Freeze, Operation, PlaceHold, Transaction, Transfer};
 use drachma_protocol::time::{Date, Span};
 
 use super::{BANK, FEES, LEDGER, Order, Orders, WALLETS, account, cents, creations, ledger, leg};
@@ -12,9 +12,9 @@ use crate::client::pending_accounts::LONGEST_TIMEOUT;
 use crate::draw::{between, exponential, pick};
 
 /// A limit that no wallet reaches by ordinary payments.
-const GENEROUS: u64 = 100_000;
+const HIGH_LIMIT: u64 = 100_000;
 /// The mean time until a freeze ends, a limit is withdrawn or a debt is repaid, in microseconds.
-const A_WHILE: u64 = 300_000;
+const MEAN_UNDO_DELAY: u64 = 300_000;
 
 fn update(name: &str, change: impl FnOnce(&mut AccountUpdate)) -> Payment {
     let mut update = AccountUpdate::new((&ledger()).into(), account(name));
@@ -48,10 +48,10 @@ impl Orders {
                 let frozen = pick(&mut self.rng, &[Freeze::Debits, Freeze::Debits, Freeze::All]);
                 self.race(wallet, freeze(wallet, frozen));
                 // The call may give up, and then nothing follows its receipt.
-                self.issue(4 * A_WHILE, freeze(wallet, Freeze::No));
+                self.issue(4 * MEAN_UNDO_DELAY, freeze(wallet, Freeze::No));
             }
             35..60 => {
-                let mut payment = limit(wallet, pick(&mut self.rng, &[0, 20, 100, GENEROUS, GENEROUS]));
+                let mut payment = limit(wallet, pick(&mut self.rng, &[0, 20, 100, HIGH_LIMIT, HIGH_LIMIT]));
                 // This transfer is still subject to the old limit.
                 payment.transfers.extend(self.rng.chance(20).then(|| leg(wallet, FEES, cents(150))));
                 self.race(wallet, payment);
@@ -90,9 +90,11 @@ impl Orders {
                 let transfer = Transfer { effective_at, ..self.raw_transfer(from, to, 7) };
                 let Transfer { id: pending, debit, credit, .. } = transfer;
                 let id = TransferId(self.rng.next_u128());
-                let hold = Operation::Pend(Pend { transfer, timeout: Some(Span(LONGEST_TIMEOUT)) });
-                let capture = Operation::Post(PostPending { id, pending, debit, credit, ..PostPending::default() });
-                for (after, id, operation) in [(0, pending, hold), (exponential(&mut self.rng, A_WHILE), id, capture)] {
+                let hold = Operation::Hold(PlaceHold { transfer, timeout: Some(Span(LONGEST_TIMEOUT)) });
+                let capture = Operation::Capture(CaptureHold { id, pending, debit, credit, ..CaptureHold::default() });
+                for (after, id, operation) in
+                    [(0, pending, hold), (exponential(&mut self.rng, MEAN_UNDO_DELAY), id, capture)]
+                {
                     self.raw
                         .push((after, Action::Transaction(Transaction::new(id, Vec::new(), vec![operation]).into())));
                 }
@@ -108,7 +110,7 @@ impl Orders {
         let Some(wallet) = WALLETS.into_iter().find(|wallet| subject == Some(&account(wallet))) else { return };
         let (frozen, granted) =
             receipt.updated.first().map_or((None, None), |change| (change.frozen, change.overdraft_limit));
-        let later = exponential(&mut self.rng, A_WHILE);
+        let later = exponential(&mut self.rng, MEAN_UNDO_DELAY);
         match (frozen, granted.map(|amount| amount.digits() as u64), forced_line) {
             (Some(Freeze::No), ..) => self.issue(0, pay(wallet, FEES, 1)),
             (Some(_), ..) => {
@@ -122,11 +124,11 @@ impl Orders {
                 }
                 self.issue(later, freeze(wallet, Freeze::No));
             }
-            (_, Some(GENEROUS), _) => {
+            (_, Some(HIGH_LIMIT), _) => {
                 if self.rng.chance(50) {
                     // Only the new limit allows it.
-                    self.issue(0, pay(wallet, FEES, GENEROUS / 10));
-                    self.issue(later, pay(BANK, wallet, GENEROUS / 10));
+                    self.issue(0, pay(wallet, FEES, HIGH_LIMIT / 10));
+                    self.issue(later, pay(BANK, wallet, HIGH_LIMIT / 10));
                 } else {
                     // The overdraft limit would let both sweeps pay the same balance; only one may.
                     for _ in 0..2 {
@@ -134,7 +136,7 @@ impl Orders {
                     }
                     self.issue(later, pay(BANK, wallet, 100));
                 }
-                let after = exponential(&mut self.rng, A_WHILE);
+                let after = exponential(&mut self.rng, MEAN_UNDO_DELAY);
                 self.issue(after, limit(wallet, 0));
             }
             // The first may leave the wallet below its floor.

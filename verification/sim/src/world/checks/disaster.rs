@@ -11,21 +11,22 @@ use std::error::Error;
 use bytes::Bytes;
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId, Slot};
 use drachma_protocol::ledger::{Genesis, Ledger};
-use drachma_protocol::lsm::{MemoryDevice, readable};
+use drachma_protocol::lsm::{MemoryDevice, catch_holes};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::recover::{
-    BackupCollector, Block, Collector, Contents, Finding, Marks, Merge, Merged, Plan, ReplicaLog, Salvage, Step,
+    ApplyStep, BackupCollector, Collector, KnownLogMarks, Merge, MergeOutput, RecoveryFinding, RecoveryPlan,
+    ReplicaLog, Salvage, SalvageBlock, SalvagedState,
 };
 use drachma_protocol::rng::Rng;
-use drachma_protocol::stream::chain::{BackupFounding, Part};
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::stream::chain::{BackupHeader, BackupPart};
+use drachma_protocol::wal::record::RecoveredLog;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 use crate::backup;
-use crate::checkers::Class;
-use crate::checkers::cut::recovery::{Disaster, Stop, Used};
-use crate::coverage::Kind;
+use crate::checkers::ViolationClass;
+use crate::checkers::cut::recovery::{Disaster, PanickingEntry, UsedReplica};
+use crate::coverage::CoverageKind;
 use crate::draw::{exponential, pick, shuffle};
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::Membership;
@@ -50,7 +51,7 @@ pub(crate) struct DisasterDrills {
     /// Earlier states of replicas that had accepted entries in whose slots others were chosen.
     deposed: BTreeMap<(GroupId, Slot), Survivor>,
     /// The backup that the last recovery has made.
-    result: Option<(BackupFounding, Vec<Part>)>,
+    result: Option<(BackupHeader, Vec<BackupPart>)>,
 }
 
 /// A replica as it is on a disk, or once was.
@@ -59,7 +60,7 @@ struct Survivor {
     group: GroupId,
     /// Its node, with the index.
     node: (usize, NodeId),
-    recovered: Recovered,
+    recovered: RecoveredLog,
     /// All its entries, from slot 0 on; none for a witness.
     log: Vec<Bytes>,
 }
@@ -74,7 +75,7 @@ struct Survivors {
     /// way.
     sound: Vec<GroupId>,
     /// The state of one survivor before an entry that is said to panic, and the step that does.
-    poisoned: Option<(Ledger, Step, Stop)>,
+    poisoned: Option<(Ledger, ApplyStep, PanickingEntry)>,
 }
 
 impl DisasterDrills {
@@ -83,7 +84,7 @@ impl DisasterDrills {
     }
 
     /// The result of the last recovery, in a few runs: a second world costs more than all recoveries.
-    pub(crate) fn to_restore(&self) -> Option<(BackupFounding, Vec<Part>)> {
+    pub(crate) fn to_restore(&self) -> Option<(BackupHeader, Vec<BackupPart>)> {
         self.result.as_ref().filter(|_| self.rng.clone().chance(30)).cloned()
     }
 
@@ -109,7 +110,7 @@ impl DisasterDrills {
             self.due = None;
             self.tries = 0;
             if let Err(error) = self.run_drill(ctx, cluster, &mut rng) {
-                ctx.fail("cut", Class::Safety, format!("a recovery at {now} us: {error}"));
+                ctx.fail("cut", ViolationClass::Safety, format!("a recovery at {now} us: {error}"));
             }
         } else if is_due && has_begun {
             pause = 1 + exponential(&mut rng, 2 * (swarm.network.mean_delay + swarm.disk.mean_sync));
@@ -123,7 +124,7 @@ impl DisasterDrills {
         let mut found = Vec::new();
         for (index, node) in cluster.nodes.iter().enumerate() {
             for group in node.disk.hosted().keys().copied() {
-                let Some(Recovered { chosen: slot, tail, .. }) = node.disk.acknowledged(group) else { continue };
+                let Some(RecoveredLog { chosen: slot, tail, .. }) = node.disk.acknowledged(group) else { continue };
                 let truth = chosen(cluster, group).get(slot.0 as usize..).unwrap_or_default();
                 let is_new = !self.deposed.contains_key(&(group, *slot));
                 if is_new && tail.iter().zip(truth).any(|(own, other)| own != other) {
@@ -152,7 +153,7 @@ impl DisasterDrills {
                 .map_or_else(|| collect_backup(ctx), |survivor| remains.collect(ctx, &cluster.nodes, survivor))?;
             let replica =
                 survivor.map(|survivor| ReplicaLog::new(survivor.group, survivor.node.1, &survivor.recovered));
-            let mut marks = Marks::default();
+            let mut marks = KnownLogMarks::default();
             if let Some(survivor) = survivor {
                 marks.add(survivor.group, &survivor.recovered);
             }
@@ -176,13 +177,13 @@ impl DisasterDrills {
         let Some(used) = remains.used(cluster, &plan)? else { return Ok(()) };
         let mut parts = Vec::new();
         let mut findings = Vec::new();
-        let read = |salvage: usize, block: u64| -> Result<Block, Failure> {
+        let read = |salvage: usize, block: u64| -> Result<SalvageBlock, Failure> {
             Ok(from_slice(&blocks[salvage][block as usize])?)
         };
         let merged = merge.run(read, |merged| {
             match merged {
-                Merged::Part(part) => parts.push(part),
-                Merged::Finding(finding) => findings.push(finding),
+                MergeOutput::Part(part) => parts.push(part),
+                MergeOutput::Finding(finding) => findings.push(finding),
             }
             Ok(())
         });
@@ -194,7 +195,7 @@ impl DisasterDrills {
             let is_used =
                 plan.groups.iter().any(|own| own.group == survivor.group && own.chosen == Some(survivor.node.1));
             for block in blocks.iter().filter(|_| is_used) {
-                if let Block::Rows(rows) = from_slice(block)? {
+                if let SalvageBlock::Rows(rows) = from_slice(block)? {
                     traces.extend(rows.into_iter().map(|row| row.change));
                 }
             }
@@ -218,7 +219,7 @@ impl DisasterDrills {
         };
         ctx.notify_checkers(|checker| checker.on_disaster(&disaster));
         count(ctx, &disaster);
-        self.result = Some((BackupFounding { id: 2, cluster: ClusterId(2), origin }, parts));
+        self.result = Some((BackupHeader { id: 2, cluster: ClusterId(2), origin }, parts));
         Ok(())
     }
 }
@@ -235,7 +236,7 @@ impl Survivor {
     }
 
     /// Finds a late chosen entry that writes rows, and a step in it after some of them.
-    fn poison(&self, genesis: &Genesis, rng: &mut Rng) -> Option<(Ledger, Step, Stop)> {
+    fn poison(&self, genesis: &Genesis, rng: &mut Rng) -> Option<(Ledger, ApplyStep, PanickingEntry)> {
         let known = self.recovered.chosen.0;
         let mut outputs = Vec::new();
         let from = known.saturating_sub(1 + exponential(rng, 20));
@@ -257,9 +258,9 @@ impl Survivor {
             steps.retain(|(_, rows)| !rows.is_empty());
             if let Some(before) = before.filter(|_| !steps.is_empty()) {
                 steps.truncate(1 + rng.below(steps.len() as u64) as usize);
-                let step = Step { slot, done: steps.last()?.0 };
+                let step = ApplyStep { slot, done: steps.last()?.0 };
                 let rows = steps.into_iter().flat_map(|(_, rows)| rows).collect();
-                return Some((before, step, Stop { group: self.group, slot, rows }));
+                return Some((before, step, PanickingEntry { group: self.group, slot, rows }));
             }
         }
         None
@@ -289,7 +290,7 @@ impl Survivors {
             all.into_iter().partition(|survivor| voters.contains(&survivor.node.1));
         kept.truncate(majority);
         let is_plain = |survivor: &Survivor| {
-            let Recovered { incarnation, maybe_truncated, tail, chosen, .. } = &survivor.recovered;
+            let RecoveredLog { incarnation, maybe_truncated, tail, chosen, .. } = &survivor.recovered;
             let voter = group.members.as_ref().and_then(|members| members.voter(survivor.node.1));
             voter.is_some_and(|voter| voter.is(*incarnation))
                 && !(incarnation.is_witness() || *maybe_truncated || *chosen == Slot(0))
@@ -338,7 +339,7 @@ impl Survivors {
         ctx: &Context<'_>,
         nodes: &Nodes,
         survivor: &Survivor,
-    ) -> Result<(Option<Contents>, Vec<Vec<u8>>), Failure> {
+    ) -> Result<(Option<SalvagedState>, Vec<Vec<u8>>), Failure> {
         let Survivor { group, node, recovered, log } = survivor;
         let mut blocks = Vec::new();
         if recovered.incarnation.is_witness() {
@@ -353,13 +354,13 @@ impl Survivors {
                 let loaded = start.and_then(|slot| nodes[node.0].disk.peek(slot, &genesis, parts));
                 // Undoing the disk faults does not bring back a file that was missing when it was linked, or pages that
                 // a repair lacked. A merge rightly refuses such a survivor without a backup.
-                let loaded = loaded.filter(|ledger| readable(|| ledger.files().add_up()).is_ok());
+                let loaded = loaded.filter(|ledger| catch_holes(|| ledger.files().verify_sums()).is_ok());
                 let ledger = loaded.unwrap_or_else(|| Ledger::with_parts(0, &genesis, parts));
                 Collector::new(ledger, recovered.chosen, None)
             }
         };
         let mut device = MemoryDevice::default();
-        while let Some(entry) = collector.wants().and_then(|slot| log.get(slot.0 as usize)) {
+        while let Some(entry) = collector.next_slot().and_then(|slot| log.get(slot.0 as usize)) {
             let Ok(()) = collector.apply(entry.clone(), &mut device);
         }
         Ok((Some(collector.finish(store(&mut blocks))?), blocks))
@@ -370,7 +371,7 @@ impl Survivors {
     ///
     /// A group that the plan calls healthy must have all that any replica has applied, and a sound one must be called
     /// so.
-    fn used<'a>(&'a self, cluster: &Cluster, plan: &Plan) -> Result<Option<Vec<Used<'a>>>, Failure> {
+    fn used<'a>(&'a self, cluster: &Cluster, plan: &RecoveryPlan) -> Result<Option<Vec<UsedReplica<'a>>>, Failure> {
         let mut used = Vec::new();
         for planned in &plan.groups {
             let group = planned.group;
@@ -386,7 +387,12 @@ impl Survivors {
             if !is_right {
                 return Err(format!("the plan is wrong about the health of {planned:?}").into());
             }
-            used.extend(survivor.map(|survivor| Used { group, is_healthy, chosen: survivor.recovered.chosen, log }));
+            used.extend(survivor.map(|survivor| UsedReplica {
+                group,
+                is_healthy,
+                chosen: survivor.recovered.chosen,
+                log,
+            }));
         }
         // No disk tells a closed group from a lost one, so anything that still waits for one makes the plan cautious.
         let awaits_closed =
@@ -405,7 +411,7 @@ fn chosen(cluster: &Cluster, group: GroupId) -> &[Bytes] {
 
 /// Whether two groups hold votes, or there is only one.
 fn has_votes_in_doubt(ctx: &Context<'_>, cluster: &Cluster) -> bool {
-    let voting = cluster.replicas().filter(|(_, ledger, _)| ledger.timeline().mark() != ledger.timeline().next());
+    let voting = cluster.replicas().filter(|(_, ledger, _)| ledger.timeline().watermark() != ledger.timeline().next());
     let mut groups = voting.map(|(.., group)| group);
     ctx.swarm.shape.groups.len() == 1 || groups.next().is_some_and(|first| groups.any(|group| group != first))
 }
@@ -424,7 +430,7 @@ fn survivor(nodes: &Nodes, index: usize, group: GroupId) -> Option<Survivor> {
     Some(Survivor { group, node: (index, host.id), recovered, log })
 }
 
-fn store(blocks: &mut Vec<Vec<u8>>) -> impl FnMut(&Block) -> Result<(), Failure> {
+fn store(blocks: &mut Vec<Vec<u8>>) -> impl FnMut(&SalvageBlock) -> Result<(), Failure> {
     move |block| {
         blocks.push(to_vec(block));
         Ok(())
@@ -432,7 +438,7 @@ fn store(blocks: &mut Vec<Vec<u8>>) -> impl FnMut(&Block) -> Result<(), Failure>
 }
 
 /// Collects the backup that the follower has written so far.
-fn collect_backup(ctx: &Context<'_>) -> Result<(Option<Contents>, Vec<Vec<u8>>), Failure> {
+fn collect_backup(ctx: &Context<'_>) -> Result<(Option<SalvagedState>, Vec<Vec<u8>>), Failure> {
     let (founding, parts) = ctx.history.backup.read()?;
     let mut blocks = Vec::new();
     let mut collector = BackupCollector::new(&founding.origin);
@@ -447,17 +453,17 @@ fn count(ctx: &mut Context<'_>, Disaster { plan, stop, has_backup, is_current, f
         ("nothing lost", plan.exact_until.is_none()),
         ("majority lost", plan.exact_until.is_some()),
         ("current survivor", plan.exact_until.is_some() && *is_current),
-        ("went back", plan.groups.iter().any(|group| group.went_back)),
+        ("went back", plan.groups.iter().any(|group| group.rolled_back)),
         ("shard lost", !plan.missing.is_empty()),
         ("entry stopped", stop.is_some()),
         ("backup merged", *has_backup),
     ];
     let cases = cases.into_iter().filter_map(|(name, is_so)| is_so.then_some(name));
-    let name = |finding: &Finding| match finding {
-        Finding::LeftOut(left_out) => left_out.cause.name(),
+    let name = |finding: &RecoveryFinding| match finding {
+        RecoveryFinding::LeftOut(left_out) => left_out.cause.name(),
         other => other.kind(),
     };
     for name in cases.chain(findings.iter().map(name)) {
-        ctx.count(Kind::Disaster, name);
+        ctx.count(CoverageKind::Disaster, name);
     }
 }

@@ -4,8 +4,8 @@
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::ledger::Ledger;
 
-use crate::checkers::{Checkers, Class};
-use crate::coverage::Kind;
+use crate::checkers::{Checkers, ViolationClass};
+use crate::coverage::CoverageKind;
 use crate::draw::pick;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
@@ -53,12 +53,12 @@ impl DivergenceCheck {
         let (group, id) = pick(&mut ctx.rng, &compared);
         let role_slots = cluster.nodes.iter_mut().filter(|node| node.id == id).flat_map(|node| &mut node.role_slots);
         for role_slot in role_slots.filter(|role_slot| role_slot.address.group == group) {
-            role_slot.role.damage();
+            role_slot.role.corrupt_state();
         }
         ctx.checkers = Checkers::none();
         ctx.is_state_corrupted = true;
         self.corrupted = Some(CorruptedReplica { group, node: id, recovered_at: ctx.now, attempts: 0 });
-        ctx.count(Kind::Damage, "state changed");
+        ctx.count(CoverageKind::Damage, "state changed");
         ctx.record(b"altered", || TraceEvent::Node(id, "has its state changed", group.to_string()));
         true
     }
@@ -74,7 +74,7 @@ impl DivergenceCheck {
         let is_gone = cluster.memberships.get(group).is_none_or(|membership| {
             membership.is_closed || !membership.voters().contains(&node) || membership.voters().len() == 1
         });
-        if is_gone || role_slots.any(|role_slot| role_slot.role.differ().contains(&node)) {
+        if is_gone || role_slots.any(|role_slot| role_slot.role.diverged_nodes().contains(&node)) {
             return true;
         }
         if ctx.now < *recovered_at + *attempts * NEW_LEADER_EVERY {
@@ -83,7 +83,7 @@ impl DivergenceCheck {
         *attempts += 1;
         if *attempts > ATTEMPTS {
             let text = format!("the state of {node} was changed, and {group} has not noticed");
-            ctx.fail("digests", Class::Liveness, text);
+            ctx.fail("digests", ViolationClass::Liveness, text);
             return true;
         }
         leadership::transfer(ctx, cluster, group);

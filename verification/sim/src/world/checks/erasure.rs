@@ -12,11 +12,11 @@ use drachma_protocol::message::command::Entry;
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wal::erasure::grace;
 
-use crate::checkers::{Checkers, Class};
+use crate::checkers::{Checkers, ViolationClass};
 use crate::clock::EPOCH;
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::disk::device::File;
-use crate::disk::wounds::Wounds;
+use crate::disk::faults::FileFaults;
 use crate::node::Node;
 use crate::world::cluster::Cluster;
 use crate::world::context::Context;
@@ -61,7 +61,7 @@ impl ErasureCheck {
         let nodes = || cluster.nodes.iter().filter(|node| must_erase(cluster, node));
         let is_due = |node: &&Node| ctx.now >= deadline + SNAPSHOT_HOLD || !may_be_held(cluster, node);
         if let Some(text) = nodes().filter(is_due).find_map(|node| unerased_data(ctx, node, markers)) {
-            ctx.fail("erasure", Class::Safety, text);
+            ctx.fail("erasure", ViolationClass::Safety, text);
             return true;
         }
         nodes().all(|node| is_due(&node) || unerased_data(ctx, node, markers).is_none())
@@ -77,15 +77,15 @@ impl ErasureCheck {
         if entries().filter_map(|bytes| Entry::date(bytes)).max() > Some(Date(EPOCH + ctx.now + SLACK / 10))
             || !cluster.healthy_replicas().all(is_set)
         {
-            ctx.count(Kind::Growth, "erasure had no deadline");
+            ctx.count(CoverageKind::Growth, "erasure had no deadline");
             return false;
         }
-        // A leader's first entry is dated in 1970 if the clocks have not agreed yet, and then stays until a later entry is
-        // erased. It neither has a value nor drops one.
+        // A leader's first entry is dated in 1970 if the clocks have not agreed yet, and then stays until a later entry
+        // is erased. It neither has a value nor drops one.
         let may_stay = |bytes: &[u8]| Entry::leader(bytes).is_some() && Entry::date(bytes) < Some(Date(EPOCH / 2));
         let due = entries().filter(|bytes| !may_stay(bytes));
         let markers = due.filter_map(|bytes| Some(bytes.get(..MARKER_BYTES)?.to_vec())).collect();
-        ctx.count(Kind::Growth, "erasure checked");
+        ctx.count(CoverageKind::Growth, "erasure checked");
         self.deadline = Some(ErasureDeadline { recovered_at: ctx.now, markers });
         // They have given their verdicts on a history that has ended.
         ctx.checkers = Checkers::none();
@@ -143,7 +143,7 @@ fn must_erase(cluster: &Cluster, node: &Node) -> bool {
                 applies(node.id, group)
             }
     };
-    let is_sound = !node.damaged && !node.rotten && node.wounds().is_empty();
+    let is_sound = !node.damaged && !node.has_latent_damage && node.disk_faults().is_empty();
     let is_running = node.is_up() && cluster.healthy.contains(&node.id);
     is_running && is_sound && node.disk.hosted().iter().all(|(group, id)| is_served(*group, id.is_witness()))
 }
@@ -156,12 +156,12 @@ fn unerased_data(ctx: &Context<'_>, node: &Node, markers: &BTreeSet<Vec<u8>>) ->
         let what = match file {
             // The simulated device keeps the bytes of a file that it has lost. On a real one, nothing would be left to
             // erase.
-            _ if device.wounds_of(file).is_some_and(Wounds::is_missing) => return None,
+            _ if device.faults_of(file).is_some_and(FileFaults::is_missing) => return None,
             File::Segment(_) => {
                 let mut windows = device.bytes(file).windows(MARKER_BYTES);
                 windows.any(|window| window[0] != 0 && markers.contains(window)).then_some("an old entry")?
             }
-            File::Snapshot(group, slot) | File::Twin(group, slot) => {
+            File::Snapshot(group, slot) | File::Mirror(group, slot) => {
                 let ledger = node.disk.peek(slot, &shape.genesis(group), shape.parts)?;
                 let shards = (0..shape.map.layout.shards() as u16).map(ShardId);
                 let mut queues = shards.filter_map(|shard| ledger.timeline().key_queues(shard)).flatten();

@@ -8,17 +8,17 @@ pub(crate) mod recovery;
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
-use drachma_protocol::ledger::{Ledger, QueryState};
+use drachma_protocol::ledger::{Ledger, LedgerQueryResult};
 use drachma_protocol::message::operator::{AccountsCall, PageCall};
-use drachma_protocol::model::{Account, Grant, Key, Operation, Posted, Reply, Scan, UserName, Value};
+use drachma_protocol::model::{Account, Grant, Key, Operation, PostedTransfer, Reply, Scan, UserName, Value};
 
 use super::SAMPLE_EVERY;
 use super::cluster::Cluster;
 use super::context::Context;
 use super::events::Event;
 use super::operators::creation;
-use crate::checkers::rows::Stored;
-use crate::checkers::{ReplicaView, Sample};
+use crate::checkers::rows::StoredHistory;
+use crate::checkers::{AccountSample, ReplicaView};
 
 /// Shows the checkers the accounts of every replica.
 pub(crate) fn sample(ctx: &mut Context<'_>, cluster: &Cluster) {
@@ -26,10 +26,16 @@ pub(crate) fn sample(ctx: &mut Context<'_>, cluster: &Cluster) {
     let mut found = creation::check(cluster);
     for (node, ledger, group) in cluster.replicas() {
         let accounts = all_accounts(ledger);
-        let lists: Vec<_> = ledger.tenancy().guest_lists(ShardId(0)).collect();
+        let lists: Vec<_> = ledger.locations().moved_account_lists(ShardId(0)).collect();
         let guests = lists.iter().flat_map(|list| list.accounts.iter().map(|guest| (*guest, list.of.shard))).collect();
-        let sample = Sample { node: node.id, group, accounts: &accounts, map: ledger.view().map(), guests: &guests };
-        found = found.and_then(|()| ctx.checkers.ask(|checker| checker.on_sample(&sample)));
+        let sample = AccountSample {
+            node: node.id,
+            group,
+            accounts: &accounts,
+            map: ledger.view().map(),
+            moved_accounts: &guests,
+        };
+        found = found.and_then(|()| ctx.checkers.check_each(|checker| checker.on_sample(&sample)));
     }
     ctx.check(found);
 }
@@ -53,7 +59,7 @@ fn all_keys(ledger: &Ledger, group: GroupId, parts: &[(GroupId, Key)]) -> BTreeM
         let mut next = Some(part.clone());
         while let Some(from) = next.take() {
             let scan = Operation::Scan(Scan { from, to: None, limit: 1000 });
-            let QueryState::Ready(found) = ledger.query(&[scan], &Grant::UNRESTRICTED) else { break };
+            let LedgerQueryResult::Ready(found) = ledger.query(&[scan], &Grant::UNRESTRICTED) else { break };
             for found in found {
                 let Reply::Rows(rows) = found.reply else { continue };
                 next = rows.next;
@@ -65,7 +71,7 @@ fn all_keys(ledger: &Ledger, group: GroupId, parts: &[(GroupId, Key)]) -> BTreeM
 }
 
 /// Every posted transfer that counts, and the user of each.
-pub(crate) fn all_posted(ledger: &Ledger) -> (Vec<Posted>, Vec<Option<UserName>>) {
+pub(crate) fn all_posted(ledger: &Ledger) -> (Vec<PostedTransfer>, Vec<Option<UserName>>) {
     let mut posted = Vec::new();
     let mut posted_by = Vec::new();
     let mut from = 0;
@@ -83,6 +89,6 @@ fn replica_view(node: NodeId, ledger: &Ledger, keys: BTreeMap<Key, Value>) -> Re
     let (posted, posted_by) = all_posted(ledger);
     let accounts = all_accounts(ledger);
     let pending = ledger.view().pending_transfers();
-    let stored = Stored::of(ledger, &accounts, &posted);
+    let stored = StoredHistory::of(ledger, &accounts, &posted);
     ReplicaView { node, totals, posted, posted_by, accounts, keys, stored, pending }
 }

@@ -7,13 +7,13 @@ use drachma_protocol::ledger::Ledger;
 use drachma_protocol::model::Key;
 use drachma_protocol::time::{Date, Time};
 use drachma_workload::hostile;
-use drachma_workload::play::{Play, Rest};
+use drachma_workload::spec::{FinalReads, WorkloadSpec};
 
 use super::{all_keys, replica_view};
-use crate::checkers::{End, ReplicaView};
+use crate::checkers::{FinalState, ReplicaView};
 use crate::client::key_ranges::KeyRanges;
 use crate::clock::EPOCH;
-use crate::ending::{Ending, NotJudged};
+use crate::ending::{NotJudged, RunVerdict};
 use crate::node::RoleSlot;
 use crate::world::clients::Clients;
 use crate::world::cluster::Cluster;
@@ -67,7 +67,7 @@ impl Watchdog {
             cluster.nodes.count_transitions(ctx, node, None);
         }
         match final_verdict(ctx, cluster, runtime, self, stuck.as_deref()) {
-            Ending::Failed(violation) => ctx.check(Err(violation)),
+            RunVerdict::Failed(violation) => ctx.check(Err(violation)),
             ending => ctx.ending = ending,
         }
         true
@@ -76,7 +76,7 @@ impl Watchdog {
     /// Whether there is time left. The remaining work is finite but may be long and sequential, so the bound is
     /// extended as long as something gets its first response, or a replica catches up, within each extension.
     fn has_time_left(&mut self, ctx: &Context<'_>, cluster: &Cluster, clients: &Clients) -> bool {
-        let bound = ctx.swarm.bound();
+        let bound = ctx.swarm.recovery_bound();
         if ctx.now < ctx.heals_at() + ctx.grace + bound {
             return true;
         }
@@ -113,11 +113,11 @@ fn leader_dates(ctx: &Context<'_>, cluster: &Cluster) -> Vec<(GroupId, Date, Dat
 /// The first key of each part used by the clients, with its owner.
 fn key_ranges(ctx: &Context<'_>, shards: &ShardTracker) -> Vec<(GroupId, Key)> {
     let map = &shards.map;
-    match ctx.swarm.clients.play.as_ref().map(Play::rest) {
-        Some(Rest::Keys(keys) | Rest::Parts(keys)) => {
+    match ctx.swarm.clients.play.as_ref().map(WorkloadSpec::final_reads) {
+        Some(FinalReads::Keys(keys) | FinalReads::Parts(keys)) => {
             keys.into_iter().map(|key| (map.owner_of_key(&key), key)).collect()
         }
-        Some(Rest::Accounts(_)) => Vec::new(),
+        Some(FinalReads::Accounts(_)) => Vec::new(),
         None => {
             let parts = KeyRanges::of(&ctx.swarm.shape).parts.into_iter();
             parts.filter_map(|(_, part)| Key::new(part)).map(|key| (map.owner_of_key(&key), key)).collect()
@@ -155,7 +155,8 @@ pub(crate) fn pending_work(
     if let Some((node, group)) = disks::unnoticed_rollback(cluster) {
         return Some(format!("{node} runs on an old copy of its disk, and {group} has not noticed"));
     }
-    if let Some(unsettled) = runtime.member_operator.pending_work(cluster).filter(|_| ctx.swarm.clients.changing) {
+    if let Some(unsettled) = runtime.member_operator.pending_work(cluster).filter(|_| ctx.swarm.clients.members_change)
+    {
         return Some(unsettled);
     }
     if let Some(unfinished) = runtime.upgrader.pending_work(cluster) {
@@ -197,7 +198,7 @@ fn final_verdict(
     runtime: &Runtime,
     watchdog: &Watchdog,
     stuck: Option<&str>,
-) -> Ending {
+) -> RunVerdict {
     if ctx.ending.has_failed() {
         return ctx.ending.clone();
     }
@@ -207,27 +208,27 @@ fn final_verdict(
     let has_leader = |group: &Membership| dates.iter().any(|(led, ..)| *led == group.id());
     let has_recovered = stuck.is_none() && cluster.memberships.open().all(has_leader);
     if cluster.is_unrecoverable && !has_recovered {
-        return Ending::NotJudged(NotJudged::TooManyDisksLost);
+        return RunVerdict::NotJudged(NotJudged::TooManyDisksLost);
     }
     if stuck.is_some() && watchdog.is_recovery_optional {
-        return Ending::NotJudged(NotJudged::NotRecovered);
+        return RunVerdict::NotJudged(NotJudged::NotRecovered);
     }
     // The checkers read all rows, so none may have a hole.
     if let Err(violation) = repair_checks::at_end(ctx, cluster, &runtime.bit_rot, stuck) {
-        return Ending::Failed(violation);
+        return RunVerdict::Failed(violation);
     }
     let parts = key_ranges(ctx, &cluster.shards);
     let mut groups: BTreeMap<GroupId, Vec<ReplicaView>> = BTreeMap::new();
     for (node, ledger, group) in cluster.healthy_replicas() {
         groups.entry(group).or_default().push(replica_view(node.id, ledger, all_keys(ledger, group, &parts)));
     }
-    let mut end = End::new(&ctx.swarm.shape, &ctx.history, &groups, stuck);
+    let mut end = FinalState::new(&ctx.swarm.shape, &ctx.history, &groups, stuck);
     end.map = &cluster.shards.map;
-    end.whole = Some(&cluster.shards.whole);
+    end.local_transfers = Some(&cluster.shards.whole);
     end.dates = dates;
-    end.hosts = runtime.shard_operator.mover.accounts.named.clone();
+    end.account_shards = runtime.shard_operator.mover.accounts.named.clone();
     end.facts = cluster.memberships.open().map(Membership::fact).collect();
-    Ending::judge(&mut ctx.checkers, &end)
+    RunVerdict::from_final_checks(&mut ctx.checkers, &end)
 }
 
 /// Describes the work that a replica's group has not finished.

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, GroupId};
-use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::cut::{
-    Check, CheckQuestion, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, SumsQuestion, TrialBalance,
-    cut_after,
+    CheckRequest, CompletenessRequest, CutAnswer, CutCall, CutRequest, GroupPosition, StateCheck, TrialBalance,
+    TrialBalanceRequest, cut_after,
 };
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span, Timestamp};
@@ -46,11 +46,11 @@ struct Audit {
     groups: BTreeSet<GroupId>,
     /// The group of each question, by correlation id.
     asked: BTreeMap<u64, GroupId>,
-    nows: BTreeMap<GroupId, GroupNow>,
+    nows: BTreeMap<GroupId, GroupPosition>,
     cut: Option<Timestamp>,
     parts: BTreeMap<GroupId, TrialBalance>,
     /// The parts of a check, if it asks for that instead.
-    checks: Option<BTreeMap<GroupId, Check>>,
+    checks: Option<BTreeMap<GroupId, StateCheck>>,
 }
 
 impl Auditor {
@@ -96,7 +96,7 @@ impl Auditor {
         let account = pick(rng, &accounts);
         let until = Date(EPOCH + ctx.now + pick(rng, &[0, 0, 1_000, 50_000, 2_000_000]));
         if let Some(group) = cluster.shards.map.owner_of(account) {
-            self.ask(ctx, cluster, rng, group, CutQuestion::Complete(CompleteQuestion { account, until }));
+            self.ask(ctx, cluster, rng, group, CutRequest::Complete(CompletenessRequest { account, until }));
         }
     }
 
@@ -107,7 +107,7 @@ impl Auditor {
         cluster: &mut Cluster,
         rng: &mut Rng,
         group: GroupId,
-        question: CutQuestion,
+        question: CutRequest,
     ) -> u64 {
         self.last_correlation += 1;
         let correlation = self.last_correlation;
@@ -154,11 +154,11 @@ impl Auditor {
                 let parts = audit.checks.get_or_insert_default();
                 parts.insert(group, check.clone());
                 if parts.len() == audit.groups.len() {
-                    ctx.history.checks.push(Check::of_groups(check.cut, std::mem::take(parts).into_values()));
+                    ctx.history.checks.push(StateCheck::of_groups(check.cut, std::mem::take(parts).into_values()));
                     *current = None;
                 }
             }
-            Response::Refused(refused) if refused.why == Why::Moved => *current = None,
+            Response::Refused(refused) if refused.why == RefusalReason::Moved => *current = None,
             _ => {}
         }
     }
@@ -166,14 +166,14 @@ impl Auditor {
 
 impl Audit {
     /// What remains to be asked in this round.
-    fn questions(&self) -> Vec<(GroupId, CutQuestion)> {
+    fn questions(&self) -> Vec<(GroupId, CutRequest)> {
         let question = |group: &GroupId| match (self.cut, self.nows.get(group)) {
-            (_, None) => Some(CutQuestion::Now(Nothing {})),
+            (_, None) => Some(CutRequest::Now(Nothing {})),
             (Some(cut), Some(now)) if self.checks.as_ref().is_some_and(|parts| !parts.contains_key(group)) => {
-                Some(CutQuestion::Check(CheckQuestion { cut, bookmark: now.bookmark.clone() }))
+                Some(CutRequest::Check(CheckRequest { cut, bookmark: now.bookmark.clone() }))
             }
             (Some(cut), Some(now)) if self.checks.is_none() && !self.parts.contains_key(group) => {
-                Some(CutQuestion::Sums(SumsQuestion { ledger: self.ledger, cut, bookmark: now.bookmark.clone() }))
+                Some(CutRequest::Sums(TrialBalanceRequest { ledger: self.ledger, cut, bookmark: now.bookmark.clone() }))
             }
             _ => None,
         };

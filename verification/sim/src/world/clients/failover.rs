@@ -14,7 +14,7 @@ const FOREVER: u64 = 1 << 40;
 
 /// How a leader is lost.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Loss {
+pub enum LeaderLoss {
     /// The process ends and its connections break: the others notice at once, as fast as the network is.
     Noticed,
     /// The machine is gone: only missing heartbeats reveal it.
@@ -35,7 +35,7 @@ impl World<'_> {
     /// Runs until the leader of this group is lost at `at`, or as soon after that as there is one, and then until
     /// another node tells a client that a transfer is committed. Returns the time in between in microseconds; nothing
     /// if the run ended without such a response.
-    pub fn measure(mut self, group: GroupId, loss: Loss, at: u64) -> Option<u64> {
+    pub fn measure(mut self, group: GroupId, loss: LeaderLoss, at: u64) -> Option<u64> {
         self.clients.failover = Some(FailoverProbe { group, lost: None, answered: None });
         self.cluster.transport.measured_loss = Some(loss);
         self.ctx.schedule_at(at, Event::KillLeader);

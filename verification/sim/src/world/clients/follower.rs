@@ -1,4 +1,4 @@
-//! A client that follows the change stream with the real [`Reader`], and writes a backup.
+//! A client that follows the change stream with the real [`StreamReader`], and writes a backup.
 //! [`Cut`](crate::checkers::cut::Cut) checks both.
 //!
 //! It asks any replica, however stale, and often one group after the other. It scans the keys after a gap, and takes
@@ -11,18 +11,18 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, GroupId};
-use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, KeysQuestion, StreamOrigin};
-use drachma_protocol::message::client::{Call, Request, Response, Why};
-use drachma_protocol::message::cut::{Check, CheckQuestion, CutAnswer, CutCall, CutQuestion, cut_after};
-use drachma_protocol::model::{Change, ChangeFilter, Changed};
+use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, KeysRequest, StreamOrigin};
+use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
+use drachma_protocol::message::cut::{CheckRequest, CutAnswer, CutCall, CutRequest, StateCheck, cut_after};
+use drachma_protocol::model::{Change, ChangeContent, ChangeFilter};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::stream::chain::{BackupFounding, Flaw, KeyState, Packed, Part, Tip};
-use drachma_protocol::stream::{Question, Reader, Step, StreamError, Window};
+use drachma_protocol::stream::chain::{BackupCorruption, BackupHeader, BackupPart, BackupTip, KeyState, PackedParts};
+use drachma_protocol::stream::{ChangeWindow, ReaderStep, StreamError, StreamReader, StreamRequest};
 use drachma_protocol::time::{Span, Timestamp};
 use drachma_protocol::wire::codec::Nothing;
 
-use crate::checkers::Class;
-use crate::coverage::Kind;
+use crate::checkers::ViolationClass;
+use crate::coverage::CoverageKind;
 use crate::draw::{between, exponential, pick};
 use crate::history::WindowRecord;
 use crate::users::Rights;
@@ -51,7 +51,7 @@ pub(crate) struct Follower {
     rng: Rng,
     last_correlation: u64,
     /// The state after the last stored object.
-    stored: Tip,
+    stored: BackupTip,
     /// The number of rows that it has added to the backup.
     pub(crate) rows: usize,
     process: Option<Process>,
@@ -59,7 +59,7 @@ pub(crate) struct Follower {
 
 /// The state that the follower loses when it crashes.
 struct Process {
-    reader: Reader,
+    reader: StreamReader,
     filter: ChangeFilter,
     /// Where its next window must begin.
     since: Timestamp,
@@ -91,10 +91,10 @@ enum Mode {
 
 struct Writer {
     /// The state after the parts.
-    tip: Tip,
-    parts: Packed,
+    tip: BackupTip,
+    parts: PackedParts,
     /// A check whose cut the stream has not reached, with the time when it was begun.
-    check: Option<(u64, Check)>,
+    check: Option<(u64, StateCheck)>,
 }
 
 #[derive(Clone, Copy)]
@@ -110,7 +110,7 @@ enum Purpose {
 impl Follower {
     pub(crate) fn new(rng: Rng) -> Follower {
         // The checker tells its questions from the auditor's by their correlation ids.
-        Follower { rng, last_correlation: 1 << 32, stored: Tip::EMPTY, rows: 0, process: None }
+        Follower { rng, last_correlation: 1 << 32, stored: BackupTip::EMPTY, rows: 0, process: None }
     }
 
     /// Describes how far the backup lags behind the healed cluster, if it does.
@@ -168,7 +168,7 @@ impl Follower {
             }
             if rng.chance(if process.is_last { 30 } else { 3 }) {
                 let calls =
-                    process.groups.iter().map(|group| (*group, leader_call(CutQuestion::Now(Nothing {})))).collect();
+                    process.groups.iter().map(|group| (*group, leader_call(CutRequest::Now(Nothing {})))).collect();
                 return process.begin_step(ctx.now, Purpose::Now, calls);
             }
         }
@@ -225,9 +225,11 @@ impl Follower {
                 }
                 match process.reader.on_answers(answers) {
                     Ok(step) => self.take_step(ctx, shards, rng, process, step),
-                    Err(error) => {
-                        ctx.fail("cut", Class::Safety, format!("the stream fails at {:?}: {error:?}", process.since))
-                    }
+                    Err(error) => ctx.fail(
+                        "cut",
+                        ViolationClass::Safety,
+                        format!("the stream fails at {:?}: {error:?}", process.since),
+                    ),
                 }
             }
             _ if answers.contains(&None) => process.groups.clear(),
@@ -235,20 +237,20 @@ impl Follower {
                 let Some(Some(Response::Changes(ChangesAnswer::Keys(page)))) = answers.into_iter().next() else {
                     return;
                 };
-                self.add_part(ctx, shards, rng, process, Part::Keys(page));
-                ctx.count(Kind::Backup, "page of keys");
+                self.add_part(ctx, shards, rng, process, BackupPart::Keys(page));
+                ctx.count(CoverageKind::Backup, "page of keys");
                 let Mode::Backup(writer) = &process.work else { return };
                 match writer.tip.next_scan() {
                     Some(question) if rng.chance(95) => scan(ctx, shards, process, question),
                     Some(_) => {}
-                    None => ctx.count(Kind::Backup, "scan finished"),
+                    None => ctx.count(CoverageKind::Backup, "scan finished"),
                 }
             }
             Purpose::Now => {
                 let now = |answer| if let Some(Response::Cut(CutAnswer::Now(now))) = answer { Some(now) } else { None };
                 let nows: Vec<_> = answers.into_iter().filter_map(now).collect();
                 let Some(cut) = cut_after(nows.iter(), shards.map.owners.len()) else { return process.groups.clear() };
-                let check = |bookmark| leader_call(CutQuestion::Check(CheckQuestion { cut, bookmark }));
+                let check = |bookmark| leader_call(CutRequest::Check(CheckRequest { cut, bookmark }));
                 let calls = calls.into_iter().zip(nows).map(|((group, _), now)| (group, check(now.bookmark))).collect();
                 process.begin_step(ctx.now, Purpose::Check(process.begun, cut), calls);
             }
@@ -256,7 +258,7 @@ impl Follower {
                 let part =
                     |answer| if let Some(Response::Cut(CutAnswer::Check(check))) = answer { Some(check) } else { None };
                 if let Mode::Backup(writer) = &mut process.work {
-                    writer.check = Some((begun, Check::of_groups(cut, answers.into_iter().filter_map(part))));
+                    writer.check = Some((begun, StateCheck::of_groups(cut, answers.into_iter().filter_map(part))));
                 }
                 process.reader.stop_at(Some(cut));
                 self.add_check(ctx, shards, rng, process);
@@ -270,13 +272,13 @@ impl Follower {
         shards: &ShardTracker,
         rng: &mut Rng,
         process: &mut Process,
-        step: Step,
+        step: ReaderStep,
     ) {
         match step {
-            Step::Ask(questions) => process.begin_step(ctx.now, Purpose::Stream, stream_calls(questions)),
-            Step::Deliver(window) => self.on_window(ctx, shards, rng, process, window),
-            Step::Wait => {}
-            Step::Remap => process.groups.clear(),
+            ReaderStep::Ask(questions) => process.begin_step(ctx.now, Purpose::Stream, stream_calls(questions)),
+            ReaderStep::Deliver(window) => self.on_window(ctx, shards, rng, process, window),
+            ReaderStep::Wait => {}
+            ReaderStep::Remap => process.groups.clear(),
         }
     }
 
@@ -286,7 +288,7 @@ impl Follower {
         shards: &ShardTracker,
         rng: &mut Rng,
         process: &mut Process,
-        window: Window,
+        window: ChangeWindow,
     ) {
         let since = window.since;
         let until = window.until;
@@ -294,21 +296,21 @@ impl Follower {
         if since != process.since || until < since || end.is_some_and(|end| until > end) {
             let text =
                 format!("a window from {since:?} to {until:?} follows {:?}, and the end is {end:?}", process.since);
-            ctx.fail("cut", Class::Safety, text);
+            ctx.fail("cut", ViolationClass::Safety, text);
         }
         process.since = until;
         match process.work {
             Mode::Again { client: TENANT, .. } => {
                 let rights = Rights::tenant(TENANT);
                 if let Some(row) = window.rows.iter().find(|row| !may_see(&rights, row)) {
-                    ctx.fail("grants", Class::Safety, format!("the stream shows {row:?} to {rights:?}"));
+                    ctx.fail("grants", ViolationClass::Safety, format!("the stream shows {row:?} to {rights:?}"));
                 }
                 return;
             }
             Mode::Again { .. } => {}
             Mode::Backup(_) => {
                 if window.trimmed.is_some() {
-                    ctx.count(Kind::Backup, "keys trimmed");
+                    ctx.count(CoverageKind::Backup, "keys trimmed");
                 }
                 self.rows += window.rows.len();
                 self.add_part(ctx, shards, rng, process, window.clone().into());
@@ -325,15 +327,15 @@ impl Follower {
         shards: &ShardTracker,
         rng: &mut Rng,
         process: &mut Process,
-        part: Part,
+        part: BackupPart,
     ) {
         let Mode::Backup(writer) = &mut process.work else { return };
-        let is_due = process.is_last || matches!(part, Part::Check(_)) || rng.chance(40);
+        let is_due = process.is_last || matches!(part, BackupPart::Check(_)) || rng.chance(40);
         let mut added = writer.parts.add(part, &mut writer.tip, shards.map.owners.len());
         if added.is_ok() && is_due && !writer.parts.is_empty() {
             added = ctx.history.backup.append(BACKUP, std::mem::take(&mut writer.parts), &writer.tip);
             self.stored = writer.tip.clone();
-            ctx.count(Kind::Backup, "object stored");
+            ctx.count(CoverageKind::Backup, "object stored");
         }
         if let Err(flaw) = added {
             report_corruption(ctx, &flaw);
@@ -345,10 +347,10 @@ impl Follower {
         let Mode::Backup(writer) = &mut process.work else { return };
         let end = writer.tip.end;
         let Some((begun, check)) = writer.check.take_if(|(_, check)| check.cut <= end) else { return };
-        self.add_part(ctx, shards, rng, process, Part::Check(check));
+        self.add_part(ctx, shards, rng, process, BackupPart::Check(check));
         process.reader.stop_at(None);
         ctx.history.backup.checked.push((begun, end));
-        ctx.count(Kind::Backup, "check stored");
+        ctx.count(CoverageKind::Backup, "check stored");
     }
 
     /// A response has arrived. After a refusal other than `Moved`, the next turn asks again.
@@ -361,7 +363,8 @@ impl Follower {
     ) {
         let Some(mut process) = self.process.take().filter(|_| !ctx.is_state_corrupted) else { return };
         let refusal = if let Response::Refused(refused) = response { Some(refused.why) } else { None };
-        if let Some(index) = process.asked.remove(&correlation).filter(|_| refusal.is_none_or(|why| why == Why::Moved))
+        if let Some(index) =
+            process.asked.remove(&correlation).filter(|_| refusal.is_none_or(|why| why == RefusalReason::Moved))
         {
             process.answers.insert(index, refusal.is_none().then(|| response.clone()));
             if process.answers.len() == process.calls.len() {
@@ -393,15 +396,15 @@ impl Process {
     }
 }
 
-pub(crate) fn leader_call(question: CutQuestion) -> Call {
+pub(crate) fn leader_call(question: CutRequest) -> Call {
     Call::Cut(CutCall { question, deadline: DEADLINE })
 }
 
 /// The calls for the questions of a reader of the stream.
-pub(crate) fn stream_calls(questions: Vec<(GroupId, Question)>) -> Vec<(GroupId, Call)> {
+pub(crate) fn stream_calls(questions: Vec<(GroupId, StreamRequest)>) -> Vec<(GroupId, Call)> {
     let call = |question| match question {
-        Question::Replica(call) => Call::Changes(call),
-        Question::Leader(question) => leader_call(question),
+        StreamRequest::Replica(call) => Call::Changes(call),
+        StreamRequest::Leader(question) => leader_call(question),
     };
     questions.into_iter().map(|(group, question)| (group, call(question))).collect()
 }
@@ -418,7 +421,7 @@ fn draw_filter(rng: &mut Rng, accounts: u64) -> ChangeFilter {
     }
 }
 
-fn start(ctx: &mut Context<'_>, nodes: &Nodes, rng: &mut Rng) -> Result<Process, Flaw> {
+fn start(ctx: &mut Context<'_>, nodes: &Nodes, rng: &mut Rng) -> Result<Process, BackupCorruption> {
     let swarm = ctx.swarm;
     let is_last = ctx.healed;
     let layout = swarm.shape.map.layout.clone();
@@ -426,21 +429,25 @@ fn start(ctx: &mut Context<'_>, nodes: &Nodes, rng: &mut Rng) -> Result<Process,
     let initial_balance = swarm.shape.initial_balance;
     let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
     let cluster_id = nodes.cluster_id();
-    let tip = ctx.history.backup.resume(&BackupFounding { id: BACKUP, cluster: cluster_id, origin })?;
+    let tip = ctx.history.backup.resume(&BackupHeader { id: BACKUP, cluster: cluster_id, origin })?;
     let windows = &ctx.history.windows;
     let earlier = windows.get(rng.below(3 * windows.len() as u64 + 1) as usize).map(|record| record.window.since);
     let (since, filter, work) = match earlier.filter(|since| *since < tip.end && !is_last) {
         Some(since) if rng.chance(25) => (since, ChangeFilter::ALL, Mode::Again { end: tip.end, client: TENANT }),
         Some(since) => (since, draw_filter(rng, accounts), Mode::Again { end: tip.end, client: CLIENT }),
         None => {
-            if tip != Tip::EMPTY {
-                ctx.count(Kind::Backup, "writer resumed");
+            if tip != BackupTip::EMPTY {
+                ctx.count(CoverageKind::Backup, "writer resumed");
             }
-            (tip.end, ChangeFilter::ALL, Mode::Backup(Box::new(Writer { tip, parts: Packed::default(), check: None })))
+            (
+                tip.end,
+                ChangeFilter::ALL,
+                Mode::Backup(Box::new(Writer { tip, parts: PackedParts::default(), check: None })),
+            )
         }
     };
     let bytes = if is_last { LARGE_WINDOW } else { pick(rng, &WINDOW_BYTES) };
-    let reader = Reader::new(&swarm.shape.map.layout, since, filter.clone(), bytes);
+    let reader = StreamReader::new(&swarm.shape.map.layout, since, filter.clone(), bytes);
     let mut process = Process {
         reader,
         filter,
@@ -458,22 +465,22 @@ fn start(ctx: &mut Context<'_>, nodes: &Nodes, rng: &mut Rng) -> Result<Process,
     Ok(process)
 }
 
-fn report_corruption(ctx: &mut Context<'_>, flaw: &Flaw) {
-    ctx.fail("cut", Class::Safety, format!("an object of the backup {flaw}"));
+fn report_corruption(ctx: &mut Context<'_>, flaw: &BackupCorruption) {
+    ctx.fail("cut", ViolationClass::Safety, format!("an object of the backup {flaw}"));
 }
 
-fn scan(ctx: &Context<'_>, shards: &ShardTracker, process: &mut Process, question: KeysQuestion) {
+fn scan(ctx: &Context<'_>, shards: &ShardTracker, process: &mut Process, question: KeysRequest) {
     let group = shards.map.owner(question.shard);
     process.begin_step(ctx.now, Purpose::Scan, vec![(group, Call::Changes(ChangesCall::Keys(question)))]);
 }
 
 /// Checks that the reader would stop if a replica reported a format version that it does not know.
-fn check_newer_format(ctx: &mut Context<'_>, reader: &Reader, answers: &[Option<Response>]) {
+fn check_newer_format(ctx: &mut Context<'_>, reader: &StreamReader, answers: &[Option<Response>]) {
     let mut answers = answers.to_vec();
-    let Some(Some(Response::Changes(ChangesAnswer::Mark(mark)))) = answers.last_mut() else { return };
-    mark.level = FORMAT + 1;
-    if !matches!(reader.clone().on_answers(answers), Err(StreamError::Level(_))) {
-        ctx.fail("cut", Class::Safety, "the reader continues at a newer format level".to_owned());
+    let Some(Some(Response::Changes(ChangesAnswer::Watermark(mark)))) = answers.last_mut() else { return };
+    mark.format_version = FORMAT + 1;
+    if !matches!(reader.clone().on_answers(answers), Err(StreamError::FormatVersion(_))) {
+        ctx.fail("cut", ViolationClass::Safety, "the reader continues at a newer format level".to_owned());
     }
 }
 
@@ -482,10 +489,10 @@ fn may_see(rights: &Rights, row: &Change) -> bool {
     let is_own = |ledger| rights.ledger == Some(ledger);
     row.by.is_none()
         && match &row.what {
-            Changed::Posted(posting) => is_own(posting.transfer.ledger),
-            Changed::Transition(transition) => is_own(transition.ledger()),
-            Changed::Key((key, _)) => key.ledger().is_none_or(is_own),
-            Changed::Outcome(decided) => decided.decoded().is_none_or(|record| {
+            ChangeContent::Posted(posting) => is_own(posting.transfer.ledger),
+            ChangeContent::Transition(transition) => is_own(transition.ledger()),
+            ChangeContent::Key((key, _)) => key.ledger().is_none_or(is_own),
+            ChangeContent::Outcome(decided) => decided.decode_record().is_none_or(|record| {
                 record.name.as_str().split(':').next() == rights.names && record.ledgers.into_iter().all(is_own)
             }),
         }

@@ -19,9 +19,9 @@ use super::cluster::transport::Transport;
 use super::context::Context;
 use super::events::Event;
 use super::random::{RandomStreams, side_stream};
-use crate::checkers::Answered;
+use crate::checkers::TransferAnswer;
 use crate::client::{Alarm, Client, ClientAction};
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::draw::permille;
 use crate::faults::Swarm;
 use crate::greedy_client::GreedyClient;
@@ -107,14 +107,15 @@ impl Clients {
         if ctx.swarm.greedy {
             return self.on_greedy_turn(ctx, cluster);
         }
-        let (node, correlation, request) = self.hostile.malformed.ask(ctx.now, &cluster.topology, &mut ctx.history);
+        let (node, correlation, request) =
+            self.hostile.malformed.next_request(ctx.now, &cluster.topology, &mut ctx.history);
         cluster.transport.send_request(ctx, ctx.swarm.client_count, node, correlation, &request);
         let pause = self.hostile.malformed.pause();
         ctx.schedule_in(pause, Event::HostileTurn);
     }
 
     fn on_greedy_turn(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) {
-        let (group, requests) = self.hostile.greedy.ask(&cluster.shards.map);
+        let (group, requests) = self.hostile.greedy.next_requests(&cluster.shards.map);
         if let Some(node) = cluster.leaders.get(&group).copied() {
             for (correlation, request) in requests {
                 cluster.transport.send_request(ctx, ctx.swarm.client_count, node, correlation, &request);
@@ -150,7 +151,7 @@ impl Clients {
         if bookkeeper::rights_of(ctx, client).is_some() {
             return self.bookkeeper.on_response(ctx, cluster, (from, correlation), response);
         }
-        if self.shop.has_asked(client, correlation) {
+        if self.shop.owns_correlation(client, correlation) {
             self.shop.on_response(ctx.now, (from, correlation), response, &mut ctx.history);
             return self.execute_shop_actions(ctx, &mut cluster.transport);
         }
@@ -168,13 +169,13 @@ impl Clients {
                 share_out_of_band(ctx, cluster, client, txn.first);
             }
             if let Some(record) = ctx.history.answer(ctx.now, txn, outcome) {
-                let answered = Answered { client, record };
-                let verdict = ctx.checkers.ask(|checker| checker.on_answer(&answered));
+                let answered = TransferAnswer { client, record };
+                let verdict = ctx.checkers.check_each(|checker| checker.on_answer(&answered));
                 ctx.check(verdict);
             }
         }
         for read in reads..ctx.history.reads.len() {
-            let verdict = ctx.checkers.ask(|checker| checker.on_read(client, &ctx.history.reads[read]));
+            let verdict = ctx.checkers.check_each(|checker| checker.on_read(client, &ctx.history.reads[read]));
             ctx.check(verdict);
         }
         self.execute_actions(ctx, &mut cluster.transport, client);
@@ -182,7 +183,7 @@ impl Clients {
 
     /// Carries out what a client requests.
     fn execute_actions(&mut self, ctx: &mut Context<'_>, transport: &mut Transport, client: u32) {
-        for action in self.ordinary[client as usize].wishes() {
+        for action in self.ordinary[client as usize].take_actions() {
             match action {
                 ClientAction::Wake { at, alarm } => ctx.schedule_at(at, Event::Alarm { client, alarm }),
                 ClientAction::Send { node, correlation, request } => {
@@ -211,7 +212,7 @@ impl Clients {
         let waiting = self.ordinary.iter().enumerate().find(|(_, client)| !client.is_done());
         let waiting =
             waiting.map(|(number, client)| format!("client {number} still waits for {}", client.describe_open()));
-        waiting.or_else(|| self.shop.unrest())
+        waiting.or_else(|| self.shop.describe_unfinished())
     }
 
     /// Looks up the user of a request that arrives at a node. Operators keep their rights, and healing restores all
@@ -256,16 +257,16 @@ impl Clients {
 fn share_out_of_band(ctx: &mut Context<'_>, cluster: &Cluster, client: u32, account: AccountId) {
     let deposed = cluster.shards.map.owner_of(account).and_then(|group| cluster.deposed.get(&group));
     let Some((node, _)) = deposed.copied().filter(|(_, since)| ctx.now - since < STALE_LEADER_WINDOW) else { return };
-    if permille(&mut ctx.rng, ctx.swarm.clients.hearsay) {
+    if permille(&mut ctx.rng, ctx.swarm.clients.stale_read_probes) {
         let client = (client + 1) % ctx.swarm.client_count;
-        ctx.schedule_in(1, Event::Alarm { client, alarm: Alarm::Hearsay(account, node) });
+        ctx.schedule_in(1, Event::Alarm { client, alarm: Alarm::TransferReported(account, node) });
     }
 }
 
 /// Counts what has happened, and also the seed if it is the first commit of its kind.
 fn count_payment(ctx: &mut Context<'_>, name: &'static str) {
-    if COMMITS.contains(&name) && ctx.coverage.count(Kind::Payment, name) == 0 {
-        ctx.count(Kind::PaymentSeeds, name);
+    if COMMITS.contains(&name) && ctx.coverage.count(CoverageKind::Payment, name) == 0 {
+        ctx.count(CoverageKind::PaymentSeeds, name);
     }
-    ctx.count(Kind::Payment, name);
+    ctx.count(CoverageKind::Payment, name);
 }

@@ -1,43 +1,43 @@
-//! Restores a cut of a backup into a second world, with other groups and nodes. [`Restored`] checks the result.
+//! Restores a cut of a backup into a second world, with other groups and nodes. [`RestorePoint`] checks the result.
 //!
-//! The operator takes the decisions of `drachma backup restore` with the same [`Copies`]. It is killed and started
-//! again, while leaders crash. As soon as the first shard may serve, clients of the old cluster repeat some of their
-//! requests, each twice.
+//! The operator takes the decisions of `drachma backup restore` with the same [`RestoreProgress`]. It is killed and
+//! started again, while leaders crash. As soon as the first shard may serve, clients of the old cluster repeat some of
+//! their requests, each twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, ShardId, TxnId};
-use drachma_protocol::ledger::{Copies, Limits, Obstacle, Restore, ShardMessage};
+use drachma_protocol::ledger::{LedgerLimits, Restore, RestoreBlocker, RestoreProgress, ShardMessage};
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::moves::CopyState;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
-use drachma_protocol::model::{Changed, Operation, Outcome as Decided, Reason, TransferResult, Transition};
+use drachma_protocol::model::{ChangeContent, Operation, Outcome as Decided, Reason, TransferResult, Transition};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::stream::chain::{BackupFounding, FIRST, Part};
+use drachma_protocol::stream::chain::{BackupHeader, BackupPart, FIRST_TIMESTAMP};
 use drachma_protocol::stream::{ChangeCursor, CursorError};
 use drachma_protocol::time::{Span, Timestamp};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 
 use crate::backup;
-use crate::checkers::cut::restored::Restored;
-use crate::checkers::{Checkers, Class, Violation, conservation, digests, liveness, prefix, rows};
+use crate::checkers::cut::restored::RestorePoint;
+use crate::checkers::{Checkers, Violation, ViolationClass, conservation, digests, liveness, prefix, rows};
 use crate::clock::EPOCH;
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::disk::Crash;
 use crate::draw::{between, exponential, pick, shuffle};
-use crate::ending::Ending;
+use crate::ending::RunVerdict;
 use crate::faults::{FaultKind, Swarm};
 use crate::history::{ClosingRecord, History};
 use crate::roles::RealRoles;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::nodes::Nodes;
 use crate::world::context::Context;
 use crate::world::events::Event;
-use crate::world::{Outcome, World};
+use crate::world::{RunOutcome, World};
 
 /// Its client number, counted from the first after the ordinary clients.
 pub(crate) const CLIENT: u32 = 8;
@@ -56,7 +56,7 @@ const LINES: usize = 200;
 /// The operator who restores the backup, and the old cluster's clients who retry.
 pub(crate) struct Restorer {
     rng: Rng,
-    backup: (BackupFounding, Vec<Part>),
+    backup: (BackupHeader, Vec<BackupPart>),
     cut: Timestamp,
     run: Invocation,
     /// How many more times the operator is killed.
@@ -73,7 +73,7 @@ pub(crate) struct Restorer {
 
 /// The state of one run of the restore command, which is lost when that is killed.
 struct Invocation {
-    copies: Copies,
+    copies: RestoreProgress,
     next: Phase,
 }
 
@@ -104,8 +104,8 @@ enum Purpose {
 /// Restores a random cut of the backup of a run that has passed, or else the end of what a recovery has made, and adds
 /// the result to the run's outcome. With `has_text`, a failure continues its trace.
 pub(crate) fn after_run(
-    outcome: &mut Outcome,
-    recovered: Option<(BackupFounding, Vec<Part>)>,
+    outcome: &mut RunOutcome,
+    recovered: Option<(BackupHeader, Vec<BackupPart>)>,
     rng: &mut Rng,
     has_text: bool,
 ) {
@@ -116,8 +116,8 @@ pub(crate) fn after_run(
         .map_or_else(|| outcome.history.backup.read(), Ok)
         .map_err(|flaw| flaw.to_string())
         .and_then(|(founding, parts)| {
-            let end = backup::tips(&founding.origin, &parts)?.last().map_or(FIRST, |tip| tip.end);
-            let cuts: Vec<_> = backup::rows(&parts).map(|row| row.at.timestamp).chain([FIRST]).collect();
+            let end = backup::tips(&founding.origin, &parts)?.last().map_or(FIRST_TIMESTAMP, |tip| tip.end);
+            let cuts: Vec<_> = backup::rows(&parts).map(|row| row.at.timestamp).chain([FIRST_TIMESTAMP]).collect();
             let cut = Timestamp(pick(rng, &cuts).0 + rng.below(2));
             let cut = if is_recovered || rng.chance(20) { end } else { cut.min(end) };
             restore((founding, parts), cut, &outcome.history, rng, lines)
@@ -128,12 +128,14 @@ pub(crate) fn after_run(
             outcome.hash ^= second.hash;
             outcome.events += second.events;
             outcome.ending = second.ending;
-            if let Ending::Failed(violation) = &mut outcome.ending {
+            if let RunVerdict::Failed(violation) = &mut outcome.ending {
                 violation.text = format!("in the restored cluster: {}", violation.text);
                 outcome.lines.extend(second.lines);
             }
         }
-        Err(text) => outcome.ending = Ending::Failed(Violation { checker: "restore", class: Class::Safety, text }),
+        Err(text) => {
+            outcome.ending = RunVerdict::Failed(Violation { checker: "restore", class: ViolationClass::Safety, text })
+        }
     }
 }
 
@@ -143,15 +145,15 @@ pub(crate) fn after_run(
 /// # Errors
 /// If the backup cannot be replayed up to the cut.
 fn restore(
-    backup: (BackupFounding, Vec<Part>),
+    backup: (BackupHeader, Vec<BackupPart>),
     cut: Timestamp,
     old: &History,
     rng: &mut Rng,
     lines: usize,
-) -> Result<Outcome, String> {
+) -> Result<RunOutcome, String> {
     let (founding, parts) = &backup;
     let (books, has_keys) = backup::replay(&founding.origin, parts, cut, |_, _| {})?;
-    let expected = Restored::new(backup::rows(parts), books.keys, cut)?;
+    let expected = RestorePoint::new(backup::rows(parts), books.keys, cut)?;
     let latest = backup::rows(parts).filter(|row| row.at.timestamp < cut).map(|row| row.at.date.0).max();
     let [books_turn, controls] = [old.books.len(), old.closings.len()].map(|count| (count > 0).then_some(TURN));
     let swarm = Swarm { books: books_turn, controls, ..draw_swarm(founding, cut, rng) };
@@ -164,7 +166,7 @@ fn restore(
     world.ctx.now = latest.unwrap_or(0).saturating_sub(EPOCH + pick(rng, &[0, 0, 0, 2_000_000]));
     let mut later = retries(&swarm.shape.map, old, &expected, rng);
     later.push((Purpose::Origin, Request { group: GroupId(1), call: Call::Changes(ChangesCall::Origin(Nothing {})) }));
-    let run = Invocation { copies: Copies::default(), next: Phase::Offers(0) };
+    let run = Invocation { copies: RestoreProgress::default(), next: Phase::Offers(0) };
     let kills = rng.below(3);
     let restorer = Restorer {
         rng: rng.fork(),
@@ -184,18 +186,18 @@ fn restore(
     world.run_catching_panics();
     if let Some(restorer) = world.clients.restorer.take().filter(|_| world.ctx.ending.has_passed()) {
         let ledgers = world.cluster.healthy_replicas().map(|(_, ledger, group)| (group, ledger)).collect();
-        if let Err(text) = expected.judge(&swarm.shape, &ledgers, &restorer.answers, &world.ctx.history) {
-            world.ctx.fail("restore", Class::Safety, format!("at {cut:?}: {text}"));
+        if let Err(text) = expected.check(&swarm.shape, &ledgers, &restorer.answers, &world.ctx.history) {
+            world.ctx.fail("restore", ViolationClass::Safety, format!("at {cut:?}: {text}"));
         }
-        world.ctx.count(Kind::Backup, if has_keys { "restored" } else { "restored without keys" });
+        world.ctx.count(CoverageKind::Backup, if has_keys { "restored" } else { "restored without keys" });
     }
     Ok(world.outcome())
 }
 
 /// The checkers that work without the clients' requests to the old cluster.
-fn checkers(backup: &[Part]) -> Checkers {
+fn checkers(backup: &[BackupPart]) -> Checkers {
     let nameless = backup::rows(backup).filter_map(|row| match &row.what {
-        Changed::Transition(transition) => match **transition {
+        ChangeContent::Transition(transition) => match **transition {
             Transition::Created((new, None)) => Some(new.id),
             _ => None,
         },
@@ -211,20 +213,20 @@ fn checkers(backup: &[Part]) -> Checkers {
 }
 
 /// A cluster with the backup's layout, and faults that lose no disk.
-fn draw_swarm(BackupFounding { cluster, origin, .. }: &BackupFounding, cut: Timestamp, rng: &mut Rng) -> Swarm {
+fn draw_swarm(BackupHeader { cluster, origin, .. }: &BackupHeader, cut: Timestamp, rng: &mut Rng) -> Swarm {
     let shards = origin.layout.shards() as u16;
     let groups = between(rng, 1, shards.min(4).into()) as u16;
     let mut owners: Vec<_> = (0..shards).map(|shard| GroupId(shard % groups + 1)).collect();
     shuffle(rng, &mut owners);
-    let shape = Shape {
+    let shape = ClusterShape {
         map: ShardMap::new(origin.layout.clone(), owners),
         accounts: origin.accounts,
         initial_balance: origin.initial_balance,
         ancestors: origin.ancestors.iter().copied().chain([(*cluster, cut)]).collect(),
-        limits: Limits::default(),
-        ..Shape::draw(rng, groups)
+        limits: LedgerLimits::default(),
+        ..ClusterShape::draw(rng, groups)
     };
-    let mut swarm = Swarm::draw(rng).calm(shape, pick(rng, &[100, 2_000]));
+    let mut swarm = Swarm::draw(rng).without_faults(shape, pick(rng, &[100, 2_000]));
     let kinds = [FaultKind::Kill, FaultKind::PowerLoss, FaultKind::CrashPoint, FaultKind::Pause, FaultKind::Partition];
     swarm.kinds = kinds.into_iter().filter(|_| rng.chance(50)).collect();
     swarm.mean_gap = 400_000;
@@ -241,7 +243,7 @@ fn draw_swarm(BackupFounding { cluster, origin, .. }: &BackupFounding, cut: Time
 
 /// Some answered requests of the old cluster, each twice. Those beyond the cut only pay, so that the keys stay as
 /// restored.
-fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) -> Vec<(Purpose, Request)> {
+fn retries(map: &ShardMap, old: &History, expected: &RestorePoint, rng: &mut Rng) -> Vec<(Purpose, Request)> {
     // Otherwise the outcome of the id may be that of other content.
     let is_own = |id: TxnId, answered: Decided| {
         answered != Decided::Rejected(Reason::IdConflict)
@@ -264,7 +266,7 @@ fn retries(map: &ShardMap, old: &History, expected: &Restored, rng: &mut Rng) ->
             let transaction = &record.transaction;
             let answered = record.answers.first()?.outcome;
             let only_pays = transaction.operations.iter().all(|operation| matches!(operation, Operation::Transfer(_)));
-            let kind = if transaction.participants(map).are_several() {
+            let kind = if transaction.participants(map).is_cross_group() {
                 CommandKind::TransactionAcross
             } else {
                 CommandKind::Transaction
@@ -301,22 +303,23 @@ impl Restorer {
     /// The run ends, and another begins. What it has sent may still arrive.
     fn begin_again(&mut self, now: u64) {
         self.open.retain(|_, open| !matches!(open.purpose, Purpose::Copy(_)));
-        self.run = Invocation { copies: Copies::default(), next: Phase::Offers(now + self.rng.below(RETRY_AFTER)) };
+        self.run =
+            Invocation { copies: RestoreProgress::default(), next: Phase::Offers(now + self.rng.below(RETRY_AFTER)) };
     }
 
-    fn on_obstacle(&mut self, ctx: &mut Context<'_>, obstacle: &Obstacle) {
+    fn on_obstacle(&mut self, ctx: &mut Context<'_>, obstacle: &RestoreBlocker) {
         match obstacle {
-            Obstacle::Copy(copy) if matches!(copy.state, CopyState::DatesDiffer | CopyState::DiskFull) => {
-                ctx.count(Kind::Backup, "restore hindered");
+            RestoreBlocker::Copy(copy) if matches!(copy.state, CopyState::DatesDiffer | CopyState::DiskFull) => {
+                ctx.count(CoverageKind::Backup, "restore hindered");
                 self.begin_again(ctx.now + RETRY_AFTER);
             }
-            _ => ctx.fail("restore", Class::Safety, format!("the restore stops: {obstacle:?}")),
+            _ => ctx.fail("restore", ViolationClass::Safety, format!("the restore stops: {obstacle:?}")),
         }
     }
 
     /// Makes all pieces, as every run does.
     fn pieces(&self) -> Result<Restore, String> {
-        let (BackupFounding { origin, .. }, parts) = &self.backup;
+        let (BackupHeader { origin, .. }, parts) = &self.backup;
         let mut restore = Restore::new(&origin.layout, self.cut);
         let (books, _) = backup::replay(origin, parts, self.cut, |rows, books| restore.add(rows, books))?;
         restore
@@ -328,20 +331,20 @@ impl Restorer {
     }
 
     /// The messages of the run's next step.
-    fn step(&mut self, ctx: &mut Context<'_>) -> Result<Vec<ShardMessage>, Obstacle> {
+    fn step(&mut self, ctx: &mut Context<'_>) -> Result<Vec<ShardMessage>, RestoreBlocker> {
         let (messages, next) = match std::mem::replace(&mut self.run.next, Phase::Nothing) {
             Phase::Offers(at) if ctx.now < at => (Vec::new(), Phase::Offers(at)),
-            Phase::Offers(_) => (Copies::offers(ctx.swarm.shape.map.owners.len()), Phase::Pieces),
+            Phase::Offers(_) => (RestoreProgress::offers(ctx.swarm.shape.map.owners.len()), Phase::Pieces),
             // An earlier run was killed after its last end.
             Phase::Pieces if self.run.copies.is_empty() => (Vec::new(), Phase::Exit),
             Phase::Pieces => match self.pieces() {
-                Ok(mut restore) => (self.run.copies.lacking(&mut restore)?, Phase::Seals(Box::new(restore))),
+                Ok(mut restore) => (self.run.copies.missing_pieces(&mut restore)?, Phase::Seals(Box::new(restore))),
                 Err(text) => {
-                    ctx.fail("restore", Class::Safety, text);
+                    ctx.fail("restore", ViolationClass::Safety, text);
                     (Vec::new(), Phase::Nothing)
                 }
             },
-            Phase::Seals(restore) => (self.run.copies.seals_again()?, Phase::Ends(restore)),
+            Phase::Seals(restore) => (self.run.copies.repeat_seals()?, Phase::Ends(restore)),
             Phase::Ends(restore) => (self.run.copies.ends(&restore)?, Phase::Exit),
             Phase::Exit | Phase::Nothing => (Vec::new(), Phase::Nothing),
         };
@@ -360,7 +363,7 @@ impl Restorer {
         if let Some(shard) = serving {
             ctx.fail(
                 "restore",
-                Class::Safety,
+                ViolationClass::Safety,
                 format!("{shard} serves, and {complete} of {shards} copies are complete"),
             );
         }
@@ -376,7 +379,11 @@ impl Restorer {
         let beyond = [ChangeCursor { txn: Some(TxnId::default()), ..last }, ChangeCursor::before(old, cut.next())];
         let is_refused = |cursor: ChangeCursor| cursor.in_stream(new, origin) == Err(CursorError::Diverged(same));
         if last.in_stream(new, origin) != Ok(same) || !beyond.into_iter().all(is_refused) {
-            ctx.fail("restore", Class::Safety, format!("the old cursors do not end at {cut:?} with {origin:?}"));
+            ctx.fail(
+                "restore",
+                ViolationClass::Safety,
+                format!("the old cursors do not end at {cut:?} with {origin:?}"),
+            );
         }
     }
 
@@ -409,7 +416,7 @@ impl Restorer {
             _ => return false,
         };
         let (Purpose::Retry(id), TransferResult::Done(outcome)) = (purpose, result) else { return false };
-        ctx.count(Kind::Backup, "retry after a restore");
+        ctx.count(CoverageKind::Backup, "retry after a restore");
         self.answers.push((id, outcome));
         true
     }
@@ -421,12 +428,12 @@ impl Restorer {
         let leader = cluster.leaders.get(&map.owner(shard)).copied();
         if self.kills > 0 && self.rng.below(2 * shards) == 0 {
             self.kills -= 1;
-            ctx.count(Kind::Backup, "restore killed");
+            ctx.count(CoverageKind::Backup, "restore killed");
             self.begin_again(ctx.now);
         }
         let leader = leader.and_then(|node| cluster.nodes.index_of(node)).filter(|_| !ctx.healed);
         if let Some(node) = leader.filter(|_| self.rng.below(3 * shards) == 0) {
-            ctx.count(Kind::Backup, "leader crashed in a restore");
+            ctx.count(CoverageKind::Backup, "leader crashed in a restore");
             cluster.crash(ctx, node, Crash::Kill, self.rng.below(RETRY_AFTER));
         }
     }

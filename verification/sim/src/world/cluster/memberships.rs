@@ -230,9 +230,9 @@ mod tests {
     #[test]
     fn a_budget_holds_for_the_old_and_the_new_voters_until_the_change_is_complete() {
         let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(7) };
-        let first = Members::first((1..=3).map(member).collect());
+        let first = Members::initial((1..=3).map(member).collect());
         let id = GroupId(1);
-        let mut census = Memberships::new([GroupFact::founding(id, nodes(&first.voters), Vec::new())]);
+        let mut census = Memberships::new([GroupFact::bootstrap(id, nodes(&first.voters), Vec::new())]);
         let group = census.get_mut(id).unwrap();
         let tolerates = |group: &Membership, bad: &[u16]| group.tolerates(|node| bad.contains(&node.0));
         group.apply(first.clone());
@@ -258,8 +258,8 @@ mod tests {
     fn two_voters_survive_no_loss_until_the_admission_of_a_third_is_known() {
         let member =
             |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(n.into()) };
-        let two = Members::first((1..=2).map(member).collect());
-        let mut group = Membership::new(GroupFact::founding(GroupId(1), nodes(&two.voters), Vec::new()));
+        let two = Members::initial((1..=2).map(member).collect());
+        let mut group = Membership::new(GroupFact::bootstrap(GroupId(1), nodes(&two.voters), Vec::new()));
         let three = two.admit(NodeId(3), Incarnation(3));
         group.apply(three.clone());
         group.report(Incarnation(1), three.last);

@@ -23,14 +23,14 @@ use super::faults::bit_rot::repair_checks;
 use super::faults::damage::{self, RESTART_DELAY};
 use super::healing::{self, Voters};
 use super::operators::joins::Outsiders;
-use crate::checkers::Class;
-use crate::coverage::Kind;
-use crate::disk::{Crash, Refusal};
+use crate::checkers::ViolationClass;
+use crate::coverage::CoverageKind;
+use crate::disk::{Crash, DiskError};
 use crate::draw::between;
-use crate::faults::{Fall, Point, Swarm};
+use crate::faults::{LoopCrash, Swarm, TrapPoint};
 use crate::network::{Endpoint, Network};
 use crate::node::Node;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 use crate::trace_event::TraceEvent;
 use memberships::{Membership, Memberships};
 use nodes::Nodes;
@@ -48,7 +48,7 @@ pub(crate) struct Cluster {
     pub(crate) shards: ShardTracker,
     pub(crate) outsiders: Outsiders,
     /// The shape of the cluster with its open data groups and their current voters.
-    pub(crate) topology: Shape,
+    pub(crate) topology: ClusterShape,
     /// The leader of each group, as its traffic shows.
     pub(crate) leaders: BTreeMap<GroupId, NodeId>,
     /// The previous leader of each group, and the time of the change.
@@ -98,24 +98,24 @@ impl Cluster {
     }
 
     /// The process stops after the first failure of its disk.
-    pub(crate) fn on_disk_failure(&mut self, ctx: &mut Context<'_>, node: usize, refusal: &Refusal) {
+    pub(crate) fn on_disk_failure(&mut self, ctx: &mut Context<'_>, node: usize, refusal: &DiskError) {
         let id = self.nodes[node].id;
-        if let Refusal::Broken(text) = refusal {
-            return ctx.fail("durability", Class::Safety, format!("{id}: {text}"));
+        if let DiskError::Broken(text) = refusal {
+            return ctx.fail("durability", ViolationClass::Safety, format!("{id}: {text}"));
         }
         let host = &self.nodes[node];
         if !host.disk.device().has_failed() && !host.damaged {
             return ctx.fail(
                 repair_checks::NAME,
-                Class::Liveness,
+                ViolationClass::Liveness,
                 format!("{id} exits, but no write has failed: {refusal}"),
             );
         }
-        ctx.count(Kind::Damage, "stopped by its disk");
+        ctx.count(CoverageKind::Damage, "stopped by its disk");
         ctx.record(b"disk", || TraceEvent::Node(id, "stops", refusal.to_string()));
         let length = RESTART_DELAY + between(&mut ctx.rng, 0, 1_000_000);
         self.crash(ctx, node, Crash::Kill, length);
-        self.nodes[node].disk.device_mut().relieve();
+        self.nodes[node].disk.device_mut().disarm_fault();
     }
 
     /// Learns from a leader's message who leads, and which members it proposes.
@@ -137,8 +137,8 @@ impl Cluster {
         &mut self,
         ctx: &mut Context<'_>,
         node: usize,
-        point: Point,
-        other: Option<Point>,
+        point: TrapPoint,
+        other: Option<TrapPoint>,
     ) -> bool {
         let is_trapped =
             self.traps.is_due_at(node, point) || other.is_some_and(|other| self.traps.is_due_at(node, other));
@@ -149,7 +149,7 @@ impl Cluster {
     pub(crate) fn fire_trap(&mut self, ctx: &mut Context<'_>) -> bool {
         let Some(trap) = self.traps.armed.take() else { return false };
         ctx.record(b"trap", || TraceEvent::World("FAULT", format!("{trap:?}")));
-        ctx.count(Kind::Point, trap.point.name());
+        ctx.count(CoverageKind::Point, trap.point.name());
         match trap.crash {
             Some(crash) => {
                 self.crash(ctx, trap.node, crash, trap.length);
@@ -162,16 +162,16 @@ impl Cluster {
     }
 
     /// Continues a crash loop: crashes a node soon after its start, and schedules the next crash.
-    pub(crate) fn crash_again(&mut self, ctx: &mut Context<'_>, node: usize, mut crashes: Vec<Fall>) {
+    pub(crate) fn crash_again(&mut self, ctx: &mut Context<'_>, node: usize, mut crashes: Vec<LoopCrash>) {
         if ctx.healed {
             return;
         }
-        let Fall { crash, down, .. } = crashes.remove(0);
+        let LoopCrash { crash, down, .. } = crashes.remove(0);
         self.crash(ctx, node, crash, down);
         self.schedule_next_crash(ctx, node, down, crashes);
     }
 
-    fn schedule_next_crash(&self, ctx: &mut Context<'_>, node: usize, down: u64, crashes: Vec<Fall>) {
+    fn schedule_next_crash(&self, ctx: &mut Context<'_>, node: usize, down: u64, crashes: Vec<LoopCrash>) {
         let Some(next) = crashes.first() else { return };
         let boot = self.nodes[node].boot + 1;
         ctx.schedule_in(down + next.up, Event::CrashAgain { node, boot, crashes });

@@ -11,7 +11,7 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::role::Input;
 
 use crate::clock::Clock;
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::faults::Swarm;
 use crate::node::{Node, RoleSlot};
 use crate::world::context::Context;
@@ -50,7 +50,7 @@ impl Nodes {
     pub(crate) fn arm_timer(&mut self, ctx: &mut Context<'_>, node: usize, role_slot: usize) {
         let host = &self[node];
         let Some(deadline) = host.role_slots[role_slot].role.deadline() else { return };
-        let at = host.clocks.moment(deadline).max(ctx.now + 1);
+        let at = host.clocks.when_reaches(deadline).max(ctx.now + 1);
         if host.role_slots[role_slot].armed.is_none_or(|armed| at < armed) {
             let boot = host.boot;
             self[node].role_slots[role_slot].armed = Some(at);
@@ -71,7 +71,7 @@ impl Nodes {
     }
 
     pub(crate) fn is_damaged(&self, node: NodeId) -> bool {
-        self.iter().any(|other| other.id == node && other.is_unsure())
+        self.iter().any(|other| other.id == node && other.may_have_lost_votes())
     }
 
     pub(crate) fn start_later(&self, ctx: &mut Context<'_>, node: usize) {
@@ -122,7 +122,7 @@ impl Nodes {
             self[node].role_slots.iter().filter(|hosted| only.is_none_or(|group| group == hosted.address.group));
         for ledger in meant.filter_map(|role_slot| role_slot.role.ledger()) {
             for row in Row::ALL {
-                let counted = ctx.coverage.add_many(Kind::Row, row.name(), ledger.view().rows().of(*row));
+                let counted = ctx.coverage.add_many(CoverageKind::Row, row.name(), ledger.view().row_counts().of(*row));
                 debug_assert!(counted.is_ok(), "all transitions are listed");
             }
         }

@@ -7,12 +7,12 @@ use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::moves::{Departure, DeparturePhase};
 use drachma_protocol::message::operator::PageCall;
-use drachma_protocol::model::{Account, Posted, Sides};
-use drachma_protocol::placement::guests::{Directory, GuestList};
+use drachma_protocol::model::{Account, PostedTransfer, Sides};
+use drachma_protocol::placement::account_locations::{AccountDirectory, MovedAccountList};
 use drachma_protocol::placement::map::ShardMap;
 
-use crate::checkers::Shards;
-use crate::shape::Shape;
+use crate::checkers::ShardsUpdate;
+use crate::shape::ClusterShape;
 use crate::world::checks::all_accounts;
 
 /// The newest state of the shards on any replica.
@@ -23,7 +23,7 @@ pub(crate) struct ShardTracker {
     pub(crate) whole: BTreeSet<TxnId>,
     groups: BTreeMap<GroupId, GroupShards>,
     /// The account locations that each node knows, by its index and boot.
-    directories: BTreeMap<(usize, u32), Directory>,
+    directories: BTreeMap<(usize, u32), AccountDirectory>,
 }
 
 struct GroupShards {
@@ -38,7 +38,7 @@ struct GroupShards {
 }
 
 impl GroupShards {
-    fn new(shape: &Shape) -> GroupShards {
+    fn new(shape: &ClusterShape) -> GroupShards {
         GroupShards {
             epoch: shape.map.epoch,
             departures: Vec::new(),
@@ -50,7 +50,7 @@ impl GroupShards {
 }
 
 impl ShardTracker {
-    pub(crate) fn new(shape: &Shape) -> ShardTracker {
+    pub(crate) fn new(shape: &ClusterShape) -> ShardTracker {
         ShardTracker {
             map: shape.map.clone(),
             whole: BTreeSet::new(),
@@ -60,7 +60,7 @@ impl ShardTracker {
     }
 
     /// Begins to track those of these groups that are new.
-    pub(crate) fn add_groups(&mut self, groups: &[GroupId], shape: &Shape) {
+    pub(crate) fn add_groups(&mut self, groups: &[GroupId], shape: &ClusterShape) {
         for group in groups {
             self.groups.entry(*group).or_insert_with(|| GroupShards::new(shape));
         }
@@ -74,7 +74,7 @@ impl ShardTracker {
         ledger: &'a Ledger,
         named: &mut BTreeMap<AccountId, ShardId>,
         at: u64,
-    ) -> Option<Shards<'a>> {
+    ) -> Option<ShardsUpdate<'a>> {
         let known = self.groups.get_mut(&group)?;
         let map = ledger.view().map();
         let departures = ledger.view().departures();
@@ -87,14 +87,14 @@ impl ShardTracker {
         known.departures = departures;
         known.frozen = frozen;
         self.map.learn(map.moved());
-        known.named = named.keys().map(|account| (*account, ledger.tenancy().shard_of(*account))).collect();
+        known.named = named.keys().map(|account| (*account, ledger.locations().shard_of(*account))).collect();
         named.extend(known.named.iter().filter_map(|(account, shard)| Some((*account, (*shard)?))));
-        Some(Shards {
+        Some(ShardsUpdate {
             group,
             map,
             departures: &known.departures,
             frozen: &known.frozen,
-            named: &known.named,
+            account_shards: &known.named,
             leader: ledger.view().leader(),
             at,
         })
@@ -102,7 +102,7 @@ impl ShardTracker {
 
     /// The transfers that a replica has posted before any other. Rows of a copy do not count yet when they are first
     /// seen: the move is committed only after a replica has applied them.
-    pub(crate) fn posted(&mut self, group: GroupId, ledger: &Ledger) -> Vec<Posted> {
+    pub(crate) fn posted(&mut self, group: GroupId, ledger: &Ledger) -> Vec<PostedTransfer> {
         let Some(known) = self.groups.get_mut(&group) else { return Vec::new() };
         let mut posted = Vec::new();
         while known.rows < ledger.view().posted_page(&PageCall { from: 0, limit: 0 }).total {
@@ -115,7 +115,7 @@ impl ShardTracker {
     }
 
     /// Reads a list that a coordinator has passed to its node, as the gateway does.
-    pub(crate) fn learn_guests(&mut self, node: (usize, u32), list: GuestList) {
+    pub(crate) fn learn_guests(&mut self, node: (usize, u32), list: MovedAccountList) {
         self.directories.retain(|other, _| other.0 != node.0 || *other == node);
         self.directories.entry(node).or_default().learn(&self.map, list);
     }
@@ -123,7 +123,7 @@ impl ShardTracker {
     /// Adds the locations of those `accounts` that have moved to a node's response with its map.
     pub(crate) fn locate(&mut self, node: (usize, u32), mut response: Response, accounts: &[AccountId]) -> Response {
         if let (Response::Map(done), Some(directory)) = (&mut response, self.directories.get_mut(&node)) {
-            directory.follow(&done.map);
+            directory.sync_with(&done.map);
             done.located = directory.locate(accounts);
         }
         response
@@ -144,6 +144,6 @@ fn frozen_accounts(ledger: &Ledger, departures: &[Departure]) -> Vec<(MoveId, Ac
     };
     let accounts = if frozen().next().is_some() { all_accounts(ledger) } else { Vec::new() };
     let with_move =
-        |account: Account| Some((frozen().find(|id| ledger.tenancy().is_moving(*id, account.id))?, account));
+        |account: Account| Some((frozen().find(|id| ledger.locations().is_moving(*id, account.id))?, account));
     accounts.into_iter().filter_map(with_move).collect()
 }

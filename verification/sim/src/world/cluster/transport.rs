@@ -12,13 +12,13 @@ use drachma_protocol::role::Input;
 use drachma_protocol::wire::frame::{self, FrameError, LIMIT_CLIENT, LIMIT_PEER};
 
 use super::nodes::Nodes;
-use crate::checkers::Class;
-use crate::coverage::{self, Kind, Wire};
+use crate::checkers::ViolationClass;
+use crate::coverage::{self, CoverageKind, Wire};
 use crate::draw::{exponential, pick};
-use crate::network::{Damage, Endpoint, Link, Network};
-use crate::shape::Shape;
-use crate::trace_event::{Content, Passing, TraceEvent};
-use crate::world::clients::failover::Loss;
+use crate::network::{Endpoint, FrameDamage, Link, Network};
+use crate::shape::ClusterShape;
+use crate::trace_event::{TraceEvent, TracedContent, TracedMessage};
+use crate::world::clients::failover::LeaderLoss;
 use crate::world::context::Context;
 use crate::world::events::{Event, LinkChange};
 
@@ -36,7 +36,7 @@ pub(crate) struct Transport {
     /// Pairs of nodes: the first has been notified that its link to the second is down.
     pub(crate) known_down: BTreeSet<(NodeId, NodeId)>,
     /// How nodes detect the loss of a peer while a failover is measured.
-    pub(crate) measured_loss: Option<Loss>,
+    pub(crate) measured_loss: Option<LeaderLoss>,
     /// The buffer in which frames are encoded.
     scratch: Vec<u8>,
     frames_sent: u32,
@@ -84,8 +84,8 @@ impl Transport {
         let boot = nodes[watcher].boot;
         let soon = ctx.rng.chance(80) || ctx.healed;
         let mean = match self.measured_loss {
-            Some(Loss::Silent) => return,
-            Some(Loss::Noticed) => ctx.swarm.network.mean_delay,
+            Some(LeaderLoss::Silent) => return,
+            Some(LeaderLoss::Noticed) => ctx.swarm.network.mean_delay,
             None if soon => FAST_DETECTION,
             None => SLOW_DETECTION,
         };
@@ -109,7 +109,7 @@ impl Transport {
         if ctx.healed {
             return; // All links were repaired at once.
         }
-        self.network.mend(links);
+        self.network.heal_cut(links);
         ctx.record(b"mend", || TraceEvent::World("MENDED", format!("{} links", links.len())));
         for (watcher, peer) in node_pairs(nodes, links) {
             self.schedule_link_change(ctx, nodes, watcher, peer, LinkChange::Up);
@@ -121,12 +121,12 @@ impl Transport {
     pub(crate) fn send_to_whole_group(
         &mut self,
         ctx: &mut Context<'_>,
-        topology: &Shape,
+        topology: &ClusterShape,
         from: Address,
         to: Address,
         message: &Message,
     ) {
-        ctx.count(Kind::Wire, coverage::wire(Wire::AskedAround));
+        ctx.count(CoverageKind::Wire, coverage::wire(Wire::AskedAround));
         let others = topology.members(to.group).iter().filter(|node| ![to.node, from.node].contains(node));
         for node in others.copied().collect::<Vec<_>>() {
             let to = Address { node, ..to };
@@ -144,7 +144,7 @@ impl Transport {
     pub(crate) fn misdirect(
         &mut self,
         ctx: &mut Context<'_>,
-        topology: &Shape,
+        topology: &ClusterShape,
         from: Address,
         to: Address,
         message: &Message,
@@ -161,7 +161,7 @@ impl Transport {
             _ if role == to.role => return,
             _ => (from, Address { role, ..to }),
         };
-        ctx.count(Kind::Wire, coverage::wire(Wire::Misdirected));
+        ctx.count(CoverageKind::Wire, coverage::wire(Wire::Misdirected));
         let frame = self.encode(|out| peer::encode(out, frame::NEWEST, from, to, message));
         self.transmit(
             ctx,
@@ -185,7 +185,7 @@ impl Transport {
         let place = ctx.rng.below(entries.len() as u64) as usize;
         let left = ctx.rng.below(entries[place].len() as u64) as usize;
         entries[place].truncate(left);
-        ctx.count(Kind::Wire, coverage::wire(Wire::Mangled));
+        ctx.count(CoverageKind::Wire, coverage::wire(Wire::Mangled));
         let mut bytes = Vec::new();
         let mangled = Message::Paxos(mangled);
         peer::encode(&mut bytes, frame::NEWEST, from, to, &mangled);
@@ -206,15 +206,16 @@ impl Transport {
         correlation: u64,
         request: &Request,
     ) {
-        ctx.count(Kind::Call, request.call.kind());
+        ctx.count(CoverageKind::Call, request.call.kind());
         if let Call::Command(command) = &request.call {
-            ctx.count(Kind::Command, coverage::command(command.kind));
+            ctx.count(CoverageKind::Command, coverage::command(command.kind));
         }
-        ctx.notify_checkers(|checker| checker.on_copy(client, correlation, request));
-        let frame = self.encode(|out| frame::encode(out, frame::NEWEST, frame::Kind::Request, correlation, request));
+        ctx.notify_checkers(|checker| checker.on_request_copy(client, correlation, request));
+        let frame =
+            self.encode(|out| frame::encode(out, frame::NEWEST, frame::FrameKind::Request, correlation, request));
         let link = (Endpoint::Client(client), Endpoint::Node(node));
-        let content = Content::Request(correlation, request);
-        self.transmit(ctx, link, frame, Passing { from: link.0.into(), to: link.1.into(), number: 0, content });
+        let content = TracedContent::Request(correlation, request);
+        self.transmit(ctx, link, frame, TracedMessage { from: link.0.into(), to: link.1.into(), number: 0, content });
     }
 
     /// Encodes a frame and gives it its exact length.
@@ -225,28 +226,28 @@ impl Transport {
     }
 
     /// Lets the network decide whether, when and in what state a frame arrives, and schedules each arrival.
-    pub(crate) fn transmit(&mut self, ctx: &mut Context<'_>, link: Link, frame: Bytes, traced: Passing<'_>) {
+    pub(crate) fn transmit(&mut self, ctx: &mut Context<'_>, link: Link, frame: Bytes, traced: TracedMessage<'_>) {
         let is_for_client = matches!(link.1, Endpoint::Client(_)) && !is_log_page(&traced);
         if frame.len() > if is_for_client { LIMIT_CLIENT } else { frame_limit(link) } {
-            return ctx.fail("wire", Class::Safety, format!("{link:?}: {} bytes fit no frame", frame.len()));
+            return ctx.fail("wire", ViolationClass::Safety, format!("{link:?}: {} bytes fit no frame", frame.len()));
         }
         self.frames_sent = self.frames_sent.wrapping_add(1);
-        let traced = Passing { number: self.frames_sent, ..traced };
+        let traced = TracedMessage { number: self.frames_sent, ..traced };
         let fate = self.network.send(ctx.now, link.0, link.1);
         if fate.first.is_none() {
             ctx.record(b"lost", || TraceEvent::Lost(traced));
-            ctx.count(Kind::Wire, coverage::wire(Wire::Lost));
+            ctx.count(CoverageKind::Wire, coverage::wire(Wire::Lost));
         }
         if fate.straggles {
-            ctx.count(Kind::Wire, coverage::wire(Wire::Straggled));
+            ctx.count(CoverageKind::Wire, coverage::wire(Wire::Straggled));
         }
         if fate.second.is_some() {
-            ctx.count(Kind::Wire, coverage::wire(Wire::Doubled));
+            ctx.count(CoverageKind::Wire, coverage::wire(Wire::Doubled));
         }
         for arrival in [fate.first, fate.second].into_iter().flatten() {
             ctx.trace.note(ctx.now, || TraceEvent::Sent(traced, arrival.at - ctx.now));
             let bytes = match arrival.damage {
-                Damage::None => frame.clone(),
+                FrameDamage::None => frame.clone(),
                 damage => Bytes::from(self.network.damaged(damage, &frame)),
             };
             ctx.schedule_at(arrival.at, Event::Frame { link, number: traced.number, arrival, bytes });
@@ -256,7 +257,7 @@ impl Transport {
     pub(crate) fn on_frame_timeout(&mut self, ctx: &mut Context<'_>, nodes: &Nodes, link: Link, connection: u32) {
         let (stream, current) = self.network.stream(link);
         if current == connection && !stream.bytes.is_empty() {
-            ctx.count(Kind::Wire, coverage::wire(Wire::Swallowed));
+            ctx.count(CoverageKind::Wire, coverage::wire(Wire::Swallowed));
             self.close(ctx, nodes, link, "waiting for the rest of a frame");
         }
     }
@@ -264,16 +265,20 @@ impl Transport {
     /// A damaged frame was rejected, or the sender has sent something that is not a frame.
     pub(crate) fn refuse(&mut self, ctx: &mut Context<'_>, nodes: &Nodes, link: Link, error: &FrameError) {
         if !self.network.stream(link).0.tainted {
-            return ctx.fail("wire", Class::Safety, format!("{link:?}: a frame that was not damaged: {error}"));
+            return ctx.fail(
+                "wire",
+                ViolationClass::Safety,
+                format!("{link:?}: a frame that was not damaged: {error}"),
+            );
         }
-        ctx.count(Kind::Wire, coverage::wire(Wire::Corrupted));
+        ctx.count(CoverageKind::Wire, coverage::wire(Wire::Corrupted));
         self.close(ctx, nodes, link, "at a damaged frame");
     }
 
     /// Closes a connection, in this direction at once; both nodes will notice.
     pub(crate) fn close(&mut self, ctx: &mut Context<'_>, nodes: &Nodes, link: Link, why: &str) {
         ctx.record(b"close", || TraceEvent::Broken(0, link.0, link.1, format!("breaks {why}")));
-        self.network.break_off(ctx.now, link);
+        self.network.disconnect(ctx.now, link);
         if let (Endpoint::Node(a), Endpoint::Node(b)) = link {
             for (watcher, peer) in [(a, b), (b, a)] {
                 if let Some(watcher) = nodes.index_of(watcher) {
@@ -297,13 +302,13 @@ fn node_pairs(nodes: &Nodes, links: &BTreeSet<Link>) -> Vec<(usize, NodeId)> {
 }
 
 /// A message in transit, for the trace.
-pub(crate) fn traced_message(number: u32, from: Address, to: Address, message: &Message) -> Passing<'_> {
-    Passing { from: from.into(), to: to.into(), number, content: Content::Message(message) }
+pub(crate) fn traced_message(number: u32, from: Address, to: Address, message: &Message) -> TracedMessage<'_> {
+    TracedMessage { from: from.into(), to: to.into(), number, content: TracedContent::Message(message) }
 }
 
 /// Whether it is the one response that may be as large as a frame between nodes.
-fn is_log_page(passing: &Passing<'_>) -> bool {
-    matches!(passing.content, Content::Response(_, Response::Operator(OperatorAnswer::Log(_))))
+fn is_log_page(passing: &TracedMessage<'_>) -> bool {
+    matches!(passing.content, TracedContent::Response(_, Response::Operator(OperatorAnswer::Log(_))))
 }
 
 /// The maximum frame size of a connection.

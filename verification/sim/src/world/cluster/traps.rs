@@ -5,7 +5,7 @@ use drachma_protocol::ids::NodeId;
 
 use super::nodes::Nodes;
 use crate::disk::Crash;
-use crate::faults::{Fall, Point};
+use crate::faults::{LoopCrash, TrapPoint};
 
 /// Crashes or pauses a node when it reaches some point of its work.
 #[derive(Clone, Copy, Debug)]
@@ -13,7 +13,7 @@ pub(crate) struct Trap {
     pub(crate) node: usize,
     /// It catches the first node that reaches the point, instead of `node`.
     pub(crate) anyone: bool,
-    pub(crate) point: Point,
+    pub(crate) point: TrapPoint,
     /// How many times the point is passed before the trap fires.
     pub(crate) skip: u32,
     /// How the node crashes. With `None` it is paused instead, after the step that reached the point.
@@ -27,7 +27,7 @@ pub(crate) struct Trap {
 pub(crate) struct Traps {
     pub(crate) armed: Option<Trap>,
     /// The crashes that follow once the trap has fired.
-    pub(crate) crash_loop: Vec<Fall>,
+    pub(crate) crash_loop: Vec<LoopCrash>,
 }
 
 impl Traps {
@@ -36,7 +36,7 @@ impl Traps {
         &mut self,
         nodes: &Nodes,
         node: Option<NodeId>,
-        point: Point,
+        point: TrapPoint,
         skip: u32,
         (crash, length): (Option<Crash>, u64),
     ) {
@@ -53,7 +53,7 @@ impl Traps {
     }
 
     /// Whether the trap is set for this point; counts down the times that the point is passed.
-    pub(crate) fn is_due_at(&mut self, node: usize, point: Point) -> bool {
+    pub(crate) fn is_due_at(&mut self, node: usize, point: TrapPoint) -> bool {
         match &mut self.armed {
             Some(trap) if (trap.anyone || trap.node == node) && trap.point == point => {
                 let sprung = trap.skip == 0;
@@ -68,7 +68,9 @@ impl Traps {
     /// Counts down the effects of a node that will crash in the middle of its work.
     pub(crate) fn is_due_at_effect(&mut self, node: usize) -> bool {
         match &mut self.armed {
-            Some(Trap { node: trapped, anyone, point: Point::Effects(left), .. }) if *anyone || *trapped == node => {
+            Some(Trap { node: trapped, anyone, point: TrapPoint::Effects(left), .. })
+                if *anyone || *trapped == node =>
+            {
                 *left = left.saturating_sub(1);
                 *trapped = node;
                 *left == 0

@@ -33,14 +33,14 @@
 
 use drachma_protocol::ids::DirectoryId;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::segment::{HEAD, HEADER, claimed_length};
+use drachma_protocol::wal::segment::{RECORD_HEAD_BYTES, SEGMENT_HEADER_BYTES, claimed_length};
 
 use super::bit_rot::{BitRot, budget};
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::disk::device::File;
-use crate::disk::{Crash, Trouble};
+use crate::disk::{Crash, DeviceFault};
 use crate::draw::{between, pick};
-use crate::faults::{Harm, Manner};
+use crate::faults::{DamageKind, DiskDamage};
 use crate::node::Node;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
@@ -58,25 +58,28 @@ pub(crate) fn inject(
     maps: &mut ClusterMaps,
     bit_rot: &mut BitRot,
     node: usize,
-    harm: Harm,
+    harm: DiskDamage,
     length: u64,
 ) {
     // Drawn from a separate stream, so that existing seeds change in nothing else.
     let cuts = Rng::new(cluster.nodes[node].rng.clone().next_u64()).chance(10);
-    let harm = if harm == Harm::Rot && cuts && !ctx.is_scripted { Harm::Truncate } else { harm };
-    let heals = ctx.swarm.decay.gap.is_some() && cluster.nodes[node].disk.summarised().is_some();
+    let harm = if harm == DiskDamage::Rot && cuts && !ctx.is_scripted { DiskDamage::Truncate } else { harm };
+    let heals = ctx.swarm.bit_rot.gap.is_some() && cluster.nodes[node].disk.summarised().is_some();
     let done = match harm {
-        Harm::Rot if heals => bit_rot.damage_node(ctx, cluster, node, Manner::Flip),
-        Harm::Misdirect if heals => bit_rot.damage_node(ctx, cluster, node, Manner::Misdirected),
-        Harm::Truncate if heals => bit_rot.damage_node(ctx, cluster, node, Manner::Truncated),
-        Harm::Rot => may_damage(ctx, cluster, node) && flip_bit(&mut cluster.nodes, node),
-        Harm::Misdirect => may_damage(ctx, cluster, node) && misdirect_write(&mut cluster.nodes, node),
-        Harm::Truncate => may_damage(ctx, cluster, node) && truncate(ctx, cluster, node, length),
-        Harm::Wipe { formatted } => may_damage(ctx, cluster, node) && wipe(ctx, cluster, maps, node, formatted, length),
-        Harm::Misread => arm_io_fault(&mut cluster.nodes, node, Trouble::Misread),
-        Harm::Fill => arm_io_fault(&mut cluster.nodes, node, |_| Trouble::Full),
-        Harm::FailSync => {
-            may_tear(cluster, node) && arm_io_fault(&mut cluster.nodes, node, |at| Trouble::FailedSync((at % 4) as u32))
+        DiskDamage::Rot if heals => bit_rot.damage_node(ctx, cluster, node, DamageKind::Flip),
+        DiskDamage::Misdirect if heals => bit_rot.damage_node(ctx, cluster, node, DamageKind::Misdirected),
+        DiskDamage::Truncate if heals => bit_rot.damage_node(ctx, cluster, node, DamageKind::Truncated),
+        DiskDamage::Rot => may_damage(ctx, cluster, node) && flip_bit(&mut cluster.nodes, node),
+        DiskDamage::Misdirect => may_damage(ctx, cluster, node) && misdirect_write(&mut cluster.nodes, node),
+        DiskDamage::Truncate => may_damage(ctx, cluster, node) && truncate(ctx, cluster, node, length),
+        DiskDamage::Wipe { formatted } => {
+            may_damage(ctx, cluster, node) && wipe(ctx, cluster, maps, node, formatted, length)
+        }
+        DiskDamage::Misread => arm_io_fault(&mut cluster.nodes, node, DeviceFault::Misread),
+        DiskDamage::Fill => arm_io_fault(&mut cluster.nodes, node, |_| DeviceFault::Full),
+        DiskDamage::FailSync => {
+            may_tear(cluster, node)
+                && arm_io_fault(&mut cluster.nodes, node, |at| DeviceFault::FailedSync((at % 4) as u32))
         }
     };
     if !done {
@@ -84,19 +87,19 @@ pub(crate) fn inject(
     }
     let id = cluster.nodes[node].id;
     ctx.count(
-        Kind::Damage,
+        CoverageKind::Damage,
         match harm {
-            Harm::Rot => "bit flipped",
-            Harm::Misdirect => "write misdirected",
-            Harm::Truncate => "file truncated",
-            Harm::Wipe { formatted: false } => "directory wiped",
-            Harm::Wipe { formatted: true } => "directory formatted anew",
-            Harm::Misread | Harm::Fill | Harm::FailSync => "disk about to fail",
+            DiskDamage::Rot => "bit flipped",
+            DiskDamage::Misdirect => "write misdirected",
+            DiskDamage::Truncate => "file truncated",
+            DiskDamage::Wipe { formatted: false } => "directory wiped",
+            DiskDamage::Wipe { formatted: true } => "directory formatted anew",
+            DiskDamage::Misread | DiskDamage::Fill | DiskDamage::FailSync => "disk about to fail",
         },
     );
     ctx.record(b"damage", || TraceEvent::Node(id, "has its disk damaged", format!("{harm:?}")));
     // Damage is mostly detected at the next start.
-    if matches!(harm, Harm::Rot | Harm::Misdirect) && ctx.rng.chance(60) {
+    if matches!(harm, DiskDamage::Rot | DiskDamage::Misdirect) && ctx.rng.chance(60) {
         let crash = if ctx.rng.chance(50) { Crash::Kill } else { Crash::PowerLoss { torn: 0 } };
         cluster.crash(ctx, node, crash, length);
     }
@@ -112,7 +115,7 @@ pub(crate) fn may_damage(ctx: &Context<'_>, cluster: &Cluster, node: usize) -> b
     cluster.groups_with(id).all(|group| {
         let involved = group.involved();
         let voters = group.voters();
-        let is_whole = |other: &&Node| other.id != id && !other.is_unsure() && involved.contains(&other.id);
+        let is_whole = |other: &&Node| other.id != id && !other.may_have_lost_votes() && involved.contains(&other.id);
         let whole = || cluster.nodes.iter().filter(is_whole);
         let begun = whole().filter(|other| voters.contains(&other.id) && other.disk.has_begun(group.id())).count();
         let is_bad = |other| other == id || cluster.nodes.is_damaged(other);
@@ -154,7 +157,7 @@ fn flip_bit(nodes: &mut Nodes, node: usize) -> bool {
     let flipped = bytes[at] ^ (1 << host.rng.below(8));
     host.disk.device_mut().damage(file, at, &[flipped]);
     host.damaged = true;
-    host.rotten = true;
+    host.has_latent_damage = true;
     true
 }
 
@@ -175,7 +178,7 @@ fn misdirect_write(nodes: &mut Nodes, node: usize) -> bool {
     let Some(end) = records.last().map(|(start, length)| start + length) else { return false };
     let (from, length) = pick(&mut host.rng, &records);
     // Within the records, or immediately after them.
-    let to = between(&mut host.rng, u64::from(HEADER), end as u64 + 4096) as usize;
+    let to = between(&mut host.rng, u64::from(SEGMENT_HEADER_BYTES), end as u64 + 4096) as usize;
     if to == from || to + length > bytes.len() {
         return false;
     }
@@ -183,7 +186,7 @@ fn misdirect_write(nodes: &mut Nodes, node: usize) -> bool {
     device.damage(file, from, &vec![0; length]);
     device.damage(file, to, &bytes[from..from + length]);
     host.damaged = true;
-    host.rotten = true;
+    host.has_latent_damage = true;
     true
 }
 
@@ -200,7 +203,7 @@ fn truncate(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, length: u
     let left = host.rng.below(size as u64) as usize;
     host.disk.device_mut().truncate(file, left);
     host.damaged = true;
-    host.rotten = true;
+    host.has_latent_damage = true;
     true
 }
 
@@ -220,7 +223,7 @@ fn wipe(
     }
     host.disk.wipe();
     host.damaged = true;
-    host.rotten = false;
+    host.has_latent_damage = false;
     host.is_at_risk = false;
     host.copy = None;
     host.outdated.clear();
@@ -233,10 +236,10 @@ fn wipe(
 }
 
 /// Makes one of the next operations of a node's disk fail. Returns whether the node is up.
-fn arm_io_fault(nodes: &mut Nodes, node: usize, trouble: impl Fn(u64) -> Trouble) -> bool {
+fn arm_io_fault(nodes: &mut Nodes, node: usize, trouble: impl Fn(u64) -> DeviceFault) -> bool {
     let host = &mut nodes[node];
     let at = host.rng.next_u64();
-    host.disk.device_mut().expect(trouble(at));
+    host.disk.device_mut().arm_fault(trouble(at));
     host.is_up()
 }
 
@@ -249,8 +252,8 @@ pub(crate) fn interrupts_start(ctx: &mut Context<'_>, cluster: &mut Cluster, nod
     let crash = if ctx.rng.chance(30) { Crash::Kill } else { Crash::PowerLoss { torn } };
     let crash = tolerable_crash(cluster, node, crash);
     let host = &mut cluster.nodes[node];
-    host.disk.start_in_vain(crash, &mut host.rng);
-    ctx.count(Kind::Damage, "crash while it starts");
+    host.disk.crash_during_start(crash, &mut host.rng);
+    ctx.count(CoverageKind::Damage, "crash while it starts");
     true
 }
 
@@ -262,9 +265,9 @@ fn may_tear(cluster: &Cluster, node: usize) -> bool {
 /// The offset and length of each record in a segment.
 pub(crate) fn records(bytes: &[u8]) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
-    let mut at = HEADER as usize;
+    let mut at = SEGMENT_HEADER_BYTES as usize;
     while let Some(length) = bytes.get(at..).and_then(claimed_length) {
-        if at + length as usize > bytes.len() || length < HEAD {
+        if at + length as usize > bytes.len() || length < RECORD_HEAD_BYTES {
             break;
         }
         found.push((at, length as usize));

@@ -6,16 +6,16 @@
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{NodeId, ReplicaId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::command::{Content, Entry};
+use drachma_protocol::message::command::{Entry, EntryContent};
 use drachma_protocol::message::paxos::ChosenEntries;
 use drachma_protocol::message::{Message, PaxosMessage};
-use drachma_protocol::placement::cluster::{Duty, GroupFact, GroupStage};
-use drachma_protocol::placement::keeper::MapMessage;
+use drachma_protocol::placement::cluster::{GroupFact, GroupStage, ReconcileAction};
+use drachma_protocol::placement::map_sync::MapMessage;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
 
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::draw::pick;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
@@ -30,23 +30,23 @@ pub(crate) fn send_forgery(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime
     let rng = &mut runtime.maps.rng;
     let node = rng.below(cluster.nodes.len() as u64) as usize;
     let host = &cluster.nodes[node];
-    if !host.is_up() || host.keeper.draft().groups.is_empty() {
+    if !host.is_up() || host.map_sync.draft().groups.is_empty() {
         return;
     }
     let id = host.id;
-    let mut map = host.keeper.draft().clone();
+    let mut map = host.map_sync.draft().clone();
     let place = rng.below(map.groups.len() as u64) as usize;
     let group = map.groups[place].group;
     let member = pick(rng, &map.groups[place].voters);
     let is_hosted = host.disk.hosted().contains_key(&group)
-        && !map.duties(id, host.disk.hosted().clone()).contains(&Duty::Leave(group));
+        && !map.reconcile_actions(id, host.disk.hosted().clone()).contains(&ReconcileAction::DeleteReplica(group));
     let fact = &mut map.groups[place];
     let choice = rng.below(5);
     ctx.record(b"lie", || TraceEvent::Node(id, "hears a lie", format!("{choice} about {group}")));
     match choice {
         0 | 1 => fact.stage = GroupStage::Closed,
         2 => {
-            let alone = GroupFact::founding(group, vec![FORGER], Vec::new());
+            let alone = GroupFact::bootstrap(group, vec![FORGER], Vec::new());
             *fact =
                 GroupFact { version: ReplicaId(1_000_000), founders: fact.founders.clone(), kind: fact.kind, ..alone };
         }
@@ -59,7 +59,7 @@ pub(crate) fn send_forgery(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime
     }
     // Other nodes trust a member even if its map is damaged, but only a group's log can make them delete a replica.
     let from = if choice == 0 && is_hosted { member } else { FORGER };
-    ctx.count(Kind::Growth, "map forged");
+    ctx.count(CoverageKind::Growth, "map forged");
     let wrap =
         pick(&mut runtime.maps.rng, &[MapMessage::Map as fn(_) -> _, MapMessage::News, MapMessage::Announcement]);
     maps::on_map(ctx, cluster, runtime, node, from, &wrap(map.into()));
@@ -67,11 +67,11 @@ pub(crate) fn send_forgery(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime
 
 fn forge_entry(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, node: usize, from: Address) {
     let start = Slot(cluster.chosen.get(&from.group).map_or(0, Vec::len) as u64);
-    let entry = Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::Commands(Vec::new()) };
+    let entry = Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: EntryContent::Commands(Vec::new()) };
     let entries = ChosenEntries { start, entries: vec![to_vec(&entry).into()], chosen: start.next() };
     let to = Address { node: cluster.nodes[node].id, ..from };
     let message = PaxosMessage::ChosenEntries(entries);
-    ctx.count(Kind::Growth, "entry forged");
+    ctx.count(CoverageKind::Growth, "entry forged");
     cluster.nodes[node].receive(to, Input::Message { from, message: Message::Paxos(message) });
     runtime.run_node(ctx, cluster, node);
 }

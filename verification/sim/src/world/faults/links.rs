@@ -11,7 +11,7 @@ use drachma_protocol::ledger::Ledger;
 use drachma_protocol::rng::Rng;
 
 use super::bit_rot::{BitRot, budget};
-use crate::coverage::{self, Kind, Wire};
+use crate::coverage::{self, CoverageKind, Wire};
 use crate::draw::{exponential, pick, shuffle};
 use crate::faults::FaultKind;
 use crate::network::{Endpoint, Link};
@@ -58,7 +58,7 @@ impl BrokenLink {
         self.cut = directions.into_iter().take(if kind == FaultKind::OneWay { 1 } else { 2 }).collect();
         self.ends = Some((a, b));
         cluster.transport.network.cut(&self.cut);
-        ctx.count(Kind::Wire, coverage::wire(Wire::Broken));
+        ctx.count(CoverageKind::Wire, coverage::wire(Wire::Broken));
         ctx.record(b"break", || TraceEvent::World("FAULT", format!("{kind:?}: the link from {a} to {b}")));
         if is_noticed {
             notify_ends(ctx, cluster, (a, b), LinkChange::Down);
@@ -67,7 +67,7 @@ impl BrokenLink {
 
     fn heal(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) {
         let Some((a, b)) = self.ends.take() else { return };
-        cluster.transport.network.mend(&std::mem::take(&mut self.cut));
+        cluster.transport.network.heal_cut(&std::mem::take(&mut self.cut));
         ctx.record(b"mend", || TraceEvent::World("MENDED", format!("the link from {a} to {b}")));
         notify_ends(ctx, cluster, (a, b), LinkChange::Up);
     }
@@ -83,8 +83,8 @@ impl BrokenLink {
     ) {
         cluster.transport.network.cut(&self.cut);
         if self.is_dispensable(cluster, upgrader, bit_rot) {
-            ctx.count(Kind::Wire, coverage::wire(Wire::BrokenAfterHealing));
-            ctx.grace += ctx.swarm.bound();
+            ctx.count(CoverageKind::Wire, coverage::wire(Wire::BrokenAfterHealing));
+            ctx.grace += ctx.swarm.recovery_bound();
         } else {
             self.heal(ctx, cluster);
         }

@@ -16,10 +16,10 @@ use super::context::Context;
 use super::events::Event;
 use super::operators::leadership;
 use super::runtime::Runtime;
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::disk::Crash;
 use crate::draw::shuffle;
-use crate::faults::{Act, Harm, Injector, Point, Seen};
+use crate::faults::{DiskDamage, FaultAction, Injector, InjectorView, TrapPoint};
 use crate::node::Node;
 use crate::trace_event::TraceEvent;
 use damage::RESTART_DELAY;
@@ -28,7 +28,7 @@ use damage::RESTART_DELAY;
 const RESTART: u64 = 20_000;
 
 pub(crate) fn schedule_next(ctx: &mut Context<'_>, injector: &mut Injector) {
-    if let Some(gap) = injector.gap() {
+    if let Some(gap) = injector.next_gap() {
         ctx.schedule_in(gap, Event::Fault);
     }
 }
@@ -46,77 +46,81 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
     let running: Vec<NodeId> = used().filter(|n| n.is_up() && !n.paused).map(|n| n.id).collect();
     let leaders: Vec<NodeId> = cluster.leaders.values().copied().collect();
     let down = used().count() - running.len();
-    injector.follow(&cluster.topology);
-    let Some((kind, act)) = injector.act(&Seen { running: &running, down, leaders: &leaders }) else { return };
-    ctx.count(Kind::Fault, kind.name());
+    injector.set_topology(&cluster.topology);
+    let Some((kind, act)) = injector.next_fault(&InjectorView { running: &running, down, leaders: &leaders }) else {
+        return;
+    };
+    ctx.count(CoverageKind::Fault, kind.name());
     ctx.record(b"fault", || TraceEvent::World("FAULT", format!("{kind:?}: {act:?}")));
     inject(ctx, cluster, runtime, act);
 }
 
 /// Carries out an action of the injector or of a script.
-fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, act: Act) {
+fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, act: FaultAction) {
     match act {
-        Act::Cut(links, length) => cluster.transport.cut(ctx, &cluster.nodes, links, length),
-        Act::Clog(clogs) => {
+        FaultAction::Cut(links, length) => cluster.transport.cut(ctx, &cluster.nodes, links, length),
+        FaultAction::Clog(clogs) => {
             for (link, length) in clogs {
                 cluster.transport.network.clog(link, ctx.now + length);
             }
         }
-        Act::Swizzle(stops) => {
+        FaultAction::Swizzle(stops) => {
             for (node, stop, release) in stops {
                 ctx.schedule_in(stop, Event::Clog { node, until: ctx.now + release });
             }
         }
-        Act::Crash(node, crash, length) => {
+        FaultAction::Crash(node, crash, length) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
             cluster.crash(ctx, node, crash, length);
         }
-        Act::CrashAt(node, point, skip, crash, length) => {
+        FaultAction::CrashAt(node, point, skip, crash, length) => {
             cluster.traps.set(&cluster.nodes, node, point, skip, (Some(crash), length));
         }
-        Act::CrashLoop(node, length, crashes) => {
-            cluster.traps.set(&cluster.nodes, Some(node), Point::BeforeSync, 0, (Some(Crash::Kill), length));
+        FaultAction::CrashLoop(node, length, crashes) => {
+            cluster.traps.set(&cluster.nodes, Some(node), TrapPoint::BeforeSync, 0, (Some(Crash::Kill), length));
             cluster.traps.crash_loop = crashes;
         }
-        Act::PauseAt(node, point, skip, length) => cluster.traps.set(&cluster.nodes, node, point, skip, (None, length)),
-        Act::Damage(node, harm, length) => {
+        FaultAction::PauseAt(node, point, skip, length) => {
+            cluster.traps.set(&cluster.nodes, node, point, skip, (None, length))
+        }
+        FaultAction::Damage(node, harm, length) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
             damage::inject(ctx, cluster, &mut runtime.maps, &mut runtime.bit_rot, node, harm, length);
         }
-        Act::Pause(node, length) => {
+        FaultAction::Pause(node, length) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
             cluster.nodes.pause(ctx, node, length);
         }
-        Act::Slow(node, step, length) => {
+        FaultAction::Slow(node, step, length) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
             cluster.nodes[node].slow = step;
             ctx.schedule_in(length, Event::EndSlowdown { node, slow: step });
         }
-        Act::Blackout(crash, downtimes) => {
+        FaultAction::Blackout(crash, downtimes) => {
             for (node, length) in downtimes {
                 let Some(node) = cluster.nodes.index_of(node) else { continue };
                 cluster.crash(ctx, node, crash, length);
             }
         }
-        Act::ClockJump(node, by) => {
+        FaultAction::ClockJump(node, by) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
             cluster.nodes[node].clocks.jump(ctx.now, by);
             cluster.nodes.arm_timers(ctx, node);
         }
-        Act::ClockDrift(node, rate) => {
+        FaultAction::ClockDrift(node, rate) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
             cluster.nodes[node].clocks.set_rate(ctx.now, rate);
             cluster.nodes.arm_timers(ctx, node);
         }
-        Act::Weather(links, weather, length) => {
-            cluster.transport.network.add_weather(&links, weather);
+        FaultAction::LinkFaults(links, weather, length) => {
+            cluster.transport.network.add_faults(&links, weather);
             ctx.schedule_in(length, Event::EndLinkFaults(links, weather));
         }
-        Act::Rot(node) => {
+        FaultAction::Rot(node) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
-            damage::inject(ctx, cluster, &mut runtime.maps, &mut runtime.bit_rot, node, Harm::Rot, RESTART_DELAY);
+            damage::inject(ctx, cluster, &mut runtime.maps, &mut runtime.bit_rot, node, DiskDamage::Rot, RESTART_DELAY);
         }
-        Act::Restart(node) => {
+        FaultAction::Restart(node) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
             if cluster.nodes[node].is_up() {
                 cluster.crash(ctx, node, Crash::Kill, RESTART);
@@ -125,20 +129,22 @@ fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, a
                 ctx.schedule_in(RESTART, Event::Start { node, boot });
             }
         }
-        Act::Resume(node) => {
+        FaultAction::Resume(node) => {
             let Some(node) = cluster.nodes.index_of(node) else { return };
             runtime.resume(ctx, cluster, node);
         }
-        Act::LeaderTransfer(group) => leadership::transfer(ctx, cluster, group),
-        Act::MoveShard(source, target, number) => {
+        FaultAction::LeaderTransfer(group) => leadership::transfer(ctx, cluster, group),
+        FaultAction::MoveShard(source, target, number) => {
             runtime.shard_operator.move_shard(ctx, cluster, source, target, number)
         }
-        Act::ChangeMembers(group, call) => runtime.member_operator.order_until_changed(ctx, cluster, group, call),
-        Act::AddGroup(fact) => runtime.member_operator.bootstrap_group(fact),
-        Act::RemoveGroup(group) => {
+        FaultAction::ChangeMembers(group, call) => {
+            runtime.member_operator.order_until_changed(ctx, cluster, group, call)
+        }
+        FaultAction::AddGroup(fact) => runtime.member_operator.bootstrap_group(fact),
+        FaultAction::RemoveGroup(group) => {
             runtime.member_operator.close_group(ctx, cluster, &mut runtime.shard_operator, group)
         }
-        Act::WallClock => set_wall_clocks(ctx, cluster),
+        FaultAction::WallClock => set_wall_clocks(ctx, cluster),
     }
 }
 

@@ -4,21 +4,21 @@
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::cluster::GroupFact;
 
-use crate::script::{Director, Seen};
+use crate::script::{Director, DirectorView};
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::Membership;
 use crate::world::context::Context;
 use crate::world::events::Event;
 use crate::world::runtime::Runtime;
-use crate::world::{Outcome, World};
+use crate::world::{RunOutcome, World};
 
 /// Interval at which the director checks the cluster, in microseconds.
 const POLL_EVERY: u64 = 5_000;
 
 /// The actions of a script.
 #[derive(Clone, Debug, Default)]
-pub struct Performed {
+pub struct ScriptLog {
     /// Start and duration in microseconds, and a description.
     pub done: Vec<(u64, u64, String)>,
     /// The steps that were never due, counted from 1.
@@ -34,14 +34,14 @@ pub(crate) struct ScriptRunner {
 
 impl World<'_> {
     /// Runs to the end with a script instead of drawn faults.
-    pub fn run_script(mut self, director: Director) -> (Outcome, Performed) {
+    pub fn run_script(mut self, director: Director) -> (RunOutcome, ScriptLog) {
         self.script = Some(ScriptRunner { director, done: Vec::new() });
         self.ctx.is_scripted = true;
         self.ctx.schedule_at(0, Event::PollScript);
         self.run_catching_panics();
         let scripted = self.script.take();
         let performed =
-            scripted.map(|ScriptRunner { director, done, .. }| Performed { done, missed: director.missed() });
+            scripted.map(|ScriptRunner { director, done, .. }| ScriptLog { done, missed: director.missed() });
         (self.outcome(), performed.unwrap_or_default())
     }
 }
@@ -58,13 +58,14 @@ impl ScriptRunner {
         let running: Vec<NodeId> = up().filter(|node| !node.paused).map(|node| node.id).collect();
         let paused: Vec<NodeId> = up().filter(|node| node.paused).map(|node| node.id).collect();
         let groups: Vec<GroupFact> = cluster.memberships.data().map(Membership::fact).collect();
-        let view = Seen { groups: &groups, leaders: &cluster.leaders, running: &running, paused: &paused, committed };
+        let view =
+            DirectorView { groups: &groups, leaders: &cluster.leaders, running: &running, paused: &paused, committed };
 
         let cues = self.director.due(ctx.now, &view);
         self.done.extend(cues.iter().map(|cue| (ctx.now, cue.length, cue.text.clone())));
         for cue in cues {
             ctx.record(b"cue", || TraceEvent::World("SCRIPT", cue.text.clone()));
-            for act in cue.acts {
+            for act in cue.actions {
                 super::inject(ctx, cluster, runtime, act);
             }
         }

@@ -8,8 +8,8 @@ use drachma_protocol::message::{Message, TxnMessage};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::FreeSpace;
 
-use crate::checkers::Class;
-use crate::coverage::{self, Kind};
+use crate::checkers::ViolationClass;
+use crate::coverage::{self, CoverageKind};
 use crate::world::cluster::nodes::Nodes;
 use crate::world::context::Context;
 
@@ -27,7 +27,7 @@ pub(crate) fn free_space(ctx: &Context<'_>, nodes: &Nodes, node: usize) -> FreeS
     let percent = ctx.swarm.shape.lacks_memory;
     let free = match Rng::new(!((ctx.now / PERIOD) << 16 | node as u64)).below(400) {
         _ if !has_drawn_faults(ctx) => return FreeSpace::UNLIMITED,
-        _ if nodes[node].is_tight => RESERVE,
+        _ if nodes[node].is_low_on_space => RESERVE,
         drawn if drawn < percent => 0,
         drawn if drawn < 2 * percent => RESERVE / 2,
         _ => return FreeSpace::UNLIMITED,
@@ -40,7 +40,7 @@ pub(crate) fn count_refused_copy(ctx: &mut Context<'_>, message: &Message) {
     if let Message::Txn(TxnMessage::Move(MoveMessage::Progress(progress))) = message
         && progress.state == CopyState::DiskFull
     {
-        ctx.count(Kind::Copy, coverage::copy(progress.state));
+        ctx.count(CoverageKind::Copy, coverage::copy(progress.state));
     }
 }
 
@@ -54,8 +54,8 @@ pub(crate) fn check_proposals(ctx: &mut Context<'_>, nodes: &Nodes, node: usize,
         Command::Move(MoveCommand::Import(piece)) => !is_restored || !piece.rows.is_empty(),
         _ => false,
     };
-    if nodes[node].is_tight && has_drawn_faults(ctx) && commands.iter().any(copies) {
+    if nodes[node].is_low_on_space && has_drawn_faults(ctx) && commands.iter().any(copies) {
         let text = format!("{} takes the copy of a shard, and its disk has no room", nodes[node].id);
-        ctx.fail("moves", Class::Safety, text);
+        ctx.fail("moves", ViolationClass::Safety, text);
     }
 }

@@ -6,17 +6,17 @@
 //! never return. The group must begin all the same, and only a bound disk may ever have one of its first members.
 
 use drachma_protocol::ids::{DirectoryId, Incarnation, NodeId};
-use drachma_protocol::placement::cluster::Duty;
+use drachma_protocol::placement::cluster::ReconcileAction;
 use drachma_protocol::rng::Rng;
 
-use crate::bootstrap::{Formatting, Site, violation};
+use crate::bootstrap::{BootstrapSimulation, PendingFormat, violation};
 use crate::checkers::Violation;
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::disk::{Crash, Disk};
 use crate::draw::{exponential, pick};
 use crate::faults::FaultKind;
 use crate::node::Node;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::Membership;
@@ -31,18 +31,18 @@ const WIPE_EVERY: u64 = 150_000;
 
 /// The creation of a run's cluster.
 pub(crate) struct Creation {
-    site: Site,
+    site: BootstrapSimulation,
     rng: Rng,
 }
 
 impl Creation {
-    pub(crate) fn new(shape: &Shape, mut rng: Rng) -> Creation {
-        Creation { site: Site::new(shape.cluster(), rng.fork()), rng }
+    pub(crate) fn new(shape: &ClusterShape, mut rng: Rng) -> Creation {
+        Creation { site: BootstrapSimulation::new(shape.cluster(), rng.fork()), rng }
     }
 
     /// The first access list: that of the run of `init` which has won.
     pub(crate) fn users(&self) -> String {
-        self.site.charter().and_then(|charter| charter.users.clone()).unwrap_or_default()
+        self.site.spec().and_then(|charter| charter.users.clone()).unwrap_or_default()
     }
 
     /// Creates the cluster on at least one founder. It starts no node.
@@ -50,7 +50,7 @@ impl Creation {
         let swarm = ctx.swarm;
         let Creation { site, rng } = self;
         site.create()?;
-        let cluster_id = site.charter().expect("the cluster is created").cluster;
+        let cluster_id = site.spec().expect("the cluster is created").cluster;
         for host in cluster.nodes.iter_mut() {
             let bound = site.disk(host.id);
             host.directory = DirectoryId(bound.unwrap_or_else(|| rng.next_u128()));
@@ -123,7 +123,7 @@ impl Creation {
     fn discover_cluster(&mut self, ctx: &mut Context<'_>, nodes: &Nodes, node: usize, peer: usize) {
         if nodes[node].is_waiting {
             let disk = &nodes[peer].disk;
-            let found = self.site.find(nodes[node].id, disk.cluster(), disk.map.clone());
+            let found = self.site.discover_cluster(nodes[node].id, disk.cluster(), disk.map.clone());
             ctx.check(found);
         }
     }
@@ -132,11 +132,11 @@ impl Creation {
     fn format_disks(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) -> Vec<usize> {
         let cluster_id = cluster.nodes.cluster_id();
         let mut formatted = Vec::new();
-        for (id, Formatting { binding, map }) in std::mem::take(&mut self.site.formattings) {
+        for (id, PendingFormat { binding, map }) in std::mem::take(&mut self.site.pending_formats) {
             let node = cluster.nodes.index_of(id).expect("founders are nodes");
             let mut replicas = Vec::new();
-            for duty in map.duties(id, []) {
-                if let Duty::Enter { group, is_witness } = duty {
+            for duty in map.reconcile_actions(id, []) {
+                if let ReconcileAction::CreateReplica { group, is_witness } = duty {
                     let random = Incarnation::new(self.rng.next_u128(), is_witness);
                     replicas.push((group, binding.replica(cluster_id, group, is_witness).unwrap_or(random)));
                 }
@@ -146,7 +146,7 @@ impl Creation {
             host.disk = Disk::new(cluster_id, id, host.directory, &replicas, map);
             host.is_waiting = false;
             if !host.replaced() && cluster.groups_with(id).any(|group| group.members.is_some()) {
-                ctx.count(Kind::Growth, "founder late");
+                ctx.count(CoverageKind::Growth, "founder late");
             }
             formatted.push(node);
         }
@@ -156,8 +156,9 @@ impl Creation {
     /// Whether none of a founder's groups has begun, and each keeps a majority whose logs are not in doubt without it.
     fn may_wipe(&self, cluster: &Cluster, node: usize) -> bool {
         let id = cluster.nodes[node].id;
-        let is_bad =
-            |other: NodeId| other == id || cluster.nodes.iter().any(|host| host.id == other && host.is_unsure());
+        let is_bad = |other: NodeId| {
+            other == id || cluster.nodes.iter().any(|host| host.id == other && host.may_have_lost_votes())
+        };
         self.site.survives(id)
             && !cluster.nodes[node].damaged
             && !cluster.nodes.iter().any(budget::is_doubtful)
@@ -169,13 +170,13 @@ impl Creation {
         cluster.crash(ctx, node, Crash::Kill, 0);
         let host = &mut cluster.nodes[node];
         let id = host.id;
-        self.site.empty(id);
+        self.site.wipe(id);
         host.disk.wipe();
         host.damaged = true;
         host.lost = self.rng.chance(30);
         host.is_waiting = !host.lost;
         let what = if host.lost { "founder lost" } else { "founder emptied" };
-        ctx.count(Kind::Growth, what);
+        ctx.count(CoverageKind::Growth, what);
         ctx.record(b"emptied", || TraceEvent::Node(id, "loses its bound disk", what.to_owned()));
     }
 }

@@ -20,14 +20,14 @@ use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::operator::{OperatorCall, ReplaceDiskCall};
 use drachma_protocol::model::{Member, Members};
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wal::record::RecoveredLog;
 
 use super::MAINTENANCE_CLIENT;
-use crate::checkers::Class;
-use crate::coverage::Kind;
+use crate::checkers::ViolationClass;
+use crate::coverage::CoverageKind;
 use crate::disk::{Crash, Disk};
 use crate::draw::{exponential, pick};
-use crate::faults::Point;
+use crate::faults::TrapPoint;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::Membership;
@@ -84,13 +84,13 @@ fn replace_disk(ctx: &mut Context<'_>, nodes: &mut Nodes, maps: &mut ClusterMaps
     let disk = Disk::new(host.disk.cluster(), host.id, directory, &[], map);
     let old = (std::mem::replace(&mut host.directory, directory), std::mem::replace(&mut host.disk, disk));
     host.lost = false;
-    host.rotten = false;
+    host.has_latent_damage = false;
     host.old_disk = false;
     host.spare = None;
     host.copy = None;
     host.outdated = BTreeMap::new();
     let id = host.id;
-    ctx.count(Kind::Damage, "disk replaced");
+    ctx.count(CoverageKind::Damage, "disk replaced");
     ctx.record(b"replaced", || TraceEvent::Node(id, "gets a new disk", String::new()));
     nodes.start_later(ctx, node);
     old
@@ -114,23 +114,23 @@ fn copy_or_roll_back(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &Cluste
     let (node, outdated) = noticed.unwrap_or((node, BTreeMap::new()));
     cluster.crash(ctx, node, Crash::Kill, RESTART_DELAY);
     let host = &mut cluster.nodes[node];
-    if host.is_up() || host.disk.is_maybe_truncated() || !host.wounds().is_empty() {
+    if host.is_up() || host.disk.is_maybe_truncated() || !host.disk_faults().is_empty() {
         return;
     }
     let id = host.id;
     if outdated.is_empty() {
         host.copy = Some(host.disk.copy());
-        return ctx.count(Kind::Damage, "disk copied");
+        return ctx.count(CoverageKind::Damage, "disk copied");
     }
     let Some(mut copy) = host.copy.take() else { return };
     maps.prevent_second_bootstrap(&cluster.nodes, id, &mut copy.map);
     let host = &mut cluster.nodes[node];
-    copy.share_wounds(&host.disk);
+    copy.share_faults(&host.disk);
     host.disk = copy;
     host.damaged = true;
     host.outdated = outdated;
     host.outdated_in_doubt.clear();
-    ctx.count(Kind::Damage, "old copy put back");
+    ctx.count(CoverageKind::Damage, "old copy put back");
     ctx.record(b"copy", || TraceEvent::Node(id, "gets an old copy of its disk", String::new()));
 }
 
@@ -192,7 +192,7 @@ pub(crate) fn unnoticed_rollback(cluster: &Cluster) -> Option<(NodeId, GroupId)>
 
 /// Replaces a good disk by mistake.
 fn replace_good_disk(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut ClusterMaps, node: usize) {
-    ctx.count(Kind::Damage, "good disk taken out");
+    ctx.count(CoverageKind::Damage, "good disk taken out");
     cluster.crash(ctx, node, Crash::Kill, RESTART_DELAY);
     cluster.nodes[node].damaged = true;
     let old = replace_disk(ctx, &mut cluster.nodes, maps, node);
@@ -213,12 +213,12 @@ pub(crate) fn put_back(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &Clus
     host.directory = directory;
     host.disk = disk;
     host.damaged = true;
-    host.rotten = false;
+    host.has_latent_damage = false;
     host.lost = false;
     host.old_disk = true;
     host.copy = None;
     let id = host.id;
-    ctx.count(Kind::Damage, "old disk put back");
+    ctx.count(CoverageKind::Damage, "old disk put back");
     ctx.record(b"put back", || TraceEvent::Node(id, "gets its old disk back", String::new()));
     cluster.nodes.start_later(ctx, node);
 }
@@ -246,7 +246,7 @@ pub(crate) fn check_dismissals(ctx: &mut Context<'_>, nodes: &Nodes, group: Grou
     let dismissed = members.voters.iter().filter(|member| member.incarnation.is_vacant()).find(is_good);
     if let Some(Member { node, .. }) = dismissed {
         let text = format!("{group} has dismissed {node}, whose disk has all that it ever had");
-        ctx.fail("members", Class::Safety, text);
+        ctx.fail("members", ViolationClass::Safety, text);
     }
 }
 
@@ -267,7 +267,7 @@ pub(crate) fn maybe_put_back(ctx: &mut Context<'_>, cluster: &mut Cluster, first
             cluster.traps.set(
                 &cluster.nodes,
                 Some(cluster.nodes[first].id),
-                Point::Effects(1),
+                TrapPoint::Effects(1),
                 0,
                 (Some(Crash::Kill), length),
             );
@@ -287,7 +287,7 @@ pub(crate) fn clear_damage_if_readmitted(ctx: &mut Context<'_>, cluster: &mut Cl
     } else {
         host.outdated.iter().all(|(group, was)| cluster.replica_of(*group, id) != Some(*was))
     };
-    if !host.damaged || !host.is_up() || host.rotten || host.old_disk || !is_another {
+    if !host.damaged || !host.is_up() || host.has_latent_damage || host.old_disk || !is_another {
         return;
     }
     let votes = |group: GroupId| {
@@ -298,12 +298,12 @@ pub(crate) fn clear_damage_if_readmitted(ctx: &mut Context<'_>, cluster: &mut Cl
     if cluster.groups_with(id).all(|group| votes(group.id()) && group.knows_admission(id)) {
         cluster.nodes[node].damaged = false;
         cluster.nodes[node].outdated = BTreeMap::new();
-        ctx.count(Kind::Damage, "admitted again");
+        ctx.count(CoverageKind::Damage, "admitted again");
         ctx.record(b"admitted", || TraceEvent::Node(id, "belongs to its groups again", String::new()));
     }
 }
 
 /// The progress of a log: the last ballot under which it accepted entries, and its length.
-fn reached(state: &Recovered) -> (Ballot, Slot) {
+fn reached(state: &RecoveredLog) -> (Ballot, Slot) {
     (state.accepted, state.reached)
 }

@@ -5,10 +5,10 @@ use drachma_protocol::message::members::MembersCall;
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder};
 
 use super::members::MemberOperator;
-use crate::checkers::Class;
-use crate::coverage::Kind;
+use crate::checkers::ViolationClass;
+use crate::coverage::CoverageKind;
 use crate::disk::Crash;
-use crate::shape::Shape;
+use crate::shape::ClusterShape;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::Membership;
@@ -23,7 +23,7 @@ pub(crate) struct Outsiders {
 }
 
 impl Outsiders {
-    pub(crate) fn new(shape: &Shape) -> Outsiders {
+    pub(crate) fn new(shape: &ClusterShape) -> Outsiders {
         Outsiders { joining: shape.spares.last().copied(), removed: None }
     }
 }
@@ -59,14 +59,14 @@ fn join(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut ClusterMaps, no
     if cluster.nodes[index].disk.map.node(node).is_some() {
         cluster.outsiders.joining = None;
         ctx.record(b"joined", || TraceEvent::Node(node, "has joined", String::new()));
-        return ctx.count(Kind::Growth, "node joined");
+        return ctx.count(CoverageKind::Growth, "node joined");
     }
     let order = |directory| ClusterOrder::Join((node, node.to_string(), directory));
     if !maps.apply_order(ctx, cluster, seed, order(cluster.nodes[index].first_directory)) {
         return;
     }
     if maps.apply_order(ctx, cluster, seed, order(DirectoryId(1))) {
-        return ctx.fail("members", Class::Safety, format!("two directories have joined as {node}"));
+        return ctx.fail("members", ViolationClass::Safety, format!("two directories have joined as {node}"));
     }
     // The seed responds when its map is saved, and the new node begins with that map.
     let map = cluster.nodes[seed].disk.map.clone();
@@ -91,7 +91,11 @@ pub(crate) fn check_removals(ctx: &mut Context<'_>, cluster: &Cluster, node: usi
     let before = removed(&host.disk.map);
     let after = removed(next);
     if after.iter().any(|node| Some(*node) != cluster.outsiders.removed) || after.len() < before.len() {
-        ctx.fail("members", Class::Safety, format!("{} had {before:?} as removed, and now has {after:?}", host.id));
+        ctx.fail(
+            "members",
+            ViolationClass::Safety,
+            format!("{} had {before:?} as removed, and now has {after:?}", host.id),
+        );
     }
 }
 
@@ -100,7 +104,7 @@ pub(crate) fn stop_if_removed(ctx: &mut Context<'_>, cluster: &mut Cluster, node
     let host = &cluster.nodes[node];
     let is_removed = host.disk.map.node(host.id).is_some_and(|own| own.is_removed);
     if is_removed {
-        ctx.count(Kind::Growth, "node removed");
+        ctx.count(CoverageKind::Growth, "node removed");
         cluster.crash(ctx, node, Crash::Kill, 0);
         cluster.nodes[node].lost = true;
         cluster.healthy.remove(&cluster.nodes[node].id);

@@ -18,12 +18,12 @@ pub(crate) fn on_turn(
     placer_monitor: &PlacerMonitor,
     leader_mover: &mut LeaderMover,
 ) {
-    let Some(mean) = ctx.swarm.moves.filter(|_| !ctx.healed) else { return };
+    let Some(mean) = ctx.swarm.leader_transfers.filter(|_| !ctx.healed) else { return };
     let placement = placer_monitor.catalog(&cluster.memberships).map(|(group, _)| group);
     if let Some(group) = placement.filter(|_| ctx.rng.chance(20)) {
         transfer(ctx, cluster, group);
     } else {
-        let (node, correlation, request) = leader_mover.ask(&cluster.topology, &cluster.leaders);
+        let (node, correlation, request) = leader_mover.next_request(&cluster.topology, &cluster.leaders);
         cluster.transport.send_request(ctx, ctx.swarm.client_count + MAINTENANCE_CLIENT, node, correlation, &request);
     }
     let pause = leader_mover.pause(mean);

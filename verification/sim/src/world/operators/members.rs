@@ -16,12 +16,12 @@ use drachma_protocol::rng::Rng;
 
 use super::moves::ShardOperator;
 use super::{MEMBERS_CLIENT, disks, joins};
-use crate::checkers::Class;
-use crate::coverage::{self, Kind};
+use crate::checkers::ViolationClass;
+use crate::coverage::{self, CoverageKind};
 use crate::disk::Crash;
 use crate::draw::{exponential, pick, shuffle};
-use crate::faults::{FaultKind, Point, Swarm, between_sides};
-use crate::member_changer::{MemberChanger, View};
+use crate::faults::{FaultKind, Swarm, TrapPoint, between_sides};
+use crate::member_changer::{MemberChanger, MembersView};
 use crate::node::Node;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
@@ -103,7 +103,7 @@ impl MemberOperator {
             cluster.crash(ctx, node, Crash::Kill, 0);
             cluster.nodes[node].damaged = true;
             cluster.nodes[node].lost = true;
-            ctx.count(Kind::Damage, "machine lost");
+            ctx.count(CoverageKind::Damage, "machine lost");
         }
     }
 
@@ -159,7 +159,7 @@ impl MemberOperator {
         ctx.record(b"members", || TraceEvent::World("MEMBERS", format!("{group}: {members:?}")));
         let before = cluster.memberships.members(group).cloned().unwrap_or_else(|| members.clone());
         for step in coverage_names(&before, &members) {
-            ctx.count(Kind::Growth, step);
+            ctx.count(CoverageKind::Growth, step);
         }
         disks::check_dismissals(ctx, &cluster.nodes, group, &members);
         if let Some(group) = cluster.memberships.get_mut(group) {
@@ -171,7 +171,7 @@ impl MemberOperator {
         let is_aimed = ctx.swarm.members.is_some() && ctx.swarm.has(FaultKind::CrashPoint);
         if is_aimed && !ctx.healed && self.rng.chance(10) {
             let length = 1 + exponential(&mut self.rng, ctx.swarm.mean_length);
-            let point = Point::Effects(1 + self.rng.below(12) as u32);
+            let point = TrapPoint::Effects(1 + self.rng.below(12) as u32);
             cluster.traps.set(
                 &cluster.nodes,
                 Some(cluster.nodes[first].id),
@@ -192,18 +192,18 @@ impl MemberOperator {
         is_needed: bool,
     ) {
         ctx.record(b"closed", || TraceEvent::World("CLOSED", group.to_string()));
-        ctx.count(Kind::Growth, "group closed");
+        ctx.count(CoverageKind::Growth, "group closed");
         if let Some(group) = cluster.memberships.get_mut(group) {
             group.is_closed = true;
         }
         cluster.leaders.remove(&group);
         self.update_topology(ctx, cluster, shard_operator);
         if let Some(shard) = cluster.shards.map.shards_of(group).first() {
-            ctx.fail("members", Class::Safety, format!("{group} is closed, and owns {shard}"));
+            ctx.fail("members", ViolationClass::Safety, format!("{group} is closed, and owns {shard}"));
         } else if is_needed {
             ctx.fail(
                 "members",
-                Class::Safety,
+                ViolationClass::Safety,
                 format!("{group} is closed, with a transaction or move that has not ended"),
             );
         }
@@ -215,7 +215,7 @@ impl MemberOperator {
         let groups = cluster.memberships.data().map(Membership::id);
         let targets: Vec<GroupId> = groups.filter(|group| Some(*group) != self.closing).collect();
         cluster.shards.add_groups(&targets, &ctx.swarm.shape);
-        shard_operator.mover.follow(targets);
+        shard_operator.mover.set_groups(targets);
     }
 
     /// Begins to bootstrap a group, sometimes against another operator who wants the same id.
@@ -226,12 +226,12 @@ impl MemberOperator {
             .filter(|node| !node.damaged && cluster.includes(node.id))
             .map(|node| node.id)
             .collect();
-        let reserved = cluster.nodes.iter().flat_map(|node| &node.keeper.draft().groups).map(|fact| fact.group);
+        let reserved = cluster.nodes.iter().flat_map(|node| &node.map_sync.draft().groups).map(|fact| fact.group);
         let group =
             GroupId(reserved.chain(cluster.memberships.all().map(Membership::id)).max().map_or(1, |last| last.0 + 1));
         for _ in 0..if self.rng.chance(20) { 2 } else { 1 } {
             if let Some((founders, witnesses)) = self.changer.founders(&nodes) {
-                self.bootstrap_group(GroupFact::founding(group, founders, witnesses));
+                self.bootstrap_group(GroupFact::bootstrap(group, founders, witnesses));
             }
         }
     }
@@ -297,7 +297,7 @@ impl MemberOperator {
             // A node responds when its map is saved, and one that has lost its disk has forgotten its response.
             let has = |map: Option<&GroupFact>| map.is_some_and(|known| known.founders == fact.founders);
             agreed.retain(|node| {
-                !cluster.nodes[*node].damaged && has(cluster.nodes[*node].keeper.draft().group(fact.group))
+                !cluster.nodes[*node].damaged && has(cluster.nodes[*node].map_sync.draft().group(fact.group))
             });
             let saved = agreed.iter().filter(|node| has(cluster.nodes[**node].disk.map.group(fact.group))).count();
             if 2 * saved > cluster.nodes.len() && may_begin(ctx, cluster, &fact) {
@@ -317,12 +317,12 @@ impl MemberOperator {
         fact: GroupFact,
     ) {
         if cluster.memberships.get(fact.group).is_some() {
-            return ctx.fail("members", Class::Safety, format!("two orders have reserved {}", fact.group));
+            return ctx.fail("members", ViolationClass::Safety, format!("two orders have reserved {}", fact.group));
         }
         ctx.record(b"found", || TraceEvent::World("FOUND", format!("{fact:?}")));
-        ctx.count(Kind::Growth, "group founded");
-        let found = ctx.checkers.ask(|checker| {
-            checker.on_founding(&fact);
+        ctx.count(CoverageKind::Growth, "group founded");
+        let found = ctx.checkers.check_each(|checker| {
+            checker.on_bootstrap(&fact);
             Ok(())
         });
         ctx.check(found);
@@ -340,7 +340,7 @@ impl MemberOperator {
         fact: &GroupFact,
     ) {
         let node = self.rng.below(cluster.nodes.len() as u64) as usize;
-        maps.apply_order(ctx, cluster, node, ClusterOrder::FoundGroup(fact.clone()));
+        maps.apply_order(ctx, cluster, node, ClusterOrder::BootstrapGroup(fact.clone()));
     }
 
     /// Begins to empty and close a group, unless another one is being closed.
@@ -405,8 +405,8 @@ impl MemberOperator {
         if let Some(unknown) = joins::unknown_node(cluster) {
             return Some(unknown);
         }
-        let busy = healthy().find(|node| node.duty.is_some() || !node.duties().is_empty())?;
-        Some(format!("{} has not followed its map: {:?}", busy.id, busy.duties()))
+        let busy = healthy().find(|node| node.reconciling.is_some() || !node.reconcile_actions().is_empty())?;
+        Some(format!("{} has not followed its map: {:?}", busy.id, busy.reconcile_actions()))
     }
 
     /// The next order for the members of a group, if any.
@@ -416,12 +416,12 @@ impl MemberOperator {
             cluster.nodes.iter().map(|node| node.id).filter(|node| cluster.includes(*node)).collect();
         let troubled: Vec<NodeId> =
             cluster.nodes.iter().filter(|host| host.damaged || !host.is_up()).map(|host| host.id).collect();
-        let view = View {
+        let view = MembersView {
             members: members.as_ref()?,
             founders: &initial.founders,
             leader: cluster.leaders.get(&group).copied(),
             nodes: &nodes,
-            troubled: &troubled,
+            unhealthy: &troubled,
         };
         self.changer.order(&view)
     }
@@ -455,7 +455,7 @@ fn is_within_budgets(ctx: &Context<'_>, cluster: &Cluster, group: &Membership) -
     // Only the current members remember what an old copy of a disk has forgotten.
     let has_old_copy = group.involved().into_iter().any(|node| is(node, &|host| !host.outdated.is_empty()));
     !has_old_copy
-        && group.tolerates(|node| is(node, &Node::is_unsure))
+        && group.tolerates(|node| is(node, &Node::may_have_lost_votes))
         && budget::keeps_copies(ctx, cluster, group, None)
         && (ctx.swarm.wrong_majority || group.tolerates(|node| is(node, &|host| host.clocks.was_wrong(ctx.now))))
 }
@@ -470,11 +470,11 @@ pub(crate) fn on_reply(
 ) {
     let is_refused = match response {
         Response::Operator(OperatorAnswer::ChangeMembers(done)) => {
-            ctx.count(Kind::MemberOrder, coverage::member_order(done.result));
+            ctx.count(CoverageKind::MemberOrder, coverage::member_order(done.result));
             done.result != MembersResult::Ordered
         }
         Response::Operator(OperatorAnswer::Close(done)) => {
-            return ctx.count(Kind::Close, coverage::close(done.result));
+            return ctx.count(CoverageKind::Close, coverage::close(done.result));
         }
         _ => true,
     };
@@ -540,7 +540,7 @@ fn is_complete(cluster: &Cluster, group: GroupId, members: &Members) -> bool {
 /// Whether the faults so far allow a new group on these nodes.
 pub(crate) fn may_begin(ctx: &Context<'_>, cluster: &Cluster, fact: &GroupFact) -> bool {
     is_within_budgets(ctx, cluster, &Membership::new(fact.clone()))
-        && cluster.nodes.iter().all(|node| !node.is_unsure() || !fact.founders.contains(&node.id))
+        && cluster.nodes.iter().all(|node| !node.may_have_lost_votes() || !fact.founders.contains(&node.id))
 }
 
 /// What has changed in one entry, by its names in the coverage.
@@ -550,7 +550,7 @@ fn coverage_names(before: &Members, after: &Members) -> impl Iterator<Item = &'s
     let steps = [
         (before.change.is_empty() && !after.change.is_empty(), "change ordered"),
         (!before.change.is_empty() && after.change.is_empty() && !is_exchanged, "change cancelled"),
-        (after.level > before.level, "level raised"),
+        (after.format_version > before.format_version, "level raised"),
         (is_exchanged && after.change.is_empty(), "voters exchanged"),
         (is_exchanged && !after.change.is_empty(), "voters exchanged in part"),
         (after.voters.len() > before.voters.len(), "group grown"),

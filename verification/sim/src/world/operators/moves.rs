@@ -11,10 +11,10 @@ use drachma_protocol::wire::codec::Nothing;
 use super::{SHARDS_CLIENT, upgrade};
 use crate::client::Alarm;
 use crate::clock::EPOCH;
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::draw::{exponential, pick};
 use crate::faults::Swarm;
-use crate::shard_mover::{Order, ShardMover, about, order};
+use crate::shard_mover::{ScheduledOrder, ShardMover, order, order_for_move};
 use crate::world::cluster::Cluster;
 use crate::world::context::Context;
 use crate::world::events::Event;
@@ -42,13 +42,13 @@ impl ShardOperator {
         let open = cluster.shards.undecided();
         let (orders, pause) = if ctx.healed {
             if open.iter().any(|record| upgrade::blocks_moves(cluster, record.id.source, record.to.target)) {
-                ctx.count(Kind::Growth, "move blocked by a level");
+                ctx.count(CoverageKind::Growth, "move blocked by a level");
             }
             (open.iter().filter_map(|record| finishing_order(ctx, cluster, record)).collect(), FINISH_EVERY)
         } else {
             (self.mover.orders(&cluster.shards.map, &open), self.mover.pause(mean))
         };
-        for Order { after, group, call } in orders {
+        for ScheduledOrder { after, group, call } in orders {
             ctx.schedule_in(after, Event::MoveOrder { group, call });
         }
         ctx.schedule_in(pause.min(until_healing(ctx)), Event::ShardTurn);
@@ -101,7 +101,7 @@ impl ShardOperator {
             let client = rng.below(swarm.client_count.into()) as u32;
             let at = ctx.now + exponential(rng, swarm.network.mean_delay + swarm.disk.mean_sync);
             let of_accounts =
-                self.mover.accounts.orders.get(record.id.order as usize).filter(|_| record.id.is_of_accounts());
+                self.mover.accounts.orders.get(record.id.order as usize).filter(|_| record.id.is_account_move());
             ctx.schedule_at(
                 at,
                 Event::Alarm { client, alarm: Alarm::Moving(of_accounts.copied().unwrap_or(record.id.shard)) },
@@ -116,13 +116,13 @@ fn until_healing(ctx: &Context<'_>) -> u64 {
 
 /// The order that lets a move end in time, if it needs one. It is only cancelled if it waits for the dates, or for an
 /// upgrade that cannot be finalized.
-fn finishing_order(ctx: &Context<'_>, cluster: &Cluster, record: &Departure) -> Option<Order> {
+fn finishing_order(ctx: &Context<'_>, cluster: &Cluster, record: &Departure) -> Option<ScheduledOrder> {
     let mut source = cluster.healthy_replicas().filter(|(.., group)| *group == record.id.source);
     let waits_for_dates = source.any(|(_, ledger, _)| ledger.date() > Date(EPOCH + ctx.now) + MAX_DATE_LEAD);
     if waits_for_dates || upgrade::blocks_moves(cluster, record.id.source, record.to.target) {
-        return Some(about(record, MoveAction::Cancel(Nothing {})));
+        return Some(order_for_move(record, MoveAction::Cancel(Nothing {})));
     }
     let usual = Destination::new(record.to.target);
     let is_hindered = record.to != usual || matches!(record.phase, DeparturePhase::Paused(_));
-    is_hindered.then(|| about(record, MoveAction::Start(usual)))
+    is_hindered.then(|| order_for_move(record, MoveAction::Start(usual)))
 }

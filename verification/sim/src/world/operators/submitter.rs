@@ -13,7 +13,7 @@ use drachma_protocol::model::MemberRole;
 use drachma_protocol::placement::catalog::CatalogOrder;
 use drachma_protocol::placement::cluster::{ClusterOrder, GroupFact, GroupStage};
 use drachma_protocol::placement::event::{
-    EventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal, Pace, Stage,
+    ClusterEventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal, MovePace, StepStage,
 };
 use drachma_protocol::placement::policy::Setting;
 use drachma_protocol::rng::Rng;
@@ -21,7 +21,7 @@ use drachma_protocol::rng::Rng;
 use super::members::MemberOperator;
 use super::moves::ShardOperator;
 use super::{SUBMITTER_CLIENT, upgrade};
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::draw::{between, exponential, pick};
 use crate::faults::Swarm;
 use crate::trace_event::TraceEvent;
@@ -143,38 +143,41 @@ impl Submitter {
         let group = pick(rng, &data);
         let (kind, goals) = match rng.below(100) {
             0..10 => return self.last.clone(),
-            10..16 if grows && self.planned == 0 => (EventKind::ScaleUp, self.scale_up(cluster, member_operator, rng)?),
+            10..16 if grows && self.planned == 0 => {
+                (ClusterEventKind::ScaleUp, self.scale_up(cluster, member_operator, rng)?)
+            }
             16..19 if grows && data.len() > 2 && member_operator.closing.is_none() => {
                 member_operator.close_group(ctx, cluster, shard_operator, group);
                 let others: Vec<_> = data.into_iter().filter(|other| *other != group).collect();
                 let away = |shard| Goal::Move(MoveGoal { shard, from: group, to: pick(rng, &others) });
                 (
-                    EventKind::ScaleDown,
+                    ClusterEventKind::ScaleDown,
                     cluster.shards.map.shards_of(group).into_iter().map(away).chain([Goal::Close(group)]).collect(),
                 )
             }
             19..50 if changes => {
                 let all: Vec<_> = cluster.memberships.open().map(Membership::id).collect();
                 let groups: Vec<_> = (0..between(rng, 1, 2)).map(|_| pick(rng, &all)).collect();
-                let kind = pick(rng, &[EventKind::Relocate, EventKind::Replace, EventKind::Drain]);
+                let kind = pick(rng, &[ClusterEventKind::Relocate, ClusterEventKind::Replace, ClusterEventKind::Drain]);
                 (
                     kind,
                     groups.into_iter().filter_map(|group| draw_members_goal(cluster, member_operator, group)).collect(),
                 )
             }
-            50..60 if ctx.swarm.moves.is_some() => {
-                (EventKind::Balance, vec![Goal::Leader((group, pick(rng, &cluster.memberships.voters(group))))])
+            50..60 if ctx.swarm.leader_transfers.is_some() => {
+                (ClusterEventKind::Balance, vec![Goal::Leader((group, pick(rng, &cluster.memberships.voters(group))))])
             }
             60..80 if moves && ctx.swarm.account_moves > 0 => (
-                EventKind::Reshard,
+                ClusterEventKind::Reshard,
                 (0..between(rng, 1, 3))
                     .filter_map(|_| shard_operator.mover.accounts_goal(&cluster.shards.map))
                     .collect(),
             ),
-            _ if moves => (EventKind::Move, draw_moves(&cluster.shards, rng, group)),
+            _ if moves => (ClusterEventKind::Move, draw_moves(&cluster.shards, rng, group)),
             _ => return None,
         };
-        let pace = Pace { bytes_per_second: pick(rng, &[None, None, Some(5_000), Some(100_000)]), longest_pause: None };
+        let pace =
+            MovePace { bytes_per_second: pick(rng, &[None, None, Some(5_000), Some(100_000)]), longest_pause: None };
         let request = EventRequest::new(rng.next_u128(), kind, format!("{group}"), goals);
         self.last = Some(EventRequest { pace, force: rng.chance(50), ..request });
         self.last.clone()
@@ -188,7 +191,7 @@ impl Submitter {
     ) -> Option<Vec<Goal>> {
         let (founders, witnesses) = member_operator.changer.founders(&intact_nodes(cluster))?;
         let group = self.next_group();
-        let found = Goal::Found(Box::new(GroupFact::founding(group, founders, witnesses)));
+        let found = Goal::Bootstrap(Box::new(GroupFact::bootstrap(group, founders, witnesses)));
         Some([vec![found], draw_moves(&cluster.shards, rng, group)].concat())
     }
 
@@ -214,9 +217,9 @@ impl Submitter {
             cluster.memberships.open().all(|group| group.initial.is_data()) && !member_operator.is_bootstrapping();
         let nodes = intact_nodes(cluster);
         if is_needed && !ctx.healed && !nodes.is_empty() && self.planned < 20 && rng.chance(70) {
-            let founders = cluster.nodes[0].keeper.draft().placement_founders(&nodes);
+            let founders = cluster.nodes[0].map_sync.draft().placement_founders(&nodes);
             let group = self.next_group();
-            member_operator.bootstrap_group(GroupFact::founding_placement(group, founders));
+            member_operator.bootstrap_group(GroupFact::bootstrap_placement(group, founders));
         }
     }
 }
@@ -224,11 +227,11 @@ impl Submitter {
 /// Whether it works in this run.
 pub(crate) fn is_active(swarm: &Swarm) -> bool {
     swarm.shape.has_placement
-        && [swarm.shard_moves, swarm.members, swarm.moves, swarm.policies].iter().any(Option::is_some)
+        && [swarm.shard_moves, swarm.members, swarm.leader_transfers, swarm.policies].iter().any(Option::is_some)
 }
 
 /// Whether a goal waits for an upgrade that cannot be finalized.
-fn is_blocked(cluster: &Cluster, goal: &Goal, stage: &Stage) -> bool {
+fn is_blocked(cluster: &Cluster, goal: &Goal, stage: &StepStage) -> bool {
     match goal {
         _ if stage.has_ended() => false,
         Goal::Move(goal) => upgrade::blocks_moves(cluster, cluster.shards.map.owner(goal.shard), goal.to),
@@ -268,11 +271,13 @@ fn intact_nodes(cluster: &Cluster) -> Vec<NodeId> {
 /// while.
 fn reset_placement_group(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut ClusterMaps, group: GroupId) {
     // Faults have no budget for a closed group, so all its nodes must learn of its end.
-    let is_sound =
-        cluster.nodes.iter().all(|node| node.is_up() && !node.paused && !node.is_unsure() && node.outdated.is_empty());
+    let is_sound = cluster
+        .nodes
+        .iter()
+        .all(|node| node.is_up() && !node.paused && !node.may_have_lost_votes() && node.outdated.is_empty());
     if group == GroupId(0) && ctx.swarm.members.is_some() && is_sound {
         ctx.record(b"reset", || TraceEvent::World("RESET", group.to_string()));
-        ctx.count(Kind::Growth, "placement group replaced");
+        ctx.count(CoverageKind::Growth, "placement group replaced");
         if let Some(group) = cluster.memberships.get_mut(group) {
             group.is_closed = true;
         }
@@ -283,7 +288,7 @@ fn reset_placement_group(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mu
 
 fn abandon(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut ClusterMaps) {
     for node in 0..cluster.nodes.len() {
-        if cluster.nodes[node].keeper.draft().group(GroupId(0)).is_some_and(|fact| fact.stage == GroupStage::Open) {
+        if cluster.nodes[node].map_sync.draft().group(GroupId(0)).is_some_and(|fact| fact.stage == GroupStage::Open) {
             maps.apply_order(ctx, cluster, node, ClusterOrder::AbandonGroup(GroupId(0)));
         }
     }

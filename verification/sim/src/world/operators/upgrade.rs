@@ -14,7 +14,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::command::Entry;
-use drachma_protocol::message::members::RaiseCall;
+use drachma_protocol::message::members::FinalizeUpgradeCall;
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::txn::{Vote, VoteKind};
@@ -23,8 +23,8 @@ use drachma_protocol::model::{Members, Rejection};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{self, Trace};
 
-use crate::checkers::Class;
-use crate::coverage::Kind;
+use crate::checkers::ViolationClass;
+use crate::coverage::CoverageKind;
 use crate::disk::Crash;
 use crate::draw::{exponential, pick};
 use crate::faults::Swarm;
@@ -82,7 +82,7 @@ impl Upgrader {
         let rng = &mut self.rng;
         let share = pick(rng, &[0, 50, 90]);
         for node in nodes.iter_mut() {
-            node.known_level = if rng.chance(share) { NEXT } else { FORMAT };
+            node.supported_format = if rng.chance(share) { NEXT } else { FORMAT };
         }
         ctx.schedule_in(mean, Event::Upgrade);
     }
@@ -95,7 +95,7 @@ impl Upgrader {
         }
         let groups: Vec<GroupId> = unfinalized_groups(&cluster.memberships).map(Membership::id).collect();
         let (old, new): (Vec<usize>, Vec<usize>) =
-            (0..cluster.nodes.len()).partition(|node| cluster.nodes[*node].known_level < NEXT);
+            (0..cluster.nodes.len()).partition(|node| cluster.nodes[*node].supported_format < NEXT);
         let Upgrader { rng, finish_at, .. } = self;
         let is_finishing = finish_at.is_some_and(|at| ctx.now >= at);
         let pause = 1 + exponential(rng, mean);
@@ -142,16 +142,16 @@ impl Upgrader {
     /// Restarts a node with the release that knows this format version, unless it runs that one.
     fn install(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, level: u8) {
         let id = cluster.nodes[node].id;
-        if cluster.nodes[node].known_level == level {
+        if cluster.nodes[node].supported_format == level {
             return;
         }
         cluster.crash(ctx, node, Crash::Kill, RESTART);
-        cluster.nodes[node].known_level = level;
+        cluster.nodes[node].supported_format = level;
         let is_old = level == FORMAT;
         if is_old {
             self.downgraded_at.insert(id, ctx.now);
         }
-        ctx.count(Kind::Growth, if is_old { "node downgraded" } else { "node upgraded" });
+        ctx.count(CoverageKind::Growth, if is_old { "node downgraded" } else { "node upgraded" });
         ctx.record(b"install", || TraceEvent::Node(id, "gets the version of level", level.to_string()));
     }
 
@@ -160,7 +160,7 @@ impl Upgrader {
         self.ordered.entry(group).or_insert(ctx.now);
         self.last_correlation += 1;
         let correlation = self.last_correlation;
-        let call = Call::Operator(OperatorCall::Raise(RaiseCall { level: NEXT }));
+        let call = Call::Operator(OperatorCall::FinalizeUpgrade(FinalizeUpgradeCall { format_version: NEXT }));
         cluster.transport.send_request(
             ctx,
             ctx.swarm.client_count + CLIENT,
@@ -185,7 +185,7 @@ impl Upgrader {
     /// Fails unless a group may have the new format version.
     fn require_new_format(&self, ctx: &mut Context<'_>, group: GroupId, what: impl FnOnce() -> String) {
         if !self.may_have_next(group) {
-            ctx.fail("formats", Class::Safety, format!("{}, but {group} was not raised", what()));
+            ctx.fail("formats", ViolationClass::Safety, format!("{}, but {group} was not raised", what()));
         }
     }
 
@@ -199,11 +199,11 @@ impl Upgrader {
         message: &Message,
     ) {
         let level = match message {
-            Message::Paxos(PaxosMessage::Accept(accept)) => Entry::level(&accept.entry),
+            Message::Paxos(PaxosMessage::Accept(accept)) => Entry::format_version(&accept.entry),
             Message::Txn(TxnMessage::Vote(Vote { vote: VoteKind::No(rejection), .. })) => {
-                (*rejection == Rejection::OF_TEST_LEVEL).then_some(NEXT)
+                (*rejection == Rejection::OF_TEST_VERSION).then_some(NEXT)
             }
-            Message::Txn(TxnMessage::Move(MoveMessage::Piece(piece))) => Some(piece.stream.level),
+            Message::Txn(TxnMessage::Move(MoveMessage::Piece(piece))) => Some(piece.stream.format_version),
             _ => None,
         };
         if level.is_none_or(|level| level < NEXT) {
@@ -225,21 +225,21 @@ impl Upgrader {
         Address { node: leader, group, .. }: Address,
         entry: &Bytes,
     ) {
-        let is_below = cluster.memberships.members(group).is_some_and(|members| members.level < NEXT);
+        let is_below = cluster.memberships.members(group).is_some_and(|members| members.format_version < NEXT);
         let is_below = is_below && Entry::leader(entry).is_none(); // A first entry lists members, too.
-        let Some(members) = Entry::members(entry).filter(|members| is_below && members.level == NEXT) else {
+        let Some(members) = Entry::members(entry).filter(|members| is_below && members.format_version == NEXT) else {
             return;
         };
         let Some(ordered) = self.ordered.get(&group).copied() else {
-            return ctx.fail("formats", Class::Safety, format!("{leader} raises {group} without an order"));
+            return ctx.fail("formats", ViolationClass::Safety, format!("{leader} raises {group} without an order"));
         };
         let replicas: Vec<usize> = members.nodes().filter_map(|node| cluster.nodes.index_of(node)).collect();
         let was_new = |id: NodeId| self.downgraded_at.get(&id).is_some_and(|at| *at >= ordered);
         let mut nodes = replicas.iter().map(|node| &cluster.nodes[*node]);
-        if let Some(old) = nodes.find(|node| node.known_level < NEXT && !was_new(node.id)).map(|node| node.id) {
+        if let Some(old) = nodes.find(|node| node.supported_format < NEXT && !was_new(node.id)).map(|node| node.id) {
             return ctx.fail(
                 "formats",
-                Class::Safety,
+                ViolationClass::Safety,
                 format!("{leader} raises {group}, but {old} has the old version"),
             );
         }
@@ -266,17 +266,17 @@ impl Upgrader {
     /// new version again.
     pub(crate) fn on_refused(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize) {
         let id = cluster.nodes[node].id;
-        if self.finalized.is_empty() || cluster.nodes[node].known_level == NEXT {
-            ctx.fail("formats", Class::Safety, format!("{id} cannot read its own disk"));
+        if self.finalized.is_empty() || cluster.nodes[node].supported_format == NEXT {
+            ctx.fail("formats", ViolationClass::Safety, format!("{id} cannot read its own disk"));
         }
-        ctx.count(Kind::Growth, "downgraded too late");
+        ctx.count(CoverageKind::Growth, "downgraded too late");
         self.install(ctx, cluster, node, NEXT);
     }
 }
 
 /// The open groups that have begun, and lack the new format version.
 fn unfinalized_groups(memberships: &Memberships) -> impl Iterator<Item = &Membership> {
-    memberships.open().filter(|group| group.members.as_ref().is_some_and(|members| members.level < NEXT))
+    memberships.open().filter(|group| group.members.as_ref().is_some_and(|members| members.format_version < NEXT))
 }
 
 /// Whether all replicas of a group were healed. A voter that has lost its disk counts as missing if a retired one stays
@@ -297,7 +297,7 @@ fn is_fully_healed(cluster: &Cluster, group: &Membership) -> bool {
 /// A move waits while its groups have different format versions, and a group that has lost a replica keeps its format
 /// version until that one is replaced. Any other group must be finalized, and its moves must then end without help.
 pub(crate) fn blocks_moves(cluster: &Cluster, source: GroupId, target: GroupId) -> bool {
-    let level = |group: GroupId| cluster.memberships.members(group).map(|members| members.level);
+    let level = |group: GroupId| cluster.memberships.members(group).map(|members| members.format_version);
     let lower = match (level(source), level(target)) {
         (Some(of_source), Some(of_target)) if of_source < of_target => source,
         (Some(of_source), Some(of_target)) if of_source > of_target => target,

@@ -11,14 +11,14 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::access::SetAccessCall;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
-use drachma_protocol::placement::keeper::MapMessage;
+use drachma_protocol::placement::map_sync::MapMessage;
 use drachma_protocol::rng::Rng;
 
 use super::Runtime;
 use super::maps::{self, ClusterMaps};
 use super::placement::PlacerMonitor;
-use crate::checkers::Class;
-use crate::coverage::Kind;
+use crate::checkers::ViolationClass;
+use crate::coverage::CoverageKind;
 use crate::draw::pick;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::nodes::Nodes;
@@ -70,7 +70,7 @@ pub(crate) fn draw_change(
 fn forge(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, group: GroupId, rng: &mut Rng) {
     let node = rng.below(cluster.nodes.len() as u64) as usize;
     let own = cluster.nodes[node].id;
-    let voters = cluster.nodes[node].keeper.draft().access_sources();
+    let voters = cluster.nodes[node].map_sync.draft().access_sources();
     let others = cluster.nodes.iter().map(|host| host.id).filter(|peer| *peer != own && !voters.contains(peer));
     let from = pick(rng, &others.chain([forged_maps::FORGER]).collect::<Vec<_>>());
     let list = AccessList { version: AccessVersion { group, number: 1_000 }, text: "forged".to_owned() };
@@ -101,12 +101,12 @@ pub(crate) fn store(
 ) {
     let id = nodes[node].id;
     if !maps.lists.logged.contains(&list) && maps.lists.first.as_ref() != Some(&list) {
-        ctx.fail("access", Class::Safety, format!("{id} takes {list:?}, which no placement group has logged"));
+        ctx.fail("access", ViolationClass::Safety, format!("{id} takes {list:?}, which no placement group has logged"));
     }
     check_version(ctx, nodes, node, list.version);
-    ctx.count(Kind::Growth, "access list stored");
+    ctx.count(CoverageKind::Growth, "access list stored");
     maps.lists.stored.entry(id).or_default().push(list.clone());
-    nodes[node].keeper.on_access_saved(list);
+    nodes[node].map_sync.on_access_saved(list);
 }
 
 /// Gives a starting node its list. Now and then its disk has lost the last writes, or the whole file.
@@ -124,7 +124,7 @@ pub(crate) fn on_start(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mut 
     }
     let last = stored.last().cloned();
     maps.with_sync(ctx, cluster, node, |sync, _| sync.on_stored_access(last));
-    if let Some(version) = cluster.nodes[node].keeper.access().held().map(|list| list.version) {
+    if let Some(version) = cluster.nodes[node].map_sync.access().held().map(|list| list.version) {
         check_version(ctx, &cluster.nodes, node, version);
     }
 }
@@ -134,7 +134,11 @@ fn check_version(ctx: &mut Context<'_>, nodes: &Nodes, node: usize, version: Acc
     let host = &nodes[node];
     if let Some(last) = host.disk.map.access.filter(|last| last.group == version.group && last.number > version.number)
     {
-        ctx.fail("access", Class::Safety, format!("{} goes back from access list {last} to {version}", host.id));
+        ctx.fail(
+            "access",
+            ViolationClass::Safety,
+            format!("{} goes back from access list {last} to {version}", host.id),
+        );
     }
 }
 
@@ -147,7 +151,7 @@ pub(crate) fn pending_work(cluster: &Cluster, maps: &ClusterMaps, placer_monitor
     let mut healthy =
         cluster.nodes.iter().filter(|host| cluster.healthy.contains(&host.id) && cluster.includes(host.id));
     healthy.find_map(|host| {
-        let held = host.keeper.access().held();
+        let held = host.map_sync.access().held();
         (held != Some(newest)).then(|| format!("{} has {held:?} instead of {newest:?}", host.id))
     })
 }

@@ -15,14 +15,14 @@ use drachma_protocol::message::load::{DiskUse, GroupReport, NodeReport};
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::placer::PlacerCall;
 use drachma_protocol::model::MemberRole;
-use drachma_protocol::placement::catalog::{Advance, Catalog, CatalogCommand, CatalogOrder, Mark};
-use drachma_protocol::placement::event::{Author, Event, EventKind, EventRequest, Goal, Stage};
+use drachma_protocol::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, EventAdvance, NodeMarker};
+use drachma_protocol::placement::event::{ClusterEvent, ClusterEventKind, EventAuthor, EventRequest, Goal, StepStage};
 use drachma_protocol::placement::policy::Setting;
 use drachma_protocol::time::{Span, Time};
 
 use super::placement::PlacerMonitor;
-use crate::checkers::Class;
-use crate::coverage::Kind;
+use crate::checkers::ViolationClass;
+use crate::coverage::CoverageKind;
 use crate::faults::Swarm;
 use crate::node::Node;
 use crate::world::cluster::Cluster;
@@ -45,8 +45,8 @@ pub(crate) type FirstPolls = BTreeMap<NodeId, (u64, Time)>;
 pub(crate) fn node_report(ctx: &Context<'_>, nodes: &mut Nodes, node: usize) -> NodeReport {
     let disk = Some(DiskUse { free: (100 - used_percent(ctx, nodes, node)) << 30, total: 100 << 30 });
     let host = &mut nodes[node];
-    let known_level = host.known_level;
-    let now = host.told.max(host.clock(ctx.now));
+    let known_level = host.supported_format;
+    let now = host.last_step_time.max(host.clock(ctx.now));
     let Node { role_slots, .. } = host;
     let leaders: Vec<_> =
         role_slots.iter().filter_map(|hosted| Some((hosted.address.group, hosted.role.status()?))).collect();
@@ -62,7 +62,7 @@ pub(crate) fn node_report(ctx: &Context<'_>, nodes: &mut Nodes, node: usize) -> 
         uptime: Span(now.0),
         disk,
         groups: leaders.into_iter().filter_map(of_group).collect(),
-        known_level,
+        supported_format: known_level,
         is_disk_failing: false,
     }
 }
@@ -106,7 +106,7 @@ pub(crate) fn orders(ctx: &Context<'_>, cluster: &Cluster, catalog: &Catalog) ->
     let nodes = cluster.nodes.iter().filter(|_| ctx.swarm.policies.is_some() && !ctx.healed).map(|node| node.id);
     let marks: Vec<_> = nodes
         .filter(|node| node.0 > 1 && !catalog.marks.contains_key(node))
-        .map(|node| (node, Some(Mark::Spare)))
+        .map(|node| (node, Some(NodeMarker::Spare)))
         .collect();
     let orders = [
         (!values.is_empty()).then_some(CatalogOrder::Set(values)),
@@ -119,21 +119,21 @@ pub(crate) fn orders(ctx: &Context<'_>, cluster: &Cluster, catalog: &Catalog) ->
 pub(crate) fn check_applied(ctx: &mut Context<'_>, memberships: &Memberships, before: &Catalog, catalog: &Catalog) {
     for event in catalog.open() {
         let old = before.event(event.number);
-        if old.is_none() && matches!(event.by, Author::Placer(_)) {
-            ctx.count(Kind::Growth, coverage_name(&event.request));
+        if old.is_none() && matches!(event.by, EventAuthor::Placer(_)) {
+            ctx.count(CoverageKind::Growth, coverage_name(&event.request));
             if let Some(text) = premature_move(event, before) {
-                ctx.fail("balancing", Class::Safety, text);
+                ctx.fail("balancing", ViolationClass::Safety, text);
             }
         }
         if let Some(text) = zone_violation(ctx, memberships, event) {
-            ctx.fail("balancing", Class::Safety, text);
+            ctx.fail("balancing", ViolationClass::Safety, text);
         }
     }
     let ended = catalog.ended().filter(|event| before.event(event.number).is_none_or(|old| !old.state.has_ended()));
     for text in ended.filter_map(|event| Some(&event.first_skip()?.text)) {
         let rules = [("would be in zone", "zone refused"), ("disk_limit", "disk refused")];
         for (_, name) in rules.into_iter().filter(|(part, _)| text.contains(part)) {
-            ctx.count(Kind::Growth, name);
+            ctx.count(CoverageKind::Growth, name);
         }
     }
 }
@@ -147,10 +147,10 @@ fn coverage_name(request: &EventRequest) -> &'static str {
 }
 
 /// Describes a shard that an event moves again before `rest_for` has passed.
-fn premature_move(event: &Event, before: &Catalog) -> Option<String> {
+fn premature_move(event: &ClusterEvent, before: &Catalog) -> Option<String> {
     event.request.goals.iter().find_map(|goal| {
         let Goal::Move(goal) = goal else { return None };
-        let rested = event.submitted.since(before.configurations.rests().get(&goal.shard)?.since);
+        let rested = event.submitted.since(before.configurations.cooldowns().get(&goal.shard)?.since);
         // The setting may have been the default until this entry.
         let rest = before.policy.span(Setting::RestFor);
         let is_set = before.policy.get(Setting::Balance) == 2;
@@ -159,14 +159,14 @@ fn premature_move(event: &Event, before: &Catalog) -> Option<String> {
 }
 
 /// A logged order for the current members of a group that gives a zone a majority, or a larger one.
-fn zone_violation(ctx: &Context<'_>, memberships: &Memberships, event: &Event) -> Option<String> {
+fn zone_violation(ctx: &Context<'_>, memberships: &Memberships, event: &ClusterEvent) -> Option<String> {
     let majority = |voters: &[NodeId]| {
         let zones: Vec<_> = voters.iter().filter_map(|node| ctx.swarm.shape.zone(*node)).collect();
         let counted = zones.iter().map(|zone| (zone.clone(), zones.iter().filter(|other| *other == zone).count()));
         counted.into_iter().find(|(_, count)| voters.len() > 1 && 2 * count > voters.len())
     };
     event.goals().filter(|_| !event.request.force).find_map(|(goal, step)| {
-        let (Goal::Members(goal), Stage::Sending(order)) = (goal, &step.stage) else { return None };
+        let (Goal::Members(goal), StepStage::Sending(order)) = (goal, &step.stage) else { return None };
         let members = memberships.members(goal.group).filter(|members| u64::from(members.last.0) == order.version)?;
         let before: Vec<NodeId> = members.voters.iter().map(|member| member.node).collect();
         let after = goal.result(members).into_iter().filter(|(_, role)| *role != MemberRole::ReadOnly);
@@ -179,7 +179,7 @@ fn zone_violation(ctx: &Context<'_>, memberships: &Memberships, event: &Event) -
 /// Notes when a placer first asks for reports.
 pub(crate) fn on_call(nodes: &Nodes, placer_monitor: &mut PlacerMonitor, from: Address, call: &PlacerCall) {
     let Some(node) = nodes.index_of(from.node).filter(|_| matches!(call.call, OperatorCall::Load(_))) else { return };
-    let now = nodes[node].told;
+    let now = nodes[node].last_step_time;
     let term = placer_monitor.first_polls.entry(from.node).or_insert((call.number, now));
     if term.0 != call.number {
         *term = (call.number, now);
@@ -197,7 +197,7 @@ pub(crate) fn check_proposals(
 ) {
     let check = |command: &Command| match command {
         Command::Catalog(numbered) => match &numbered.1 {
-            CatalogCommand::Order((CatalogOrder::Submit(request), Author::Placer(_))) => {
+            CatalogCommand::Order((CatalogOrder::Submit(request), EventAuthor::Placer(_))) => {
                 premature_repair(&cluster.nodes, placer_monitor, node, request)
             }
             CatalogCommand::Advance(advance) => copy_to_full_disk(ctx, cluster, placer_monitor, (node, from), advance),
@@ -206,7 +206,7 @@ pub(crate) fn check_proposals(
         _ => None,
     };
     if let Some(text) = commands.iter().find_map(check) {
-        ctx.fail("balancing", Class::Safety, format!("the placer on {} {text}", from.node));
+        ctx.fail("balancing", ViolationClass::Safety, format!("the placer on {} {text}", from.node));
     }
 }
 
@@ -217,9 +217,11 @@ fn premature_repair(
     node: usize,
     request: &EventRequest,
 ) -> Option<String> {
-    let (Some(Goal::Members(goal)), EventKind::Replace) = (request.goals.first(), request.kind) else { return None };
+    let (Some(Goal::Members(goal)), ClusterEventKind::Replace) = (request.goals.first(), request.kind) else {
+        return None;
+    };
     let host = &nodes[node];
-    let watched = host.told.since(placer_monitor.first_polls.get(&host.id)?.1);
+    let watched = host.last_step_time.since(placer_monitor.first_polls.get(&host.id)?.1);
     let has_spare = goal.roles.iter().all(|(node, role)| role.is_none() || node.0 > 1);
     (watched < LEAST_DEAD_AFTER || !has_spare)
         .then(|| format!("replaces {} after watching for {watched:?}", request.subject))
@@ -232,7 +234,7 @@ fn copy_to_full_disk(
     cluster: &Cluster,
     placer_monitor: &PlacerMonitor,
     (node, placer): (usize, Address),
-    advance: &Advance,
+    advance: &EventAdvance,
 ) -> Option<String> {
     let (_, catalog) = placer_monitor.catalog(&cluster.memberships).filter(|(group, _)| *group == placer.group)?;
     let event =
@@ -249,8 +251,8 @@ fn copy_to_full_disk(
     advance.stages.iter().find_map(|(index, stage)| {
         let (goal, step) = event.goals().nth(*index as usize)?;
         let receivers = match (goal, &step.stage, stage) {
-            (Goal::Move(goal), Stage::Planned(_), Stage::Sending(_)) => first_members(goal.to)?.full_replicas(),
-            (Goal::Members(goal), Stage::Planned(_), Stage::Sending(_)) => {
+            (Goal::Move(goal), StepStage::Planned(_), StepStage::Sending(_)) => first_members(goal.to)?.full_replicas(),
+            (Goal::Members(goal), StepStage::Planned(_), StepStage::Sending(_)) => {
                 let fact = first_members(goal.group)?;
                 let full =
                     goal.roles.iter().filter(|(node, role)| *role == Some(MemberRole::Voter) && !fact.has(*node));

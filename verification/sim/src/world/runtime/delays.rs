@@ -9,13 +9,13 @@
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::address::Address;
-use drachma_protocol::message::bundle::bundled;
+use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
 use drachma_protocol::role::Input;
 
-use crate::coverage::{self, Kind, Wire};
+use crate::coverage::{self, CoverageKind, Wire};
 use crate::draw::{exponential, permille};
 use crate::world::context::Context;
 use crate::world::events::Event;
@@ -55,18 +55,18 @@ impl DelayedProposals {
                 }
                 Message::Local(LocalMessage::Follow(follow))
             }
-            Message::Local(LocalMessage::Propose(commands)) if ctx.swarm.late > 0 && !ctx.healed => {
+            Message::Local(LocalMessage::Propose(commands)) if ctx.swarm.delayed_begins > 0 && !ctx.healed => {
                 let is_begin = |command: &Command| matches!(command, Command::Begin(_));
                 let steps: Vec<_> = commands.iter().flat_map(Command::steps).collect();
-                if !steps.iter().any(is_begin) || !permille(&mut ctx.rng, ctx.swarm.late) {
+                if !steps.iter().any(is_begin) || !permille(&mut ctx.rng, ctx.swarm.delayed_begins) {
                     return Message::Local(LocalMessage::Propose(commands));
                 }
                 let (begins, others): (Vec<_>, Vec<_>) = steps.into_iter().partition(is_begin);
-                let [begins, others] = [begins, others].map(|steps| bundled(steps, from.group));
+                let [begins, others] = [begins, others].map(|steps| bundle_commands(steps, from.group));
                 self.last += 1;
                 let number = self.last;
                 self.held.push(DelayedProposal { number, node, boot, from, to, begins, deposed: false });
-                let at = ctx.now + 1 + exponential(&mut ctx.rng, ctx.swarm.mean_late);
+                let at = ctx.now + 1 + exponential(&mut ctx.rng, ctx.swarm.mean_begin_delay);
                 ctx.schedule_at(at, Event::DelayedProposal { number });
                 Message::Local(LocalMessage::Propose(others))
             }
@@ -92,7 +92,7 @@ impl DelayedProposals {
     fn release(&mut self, ctx: &mut Context<'_>, which: impl Fn(&DelayedProposal) -> bool, delay: u64) {
         let come: Vec<DelayedProposal> = self.held.extract_if(.., |held| which(held)).collect();
         for DelayedProposal { node, boot, from, to, begins, .. } in come {
-            ctx.count(Kind::Wire, coverage::wire(Wire::Late));
+            ctx.count(CoverageKind::Wire, coverage::wire(Wire::Late));
             let input = Input::Message { from, message: Message::Local(LocalMessage::Propose(begins)) };
             ctx.schedule_in(delay, Event::LocalInput { node, boot, to, input: Box::new(input) });
         }
@@ -109,12 +109,12 @@ pub(crate) fn message_delay(ctx: &mut Context<'_>, input: &Input) -> u64 {
         // Coordinators name the former shard of an account.
         TxnMessage::Guests(_) => (100, 1),
         // The move has ended by then.
-        TxnMessage::Move(MoveMessage::Offer(offer)) if offer.stream.id.is_of_accounts() => (10, 8),
+        TxnMessage::Move(MoveMessage::Offer(offer)) if offer.stream.id.is_account_move() => (10, 8),
         // A cancelled copy gets rows after the next one has begun. Accounts stay frozen while holds are due.
-        TxnMessage::Move(MoveMessage::Piece(piece)) if piece.stream.id.is_of_accounts() => {
+        TxnMessage::Move(MoveMessage::Piece(piece)) if piece.stream.id.is_account_move() => {
             (if piece.number == 0 || piece.seal.is_some() { 60 } else { 0 }, 1)
         }
-        TxnMessage::Move(MoveMessage::End(end)) if end.id.is_of_accounts() && end.committed.is_none() => (100, 2),
+        TxnMessage::Move(MoveMessage::End(end)) if end.id.is_account_move() && end.committed.is_none() => (100, 2),
         _ => return 0,
     };
     if ctx.rng.chance(percent) { units * ctx.swarm.late_moves } else { 0 }

@@ -3,24 +3,24 @@
 
 use drachma_protocol::ids::Slot;
 use drachma_protocol::ledger::snapshot::Snapshot;
-use drachma_protocol::lsm::{MemoryDevice, Priority};
+use drachma_protocol::lsm::{MemoryDevice, TaskPriority};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::bundle::bundled;
+use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::moves::{CopyState, DeparturePhase, MoveCommand, MoveMessage, MoveOutput};
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
 use drachma_protocol::role::{self, Effect, Input, Trace};
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::WalRecord;
 
 use super::{Runtime, access, balancing, gateway, maps, role_name};
-use crate::checkers::{Class, Persisted, Reply};
-use crate::coverage::{self, Kind, Wire};
+use crate::checkers::{LogWrite, SentReply, ViolationClass};
+use crate::coverage::{self, CoverageKind, Wire};
 use crate::draw::{between, exponential, permille};
-use crate::faults::{FaultPoint, MoveStep, Point};
-use crate::node::Wanted;
-use crate::trace_event::{Content, Passing, TraceEvent};
+use crate::faults::{FaultPoint, MoveStep, TrapPoint};
+use crate::node::PendingFetch;
+use crate::trace_event::{TraceEvent, TracedContent, TracedMessage};
 use crate::world::cluster::Cluster;
 use crate::world::context::Context;
 use crate::world::events::Event;
@@ -46,12 +46,12 @@ impl Runtime {
     ) {
         let step = if cluster.traps.is_set_for(node) { fault_point(&effect) } else { None };
         let is_trapped = cluster.traps.is_due_at_effect(node)
-            || step.is_some_and(|point| cluster.traps.is_due_at(node, Point::Before(point)));
+            || step.is_some_and(|point| cluster.traps.is_due_at(node, TrapPoint::Before(point)));
         if is_trapped && cluster.fire_trap(ctx) {
             return;
         }
         self.execute(ctx, cluster, node, role_slot, effect);
-        if step.is_some_and(|step| cluster.traps.is_due_at(node, Point::After(step))) {
+        if step.is_some_and(|step| cluster.traps.is_due_at(node, TrapPoint::After(step))) {
             cluster.fire_trap(ctx);
         }
     }
@@ -65,14 +65,14 @@ impl Runtime {
         match effect {
             Effect::Send { to, message } if to.node == from.node => {
                 ctx.record(b"local", || {
-                    let content = Content::Message(&message);
-                    TraceEvent::Handed(Passing { from: from.into(), to: to.into(), number: 0, content })
+                    let content = TracedContent::Message(&message);
+                    TraceEvent::Local(TracedMessage { from: from.into(), to: to.into(), number: 0, content })
                 });
                 match &message {
-                    Message::Paxos(message) => ctx.count(Kind::Paxos, message.kind()),
-                    Message::Txn(message) => ctx.count(Kind::Txn, message.kind()),
+                    Message::Paxos(message) => ctx.count(CoverageKind::Paxos, message.kind()),
+                    Message::Txn(message) => ctx.count(CoverageKind::Txn, message.kind()),
                     Message::Local(message) => {
-                        ctx.count(Kind::Local, message.kind());
+                        ctx.count(CoverageKind::Local, message.kind());
                         self.observe_moves(ctx, cluster, message);
                     }
                 }
@@ -103,13 +103,13 @@ impl Runtime {
                 let chosen = cluster.chosen.get(&from.group).map_or(&[][..], Vec::as_slice);
                 let disk = &mut cluster.nodes[node].disk;
                 let filled = records.iter().try_for_each(|record| match record {
-                    Record::Snapshot(slot) => disk.fill(from.group, *slot, chosen),
+                    WalRecord::Snapshot(slot) => disk.fill(from.group, *slot, chosen),
                     _ => Ok(()),
                 });
                 if let Err(text) = filled.and_then(|()| disk.append(from.group, &records)) {
-                    return ctx.fail("log", Class::Safety, format!("{}: {text}", role_name(from)));
+                    return ctx.fail("log", ViolationClass::Safety, format!("{}: {text}", role_name(from)));
                 }
-                let seen = Persisted { node: from.node, group: from.group, token, records: &records };
+                let seen = LogWrite { node: from.node, group: from.group, token, records: &records };
                 ctx.notify_checkers(|checker| checker.on_persist(&seen));
                 cluster.nodes[node].unsynced.push((role_slot, token));
                 self.sync(ctx, cluster, node);
@@ -118,7 +118,7 @@ impl Runtime {
                 // Appended records must be readable, so they are committed first.
                 let host = &mut cluster.nodes[node];
                 let after = host.syncs.0 + u64::from(host.disk.is_queued());
-                host.fetches.push_back((after, Wanted { role_slot, from, until, bytes }));
+                host.fetches.push_back((after, PendingFetch { role_slot, from, until, bytes }));
                 serve_fetches(ctx, cluster, node);
             }
             Effect::Snapshot(snapshot) => {
@@ -131,7 +131,7 @@ impl Runtime {
                     Ok(piece) => piece,
                     Err(refusal) => return cluster.on_disk_failure(ctx, node, &refusal),
                 };
-                let is_damaged = std::mem::take(&mut cluster.nodes[node].disk.device_mut().has_read_around);
+                let is_damaged = std::mem::take(&mut cluster.nodes[node].disk.device_mut().has_unreported_damage);
                 let role = &mut cluster.nodes[node].role_slots[role_slot];
                 role.mailbox.extend(is_damaged.then_some(Input::SnapshotDamaged(slot)));
                 let at = (ctx.now + between(&mut ctx.rng, 1, LONGEST_FETCH)).max(role.fetched);
@@ -142,14 +142,16 @@ impl Runtime {
             Effect::RunTask(task) => {
                 let is_slow = match task.priority() {
                     // An entry or a move waits for it, for as long as a disk hangs.
-                    Priority::Urgent | Priority::Scan => !ctx.healed && permille(&mut ctx.rng, ctx.swarm.disk.slow),
+                    TaskPriority::Urgent | TaskPriority::Scan => {
+                        !ctx.healed && permille(&mut ctx.rng, ctx.swarm.disk.slow)
+                    }
                     // A good disk never hangs: see `Swarm::scripted`.
-                    Priority::Normal | Priority::Background => ctx.rng.chance(10) && ctx.swarm.disk.slow > 0,
+                    TaskPriority::Normal | TaskPriority::Background => ctx.rng.chance(10) && ctx.swarm.disk.slow > 0,
                     // In time or never, so the replicas of a group differ in it, and the checkers compare them. It
                     // draws no random number: a seed must give the same run either way.
-                    Priority::Decode => {
+                    TaskPriority::Decode => {
                         if !(ctx.now + node as u64).is_multiple_of(3) {
-                            let Ok(()) = task.carry_out(&mut MemoryDevice::default());
+                            let Ok(()) = task.execute(&mut MemoryDevice::default());
                         }
                         return;
                     }
@@ -166,13 +168,13 @@ impl Runtime {
                     .find(|role| (role.address.group, role.address.role) == (from.group, RoleKind::Replica));
                 let applied = role.map_or(Slot(0), |role| role.applied);
                 let clock = cluster.nodes[node].clocks.now(ctx.now);
-                let seen = Reply { from, to, response: &response, applied, clock };
+                let seen = SentReply { from, to, response: &response, applied, clock };
                 ctx.notify_checkers(|checker| checker.on_reply(&seen));
                 gateway::reply(ctx, cluster, from, to, &response);
             }
             Effect::Owners(owners) => self.maps.with_sync(ctx, cluster, node, |sync, _| sync.on_own_owners(owners)),
             Effect::Access(list) => access::on_applied(ctx, cluster, &mut self.maps, node, list),
-            Effect::Guests(list) => cluster.shards.learn_guests((node, cluster.nodes[node].boot), list),
+            Effect::AccountLocations(list) => cluster.shards.learn_guests((node, cluster.nodes[node].boot), list),
             Effect::Group(fact) => {
                 if let Some((group, replica)) =
                     cluster.memberships.get_mut(fact.group).zip(cluster.nodes[node].disk.incarnation(fact.group))
@@ -232,11 +234,11 @@ impl Runtime {
     /// Completes a sync, notifies the roles whose records are now durable, and starts the next one.
     pub(crate) fn on_synced(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize) {
         let action = maps::reconcile_point(&cluster.nodes, node);
-        if cluster.crashes_at(ctx, node, Point::BeforeSync, action.map(Point::Before)) {
+        if cluster.crashes_at(ctx, node, TrapPoint::BeforeSync, action.map(TrapPoint::Before)) {
             return;
         }
         cluster.nodes[node].disk.finish_sync();
-        if cluster.crashes_at(ctx, node, Point::AfterSync, action.map(Point::After)) {
+        if cluster.crashes_at(ctx, node, TrapPoint::AfterSync, action.map(TrapPoint::After)) {
             return;
         }
 
@@ -249,7 +251,7 @@ impl Runtime {
         let mut found = Ok(());
         for (role_slot, token) in std::mem::take(&mut host.in_sync) {
             let group = host.role_slots[role_slot].address.group;
-            found = found.and_then(|()| ctx.checkers.ask(|checker| checker.on_durable(id, group, token)));
+            found = found.and_then(|()| ctx.checkers.check_each(|checker| checker.on_durable(id, group, token)));
             host.role_slots[role_slot].mailbox.push_back(Input::Persisted(token));
         }
         ctx.check(found);
@@ -259,7 +261,7 @@ impl Runtime {
             self.sync(ctx, cluster, node);
         }
         self.run_node(ctx, cluster, node);
-        if cluster.nodes.is_current(node, boot) && cluster.traps.is_due_at(node, Point::AfterPersisted) {
+        if cluster.nodes.is_current(node, boot) && cluster.traps.is_due_at(node, TrapPoint::AfterPersisted) {
             cluster.fire_trap(ctx);
         }
     }
@@ -270,7 +272,7 @@ impl Runtime {
             LocalMessage::Propose(commands) => {
                 for command in commands {
                     if let Command::Move(command) = command {
-                        ctx.count(Kind::MoveCommand, command.kind());
+                        ctx.count(CoverageKind::MoveCommand, command.kind());
                     }
                 }
             }
@@ -278,16 +280,16 @@ impl Runtime {
                 for event in events {
                     match event {
                         TxnOutput::Move(MoveOutput::Changed(departure)) => {
-                            ctx.count(Kind::MovePhase, departure.phase.kind());
-                            if departure.id.is_of_accounts() && matches!(departure.phase, DeparturePhase::Committed(_))
+                            ctx.count(CoverageKind::MovePhase, departure.phase.kind());
+                            if departure.id.is_account_move() && matches!(departure.phase, DeparturePhase::Committed(_))
                             {
-                                ctx.count(Kind::Growth, "accounts moved");
+                                ctx.count(CoverageKind::Growth, "accounts moved");
                             }
                             self.shard_operator.race_with_client(ctx, departure);
                             self.member_operator.close_too_soon(ctx, cluster, departure.id.source);
                         }
                         TxnOutput::Move(MoveOutput::Progress(progress)) => {
-                            ctx.count(Kind::Copy, coverage::copy(progress.state))
+                            ctx.count(CoverageKind::Copy, coverage::copy(progress.state))
                         }
                         _ => {}
                     }
@@ -305,12 +307,12 @@ fn fault_point(effect: &Effect) -> Option<FaultPoint> {
     let is_decided = |events: &[TxnOutput]| events.iter().any(|event| matches!(event, TxnOutput::Decided { .. }));
     match effect {
         Effect::Persist { .. } => Some(FaultPoint::Append),
-        Effect::Reply { .. } => Some(FaultPoint::Leaves(FailpointStep::Answer)),
+        Effect::Reply { .. } => Some(FaultPoint::Send(FailpointStep::Answer)),
         Effect::Snapshot(_) => Some(FaultPoint::Snapshot),
         Effect::Send { message, .. } => match message {
             Message::Local(LocalMessage::Propose(commands)) if is_decide(commands) => Some(FaultPoint::Decide),
             Message::Local(LocalMessage::Events(events)) if is_decided(events) => Some(FaultPoint::Decided),
-            message => move_step(message).map(FaultPoint::Move).or(FailpointStep::of(message).map(FaultPoint::Leaves)),
+            message => move_step(message).map(FaultPoint::Move).or(FailpointStep::of(message).map(FaultPoint::Send)),
         },
         _ => None,
     }
@@ -344,17 +346,17 @@ fn count_bundled(ctx: &mut Context<'_>, message: &Message) {
         Message::Local(LocalMessage::Propose(commands)) => {
             for bundle in commands.iter().filter(|command| matches!(command, Command::TxnBundle(_))) {
                 for step in bundle.steps() {
-                    ctx.count(Kind::Bundled, step.kind());
+                    ctx.count(CoverageKind::Bundled, step.kind());
                 }
                 if bundle.grants().windows(2).any(|pair| pair[0].user() != pair[1].user()) {
-                    ctx.count(Kind::Bundled, "several users");
+                    ctx.count(CoverageKind::Bundled, "several users");
                 }
             }
         }
         Message::Txn(TxnMessage::TxnBundleReply(reply)) => {
             for (attempts, name) in [(&reply.yes, "Vote"), (&reply.resolved, "Resolved"), (&reply.waiting, "waiting")] {
                 for _ in attempts.iter() {
-                    ctx.count(Kind::Bundled, name);
+                    ctx.count(CoverageKind::Bundled, name);
                 }
             }
         }
@@ -389,29 +391,29 @@ fn duplicate_proposals(
     (from, to): (Address, Address),
     commands: &[Command],
 ) {
-    if ctx.healed || !permille(&mut ctx.rng, ctx.swarm.echoes) {
+    if ctx.healed || !permille(&mut ctx.rng, ctx.swarm.duplicate_proposals) {
         return;
     }
     let again = |command: &Command| matches!(command, Command::Prepare(_) | Command::Decide(_) | Command::Resolve(_));
-    let commands = bundled(commands.iter().flat_map(Command::steps).filter(again), from.group);
+    let commands = bundle_commands(commands.iter().flat_map(Command::steps).filter(again), from.group);
     if commands.is_empty() {
         return;
     }
-    ctx.count(Kind::Wire, coverage::wire(Wire::Echoed));
-    let at = ctx.now + 1 + exponential(&mut ctx.rng, ctx.swarm.mean_echo);
+    ctx.count(CoverageKind::Wire, coverage::wire(Wire::Echoed));
+    let at = ctx.now + 1 + exponential(&mut ctx.rng, ctx.swarm.mean_duplicate_delay);
     let input = Input::Message { from, message: Message::Local(LocalMessage::Propose(commands)) };
     ctx.schedule_at(at, Event::LocalInput { node, boot, to, input: Box::new(input) });
 }
 
 fn count_role_trace(ctx: &mut Context<'_>, trace: &Trace) {
     let (event, detail) = match trace {
-        Trace::Timer(timer) => return ctx.count(Kind::Timer, timer.name()),
+        Trace::Timer(timer) => return ctx.count(CoverageKind::Timer, timer.name()),
         Trace::Event { event, detail, .. } => (event, detail),
     };
-    ctx.count(Kind::Event, event.name());
+    ctx.count(CoverageKind::Event, event.name());
     if let role::Event::Inquiry | role::Event::Recovery = event {
         let row = detail.split(' ').next().unwrap_or_default();
-        ctx.count(Kind::Recovery, row);
+        ctx.count(CoverageKind::Recovery, row);
     }
 }
 
@@ -424,13 +426,13 @@ fn serve_fetches(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize) {
         host.fetches.pop_front_if(|(after, _)| *after <= ended)
     } {
         let host = &mut cluster.nodes[node];
-        let Wanted { role_slot, from: start, until, bytes } = wanted;
+        let PendingFetch { role_slot, from: start, until, bytes } = wanted;
         let group = host.role_slots[role_slot].address.group;
         let entries = match host.disk.read(group, start, until, bytes) {
             Ok(entries) => entries,
             Err(refusal) => return cluster.on_disk_failure(ctx, node, &refusal),
         };
-        cluster.nodes[node].tell_log_damage();
+        cluster.nodes[node].report_log_damage();
         let hosted = &mut cluster.nodes[node].role_slots[role_slot];
         let at = (ctx.now + between(&mut ctx.rng, 1, LONGEST_FETCH)).max(hosted.fetched);
         hosted.fetched = at;

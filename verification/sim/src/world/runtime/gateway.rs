@@ -3,7 +3,7 @@
 
 use drachma_protocol::ids::{GroupId, NodeId, Origin};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::members::ClusterDone;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::{PlacerAnswer, PlacerCall};
@@ -14,12 +14,12 @@ use drachma_protocol::role::Input;
 use drachma_protocol::wire::frame;
 
 use super::{Runtime, balancing, maps, role_name};
-use crate::checkers::{Class, Sent};
-use crate::coverage::{self, Kind};
+use crate::checkers::{SentMessage, ViolationClass};
+use crate::coverage::{self, CoverageKind};
 use crate::draw::permille;
-use crate::faults::Point;
+use crate::faults::TrapPoint;
 use crate::network::Endpoint;
-use crate::trace_event::{Content, Passing};
+use crate::trace_event::{TracedContent, TracedMessage};
 use crate::world::cluster::Cluster;
 use crate::world::cluster::transport::traced_message;
 use crate::world::context::Context;
@@ -41,7 +41,7 @@ impl Runtime {
         }
         self.placer_monitor.on_sent(ctx, cluster, from, to, message);
         self.upgrader.on_sent(ctx, cluster, from, to, message);
-        let sent = Sent { from, to, message, bytes, at: ctx.now };
+        let sent = SentMessage { from, to, message, bytes, at: ctx.now };
         ctx.notify_checkers(|checker| checker.on_message(&sent));
     }
 
@@ -71,15 +71,15 @@ impl Runtime {
         (from, group): (NodeId, GroupId),
         call: PlacerCall,
     ) {
-        let Some(origin) = call.admit(cluster.nodes[node].keeper.draft(), from, group) else { return };
+        let Some(origin) = call.admit(cluster.nodes[node].map_sync.draft(), from, group) else { return };
         let is_allowed = self.admit_placer_call(ctx, cluster, group, &call);
         let paused = cluster.nodes[node].paused;
         let id = cluster.nodes[node].id;
         let request = Request { group, call: Call::Operator(call.call) };
-        let to = Address { node: id, group, role: ctx.assembly.takes(&request) };
+        let to = Address { node: id, group, role: ctx.assembly.role_for(&request) };
         let response = match request.call {
             _ if paused && (!is_allowed || group == GroupId::NONE) => return,
-            _ if !is_allowed => Response::refused(Why::Malformed),
+            _ if !is_allowed => Response::refused(RefusalReason::Malformed),
             Call::Operator(OperatorCall::Load(_)) => {
                 Response::Operator(OperatorAnswer::Load(balancing::node_report(ctx, &mut cluster.nodes, node)))
             }
@@ -89,7 +89,7 @@ impl Runtime {
                 // A real node responds once its map is saved. Here the placer has to ask again for that.
                 match writes {
                     0 => Response::Operator(OperatorAnswer::ChangeCluster(ClusterDone { result })),
-                    _ => Response::refused(Why::Overloaded),
+                    _ => Response::refused(RefusalReason::Overloaded),
                 }
             }
             _ if cluster.nodes[node]
@@ -98,7 +98,7 @@ impl Runtime {
                 return;
             }
             _ if paused => return,
-            _ => Response::refused(Why::WrongNode),
+            _ => Response::refused(RefusalReason::WrongNode),
         };
         self.reply_to_placer(ctx, cluster, to, origin, &response);
     }
@@ -117,7 +117,7 @@ impl Runtime {
             OperatorCall::ChangeMembers(change) => members::admit_order(ctx, cluster, group, call.number, change),
             OperatorCall::Close(_) => self.member_operator.closing == Some(group),
             OperatorCall::ChangeCluster(change) => match &change.order {
-                ClusterOrder::FoundGroup(fact) if cluster.memberships.get(fact.group).is_none() => {
+                ClusterOrder::BootstrapGroup(fact) if cluster.memberships.get(fact.group).is_none() => {
                     let is_inside = fact.founders.iter().all(|node| cluster.includes(*node));
                     let is_allowed = !ctx.healed && is_inside && members::may_begin(ctx, cluster, fact);
                     if is_allowed {
@@ -169,17 +169,17 @@ impl Runtime {
         message: &Message,
     ) {
         match message {
-            Message::Paxos(message) => ctx.count(Kind::Paxos, message.kind()),
+            Message::Paxos(message) => ctx.count(CoverageKind::Paxos, message.kind()),
             Message::Txn(message) => {
                 if let TxnMessage::Vote(vote) = message {
-                    ctx.count(Kind::Vote, coverage::vote(vote.vote));
+                    ctx.count(CoverageKind::Vote, coverage::vote(vote.vote));
                 }
-                ctx.count(Kind::Txn, message.kind());
+                ctx.count(CoverageKind::Txn, message.kind());
             }
             Message::Local(_) => {
                 return ctx.fail(
                     "wire",
-                    Class::Safety,
+                    ViolationClass::Safety,
                     format!("{} sent {message:?} to another node", role_name(from)),
                 );
             }
@@ -194,7 +194,7 @@ impl Runtime {
             cluster.transport.misdirect(ctx, &cluster.topology, from, to, message);
         }
         if let Message::Txn(TxnMessage::Inquire(_)) = message
-            && permille(&mut ctx.rng, ctx.swarm.asked_around)
+            && permille(&mut ctx.rng, ctx.swarm.broadcast_inquiries)
         {
             cluster.transport.send_to_whole_group(ctx, &cluster.topology, from, to, message);
         }
@@ -214,7 +214,7 @@ impl Runtime {
         by: Grant,
     ) {
         if request.call.role().is_some_and(|role| !by.has(role)) {
-            return reply(ctx, cluster, to, origin, &Response::refused(Why::Denied));
+            return reply(ctx, cluster, to, origin, &Response::refused(RefusalReason::Denied));
         }
         let Some(node) = cluster.nodes.index_of(to.node) else { return };
 
@@ -240,10 +240,10 @@ impl Runtime {
         }
 
         if !cluster.nodes[node].put(to, Input::Request { origin, request, by }) && !cluster.nodes[node].paused {
-            return reply(ctx, cluster, to, origin, &Response::refused(Why::WrongNode));
+            return reply(ctx, cluster, to, origin, &Response::refused(RefusalReason::WrongNode));
         }
         self.run_node(ctx, cluster, node);
-        if cluster.nodes[node].is_up() && cluster.traps.is_due_at(node, Point::AfterRequest) {
+        if cluster.nodes[node].is_up() && cluster.traps.is_due_at(node, TrapPoint::AfterRequest) {
             cluster.fire_trap(ctx);
         }
     }
@@ -251,26 +251,31 @@ impl Runtime {
 
 /// Sends a response to a client.
 pub(crate) fn reply(ctx: &mut Context<'_>, cluster: &mut Cluster, from: Address, to: Origin, response: &Response) {
-    ctx.count(Kind::Response, response.kind());
+    ctx.count(CoverageKind::Response, response.kind());
     if let Response::Refused(refused) = response {
-        ctx.count(Kind::Refusal, coverage::why(refused.why));
+        ctx.count(CoverageKind::Refusal, coverage::why(refused.why));
     }
     if let Response::Operator(OperatorAnswer::ReplaceDisk(done)) = response {
-        ctx.count(Kind::Admission, coverage::admission(done.end));
+        ctx.count(CoverageKind::Admission, coverage::admission(done.end));
     }
     if let Response::Operator(OperatorAnswer::LeaderTransfer(done)) = response {
-        ctx.count(Kind::LeaderTransfer, coverage::leader_transfer(done.end));
+        ctx.count(CoverageKind::LeaderTransfer, coverage::leader_transfer(done.end));
     }
     if let Response::Operator(OperatorAnswer::Move(done) | OperatorAnswer::MoveAccounts(done)) = response {
-        ctx.count(Kind::Order, coverage::order(done.result));
+        ctx.count(CoverageKind::Order, coverage::order(done.result));
     }
     if to.connection == u64::from(ctx.swarm.client_count + MEMBERS_CLIENT) {
         members::on_reply(ctx, &mut cluster.memberships, from.group, to.correlation, response);
     }
     let frame = cluster
         .transport
-        .encode(|out| frame::encode(out, frame::NEWEST, frame::Kind::Response, to.correlation, response));
+        .encode(|out| frame::encode(out, frame::NEWEST, frame::FrameKind::Response, to.correlation, response));
     let link = (Endpoint::Node(from.node), Endpoint::Client(to.connection as u32));
-    let content = Content::Response(to.correlation, response);
-    cluster.transport.transmit(ctx, link, frame, Passing { from: from.into(), to: link.1.into(), number: 0, content });
+    let content = TracedContent::Response(to.correlation, response);
+    cluster.transport.transmit(
+        ctx,
+        link,
+        frame,
+        TracedMessage { from: from.into(), to: link.1.into(), number: 0, content },
+    );
 }

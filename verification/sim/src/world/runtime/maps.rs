@@ -6,18 +6,20 @@
 
 use drachma_protocol::ids::{Incarnation, NodeId};
 use drachma_protocol::message::client::{MapDone, Response};
-use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, Duty, GroupFact, GroupStage};
-use drachma_protocol::placement::keeper::{Keeper, MapMessage, Output, ROUND};
-use drachma_protocol::placement::trust::Hosted;
+use drachma_protocol::placement::cluster::{
+    ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage, ReconcileAction,
+};
+use drachma_protocol::placement::map_sync::{ClusterMapSync, MapMessage, MapSyncOutput, ROUND};
+use drachma_protocol::placement::trust::HostedReplicas;
 use drachma_protocol::rng::Rng;
 
 use super::Runtime;
 use super::access::{self, AccessLists};
-use crate::checkers::{Class, Left};
-use crate::coverage::Kind;
-use crate::disk::Refusal;
+use crate::checkers::{ReplicaDeletion, ViolationClass};
+use crate::coverage::CoverageKind;
+use crate::disk::DiskError;
 use crate::draw::{exponential, permille};
-use crate::faults::{FaultPoint, Point};
+use crate::faults::{FaultPoint, TrapPoint};
 use crate::network::Endpoint;
 use crate::node::Node;
 use crate::trace_event::TraceEvent;
@@ -48,25 +50,26 @@ impl ClusterMaps {
     fn adopt_unverifiable_map(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize) {
         let runs = |peer: &&Node| peer.is_up() && !peer.paused && (!ctx.healed || cluster.healthy.contains(&peer.id));
         let running = || cluster.nodes.iter().filter(runs).filter(|peer| cluster.includes(peer.id));
-        let Some(own) = running().find(|host| host.id == cluster.nodes[node].id).map(|host| host.keeper.draft()) else {
+        let Some(own) = running().find(|host| host.id == cluster.nodes[node].id).map(|host| host.map_sync.draft())
+        else {
             return;
         };
         let can_verify = |fact: &GroupFact| {
-            let has_news = |peer: &Node| peer.keeper.draft().group(fact.group).is_some_and(|known| own.lacks(known));
+            let has_news = |peer: &Node| peer.map_sync.draft().group(fact.group).is_some_and(|known| own.lacks(known));
             let id = cluster.nodes[node].id;
             // A replica of a closed group needs the report of one of its last voters. An empty one cannot make that
             // itself.
             let needs_report = fact.stage == GroupStage::Closed
                 && cluster.nodes[node].disk.hosted().contains_key(&fact.group)
-                && cluster.nodes[node].keeper.unverified().iter().any(|(group, _)| *group == fact.group);
+                && cluster.nodes[node].map_sync.unverified().iter().any(|(group, _)| *group == fact.group);
             let can_report = |peer: &Node| !needs_report || fact.has(peer.id) && !fact.read_only.contains(&peer.id);
             running().any(|peer| {
-                own.believes(peer.id, fact) && has_news(peer) && can_report(peer) && cluster.reaches(id, peer.id)
+                own.trusts(peer.id, fact) && has_news(peer) && can_report(peer) && cluster.reaches(id, peer.id)
             })
         };
         let is_stuck = |fact: &GroupFact| fact.stage > GroupStage::Reserved && own.lacks(fact) && !can_verify(fact);
         if let Some(map) = running().map(|peer| &peer.disk.map).find(|map| map.groups.iter().any(is_stuck)).cloned() {
-            ctx.count(Kind::Growth, "map adopted");
+            ctx.count(CoverageKind::Growth, "map adopted");
             self.apply_order(ctx, cluster, node, ClusterOrder::AdoptMap(map));
         }
     }
@@ -91,26 +94,28 @@ impl ClusterMaps {
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
         node: usize,
-        call: impl FnOnce(&mut Keeper, &Hosted) -> T,
+        call: impl FnOnce(&mut ClusterMapSync, &HostedReplicas) -> T,
     ) -> T {
         let host = &mut cluster.nodes[node];
-        let result = call(&mut host.keeper, host.disk.hosted());
+        let result = call(&mut host.map_sync, host.disk.hosted());
         let id = host.id;
         let boot = host.boot;
-        while let Some(output) = cluster.nodes[node].keeper.pop() {
+        while let Some(output) = cluster.nodes[node].map_sync.pop() {
             match output {
-                Output::Send(peers, message) => {
+                MapSyncOutput::Send(peers, message) => {
                     for to in peers {
                         self.send_map(ctx, cluster, node, to, &message);
                     }
                 }
-                Output::Owners(owners) => cluster.nodes[node].tell_owners(0, &owners),
-                Output::Save(map) => {
+                MapSyncOutput::Owners(owners) => cluster.nodes[node].notify_owners(0, &owners),
+                MapSyncOutput::Save(map) => {
                     let delay = exponential(&mut self.rng, 2 * ctx.swarm.disk.mean_sync);
                     ctx.schedule_in(1 + delay, Event::MapSaved { node, boot, map });
                 }
-                Output::Access(list) => access::store(ctx, &mut cluster.nodes, self, node, list),
-                Output::Conflict(conflict) => ctx.fail("members", Class::Safety, format!("{id}: {conflict}")),
+                MapSyncOutput::Access(list) => access::store(ctx, &mut cluster.nodes, self, node, list),
+                MapSyncOutput::Conflict(conflict) => {
+                    ctx.fail("members", ViolationClass::Safety, format!("{id}: {conflict}"))
+                }
             }
         }
         result
@@ -145,7 +150,7 @@ impl ClusterMaps {
                 self.with_sync(ctx, cluster, node, |sync, _| sync.next_round(|peer| !down.contains(&peer)));
             }
             // Only changes of members leave a node with facts that it cannot verify.
-            if ctx.swarm.clients.changing {
+            if ctx.swarm.clients.members_change {
                 self.adopt_unverifiable_map(ctx, cluster, node);
             }
         }
@@ -161,25 +166,27 @@ impl ClusterMaps {
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
         node: usize,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, DiskError> {
         let host = &mut cluster.nodes[node];
-        let Some(action) = host.duties().first().copied().filter(|_| !host.paused) else { return Ok(false) };
+        let Some(action) = host.reconcile_actions().first().copied().filter(|_| !host.paused) else { return Ok(false) };
         let id = host.id;
-        host.duty = Some(action);
+        host.reconciling = Some(action);
         ctx.record(b"duty", || TraceEvent::Node(id, "follows its map", format!("{action:?}")));
         match action {
-            Duty::Enter { group, is_witness } => {
-                host.disk.enter(group, Incarnation::new(self.rng.next_u128(), is_witness))?;
-                ctx.count(Kind::Growth, if is_witness { "witness created" } else { "replica created" });
+            ReconcileAction::CreateReplica { group, is_witness } => {
+                host.disk.create_replica(group, Incarnation::new(self.rng.next_u128(), is_witness))?;
+                ctx.count(CoverageKind::Growth, if is_witness { "witness created" } else { "replica created" });
             }
-            Duty::Leave(group) => {
+            ReconcileAction::DeleteReplica(group) => {
                 let incarnation = host.disk.incarnation(group).unwrap_or_default();
                 let is_closed = cluster.memberships.get(group).is_some_and(|group| group.is_closed);
-                ctx.notify_checkers(|checker| checker.on_leave(&Left { node: id, group, incarnation, is_closed }));
-                ctx.count(Kind::Growth, "replica deleted");
+                ctx.notify_checkers(|checker| {
+                    checker.on_replica_deletion(&ReplicaDeletion { node: id, group, incarnation, is_closed })
+                });
+                ctx.count(CoverageKind::Growth, "replica deleted");
                 cluster.nodes.count_transitions(ctx, node, Some(group));
                 cluster.nodes[node].stop_group(group);
-                cluster.nodes[node].disk.leave(group)?;
+                cluster.nodes[node].disk.delete_replica(group)?;
             }
         }
         Ok(true)
@@ -201,7 +208,7 @@ impl ClusterMaps {
         map.merge(&ClusterMap { nodes: own.into_iter().cloned().collect(), ..ClusterMap::default() });
         for fact in self.known.groups.iter().filter(|fact| fact.founders.contains(&node)) {
             let mut others = nodes.iter().filter(|other| other.id != node && fact.founders.contains(&other.id));
-            if !others.any(|other| other.disk.map.group(fact.group).is_some_and(|known| !known.may_found())) {
+            if !others.any(|other| other.disk.map.group(fact.group).is_some_and(|known| !known.may_bootstrap())) {
                 map.learn_group(fact);
             }
         }
@@ -215,7 +222,7 @@ pub(crate) fn on_map_saved(
     node: usize,
     map: &ClusterMap,
 ) {
-    if cluster.traps.is_due_at(node, Point::Before(FaultPoint::SaveMap)) && cluster.fire_trap(ctx) {
+    if cluster.traps.is_due_at(node, TrapPoint::Before(FaultPoint::SaveMap)) && cluster.fire_trap(ctx) {
         return;
     }
     joins::check_removals(ctx, cluster, node, map);
@@ -227,17 +234,17 @@ pub(crate) fn on_map_saved(
     host.disk.save_map();
     runtime.maps.known.merge(map);
     if let Err(text) = map.check() {
-        return ctx.fail("members", Class::Safety, format!("{id} has saved an invalid map: {text}: {map:?}"));
+        return ctx.fail("members", ViolationClass::Safety, format!("{id} has saved an invalid map: {text}: {map:?}"));
     }
-    host.tell_placers();
+    host.notify_placers();
     if has_new_groups {
-        host.tell_groups(0);
+        host.notify_groups(0);
         ctx.record(b"map", || TraceEvent::Node(id, "saves its map", describe(map)));
     }
-    if cluster.traps.is_due_at(node, Point::After(FaultPoint::SaveMap)) && cluster.fire_trap(ctx) {
+    if cluster.traps.is_due_at(node, TrapPoint::After(FaultPoint::SaveMap)) && cluster.fire_trap(ctx) {
         return;
     }
-    cluster.nodes[node].disk.save_twin_of_map();
+    cluster.nodes[node].disk.save_mirror_of_map();
     if joins::stop_if_removed(ctx, cluster, node) {
         return;
     }
@@ -286,16 +293,16 @@ pub(crate) fn unknown_owner(cluster: &Cluster) -> Option<String> {
 
 /// The fault point of the creation or deletion that a node's current sync completes, if any.
 pub(crate) fn reconcile_point(nodes: &Nodes, node: usize) -> Option<FaultPoint> {
-    nodes[node].duty.map(|action| match action {
-        Duty::Enter { .. } => FaultPoint::Enter,
-        Duty::Leave(_) => FaultPoint::Leave,
+    nodes[node].reconciling.map(|action| match action {
+        ReconcileAction::CreateReplica { .. } => FaultPoint::CreateReplica,
+        ReconcileAction::DeleteReplica(_) => FaultPoint::DeleteReplica,
     })
 }
 
 /// Starts the roles of a replica whose creation is durable.
 pub(crate) fn finish_reconcile(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize) {
     let host = &mut cluster.nodes[node];
-    let Some(Duty::Enter { group, .. }) = host.duty.take() else { return };
+    let Some(ReconcileAction::CreateReplica { group, .. }) = host.reconciling.take() else { return };
     let recovered = host.disk.acknowledged(group).cloned().unwrap_or_default();
     host.start_group(group, recovered.clone(), ctx.assembly);
     super::check_recovered(ctx, &mut cluster.nodes, node, &[(group, recovered)]);
@@ -307,7 +314,7 @@ pub(crate) fn finish_reconcile(ctx: &mut Context<'_>, cluster: &mut Cluster, nod
 /// A node's response to a client's request for its map.
 pub(crate) fn map_response(ctx: &Context<'_>, nodes: &Nodes, node: usize) -> Response {
     let mut shards = ctx.swarm.shape.map.clone();
-    shards.learn(nodes[node].keeper.draft().owners.iter().copied());
+    shards.learn(nodes[node].map_sync.draft().owners.iter().copied());
     Response::Map(MapDone::of(&nodes[node].disk.map, shards, String::new()).into())
 }
 

@@ -16,9 +16,9 @@ use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::PageCall;
-use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Input};
+use drachma_protocol::role::{CLOCK_INTERVAL, Effect, Effects, Input};
 use drachma_protocol::time::Date;
-use drachma_protocol::wal::record::Recovered;
+use drachma_protocol::wal::record::RecoveredLog;
 
 use super::cluster::Cluster;
 use super::cluster::nodes::Nodes;
@@ -31,9 +31,9 @@ use super::operators::disks;
 use super::operators::members::{self, MemberOperator};
 use super::operators::moves::ShardOperator;
 use super::operators::upgrade::Upgrader;
-use crate::checkers::{Applied, Class, Restarted, State};
-use crate::coverage::Kind;
-use crate::disk::{Crash, Refusal};
+use crate::checkers::{AppliedEntries, AppliedState, ReplicaStart, ViolationClass};
+use crate::coverage::CoverageKind;
+use crate::disk::{Crash, DiskError};
 use crate::trace_event::{Party, TraceEvent};
 use delays::DelayedProposals;
 use maps::ClusterMaps;
@@ -73,7 +73,7 @@ impl Runtime {
         node: usize,
         role_slot: usize,
     ) {
-        cluster.nodes[node].role_slots[role_slot].turn = true;
+        cluster.nodes[node].role_slots[role_slot].needs_turn = true;
         self.run_node(ctx, cluster, node);
     }
 
@@ -145,14 +145,14 @@ impl Runtime {
             let waiting = cluster.nodes[node].role_slots[role_slot].mailbox.len();
             for _ in 0..waiting {
                 let Some(input) = cluster.nodes[node].role_slots[role_slot].mailbox.pop_front() else { break };
-                cluster.nodes[node].role_slots[role_slot].turn = true;
+                cluster.nodes[node].role_slots[role_slot].needs_turn = true;
                 self.step(ctx, cluster, node, role_slot, input);
                 if !cluster.nodes.is_current(node, boot) || cluster.nodes[node].busy {
                     return;
                 }
             }
             if waiting == 0 {
-                cluster.nodes[node].role_slots[role_slot].turn = false;
+                cluster.nodes[node].role_slots[role_slot].needs_turn = false;
                 self.step(ctx, cluster, node, role_slot, Input::Turn);
             }
         }
@@ -166,8 +166,8 @@ impl Runtime {
         let host = &mut cluster.nodes[node];
         let clock = host.clock(now);
         let boot = host.boot;
-        assert!(clock >= host.told, "the clock that roles see never goes back");
-        host.told = clock;
+        assert!(clock >= host.last_step_time, "the clock that roles see never goes back");
+        host.last_step_time = clock;
         let hosted = &mut host.role_slots[role_slot];
         let mut work = StepCost::default();
         let applies = matches!(input, Input::Turn);
@@ -175,7 +175,7 @@ impl Runtime {
 
         // Replicas and leaders get readings from their node at regular intervals.
         if matches!(hosted.address.role, RoleKind::Replica | RoleKind::Leader) && clock >= hosted.clock_at {
-            hosted.clock_at = clock + CLOCK_EVERY;
+            hosted.clock_at = clock + CLOCK_INTERVAL;
             if hosted.address.role == RoleKind::Replica {
                 hosted.role.step(clock, Input::Clock(Date(host.clocks.wall(now))), &mut effects);
                 hosted.role.step(clock, Input::Space(space), &mut effects);
@@ -187,7 +187,7 @@ impl Runtime {
         let mut answered = Vec::new();
         hosted.role.step(clock, input, &mut effects);
         if ctx.trace.has_states() {
-            ctx.trace.state(now, hosted.address, hosted.role.shown());
+            ctx.trace.state(now, hosted.address, hosted.role.state_summary());
         }
         if applies && let Some(ledger) = hosted.role.ledger() {
             work.operations = ledger.last_work() as u64;
@@ -214,7 +214,7 @@ impl Runtime {
 
         if work.is_too_much(ctx.swarm.is_greedy()) {
             let who = role_name(cluster.nodes[node].role_slots[role_slot].address);
-            ctx.fail("work", Class::Liveness, format!("{who} did too much in one step: {work:?}"));
+            ctx.fail("work", ViolationClass::Liveness, format!("{who} did too much in one step: {work:?}"));
         }
         cluster.nodes.arm_timer(ctx, node, role_slot);
         let slow = cluster.nodes[node].slow;
@@ -260,11 +260,11 @@ impl Runtime {
             return;
         }
         cluster.nodes[node].paused = false;
-        cluster.nodes[node].mix();
+        cluster.nodes[node].shuffle_mailboxes();
         if ctx.rng.chance(50) {
             // Inputs left in sockets arrive one by one, and the roles work in between. Timers are checked after them.
             let boot = cluster.nodes[node].boot;
-            for (to, input) in cluster.nodes[node].unread() {
+            for (to, input) in cluster.nodes[node].take_unread() {
                 ctx.schedule_at(ctx.now, Event::LocalInput { node, boot, to, input: Box::new(input) });
             }
         }
@@ -341,9 +341,9 @@ impl Runtime {
         let is_first = begun.0 as usize >= known.len();
         let named = &mut self.shard_operator.mover.accounts.named;
         let shards = if is_first { cluster.shards.observe(group, ledger, named, ctx.now) } else { None };
-        let found = shards.map_or(Ok(()), |shards| ctx.checkers.ask(|checker| checker.on_shards(&shards)));
+        let found = shards.map_or(Ok(()), |shards| ctx.checkers.check_each(|checker| checker.on_shards(&shards)));
         let posted = cluster.shards.posted(group, ledger);
-        let seen = Applied {
+        let seen = AppliedEntries {
             node: host.id,
             group,
             from,
@@ -351,9 +351,9 @@ impl Runtime {
             begun,
             entries,
             posted: &posted,
-            state: totals.as_ref().map(|totals| State { totals, time: ledger.time(), date: ledger.date() }),
+            state: totals.as_ref().map(|totals| AppliedState { totals, time: ledger.time(), date: ledger.date() }),
         };
-        let found = found.and_then(|()| ctx.checkers.applied(&seen));
+        let found = found.and_then(|()| ctx.checkers.on_applied(&seen));
         let closed = members::newly_closed(&cluster.memberships, group, ledger);
         let hosted = &mut cluster.nodes[node].role_slots[role_slot];
         hosted.applied = until;
@@ -383,7 +383,7 @@ pub(crate) fn on_start_refused(
     cluster: &mut Cluster,
     upgrader: &mut Upgrader,
     node: usize,
-    refusal: &Refusal,
+    refusal: &DiskError,
 ) {
     let host = &mut cluster.nodes[node];
     let id = host.id;
@@ -391,39 +391,39 @@ pub(crate) fn on_start_refused(
     host.disk.crash(Crash::Kill, &mut host.rng);
     ctx.record(b"refused", || TraceEvent::Node(id, "does not start", refusal.to_string()));
     match refusal {
-        Refusal::Broken(text) => ctx.fail("durability", Class::Safety, format!("{id}: {text}")),
-        Refusal::Failed(_) => {
-            cluster.nodes[node].disk.device_mut().relieve();
+        DiskError::Broken(text) => ctx.fail("durability", ViolationClass::Safety, format!("{id}: {text}")),
+        DiskError::Failed(_) => {
+            cluster.nodes[node].disk.device_mut().disarm_fault();
             cluster.nodes.start_later(ctx, node);
         }
-        Refusal::Newer(_) => {
+        DiskError::NewerFormat(_) => {
             upgrader.on_refused(ctx, cluster, node);
             cluster.nodes.start_later(ctx, node);
         }
-        Refusal::Unusable(_) | Refusal::NotFormatted if damaged => {
-            ctx.count(Kind::Damage, "refuses its disk");
+        DiskError::Unusable(_) | DiskError::NotFormatted if damaged => {
+            ctx.count(CoverageKind::Damage, "refuses its disk");
             cluster.give_up_node(node);
         }
         _ => ctx.fail(
             "durability",
-            Class::Safety,
+            ViolationClass::Safety,
             format!("{id} has no damage that needs an operator, and refuses: {refusal}"),
         ),
     }
 }
 
 /// Shows the checkers what a node has recovered from its disk.
-fn check_recovered(ctx: &mut Context<'_>, nodes: &mut Nodes, node: usize, found: &[(GroupId, Recovered)]) {
+fn check_recovered(ctx: &mut Context<'_>, nodes: &mut Nodes, node: usize, found: &[(GroupId, RecoveredLog)]) {
     let host = &mut nodes[node];
     for (group, recovered) in found {
         if recovered.maybe_truncated && host.outdated.contains_key(group) {
             host.outdated_in_doubt.push(*group);
         }
     }
-    let damaged = host.is_unsure();
+    let damaged = host.may_have_lost_votes();
     let node = host.id;
     for (group, recovered) in found {
-        let seen = Restarted { node, group: *group, recovered, damaged };
+        let seen = ReplicaStart { node, group: *group, recovered, damaged };
         ctx.notify_checkers(|checker| checker.on_restart(&seen));
     }
 }

@@ -14,11 +14,11 @@ use drachma_protocol::message::{Message, TxnMessage};
 use drachma_protocol::placement::catalog::Catalog;
 use drachma_protocol::placement::cluster::{ClusterOrder, GroupStage};
 use drachma_protocol::placement::configuration::Configuration;
-use drachma_protocol::placement::event::{Goal, Stage, Verb};
+use drachma_protocol::placement::event::{Goal, OrderKind, StepStage};
 
 use super::balancing::{self, FirstPolls};
-use crate::checkers::Class;
-use crate::coverage::Kind;
+use crate::checkers::ViolationClass;
+use crate::coverage::CoverageKind;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::{Membership, Memberships};
 use crate::world::context::Context;
@@ -58,7 +58,7 @@ impl PlacerMonitor {
         let before = self.catalogs.insert(group, (applied, catalog.clone())).unwrap_or_default().1;
         for event in catalog.ended().filter(|event| before.event(event.number).is_none_or(|old| !old.state.has_ended()))
         {
-            ctx.count(Kind::Growth, &format!("event {}", event.state));
+            ctx.count(CoverageKind::Growth, &format!("event {}", event.state));
         }
         balancing::check_applied(ctx, &cluster.memberships, &before, &catalog);
         let old = before.configurations.newest().number;
@@ -72,7 +72,7 @@ impl PlacerMonitor {
             };
         let back = (new < old).then(|| format!("configuration {new} follows {old}"));
         if let Some(text) = back.or_else(|| (old + 1..=new).find_map(check)) {
-            ctx.fail("events", Class::Safety, format!("{group}: {text}"));
+            ctx.fail("events", ViolationClass::Safety, format!("{group}: {text}"));
         }
     }
 
@@ -118,10 +118,10 @@ impl PlacerMonitor {
         let Some(key) = key_of_call(to.group, &call.call) else { return };
         if !self.logged_orders.contains(&(from.group, key)) {
             let text = format!("the placer on {} orders a step that is not logged: {:?}", from.node, call.call);
-            ctx.fail("events", Class::Safety, text);
+            ctx.fail("events", ViolationClass::Safety, text);
         }
         if cluster.leaders.get(&from.group) != Some(&from.node) {
-            ctx.count(Kind::Growth, "deposed placer orders");
+            ctx.count(CoverageKind::Growth, "deposed placer orders");
         }
     }
 }
@@ -129,7 +129,11 @@ impl PlacerMonitor {
 /// Describes a fact in a configuration that no group has logged.
 fn unlogged_fact(cluster: &Cluster, configuration: &Configuration) -> Option<String> {
     let owner = configuration.owners.iter().find(|ownership| {
-        cluster.shards.map.ownership(ownership.shard).is_none_or(|now| now.term <= ownership.term && now != **ownership)
+        cluster
+            .shards
+            .map
+            .ownership(ownership.shard)
+            .is_none_or(|now| now.generation <= ownership.generation && now != **ownership)
     });
     let group = configuration.groups.iter().find(|fact| {
         let now = cluster.memberships.get(fact.group).map(Membership::fact);
@@ -138,24 +142,26 @@ fn unlogged_fact(cluster: &Cluster, configuration: &Configuration) -> Option<Str
     owner.map(|ownership| format!("has {ownership:?}")).or(group.map(|fact| format!("has {fact:?}")))
 }
 
-fn key_of_stage(goal: &Goal, stage: &Stage) -> Option<OrderKey> {
+fn key_of_stage(goal: &Goal, stage: &StepStage) -> Option<OrderKey> {
     Some(match (goal, stage) {
-        (Goal::Move(goal), Stage::Sending(order)) if order.verb == Verb::Pause => {
+        (Goal::Move(goal), StepStage::Sending(order)) if order.verb == OrderKind::Pause => {
             ("pause", goal.shard.0, order.version)
         }
-        (Goal::Move(goal), Stage::Sending(order)) => ("move", goal.shard.0, order.version),
-        (Goal::Move(goal), Stage::Cancelling((order, _))) => ("cancel", goal.shard.0, order.version),
-        (Goal::Accounts(_), Stage::Sending(order)) if order.verb == Verb::Pause => {
+        (Goal::Move(goal), StepStage::Sending(order)) => ("move", goal.shard.0, order.version),
+        (Goal::Move(goal), StepStage::Cancelling((order, _))) => ("cancel", goal.shard.0, order.version),
+        (Goal::Accounts(_), StepStage::Sending(order)) if order.verb == OrderKind::Pause => {
             ("pause", ShardId::NONE.0, order.version)
         }
-        (Goal::Accounts(_), Stage::Sending(order)) => ("move", ShardId::NONE.0, order.version),
-        (Goal::Accounts(_), Stage::Cancelling((order, _))) => ("cancel", ShardId::NONE.0, order.version),
-        (Goal::Members(goal), Stage::Sending(order)) => ("change", goal.group.0, order.version),
-        (Goal::Members(goal), Stage::Cancelling(_)) => ("undo", goal.group.0, 0),
-        (Goal::Found(goal), Stage::Sending(order)) if order.verb == Verb::Found => ("found", goal.group.0, 0),
-        (Goal::Found(goal), Stage::Sending(_)) => ("reserve", goal.group.0, 0),
-        (Goal::Close(group), Stage::Sending(_)) => ("close", group.0, 0),
-        (Goal::Leader((group, _)), Stage::Sending(_)) => ("lead", group.0, 0),
+        (Goal::Accounts(_), StepStage::Sending(order)) => ("move", ShardId::NONE.0, order.version),
+        (Goal::Accounts(_), StepStage::Cancelling((order, _))) => ("cancel", ShardId::NONE.0, order.version),
+        (Goal::Members(goal), StepStage::Sending(order)) => ("change", goal.group.0, order.version),
+        (Goal::Members(goal), StepStage::Cancelling(_)) => ("undo", goal.group.0, 0),
+        (Goal::Bootstrap(goal), StepStage::Sending(order)) if order.verb == OrderKind::Bootstrap => {
+            ("found", goal.group.0, 0)
+        }
+        (Goal::Bootstrap(goal), StepStage::Sending(_)) => ("reserve", goal.group.0, 0),
+        (Goal::Close(group), StepStage::Sending(_)) => ("close", group.0, 0),
+        (Goal::Leader((group, _)), StepStage::Sending(_)) => ("lead", group.0, 0),
         _ => return None,
     })
 }
@@ -167,12 +173,12 @@ fn key_of_call(group: GroupId, call: &OperatorCall) -> Option<OrderKey> {
         MoveAction::Cancel(_) => "cancel",
     };
     Some(match call {
-        OperatorCall::Move(call) => (verb(call.order.action), call.order.shard.0, call.order.term.0),
+        OperatorCall::Move(call) => (verb(call.order.action), call.order.shard.0, call.order.generation.0),
         OperatorCall::MoveAccounts(call) => (verb(call.order.action), ShardId::NONE.0, call.order.number),
         OperatorCall::ChangeMembers(change) if change.cancel => ("undo", group.0, 0),
         OperatorCall::ChangeMembers(change) => ("change", group.0, change.after.0.into()),
         OperatorCall::ChangeCluster(change) => match &change.order {
-            ClusterOrder::FoundGroup(fact) => ("found", fact.group.0, 0),
+            ClusterOrder::BootstrapGroup(fact) => ("found", fact.group.0, 0),
             ClusterOrder::ReserveGroup(fact) => ("reserve", fact.group.0, 0),
             _ => return None,
         },

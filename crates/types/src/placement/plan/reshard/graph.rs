@@ -7,15 +7,15 @@ pub(super) const MOVE: u64 = 1;
 
 /// For each vertex a list of indexes with weights, each index once.
 #[derive(Debug)]
-pub(super) struct Lists {
+pub(super) struct AdjacencyLists {
     /// Where each list begins, and where the last one ends.
     starts: Vec<usize>,
     items: Vec<(u32, u64)>,
 }
 
-impl Lists {
+impl AdjacencyLists {
     /// The lists of `count` vertices from (vertex, index, weight). The weights of equal pairs are added.
-    pub(super) fn new(count: usize, mut entries: Vec<(u32, u32, u64)>) -> Lists {
+    pub(super) fn new(count: usize, mut entries: Vec<(u32, u32, u64)>) -> AdjacencyLists {
         entries.sort_unstable_by_key(|(vertex, index, _)| u64::from(*vertex) << 32 | u64::from(*index));
         let mut starts = vec![0; count + 1];
         let mut items = Vec::new();
@@ -26,7 +26,7 @@ impl Lists {
         for vertex in 0..count {
             starts[vertex + 1] += starts[vertex];
         }
-        Lists { starts, items }
+        AdjacencyLists { starts, items }
     }
 
     pub(super) fn of(&self, vertex: usize) -> impl Iterator<Item = (usize, u64)> + use<'_> {
@@ -76,9 +76,9 @@ pub(super) struct Graph {
     /// The load of each vertex: the transactions of its accounts.
     pub(super) loads: Vec<u64>,
     /// The other vertices that it trades with.
-    pub(super) edges: Lists,
+    pub(super) edges: AdjacencyLists,
     /// What it gains by being in a group: its accounts there need not move, and it may trade with keys there.
-    pub(super) pulls: Lists,
+    pub(super) affinities: AdjacencyLists,
 }
 
 impl Graph {
@@ -138,8 +138,8 @@ impl Graph {
             loads[label as usize] += self.loads[vertex];
             let all = self.edges.of(vertex).map(|(other, weight)| (label, labels[other], weight));
             edges.extend(all.filter(|(_, other, _)| *other != label));
-            pulls.extend(self.pulls.of(vertex).map(|(group, weight)| (label, group as u32, weight)));
+            pulls.extend(self.affinities.of(vertex).map(|(group, weight)| (label, group as u32, weight)));
         }
-        Graph { loads, edges: Lists::new(count, edges), pulls: Lists::new(count, pulls) }
+        Graph { loads, edges: AdjacencyLists::new(count, edges), affinities: AdjacencyLists::new(count, pulls) }
     }
 }

@@ -3,37 +3,37 @@
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
-use super::Present;
+use super::CurrentPlacement;
 use super::graph::Graph;
 use crate::ids::{AccountId, GroupId, ShardId};
-use crate::placement::guests::{CLUSTER_GUESTS_LIMIT, GUESTS_LIMIT, Hosts};
+use crate::placement::account_locations::{AccountLocator, MOVED_PER_CLUSTER_LIMIT, MOVED_PER_SHARD_LIMIT};
 use crate::placement::map::ShardMap;
 
 /// The remaining capacity of each shard for moved accounts. One that is about to leave still counts, because moves run
 /// in any order.
 #[derive(Clone, Debug)]
-pub struct Vacancies<'a> {
+pub struct HostCapacity<'a> {
     map: &'a ShardMap,
     /// The moved accounts of each shard, including those that have been given a place.
-    guests: Vec<usize>,
+    moved_accounts: Vec<usize>,
 }
 
-impl<'a> Vacancies<'a> {
+impl<'a> HostCapacity<'a> {
     /// The capacity according to a map.
-    pub fn new(map: &'a ShardMap) -> Vacancies<'a> {
-        Vacancies { map, guests: map.guests.iter().map(|tally| tally.count as usize).collect() }
+    pub fn new(map: &'a ShardMap) -> HostCapacity<'a> {
+        HostCapacity { map, moved_accounts: map.moved_accounts.iter().map(|tally| tally.count as usize).collect() }
     }
 
     /// The number of further moved accounts that the cluster takes.
     pub fn in_cluster(&self) -> usize {
-        CLUSTER_GUESTS_LIMIT.saturating_sub(self.guests.iter().sum())
+        MOVED_PER_CLUSTER_LIMIT.saturating_sub(self.moved_accounts.iter().sum())
     }
 
     /// Gives an account a place in a shard of the map; returns whether there is one. Its birth shard always has one.
     pub fn take(&mut self, account: AccountId, host: ShardId) -> bool {
         let is_moved = self.map.shard_of(account) != Some(host);
-        let count = &mut self.guests[usize::from(host.0)];
-        let fits = !is_moved || *count < GUESTS_LIMIT;
+        let count = &mut self.moved_accounts[usize::from(host.0)];
+        let fits = !is_moved || *count < MOVED_PER_SHARD_LIMIT;
         *count += usize::from(is_moved && fits);
         fits
     }
@@ -41,7 +41,8 @@ impl<'a> Vacancies<'a> {
     /// The host for an account without partners in a group: its birth shard if that is there, otherwise the shard with
     /// the fewest moved accounts. `None` if the group has no shard.
     pub fn emptiest(&self, account: AccountId, group: GroupId) -> Option<ShardId> {
-        let fewest = || self.map.shards_of(group).into_iter().min_by_key(|shard| self.guests[usize::from(shard.0)]);
+        let fewest =
+            || self.map.shards_of(group).into_iter().min_by_key(|shard| self.moved_accounts[usize::from(shard.0)]);
         self.birth_shard(account, group).or_else(fewest)
     }
 
@@ -58,9 +59,9 @@ pub(super) fn choose(
     graph: &Graph,
     accounts: &[AccountId],
     targets: &[GroupId],
-    present: &Present,
+    present: &CurrentPlacement,
 ) -> Vec<Option<ShardId>> {
-    let mut vacancies = Vacancies::new(&present.map);
+    let mut vacancies = HostCapacity::new(&present.map);
     let settled = |(account, target): (&AccountId, &GroupId)| {
         let now = present.hosts.shard_of(&present.map, *account).filter(|shard| present.map.owner(*shard) == *target);
         now.or_else(|| vacancies.birth_shard(*account, *target))

@@ -1,8 +1,8 @@
 //! Plans which accounts should move, so that accounts that pay each other share a group.
 //!
-//! The accounts of a [`Sample`] of transactions are the vertices of a graph. The planner divides it among the groups,
-//! so that few transactions cross groups, few accounts move, and no group gets more than 1.1 times the mean load. Each
-//! account that moves gets a host: a shard of its new group. The same input always gives the same plan.
+//! The accounts of a [`TrafficSample`] of transactions are the vertices of a graph. The planner divides it among the
+//! groups, so that few transactions cross groups, few accounts move, and no group gets more than 1.1 times the mean
+//! load. Each account that moves gets a host: a shard of its new group. The same input always gives the same plan.
 
 mod graph;
 mod hosts;
@@ -15,20 +15,20 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use graph::{Graph, Lists, MOVE, TRANSACTION};
-pub use hosts::Vacancies;
+use graph::{AdjacencyLists, Graph, MOVE, TRANSACTION};
+pub use hosts::HostCapacity;
 
 use crate::ids::{AccountId, GroupId, ShardId};
-use crate::placement::guests::{CLUSTER_GUESTS_LIMIT, Hosts};
+use crate::placement::account_locations::{AccountLocator, MOVED_PER_CLUSTER_LIMIT};
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
 
 /// Maximum number of moves in a plan.
-pub const PLAN_LIMIT: usize = CLUSTER_GUESTS_LIMIT;
+pub const PLAN_LIMIT: usize = MOVED_PER_CLUSTER_LIMIT;
 /// The most transactions that are read from a cluster's history for a plan.
 pub const SAMPLE_LIMIT: usize = 1_000_000;
 /// A plan from the history must take this share of all transactions off the paths between groups.
-const LEAST_GAIN: f64 = 0.05;
+const MIN_GAIN: f64 = 0.05;
 /// Its gain must also be this many standard deviations of what chance would give.
 const SIGNIFICANCE: f64 = 3.0;
 
@@ -47,13 +47,13 @@ pub struct PlannedMove {
 
 /// The accounts of some transactions, the oldest first.
 #[derive(Clone, Debug, Default)]
-pub struct Sample {
+pub struct TrafficSample {
     accounts: Vec<AccountId>,
     /// Where each transaction's accounts end.
     ends: Vec<usize>,
 }
 
-impl Sample {
+impl TrafficSample {
     /// Adds a transaction. A shard's [reserved account](ShardMap::reserved) stands for its keys, which cannot move
     /// alone, and the [first account of a name](crate::model::TxnName::txn) for that name.
     pub fn push(&mut self, accounts: impl IntoIterator<Item = AccountId>) {
@@ -96,17 +96,17 @@ impl Sample {
 
 /// Where accounts are now.
 #[derive(Clone, Debug)]
-pub struct Present {
+pub struct CurrentPlacement {
     /// The owners of the shards.
     pub map: ShardMap,
     /// The shard of each account that is not in its birth shard.
     pub hosts: BTreeMap<AccountId, ShardId>,
 }
 
-impl Present {
+impl CurrentPlacement {
     /// A cluster in which no account has moved.
-    pub fn new(map: ShardMap) -> Present {
-        Present { map, hosts: BTreeMap::new() }
+    pub fn new(map: ShardMap) -> CurrentPlacement {
+        CurrentPlacement { map, hosts: BTreeMap::new() }
     }
 
     /// The group of an account; `None` if the id is outside all ranges.
@@ -117,17 +117,17 @@ impl Present {
 
 /// Moves, with their effect.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Proposal {
+pub struct ReshardProposal {
     /// The moves by account, each with the account's number of transactions in the sample. Empty if there is nothing to
     /// gain.
     pub moves: Vec<(PlannedMove, u64)>,
     /// The effect of the best plan found, even if it is not worth proposing.
-    pub effect: Effect,
+    pub effect: ReshardEffect,
 }
 
 /// What a plan does to some transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Effect {
+pub struct ReshardEffect {
     /// Their number.
     pub transactions: usize,
     /// Those that cross groups now.
@@ -140,17 +140,21 @@ pub struct Effect {
     pub busiest: f64,
 }
 
-impl Effect {
+impl ReshardEffect {
     /// The effect of these moves on all transactions of a sample.
-    pub fn of(moves: &[(PlannedMove, u64)], sample: &Sample, present: &Present) -> Effect {
-        Effect::on(sample.transactions(0..sample.len()), moves, present)
+    pub fn of(moves: &[(PlannedMove, u64)], sample: &TrafficSample, present: &CurrentPlacement) -> ReshardEffect {
+        ReshardEffect::on(sample.transactions(0..sample.len()), moves, present)
     }
 
-    fn on<'a>(all: impl Iterator<Item = &'a [AccountId]>, moves: &[(PlannedMove, u64)], present: &Present) -> Effect {
+    fn on<'a>(
+        all: impl Iterator<Item = &'a [AccountId]>,
+        moves: &[(PlannedMove, u64)],
+        present: &CurrentPlacement,
+    ) -> ReshardEffect {
         let targets: BTreeMap<AccountId, GroupId> =
             moves.iter().map(|(planned, _)| (planned.account, planned.to)).collect();
         let mut loads: BTreeMap<GroupId, u64> = present.map.owners.iter().map(|group| (*group, 0)).collect();
-        let mut effect = Effect::default();
+        let mut effect = ReshardEffect::default();
         let mut groups = Vec::new();
         for accounts in all {
             groups.clear();
@@ -170,7 +174,7 @@ impl Effect {
         }
         let most = loads.values().max().copied().unwrap_or(0);
         let total = loads.values().sum::<u64>().max(1);
-        Effect { busiest: most as f64 * loads.len() as f64 / total as f64, ..effect }
+        ReshardEffect { busiest: most as f64 * loads.len() as f64 / total as f64, ..effect }
     }
 
     /// The share of the transactions that cross groups now, from 0 to 1.
@@ -184,33 +188,38 @@ impl Effect {
     }
 
     /// Whether the gain is large, and no accident of a small sample (the sign test).
-    fn is_convincing(&self) -> bool {
+    fn is_significant(&self) -> bool {
         let gain = self.across_now as f64 - self.across_after as f64;
-        self.share_now() - self.share_after() >= LEAST_GAIN && gain >= SIGNIFICANCE * (self.changed as f64).sqrt()
+        self.share_now() - self.share_after() >= MIN_GAIN && gain >= SIGNIFICANCE * (self.changed as f64).sqrt()
     }
 }
 
 /// Plans at most `limit` moves for exactly these transactions. Other traffic may gain less, or nothing.
-pub fn for_workload(sample: &Sample, present: &Present, limit: usize) -> Proposal {
+pub fn for_workload(sample: &TrafficSample, present: &CurrentPlacement, limit: usize) -> ReshardProposal {
     let moves = plan(sample, 0..sample.len(), present, limit);
-    let effect = Effect::of(&moves, sample, present);
-    Proposal { moves: if effect.across_after < effect.across_now { moves } else { Vec::new() }, effect }
+    let effect = ReshardEffect::of(&moves, sample, present);
+    ReshardProposal { moves: if effect.across_after < effect.across_now { moves } else { Vec::new() }, effect }
 }
 
 /// Plans at most `limit` moves for traffic like this.
 ///
 /// A plan overfits its own sample: for 50,000 random transfers it would promise 45 % across groups, and give 65 %. So
 /// it is made from the older two thirds, validated on the rest, and proposed only if it gains five points there.
-pub fn from_history(sample: &Sample, present: &Present, limit: usize) -> Proposal {
+pub fn from_history(sample: &TrafficSample, present: &CurrentPlacement, limit: usize) -> ReshardProposal {
     let split = sample.len() * 2 / 3;
     let moves = plan(sample, 0..split, present, limit);
     let held_out = planted!(Bug::JudgedOnOwnSample => 0..split, else split..sample.len());
-    let effect = Effect::on(sample.transactions(held_out), &moves, present);
-    Proposal { moves: if effect.is_convincing() { moves } else { Vec::new() }, effect }
+    let effect = ReshardEffect::on(sample.transactions(held_out), &moves, present);
+    ReshardProposal { moves: if effect.is_significant() { moves } else { Vec::new() }, effect }
 }
 
 /// Plans for some transactions of a sample.
-fn plan(sample: &Sample, range: Range<usize>, present: &Present, limit: usize) -> Vec<(PlannedMove, u64)> {
+fn plan(
+    sample: &TrafficSample,
+    range: Range<usize>,
+    present: &CurrentPlacement,
+    limit: usize,
+) -> Vec<(PlannedMove, u64)> {
     let groups: Vec<_> = present.map.owners.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
     let home = |account: AccountId| groups.binary_search(&present.group_of(account)?).ok();
     let mut accounts = sample.distinct(range.clone());
@@ -237,10 +246,14 @@ fn plan(sample: &Sample, range: Range<usize>, present: &Present, limit: usize) -
             }
         }
     }
-    let graph = Graph { loads, edges: Lists::new(accounts.len(), edges), pulls: Lists::new(accounts.len(), pulls) };
+    let graph = Graph {
+        loads,
+        edges: AdjacencyLists::new(accounts.len(), edges),
+        affinities: AdjacencyLists::new(accounts.len(), pulls),
+    };
 
     // Choose a group for each account, and then a shard within that group.
-    let chosen = partition::partition(&graph, &homes, &fixed, limit.min(Vacancies::new(&present.map).in_cluster()));
+    let chosen = partition::partition(&graph, &homes, &fixed, limit.min(HostCapacity::new(&present.map).in_cluster()));
     let targets: Vec<GroupId> = chosen.iter().map(|group| groups[*group]).collect();
     let hosts = hosts::choose(&graph, &accounts, &targets, present);
     // An account whose target has no capacity stays.

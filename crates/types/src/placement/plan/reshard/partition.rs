@@ -36,8 +36,8 @@ pub(super) fn partition(graph: &Graph, homes: &[usize], fixed: &[u64], moves: us
     };
     // A difference of a hundredth is the noise of the sample.
     let better = |kept: (Partition, _, _), next: (Partition, _, _)| {
-        let (overload, gain) = kept.0.merit(graph);
-        let other = next.0.merit(graph);
+        let (overload, gain) = kept.0.quality(graph);
+        let other = next.0.quality(graph);
         if other > (overload, gain + gain / 100) { next } else { kept }
     };
     let (Partition { groups: best, .. }, clusters, count) =
@@ -78,9 +78,9 @@ impl Partition {
     }
 
     /// Greater for a better partition: the least overload first, then the greatest gain.
-    fn merit(&self, graph: &Graph) -> (Reverse<u64>, u64) {
+    fn quality(&self, graph: &Graph) -> (Reverse<u64>, u64) {
         let gain = |(vertex, group): (usize, &usize)| {
-            let pulls = graph.pulls.of(vertex).filter(|(other, _)| other == group);
+            let pulls = graph.affinities.of(vertex).filter(|(other, _)| other == group);
             let edges = graph.edges.of(vertex).filter(|(other, _)| *other < vertex && self.groups[*other] == *group);
             pulls.chain(edges).map(|(_, weight)| weight).sum::<u64>()
         };
@@ -90,7 +90,7 @@ impl Partition {
     /// Counts what a vertex gains in each group.
     fn score(&self, graph: &Graph, vertex: usize, tally: &mut Tally) {
         let partners = graph.edges.of(vertex).map(|(other, weight)| (self.groups[other], weight));
-        tally.count(graph.pulls.of(vertex).chain(partners.filter(|(group, _)| *group != NOWHERE)));
+        tally.count(graph.affinities.of(vertex).chain(partners.filter(|(group, _)| *group != NOWHERE)));
     }
 
     /// The group with capacity for `load` that has the best score, and among those the least load.
@@ -130,7 +130,7 @@ impl Partition {
     fn refine(&mut self, graph: &Graph) {
         let mut tally = Tally::new(self.loads.len());
         for _ in 0..PASSES {
-            let mut has_changed = self.relieve(graph, &mut tally);
+            let mut has_changed = self.reduce_overload(graph, &mut tally);
             for vertex in 0..graph.len() {
                 self.score(graph, vertex, &mut tally);
                 let better = tally.used().filter(|group| tally.get(*group) > tally.get(self.groups[vertex]));
@@ -146,7 +146,7 @@ impl Partition {
     }
 
     /// Moves those vertices out of overloaded groups that lose the least for their load. Returns whether any has moved.
-    fn relieve(&mut self, graph: &Graph, tally: &mut Tally) -> bool {
+    fn reduce_overload(&mut self, graph: &Graph, tally: &mut Tally) -> bool {
         let mut way_out = |now: &Partition, vertex: usize| {
             let group = now.groups[vertex];
             let load = graph.loads[vertex];

@@ -1,20 +1,20 @@
 //! Tests of the planner.
 
 use super::*;
-use crate::placement::guests::GUESTS_LIMIT;
+use crate::placement::account_locations::MOVED_PER_SHARD_LIMIT;
 use crate::placement::layout::Layout;
 use crate::rng::Rng;
 
 /// Twelve shards by hash, in three groups.
-fn cluster() -> Present {
-    Present::new(ShardMap::new(Layout::hash(12), (0..12).map(|shard| GroupId(shard % 3 + 1)).collect()))
+fn cluster() -> CurrentPlacement {
+    CurrentPlacement::new(ShardMap::new(Layout::hash(12), (0..12).map(|shard| GroupId(shard % 3 + 1)).collect()))
 }
 
 /// Transfers within communities of `size` consecutive accounts; `hub` percent of them go to one further account
 /// instead.
-fn traffic(seed: u64, count: usize, (accounts, size): (u64, u64), hub: u64) -> Sample {
+fn traffic(seed: u64, count: usize, (accounts, size): (u64, u64), hub: u64) -> TrafficSample {
     let mut rng = Rng::new(seed);
-    let mut sample = Sample::default();
+    let mut sample = TrafficSample::default();
     for _ in 0..count {
         let debit = rng.below(accounts);
         let credit =
@@ -24,13 +24,13 @@ fn traffic(seed: u64, count: usize, (accounts, size): (u64, u64), hub: u64) -> S
     sample
 }
 
-fn after(proposal: &Proposal, mut present: Present) -> Present {
+fn after(proposal: &ReshardProposal, mut present: CurrentPlacement) -> CurrentPlacement {
     present.hosts.extend(proposal.moves.iter().map(|(planned, _)| (planned.account, planned.host.unwrap())));
     present
 }
 
 /// Accounts of a group, by birth.
-fn born_in(present: &Present, group: u16) -> impl Iterator<Item = AccountId> {
+fn born_in(present: &CurrentPlacement, group: u16) -> impl Iterator<Item = AccountId> {
     (1..).map(AccountId).filter(move |account| present.group_of(*account) == Some(GroupId(group)))
 }
 
@@ -39,7 +39,7 @@ fn communities_come_together_and_a_second_plan_has_nothing_to_do() {
     let present = cluster();
     let sample = traffic(1, 9000, (600, 10), 0);
     let proposal = from_history(&sample, &present, usize::MAX);
-    let fresh = Effect::of(&proposal.moves, &traffic(2, 3000, (600, 10), 0), &present);
+    let fresh = ReshardEffect::of(&proposal.moves, &traffic(2, 3000, (600, 10), 0), &present);
     assert!(fresh.share_now() > 0.6 && fresh.across_after == 0 && fresh.busiest < 1.15, "{fresh:?}");
     assert!(proposal.moves.len() < 360, "two thirds would move if the present groups did not count");
     for (planned, _) in &proposal.moves {
@@ -55,14 +55,14 @@ fn communities_come_together_and_a_second_plan_has_nothing_to_do() {
 #[test]
 fn a_few_communities_stay_whole_although_each_is_a_third_of_a_group() {
     let present = cluster();
-    let mut sample = Sample::default();
+    let mut sample = TrafficSample::default();
     let [one, two, three] = [1, 2, 3].map(|group| born_in(&present, group).take(9).collect::<Vec<_>>());
     for at in (0..9).cycle().take(90) {
         for pair in [[one[at], two[at]], [two[at], three[at]], [three[at], one[at]]] {
             sample.push(pair);
         }
     }
-    let Proposal { moves, effect } = for_workload(&sample, &present, usize::MAX);
+    let ReshardProposal { moves, effect } = for_workload(&sample, &present, usize::MAX);
     assert_eq!((moves.len(), effect.across_now, effect.across_after), (18, 270, 0));
 }
 
@@ -71,7 +71,7 @@ fn a_plan_that_only_fits_the_noise_of_its_sample_is_not_proposed() {
     let present = cluster();
     let sample = traffic(1, 6000, (1000, 1000), 0);
     let fitted = for_workload(&sample, &present, usize::MAX);
-    let fresh = Effect::of(&fitted.moves, &traffic(2, 6000, (1000, 1000), 0), &present);
+    let fresh = ReshardEffect::of(&fitted.moves, &traffic(2, 6000, (1000, 1000), 0), &present);
     assert!(fitted.effect.share_after() < 0.5 && fresh.share_after() > 0.63, "{:?} {fresh:?}", fitted.effect);
     let validated = from_history(&sample, &present, usize::MAX);
     assert!(validated.moves.is_empty() && validated.effect.share_after() > 0.62, "{:?}", validated.effect);
@@ -85,10 +85,10 @@ fn a_plan_that_only_fits_the_noise_of_its_sample_is_not_proposed() {
 fn a_plan_that_is_cut_short_overloads_no_group() {
     let present = cluster();
     let sample = traffic(1, 6000, (900, 10), 30);
-    let busiest_now = Effect::of(&[], &sample, &present).busiest;
+    let busiest_now = ReshardEffect::of(&[], &sample, &present).busiest;
     let mut share = 1.0;
     for limit in [20, 100, 300] {
-        let Proposal { moves, effect } = for_workload(&sample, &present, limit);
+        let ReshardProposal { moves, effect } = for_workload(&sample, &present, limit);
         assert!((limit / 2..=limit).contains(&moves.len()) && effect.share_after() < share, "{limit}: {effect:?}");
         assert!(effect.busiest <= busiest_now.max(1.1), "{limit}: {effect:?}, {busiest_now}");
         share = effect.share_after();
@@ -98,7 +98,7 @@ fn a_plan_that_is_cut_short_overloads_no_group() {
 #[test]
 fn keys_stay_and_attract_their_accounts() {
     let present = cluster();
-    let mut sample = Sample::default();
+    let mut sample = TrafficSample::default();
     // The keys of s0 are in g1, and those of s1 in g2. Each trades with an account of the other group.
     let [one, two, three] = [1, 2, 3].map(|group| born_in(&present, group).next().unwrap());
     for (shard, account) in [(0, two), (1, one), (2, three)].repeat(5) {
@@ -117,22 +117,26 @@ fn an_account_goes_to_its_birth_shard_or_to_its_partners_shard_while_that_has_ro
     let accounts = [near[0], near[1], far[0], far[1]];
     present.hosts.insert(near[1], ShardId(1));
     let edges = [(0, 1), (0, 2), (2, 3)].into_iter().flat_map(|(a, b)| [(a, b, 2), (b, a, 2)]).collect();
-    let graph = Graph { loads: vec![1; 4], edges: Lists::new(4, edges), pulls: Lists::new(4, Vec::new()) };
-    let hosts = |present: &Present| hosts::choose(&graph, &accounts, &[GroupId(1); 4], present);
+    let graph = Graph {
+        loads: vec![1; 4],
+        edges: AdjacencyLists::new(4, edges),
+        affinities: AdjacencyLists::new(4, Vec::new()),
+    };
+    let hosts = |present: &CurrentPlacement| hosts::choose(&graph, &accounts, &[GroupId(1); 4], present);
     let [first, second] = [near[0], near[1]].map(|account| present.map.shard_of(account));
     assert_eq!(hosts(&present), [first, second, first, first]);
 
-    for tally in present.map.guests.iter_mut() {
-        tally.count = GUESTS_LIMIT as u32;
+    for tally in present.map.moved_accounts.iter_mut() {
+        tally.count = MOVED_PER_SHARD_LIMIT as u32;
     }
-    present.map.guests[usize::from(first.unwrap().0)].count -= 1;
+    present.map.moved_accounts[usize::from(first.unwrap().0)].count -= 1;
     assert_eq!(hosts(&present), [first, second, first, None]);
 }
 
 #[test]
 fn samples_without_anything_to_move_give_no_plan() {
-    let mut sample = Sample::default();
-    let single = Present::new(ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]));
+    let mut sample = TrafficSample::default();
+    let single = CurrentPlacement::new(ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]));
     assert_eq!(from_history(&sample, &cluster(), usize::MAX).moves, []);
     sample.push([]);
     sample.push([AccountId(1); 2]);
@@ -144,7 +148,7 @@ fn samples_without_anything_to_move_give_no_plan() {
 #[test]
 fn a_name_moves_with_its_home_only_if_that_is_a_party() {
     let home = |name: &str| cluster().map.layout.home_of(&name.parse().unwrap());
-    let mut sample = Sample::default();
+    let mut sample = TrafficSample::default();
     for name in ["a@~1", "b@~3"] {
         sample.push([home(name), AccountId(1), AccountId(2)]);
     }

@@ -10,25 +10,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, Ballot, Epoch, GroupId, ReplicaId, ShardId, TransferId};
-use drachma_protocol::ledger::{Genesis, Ledger, Limits, Restore};
+use drachma_protocol::ledger::{Genesis, Ledger, LedgerLimits, Restore};
 use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::message::command::{Capacity, ClientCommand, Command, CommandKind, Content, Entry, LeaderStart};
+use drachma_protocol::message::command::{
+    Capacity, ClientCommand, Command, CommandKind, Entry, EntryContent, LeaderStart,
+};
 use drachma_protocol::message::moves::MoveCommand;
-use drachma_protocol::message::output::{CommandResult, Output};
+use drachma_protocol::message::output::{ApplyOutput, CommandResult};
 use drachma_protocol::model::{
-    Changed, Grant, Key, Operation, Outcome, Posting, PostingKind, Reason, Sides, Subject, Transaction, Transfer,
+    ChangeContent, Grant, Key, Operation, Outcome, Posting, PostingKind, Reason, Sides, Subject, Transaction, Transfer,
     TransferResult, Transition,
 };
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::recover::Finding;
+use drachma_protocol::recover::RecoveryFinding;
 use drachma_protocol::stream::Replay;
-use drachma_protocol::stream::chain::{FIRST, Part};
+use drachma_protocol::stream::chain::{BackupPart, FIRST_TIMESTAMP};
 use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
 
 use super::super::replay::transition;
 use super::super::{accounts, keys};
-use super::{Place, Recovered, Recoveries, Stream, place, write_keys};
+use super::{Recoveries, RecoveryResult, Stream, StreamPosition, position_of, write_keys};
 use crate::backup;
 use crate::checkers::Verdict;
 
@@ -43,17 +45,17 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn restore(origin: &StreamOrigin, parts: &[Part]) -> Result<Cluster, String> {
+    fn restore(origin: &StreamOrigin, parts: &[BackupPart]) -> Result<Cluster, String> {
         let tips = backup::tips(origin, parts)?;
-        let cut = tips.last().map_or(FIRST, |tip| tip.end);
+        let cut = tips.last().map_or(FIRST_TIMESTAMP, |tip| tip.end);
         let mut books = Replay::new(origin);
         let mut restore = Restore::new(&origin.layout, cut);
         for (part, tip) in parts.iter().zip(&tips) {
-            for rows in part.below(FIRST, cut.next()).unwrap_or_default() {
+            for rows in part.transactions_below(FIRST_TIMESTAMP, cut.next()).unwrap_or_default() {
                 books.apply(rows).map_err(|error| error.to_string())?;
                 restore.add(rows, &books);
             }
-            part.settle(tip, &mut books).map_err(|error| error.to_string())?;
+            part.apply_keys_and_checks(tip, &mut books).map_err(|error| error.to_string())?;
         }
         for tables in restore.tables(&books) {
             restore.seal(tables).map_err(|error| error.to_string())?;
@@ -63,23 +65,23 @@ impl Cluster {
             map: ShardMap::new(origin.layout.clone(), vec![GROUP; origin.layout.shards()]),
             accounts: origin.accounts,
             initial_balance: origin.initial_balance,
-            limits: Limits::default(),
+            limits: LedgerLimits::default(),
             ancestors: origin.ancestors.clone(),
         };
         let date = backup::rows(parts).map(|row| row.at.date).max().unwrap_or_default();
         let mut cluster = Cluster { ledger: Ledger::with_parts(0, &genesis, 16), date };
         let ballot = Ballot { round: 1, replica: ReplicaId(1) };
         let start = LeaderStart { ballot, members: Some(Vec::new()), capacity: Capacity::default() };
-        cluster.apply(Content::LeaderStart(start));
+        cluster.apply(EntryContent::LeaderStart(start));
         let shards = (0..origin.layout.shards() as u16).map(ShardId);
         let offers = shards.clone().map(|shard| MoveCommand::Expect(Restore::offer(shard)));
         let pieces = restore.pieces().into_iter().map(MoveCommand::Import);
         let ends = shards.map(|shard| MoveCommand::End(restore.end(shard)));
-        cluster.apply(Content::Commands(offers.chain(pieces).chain(ends).map(Command::Move).collect()));
+        cluster.apply(EntryContent::Commands(offers.chain(pieces).chain(ends).map(Command::Move).collect()));
         Ok(cluster)
     }
 
-    fn apply(&mut self, content: Content) -> Vec<Output> {
+    fn apply(&mut self, content: EntryContent) -> Vec<ApplyOutput> {
         let slot = self.ledger.applied();
         let entry = Entry { format: FORMAT, time: LogTime(slot.0 * STEP.0), date: self.date, content };
         let mut outputs = Vec::new();
@@ -95,9 +97,9 @@ impl Cluster {
         };
         let command =
             ClientCommand { kind, session: None, sequence: 0, deadline: STEP, epoch: Epoch(1), count: 1, body };
-        let outputs = self.apply(Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]));
+        let outputs = self.apply(EntryContent::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]));
         for output in &outputs {
-            let Output::Client(output) = output else { continue };
+            let ApplyOutput::Client(output) = output else { continue };
             let result = match &output.result {
                 CommandResult::Transaction(done) => done.result,
                 CommandResult::Transfers { items, .. } if items.is_empty() => return Ok(Outcome::Committed),
@@ -120,12 +122,12 @@ struct Request {
 
 impl Request {
     /// The request that has committed these rows; `None` for a rejection or an expiry.
-    fn of(recoveries: &Recoveries, (at, txn): Place, rows: &[Changed]) -> Option<Request> {
+    fn of(recoveries: &Recoveries, (at, txn): StreamPosition, rows: &[ChangeContent]) -> Option<Request> {
         if let Some(transaction) = recoveries.committed(txn, rows) {
             return Some(Request { transaction: transaction.clone(), single: None });
         }
         let (operation, single) = rows.iter().find_map(|row| match (row, transition(row)) {
-            (Changed::Posted(Posting { transfer, kind, .. }), _) if *kind != PostingKind::Within => {
+            (ChangeContent::Posted(Posting { transfer, kind, .. }), _) if *kind != PostingKind::Within => {
                 Some((Operation::Transfer(*transfer), Some(*transfer)))
             }
             (_, Some(Transition::Created((new, _)))) => Some((Operation::Create(*new), None)),
@@ -137,9 +139,9 @@ impl Request {
 
     /// Whether it may be rejected wherever it runs: by a condition, because its hold has expired or a total is full, or
     /// because only the test format version accepts it.
-    fn may_fail(&self, (_, txn): Place, reason: Reason) -> bool {
+    fn may_fail(&self, (_, txn): StreamPosition, reason: Reason) -> bool {
         matches!(reason, Reason::Condition | Reason::PendingExpired | Reason::Overflow)
-            || self.transaction.misleading(|| txn, Date(0)).is_some()
+            || self.transaction.reject_if_misleading(|| txn, Date(0)).is_some()
     }
 }
 
@@ -165,7 +167,7 @@ impl Subjects {
 }
 
 /// Restores the result of a recovery, resends the requests, and compares the state with that of the run.
-pub(super) fn judge(recoveries: &Recoveries, result: &Recovered, truth: &Stream) -> Verdict {
+pub(super) fn check(recoveries: &Recoveries, result: &RecoveryResult, truth: &Stream) -> Verdict {
     let Some(parts) = &result.parts else { return Ok(()) };
     let mut cluster = Cluster::restore(&result.origin, parts)?;
 
@@ -174,38 +176,40 @@ pub(super) fn judge(recoveries: &Recoveries, result: &Recovered, truth: &Stream)
     let mut reordered = BTreeSet::new();
     for finding in &result.findings {
         match finding {
-            Finding::AccountOrder((account, _)) => _ = reordered.insert(*account),
-            Finding::KeyOrder(key) => _ = disturbed.keys.insert(key.clone()),
+            RecoveryFinding::AccountOrder((account, _)) => _ = reordered.insert(*account),
+            RecoveryFinding::KeyOrder(key) => _ = disturbed.keys.insert(key.clone()),
             _ => {}
         }
     }
     let mut guessed = BTreeSet::new();
-    for (place, (_, rows)) in result.stream.transactions.iter().filter(|(place, _)| !result.is_real(**place, truth)) {
+    for (place, (_, rows)) in result.stream.transactions.iter().filter(|(place, _)| !result.matches_run(**place, truth))
+    {
         guessed.insert(place.1);
-        disturbed.accounts.extend(rows.iter().filter_map(Changed::accounts).flatten().chain([place.1.first]));
+        disturbed.accounts.extend(rows.iter().filter_map(ChangeContent::accounts).flatten().chain([place.1.first]));
         if let Some(transaction) = recoveries.committed(place.1, rows) {
             disturbed.add(transaction);
         }
     }
 
     // Replay the run for the expected state, and resend each request from after the cut.
-    let applied: BTreeSet<Place> = recoveries.facts[..result.applied].iter().map(|fact| place(&fact.row)).collect();
+    let applied: BTreeSet<StreamPosition> =
+        recoveries.written_rows[..result.applied].iter().map(|fact| position_of(&fact.row)).collect();
     let opening = Replay::new(&result.origin);
     let mut totals: BTreeMap<_, _> =
         opening.accounts().map(|account| (account.id, [account.debits_posted, account.credits_posted])).collect();
     let mut values = BTreeMap::new();
     for (&place, (_, rows)) in &truth.transactions {
-        let is_kept = result.is_real(place, truth);
+        let is_kept = result.matches_run(place, truth);
         if !is_kept && !applied.contains(&place) {
             continue;
         }
         let Some(request) = Request::of(recoveries, place, rows) else {
-            disturbed.accounts.extend(rows.iter().filter(|_| !is_kept).filter_map(Changed::accounts).flatten());
+            disturbed.accounts.extend(rows.iter().filter(|_| !is_kept).filter_map(ChangeContent::accounts).flatten());
             continue;
         };
         let transaction = &request.transaction;
         for row in rows {
-            let Changed::Posted(Posting { transfer, sides, .. }) = row else { continue };
+            let ChangeContent::Posted(Posting { transfer, sides, .. }) = row else { continue };
             let (account, side) = if *sides == Sides::Debit { (transfer.debit, 0) } else { (transfer.credit, 1) };
             totals.entry(account).or_default()[side] += transfer.amount;
         }

@@ -12,8 +12,8 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::wire::codec::to_vec;
 
 use super::{Bookkeeper, OWNER, STRANGER, TENANT, rights};
-use crate::checkers::Class;
-use crate::coverage::Kind;
+use crate::checkers::ViolationClass;
+use crate::coverage::CoverageKind;
 use crate::draw::pick;
 use crate::world::clients::follower::DEADLINE;
 use crate::world::cluster::Cluster;
@@ -63,8 +63,8 @@ pub(crate) fn on_response(ctx: &mut Context<'_>, bookkeeper: &mut Bookkeeper, co
     };
     let is_wrong = if is_allowed { response.has_denial() } else { is_served };
     if is_wrong {
-        ctx.fail("grants", Class::Safety, format!("{text}, is answered {response:?}"));
+        ctx.fail("grants", ViolationClass::Safety, format!("{text}, is answered {response:?}"));
     } else if response.has_denial() {
-        ctx.count(Kind::Books, "stranger denied");
+        ctx.count(CoverageKind::Books, "stranger denied");
     }
 }

@@ -11,22 +11,22 @@ mod questions;
 
 use std::collections::BTreeMap;
 
-use drachma_payments::{EventBatch, Known, Ledgers, ListStep, Lister, Paging, TransactionFilter};
+use drachma_payments::{EventBatch, EventLookupResults, Ledgers, ListStep, Lister, Paging, TransactionFilter};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::message::changes::ChangesCall;
-use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::model::{ChangeFilter, UserRole};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::report::{self, ReportError, Reporter, SortedRequest, SumsRequest};
-use drachma_protocol::stream::{self, ChangeCursor, Reader, Window};
+use drachma_protocol::stream::{self, ChangeCursor, ChangeWindow, StreamReader};
 use drachma_protocol::time::{Date, Timestamp};
 
 use super::follower::{leader_call, stream_calls};
-use crate::checkers::Class;
+use crate::checkers::ViolationClass;
 use crate::clock::EPOCH;
-use crate::coverage::{Kind, READINGS};
+use crate::coverage::{CoverageKind, READINGS};
 use crate::draw::{exponential, pick};
-use crate::history::{BooksRecord, ListedPage, Reading};
+use crate::history::{BooksRead, BooksRecord, ListedPage};
 use crate::users::Rights;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::nodes::Nodes;
@@ -87,7 +87,7 @@ enum Machine {
     Report(Box<Reporter>, SumsRequest),
     Accounts(Box<Reporter>, SortedRequest),
     List(Box<List>),
-    Events(Box<Reader>),
+    Events(Box<StreamReader>),
     Period(Box<Period>),
 }
 
@@ -105,7 +105,7 @@ struct List {
 enum NextStep {
     Ask(Vec<(GroupId, Call)>),
     Begin,
-    Done(Reading),
+    Done(BooksRead),
     /// The closing with this index in the history has succeeded.
     Closed(usize),
     /// It has ended without anything to record.
@@ -172,8 +172,9 @@ impl Bookkeeper {
         } else {
             return None;
         };
-        let machine =
-            Machine::draw(ctx, nodes, rng, kind, user).map_err(|text| ctx.fail("cut", Class::Safety, text)).ok()?;
+        let machine = Machine::draw(ctx, nodes, rng, kind, user)
+            .map_err(|text| ctx.fail("cut", ViolationClass::Safety, text))
+            .ok()?;
         Some(Job::new(ctx, user, machine))
     }
 
@@ -208,7 +209,7 @@ impl Bookkeeper {
                 return None;
             }
             Err(text) => {
-                ctx.fail("cut", Class::Safety, text);
+                ctx.fail("cut", ViolationClass::Safety, text);
                 return None;
             }
         };
@@ -287,11 +288,11 @@ impl Bookkeeper {
         let Some(index) = job.asked.remove(&correlation) else { return };
         let (group, call, answer) = &mut job.calls[index];
         match response {
-            Response::Refused(refused) if matches!(refused.why, Why::Denied | Why::Malformed) => {
+            Response::Refused(refused) if matches!(refused.why, RefusalReason::Denied | RefusalReason::Malformed) => {
                 let text = format!("{call:?} of {:?} is refused: {:?}", rights(job.user), refused.why);
-                return ctx.fail("grants", Class::Safety, text);
+                return ctx.fail("grants", ViolationClass::Safety, text);
             }
-            Response::Refused(refused) if refused.why == Why::Moved => {
+            Response::Refused(refused) if refused.why == RefusalReason::Moved => {
                 job.asked.clear();
                 return job.calls.clear();
             }
@@ -308,7 +309,7 @@ impl Bookkeeper {
         let answers = job.calls.drain(..).filter_map(|(.., answer)| answer).collect();
         let Some(job) = self.advance(ctx, cluster, &mut rng, job, Some(answers)) else { return };
         // Watermarks are polled until they have advanced, so these calls wait for the next turn.
-        let is_mark = matches!(job.calls.first(), Some((_, Call::Changes(ChangesCall::Mark(_)), _)));
+        let is_mark = matches!(job.calls.first(), Some((_, Call::Changes(ChangesCall::Watermark(_)), _)));
         let is_due = !is_mark && (job.is_last || rng.chance(90));
         self.jobs[job_index] = Some(if is_due { self.ask(ctx, cluster, &mut rng, job) } else { job });
     }
@@ -329,7 +330,7 @@ impl List {
             let filter = self.filter.clone();
             let limit = self.limit;
             let pages = std::mem::take(&mut self.pages);
-            return Ok(NextStep::Done(Reading::Transactions { filter: Box::new(filter), limit, cut, pages }));
+            return Ok(NextStep::Done(BooksRead::Transactions { filter: Box::new(filter), limit, cut, pages }));
         }
         // The cursor contains the filter.
         let filter = if rng.chance(50) { self.filter.clone() } else { TransactionFilter::default() };
@@ -362,7 +363,7 @@ impl Machine {
             }
             _ => {
                 let since = Timestamp::from(questions::past_date(ctx, rng));
-                let mut reader = Reader::new(layout, since, ChangeFilter::LEDGER, 50_000);
+                let mut reader = StreamReader::new(layout, since, ChangeFilter::LEDGER, 50_000);
                 reader.stop_at(Some(Timestamp(since.0 + Timestamp::from(Date(2_000_000)).0)));
                 Machine::Events(Box::new(reader))
             }
@@ -423,23 +424,25 @@ impl Job {
                     None => reader.begin(&groups),
                 };
                 return Ok(match step {
-                    stream::Step::Ask(questions) => NextStep::Ask(stream_calls(questions)),
-                    stream::Step::Deliver(window) => {
+                    stream::ReaderStep::Ask(questions) => NextStep::Ask(stream_calls(questions)),
+                    stream::ReaderStep::Deliver(window) => {
                         NextStep::Done(events(cluster.nodes.cluster_id(), &window, self.user))
                     }
-                    stream::Step::Wait => NextStep::Done(events(cluster.nodes.cluster_id(), &reader.idle(), self.user)),
-                    stream::Step::Remap => NextStep::Begin,
+                    stream::ReaderStep::Wait => {
+                        NextStep::Done(events(cluster.nodes.cluster_id(), &reader.empty_window(), self.user))
+                    }
+                    stream::ReaderStep::Remap => NextStep::Begin,
                 });
             }
         };
         Ok(match (step, &self.machine) {
-            (Ok(report::Step::Ask(questions)), _) => report_calls(questions),
-            (Ok(report::Step::Remap), _) => NextStep::Begin,
-            (Ok(report::Step::Summed(sums)), Machine::Report(_, request)) => {
-                NextStep::Done(Reading::Report(request.clone(), sums))
+            (Ok(report::ReporterStep::Ask(questions)), _) => report_calls(questions),
+            (Ok(report::ReporterStep::Remap), _) => NextStep::Begin,
+            (Ok(report::ReporterStep::Summed(sums)), Machine::Report(_, request)) => {
+                NextStep::Done(BooksRead::Report(request.clone(), sums))
             }
-            (Ok(report::Step::Sorted(page)), Machine::Accounts(_, request)) => {
-                NextStep::Done(Reading::Accounts(request.clone(), page))
+            (Ok(report::ReporterStep::Sorted(page)), Machine::Accounts(_, request)) => {
+                NextStep::Done(BooksRead::Accounts(request.clone(), page))
             }
             (Err(ReportError::NoMemory(_)), _) if ctx.swarm.shape.lacks_memory > 0 => NextStep::Begin,
             (step, Machine::Report(_, request)) => return Err(format!("{request:?} ends with {step:?}")),
@@ -461,10 +464,10 @@ fn rights(user: u32) -> Rights {
     }
 }
 
-fn report_calls(questions: Vec<(GroupId, report::Question)>) -> NextStep {
+fn report_calls(questions: Vec<(GroupId, report::ReporterRequest)>) -> NextStep {
     let call = |question| match question {
-        report::Question::Replica(call) => Call::Report(call),
-        report::Question::Leader(question) => leader_call(question),
+        report::ReporterRequest::Replica(call) => Call::Report(call),
+        report::ReporterRequest::Leader(question) => leader_call(question),
     };
     NextStep::Ask(questions.into_iter().map(|(group, question)| (group, call(question))).collect())
 }
@@ -485,27 +488,27 @@ fn lister(
 }
 
 /// The events of a window. The lookups of names are left out, so accounts without a record appear as numbers.
-fn events(cluster: ClusterId, window: &Window, user: u32) -> Reading {
+fn events(cluster: ClusterId, window: &ChangeWindow, user: u32) -> BooksRead {
     let mut batch = EventBatch::new(rights(user).grant());
     let mut before = ChangeCursor::before(cluster, window.since);
     for rows in window.transactions() {
         batch.push(before, rows);
         before = ChangeCursor::after(cluster, &rows[0]);
     }
-    Reading::Events(window.since..window.until, batch.finish(&Known::default()))
+    BooksRead::Events(window.since..window.until, batch.finish(&EventLookupResults::default()))
 }
 
 /// Counts an answer, unless it is empty, and what is special about it.
-fn count(ctx: &mut Context<'_>, reading: &Reading) {
+fn count(ctx: &mut Context<'_>, reading: &BooksRead) {
     let (kind, is_empty, special) = match reading {
-        Reading::Report(_, sums) => (0, sums.lines.is_empty(), sums.is_complete.then_some("complete report")),
-        Reading::Accounts(_, page) => (1, page.accounts.is_empty(), None),
-        Reading::Transactions { pages, .. } => {
+        BooksRead::Report(_, sums) => (0, sums.lines.is_empty(), sums.is_complete.then_some("complete report")),
+        BooksRead::Accounts(_, page) => (1, page.accounts.is_empty(), None),
+        BooksRead::Transactions { pages, .. } => {
             let is_short = pages.iter().any(|page| page.rows.is_empty() && page.has_next);
             (2, pages.iter().all(|page| page.rows.is_empty()), is_short.then_some("empty page before the end"))
         }
-        Reading::Events(_, events) => (3, events.is_empty(), None),
-        Reading::Period { report, .. } => {
+        BooksRead::Events(_, events) => (3, events.is_empty(), None),
+        BooksRead::Period { report, .. } => {
             (0, report.lines.is_empty(), report.complete.then_some("report of a closed period"))
         }
     };
@@ -513,11 +516,11 @@ fn count(ctx: &mut Context<'_>, reading: &Reading) {
         return;
     }
     let is_restored = ctx.is_restored;
-    if !is_restored && ctx.coverage.count(Kind::Books, READINGS[kind]) == 0 {
-        ctx.count(Kind::BooksSeeds, READINGS[kind]);
+    if !is_restored && ctx.coverage.count(CoverageKind::Books, READINGS[kind]) == 0 {
+        ctx.count(CoverageKind::BooksSeeds, READINGS[kind]);
     }
     let names = [Some(READINGS[kind]), special, is_restored.then_some("read after a restore")];
     for name in names.into_iter().flatten() {
-        ctx.count(Kind::Books, name);
+        ctx.count(CoverageKind::Books, name);
     }
 }

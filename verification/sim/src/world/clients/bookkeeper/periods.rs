@@ -9,24 +9,25 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow::{Break, Continue};
 
 use drachma_payments::{
-    Closer, Code, Error, PeriodAnswer, PeriodMachine, PeriodQuestion, PeriodStep, ReportRequest, Reporting,
-    TotalsKeeper,
+    Code, Error, PeriodAnswer, PeriodCloser, PeriodMachine, PeriodQuestion, PeriodStep, ReportMachine, ReportRequest,
+    TotalsWriter,
 };
 use drachma_protocol::ids::{GroupId, TransferId};
 use drachma_protocol::message::client::{Call, QueryCall, ReadCall, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
-    AccountType, By, Chart, ChartLine, LedgerDefinition, Operation, Reply, Selector, Transaction, TransferResult,
+    AccountSelector, AccountType, Chart, ChartLine, GroupBy, LedgerDefinition, Operation, Reply, Transaction,
+    TransferResult,
 };
 use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::report::{self, ReportError, Reporter};
-use drachma_protocol::time::{Date, Dated};
+use drachma_protocol::time::{Date, DateBasis};
 use drachma_protocol::wire::codec::to_vec;
 
 use super::{Bookkeeper, Job, Machine, NextStep, OWNER, report_calls};
 use crate::clock::EPOCH;
 use crate::draw::{exponential, pick};
-use crate::history::{ClosingRecord, Reading};
+use crate::history::{BooksRead, ClosingRecord};
 use crate::shop::{self, LEDGER, ShopAlarm};
 use crate::world::clients;
 use crate::world::clients::follower::{DEADLINE, leader_call};
@@ -76,9 +77,9 @@ pub(crate) struct Period {
 enum TaskState {
     Send,
     /// With its index in the history.
-    Close(Closer, usize),
-    Keep(TotalsKeeper),
-    Report(Box<Reporting>, ReportRequest),
+    Close(PeriodCloser, usize),
+    Keep(TotalsWriter),
+    Report(Box<ReportMachine>, ReportRequest),
 }
 
 impl Bookkeeper {
@@ -163,9 +164,9 @@ impl Period {
                 None => return Ok(self.ask(ctx, shards, groups)),
             },
             (Some(responses), Some(reporter)) => match reporter.on_answers(responses) {
-                Ok(report::Step::Ask(questions)) => return Ok(report_calls(questions)),
-                Ok(report::Step::Summed(sums)) => PeriodAnswer::Sums(sums),
-                Ok(report::Step::Remap) => return Ok(NextStep::Begin),
+                Ok(report::ReporterStep::Ask(questions)) => return Ok(report_calls(questions)),
+                Ok(report::ReporterStep::Summed(sums)) => PeriodAnswer::Sums(sums),
+                Ok(report::ReporterStep::Remap) => return Ok(NextStep::Begin),
                 Err(ReportError::NoMemory(_)) if ctx.swarm.shape.lacks_memory > 0 => return Ok(NextStep::Begin),
                 other => return Err(format!("{:?} ends with {other:?}", self.question)),
             },
@@ -212,13 +213,13 @@ impl Period {
             PeriodQuestion::Remap => Vec::new(),
             PeriodQuestion::Sums(request) => {
                 let reporter = self.reporter.insert(Reporter::sums(map.layout.shards(), request.clone(), today(ctx)));
-                let report::Step::Ask(questions) = reporter.begin(groups) else {
+                let report::ReporterStep::Ask(questions) = reporter.begin(groups) else {
                     unreachable!("a report begins with questions")
                 };
                 return report_calls(questions);
             }
             PeriodQuestion::Transact(transaction) => {
-                let is_across = transaction.participants(map).are_several();
+                let is_across = transaction.participants(map).is_cross_group();
                 let kind = if is_across { CommandKind::TransactionAcross } else { CommandKind::Transaction };
                 let body = to_vec(transaction).into();
                 let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body };
@@ -283,7 +284,7 @@ impl Period {
                 Break(result) => result.map(|report| {
                     let request = request.clone();
                     let chart = self.chart.clone();
-                    NextStep::Done(Reading::Period { request, chart, report: Box::new(report) })
+                    NextStep::Done(BooksRead::Period { request, chart, report: Box::new(report) })
                 }),
             },
         };
@@ -298,7 +299,7 @@ fn today(ctx: &Context<'_>) -> Date {
 /// One of few charts, so that the totals which are kept for one are found again.
 fn chart(rng: &mut Rng) -> Chart {
     let line = |pattern: &&str| {
-        let selector = Selector { pattern: Some(pattern.parse().expect("a valid pattern")), code: None };
+        let selector = AccountSelector { pattern: Some(pattern.parse().expect("a valid pattern")), code: None };
         ChartLine { label: (*pattern).to_owned(), kind: AccountType::Asset, selector }
     };
     let patterns = pick::<&[&str]>(rng, &[&["till:bank", "till:*"], &["till:fees", "customer:*", "*"]]);
@@ -309,10 +310,10 @@ fn chart(rng: &mut Rng) -> Chart {
 fn request(ctx: &Context<'_>, rng: &mut Rng, until: Date) -> ReportRequest {
     let closings = &ctx.history.closings;
     let since = closings.iter().rev().map(|closing| closing.before).find(|before| *before <= until && rng.chance(40));
-    let all = ReportRequest::new(pick(rng, &[By::Chart, By::Chart, By::Code, By::Name(2)]));
+    let all = ReportRequest::new(pick(rng, &[GroupBy::Chart, GroupBy::Chart, GroupBy::Code, GroupBy::Name(2)]));
     let balances = rng.chance(70);
     let recompute = rng.chance(20);
-    ReportRequest { since, until: Some(until), dates: Dated::Effective, balances, recompute, ..all }
+    ReportRequest { since, until: Some(until), dates: DateBasis::Effective, balances, recompute, ..all }
 }
 
 fn first<M: PeriodMachine>(mut machine: M) -> (M, PeriodQuestion) {
@@ -332,17 +333,17 @@ fn begin(ctx: &mut Context<'_>, rng: &mut Rng, task: Task, is_slow: bool) -> Job
         Task::Chart => (TaskState::Send, PeriodQuestion::Transact(chart(rng).put(id, LEDGER))),
         Task::Close(before) => {
             let shards = ctx.swarm.shape.map.layout.shards();
-            let (closer, question) = first(Closer::new(shards, LEDGER, before, today(ctx), id));
+            let (closer, question) = first(PeriodCloser::new(shards, LEDGER, before, today(ctx), id));
             ctx.history.closings.push(ClosingRecord { before, invoked: ctx.now, closed: None });
             (TaskState::Close(closer, ctx.history.closings.len() - 1), question)
         }
         Task::Keep => {
-            let (keeper, question) = first(TotalsKeeper::new(LEDGER, id));
+            let (keeper, question) = first(TotalsWriter::new(LEDGER, id));
             (TaskState::Keep(keeper), question)
         }
         Task::Report(until) => {
             let request = request(ctx, rng, until);
-            let (reporting, question) = first(Reporting::new(ledger, request.clone()));
+            let (reporting, question) = first(ReportMachine::new(ledger, request.clone()));
             (TaskState::Report(Box::new(reporting), request), question)
         }
     };

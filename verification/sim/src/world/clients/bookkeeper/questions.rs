@@ -1,11 +1,11 @@
 //! Draws what the bookkeeper asks. Dates and texts come from real payments, so that filters match and periods end
 //! exactly at postings.
 
-use drachma_payments::{Amount, Kind, Ledger, LedgerRef, Outcomes, Receipt, TransactionFilter};
-use drachma_protocol::model::{By, Grouping, Pattern, Selector};
+use drachma_payments::{Amount, Ledger, LedgerRef, Outcomes, Receipt, ReceiptKind, TransactionFilter};
+use drachma_protocol::model::{AccountSelector, GroupBy, Grouping, Pattern};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::report::{SortedRequest, SumsRequest};
-use drachma_protocol::time::{Date, Dated};
+use drachma_protocol::time::{Date, DateBasis};
 use drachma_workload::hostile;
 
 use crate::client::names;
@@ -59,20 +59,20 @@ fn pattern(rng: &mut Rng) -> Pattern {
     pick(rng, &["*", "till:*", "till:b*", "*bank", "customer:*", "bank", "t*s", "1*"]).parse().expect("a valid pattern")
 }
 
-fn selector(rng: &mut Rng) -> Selector {
+fn selector(rng: &mut Rng) -> AccountSelector {
     let code = rng.chance(35).then(|| pick(rng, &[0, 1, names::CODE, shop::CODE]));
-    Selector { pattern: rng.chance(70).then(|| pattern(rng)), code }
+    AccountSelector { pattern: rng.chance(70).then(|| pattern(rng)), code }
 }
 
 /// A report. `today` is the bookkeeper's date.
 pub(crate) fn report(ctx: &Context<'_>, rng: &mut Rng, is_tenant: bool, today: Date) -> SumsRequest {
-    let by = pick(rng, &[By::Chart, By::Chart, By::Code, By::Name(1), By::Name(u8::MAX)]);
-    let lines = if by == By::Chart || rng.chance(10) { between(rng, 1, 4) } else { 0 };
+    let by = pick(rng, &[GroupBy::Chart, GroupBy::Chart, GroupBy::Code, GroupBy::Name(1), GroupBy::Name(u8::MAX)]);
+    let lines = if by == GroupBy::Chart || rng.chance(10) { between(rng, 1, 4) } else { 0 };
     let chart = (0..lines).map(|_| selector(rng)).collect();
-    let only = (lines > 0 && (by != By::Chart || rng.chance(10))).then(|| rng.below(lines + 1) as u8);
+    let only = (lines > 0 && (by != GroupBy::Chart || rng.chance(10))).then(|| rng.below(lines + 1) as u8);
     let grouping = Grouping { by, pattern: rng.chance(15).then(|| pattern(rng)), chart, only };
     let [since, until] = period(ctx, rng, today);
-    let dated = pick(rng, &[Dated::Posted, Dated::Effective]);
+    let dated = pick(rng, &[DateBasis::Posted, DateBasis::Effective]);
     SumsRequest { ledger: draw_ledger(ctx, rng, is_tenant), grouping, since, until, dated, balances: rng.chance(70) }
 }
 
@@ -104,8 +104,8 @@ pub(crate) fn filter(ctx: &Context<'_>, rng: &mut Rng, is_tenant: bool) -> Trans
     }
     let Some(receipt) = receipt(ctx, rng) else { return filter };
     let name = match &receipt.kind {
-        Kind::Capture(of) | Kind::Release(of) | Kind::Reversal(of) => of.as_str(),
-        Kind::Payment | Kind::Other => receipt.name.as_str(),
+        ReceiptKind::Capture(of) | ReceiptKind::Release(of) | ReceiptKind::Reversal(of) => of.as_str(),
+        ReceiptKind::Payment | ReceiptKind::Other => receipt.name.as_str(),
     };
     match rng.below(12) {
         0 => filter.text = Some(name.to_owned()),

@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::ledger::Ledger;
-use drachma_protocol::lsm::readable;
+use drachma_protocol::lsm::catch_holes;
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::model::{Account, Posted, Sides};
+use drachma_protocol::model::{Account, PostedTransfer, Sides};
 use drachma_protocol::role::{Event, Trace};
 
 use super::BitRot;
 use super::repair_checks::NAME;
-use crate::checkers::rows::{self, Stored};
-use crate::checkers::{Class, Verdict};
+use crate::checkers::rows::{self, StoredHistory};
+use crate::checkers::{Verdict, ViolationClass};
 use crate::disk::Crash;
-use crate::faults::{FaultPoint, Point};
+use crate::faults::{FaultPoint, TrapPoint};
 use crate::world::checks::{all_accounts, all_posted};
 use crate::world::cluster::Cluster;
 use crate::world::cluster::nodes::Nodes;
@@ -37,7 +37,7 @@ pub(crate) fn on_trace(ctx: &Context<'_>, cluster: &mut Cluster, bit_rot: &mut B
             cluster.traps.set(
                 &cluster.nodes,
                 Some(from.node),
-                Point::Before(FaultPoint::Snapshot),
+                TrapPoint::Before(FaultPoint::Snapshot),
                 0,
                 (Some(Crash::Kill), DOWNTIME),
             );
@@ -48,7 +48,7 @@ pub(crate) fn on_trace(ctx: &Context<'_>, cluster: &mut Cluster, bit_rot: &mut B
 /// A node has started. Reading finds damage, so in half of the starts that is left to the node.
 pub(crate) fn on_start(nodes: &Nodes, bit_rot: &mut BitRot, node: usize) {
     let host = &nodes[node];
-    if host.disk.was_wounded() && bit_rot.rng.chance(50) {
+    if host.disk.has_had_faults() && bit_rot.rng.chance(50) {
         bit_rot.audits.extend(host.ledgers().map(|(group, _)| Address {
             node: host.id,
             group,
@@ -67,30 +67,34 @@ pub(crate) fn after_step(ctx: &mut Context<'_>, nodes: &Nodes, bit_rot: &mut Bit
     }
     let ledger = hosted.role.ledger().filter(|ledger| !ledger.is_busy() && due.remove(&hosted.address));
     if let Some(Err(text)) = ledger.map(check_history) {
-        ctx.fail(NAME, Class::Safety, format!("{group} on {id}: {text}"));
+        ctx.fail(NAME, ViolationClass::Safety, format!("{group} on {id}: {text}"));
     }
 }
 
 /// A read that meets a hole proves nothing. One that meets none must be complete.
 fn check_history(ledger: &Ledger) -> Verdict {
-    let (Ok(posted), accounts) = (readable(|| all_posted(ledger).0), all_accounts(ledger)) else { return Ok(()) };
+    let (Ok(posted), accounts) = (catch_holes(|| all_posted(ledger).0), all_accounts(ledger)) else { return Ok(()) };
     // The opening balances have no postings.
     check_debits(accounts.iter().filter(|account| !ledger.view().map().layout.is_reserved(account.id)), &posted)?;
-    readable(|| check_outcomes(ledger, &posted)).unwrap_or(Ok(()))?;
+    catch_holes(|| check_outcomes(ledger, &posted)).unwrap_or(Ok(()))?;
     // Accounts that are on their way have no statements.
     let has_moves = !ledger.view().departures().is_empty() || !ledger.view().arrivals().is_empty();
-    let stored = if has_moves { None } else { readable(|| Stored::of(ledger, &accounts, &posted)).ok().flatten() };
-    stored.iter().flat_map(|stored| &stored.statements).try_for_each(|statement| rows::statement(statement, &posted))
+    let stored =
+        if has_moves { None } else { catch_holes(|| StoredHistory::of(ledger, &accounts, &posted)).ok().flatten() };
+    stored
+        .iter()
+        .flat_map(|stored| &stored.statements)
+        .try_for_each(|statement| rows::check_statement(statement, &posted))
 }
 
-fn debits(posted: &[Posted]) -> impl Iterator<Item = &Posted> {
+fn debits(posted: &[PostedTransfer]) -> impl Iterator<Item = &PostedTransfer> {
     posted.iter().filter(|row| row.sides != Sides::Credit)
 }
 
 /// Checks that no posting is missing that counts in this state.
-fn check_debits<'a>(mut accounts: impl Iterator<Item = &'a Account>, posted: &[Posted]) -> Verdict {
+fn check_debits<'a>(mut accounts: impl Iterator<Item = &'a Account>, posted: &[PostedTransfer]) -> Verdict {
     let mut sums: BTreeMap<AccountId, u128> = BTreeMap::new();
-    for Posted { transfer, .. } in debits(posted) {
+    for PostedTransfer { transfer, .. } in debits(posted) {
         let sum = sums.entry(transfer.debit).or_default();
         *sum = sum.wrapping_add(transfer.amount);
     }
@@ -100,7 +104,7 @@ fn check_debits<'a>(mut accounts: impl Iterator<Item = &'a Account>, posted: &[P
 }
 
 /// Checks that a retry of each transfer would find its outcome.
-fn check_outcomes(ledger: &Ledger, posted: &[Posted]) -> Verdict {
+fn check_outcomes(ledger: &Ledger, posted: &[PostedTransfer]) -> Verdict {
     let mut ids = debits(posted).filter(|row| row.transaction.is_none()).map(|row| TxnId::from(&row.transfer));
     let unknown = ids.find(|txn| ledger.view().outcome(*txn).is_none());
     unknown.map_or(Ok(()), |txn| Err(format!("{txn} is posted, and has no outcome")))

@@ -10,11 +10,11 @@
 use std::ops::Range;
 
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
-use drachma_protocol::ledger::snapshot::Log;
-use drachma_protocol::wal::segment::HEADER;
+use drachma_protocol::ledger::snapshot::HistoryLog;
+use drachma_protocol::wal::segment::SEGMENT_HEADER_BYTES;
 
 use crate::disk::device::File;
-use crate::disk::wounds::{Change, Loss, Risk, Spot, Wound};
+use crate::disk::faults::{DiskFault, FaultEffect, FaultTarget, PossibleLoss, VoteRisk};
 use crate::node::Node;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::Membership;
@@ -26,7 +26,7 @@ use crate::world::faults::damage;
 #[derive(Debug, Default)]
 struct MissingData {
     /// With the slot by which they existed.
-    rows: Vec<(Log, Range<u64>, Slot)>,
+    rows: Vec<(HistoryLog, Range<u64>, Slot)>,
     entries: Vec<Range<Slot>>,
     /// The slot of its snapshot, if that is lost.
     state: Option<Slot>,
@@ -36,14 +36,14 @@ impl MissingData {
     fn of(host: &Node, group: GroupId) -> MissingData {
         let mut lacks = MissingData::default();
         let start = host.disk.acknowledged(group).map_or(Slot(0), |state| state.start);
-        for (_, fault) in host.wounds() {
+        for (_, fault) in host.disk_faults() {
             match fault.loss {
-                Loss::Rows(of, log, rows, slot) if of == group => lacks.rows.push((log, rows, slot)),
-                Loss::Entries(all) => {
+                PossibleLoss::Rows(of, log, rows, slot) if of == group => lacks.rows.push((log, rows, slot)),
+                PossibleLoss::Entries(all) => {
                     let own = all.into_iter().filter(|(of, slots)| *of == group && slots.end > start);
                     lacks.entries.extend(own.map(|(_, slots)| slots.start.max(start)..slots.end));
                 }
-                Loss::State(of, slot) if of == group && slot >= start => lacks.state = Some(slot),
+                PossibleLoss::State(of, slot) if of == group && slot >= start => lacks.state = Some(slot),
                 _ => {}
             }
         }
@@ -55,7 +55,7 @@ impl MissingData {
         self.rows.is_empty() && self.entries.is_empty()
     }
 
-    fn spares_rows(&self, log: Log, rows: &Range<u64>) -> bool {
+    fn spares_rows(&self, log: HistoryLog, rows: &Range<u64>) -> bool {
         self.state.is_none() && !self.rows.iter().any(|(own, lost, _)| *own == log && overlap(lost, rows))
     }
 
@@ -69,25 +69,26 @@ fn overlap<T: Ord>(one: &Range<T>, other: &Range<T>) -> bool {
 }
 
 /// Whether a disk fault that was just added to a node is within the budget.
-pub(crate) fn allows(ctx: &Context<'_>, cluster: &Cluster, node: usize, fault: &Wound) -> bool {
+pub(crate) fn allows(ctx: &Context<'_>, cluster: &Cluster, node: usize, fault: &DiskFault) -> bool {
     let host = &cluster.nodes[node];
-    let faults = cluster.nodes[node].wounds();
-    let has = |wanted: &dyn Fn(&Wound) -> bool| faults.iter().any(|(_, other)| other.id != fault.id && wanted(other));
+    let faults = cluster.nodes[node].disk_faults();
+    let has =
+        |wanted: &dyn Fn(&DiskFault) -> bool| faults.iter().any(|(_, other)| other.id != fault.id && wanted(other));
     // Promises have no copy on other nodes, so the end of the log must not be in doubt while one is damaged.
     let keeps_promises = match fault.loss {
-        Loss::Promise => !is_doubtful(host) && !host.is_at_risk && !host.disk.device().may_tear(),
-        _ => fault.risk == Risk::None || !has(&|other| other.loss == Loss::Promise),
+        PossibleLoss::Promise => !is_doubtful(host) && !host.is_at_risk && !host.disk.device().may_tear(),
+        _ => fault.risk == VoteRisk::None || !has(&|other| other.loss == PossibleLoss::Promise),
     };
     let keeps_votes = match fault.risk {
-        Risk::None => true,
+        VoteRisk::None => true,
         // An election may then need every replica.
-        Risk::Doubt => !damage::has_damaged_group(cluster, node),
-        Risk::Loss => {
+        VoteRisk::Doubt => !damage::has_damaged_group(cluster, node),
+        VoteRisk::Loss => {
             !host.is_at_risk && damage::may_damage(ctx, cluster, node) && leaves_a_trace(host, fault, &faults)
         }
     };
     // The floor of such a node may be older than it seems.
-    let is_log = matches!(fault.loss, Loss::Entries(_));
+    let is_log = matches!(fault.loss, PossibleLoss::Entries(_));
     let keeps_copies = || {
         cluster
             .memberships
@@ -95,50 +96,50 @@ pub(crate) fn allows(ctx: &Context<'_>, cluster: &Cluster, node: usize, fault: &
             .filter(|membership| concerns(fault, membership.id()))
             .all(|membership| keeps_copies(ctx, cluster, membership, None))
     };
-    let keeps_node = fault.loss != Loss::Node && keeps_a_floor(host, &faults);
+    let keeps_node = fault.loss != PossibleLoss::Node && keeps_a_floor(host, &faults);
     keeps_node && !(is_log && host.is_at_risk) && keeps_promises && keeps_votes && keeps_copies()
 }
 
 /// A vote has two copies: the summary, and the bases at the beginning of the last segment. Without both, a log may have
 /// no record left.
-fn keeps_a_floor(host: &Node, faults: &[(Spot, Wound)]) -> bool {
-    let takes_bases = |(spot, fault): &(Spot, Wound)| {
-        matches!(spot, Spot::File(File::Segment(segment)) if host.disk.is_last(*segment))
-            && fault.change.range(usize::MAX).start <= HEADER as usize
+fn keeps_a_floor(host: &Node, faults: &[(FaultTarget, DiskFault)]) -> bool {
+    let takes_bases = |(spot, fault): &(FaultTarget, DiskFault)| {
+        matches!(spot, FaultTarget::File(File::Segment(segment)) if host.disk.is_last(*segment))
+            && fault.change.range(usize::MAX).start <= SEGMENT_HEADER_BYTES as usize
     };
-    !(faults.iter().any(|(spot, _)| *spot == Spot::File(File::Summary)) && faults.iter().any(takes_bases))
+    !(faults.iter().any(|(spot, _)| *spot == FaultTarget::File(File::Summary)) && faults.iter().any(takes_bases))
 }
 
 /// Writes after the last summary that vanish without a trace look like writes never made.
-fn leaves_a_trace(host: &Node, fault: &Wound, faults: &[(Spot, Wound)]) -> bool {
+fn leaves_a_trace(host: &Node, fault: &DiskFault, faults: &[(FaultTarget, DiskFault)]) -> bool {
     let Some((spot, _)) = faults.iter().find(|(_, other)| other.id == fault.id) else { return false };
     match (spot, &fault.change) {
-        (Spot::File(File::Segment(_)), Change::Bytes(at, bytes)) => {
+        (FaultTarget::File(File::Segment(_)), FaultEffect::Bytes(at, bytes)) => {
             let mut after = host.disk.written(*spot).into_iter().skip(at + bytes.len());
             bytes.last() != Some(&0) || after.any(|byte| byte != 0)
         }
         // An older summary makes older records the last ones.
-        (_, Change::Stale(_)) => !faults.iter().any(|(_, other)| matches!(other.loss, Loss::Entries(_))),
+        (_, FaultEffect::Stale(_)) => !faults.iter().any(|(_, other)| matches!(other.loss, PossibleLoss::Entries(_))),
         _ => true,
     }
 }
 
-fn concerns(fault: &Wound, group: GroupId) -> bool {
+fn concerns(fault: &DiskFault, group: GroupId) -> bool {
     match &fault.loss {
-        Loss::Rows(of, ..) | Loss::State(of, _) => *of == group,
-        Loss::Entries(all) => all.iter().any(|(of, _)| *of == group),
-        Loss::Nothing | Loss::Promise | Loss::Node => false,
+        PossibleLoss::Rows(of, ..) | PossibleLoss::State(of, _) => *of == group,
+        PossibleLoss::Entries(all) => all.iter().any(|(of, _)| *of == group),
+        PossibleLoss::Nothing | PossibleLoss::Promise | PossibleLoss::Node => false,
     }
 }
 
 /// Whether a node's replicas are in doubt, or may be after its next start.
 pub(crate) fn is_doubtful(host: &Node) -> bool {
-    host.disk.is_maybe_truncated() || host.wounds().iter().any(|(_, fault)| fault.risk > Risk::None)
+    host.disk.is_maybe_truncated() || host.disk_faults().iter().any(|(_, fault)| fault.risk > VoteRisk::None)
 }
 
 /// Whether a torn write could take the other copy of a promise.
 pub(crate) fn has_single_promise(host: &Node) -> bool {
-    host.wounds().iter().any(|(_, fault)| fault.loss == Loss::Promise)
+    host.disk_faults().iter().any(|(_, fault)| fault.loss == PossibleLoss::Promise)
 }
 
 /// Whether a replica of a group may need another one for a repair.
@@ -174,7 +175,7 @@ pub(crate) fn keeps_copies(ctx: &Context<'_>, cluster: &Cluster, group: &Members
         !holders.is_empty()
             && group.wanted().all(|set| set.iter().any(|node| holders.contains(node)) || is_exchange(&set))
     };
-    let has_rows = |(log, rows, slot): &(Log, Range<u64>, Slot)| {
+    let has_rows = |(log, rows, slot): &(HistoryLog, Range<u64>, Slot)| {
         // Without a link it needs the log to get them back, and perhaps earlier rows to apply it.
         let has = |host: &Node, lacks: &MissingData| {
             host.disk.links_rows(id, *log, rows.start) || lacks.is_empty() && chosen(host) >= *slot

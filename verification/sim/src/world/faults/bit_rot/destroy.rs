@@ -12,12 +12,12 @@ use drachma_protocol::rng::Rng;
 
 use super::targets::{self, Target};
 use super::{BitRot, budget, hosts, trace_fault};
-use crate::coverage::Kind;
+use crate::coverage::CoverageKind;
 use crate::disk::Crash;
 use crate::disk::device::File;
-use crate::disk::wounds::{Change, Loss, Risk, Spot, Wound};
+use crate::disk::faults::{DiskFault, FaultEffect, FaultTarget, PossibleLoss, VoteRisk};
 use crate::draw::{between, pick};
-use crate::faults::Place;
+use crate::faults::DamageSite;
 use crate::node::Node;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
@@ -30,7 +30,7 @@ use crate::world::faults::damage::{self, RESTART_DELAY};
 #[derive(Debug)]
 pub(crate) struct DestroyedUnit {
     pub(crate) group: GroupId,
-    pub(crate) place: Place,
+    pub(crate) place: DamageSite,
     /// A row or slot that is lost on all replicas; nothing for the snapshots.
     position: Option<u64>,
     /// The rows or slots that may be lost with it.
@@ -50,12 +50,13 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mu
     }
     let Some(destroyed) = &bit_rot.destroyed else { return };
     // A replica may still have had the unit in memory.
-    let is_open = |(node, id): &(usize, u64)| cluster.nodes[*node].wounds().iter().any(|(_, fault)| fault.id == *id);
+    let is_open =
+        |(node, id): &(usize, u64)| cluster.nodes[*node].disk_faults().iter().any(|(_, fault)| fault.id == *id);
     let is_named = ctx.healed
         && is_reported_lost(&cluster.nodes, destroyed)
         && unreplaced_snapshot(&cluster.nodes, destroyed).is_none();
     if is_named || !destroyed.faults.iter().all(is_open) {
-        ctx.count(Kind::Decay, if is_named { "loss reported" } else { "saved from memory" });
+        ctx.count(CoverageKind::BitRot, if is_named { "loss reported" } else { "saved from memory" });
         restore_unit(ctx, cluster, bit_rot);
     } else if ctx.healed && is_hidden(cluster, destroyed) && unreplaced_snapshot(&cluster.nodes, destroyed).is_none() {
         restore_unit(ctx, cluster, bit_rot);
@@ -64,13 +65,13 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mu
 
 fn destroy(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot, rng: &mut Rng) {
     let Some(group) = draw_whole_group(cluster, rng) else { return };
-    let place = pick(rng, &[Place::Rows, Place::Rows, Place::Log, Place::Snapshots]);
-    if !ctx.swarm.decay.places.contains(&place) {
+    let place = pick(rng, &[DamageSite::Rows, DamageSite::Rows, DamageSite::Log, DamageSite::Snapshots]);
+    if !ctx.swarm.bit_rot.sites.contains(&place) {
         return;
     }
     let found = match place {
-        Place::Rows => draw_page(&cluster.nodes, group, rng).map(|(position, flips)| (Some(position), flips)),
-        Place::Log => draw_entry(cluster, group, rng).map(|(slot, flips)| (Some(slot.0), flips)),
+        DamageSite::Rows => draw_page(&cluster.nodes, group, rng).map(|(position, flips)| (Some(position), flips)),
+        DamageSite::Log => draw_entry(cluster, group, rng).map(|(slot, flips)| (Some(slot.0), flips)),
         _ => all_snapshots(&cluster.nodes, group).map(|flips| (None, flips)),
     };
     let Some((position, flips)) = found else { return };
@@ -82,9 +83,9 @@ fn destroy(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot, r
     ctx.record(b"destroy", || TraceEvent::World("FAULT", format!("{destroyed:?}")));
     bit_rot.destroys_at = None;
     bit_rot.destroyed = Some(destroyed);
-    ctx.count(Kind::Decay, "seeds with a destroyed unit");
+    ctx.count(CoverageKind::BitRot, "seeds with a destroyed unit");
     // A running replica has its state in memory.
-    if place != Place::Rows {
+    if place != DamageSite::Rows {
         for node in hosts(&cluster.nodes, group) {
             cluster.crash(ctx, node, Crash::Kill, RESTART_DELAY);
         }
@@ -109,18 +110,18 @@ pub(crate) fn flip(
     group: GroupId,
     flips: &Flips,
     end: u64,
-) -> Option<Vec<(usize, Wound)>> {
+) -> Option<Vec<(usize, DiskFault)>> {
     let mut faults = Vec::new();
     for (node, target, at) in flips {
-        let change = Change::Bytes(*at, vec![!cluster.nodes[*node].disk.written(target.spot)[*at]]);
+        let change = FaultEffect::Bytes(*at, vec![!cluster.nodes[*node].disk.written(target.spot)[*at]]);
         faults.push((*node, bit_rot.add_fault(&mut cluster.nodes, *node, target, change)));
     }
     let is_spared = |other: &Membership| other.id() == group || budget::keeps_copies(ctx, cluster, other, None);
     let is_too_deep =
-        |fault: &Wound| fault.risk > Risk::None || extent(fault, group).is_some_and(|lost| lost.end > end);
+        |fault: &DiskFault| fault.risk > VoteRisk::None || extent(fault, group).is_some_and(|lost| lost.end > end);
     if faults.iter().any(|(_, fault)| is_too_deep(fault)) || !cluster.memberships.open().all(is_spared) {
         for (node, fault) in faults {
-            cluster.nodes[node].disk.undo(fault.id);
+            cluster.nodes[node].disk.remove_fault(fault.id);
         }
         return None;
     }
@@ -131,12 +132,14 @@ pub(crate) fn flip(
 }
 
 /// The rows or slots of a group that a disk fault may take.
-fn extent(fault: &Wound, group: GroupId) -> Option<Range<u64>> {
+fn extent(fault: &DiskFault, group: GroupId) -> Option<Range<u64>> {
     match &fault.loss {
-        Loss::Rows(_, _, rows, _) => Some(rows.clone()),
-        Loss::Entries(all) => all.iter().find(|(of, _)| *of == group).map(|(_, slots)| slots.start.0..slots.end.0),
-        Loss::State(_, slot) => Some(0..slot.0),
-        Loss::Nothing | Loss::Promise | Loss::Node => None,
+        PossibleLoss::Rows(_, _, rows, _) => Some(rows.clone()),
+        PossibleLoss::Entries(all) => {
+            all.iter().find(|(of, _)| *of == group).map(|(_, slots)| slots.start.0..slots.end.0)
+        }
+        PossibleLoss::State(_, slot) => Some(0..slot.0),
+        PossibleLoss::Nothing | PossibleLoss::Promise | PossibleLoss::Node => None,
     }
 }
 
@@ -147,7 +150,7 @@ fn full_replicas(nodes: &Nodes, group: GroupId) -> impl Iterator<Item = (usize, 
 
 /// The first page of a batch that the snapshots of all full replicas link.
 fn draw_page(nodes: &Nodes, group: GroupId, rng: &mut Rng) -> Option<(u64, Flips)> {
-    let own = targets::find(full_replicas(nodes, group).next()?.1, group, Place::Rows);
+    let own = targets::find(full_replicas(nodes, group).next()?.1, group, DamageSite::Rows);
     let label = own.get(rng.below(own.len().max(1) as u64) as usize)?.label.as_ref()?;
     let log = label.log;
     let first = label.first?;
@@ -157,7 +160,7 @@ fn draw_page(nodes: &Nodes, group: GroupId, rng: &mut Rng) -> Option<(u64, Flips
             |target: &Target| target.label.as_ref().is_some_and(|label| (label.log, label.first) == (log, Some(first)));
         host.disk.links_rows(group, log, first).then_some(())?;
         flips.extend(
-            targets::find(host, group, Place::Rows).into_iter().filter(has_page).map(|target| (node, target, 0)),
+            targets::find(host, group, DamageSite::Rows).into_iter().filter(has_page).map(|target| (node, target, 0)),
         );
     }
     Some((first, flips))
@@ -180,7 +183,9 @@ pub(crate) fn copies(cluster: &Cluster, group: GroupId, slot: Slot, nodes: &[usi
     for &node in nodes {
         let host = &cluster.nodes[node];
         let before = flips.len();
-        for target in [Place::Log, Place::Tail].into_iter().flat_map(|place| targets::find(host, group, place)) {
+        for target in
+            [DamageSite::Log, DamageSite::Tail].into_iter().flat_map(|place| targets::find(host, group, place))
+        {
             let written = host.disk.written(target.spot);
             let find = |part: &Range<usize>| {
                 Some(part.start + written[part.clone()].windows(entry.len()).position(|bytes| bytes == entry)?)
@@ -198,7 +203,7 @@ fn all_snapshots(nodes: &Nodes, group: GroupId) -> Option<Flips> {
         |node: &usize| nodes[*node].disk.acknowledged(group).is_some_and(|state| state.start > Slot(0));
     let mut flips = hosts(nodes, group).iter().all(has_begun_later).then(Vec::new)?;
     for (node, host) in full_replicas(nodes, group) {
-        let targets = Some(targets::find(host, group, Place::Snapshots)).filter(|files| files.len() == 2)?;
+        let targets = Some(targets::find(host, group, DamageSite::Snapshots)).filter(|files| files.len() == 2)?;
         flips.extend(
             targets.into_iter().map(|target| (target.parts[1].start, target)).map(|(at, target)| (node, target, at)),
         );
@@ -213,8 +218,8 @@ fn all_snapshots(nodes: &Nodes, group: GroupId) -> Option<Flips> {
 pub(crate) fn covers(bit_rot: &BitRot, group: GroupId, hole: &Hole) -> bool {
     let is_within = |unit: &DestroyedUnit| {
         unit.position.is_none()
-            || unit.around.contains(&hole.start) && (unit.place == Place::Log || hole.end <= unit.around.end)
-            || unit.place == Place::Log && (hole.start..hole.end).contains(&unit.around.start)
+            || unit.around.contains(&hole.start) && (unit.place == DamageSite::Log || hole.end <= unit.around.end)
+            || unit.place == DamageSite::Log && (hole.start..hole.end).contains(&unit.around.start)
     };
     bit_rot.destroyed.as_ref().is_some_and(|unit| unit.group == group && is_within(unit))
 }
@@ -233,7 +238,7 @@ fn is_reported_lost(nodes: &Nodes, destroyed: &DestroyedUnit) -> bool {
 /// open hole is the right report. Nothing else is excused: the hole must be reported, and the answers until now and the
 /// recovery are checked as in any other run.
 fn is_hidden(cluster: &Cluster, destroyed: &DestroyedUnit) -> bool {
-    let (Place::Rows, Some(row), Some(group)) =
+    let (DamageSite::Rows, Some(row), Some(group)) =
         (destroyed.place, destroyed.position, cluster.memberships.get(destroyed.group))
     else {
         return false;
@@ -252,9 +257,10 @@ fn unreplaced_snapshot(nodes: &Nodes, destroyed: &DestroyedUnit) -> Option<NodeI
     let is_idle = |host: &Node| {
         host.ledgers().any(|(of, ledger)| of == group && !ledger.is_busy() && !ledger.files().holes().is_empty())
     };
-    let is_own = |spot: &Spot| matches!(spot, Spot::File(File::Snapshot(of, _) | File::Twin(of, _)) if *of == group);
-    let mut hosts = destroyed.faults.iter().map(|(node, _)| &nodes[*node]).filter(|_| destroyed.place == Place::Rows);
-    hosts.find(|host| is_idle(host) && host.wounds().iter().any(|(spot, _)| is_own(spot))).map(|host| host.id)
+    let is_own = |spot: &FaultTarget| matches!(spot, FaultTarget::File(File::Snapshot(of, _) | File::Mirror(of, _)) if *of == group);
+    let mut hosts =
+        destroyed.faults.iter().map(|(node, _)| &nodes[*node]).filter(|_| destroyed.place == DamageSite::Rows);
+    hosts.find(|host| is_idle(host) && host.disk_faults().iter().any(|(spot, _)| is_own(spot))).map(|host| host.id)
 }
 
 /// The destroyed unit, which no replica has reported yet.
@@ -272,7 +278,7 @@ fn restore_unit(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitR
     let Some(DestroyedUnit { group, faults, .. }) = bit_rot.destroyed.take() else { return };
     ctx.record(b"revive", || TraceEvent::World("MENDED", format!("the destroyed unit of {group}")));
     for (node, id) in faults {
-        cluster.nodes[node].disk.undo(id);
+        cluster.nodes[node].disk.remove_fault(id);
     }
     for node in hosts(&cluster.nodes, group) {
         cluster.crash(ctx, node, Crash::Kill, RESTART_DELAY);

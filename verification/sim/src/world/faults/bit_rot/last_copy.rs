@@ -5,8 +5,8 @@
 //! the others have it as chosen, they lose it and restart. The group must heal as from any other damage.
 
 use drachma_protocol::ids::GroupId;
-use drachma_protocol::wal::record::Recovered;
-use drachma_protocol::wal::store::Store;
+use drachma_protocol::wal::record::RecoveredLog;
+use drachma_protocol::wal::store::WalStore;
 
 use super::{BitRot, INSPECT_EVERY, between_commits, destroy, hosts};
 use crate::disk::Crash;
@@ -19,18 +19,18 @@ const DOWNTIME: u64 = 2 * INSPECT_EVERY + RESTART_DELAY;
 
 /// Stops a follower, or damages the logs of the peers of one that is down.
 pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot) {
-    if !ctx.swarm.decay.leaves_last_copy || ctx.healed || bit_rot.has_destroyed() {
+    if !ctx.swarm.bit_rot.leaves_last_copy || ctx.healed || bit_rot.has_destroyed() {
         return;
     }
     let rng = &mut bit_rot.rng.fork();
     let Some(group) = destroy::draw_whole_group(cluster, rng) else { return };
     let mut nodes = hosts(&cluster.nodes, group);
-    if nodes.len() < 3 || nodes.iter().any(|node| !cluster.nodes[*node].wounds().is_empty()) {
+    if nodes.len() < 3 || nodes.iter().any(|node| !cluster.nodes[*node].disk_faults().is_empty()) {
         return;
     }
     let may_hold = |node: &usize| {
         let host = &cluster.nodes[*node];
-        let has_entry = |state: &Recovered| !state.incarnation.is_witness() && !state.tail.is_empty();
+        let has_entry = |state: &RecoveredLog| !state.incarnation.is_witness() && !state.tail.is_empty();
         let is_follower = cluster.leaders.get(&group) != Some(&host.id) && cluster.admits(group, host.id);
         is_follower && host.disk.acknowledged(group).is_some_and(has_entry)
     };
@@ -59,7 +59,7 @@ fn damage_other_copies(
     let slot = held.chosen;
     let length = held.chosen.plus(held.tail.len());
     let ballot = held.accepted;
-    let has_chosen = |state: &Recovered| {
+    let has_chosen = |state: &RecoveredLog| {
         let is_same_leader =
             state.promise == ballot && state.leadership.is_some_and(|leadership| leadership.ballot == ballot);
         is_same_leader && (state.start..state.chosen).contains(&slot)
@@ -69,7 +69,7 @@ fn damage_other_copies(
     }
     // Damage after the summary would cost them their votes.
     for node in others {
-        between_commits(ctx, cluster, *node, |disk| disk.with_store(Store::write_summary));
+        between_commits(ctx, cluster, *node, |disk| disk.with_store(WalStore::write_summary));
     }
     let Some(flips) = destroy::copies(cluster, group, slot, others) else { return };
     if destroy::flip(ctx, cluster, bit_rot, group, &flips, length.0).is_some() {

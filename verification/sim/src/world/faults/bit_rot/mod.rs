@@ -22,13 +22,13 @@ use std::collections::BTreeMap;
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::store::Store;
+use drachma_protocol::wal::store::WalStore;
 
-use crate::coverage::Kind;
-use crate::disk::wounds::{Change, Risk, Wound};
-use crate::disk::{Crash, Disk, Refusal};
+use crate::coverage::CoverageKind;
+use crate::disk::faults::{DiskFault, FaultEffect, VoteRisk};
+use crate::disk::{Crash, Disk, DiskError};
 use crate::draw::{exponential, pick, shuffle};
-use crate::faults::{Manner, Place};
+use crate::faults::{DamageKind, DamageSite};
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::{Membership, Memberships};
@@ -86,17 +86,17 @@ impl BitRot {
     /// responded, too, because each may have the last copy. For rows, `destroy` checks the report of a group that still
     /// waits for one.
     pub(crate) fn needs_read_only(&self, group: GroupId) -> bool {
-        self.destroyed.as_ref().is_some_and(|unit| unit.group == group && unit.place != Place::Rows)
+        self.destroyed.as_ref().is_some_and(|unit| unit.group == group && unit.place != DamageSite::Rows)
     }
 
     /// Schedules the first round of damage, the scrubbers and the checks.
     pub(crate) fn begin(&mut self, ctx: &mut Context<'_>) {
         let swarm = ctx.swarm;
         let now = ctx.now;
-        let Some(gap) = swarm.decay.gap else { return };
+        let Some(gap) = swarm.bit_rot.gap else { return };
         let first = exponential(&mut self.rng, gap);
         let at = swarm.safety / 2 + self.rng.below(swarm.safety / 3 + 1);
-        self.destroys_at = swarm.decay.destroys.then_some(now + at);
+        self.destroys_at = swarm.bit_rot.destroys.then_some(now + at);
         ctx.schedule_in(first, Event::BitRot);
         ctx.schedule_in(scrubbers::TURN_EVERY, Event::Scrub);
         ctx.schedule_in(INSPECT_EVERY, Event::InspectDisks);
@@ -104,17 +104,17 @@ impl BitRot {
 
     /// Damages the files of a random group, on one of its nodes or on all.
     pub(crate) fn damage_group(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) {
-        let options = &ctx.swarm.decay;
+        let options = &ctx.swarm.bit_rot;
         let Some(gap) = options.gap.filter(|_| !ctx.healed) else { return };
         let rng = &mut self.rng.fork();
         ctx.schedule_in(1 + exponential(rng, gap), Event::BitRot);
         targets::label(&mut cluster.nodes, self);
         let group = draw_group(&cluster.memberships, rng);
         // The history and the log have most of the bytes, and most of the code.
-        let weight = |place: &Place| if matches!(place, Place::Rows | Place::Log) { 3 } else { 1 };
-        let places: Vec<_> = options.places.iter().flat_map(|place| vec![*place; weight(place)]).collect();
+        let weight = |place: &DamageSite| if matches!(place, DamageSite::Rows | DamageSite::Log) { 3 } else { 1 };
+        let places: Vec<_> = options.sites.iter().flat_map(|place| vec![*place; weight(place)]).collect();
         let place = pick(rng, &places);
-        let manners: Vec<_> = options.manners.iter().copied().collect();
+        let manners: Vec<_> = options.kinds.iter().copied().collect();
         let mut nodes = hosts(&cluster.nodes, group);
         shuffle(rng, &mut nodes);
         if rng.chance(30) {
@@ -143,16 +143,16 @@ impl BitRot {
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
         node: usize,
-        manner: Manner,
+        manner: DamageKind,
     ) -> bool {
-        let options = &ctx.swarm.decay;
+        let options = &ctx.swarm.bit_rot;
         let rng = &mut self.rng.fork();
         let groups: Vec<_> = cluster.nodes[node].disk.hosted().keys().copied().collect();
-        if groups.is_empty() || !options.manners.contains(&manner) {
+        if groups.is_empty() || !options.kinds.contains(&manner) {
             return false;
         }
         let group = pick(rng, &groups);
-        let place = pick(rng, &options.places.iter().copied().collect::<Vec<_>>());
+        let place = pick(rng, &options.sites.iter().copied().collect::<Vec<_>>());
         self.damage_file(ctx, cluster, (node, group), (place, manner), &mut TargetBias::Anywhere, rng)
     }
 
@@ -162,7 +162,7 @@ impl BitRot {
         ctx: &mut Context<'_>,
         cluster: &mut Cluster,
         (node, group): (usize, GroupId),
-        (place, manner): (Place, Manner),
+        (place, manner): (DamageSite, DamageKind),
         aim: &mut TargetBias,
         rng: &mut Rng,
     ) -> bool {
@@ -173,14 +173,17 @@ impl BitRot {
             let Some(change) = target.draw_change(&cluster.nodes[node], (manner, &targets), rng) else { continue };
             let fault = self.add_fault(&mut cluster.nodes, node, target, change);
             if !budget::allows(ctx, cluster, node, &fault) {
-                cluster.nodes[node].disk.undo(fault.id);
+                cluster.nodes[node].disk.remove_fault(fault.id);
                 continue;
             }
-            cluster.nodes[node].is_at_risk |= fault.risk == Risk::Loss;
+            cluster.nodes[node].is_at_risk |= fault.risk == VoteRisk::Loss;
             *aim = aim.after(target);
-            ctx.count(Kind::Decay, Place::ALL[place as usize].1);
-            ctx.count(Kind::Decay, Manner::ALL[manner as usize].1);
-            ctx.count(Kind::Decay, if cluster.nodes[node].is_up() { "while it runs" } else { "while it is stopped" });
+            ctx.count(CoverageKind::BitRot, DamageSite::ALL[place as usize].1);
+            ctx.count(CoverageKind::BitRot, DamageKind::ALL[manner as usize].1);
+            ctx.count(
+                CoverageKind::BitRot,
+                if cluster.nodes[node].is_up() { "while it runs" } else { "while it is stopped" },
+            );
             trace_fault(ctx, &cluster.nodes, node, target, &fault);
             return true;
         }
@@ -188,12 +191,12 @@ impl BitRot {
     }
 
     /// Adds a disk fault, whatever the budget says.
-    fn add_fault(&mut self, nodes: &mut Nodes, node: usize, target: &Target, change: Change) -> Wound {
+    fn add_fault(&mut self, nodes: &mut Nodes, node: usize, target: &Target, change: FaultEffect) -> DiskFault {
         let host = &mut nodes[node];
         self.faults += 1;
         let (loss, risk) = target.cost(host, &change);
-        let fault = Wound { id: self.faults, change, loss, risk, is_read: false };
-        host.disk.wound(target.spot, fault.clone());
+        let fault = DiskFault { id: self.faults, change, loss, risk, is_read: false };
+        host.disk.inject_fault(target.spot, fault.clone());
         fault
     }
 
@@ -202,11 +205,11 @@ impl BitRot {
         let is_hit = |group: &Membership| {
             let voters = group.voters();
             let nodes = cluster.nodes.iter();
-            2 * nodes.filter(|node| voters.contains(&node.id) && !node.wounds().is_empty()).count() > voters.len()
+            2 * nodes.filter(|node| voters.contains(&node.id) && !node.disk_faults().is_empty()).count() > voters.len()
         };
         if !self.has_hit_majority && cluster.memberships.open().any(is_hit) {
             self.has_hit_majority = true;
-            ctx.count(Kind::Decay, "seeds with a damaged majority");
+            ctx.count(CoverageKind::BitRot, "seeds with a damaged majority");
         }
     }
 }
@@ -220,7 +223,7 @@ pub(crate) fn inspect(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
     // Commits write most summaries. An idle log gets its last one here.
     for node in 0..cluster.nodes.len() {
         if runtime.bit_rot.rng.chance(30) {
-            between_commits(ctx, cluster, node, |disk| disk.with_store(Store::write_summary));
+            between_commits(ctx, cluster, node, |disk| disk.with_store(WalStore::write_summary));
         }
     }
     targets::label(&mut cluster.nodes, &mut runtime.bit_rot);
@@ -263,7 +266,7 @@ fn between_commits(
     ctx: &mut Context<'_>,
     cluster: &mut Cluster,
     node: usize,
-    call: impl FnOnce(&mut Disk) -> Result<(), Refusal>,
+    call: impl FnOnce(&mut Disk) -> Result<(), DiskError>,
 ) {
     let host = &mut cluster.nodes[node];
     let is_idle = host.is_up() && !host.paused && !host.syncing;
@@ -272,7 +275,7 @@ fn between_commits(
     }
 }
 
-fn trace_fault(ctx: &mut Context<'_>, nodes: &Nodes, node: usize, target: &Target, fault: &Wound) {
+fn trace_fault(ctx: &mut Context<'_>, nodes: &Nodes, node: usize, target: &Target, fault: &DiskFault) {
     let id = nodes[node].id;
     ctx.record(b"wound", || TraceEvent::Node(id, "is wounded", format!("{}: {fault}", target.spot)));
 }

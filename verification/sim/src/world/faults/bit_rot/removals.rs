@@ -8,7 +8,7 @@ use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::role::Input;
 
 use super::BitRot;
-use crate::checkers::Class;
+use crate::checkers::ViolationClass;
 use crate::draw::pick;
 use crate::world::cluster::Cluster;
 use crate::world::context::Context;
@@ -76,7 +76,7 @@ impl RemovalTrigger {
                     running().find(needs).zip(running().find(|follower| leaving.contains(&follower.node)))
                 {
                     let text = format!("{} removes {}, while {} has a hole", address.group, source.node, damaged.node);
-                    ctx.fail("members", Class::Safety, text);
+                    ctx.fail("members", ViolationClass::Safety, text);
                 }
             }
         }

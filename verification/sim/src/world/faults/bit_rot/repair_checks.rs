@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::lsm::readable;
+use drachma_protocol::lsm::catch_holes;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::damage::Hole;
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::role::Input;
 
 use super::{BitRot, destroy};
-use crate::checkers::{Class, Violation};
-use crate::coverage::Kind;
+use crate::checkers::{Violation, ViolationClass};
+use crate::coverage::CoverageKind;
 use crate::disk::device::File;
-use crate::disk::wounds::{Loss, Risk, Spot};
+use crate::disk::faults::{FaultTarget, PossibleLoss, VoteRisk};
 use crate::node::Node;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::Memberships;
@@ -31,10 +31,10 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
         read_unlinked(ctx, cluster, runtime, node);
     }
     if let Some(text) = false_alarm(cluster, &runtime.bit_rot) {
-        ctx.fail(NAME, Class::Safety, text);
+        ctx.fail(NAME, ViolationClass::Safety, text);
     }
     if let Some(text) = undetected_fault(ctx, &cluster.nodes, &mut runtime.bit_rot, passed) {
-        ctx.fail(NAME, Class::Liveness, text);
+        ctx.fail(NAME, ViolationClass::Liveness, text);
     }
 }
 
@@ -43,11 +43,11 @@ fn clear_risk(ctx: &mut Context<'_>, nodes: &mut Nodes, node: usize) {
     let host = &mut nodes[node];
     let is_whole = |host: &Node| {
         let is_synchronised = host.role_slots.iter().all(|hosted| hosted.role.may_vote()) && !host.disk.is_in_doubt();
-        is_synchronised && host.wounds().iter().all(|(_, fault)| fault.risk != Risk::Loss)
+        is_synchronised && host.disk_faults().iter().all(|(_, fault)| fault.risk != VoteRisk::Loss)
     };
     if host.is_at_risk && host.is_up() && is_whole(host) {
         host.is_at_risk = false;
-        ctx.count(Kind::Decay, "votes again");
+        ctx.count(CoverageKind::BitRot, "votes again");
     }
 }
 
@@ -58,8 +58,8 @@ fn read_unlinked(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Run
     if !ctx.healed || !host.is_up() {
         return;
     }
-    for (spot, _) in host.wounds() {
-        let Spot::History(file) = spot else { continue };
+    for (spot, _) in host.disk_faults() {
+        let FaultTarget::History(file) = spot else { continue };
         let label = host.disk.history().get(file).and_then(|file| file.content().label.clone());
         if let Some(label) = label.filter(|_| !host.disk.is_needed(spot)) {
             let replica = Address { node: host.id, group: label.group, role: RoleKind::Replica };
@@ -106,22 +106,23 @@ fn is_covered(memberships: &Memberships, group: GroupId) -> bool {
 fn undetected_fault(ctx: &Context<'_>, nodes: &Nodes, bit_rot: &mut BitRot, passed: u64) -> Option<String> {
     let before = std::mem::take(&mut bit_rot.unread);
     let mut unread = BTreeMap::new();
-    let limit = 2 * ctx.swarm.decay.scrub_every + 4 * passed;
+    let limit = 2 * ctx.swarm.bit_rot.scrub_every + 4 * passed;
     let mut late = None;
     for host in nodes.iter().filter(|host| host.is_up() && !host.paused && !host.damaged) {
         // A file is replaced as a whole, and a snapshot with its mirror. So its first disk fault is enough. That of a
         // segment is not listed if it looks like a torn write, but may hide the others from every read; then the log
         // must know of the damage.
-        let faults = host.wounds();
-        let is_read = |spot: Spot| faults.iter().any(|(other, fault)| fault.is_read && unit(*other) == unit(spot));
-        let is_found = |spot: Spot| is_read(spot) || host.disk.awaits_deletion(spot);
+        let faults = host.disk_faults();
+        let is_read =
+            |spot: FaultTarget| faults.iter().any(|(other, fault)| fault.is_read && unit(*other) == unit(spot));
+        let is_found = |spot: FaultTarget| is_read(spot) || host.disk.awaits_deletion(spot);
         // Only a snapshot names its history files, and a start that cannot read it drops them.
-        let is_unnamed = |spot: Spot| {
-            let Spot::History(file) = spot else { return false };
+        let is_unnamed = |spot: FaultTarget| {
+            let FaultTarget::History(file) = spot else { return false };
             let group = host.disk.history().get(file).and_then(|file| Some(file.content().label.as_ref()?.group));
-            faults.iter().any(|(_, fault)| matches!(fault.loss, Loss::State(of, _) if Some(of) == group))
+            faults.iter().any(|(_, fault)| matches!(fault.loss, PossibleLoss::State(of, _) if Some(of) == group))
         };
-        let is_due = |spot: Spot| !is_found(spot) && host.disk.is_needed(spot) && !is_unnamed(spot);
+        let is_due = |spot: FaultTarget| !is_found(spot) && host.disk.is_needed(spot) && !is_unnamed(spot);
         for (spot, fault) in
             faults.iter().filter(|(spot, fault)| is_due(*spot) && !host.disk.is_abandoned(*spot, fault))
         {
@@ -137,8 +138,12 @@ fn undetected_fault(ctx: &Context<'_>, nodes: &Nodes, bit_rot: &mut BitRot, pass
     late
 }
 
-fn unit(spot: Spot) -> Spot {
-    if let Spot::File(File::Twin(group, slot)) = spot { Spot::File(File::Snapshot(group, slot)) } else { spot }
+fn unit(spot: FaultTarget) -> FaultTarget {
+    if let FaultTarget::File(File::Mirror(group, slot)) = spot {
+        FaultTarget::File(File::Snapshot(group, slot))
+    } else {
+        spot
+    }
 }
 
 /// Whether a node cannot delete its segments. A witness keeps its entries while a full replica is away.
@@ -155,13 +160,15 @@ pub(crate) fn pending_work(ctx: &Context<'_>, cluster: &Cluster, bit_rot: &BitRo
     let is_healed = |host: &&Node| cluster.healthy.contains(&host.id) && cluster.includes(host.id);
     let unclean = |host: &Node| {
         let keeps_log = keeps_log(cluster, host);
-        let is_due = |spot: &Spot| match spot {
+        let is_due = |spot: &FaultTarget| match spot {
             // The checkers of the end read the rows of all members.
-            Spot::History(_) => !host.damaged || cluster.healthy_replicas().any(|(other, ..)| other.id == host.id),
-            Spot::File(file) => !(host.damaged || keeps_log && matches!(file, File::Segment(_))),
+            FaultTarget::History(_) => {
+                !host.damaged || cluster.healthy_replicas().any(|(other, ..)| other.id == host.id)
+            }
+            FaultTarget::File(file) => !(host.damaged || keeps_log && matches!(file, File::Segment(_))),
         };
         if let Some((spot, fault)) =
-            host.wounds().iter().find(|(spot, fault)| is_due(spot) && !host.disk.is_abandoned(*spot, fault))
+            host.disk_faults().iter().find(|(spot, fault)| is_due(spot) && !host.disk.is_abandoned(*spot, fault))
         {
             return Some(format!("{} has not repaired {spot}: {fault}", host.id));
         }
@@ -175,7 +182,7 @@ pub(crate) fn pending_work(ctx: &Context<'_>, cluster: &Cluster, bit_rot: &BitRo
             host.disk.hosted().keys().map(|group| (group, host.damage(*group))).find(|(_, damage)| damage.open > 0)?;
         Some(format!("{group} on {} still reports damage: {damage:?}", host.id))
     };
-    ctx.swarm.decay.gap?;
+    ctx.swarm.bit_rot.gap?;
     destroy::pending_work(&cluster.nodes, bit_rot).or_else(|| cluster.nodes.iter().filter(is_healed).find_map(unclean))
 }
 
@@ -188,12 +195,12 @@ pub(crate) fn at_end(
     stuck: Option<&str>,
 ) -> Result<(), Violation> {
     if let Some(stuck) = stuck.filter(|_| pending_work(ctx, cluster, bit_rot).is_some()) {
-        return Err(Violation { checker: NAME, class: Class::Liveness, text: stuck.to_owned() });
+        return Err(Violation { checker: NAME, class: ViolationClass::Liveness, text: stuck.to_owned() });
     }
     for (host, ledger, group) in cluster.healthy_replicas() {
-        if !readable(|| ledger.files().add_up()).unwrap_or(false) {
+        if !catch_holes(|| ledger.files().verify_sums()).unwrap_or(false) {
             let text = format!("the rows of {group} on {} do not add up", host.id);
-            return Err(Violation { checker: NAME, class: Class::Safety, text });
+            return Err(Violation { checker: NAME, class: ViolationClass::Safety, text });
         }
     }
     Ok(())

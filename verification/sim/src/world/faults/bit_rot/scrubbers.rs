@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::role::Input;
-use drachma_protocol::scrub::{self, Cursor, DataFile, Finding, Scrubber};
+use drachma_protocol::scrub::{self, DataFile, ScrubCursor, ScrubFinding, Scrubber};
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wal::store::DamagedFile;
 
 use super::repair_checks::NAME;
-use crate::checkers::Class;
-use crate::coverage::Kind;
-use crate::disk::Refusal;
+use crate::checkers::ViolationClass;
+use crate::coverage::CoverageKind;
+use crate::disk::DiskError;
 use crate::trace_event::TraceEvent;
 use crate::world::cluster::Cluster;
 use crate::world::cluster::nodes::Nodes;
@@ -45,14 +45,14 @@ impl Scrubbers {
         self.unclean.get(&node)
     }
 
-    fn advance(&mut self, ctx: &Context<'_>, nodes: &mut Nodes, node: usize) -> Vec<Finding> {
+    fn advance(&mut self, ctx: &Context<'_>, nodes: &mut Nodes, node: usize) -> Vec<ScrubFinding> {
         let now = ctx.now;
-        let every = Span(ctx.swarm.decay.scrub_every);
+        let every = Span(ctx.swarm.bit_rot.scrub_every);
         let host = &mut nodes[node];
         let running = &mut self.running;
         running.retain(|of, process| *of != node || process.boot == host.boot);
         let Process { scrubber, .. } = running.entry(node).or_insert_with(|| {
-            let scrubber = Scrubber::new(every, Date(now), Cursor::from_bytes(&host.disk.device().cursor));
+            let scrubber = Scrubber::new(every, Date(now), ScrubCursor::from_bytes(&host.disk.device().cursor));
             Process { boot: host.boot, scrubber, for_log: Vec::new() }
         });
         let mut findings = Vec::new();
@@ -63,16 +63,20 @@ impl Scrubbers {
         findings
     }
 
-    fn report(&mut self, ctx: &mut Context<'_>, nodes: &mut Nodes, node: usize, finding: &Finding) {
+    fn report(&mut self, ctx: &mut Context<'_>, nodes: &mut Nodes, node: usize, finding: &ScrubFinding) {
         let id = nodes[node].id;
-        let text = format!("{:?}: {}", finding.file, finding.flaw);
-        ctx.count(Kind::Decay, "found by a scrubber");
+        let text = format!("{:?}: {}", finding.file, finding.corruption);
+        ctx.count(CoverageKind::BitRot, "found by a scrubber");
         ctx.record(b"scrub", || TraceEvent::Node(id, "scrubs", text.clone()));
         let host = &mut nodes[node];
         // A crash may leave the two files of a snapshot different.
         let may_differ = matches!(finding.file, DataFile::Snapshot(..)) && host.boot > 1;
-        if !(may_differ || host.damaged || host.rotten || host.disk.was_wounded()) {
-            return ctx.fail(NAME, Class::Safety, format!("the scrubber of {id} reports an intact file: {text}"));
+        if !(may_differ || host.damaged || host.has_latent_damage || host.disk.has_had_faults()) {
+            return ctx.fail(
+                NAME,
+                ViolationClass::Safety,
+                format!("the scrubber of {id} reports an intact file: {text}"),
+            );
         }
         let replica = |group| Address { node: id, group, role: RoleKind::Replica };
         match finding.file {
@@ -80,7 +84,7 @@ impl Scrubbers {
             DataFile::Snapshot(group, slot, _) => _ = host.put(replica(group), Input::SnapshotDamaged(slot)),
             DataFile::History(group, _, file) => _ = host.put(replica(group), Input::HistoryDamaged { file }),
             DataFile::Promise(_) | DataFile::Summary | DataFile::Segment(_) => {
-                self.running.entry(node).and_modify(|process| process.for_log.extend(finding.of_log()));
+                self.running.entry(node).and_modify(|process| process.for_log.extend(finding.as_log_damage()));
             }
         }
         self.unclean.insert(node, text);
@@ -90,12 +94,12 @@ impl Scrubbers {
     ///
     /// # Errors
     /// If its device fails.
-    pub(crate) fn report_to_log(&mut self, nodes: &mut Nodes, node: usize) -> Result<(), Refusal> {
+    pub(crate) fn report_to_log(&mut self, nodes: &mut Nodes, node: usize) -> Result<(), DiskError> {
         let host = &mut nodes[node];
         let process = self.running.get_mut(&node).filter(|process| process.boot == host.boot);
         for file in process.map(|process| std::mem::take(&mut process.for_log)).unwrap_or_default() {
             host.disk.report(file)?;
-            host.tell_log_damage();
+            host.report_log_damage();
         }
         Ok(())
     }
@@ -107,7 +111,9 @@ impl Scrubbers {
         let host = &mut nodes[node];
         let unclean = &mut self.unclean;
         // An abandoned disk fault stays for good, and the check must pass beside it.
-        if host.disk.was_wounded() && host.wounds().iter().any(|(spot, fault)| !host.disk.is_abandoned(*spot, fault)) {
+        if host.disk.has_had_faults()
+            && host.disk_faults().iter().any(|(spot, fault)| !host.disk.is_abandoned(*spot, fault))
+        {
             unclean.entry(node).or_insert_with(|| "it had a wound".to_owned());
         } else if ctx.healed && !host.damaged && unclean.remove(&node).is_some() {
             let report =

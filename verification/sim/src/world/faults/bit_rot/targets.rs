@@ -4,31 +4,31 @@ use std::ops::Range;
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::ledger::Ledger;
-use drachma_protocol::ledger::snapshot::{Log, file};
-use drachma_protocol::lsm::{FileLayout, Part};
+use drachma_protocol::ledger::snapshot::{HistoryLog, file};
+use drachma_protocol::lsm::{FileContent, FileLayout};
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wal::index::Position;
+use drachma_protocol::wal::index::RecordPosition;
 use drachma_protocol::wal::promise;
-use drachma_protocol::wal::segment::HEADER;
+use drachma_protocol::wal::segment::SEGMENT_HEADER_BYTES;
 
 use super::BitRot;
 use crate::disk::device::File;
-use crate::disk::rows::{Label, PAGE};
-use crate::disk::wounds::{Change, Loss, Risk, Spot, Wound, Wounds};
+use crate::disk::faults::{DiskFault, FaultEffect, FaultTarget, FileFaults, PossibleLoss, VoteRisk};
+use crate::disk::rows::{FileDescription, PAGE};
 use crate::draw::{between, pick, shuffle};
-use crate::faults::{Manner, Place};
+use crate::faults::{DamageKind, DamageSite};
 use crate::node::Node;
 use crate::world::cluster::nodes::Nodes;
 use crate::world::faults::damage::records;
 
-/// A file, or the part of it that belongs to a [`Place`].
+/// A file, or the part of it that belongs to a [`DamageSite`].
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
-    pub(crate) spot: Spot,
+    pub(crate) spot: FaultTarget,
     /// Its pages, chunks, records or slots, in order. There is at least one.
     pub(crate) parts: Vec<Range<usize>>,
     /// What it has, if it is a file of the history.
-    pub(crate) label: Option<Label>,
+    pub(crate) label: Option<FileDescription>,
 }
 
 /// Which targets a round of damage prefers.
@@ -38,7 +38,7 @@ pub(crate) enum TargetBias {
     /// Files that a repair or garbage collection has written, and the newest ones.
     Fresh,
     /// Rows at or beside those that it has hit on the node before.
-    Near(Log, u64),
+    Near(HistoryLog, u64),
 }
 
 impl TargetBias {
@@ -73,26 +73,25 @@ impl Target {
     pub(crate) fn draw_change(
         &self,
         host: &Node,
-        (manner, others): (Manner, &[Target]),
+        (manner, others): (DamageKind, &[Target]),
         rng: &mut Rng,
-    ) -> Option<Change> {
+    ) -> Option<FaultEffect> {
         let written = host.disk.written(self.spot);
         let part = self.parts[rng.below(self.parts.len() as u64) as usize].clone();
         let at = between(rng, part.start as u64, part.end as u64 - 1) as usize;
         // The files are tiny, so some blocks are, too.
         let size = pick(rng, &[16, 512, 4096]);
         let within = match self.spot {
-            Spot::File(File::Promise(_)) => part.clone(), // Nothing reads the bytes between its slots.
+            FaultTarget::File(File::Promise(_)) => part.clone(), // Nothing reads the bytes between its slots.
             _ => self.parts[0].start..self.parts.last()?.end,
         };
         let block = (at / size * size).max(within.start)..((at / size + 1) * size).min(within.end);
         // A process goes on writing to a segment that has lost its name or its end, which would be a lost disk.
-        let is_open =
-            matches!(self.spot, Spot::File(File::Segment(segment)) if host.is_up() && host.disk.is_last(segment));
+        let is_open = matches!(self.spot, FaultTarget::File(File::Segment(segment)) if host.is_up() && host.disk.is_last(segment));
         let change = match manner {
-            Manner::Flip => Change::Bytes(at, vec![written[at] ^ (1 << rng.below(8))]),
-            Manner::Zeros => Change::Bytes(block.start, vec![0; block.len()]),
-            Manner::Misdirected => {
+            DamageKind::Flip => FaultEffect::Bytes(at, vec![written[at] ^ (1 << rng.below(8))]),
+            DamageKind::Zeros => FaultEffect::Bytes(block.start, vec![0; block.len()]),
+            DamageKind::Misdirected => {
                 let other = &others[rng.below(others.len() as u64) as usize];
                 // Intact bytes at the beginning of a part are the most likely to pass.
                 let (from, to) = match rng.below(3) {
@@ -100,28 +99,31 @@ impl Target {
                     1 => (part.start, part.start..within.end.min(part.start + 4096)),
                     _ => (block.start, block),
                 };
-                Change::Bytes(to.start, host.disk.written(other.spot).into_iter().skip(from).take(to.len()).collect())
+                FaultEffect::Bytes(
+                    to.start,
+                    host.disk.written(other.spot).into_iter().skip(from).take(to.len()).collect(),
+                )
             }
-            Manner::LostWrite => match host.disk.previous(self.spot) {
-                Some(previous) => Change::Stale(previous.to_vec()),
-                None => Change::Bytes(part.start, vec![0; part.len()]),
+            DamageKind::LostWrite => match host.disk.previous(self.spot) {
+                Some(previous) => FaultEffect::Stale(previous.to_vec()),
+                None => FaultEffect::Bytes(part.start, vec![0; part.len()]),
             },
-            Manner::Truncated | Manner::Missing if is_open => return None,
-            Manner::Truncated => Change::Cut(if rng.chance(30) { part.start } else { at }),
-            Manner::Missing => Change::Missing,
-            Manner::ReadError => Change::Unreadable(block),
+            DamageKind::Truncated | DamageKind::Missing if is_open => return None,
+            DamageKind::Truncated => FaultEffect::Cut(if rng.chance(30) { part.start } else { at }),
+            DamageKind::Missing => FaultEffect::Missing,
+            DamageKind::ReadError => FaultEffect::Unreadable(block),
         };
         change.narrowed(&written)
     }
 
     /// What a change may cost its node.
-    pub(crate) fn cost(&self, host: &Node, change: &Change) -> (Loss, Risk) {
+    pub(crate) fn cost(&self, host: &Node, change: &FaultEffect) -> (PossibleLoss, VoteRisk) {
         let size = host.disk.written(self.spot).len();
         let range = change.range(size);
         let file = match (self.spot, &self.label) {
-            (Spot::File(file), _) => file,
-            (_, Some(label)) => return (self.rows(label, &range), Risk::None),
-            (_, None) => return (Loss::Nothing, Risk::None),
+            (FaultTarget::File(file), _) => file,
+            (_, Some(label)) => return (self.rows(label, &range), VoteRisk::None),
+            (_, None) => return (PossibleLoss::Nothing, VoteRisk::None),
         };
         match file {
             File::Segment(segment) => {
@@ -129,28 +131,34 @@ impl Target {
                 let used = records(&written).last().map_or(0, |(at, length)| at + length);
                 // Checksums of the first version have no seed, so no record after a damaged one is trusted.
                 let end = if written[12..14] == [0, 1] { used } else { range.end.min(used) };
-                let [from, until] = [range.start, end].map(|at| Position { segment, offset: at as u32 });
+                let [from, until] = [range.start, end].map(|at| RecordPosition { segment, offset: at as u32 });
                 let is_summarised = host.disk.summarised().is_some_and(|summary| until <= summary);
                 let (entries, is_at_end) = host.disk.entries_between(from, until);
-                let is_at_end = is_at_end || from.offset < HEADER && host.disk.is_last(segment);
-                let doubt = if is_at_end { Risk::Doubt } else { Risk::None };
-                (Loss::Entries(entries), if is_summarised { doubt } else { Risk::Loss })
+                let is_at_end = is_at_end || from.offset < SEGMENT_HEADER_BYTES && host.disk.is_last(segment);
+                let doubt = if is_at_end { VoteRisk::Doubt } else { VoteRisk::None };
+                (PossibleLoss::Entries(entries), if is_summarised { doubt } else { VoteRisk::Loss })
             }
-            File::Snapshot(group, slot) | File::Twin(group, slot) => {
-                let other =
-                    if matches!(file, File::Twin(..)) { File::Snapshot(group, slot) } else { File::Twin(group, slot) };
+            File::Snapshot(group, slot) | File::Mirror(group, slot) => {
+                let other = if matches!(file, File::Mirror(..)) {
+                    File::Snapshot(group, slot)
+                } else {
+                    File::Mirror(group, slot)
+                };
                 let hit = |range: &Range<usize>| self.hit(range).collect::<Vec<_>>();
                 let is_spared =
-                    |change: &Change| !self.hit(&change.range(size)).any(|part| hit(&range).contains(&part));
+                    |change: &FaultEffect| !self.hit(&change.range(size)).any(|part| hit(&range).contains(&part));
                 let is_covered = host.disk.is_copy(other, file, is_spared);
-                (if is_covered { Loss::Nothing } else { Loss::State(group, slot) }, Risk::None)
+                (if is_covered { PossibleLoss::Nothing } else { PossibleLoss::State(group, slot) }, VoteRisk::None)
             }
             File::Map(copy) | File::Identity(copy) => {
                 let other = if matches!(file, File::Map(_)) { File::Map(1 - copy) } else { File::Identity(1 - copy) };
-                (if host.disk.is_copy(other, file, |_| false) { Loss::Nothing } else { Loss::Node }, Risk::None)
+                (
+                    if host.disk.is_copy(other, file, |_| false) { PossibleLoss::Nothing } else { PossibleLoss::Node },
+                    VoteRisk::None,
+                )
             }
-            File::Promise(_) => (Loss::Promise, Risk::None),
-            _ => (Loss::Nothing, Risk::Loss),
+            File::Promise(_) => (PossibleLoss::Promise, VoteRisk::None),
+            _ => (PossibleLoss::Nothing, VoteRisk::Loss),
         }
     }
 
@@ -160,8 +168,8 @@ impl Target {
     }
 
     /// The rows in these bytes of a history file. Its last part is its index, which all pages need.
-    fn rows(&self, label: &Label, range: &Range<usize>) -> Loss {
-        let Some(first) = label.first else { return Loss::Nothing };
+    fn rows(&self, label: &FileDescription, range: &Range<usize>) -> PossibleLoss {
+        let Some(first) = label.first else { return PossibleLoss::Nothing };
         let hit: Vec<_> = self.hit(range).collect();
         let pages = label.ends.len();
         let chunk = pages.div_ceil(16);
@@ -170,7 +178,7 @@ impl Target {
             Some((from, last)) if *last < pages => (from / chunk * chunk, (last / chunk + 1) * chunk),
             _ => (0, pages),
         };
-        Loss::Rows(label.group, label.log, first + from as u64 * PAGE..first + until as u64 * PAGE, label.slot)
+        PossibleLoss::Rows(label.group, label.log, first + from as u64 * PAGE..first + until as u64 * PAGE, label.slot)
     }
 }
 
@@ -181,14 +189,17 @@ pub(crate) fn label(nodes: &mut Nodes, bit_rot: &mut BitRot) {
         for (number, loss) in kept {
             bit_rot.faults += 1;
             let id = bit_rot.faults;
-            let change = Change::Bytes(0, Vec::new());
-            host.disk.wound(Spot::History(number), Wound { id, change, loss, risk: Risk::None, is_read: true });
+            let change = FaultEffect::Bytes(0, Vec::new());
+            host.disk.inject_fault(
+                FaultTarget::History(number),
+                DiskFault { id, change, loss, risk: VoteRisk::None, is_read: true },
+            );
         }
     }
 }
 
 /// Returns the holes that repairs have kept in new files, because no peer had these pages. They count as disk faults.
-fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, Loss)> {
+fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, PossibleLoss)> {
     let files = host.disk.history();
     let slot = ledger.applied();
     let mut kept = Vec::new();
@@ -196,55 +207,56 @@ fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, Loss)>
     let mut labelled = Vec::new();
     for (log, FileLayout { part, number, rows, ends, .. }) in ledger.files().layout().into_iter().rev() {
         let Some(file) = files.get(number) else { continue };
-        let first = matches!(part, Part::Rows(_)).then_some(rows.start);
+        let first = matches!(part, FileContent::Rows(_)).then_some(rows.start);
         if file.content().label.is_some() {
             labelled.extend(first.map(|_| log));
         } else if !ends.is_empty() {
             let is_rewritten = first.is_some() && labelled.contains(&log);
-            file.content().label = Some(Label { group, log, first, ends, slot, is_rewritten });
+            file.content().label = Some(FileDescription { group, log, first, ends, slot, is_rewritten });
             let holes = ledger.files().holes().into_iter().filter(|(of, hole)| (*of, hole.part) == (log, part));
             let holes = holes.filter(|(_, hole)| !hole.rows.is_empty());
-            kept.extend(holes.map(|(_, hole)| (number, Loss::Rows(group, log, hole.rows, slot))));
+            kept.extend(holes.map(|(_, hole)| (number, PossibleLoss::Rows(group, log, hole.rows, slot))));
         }
     }
     kept
 }
 
 /// The targets of a place on a node. Until it has mirrors and a summary, only its history and snapshots can heal.
-pub(crate) fn find(host: &Node, group: GroupId, place: Place) -> Vec<Target> {
-    if matches!(place, Place::Rows | Place::Indexes) {
-        return history_targets(host, group, place == Place::Rows);
+pub(crate) fn find(host: &Node, group: GroupId, place: DamageSite) -> Vec<Target> {
+    if matches!(place, DamageSite::Rows | DamageSite::Indexes) {
+        return history_targets(host, group, place == DamageSite::Rows);
     }
     let device = host.disk.device();
     let summary = host.disk.summarised();
     let start = host.disk.acknowledged(group).map(|state| state.start);
     let target = |(file, _): (File, usize)| {
-        let bytes = device.durable(file).filter(|_| !device.wounds_of(file).is_some_and(Wounds::is_missing))?;
+        let bytes = device.durable(file).filter(|_| !device.faults_of(file).is_some_and(FileFaults::is_missing))?;
         let parts = match (place, file) {
-            (Place::Snapshots, File::Snapshot(of, slot) | File::Twin(of, slot))
+            (DamageSite::Snapshots, File::Snapshot(of, slot) | File::Mirror(of, slot))
                 if (of, Some(slot)) == (group, start) =>
             {
                 chunks(bytes)
             }
-            (Place::Log | Place::Tail, File::Segment(segment)) => {
+            (DamageSite::Log | DamageSite::Tail, File::Segment(segment)) => {
                 let summary = summary?;
                 let mut parts: Vec<_> = records(bytes).into_iter().map(|(at, n)| at..at + n).collect();
                 if !parts.is_empty() {
-                    parts.insert(0, 0..HEADER as usize);
+                    parts.insert(0, 0..SEGMENT_HEADER_BYTES as usize);
                 }
+                parts.retain(|part| {
+                    (RecordPosition { segment, offset: part.end as u32 } > summary) == (place == DamageSite::Tail)
+                });
                 parts
-                    .retain(|part| (Position { segment, offset: part.end as u32 } > summary) == (place == Place::Tail));
-                parts
             }
-            (Place::Promises, File::Promise(of)) if of == group && summary.is_some() => {
-                [0, promise::SECOND].map(|at| at..at + promise::SLOT).to_vec()
+            (DamageSite::Promises, File::Promise(of)) if of == group && summary.is_some() => {
+                [0, promise::SECOND_SLOT_OFFSET].map(|at| at..at + promise::SLOT_BYTES).to_vec()
             }
-            (Place::Summary, File::Summary) | (Place::Map, File::Map(_)) | (Place::Identity, File::Identity(_)) => {
-                Some(0..bytes.len()).into_iter().collect::<Vec<_>>()
-            }
+            (DamageSite::Summary, File::Summary)
+            | (DamageSite::Map, File::Map(_))
+            | (DamageSite::Identity, File::Identity(_)) => Some(0..bytes.len()).into_iter().collect::<Vec<_>>(),
             _ => return None,
         };
-        (!parts.is_empty()).then_some(Target { spot: Spot::File(file), parts, label: None })
+        (!parts.is_empty()).then_some(Target { spot: FaultTarget::File(file), parts, label: None })
     };
     device.files().into_iter().filter_map(target).collect()
 }
@@ -256,7 +268,7 @@ fn history_targets(host: &Node, group: GroupId, has_rows: bool) -> Vec<Target> {
         let ends: Vec<_> = [0].into_iter().chain(label.ends.iter().map(|end| *end as usize)).collect();
         let mut parts: Vec<_> = ends.windows(2).map(|pair| pair[0]..pair[1]).collect();
         parts.push(*ends.last()?..content.bytes.len());
-        Some(Target { spot: Spot::History(number), parts, label: Some(label) })
+        Some(Target { spot: FaultTarget::History(number), parts, label: Some(label) })
     });
     targets.collect()
 }
@@ -265,7 +277,7 @@ fn history_targets(host: &Node, group: GroupId, has_rows: bool) -> Vec<Target> {
 fn chunks(bytes: &[u8]) -> Vec<Range<usize>> {
     let next = |before: &Range<usize>| {
         let length = u32::from_be_bytes(*bytes.get(before.end + 4..)?.first_chunk()?);
-        Some(before.end..before.end + file::HEAD + length as usize)
+        Some(before.end..before.end + file::CHUNK_HEAD_BYTES + length as usize)
     };
-    std::iter::successors(Some(0..file::HEADER as usize), next).collect()
+    std::iter::successors(Some(0..file::HEADER_BYTES as usize), next).collect()
 }

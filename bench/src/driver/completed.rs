@@ -1,0 +1,89 @@
+//! Completed client operations and their results.
+
+use std::time::Duration;
+
+use drachma_workload::Observation;
+
+use super::WorkloadError;
+
+/// The kind of an operation.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum OperationKind {
+    /// Creates accounts.
+    Create,
+    /// A transfer, or a batch of them.
+    Transfer,
+    /// Reads an account.
+    Balance,
+    /// Reads several accounts at once.
+    Snapshot,
+    /// Reads keys and accounts at once.
+    Query,
+    /// A transaction.
+    Transaction,
+}
+
+impl OperationKind {
+    /// Its name in reports.
+    pub const fn word(self) -> &'static str {
+        match self {
+            OperationKind::Create => "create",
+            OperationKind::Transfer => "transfer",
+            OperationKind::Balance => "balance",
+            OperationKind::Snapshot => "snapshot",
+            OperationKind::Query => "query",
+            OperationKind::Transaction => "transaction",
+        }
+    }
+}
+
+/// Single operations by their result; a batch counts once per transfer.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct OutcomeCounts {
+    /// Committed.
+    pub committed: u64,
+    /// Rejected.
+    pub rejected: u64,
+    /// Rejected because their ids belong to others.
+    pub conflicts: u64,
+    /// Reads with a response.
+    pub read: u64,
+    /// Without a final response.
+    pub unknown: u64,
+    /// The number of retries.
+    pub retries: u64,
+}
+
+impl OutcomeCounts {
+    /// The number of operations.
+    pub fn all(&self) -> u64 {
+        self.committed + self.rejected + self.conflicts + self.read + self.unknown
+    }
+
+    /// Adds the counts of `other`.
+    pub fn add(&mut self, other: &OutcomeCounts) {
+        self.committed += other.committed;
+        self.rejected += other.rejected;
+        self.conflicts += other.conflicts;
+        self.read += other.read;
+        self.unknown += other.unknown;
+        self.retries += other.retries;
+    }
+}
+
+/// An operation of a client with its result.
+#[derive(Debug)]
+pub struct CompletedOperation {
+    /// Its kind.
+    pub kind: OperationKind,
+    /// The number of groups involved.
+    pub groups: usize,
+    /// Its latency.
+    pub latency: Duration,
+    /// Its results.
+    pub counts: OutcomeCounts,
+    /// The operation and its result, if it only concerned accounts.
+    pub observed: Option<Observation>,
+    /// Why its result is wrong, if it is.
+    pub violation: Option<WorkloadError>,
+}

@@ -1,0 +1,151 @@
+//! Sets up a workload, and reads its final data.
+
+use std::time::Duration;
+
+use drachma_client::{Client, Status};
+use drachma_protocol::ids::TransferId;
+use drachma_protocol::model::{
+    BATCH_LIMIT, CreateResult, Key, OPERATIONS_LIMIT, Operation, Reply, Scan, Transaction, Transfer,
+};
+use drachma_protocol::rng::Rng;
+use drachma_workload::spec::{FinalData, FinalReads, SetupStep};
+use tokio::task::{JoinError, JoinSet};
+
+use super::{WorkloadDriver, WorkloadError};
+
+/// Timeout for reads of the remaining data, when there are no more writes.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of setup transactions in parallel: they are independent of each other.
+const CONCURRENT_TRANSACTIONS: usize = 64;
+/// Number of setup batches in parallel. A single request for all transfers would reach its deadline.
+const CONCURRENT_BATCHES: usize = 4;
+
+impl WorkloadDriver {
+    /// Sets the workload up.
+    ///
+    /// # Errors
+    /// If that fails.
+    pub async fn set_up(&self, client: &Client, rng: &mut Rng) -> Result<(), WorkloadError> {
+        let mut transactions = Vec::new();
+        for opening in self.workload.setup(rng) {
+            match opening {
+                SetupStep::Accounts(accounts) => {
+                    for result in client.create_accounts(&accounts, None).await {
+                        if !matches!(result, Ok(CreateResult::Created | CreateResult::Exists)) {
+                            return Err(format!("the workload could not open an account: {result:?}"));
+                        }
+                    }
+                }
+                SetupStep::Transfers(transfers) => {
+                    let batches: Vec<Vec<Transfer>> = transfers.chunks(BATCH_LIMIT).map(<[Transfer]>::to_vec).collect();
+                    let run = |batch: Vec<Transfer>| {
+                        let client = client.clone();
+                        async move {
+                            let answers = client.transfers(&batch, None).await;
+                            answers.iter().try_for_each(|answer| committed(answer.status))
+                        }
+                    };
+                    run_concurrently(batches, CONCURRENT_BATCHES, run).await?;
+                }
+                SetupStep::Transaction(operations) => {
+                    let id = TransferId(rng.next_u128());
+                    transactions.push(Transaction::new(id, Vec::new(), operations));
+                }
+            }
+        }
+        let run = |transaction| {
+            let client = client.clone();
+            async move { committed(client.transact(&transaction, None).await.status) }
+        };
+        run_concurrently(transactions, CONCURRENT_TRANSACTIONS, run).await
+    }
+
+    /// Reads the remaining data after all writes have ended.
+    ///
+    /// # Errors
+    /// If there is no response, or an account is missing.
+    pub async fn read_final_state(&self, client: &Client) -> Result<FinalData, WorkloadError> {
+        let mut closing = FinalData::default();
+        match self.workload.final_reads() {
+            FinalReads::Accounts(ids) => {
+                let reads: Vec<Operation> = ids.iter().copied().map(Operation::Read).collect();
+                for reply in query(client, &reads).await? {
+                    if let Reply::Account(account) = reply {
+                        closing.accounts.insert(account.id, account);
+                    }
+                }
+                // A sum over the remaining accounts could still be right.
+                if let Some(missing) = ids.iter().find(|id| !closing.accounts.contains_key(id)) {
+                    return Err(format!("account {missing} of the workload does not exist at the end"));
+                }
+            }
+            FinalReads::Keys(keys) => {
+                let reads: Vec<Operation> = keys.iter().cloned().map(Operation::Get).collect();
+                for (key, reply) in keys.into_iter().zip(query(client, &reads).await?) {
+                    if let Reply::Value(Some(value)) = reply {
+                        closing.keys.insert(key, value);
+                    }
+                }
+            }
+            FinalReads::Parts(parts) => {
+                for part in parts {
+                    scan(client, part, &mut closing).await?;
+                }
+            }
+        }
+        Ok(closing)
+    }
+}
+
+/// Executes all jobs in any order, at most `at_once` at a time.
+async fn run_concurrently<T, F>(jobs: Vec<T>, at_once: usize, run: impl Fn(T) -> F) -> Result<(), WorkloadError>
+where
+    F: Future<Output = Result<(), WorkloadError>> + Send + 'static,
+{
+    let mut running: JoinSet<Result<(), WorkloadError>> = JoinSet::new();
+    for job in jobs {
+        if running.len() == at_once {
+            ended(running.join_next().await)?;
+        }
+        running.spawn(run(job));
+    }
+    while !running.is_empty() {
+        ended(running.join_next().await)?;
+    }
+    Ok(())
+}
+
+fn ended(job: Option<Result<Result<(), WorkloadError>, JoinError>>) -> Result<(), WorkloadError> {
+    job.map_or(Ok(()), |result| result.map_err(|error| error.to_string())?)
+}
+
+fn committed(status: Status) -> Result<(), WorkloadError> {
+    match status {
+        Status::Committed => Ok(()),
+        other => Err(format!("the workload could not begin: {other:?}")),
+    }
+}
+
+/// Reads all keys from one on, page by page.
+async fn scan(client: &Client, from: Key, closing: &mut FinalData) -> Result<(), WorkloadError> {
+    let mut next = Some(from);
+    while let Some(from) = next {
+        let scan = Operation::Scan(Scan { from, to: None, limit: 1000 });
+        let Some(Reply::Rows(page)) = query(client, &[scan]).await?.into_iter().next() else {
+            return Err("unexpected response to a scan".to_owned());
+        };
+        closing.keys.extend(page.rows);
+        next = page.next;
+    }
+    Ok(())
+}
+
+/// Reads any number of things. Nothing changes meanwhile, so they can be split over several requests.
+async fn query(client: &Client, reads: &[Operation]) -> Result<Vec<Reply>, WorkloadError> {
+    let mut replies = Vec::with_capacity(reads.len());
+    for reads in reads.chunks(OPERATIONS_LIMIT) {
+        let read = client.query(reads, Some(READ_TIMEOUT)).await;
+        replies.extend(read.map_err(|status| format!("the final read failed: {status:?}"))?);
+    }
+    Ok(replies)
+}

@@ -1,0 +1,153 @@
+//! Tests the leader's limits on client requests: at the limit, and one request beyond it.
+
+use bytes::Bytes;
+
+use super::testing::{NOTHING_APPLIED, TestGroup};
+use crate::ids::{AccountId, Epoch, NodeId};
+use crate::message::address::RoleKind;
+use crate::message::client::{Call, LeaderCall, ReadCall, RefusalReason, Response};
+use crate::message::command::{ClientCommand, CommandKind};
+use crate::message::level::PositionCall;
+use crate::message::local::ApplyProgress;
+use crate::message::operator::{
+    LeaderTransferCall, LeaderTransferResult, OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskResult,
+};
+use crate::model::{Grant, UserRole};
+use crate::time::Span;
+
+const N1: NodeId = NodeId(1);
+
+/// Checks that the leader accepts `limit` requests before its turn and refuses the next one, and that it has capacity
+/// again after the turn.
+fn assert_queue_limit(limit: usize, call: &Call) {
+    let mut group = TestGroup::new(1);
+    for line in ["quiet", "run 1000"] {
+        group.command(line);
+    }
+    for _ in 0..limit {
+        group.submit(N1, RoleKind::Leader, call.clone());
+    }
+    assert_eq!(group.answers(), [], "{limit} wait");
+    group.submit(N1, RoleKind::Leader, call.clone());
+    let answers = group.answers();
+    let [Response::Refused(refused)] = &answers[..] else { panic!("{answers:?}") };
+    assert_eq!(refused.why, RefusalReason::Overloaded);
+    assert!(refused.after > Span(0), "the refusal says when to retry");
+    group.command("run 1000");
+    assert_eq!(group.answers().len(), limit, "all accepted requests get a response");
+    group.submit(N1, RoleKind::Leader, call.clone());
+    assert_eq!(group.answers(), [], "there is room again");
+}
+
+#[test]
+fn questions_how_far_a_group_is_are_bounded() {
+    let everywhere = false;
+    let deadline = Span::from_millis(1_000);
+    let epoch = Epoch(1);
+    assert_queue_limit(65_536, &Call::Position(PositionCall { everywhere, deadline, epoch }));
+}
+
+#[test]
+fn a_user_leaves_half_of_each_queue_of_a_leader_to_the_others() {
+    let deadline = Span::from_millis(1_000);
+    let epoch = Epoch(1);
+    let [greedy, modest] =
+        ["greedy", "modest"].map(|user| Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap());
+    for (node, call) in [
+        (N1, Call::Position(PositionCall { everywhere: true, deadline, epoch })),
+        (N1, Call::Read(ReadCall { account: AccountId(1), deadline, epoch })),
+        (NodeId(2), Call::Leader(LeaderCall { silent: N1 })),
+    ] {
+        let mut group = TestGroup::new(3);
+        for line in ["quiet", "run 1000"] {
+            group.command(line);
+        }
+        for _ in 0..=32_768 {
+            group.submit_as(node, RoleKind::Leader, call.clone(), greedy.clone());
+        }
+        assert_eq!(group.answers().len(), 1, "{call:?}");
+        group.submit_as(node, RoleKind::Leader, call.clone(), modest.clone());
+        assert_eq!(group.answers(), [], "{call:?}");
+    }
+}
+
+#[test]
+fn commands_that_wait_for_a_place_in_the_log_are_bounded() {
+    // With their envelopes, 16 of these are just below 16 MiB.
+    let body = Bytes::from(vec![0xc1; 1024 * 1024 - 64]);
+    let kind = CommandKind::Transfers;
+    let deadline = Span::from_millis(1_000);
+    assert_queue_limit(
+        16,
+        &Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body }),
+    );
+}
+
+#[test]
+fn nothing_is_proposed_while_the_own_replica_has_enough_to_apply() {
+    let mut group = TestGroup::new(1);
+    for line in ["quiet", "run 1000"] {
+        group.command(line);
+    }
+    group.report_applied(N1, ApplyProgress { lags: true, ..NOTHING_APPLIED });
+    for line in ["transfer n1 1", "run 1000"] {
+        group.command(line);
+    }
+    assert_eq!(group.answers(), []);
+    group.report_applied(N1, NOTHING_APPLIED);
+    group.command("run 1000");
+    assert_eq!(group.answers().len(), 1);
+}
+
+#[test]
+fn large_entries_that_have_waited_leave_one_after_the_other() {
+    let mut group = TestGroup::new(1);
+    for line in ["quiet", "run 1000"] {
+        group.command(line);
+    }
+    let kind = CommandKind::Transfers;
+    let deadline = Span::from_millis(1_000);
+    let body = Bytes::from(vec![0xc1; 300 * 1024]);
+    let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
+    for _ in 0..6 {
+        group.submit(N1, RoleKind::Leader, Call::Command(command.clone()));
+    }
+    group.command("run 1000");
+    assert_eq!(group.answers().len(), 6);
+    assert!(group.most_proposed < 301 * 1024, "{} bytes in one step", group.most_proposed);
+}
+
+/// The response to the last of 65 operators who make the same request, which cannot complete yet.
+fn the_65th(group: &mut TestGroup, call: OperatorCall) -> OperatorAnswer {
+    for _ in 0..64 {
+        group.submit(N1, RoleKind::Leader, Call::Operator(call.clone()));
+    }
+    assert_eq!(group.answers(), []);
+    group.submit(N1, RoleKind::Leader, Call::Operator(call));
+    match &group.answers()[..] {
+        [Response::Operator(answer)] => answer.clone(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn waiting_requests_of_operators_are_bounded() {
+    let mut group = TestGroup::new(3);
+    for line in ["quiet", "run 1000"] {
+        group.command(line);
+    }
+    // Nothing is delivered, so no request completes.
+    let target = Some(NodeId(2));
+    let answer = the_65th(&mut group, OperatorCall::LeaderTransfer(LeaderTransferCall { target }));
+    assert!(
+        matches!(answer, OperatorAnswer::LeaderTransfer(done) if done.end == LeaderTransferResult::Busy),
+        "{answer:?}"
+    );
+
+    let mut group = TestGroup::new(3);
+    for line in ["quiet", "run 1000", "crash n3", "wipe n3", "start n3", "run 300"] {
+        group.command(line);
+    }
+    let answer = the_65th(&mut group, OperatorCall::ReplaceDisk(ReplaceDiskCall { node: NodeId(3) }));
+    assert!(matches!(answer, OperatorAnswer::ReplaceDisk(done) if done.end == ReplaceDiskResult::Busy), "{answer:?}");
+}

@@ -1,0 +1,37 @@
+//! Checks the recorded history for the report.
+
+use std::time::{Duration, Instant};
+
+use drachma_admin::count;
+use drachma_sim::verify;
+use drachma_sim::verify::clients::ClientHistory;
+
+use super::report::{CheckStatus, Verdict};
+
+/// Timeout of the check.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Checks a history, real or simulated.
+pub(super) fn check(recorded: &ClientHistory) -> Verdict {
+    let begun = Instant::now();
+    let (operations, keys, accounts) = recorded.size();
+    let (state, text) = match recorded.check(&|| begun.elapsed() > TIMEOUT) {
+        verify::Verdict::Good => {
+            let verb = if operations == 1 { "is" } else { "are" };
+            let subjects = format!("{} and {}", count(keys, "key"), count(accounts, "account"));
+            (CheckStatus::Pass, format!("{} on {subjects} {verb} linearizable", count(operations, "operation")))
+        }
+        verify::Verdict::Undecided { keys } => (
+            CheckStatus::Undecided,
+            format!("{} could not be checked within {} s", count(keys.len(), "key"), TIMEOUT.as_secs()),
+        ),
+        verify::Verdict::Unclear(reason) => (CheckStatus::Undecided, reason),
+        verify::Verdict::NothingRead => (CheckStatus::Undecided, crate::verify::NOTHING_READ.to_owned()),
+        verify::Verdict::Bad { about, part, .. } => {
+            let part: Vec<String> =
+                part.iter().map(|operation| format!("process {}: {}", operation.process, operation.what)).collect();
+            (CheckStatus::Fail, format!("not linearizable, operations on {about}: {}", part.join("; ")))
+        }
+    };
+    Verdict { checker: "history", state, text }
+}

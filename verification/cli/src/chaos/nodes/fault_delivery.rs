@@ -1,0 +1,85 @@
+//! Sends each node its frame faults, and retries until it confirms them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use drachma_client::Client;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::faults::FaultsCall;
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+use tokio::task::JoinSet;
+
+/// Timeout of a confirmation.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The faults requested from the nodes.
+pub(super) struct FaultDelivery {
+    client: Client,
+    /// The confirmed faults of each node. A node with an unconfirmed request may be in either state.
+    confirmed: BTreeMap<NodeId, Option<FaultsCall>>,
+    requests: JoinSet<(NodeId, u64, Option<FaultsCall>)>,
+    /// The number of the request whose confirmation is awaited.
+    awaited: BTreeMap<NodeId, u64>,
+    last_request: u64,
+    pub(super) has_confirmed_link_fault: bool,
+}
+
+impl FaultDelivery {
+    /// Nodes without faults: none has got a request since its start.
+    pub(super) fn new(client: Client) -> FaultDelivery {
+        FaultDelivery {
+            client,
+            confirmed: BTreeMap::new(),
+            requests: JoinSet::new(),
+            awaited: BTreeMap::new(),
+            last_request: 0,
+            has_confirmed_link_fault: false,
+        }
+    }
+
+    /// A node has a new process, which has got no request yet.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.awaited.remove(&node);
+        self.confirmed.remove(&node);
+    }
+
+    /// Requests these faults from a node, unless it has them.
+    pub(super) fn deliver(&mut self, node: NodeId, call: FaultsCall) {
+        let known = self.confirmed.entry(node).or_insert_with(|| Some(FaultsCall::default()));
+        if self.awaited.contains_key(&node) || known.as_ref() == Some(&call) {
+            return;
+        }
+        *known = None;
+        self.last_request += 1;
+        self.awaited.insert(node, self.last_request);
+        let client = self.client.clone();
+        let number = self.last_request;
+        self.requests.spawn(async move {
+            let answer =
+                client.operator(node, GroupId::NONE, OperatorCall::Faults(call.clone()), CONFIRMATION_TIMEOUT).await;
+            let is_confirmed = matches!(answer, Ok(OperatorAnswer::Faults(done)) if done.allowed);
+            (node, number, is_confirmed.then_some(call))
+        });
+    }
+
+    /// Processes the confirmations since the last call; returns the nodes that no longer have a trap.
+    pub(super) fn collect_confirmations(&mut self) -> Vec<NodeId> {
+        let mut free = Vec::new();
+        while let Some(Ok((node, number, done))) = self.requests.try_join_next() {
+            self.has_confirmed_link_fault |=
+                done.as_ref().is_some_and(|call| !call.links.is_empty() || call.requests_lost || call.answers_lost);
+            if self.awaited.get(&node) != Some(&number) {
+                continue; // It came from a process that has ended.
+            }
+            self.awaited.remove(&node);
+            free.extend(done.as_ref().filter(|call| call.trap.is_none()).map(|_| node));
+            self.confirmed.insert(node, done);
+        }
+        free
+    }
+
+    /// Whether a node is known to have no faults.
+    pub(super) fn is_fault_free(&self, node: NodeId) -> bool {
+        self.confirmed.get(&node).is_none_or(|confirmed| *confirmed == Some(FaultsCall::default()))
+    }
+}

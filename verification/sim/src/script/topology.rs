@@ -1,0 +1,111 @@
+//! The verbs that change members and groups.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{GroupId, NodeId, ReplicaId};
+use drachma_protocol::message::members::MembersCall;
+use drachma_protocol::model::REPLICAS_LIMIT;
+use drachma_protocol::placement::cluster::GroupFact;
+use drachma_protocol::rng::Rng;
+
+use super::{DirectorView, NodeSelector, Verb};
+use crate::draw::{pick, shuffle};
+use crate::faults::FaultAction;
+
+/// The number of voters of a new group, and the fewest that a group is left with.
+const VOTERS: usize = 3;
+
+/// The groups that a script has added, and its orders.
+pub(super) struct TopologyChanges {
+    last: GroupId,
+    /// Those that it has not begun to remove.
+    added: Vec<GroupId>,
+    /// The one that it has removed last.
+    removed: Option<GroupId>,
+    /// The version of the members in each group's last order. A second order for it would be refused.
+    ordered: BTreeMap<GroupId, ReplicaId>,
+}
+
+impl TopologyChanges {
+    /// For a cluster that begins with these groups.
+    pub(super) fn new(groups: impl Iterator<Item = GroupId>) -> TopologyChanges {
+        TopologyChanges {
+            last: groups.max().unwrap_or_default(),
+            added: Vec::new(),
+            removed: None,
+            ordered: BTreeMap::new(),
+        }
+    }
+
+    /// The action of a verb, with a description; `None` if it has to wait. `targets` are the nodes that `selector`
+    /// selects now.
+    pub(super) fn act(
+        &mut self,
+        verb: Verb,
+        (selector, targets): (&NodeSelector, &[NodeId]),
+        nodes: &[NodeId],
+        view: &DirectorView<'_>,
+        rng: &mut Rng,
+    ) -> Option<(String, FaultAction)> {
+        let mut nodes = nodes.to_vec();
+        shuffle(rng, &mut nodes);
+        nodes.sort_by_key(|node| !view.running.contains(node));
+        let is_open = |group: GroupId| view.groups.iter().any(|fact| fact.group == group);
+        match verb {
+            Verb::AddGroup => {
+                let founders = nodes.get(..VOTERS)?.to_vec();
+                self.last = GroupId(self.last.0.checked_add(1).filter(|id| GroupId(*id) != GroupId::NONE)?);
+                self.added.push(self.last);
+                let text = format!("{} on {}", self.last, list(&founders));
+                Some((text, FaultAction::AddGroup(GroupFact::bootstrap(self.last, founders, Vec::new()))))
+            }
+            Verb::RemoveGroup if self.removed.is_some_and(is_open) => None,
+            Verb::RemoveGroup => {
+                self.removed = Some(self.added.pop_if(|group| is_open(*group))?);
+                self.removed.map(|group| (group.to_string(), FaultAction::RemoveGroup(group)))
+            }
+            _ => {
+                let is_meant = |fact: &&GroupFact| match selector {
+                    NodeSelector::Group(group)
+                    | NodeSelector::Leader(Some(group))
+                    | NodeSelector::Follower(Some(group)) => fact.group == *group,
+                    _ => fact.voters.iter().any(|node| targets.contains(node)),
+                };
+                let is_settled =
+                    |fact: &&GroupFact| !fact.may_bootstrap() && fact.joining.is_empty() && fact.retired.is_empty();
+                let is_free = |fact: &&GroupFact| self.ordered.get(&fact.group) != Some(&fact.version);
+                let groups: Vec<&GroupFact> =
+                    view.groups.iter().filter(is_meant).filter(is_settled).filter(is_free).collect();
+                let fact = (!groups.is_empty()).then(|| pick(rng, &groups))?;
+                nodes.retain(|node| !fact.voters.contains(node));
+                let change = change(verb, fact, targets, &nodes)?;
+                self.ordered.insert(fact.group, fact.version);
+                Some(change)
+            }
+        }
+    }
+}
+
+/// A change of a group's voters that removes `targets` before others, and adds the first of the `free` nodes.
+fn change(verb: Verb, fact: &GroupFact, targets: &[NodeId], free: &[NodeId]) -> Option<(String, FaultAction)> {
+    let size = fact.voters.len();
+    let (remove, add) = match verb {
+        Verb::Replace => (1, 1),
+        Verb::Grow if size + 2 <= REPLICAS_LIMIT => (0, 2),
+        Verb::Shrink if size >= VOTERS + 2 => (2, 0),
+        Verb::Relocate => (size, size),
+        _ => return None,
+    };
+    let mut voters = fact.voters.clone();
+    voters.sort_by_key(|node| !targets.contains(node));
+    let remove = voters[..remove].to_vec();
+    let add = free.get(..add)?.to_vec();
+    let parts = [("out", &remove), ("in", &add)].into_iter().filter(|(_, nodes)| !nodes.is_empty());
+    let parts: Vec<String> = parts.map(|(word, nodes)| format!("{} {word}", list(nodes))).collect();
+    let call = MembersCall { after: fact.version, add, remove, even: size.is_multiple_of(2), ..MembersCall::default() };
+    Some((format!("{}: {}", fact.group, parts.join("; ")), FaultAction::ChangeMembers(fact.group, call)))
+}
+
+fn list(nodes: &[NodeId]) -> String {
+    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+}

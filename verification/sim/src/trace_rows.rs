@@ -1,0 +1,121 @@
+//! Events as rows of the trace viewer.
+
+use drachma_protocol::message::Message;
+use drachma_protocol::role::RoleSummary;
+use drachma_trace::{Description, Page, Row, RowKind};
+
+use crate::checkers::Violation;
+use crate::plan::Plan;
+use crate::trace_event::{Party, TraceEvent, TracedContent, TracedMessage};
+use crate::world::RunOutcome;
+
+/// The viewer's column for actions of the world.
+const WORLD: &str = "faults";
+
+impl TraceEvent<'_> {
+    /// Its row. Arrivals are shown with the row of their sending.
+    pub fn row(&self, at: u64) -> Row {
+        let row = |sort, column: &dyn ToString, name: &str| Row::new(at, sort, column.to_string(), name);
+        match self {
+            TraceEvent::Sent(passing, _) => passing.row(at, RowKind::Sent),
+            TraceEvent::Lost(passing) => passing.row(at, RowKind::Lost),
+            TraceEvent::Local(passing) => passing.row(at, RowKind::LocalMessage),
+            TraceEvent::Arrived(TracedMessage { to, number, content, .. }) => {
+                Row { number: (*number).into(), ..row(RowKind::Arrived, to, content.kind()) }
+            }
+            TraceEvent::Persists(who, _, records) => {
+                let detail = format!("{records:?}");
+                Row {
+                    words: Description::of_records(records),
+                    detail,
+                    ..row(RowKind::Event, &Party::from(*who), "persists")
+                }
+            }
+            TraceEvent::Role(who, event) => {
+                Row { words: Description::new(event.detail()), ..row(RowKind::Event, &Party::from(*who), event.name()) }
+            }
+            TraceEvent::Timer(who) => row(RowKind::Event, &Party::from(*who), "timer"),
+            TraceEvent::Broken(number, _, to, label) => {
+                let row = row(RowKind::Lost, &Party::from(*to), "lost");
+                Row { number: (*number).into(), words: Description::new(label), ..row }
+            }
+            TraceEvent::Node(node, label, detail) => {
+                let sort = match *label {
+                    "is down" => RowKind::Down,
+                    "starts" => RowKind::Up,
+                    "synced" | "writes a snapshot" | "reaches" | "has lost" => RowKind::Event,
+                    _ => RowKind::Fault,
+                };
+                Row { words: Description::new(detail), ..row(sort, node, label) }
+            }
+            TraceEvent::World(label, detail) => {
+                Row { words: Description::new(detail), ..row(RowKind::Fault, &WORLD, label) }
+            }
+        }
+    }
+}
+
+impl TracedMessage<'_> {
+    fn row(&self, at: u64, sort: RowKind) -> Row {
+        let TracedMessage { from, to, number, content } = self;
+        let (words, detail) = match content {
+            TracedContent::Message(message) => (Description::of_message(message), inner(message)),
+            TracedContent::Request(_, request) => (Description::of_request(request), format!("{:?}", request.call)),
+            TracedContent::Response(_, response) => (Description::of_response(response), format!("{response:?}")),
+        };
+        let request = match content {
+            TracedContent::Message(_) => String::new(),
+            TracedContent::Request(correlation, _) => format!("{from} {correlation:x}"),
+            TracedContent::Response(correlation, _) => format!("{to} {correlation:x}"),
+        };
+        let row = Row::new(at, sort, from, content.kind());
+        Row { to: to.to_string(), number: (*number).into(), words, detail, request, ..row }
+    }
+}
+
+/// The text of a message without its outer protocol variant.
+fn inner(message: &Message) -> String {
+    match message {
+        Message::Paxos(message) => format!("{message:?}"),
+        Message::Txn(message) => format!("{message:?}"),
+        Message::Local(message) => format!("{message:?}"),
+    }
+}
+
+/// The state of a role from now on.
+pub(crate) fn state(at: u64, who: Party, shown: &RoleSummary) -> Row {
+    let fields: Vec<String> = shown.iter().map(|(name, value)| format!("{name}\t{value}")).collect();
+    Row { detail: fields.join("\n\n"), ..Row::new(at, RowKind::State, who, "") }
+}
+
+/// A failed check.
+pub(crate) fn violation(at: u64, Violation { checker, class, text }: &Violation) -> Row {
+    Row { words: Description::new(text), ..Row::new(at, RowKind::Violated, "", format!("{checker} ({class})")) }
+}
+
+impl RunOutcome {
+    /// The viewer page of a run that has kept its rows ([`Keep::rows`](crate::trace::TraceRetention::rows)). The rows
+    /// move into the page.
+    pub fn page(&mut self, plan: &Plan) -> Page {
+        let verdict = match self.ending.violation() {
+            Some(Violation { checker, class, text }) => (format!("{checker} ({class})"), text.clone(), true),
+            None => (self.ending.to_string(), String::new(), false),
+        };
+        let note = format!(
+            "The trace is larger than --trace-limit allows: the first {} rows are left out, the last {} are here.",
+            self.left_out,
+            self.lines.len()
+        );
+        Page {
+            title: format!("seed {}", plan.seed),
+            facts: vec![
+                ("again", plan.to_string()),
+                ("events", self.events.to_string()),
+                ("simulated", format!("{:.3} s", self.length as f64 / 1e6)),
+            ],
+            verdict,
+            note: (self.left_out > 0).then_some(note),
+            rows: std::mem::take(&mut self.lines),
+        }
+    }
+}
