@@ -16,7 +16,7 @@ drachma() {
     console) set -- "$@" --no-open ;;
     *close-period* | *"recover collect"* | *"recover --data"*) set -- "$@" --yes ;;
   esac
-  echo "\$ drachma $*" >&2
+  echo "[$SECONDS s] drachma $*" >&2
   timeout --foreground --signal INT --kill-after 60 "$limit" "$BUILT/drachma" "$@" || status=$?
   [ "$status" = "$expected" ] || { echo "the exit status is $status, not $expected" >&2 && return 1; }
 }
@@ -45,12 +45,12 @@ first_json() { sed -n '/^```json$/,/^```$/{/^```$/q;/^```/!p}' "$PAGE"; }
 write_shape() { sed 's/^data_dir = .*/data_dir = "restored"/' cluster.toml >shape.toml; }
 
 # Prints the id of one of the tokens of the user `shop`.
-shop_token() { drachma access token list | grep shop | grep -Eo '\b[0-9a-f]{12}\b' | tail -n 1; }
+shop_token() { "$BUILT/drachma" access token list | grep shop | grep -Eo '\b[0-9a-f]{12}\b' | tail -n 1; }
 
 # Makes s2 so large that a slow move of it takes a minute. The keys' prefix belongs to that shard.
 fill_s2() {
   local number
-  for number in {1..16}; do drachma kv put "filler33/$number" "$(printf '%60000s' .)" 2>/dev/null; done
+  for number in {1..16}; do drachma kv put "filler33/$number" "$(printf '%60000s' .)" >/dev/null 2>&1; done
 }
 
 # Kills two voters of g0.

@@ -27,6 +27,7 @@ mod first_steps;
 mod flood;
 mod garbage_collection;
 mod growth;
+mod guides;
 mod health;
 mod hot;
 mod http;

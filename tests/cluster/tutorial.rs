@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::first_steps::row_of_ports;
 use crate::support::{BINARY, ScratchDir, TestCluster, skip, wait_until};
 
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+pub(crate) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// Stands in for cargo: puts the programs that it would build into target/debug. They are not symbolic links, through
 /// which `drachma` would find its tools before the page has built them.
 const CARGO: &str = r#"
@@ -28,13 +28,14 @@ provide() {
 cargo() {
     case "$*" in
         "run -- "*) provide drachma && target/debug/drachma "${@:3}" ;;
+        build) provide drachma ;;
         "build --workspace") provide drachma drachma-bench drachma-verification ;;
         *) echo "the test does not know 'cargo $*'"; return 1 ;;
     esac
 }"#;
 /// The start and the end of a block of commands with their outputs.
 const BLOCK: &str = "```console";
-const FENCE: &str = "```";
+pub(crate) const FENCE: &str = "```";
 /// The end of a here-document.
 const END: &str = "END";
 /// A line that stands for any number of lines.
@@ -46,9 +47,9 @@ const PROMPT: &str = "drachma> ";
 
 /// A command as written in the page, with the lines that follow it there.
 #[derive(Default)]
-struct Example {
-    command: String,
-    shown: String,
+pub(crate) struct Example {
+    pub(crate) command: String,
+    pub(crate) shown: String,
 }
 
 impl Example {
@@ -77,7 +78,7 @@ fn lines_match(shown: &[String], printed: &[String]) -> bool {
 }
 
 /// The examples in the lines of a block.
-fn examples(block: &[&str]) -> Vec<Example> {
+pub(crate) fn examples(block: &[&str]) -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
     let mut lines = block.iter();
     while let Some(line) = lines.next() {
@@ -131,10 +132,10 @@ fn stable_part(line: &str, is_load: bool) -> String {
 
 /// A reader's terminal, in a directory with the repository's examples. Exported variables last from one command to the
 /// next.
-struct Terminal(ScratchDir);
+pub(crate) struct Terminal(pub(crate) ScratchDir);
 
 impl Terminal {
-    fn new() -> Terminal {
+    pub(crate) fn new() -> Terminal {
         let scratch = ScratchDir::new("drachma");
         std::os::unix::fs::symlink(Path::new(ROOT).join("examples"), scratch.0.join("examples")).unwrap();
         scratch.file(".variables", "");
@@ -142,7 +143,7 @@ impl Terminal {
     }
 
     /// Runs a command that must succeed, and returns all that it prints.
-    fn run(&self, example: &Example) -> String {
+    pub(crate) fn run(&self, example: &Example) -> String {
         let Example { command, shown } = example;
         let typed: String = shown.split_inclusive('\n').filter_map(|line| line.strip_prefix(PROMPT)).collect();
         let screen = self.0.path(".screen");

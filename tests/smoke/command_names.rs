@@ -1,8 +1,10 @@
-//! Checks that the commands which docs, scripts and messages name exist. Many of them run in no other test.
+//! Checks that the commands which docs, scripts and messages name exist, and in the docs also their options. Many of
+//! them run in no other test.
 
+use clap::error::{ContextKind, ErrorKind};
 use drachma::program::{command_tree, renamed};
 
-use crate::docs::Repository;
+use crate::docs::{Markdown, Repository, assert_none};
 
 /// The files and folders that have the commands of earlier releases.
 const HISTORICAL: [&str; 6] =
@@ -43,6 +45,67 @@ fn unknown_word(tree: &clap::Command, words: &[&str]) -> Option<usize> {
         command = subcommand;
     }
     None
+}
+
+/// The same grammar, but every argument accepts any value, so also a placeholder.
+fn with_any_values(command: clap::Command) -> clap::Command {
+    let relax = |argument: clap::Arg| {
+        if argument.get_action().takes_values() { argument.value_parser(clap::value_parser!(String)) } else { argument }
+    };
+    command.mut_args(relax).mut_subcommands(with_any_values)
+}
+
+/// The commands, options and surplus arguments in a page's code that the grammar does not know. Missing arguments are
+/// no mistake, because prose often names only a part of a command.
+fn unknown_arguments(grammar: &clap::Command, page: &str) -> Vec<String> {
+    let code = Markdown::split(page).code.replace("\\\n", " ");
+    let mut unknown = Vec::new();
+    for line in code.lines() {
+        for (start, _) in line.match_indices("drachma ") {
+            let command = line[start..].split(['|', ';', '&', '<', '>', ')', '`']).next().unwrap();
+            let words: Vec<String> = shlex::Shlex::new(command).collect();
+            let is_program = ["", "$"].contains(&line[..start].trim())
+                || words.get(1).is_some_and(|word| grammar.find_subcommand(word).is_some());
+            if !is_program {
+                continue;
+            }
+            let Err(error) = grammar.clone().try_get_matches_from(&words) else { continue };
+            let context = match error.kind() {
+                ErrorKind::UnknownArgument => ContextKind::InvalidArg,
+                ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
+                _ => continue,
+            };
+            let word = error.get(context).map(ToString::to_string).unwrap_or_default();
+            // Other words are placeholders, such as `COMMAND` and `...`.
+            if word.starts_with('-') || word.contains(char::is_lowercase) {
+                unknown.push(format!("`{word}` in `{}`", command.trim()));
+            }
+        }
+    }
+    unknown
+}
+
+#[test]
+fn every_command_line_in_the_docs_parses() {
+    let grammar = with_any_values(command_tree());
+    let repository = Repository::read();
+    let mut problems = Vec::new();
+    for (page, text) in repository.pages() {
+        if !HISTORICAL.iter().any(|path| page.starts_with(path)) {
+            problems.extend(unknown_arguments(&grammar, text).iter().map(|found| format!("{page}: unknown {found}")));
+        }
+    }
+    assert_none(&problems);
+}
+
+#[test]
+fn unknown_options_are_found_among_placeholders() {
+    let page = "`drachma help COMMAND`, `drachma pay`, `--other` and `drachma node mark\nNODE --idle`\n\
+                ```sh\ndrachma status | head --lines 1\nuntil drachma down --now; do :; done\n```";
+    assert_eq!(
+        unknown_arguments(&with_any_values(command_tree()), page),
+        ["`--idle` in `drachma node mark NODE --idle`", "`--now` in `drachma down --now`"]
+    );
 }
 
 #[test]
